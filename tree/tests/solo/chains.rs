@@ -119,3 +119,26 @@ fn an_orphan_follows_advice_to_its_lost_parent_once_nobody_else_has_a_place() {
     }
     assert!(steps > 1, "other peers come first");
 }
+
+#[test]
+fn a_child_that_prefers_to_be_a_leaf_stays_beside_the_chain_only_if_the_uplink_carries_both() {
+    // Peer 21 is the child of peer 20, whose uplink is 1,000.
+    let staying = |prefers_leaf: bool, uplink| {
+        let mut solo = in_chain();
+        solo.take(peer(20));
+        solo.sites.insert(peer(20), "north");
+        solo.leaves.extend(prefers_leaf.then_some(peer(20)));
+        solo.uplinks.extend([(peer(50), uplink), (peer(20), 1_000)]);
+        for (number, depth, parent) in [(50, 2, 100), (20, 3, 50), (21, 4, 20), (22, 5, 21)] {
+            solo.row(peer(number), Some(depth), Some(peer(parent)), 4);
+        }
+        assert_eq!(solo.ask(peer(22), join(1)), Err(RefuseReason::Full));
+        let verdict = solo.ask(peer(21), join(2));
+        assert_eq!(solo.ask(peer(22), join(3)), Err(RefuseReason::Full));
+        verdict.map(|_| solo.tree.staying())
+    };
+    assert_eq!(
+        [staying(true, 2_000), staying(true, 1_900), staying(false, 2_000)],
+        [Ok(2), Ok(1), Err(RefuseReason::Full)]
+    );
+}

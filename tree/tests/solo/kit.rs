@@ -67,6 +67,8 @@ pub(crate) struct Solo {
     pub(crate) uplinks: BTreeMap<PeerId, u64>,
     /// The sites that the peers' next rows name.
     pub(crate) sites: BTreeMap<PeerId, &'static str>,
+    /// The peers whose next rows say that they prefer to be leaves. They need a site.
+    pub(crate) leaves: BTreeSet<PeerId>,
     last_request: Option<u64>,
     used_before: u16,
 }
@@ -85,6 +87,7 @@ impl Solo {
             versions: 0,
             uplinks: BTreeMap::new(),
             sites: BTreeMap::new(),
+            leaves: BTreeSet::new(),
             last_request: None,
             used_before: 0,
         }
@@ -163,7 +166,7 @@ impl Solo {
             more: Some(banyan_gossip::TrackDigest::default()),
         };
         let op = match self.sites.get(&peer) {
-            Some(site) => in_site(&row, site),
+            Some(site) => in_site(&row, site, self.leaves.contains(&peer)),
             None => SignedOp::new(Op::Row(row), [0; 64]),
         };
         self.table.merge_row(self.now, op);
@@ -297,9 +300,12 @@ impl Solo {
 }
 
 /// The op of a row whose extension names a site, as it comes from the wire.
-fn in_site(row: &Row, site: &str) -> SignedOp {
+fn in_site(row: &Row, site: &str, prefers_leaf: bool) -> SignedOp {
     let mut fields = Value::serialized(row).expect("a row has fields");
-    fields.as_map_mut().expect("a map").push(("x".into(), Value::Map(vec![("l".into(), site.into())])));
+    fields
+        .as_map_mut()
+        .expect("a map")
+        .push(("x".into(), Value::Map(vec![("l".into(), site.into()), ("f".into(), prefers_leaf.into())])));
     let mut bytes = Vec::new();
     ciborium::into_writer(&Value::Map(vec![("r".into(), fields)]), &mut bytes).expect("written to memory");
     let mut wire = Vec::new();

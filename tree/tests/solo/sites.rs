@@ -1,7 +1,7 @@
 //! The rules that give each site one entry, one machine at a time.
 
 use banyan_gossip::{PeerId, RelayPolicy};
-use banyan_tree::{Config, Input, Message, Output, RefuseReason};
+use banyan_tree::{Config, Input, Load, Message, Output, RefuseReason};
 
 use crate::kit::{SOURCE, Solo, join, ms, peer};
 
@@ -104,5 +104,24 @@ fn a_surplus_entry_that_lags_beyond_the_rings_gives_up_its_backlog_only_on_a_liv
             solo.pass_attached(ms(100));
         }
         assert_eq!((needs[0], needs.contains(&None)), (Some(7), !is_reliable), "{needs:?}");
+    }
+}
+
+#[test]
+fn an_entry_that_lags_moves_below_a_deeper_entry_that_is_ahead() {
+    for (need, is_ahead) in [(130, false), (500, true)] {
+        let mut solo = Solo::member(1, 5, Config::default());
+        let load = Some(Load { rate: 1_000_000, ..Load::default() });
+        solo.message(SOURCE.origin, Message::Pulse { origin_age_ms: 0, load });
+        solo.input(Input::Ring { oldest: 0, next: 100 });
+        settle(&mut solo, "north", &[1, 2]);
+        settle(&mut solo, "south", &[10, 50]);
+        solo.row(SOURCE.origin, Some(0), None, 5);
+        solo.row(peer(2), Some(1), Some(SOURCE.origin), 5);
+        solo.row(peer(10), Some(2), Some(peer(2)), 5);
+        let need = Some(need);
+        let merge = Message::Join { request: 1, source: Some(SOURCE), height: 0, need, repair: false, lost: None };
+        assert_eq!(solo.ask(peer(10), merge).err(), is_ahead.then_some(RefuseReason::Behind));
+        assert_eq!(solo.asked(peer(10)).is_some(), is_ahead);
     }
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use banyan_gossip::{TrackName, unstable::Backoff};
 use banyan_tree::{SHARE, State};
 
-use super::{Traffic, egress::BACKLOG_FOR, shape};
+use super::{Traffic, egress::BACKLOG_FOR, estimate::PROBE_RAISE_FACTOR, shape};
 use crate::mesh::Mesh;
 
 /// Published or relayed traffic is worth a move if it is at least this part of the node's traffic.
@@ -53,8 +53,10 @@ impl Mesh {
         let before = self.uplink.bottleneck.is_confirmed();
         if self.trees.of(tracks).any(|(_, tree)| tree.load().takes_all()) {
             let sent = self.uplink.gauge.total_rate_if_unpaced(now) as f64;
-            let is_full =
-                self.uplink().is_some_and(|own| sent >= SHARE * own as f64 && self.gains_as_leaf(now, tracks, own));
+            // An unpaced track never corrects an estimate that is too high.
+            let is_full = self.uplink().is_some_and(|own| {
+                sent * PROBE_RAISE_FACTOR >= SHARE * own as f64 && self.gains_as_leaf(now, tracks, own)
+            });
             let has_backlog = self.unpaced_backlogs(traffic).next().is_some();
             self.uplink.bottleneck.note(now, is_full, has_backlog);
         } else {
