@@ -64,7 +64,7 @@ impl RowExtension {
         Self { prefers_leaf, ..self }
     }
 
-    /// Whether the owner needs its uplink for its own publications, and so should relay no heavy track.
+    /// Whether the owner's uplink holds up a full-speed track, so that the owner should relay no heavy track.
     #[must_use]
     pub const fn prefers_leaf(&self) -> bool {
         self.prefers_leaf

@@ -18,10 +18,9 @@ const PART_MIN: f64 = 0.125;
 const SHED_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(60));
 
 /// Whether this node prefers to be a leaf.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) enum Bottleneck {
     /// The uplink holds up nothing.
-    #[default]
     No,
     /// An unpaced track had a backlog at this time, and the uplink has been full since.
     Suspected(Instant),
@@ -52,12 +51,15 @@ impl Mesh {
     pub(super) fn watch_bottleneck(&mut self, now: Instant, traffic: &Traffic, tracks: &[TrackName]) {
         let before = self.uplink.bottleneck.is_confirmed();
         if self.trees.of(tracks).any(|(_, tree)| tree.load().takes_all()) {
+            let has_backlog = self.unpaced_backlogs(traffic).next().is_some();
+            // `gains_as_leaf` may read the whole table, and most samples cannot change the state.
+            let matters = !before && (has_backlog || matches!(self.uplink.bottleneck, Bottleneck::Suspected(_)));
             let sent = self.uplink.gauge.total_rate_if_unpaced(now) as f64;
             // An unpaced track never corrects an estimate that is too high.
-            let is_full = self.uplink().is_some_and(|own| {
-                sent * PROBE_RAISE_FACTOR >= SHARE * own as f64 && self.gains_as_leaf(now, tracks, own)
-            });
-            let has_backlog = self.unpaced_backlogs(traffic).next().is_some();
+            let is_full = matters
+                && self.uplink().is_some_and(|own| {
+                    sent * PROBE_RAISE_FACTOR >= SHARE * own as f64 && self.gains_as_leaf(now, tracks, own)
+                });
             self.uplink.bottleneck.note(now, is_full, has_backlog);
         } else {
             self.uplink.bottleneck = Bottleneck::No;
