@@ -138,22 +138,21 @@ async fn read_acks(
         }
         activity.note();
         buffer.extend_from_slice(&chunk[..length]);
-        let mut acked = None;
         while let Some(frame) = decoder.decode(&mut buffer)? {
             match frame {
                 Frame::Leave => return Err(DataError::Left),
                 Frame::Lenders(lenders) => feeder.set_lenders(lenders),
-                frame => acked = Some(feed::take_ack(&frame)?),
-            }
-        }
-        if let Some(id) = acked {
-            let was_held = line.acking(|track| {
-                let was_held = track.waits_for_ack(reader);
-                track.ack(Instant::now(), reader, id);
-                was_held
-            });
-            if was_held {
-                feeder.bell.ring();
+                frame => {
+                    let id = feed::take_ack(&frame)?;
+                    let was_held = line.acking(|track| {
+                        let was_held = track.waits_for_ack(reader);
+                        track.on_ack_frame(Instant::now(), reader, id);
+                        was_held
+                    });
+                    if was_held {
+                        feeder.bell.ring();
+                    }
+                }
             }
         }
     }

@@ -227,9 +227,7 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
         if self.filled_bytes > PREALLOCATE_ABOVE_BYTES {
             batch.reserve(budget_bytes + COPY_BELOW_BYTES);
         }
-        // Send the start frame alone. On a congested link, a larger TLS record that also held objects could be lost in
-        // part, and the child would time out.
-        let budget_bytes = if self.filled_bytes == 0 { 0 } else { budget_bytes };
+        let budget_bytes = feed.batch_bytes(budget_bytes);
         let filled = feed.fill(&mut line.lock(), budget_bytes, |frame| {
             sent.count(&frame);
             #[cfg(test)]

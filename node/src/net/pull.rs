@@ -37,6 +37,8 @@ const SEAL_TIMEOUT: Duration = Duration::from_millis(2_000);
 /// Extra seal timeout for each level of depth. The child of a faulty node then times out first, and can tell its
 /// descendants before they time out.
 const SEAL_TIMEOUT_PER_LEVEL: Duration = Duration::from_millis(250);
+/// Longest time for which the stream from a former parent stays open, whatever the new parent claims to hold.
+const PARTING_MAX: Duration = Duration::from_secs(30);
 
 /// The callbacks of a pull task.
 pub(crate) trait PullEvents {
@@ -113,7 +115,7 @@ async fn try_pull(
     let signals = Signals::default();
     tokio::select! {
         result = read_frames(&line, pull, wanted, frames, events, &signals) => result,
-        result = write_acks(&line, to_parent, leave, lenders, config.hold, &signals) => result,
+        result = write_acks(&line, to_parent, leave, lenders, &config, &signals) => result,
     }
 }
 
@@ -215,13 +217,14 @@ async fn write_acks(
     mut stream: impl AsyncWrite + Unpin,
     mut leave: oneshot::Receiver<Option<u64>>,
     mut lenders: watch::Receiver<u8>,
-    patience: Duration,
+    config: &TrackConfig,
     signals: &Signals,
 ) -> Result<Infallible, DataError> {
     let mut acks = Acks::default();
     let mut bytes = BytesMut::new();
-    // While leaving: the id below which all objects must be consumed first, and the deadline for that.
-    let mut leaving: Option<(u64, Instant)> = None;
+    // While leaving: the id below which all objects must be consumed first, and the deadline for that. Without
+    // progress since `progress_at`, this node gives up sooner.
+    let (mut leaving, mut progress_at) = (None::<(u64, Instant)>, Instant::now());
     // On a live track: the earliest time of the next acknowledgement, and whether one is pending.
     let (mut live_ack_at, mut has_received) = (Instant::now(), false);
     loop {
@@ -238,12 +241,13 @@ async fn write_acks(
             AckStep::Send(ack) => {
                 ack.encode(&mut bytes);
                 write_flushed(&mut stream, &bytes.split()).await?;
+                progress_at = Instant::now();
                 continue;
             }
             AckStep::At(due) => Some(due),
             AckStep::Wait => None,
         };
-        let over = leaving.map(|(_, over)| over);
+        let over = leaving.map(|(_, over)| over.min(progress_at + config.parting_timeout()));
         if over.is_some_and(|over| over <= Instant::now()) {
             return Err(DataError::TimedOut);
         }
@@ -264,8 +268,13 @@ async fn write_acks(
             }
             until = &mut leave, if leaving.is_none() => {
                 let until = until.map_err(|_| DataError::Closed)?.unwrap_or_else(|| line.lock().newest());
-                leaving = Some((until, Instant::now() + patience));
+                progress_at = Instant::now();
+                leaving = Some((until, progress_at + PARTING_MAX));
                 signals.is_leaving.store(true, Ordering::Relaxed);
+                if let Some(moved) = acks.moved() {
+                    moved.encode(&mut bytes);
+                    write_flushed(&mut stream, &bytes.split()).await?;
+                }
             }
         }
     }

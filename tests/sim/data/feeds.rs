@@ -148,7 +148,7 @@ impl World {
             feeding.feed.set_lenders(*lenders);
         }
         if let (Some(feeding), Ok(id)) = (local.feeds.get(&key), feed::take_ack(&frame)) {
-            feeding.line.lock().ack(now, feeding.feed.reader(), id);
+            feeding.line.lock().on_ack_frame(now, feeding.feed.reader(), id);
         }
         self.stir(host, &track);
     }
@@ -185,7 +185,7 @@ impl World {
                 return;
             };
             let mut frames = Vec::new();
-            let filled = feed.fill(&mut line.lock(), BATCH_BYTES, |frame| frames.push(frame));
+            let filled = feed.fill(&mut line.lock(), feed.batch_bytes(BATCH_BYTES), |frame| frames.push(frame));
             let size = frames.iter().map(Frame::wire_bytes).sum();
             *given += size as u64;
             for chunk in frames.iter().filter(|frame| matches!(frame, Frame::Chunk(_))) {

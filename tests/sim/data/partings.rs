@@ -25,8 +25,12 @@ pub(super) struct Parting {
 
 impl Parting {
     pub(super) fn new(now: Nanos, conn: ConnId, line: Line, acks: Acks, until: u64) -> Self {
-        Self { conn, line, acks, until, deadline: now + TrackConfig::default().hold.as_nanos() as Nanos }
+        Self { conn, line, acks, until, deadline: now + patience() }
     }
+}
+
+fn patience() -> Nanos {
+    TrackConfig::default().parting_timeout().as_nanos() as Nanos
 }
 
 impl World {
@@ -42,6 +46,7 @@ impl World {
                 AckStep::At(_) | AckStep::Wait => None,
             };
             if let Some(frame) = frame {
+                parting.deadline = self.now + patience();
                 let size = frame.wire_bytes();
                 self.transmit(parting.conn, 1, Packet::Ack(frame), size);
             }

@@ -48,9 +48,8 @@ impl World {
         let line = self.line(host, track)?.clone();
         let await_max = line.lock().await_max();
         let heard = Duration::from_nanos(HEARD) + self.mesh(host)?.crowd_delay();
-        if Duration::from_nanos(age) < heard
-            || (Duration::from_nanos(age) < await_max && self.mesh(host)?.is_awaited(track, line.epoch))
-        {
+        let is_awaited = line.lock().awaits_first_ack() || self.mesh(host)?.is_awaited(track, line.epoch);
+        if Duration::from_nanos(age) < heard || Duration::from_nanos(age) < await_max && is_awaited {
             return None;
         }
         line.lock().set_awaited(false);

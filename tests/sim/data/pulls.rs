@@ -51,10 +51,12 @@ impl World {
         let Some(other) = self.host_of(parent) else {
             return self.input(host, parent_closed(track, *parent, ticket));
         };
+        let skips = self.mesh(host).is_some_and(|mesh| mesh.may_skip_beginning(&track, epoch));
         let Some(local) = self.track(host, &track) else {
             return;
         };
         local.epochs.follow(now, publication);
+        local.epochs.set_skips_beginning(skips);
         let header = local.epochs.known_header(epoch);
         let from = local.epochs.start_of(now, epoch).into();
         let opening = Opening { track: track.clone(), ticket, epoch, from, header: Some(header) };
@@ -96,7 +98,12 @@ impl World {
         let Some(mut pulling) = local.pulls.remove(&(other, ticket)) else { return };
         let Some((_, line)) = pulling.pull.take().filter(|_| !owed) else { return self.close_streams(host, pulling) };
         let until = local.pulls.values().filter_map(|other| other.newest).max().unwrap_or_else(|| line.lock().newest());
+        let moved = pulling.acks.moved();
         local.partings.push(Parting::new(now, pulling.conn, line, pulling.acks, until));
+        if let Some(frame) = moved {
+            let size = frame.wire_bytes();
+            self.transmit(pulling.conn, 1, Packet::Ack(frame), size);
+        }
         pulling.loans.into_values().for_each(|conn| self.close_end(conn, host));
         self.poll_partings(host, track);
     }

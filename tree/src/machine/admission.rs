@@ -269,6 +269,7 @@ impl Tree {
             last: None,
             stage,
             shed: None,
+            redirected_at: None,
             deferred: false,
             slow_until: None,
             instead_of,

@@ -24,7 +24,7 @@ enum Expected {
 
 /// How long a peer is excluded after a refusal with a short-lived cause. For example, the peer is moving below this node,
 /// does not know this node's tags yet, will soon have a leaf to replace, or is in a subtree under repair.
-const SHORT_EXCLUSION: Duration = Duration::from_millis(500);
+pub(super) const SHORT_EXCLUSION: Duration = Duration::from_millis(500);
 
 impl Tree {
     pub(super) fn on_refuse(

@@ -45,12 +45,14 @@ pub(super) struct Attempt {
     pub(super) dials_from: Option<Instant>,
     /// The entry of this node's site, if a far peer has referred this node to it.
     pub(super) referral: Option<PeerId>,
+    /// After a [redirect](super::redirect): a peer of the site that the new parent must be in.
+    pub(super) redirected_to: Option<PeerId>,
 }
 
 impl Attempt {
     /// Whether the search is optional: the node can stay with its current parent.
     pub(super) const fn is_optional(&self) -> bool {
-        matches!(self.reason, MoveReason::MovedUp | MoveReason::Withheld)
+        matches!(self.reason, MoveReason::MovedUp | MoveReason::Withheld) || self.redirected_to.is_some()
     }
 }
 
@@ -151,23 +153,7 @@ impl Tree {
         }
         hints.truncate(HINTS_MAX);
         let Some(attempt) = self.upstream.attempt.as_mut() else {
-            self.upstream.attempt = Some(Attempt {
-                reason,
-                phase: Phase::Waiting { until: now },
-                started: now,
-                tries: 0,
-                burst: 0,
-                hints: hints.into(),
-                drawn: VecDeque::new(),
-                deepest,
-                behind: 0,
-                has_met_holder: false,
-                accepts_gap: reason == MoveReason::MovedUp && self.must_merge(),
-                last_failure: None,
-                reported_height: 0,
-                dials_from: None,
-                referral: None,
-            });
+            self.upstream.attempt = Some(self.new_attempt(now, reason, deepest, hints));
             return self.try_next_candidate(now, cx);
         };
         // If a silent parent is then lost, the search keeps its start time: the beginning of the silence.
@@ -176,12 +162,33 @@ impl Tree {
         }
         (attempt.reason, attempt.deepest, attempt.hints) = (reason, deepest, hints.into());
         attempt.drawn.clear();
-        (attempt.burst, attempt.dials_from) = (0, None);
+        (attempt.burst, attempt.dials_from, attempt.redirected_to) = (0, None, None);
         match &mut attempt.phase {
             Phase::Waiting { .. } => self.try_next_candidate(now, cx),
             Phase::Asked { until, .. } => *until = (*until).min(now + self.config.repair_timeout + RTT_ASSUMED),
             Phase::Opening(opening) if opening.trial.is_some() => self.adopt_parent(now, cx),
             Phase::Connecting { .. } | Phase::Opening(_) => {}
+        }
+    }
+
+    pub(super) fn new_attempt(&self, now: Instant, reason: MoveReason, deepest: u8, hints: Vec<PeerId>) -> Attempt {
+        Attempt {
+            reason,
+            phase: Phase::Waiting { until: now },
+            started: now,
+            tries: 0,
+            burst: 0,
+            hints: hints.into(),
+            drawn: VecDeque::new(),
+            deepest,
+            behind: 0,
+            has_met_holder: false,
+            accepts_gap: reason == MoveReason::MovedUp && self.must_merge(),
+            last_failure: None,
+            reported_height: 0,
+            dials_from: None,
+            referral: None,
+            redirected_to: None,
         }
     }
 

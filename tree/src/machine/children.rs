@@ -18,6 +18,8 @@ pub(super) struct Child {
     pub(super) last: Option<PeerId>,
     pub(super) stage: Stage,
     pub(super) shed: Option<Shed>,
+    /// Time of the last [redirect](super::redirect) of the child.
+    pub(super) redirected_at: Option<Instant>,
     /// Whether the child has a lower priority, as last sent in [`Output::Defer`].
     pub(super) deferred: bool,
     /// Time until which the child may not relay, because its link is too slow for the track.

@@ -126,7 +126,7 @@ impl Tree {
         let Some(attempt) = self.upstream.attempt.as_mut() else {
             return;
         };
-        if attempt.reason == MoveReason::MovedUp {
+        if attempt.reason == MoveReason::MovedUp || attempt.redirected_to.is_some() {
             self.upstream.attempt = None;
             return;
         }
@@ -173,9 +173,10 @@ impl Tree {
         confined: bool,
     ) -> Result<PeerId, StuckReason> {
         let linked_only = restraint.is_some();
-        let reason = self.upstream.attempt.as_ref().map(|attempt| attempt.reason);
-        let site = match reason {
-            Some(MoveReason::MovedUp) => self.site_of_moves(cx),
+        let site = match &self.upstream.attempt {
+            Some(Attempt { redirected_to: Some(peer), .. }) => cx.peers.site(peer),
+            Some(Attempt { reason: MoveReason::MovedUp, .. }) => self.site_of_moves(cx),
+            Some(Attempt { reason: MoveReason::Withheld, .. }) => self.site_of_trials(cx),
             _ => cx.peers.site(&self.me).filter(|_| confined),
         };
         // Each refusal suggests deeper peers. A shed node is in no hurry, so it follows only the first few suggestions.

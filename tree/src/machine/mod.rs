@@ -17,6 +17,7 @@ mod moves;
 mod progress;
 mod publication;
 mod pulses;
+mod redirect;
 mod rescue;
 mod sites;
 mod spur;

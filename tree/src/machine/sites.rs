@@ -22,7 +22,7 @@ use banyan_gossip::{PeerId, Role, Row, TrackEntry, table::PeerTable, unstable::b
 
 use super::{Tree, admission::Join, attempt::Attempt, choose::Constraints, upstream::NotAsked};
 use crate::{
-    Context, MoveReason, ShedFor, Source,
+    Context, MoveReason, Source,
     candidates::{self, Chain},
 };
 
@@ -244,7 +244,7 @@ impl Tree {
             && !self.children.keys().any(is_near_relay)
     }
 
-    /// Called when the path to the far `child` is too slow for the track. Returns whether the child was shed.
+    /// Called when the path to the far `child` is too slow for the track. Returns whether the child is about to move.
     ///
     /// The bottleneck may be this site's own link, which all far children share. In that case another site should feed the
     /// child. So the child is sent to the site that precedes its own, by their `Rank` and then by their names. The sites
@@ -272,9 +272,9 @@ impl Tree {
         let entries = before.filter_map(|member| self.entries_near(peers, member).first().copied());
         let Some(entry) = entries.filter(is_beside).last().or_else(|| self.bypass(peers, &child)) else { return false };
         self.step_time = now;
-        self.shed_child(now, cx, child, vec![entry], ShedFor::Link);
+        let may_move = self.redirect(now, child, entry);
         self.settle(now, cx);
-        true
+        may_move
     }
 
     /// The ancestor that feeds this node's site, if the site of the far `child` belongs before this site.

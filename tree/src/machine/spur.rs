@@ -43,7 +43,7 @@ impl Tree {
         let uplink = |peer| cx.peers.live(peer)?.uplink;
         let has_room =
             uplink(spur).zip(uplink(parent)).is_some_and(|(each, all)| all / (u64::from(children) + 1) >= each);
-        self.is_unpaced_chain() && has_room && !is_beyond_site(cx.peers, spur, parent)
+        self.is_unpaced_chain() && has_room && !cx.peers.is_far(spur, parent)
     }
 
     fn is_unpaced_chain(&self) -> bool {

@@ -10,6 +10,7 @@ use banyan_gossip::{PeerId, table::PeerTable};
 
 use super::{
     Part, Tree,
+    answer::SHORT_EXCLUSION,
     attempt::{Attempt, Phase},
 };
 use crate::{
@@ -337,6 +338,11 @@ impl Tree {
     }
 
     pub(super) fn on_shed(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, try_instead: Vec<PeerId>) {
+        if let [to, last] = try_instead[..]
+            && last == from
+        {
+            return self.on_redirect(now, cx, from, to);
+        }
         let Some(parent) = self.upstream.parent.as_mut().filter(|parent| parent.peer == from) else {
             // On a full link the `Shed` may come before the first object.
             if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {
@@ -387,6 +393,11 @@ impl Tree {
             (opening.path, opening.siblings) = (path, siblings);
             if looped || too_deep || !attached {
                 self.fail_candidate(now, cx);
+            }
+            // The candidate will soon be repaired, and in a chain it has the only free place.
+            if !attached {
+                let why = NotAsked::Refused(RefuseReason::Detached);
+                self.upstream.exclude_until_row_changes(now, cx.peers, from, SHORT_EXCLUSION, why);
             }
         }
     }

@@ -123,6 +123,14 @@ impl Tree {
         self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason == MoveReason::Withheld)
     }
 
+    /// The site that the second parent must be in, if any. Behind a full link a whole site lags. A far parent would then win the
+    /// trial, and add a copy to that link. So the first trials of a pause stay in the site of the near parent.
+    pub(super) fn site_of_trials<'a>(&self, cx: &Context<'a>) -> Option<&'a str> {
+        let is_inside = self.parent().is_some_and(|parent| cx.peers.is_near(&self.me, &parent));
+        let may_lag = self.load.uplink.is_some() && self.pauses.fruitless < FREQUENT_TRIALS_MAX / 2;
+        cx.peers.site(&self.me).filter(|_| is_inside && may_lag)
+    }
+
     /// Starts the trial: the candidate and the parent both feed this node.
     pub(super) fn begin_trial(&mut self, now: Instant) {
         let known = self.ring.map_or(0, |(_, next)| next);

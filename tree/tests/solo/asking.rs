@@ -411,3 +411,17 @@ fn who_feeds_others_asks_a_full_origin_again_soon() {
         assert_eq!(solo.asked(ORIGIN).is_some(), again, "feeds others: {feeds}");
     }
 }
+
+#[test]
+fn a_candidate_that_loses_its_parent_while_the_stream_opens_is_soon_asked_again() {
+    let mut solo = Solo::new(50, 5, Config::default());
+    solo.row(SOURCE.origin, Some(0), None, 0);
+    solo.row(peer(10), Some(1), Some(SOURCE.origin), 5);
+    solo.input(Input::Subscribe);
+    let request = solo.asked(peer(10)).expect("it has the only place").0;
+    solo.message(peer(10), accept(request, &[SOURCE.origin, peer(10)], 9));
+    solo.message(peer(10), path_message(&[peer(10)]));
+    solo.outputs.clear();
+    solo.pass(Config::default().refused_for / 2);
+    assert!(solo.asked(peer(10)).is_some());
+}

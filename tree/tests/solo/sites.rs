@@ -125,3 +125,52 @@ fn an_entry_that_lags_moves_below_a_deeper_entry_that_is_ahead() {
         assert_eq!(solo.asked(peer(10)).is_some(), is_ahead);
     }
 }
+
+/// Peer 50, the only node of the south, below the origin in the north. Peer 2 of the north and peer 20 of the west have room.
+fn redirected_to_the_west() -> Solo {
+    let mut solo = Solo::member(1, 5, Config::default());
+    settle(&mut solo, "north", &[1, 2]);
+    settle(&mut solo, "south", &[50]);
+    settle(&mut solo, "west", &[20]);
+    solo.row(SOURCE.origin, Some(0), None, 5);
+    solo.row(peer(2), Some(1), Some(SOURCE.origin), 5);
+    solo.row(peer(20), Some(1), Some(SOURCE.origin), 5);
+    solo.input(Input::Ring { oldest: 0, next: 7 });
+    solo.message(SOURCE.origin, Message::Shed { try_instead: vec![peer(20), SOURCE.origin] });
+    solo
+}
+
+#[test]
+fn a_redirected_child_moves_to_the_named_site() {
+    let mut solo = redirected_to_the_west();
+    solo.accepted_by(peer(20), &[SOURCE.origin, peer(20)], 9);
+    assert_eq!(solo.tree.parent(), Some(peer(20)));
+}
+
+#[test]
+fn a_redirected_child_stays_if_the_named_site_refuses() {
+    for reason in [RefuseReason::Full, RefuseReason::Behind] {
+        let mut solo = redirected_to_the_west();
+        solo.refused_by(peer(20), reason, &[peer(2)]);
+        solo.pass_attached(ms(12_000));
+        assert_eq!((solo.all_asked(), solo.tree.parent()), (vec![peer(20)], Some(SOURCE.origin)));
+    }
+}
+
+#[test]
+fn behind_a_full_link_a_far_peer_is_tried_only_after_a_long_pause() {
+    let mut solo = Solo::member(2, 5, Config { doubts: true, ..Config::default() });
+    settle(&mut solo, "north", &[1, 2]);
+    settle(&mut solo, "south", &[50, 100]);
+    solo.row(SOURCE.origin, Some(0), None, 0);
+    solo.row(peer(2), Some(1), Some(SOURCE.origin), 5);
+    solo.row(peer(100), Some(1), Some(SOURCE.origin), 5);
+    solo.input(Input::Ring { oldest: 0, next: 7 });
+    let load = Some(Load { rate: 100_000, uplink: Some(1_000_000), ..Load::default() });
+    let asked_after = (0..200).position(|_| {
+        solo.message(peer(100), Message::Pulse { origin_age_ms: 0, load });
+        solo.pass(ms(100));
+        solo.asked(peer(2)).is_some()
+    });
+    assert!(asked_after.is_some_and(|tenths| tenths > 50), "{asked_after:?}");
+}

@@ -218,6 +218,12 @@ impl Mesh {
         legacy
     }
 
+    /// Whether the rows list all members of `track`: no row is sparse, or the origin has made a roll call.
+    pub(super) fn are_members_listed(&self, track: &TrackName) -> bool {
+        let origin = self.trees.get(track).and_then(Tree::source).and_then(|of| self.table().extension(&of.origin));
+        self.table().sparse_len() == 0 || origin.is_some_and(|origin| origin.calls_roll(TrackKey::of(track)))
+    }
+
     /// Asks all members of `track`, which this node publishes, to list it in their rows. Returns whether the wait is over.
     pub(super) fn call_roll(&mut self, now: Instant, track: &TrackName) -> bool {
         let Some(source) = self.trees.get(track).and_then(Tree::source).filter(|_| self.table().sparse_len() > 0)

@@ -108,6 +108,16 @@ impl Mesh {
         self.table().sparse_len() > 0 || self.is_awaited(track, epoch)
     }
 
+    /// Whether this node, as a late joiner, need not fetch the beginning of a young publication for other subscribers. That
+    /// is so if none is awaited and uplinks limit the mesh. The beginning would then delay everybody behind the same link.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_skip_beginning(&self, track: &TrackName, epoch: u64) -> bool {
+        self.are_members_listed(track)
+            && !self.is_awaited(track, epoch)
+            && self.table().iter_live().any(|row| row.uplink.is_some())
+    }
+
     /// Marks this node's publication of `track` as ended. Its objects are still served.
     pub fn end_publish(&mut self, now: Instant, track: &TrackName) {
         self.note_recent(track);

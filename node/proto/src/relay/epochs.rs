@@ -77,13 +77,15 @@ pub struct Epochs<L> {
     line: Option<L>,
     /// The publication that the tree follows, and when its age was reported. No other epoch gets a ring.
     following: Option<(Publication, Instant)>,
+    /// Whether a young publication is pulled from its beginning only for local subscribers, and not for future children.
+    skips_beginning: bool,
     places: BTreeMap<PlaceId, LocalSubscriber<L>>,
     next_place: u64,
 }
 
 impl<L> Default for Epochs<L> {
     fn default() -> Self {
-        Self { line: None, following: None, places: BTreeMap::new(), next_place: 0 }
+        Self { line: None, following: None, skips_beginning: false, places: BTreeMap::new(), next_place: 0 }
     }
 }
 
@@ -105,6 +107,12 @@ impl<L: Line> Epochs<L> {
     /// Records the publication that the tree now follows. The epoch may decrease if the previous epoch's origin is gone.
     pub const fn follow(&mut self, now: Instant, publication: Publication) {
         self.following = Some((publication, now));
+    }
+
+    /// Sets whether the next pull [may skip the beginning](crate::mesh::Mesh::may_skip_beginning) of a young publication.
+    #[doc(hidden)]
+    pub const fn set_skips_beginning(&mut self, skips: bool) {
+        self.skips_beginning = skips;
     }
 
     /// The age of the followed publication, if known.
@@ -154,11 +162,11 @@ impl<L: Line> Epochs<L> {
             // because a parent's seals are verified against the chunks that the same parent sent.
             return line.with(|track| Start::Id(track.ring().verified().id));
         }
-        let young = self.is_young(now);
+        let young = self.is_young(now) && !self.skips_beginning;
         let wanted = self.places.values().map(|place| match place.wants {
             // A subscriber that has read an earlier epoch gets the next epoch from its beginning.
             _ if young || !place.lines.is_empty() => Start::Oldest,
-            Start::Latest if self.joined_before_start(place) => Start::Oldest,
+            Start::Latest | Start::Newest if self.joined_before_start(place) => Start::Oldest,
             Start::Latest => Start::Stable,
             // Do not start at the requested id: it may be in the future, and other readers would have to wait for it.
             Start::Id(_) => Start::Oldest,
@@ -396,6 +404,20 @@ mod tests {
         epochs.follow(now, publication(1, YOUNG / 2));
         assert_eq!(epochs.start_of(now, 1), Start::Oldest);
         assert_eq!(epochs.start_of(now + YOUNG / 2, 1), Start::Stable);
+    }
+
+    #[test]
+    fn the_beginning_is_skipped_only_for_subscribers_that_came_after_it() {
+        let (base, age) = (Instant::now(), YOUNG / 2);
+        for (wants, late) in [(Start::Latest, Start::Stable), (Start::Newest, Start::Newest)] {
+            for (waited, start) in [(age / 2, late), (age * 2, Start::Oldest)] {
+                let mut epochs = Epochs::<Shared>::default();
+                epochs.join(base, wants, true);
+                epochs.follow(base + waited, publication(1, age));
+                epochs.set_skips_beginning(true);
+                assert_eq!(epochs.start_of(base + waited, 1), start);
+            }
+        }
     }
 
     /// A parent's ring of a publication: of ten objects it holds those from `oldest` on.

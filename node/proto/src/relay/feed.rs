@@ -103,6 +103,14 @@ impl Feed {
         self.splitter.set_lenders(lenders);
     }
 
+    /// The budget for the next [`Feed::fill`], if `usual` is the driver's. The start frame goes alone: in a batch it can take
+    /// seconds to cross a shared link, and the child would give up on this parent.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn batch_bytes(&self, usual: usize) -> usize {
+        if self.start.is_some() { 0 } else { usual }
+    }
+
     /// Passes the child's next frames to `send`, until `budget_bytes` is reached or none are left. The last frame or run may
     /// exceed the budget. If any frames were produced, call again after writing them.
     pub fn fill(&mut self, track: &mut Track, budget_bytes: usize, mut send: impl FnMut(Frame)) -> Filled {

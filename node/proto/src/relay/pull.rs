@@ -271,6 +271,14 @@ impl Acks {
         AckStep::Send(Frame::Ack(acked))
     }
 
+    /// The frame that tells a former parent to send no more objects, which would cross a narrow link a second time. The frame
+    /// repeats the last acknowledgement, so parents of earlier versions ignore it. A live track needs none: its child leaves at once.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn moved(&self) -> Option<Frame> {
+        self.last_acked.map(Frame::Ack)
+    }
+
     fn next_deadline(&self, now: Instant, track: &Track) -> Instant {
         match self.last_ack_at.filter(|_| track.is_hurried()) {
             // Only leaves use the full delay; otherwise each level of relays would add it again.

@@ -24,7 +24,7 @@ const DELAY_MARGIN: Duration = Duration::from_millis(20);
 /// Extra delay allowed per tree level. On busy links, objects and acknowledgements queue briefly at each level.
 const DELAY_PER_LEVEL: Duration = Duration::from_millis(6);
 /// The minimum delay is measured again only if the number of tree levels changes by this factor. On a long chain, that
-/// measurement takes seconds. And while a chain is rebuilt, its height counts the moving nodes twice.
+/// measurement takes seconds.
 const LEVELS_FACTOR: u8 = 2;
 /// In the steady phase, each round multiplies the window either by at least `GROWTH` or by at most `DECREASE`.
 const GROWTH: f64 = 1.125;
@@ -88,8 +88,8 @@ pub struct Window {
     period_start: Option<Instant>,
     /// The last known minimum delay, on this path or an earlier one.
     known_min_delay: Option<Duration>,
-    /// Time of the next probe.
-    probe_at: Option<Instant>,
+    /// Time of the last probe, or of the first round on this path that the window limited.
+    probed_at: Option<Instant>,
 }
 
 impl Window {
@@ -115,7 +115,7 @@ impl Window {
             min_delays: (Duration::MAX, Duration::MAX),
             period_start: None,
             known_min_delay: None,
-            probe_at: None,
+            probed_at: None,
         }
     }
 
@@ -148,13 +148,22 @@ impl Window {
         }
         self.links = links;
         self.levels = levels;
+        if self.measured_levels == 0 {
+            self.follow_levels();
+        }
+    }
+
+    /// Resets the minimum delay after a large change of levels. Only the end of a round counts: during a repair or a move the
+    /// height is wrong, and no round ends.
+    fn follow_levels(&mut self) {
+        let levels = self.levels;
         let (fewer, more) = (levels.min(self.measured_levels), levels.max(self.measured_levels));
         if fewer < more && fewer <= more / LEVELS_FACTOR {
             self.measured_levels = levels;
             (self.min_delays, self.period_start) = ((Duration::MAX, Duration::MAX), None);
             // A standing queue would be mistaken for the new path's minimum delay, and the window would grow on top of it.
             if self.was_limited {
-                self.probe_at = None;
+                self.probed_at = None;
                 self.probe_min_delay();
             } else if self.phase == Phase::Steady {
                 self.phase = Phase::SlowStart;
@@ -186,6 +195,7 @@ impl Window {
             let limited = std::mem::take(&mut self.limited);
             self.was_limited = limited && self.links;
             self.has_pace |= !limited;
+            self.follow_levels();
             // The mean lags behind a growing queue, which the newest sample already shows.
             let newest = now.saturating_duration_since(begun);
             let mean = self.delays.take_mean(newest);
@@ -228,9 +238,8 @@ impl Window {
             let room = allowed.div_duration_f64(delay);
             self.resize(if self.phase == Phase::SlowStart { room } else { room.sqrt() }.clamp(GROWTH, 2.0));
         }
-        let probe_at = *self.probe_at.get_or_insert(now + period);
-        if now >= probe_at {
-            self.probe_at = Some(now + period);
+        if now >= *self.probed_at.get_or_insert(now) + period {
+            self.probed_at = Some(now);
             self.probe_min_delay();
         }
     }
@@ -360,10 +369,23 @@ mod tests {
         window.set_way(true, 20);
         run(&mut window, start, 4, 2.5e6, way);
         let before = window.bytes();
-        [19, 20, 35, 22].into_iter().for_each(|levels| window.set_way(true, levels));
+        [19, 3, 45, 22].into_iter().for_each(|levels| window.set_way(true, levels));
+        window.follow_levels();
         assert_eq!(window.bytes(), before);
         window.set_way(true, 10);
+        window.follow_levels();
         assert!(window.bytes() < before, "half of the way has another least delay");
+    }
+
+    #[test]
+    fn a_star_that_becomes_a_long_chain_is_not_probed_at_the_pace_of_the_star() {
+        let (mut window, start) = (Window::new(MOST), Instant::now());
+        window.set_way(true, 1);
+        run(&mut window, start, 1, 0.5e6, Duration::from_millis(5));
+        window.known_min_delay = Some(Duration::from_millis(10));
+        window.set_way(true, 20);
+        let (used, _) = run(&mut window, start + Duration::from_secs(1), 22, 0.5e6, Duration::from_millis(800));
+        assert!(used > 0.97, "{used}");
     }
 
     #[test]

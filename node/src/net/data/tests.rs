@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use tokio_util::compat::TokioAsyncReadCompatExt;
 
 use super::*;
+use crate::relay::ring::{Position, Push};
 use crate::{
     net::{
         activity::Activity,
@@ -54,7 +55,7 @@ fn wanted(shared: &SharedTrack) -> Wanted {
 }
 
 /// A child pulls three objects of a reliable track; then its stream ends by `end`. Returns why the parent's
-/// end ended, and what counts as acknowledged of four objects. If it does not end, the fourth is published before.
+/// end ended, and what counts as acknowledged of four objects. The child gets the fourth from another parent.
 async fn fed(
     end: impl FnOnce(oneshot::Sender<Option<u64>>, &tokio::task::JoinHandle<DataError>),
 ) -> (DataError, u64, bool) {
@@ -69,7 +70,7 @@ async fn fed(
     let ((told, opened), (leave, left)) = (oneshot::channel(), oneshot::channel());
     let (config, wanted) = (TrackConfig::default(), wanted(&shared));
     let pulling = tokio::spawn(pull(
-        shared,
+        Arc::clone(&shared),
         config,
         wanted,
         down.compat(),
@@ -95,6 +96,12 @@ async fn fed(
     let waited = !feeding.is_finished();
     line.lock().publish(Instant::now(), b"object");
     line.announce(Instant::now());
+    for _ in 0..100 {
+        tokio::task::yield_now().await;
+    }
+    let (fourth, position) = (frame::chunks(3, b"object").next().expect("one"), Position { id: 3, chunk: 0 });
+    let pushed = shared.line().expect("is open").acking(|track| track.push(Instant::now(), 2, position, fourth));
+    assert_eq!(pushed, Push::Stored, "the former parent has not sent the object");
     let error = feeding.await.expect("ends");
     let acked = line.lock().acked();
     (error, acked, waited)

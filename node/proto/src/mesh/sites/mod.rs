@@ -16,7 +16,7 @@ use std::{
 
 use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
 use banyan_tree::{State, Tree};
-use survey::{Distance, Finding, MARGIN, Survey, indicates_queue};
+use survey::{Distance, Finding, MARGIN, Report, Survey, indicates_queue};
 use vote::Ballot;
 
 use super::{Mesh, Output, connector::Dial, extension::Extension};
@@ -37,6 +37,8 @@ const VOTE_INTERVAL: Duration = Duration::from_millis(100);
 /// A node that finds fewer near peers than this dials [`SURVEY_DIALS`] more peers for the next survey.
 const NEAR_MIN: usize = 2;
 const SURVEY_DIALS: usize = 4;
+/// A path whose queue is at most this long is *clear*. Bursts cause such a queue on a link that is not full.
+const CLEAR_QUEUE_MAX: Duration = Duration::from_millis(10);
 /// Maximum number of far peers that are remembered.
 const FAR_MAX: usize = 256;
 /// Maximum number of notices queued for [`Mesh::poll_notice`]. When the queue is full, the oldest is dropped.
@@ -289,12 +291,10 @@ impl Mesh {
     pub(super) fn on_echo(&mut self, now: Instant, from: PeerId, round: u32, hops: u8) {
         let current = self.sites.survey.as_ref().and_then(|(survey, _)| survey.floor());
         let recent = self.sites.last.as_ref().filter(|last| now < last.ended + SURVEY_PAUSE.0).map(|last| last.floor);
-        let beside = self.links.iter().filter(|(peer, _)| self.table().is_near(&from, peer));
-        let is_far = self.table().is_far(&self.me, &from);
-        let idle = is_far.then(|| beside.filter_map(|(_, link)| link.least_rtt()).min()).flatten();
+        let idle = self.table().is_far(&self.me, &from).then(|| self.idle_rtt_to_site_of(&from)).flatten();
         let [floor, idle] =
             [current.or(recent), idle].map(|time| time.map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)));
-        self.send_extension(from, Extension::Echoed(round, floor, idle));
+        self.send_extension(from, Extension::Echoed(round, floor, idle, self.has_clear_path(&from)));
         let Some(hops) = hops.min(SURVEY_HOPS_MAX).checked_sub(1) else { return };
         if !self.sites.may_join(now) {
             return;
@@ -307,11 +307,40 @@ impl Mesh {
         }
     }
 
-    pub(super) fn on_echoed(&mut self, now: Instant, from: PeerId, round: u32, times_us: [Option<u32>; 2]) {
+    /// Whether the survey in progress shows a path without a queue to a site other than that of the far `asker`.
+    fn has_clear_path(&self, asker: &PeerId) -> Option<bool> {
+        let table = self.table();
+        let (survey, _) = self.sites.survey.as_ref().filter(|_| table.is_far(&self.me, asker))?;
+        let third =
+            survey.delays_so_far().filter(|(peer, _)| table.is_far(&self.me, peer) && table.is_far(asker, peer));
+        let queues = third.filter_map(|(peer, delay)| Some(delay.saturating_sub(self.idle_rtt_to_site_of(peer)?)));
+        queues.min().map(|queue| queue <= CLEAR_QUEUE_MAX)
+    }
+
+    /// The least round-trip time that any link to the site of `peer` has had.
+    fn idle_rtt_to_site_of(&self, peer: &PeerId) -> Option<Duration> {
+        let beside = self.links.iter().filter(|(other, _)| self.table().is_near(peer, other));
+        beside.filter_map(|(_, link)| link.least_rtt()).min()
+    }
+
+    /// Whether, by the last survey, the site of `peer` meets a queue on its paths to all third sites.
+    pub(super) fn is_site_link_full(&self, peer: &PeerId) -> bool {
+        let findings = self.sites.last.iter().flat_map(|last| &last.findings);
+        let beside = findings.filter(|(other, _)| self.table().is_near(peer, other));
+        beside.filter_map(|(_, finding)| finding.has_clear_path).max() == Some(false)
+    }
+
+    pub(super) fn on_echoed(
+        &mut self,
+        now: Instant,
+        from: PeerId,
+        round: u32,
+        times_us: [Option<u32>; 2],
+        has_clear_path: Option<bool>,
+    ) {
         if let Some((survey, _)) = &mut self.sites.survey {
-            let [floor, idle] = times_us.map(|time| time.map(|us| Duration::from_micros(us.into())));
-            survey.on_answer(now, &from, round, floor);
-            survey.on_idle_rtt(&from, idle);
+            let [floor, idle_rtt] = times_us.map(|time| time.map(|us| Duration::from_micros(us.into())));
+            survey.on_answer(now, &from, round, Report { floor, idle_rtt, has_clear_path });
         }
     }
 

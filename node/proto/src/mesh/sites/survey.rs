@@ -58,8 +58,17 @@ pub(super) struct Survey {
 #[derive(Debug, Default)]
 struct Answers {
     rtts: [Option<Duration>; ROUNDS],
-    floor: Option<Duration>,
-    idle_rtt: Option<Duration>,
+    report: Report,
+}
+
+/// What a peer says about its own paths when it answers an echo.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Report {
+    pub(super) floor: Option<Duration>,
+    /// See [`Finding::idle_rtt`].
+    pub(super) idle_rtt: Option<Duration>,
+    /// See [`Finding::has_clear_path`].
+    pub(super) has_clear_path: Option<bool>,
 }
 
 /// How far away a peer is, according to one survey.
@@ -84,6 +93,8 @@ pub(super) struct Finding {
     pub(super) floor: Duration,
     /// The least round-trip time that the peer has ever had to this node's site, if the peer is in another.
     pub(super) idle_rtt: Option<Duration>,
+    /// Whether the peer has a path without a queue to a third site; `None` if it has measured no such path.
+    pub(super) has_clear_path: Option<bool>,
 }
 
 impl Survey {
@@ -118,17 +129,22 @@ impl Survey {
         Some((round, peers))
     }
 
-    pub(super) fn on_answer(&mut self, now: Instant, from: &PeerId, round: u32, floor: Option<Duration>) {
+    pub(super) fn on_answer(&mut self, now: Instant, from: &PeerId, round: u32, report: Report) {
         let round = round.wrapping_sub(self.first_round) as usize;
         if let Some((answers, sent)) = self.peers.get_mut(from).zip(self.sent.get(round)) {
             answers.rtts[round].get_or_insert(now.saturating_duration_since(*sent));
-            answers.floor = floor.or(answers.floor);
+            let (floor, has_clear_path) =
+                (report.floor.or(answers.report.floor), report.has_clear_path.or(answers.report.has_clear_path));
+            answers.report = Report { floor, has_clear_path, ..report };
         }
     }
 
-    /// Records the [`Finding::idle_rtt`] that came with an answer.
-    pub(super) fn on_idle_rtt(&mut self, from: &PeerId, idle_rtt: Option<Duration>) {
-        self.peers.entry(*from).and_modify(|answers| answers.idle_rtt = idle_rtt);
+    /// Each peer's median delay behind the quickest peer, in the rounds that it has answered.
+    pub(super) fn delays_so_far(&self) -> impl Iterator<Item = (&PeerId, Duration)> {
+        self.peers.iter().filter_map(|(peer, answers)| {
+            let delay = |round: usize| Some(answers.rtts[round]?.saturating_sub(self.least_rtt(round)?));
+            Some((peer, quantile((0..ROUNDS).filter_map(delay).collect(), 2)?))
+        })
     }
 
     /// This node's *floor*: the lower quartile of each round's least round-trip time.
@@ -138,7 +154,7 @@ impl Survey {
 
     /// The median of the least round-trip times that the peers have reported.
     pub(super) fn median_floor(&self) -> Option<Duration> {
-        quantile(self.peers.values().filter_map(|answers| answers.floor).collect(), 2)
+        quantile(self.peers.values().filter_map(|answers| answers.report.floor).collect(), 2)
     }
 
     fn least_rtt(&self, round: usize) -> Option<Duration> {
@@ -175,8 +191,9 @@ impl Survey {
         let own = self.floor().unwrap_or_default();
         let usual = self.median_floor().unwrap_or_default();
         let finding = |answers: &Answers| {
-            let (delay, floor) = quantile(self.delays(now, answers), 4).zip(answers.floor)?;
-            Some(Finding { distance: Distance::Unclear, delay, floor, idle_rtt: answers.idle_rtt })
+            let Report { floor, idle_rtt, has_clear_path } = answers.report;
+            let (delay, floor) = quantile(self.delays(now, answers), 4).zip(floor)?;
+            Some(Finding { distance: Distance::Unclear, delay, floor, idle_rtt, has_clear_path })
         };
         let mut findings: BTreeMap<PeerId, Finding> =
             self.peers.iter().filter_map(|(peer, answers)| Some((*peer, finding(answers)?))).collect();

@@ -51,7 +51,7 @@ impl Network {
         {
             for (host, other) in (0..count).flat_map(|host| others(host).map(move |other| (host, other))) {
                 let (rtt, floor) = (self.rtt(host, other), surveys[other].floor());
-                surveys[host].on_answer(now + rtt, &peer(other), round, floor);
+                surveys[host].on_answer(now + rtt, &peer(other), round, Report { floor, ..Report::default() });
             }
             now += Duration::from_millis(50);
         }
@@ -118,7 +118,7 @@ fn survey_together(
             answers.remove(&answer);
             now = at;
             let floor = surveys[other].floor();
-            surveys[host].on_answer(now, &peer(other), round, floor);
+            surveys[host].on_answer(now, &peer(other), round, Report { floor, ..Report::default() });
             continue;
         }
         now = now.max(due);
@@ -227,7 +227,12 @@ fn surveyed(rounds: usize, own: Duration, theirs: Duration, delays_ms: &[u64]) -
         let (round, _) =
             survey.next_round(now, &mut fastrand::Rng::with_seed(0)).expect("a survey has that many rounds");
         for (host, delay) in delays_ms.iter().enumerate() {
-            survey.on_answer(now + own + Duration::from_millis(*delay), &peer(host), round, Some(theirs));
+            survey.on_answer(
+                now + own + Duration::from_millis(*delay),
+                &peer(host),
+                round,
+                Report { floor: Some(theirs), ..Report::default() },
+            );
         }
         now += Duration::from_millis(50);
     }
@@ -255,7 +260,12 @@ fn a_queue_is_told_from_distance_by_the_least_round_trip_time_to_the_whole_site(
 fn a_node_that_joined_under_load_takes_the_idle_round_trip_time_from_its_peers() {
     let has_queue = |idle_ms| {
         let (mut survey, ended) = surveyed(6, QUIET, QUIET, &[0, 0, 20, 20, 20]);
-        survey.on_idle_rtt(&peer(3), Some(Duration::from_millis(idle_ms)));
+        survey.on_answer(
+            ended,
+            &peer(3),
+            0,
+            Report { idle_rtt: Some(Duration::from_millis(idle_ms)), ..Report::default() },
+        );
         let result = SurveyResult { ended, floor: QUIET, findings: survey.findings(ended) };
         result.has_queue(&peer(2), |other| *other == peer(3), |_| Some(Duration::from_millis(19)))
     };

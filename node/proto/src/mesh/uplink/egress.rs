@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, TrackName};
 use banyan_tree::Tree;
 
 use super::{Carried, Flow, Traffic, lag::LATE};
@@ -52,28 +52,31 @@ impl Egress {
 
 impl Mesh {
     /// The flows of unpaced tracks that have a backlog at this node.
-    pub(super) fn unpaced_backlogs<'a>(&self, traffic: &'a Traffic) -> impl Iterator<Item = &'a Flow> {
+    pub(super) fn unpaced_backlogs<'a>(&self, traffic: &'a Traffic) -> impl Iterator<Item = (&'a TrackName, &'a Flow)> {
         // While a chain is being rebuilt, children are expected to lag.
         let is_settled_and_unpaced = |tree: &Tree| tree.load().takes_all() && !tree.is_calling();
         let counts = move |carried: &&Carried| self.trees.get(&carried.track).is_some_and(is_settled_and_unpaced);
-        traffic.tracks.iter().filter(counts).flat_map(|carried| &carried.flows).filter(|flow| flow.behind >= LATE / 2)
+        let flows = |carried: &'a Carried| carried.flows.iter().map(|flow| (&carried.track, flow));
+        traffic.tracks.iter().filter(counts).flat_map(flows).filter(|(_, flow)| flow.behind >= LATE / 2)
     }
 
     /// Updates the egress limit from a traffic sample.
     pub(super) fn watch_egress(&mut self, now: Instant, traffic: &Traffic) {
-        let exits = self.unpaced_backlogs(traffic).filter(|flow| self.table().is_far(&self.me, &flow.child));
-        let exit = exits.max_by_key(|flow| flow.bytes);
+        let exits = self.unpaced_backlogs(traffic).filter(|(_, flow)| self.table().is_far(&self.me, &flow.child));
+        let exit = exits.max_by_key(|(_, flow)| flow.bytes);
         let before = self.uplink.egress.limit();
-        let rate = self.uplink.egress.measure(now, exit.map(|flow| flow.bytes));
-        if let Some(rate) = rate.filter(|_| exit.is_some_and(|flow| self.queues_to_third_sites(&flow.child))) {
-            self.uplink.egress.confirm(now, rate.saturating_add(self.paced_transit()));
+        let rate = self.uplink.egress.measure(now, exit.map(|(_, flow)| flow.bytes));
+        if let Some((rate, (track, flow))) = rate.zip(exit)
+            && self.queues_to_third_sites(&flow.child)
+        {
+            self.uplink.egress.confirm(now, rate.saturating_add(self.transit(now, track)));
         }
         self.row_changed |= self.uplink.egress.limit() != before;
     }
 
-    /// Bytes a second of paced tracks that leave this site, by the rows, and could take another way. One copy of each of the
+    /// Bytes a second of tracks other than `measured` that leave this site, by the rows, and could take another way. One copy of each of the
     /// site's own publications cannot.
-    fn paced_transit(&self) -> u64 {
+    fn transit(&self, now: Instant, measured: &TrackName) -> u64 {
         let table = self.table();
         let is_inside = |peer: &PeerId| !table.is_far(&self.me, peer);
         let transit = |tree: &Tree| {
@@ -81,9 +84,15 @@ impl Mesh {
             let copies =
                 outside.filter_map(|row| row.tracks.get(tree.track())?.parent).filter(is_inside).count() as u64;
             let is_own = tree.source().is_some_and(|source| is_inside(&source.origin));
-            tree.load().rate.saturating_mul(copies.saturating_sub(is_own.into()))
+            let seen = || self.uplink.gauge.pace(tree.track()).map_or(0, |pace| pace.rate(now));
+            let rate = if tree.load().takes_all() { seen() } else { tree.load().rate };
+            rate.saturating_mul(copies.saturating_sub(is_own.into()))
         };
-        self.trees.values().filter(|tree| !tree.load().is_light()).map(transit).fold(0, u64::saturating_add)
+        self.trees
+            .values()
+            .filter(|tree| tree.track() != measured && !tree.load().is_light())
+            .map(transit)
+            .fold(0, u64::saturating_add)
     }
 
     /// Whether the paths to the sites other than that of `child` have a queue too. These paths share only this site's link, so
@@ -99,7 +108,8 @@ impl Mesh {
             *votes.entry(table.site(peer)).or_default() += if queues { 1 } else { -1 };
         }
         let most_queue = 4 * votes.values().filter(|vote| **vote > 0).count() > 3 * votes.len();
-        !third.is_empty() && (most_queue || self.is_alone_in_site(&self.me))
+        // If the link of the child's site is full too, no other order of the sites is faster.
+        !third.is_empty() && !self.is_site_link_full(child) && (most_queue || self.is_alone_in_site(&self.me))
     }
 }
 

@@ -188,7 +188,11 @@ impl Prober {
 
     fn note(&mut self, now: Instant, outcome: Outcome) {
         match outcome {
-            Outcome::Rate(0) => self.next_capacity_probe = Some(now + PAUSE.1),
+            // The first failure may be due to a passing queue.
+            Outcome::Rate(0) => {
+                let pause = if self.next_capacity_probe.is_none() { PAUSE.0 / 2 } else { PAUSE.1 };
+                self.next_capacity_probe = Some(now + pause);
+            }
             Outcome::Rate(_) => {}
             Outcome::Room | Outcome::Full(_) => {
                 self.room = Some((now + self.pause.wait(), outcome == Outcome::Room));

@@ -10,6 +10,7 @@ mod bounds;
 mod deferred;
 mod ends;
 mod marks;
+mod moves;
 mod runs;
 mod sealed;
 mod slow_links;

@@ -60,6 +60,16 @@ impl Default for TrackConfig {
     }
 }
 
+impl TrackConfig {
+    /// How long a child that has moved keeps the stream from its former parent open without acknowledging anything new. Giving
+    /// up freezes the child's claim for [`Self::hold`], so the child first outlasts the claim of a lost node in its own subtree.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn parting_timeout(&self) -> Duration {
+        self.hold.saturating_mul(2)
+    }
+}
+
 /// A change of the parent that delivers the objects. Used to measure how long a repair interrupted the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Switch {

@@ -113,6 +113,14 @@ impl Track {
         self.update_retention(self.acked());
     }
 
+    /// Whether this node publishes a reliable track, and some reader has not acknowledged the first object. Such a child may
+    /// yet need another parent, so it is [awaited](Track::set_awaited) like a subscriber without one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_first_ack(&self) -> bool {
+        self.origin && self.mode == Mode::Reliable && self.acked() == 0 && self.newest() > 0
+    }
+
     /// How long after the publication's start this node may [await](Track::set_awaited) subscribers. The origin of a reliable
     /// track waits as long as it would for an orphan. Its announced stable mark makes the relays wait just as long.
     #[doc(hidden)]

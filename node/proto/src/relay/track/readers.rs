@@ -82,6 +82,10 @@ pub(super) struct Reader {
     /// The highest acknowledgement received. A child that moves here may acknowledge objects that it got from its former
     /// parent. Those objects count as acknowledged only once the cursor has passed them.
     highest_ack: u64,
+    /// The id in the child's last `Ack` frame.
+    last_ack: Option<u64>,
+    /// Whether the child has a new parent. It gets no more objects from this node, but keeps its claim until it leaves.
+    has_moved: bool,
     /// Whether `acked` grew during a read since the last timeout check.
     advanced_in_read: bool,
     /// Time at which `acked` last grew, or the reader had nothing left to consume.
@@ -122,9 +126,19 @@ impl Reader {
         !self.cut_off && !self.lapsed
     }
 
-    /// Raises `acked` to the lower of `highest_ack` and the cursor. Returns whether it grew.
+    /// Whether the reader has moved to another parent, and nothing more is sent to it.
+    const fn is_parked(&self) -> bool {
+        self.has_moved && self.is_at_boundary()
+    }
+
+    /// The id from which this node must still send objects to the reader.
+    fn unsent(&self) -> u64 {
+        if self.is_parked() { u64::MAX } else { self.cursor.id() }
+    }
+
+    /// Raises `acked` to `highest_ack`, as far as no such objects are unsent. Returns whether it grew.
     fn advance_acked(&mut self) -> bool {
-        let acked = self.highest_ack.min(self.cursor.id());
+        let acked = self.highest_ack.min(self.unsent());
         let grew = acked > self.acked;
         self.acked = self.acked.max(acked);
         grew
@@ -211,6 +225,8 @@ impl Track {
             opened: now,
             acked,
             highest_ack: acked,
+            last_ack: None,
+            has_moved: false,
             advanced_in_read: false,
             progress_at: now,
             cut_off: false,
@@ -337,7 +353,7 @@ impl Track {
     pub(crate) fn release_ancestors(&mut self, now: Instant, ancestors: &[PeerId]) -> bool {
         let is_above = |owner: &Option<Owner>| owner.is_some_and(|(peer, _)| ancestors.contains(&peer));
         let above = self.readers.iter().filter(|(_, reader)| is_above(&reader.owner));
-        let sent: Vec<(ReaderId, u64)> = above.map(|(name, reader)| (*name, reader.cursor.id())).collect();
+        let sent: Vec<(ReaderId, u64)> = above.map(|(name, reader)| (*name, reader.unsent())).collect();
         if sent.is_empty() && !self.lost_claims.iter().any(|hold| is_above(&hold.owner)) {
             return false;
         }
@@ -383,7 +399,7 @@ impl Track {
         if let Some(chunk) = reader.queued_chunks.pop_front() {
             return Read::Frame(Frame::Chunk(chunk));
         }
-        if reader.must_ack_first() {
+        if reader.must_ack_first() || reader.is_parked() {
             return Read::Wait;
         }
         if self.mode == Mode::Live && !self.marks.is_empty() && self.ring.has_lost(&reader.cursor) {
@@ -440,6 +456,16 @@ impl Track {
         }
     }
 
+    /// Handles a child's `Ack` frame. On a reliable track a repeated id says that the child
+    /// [has moved](crate::relay::pull::Acks::moved).
+    #[doc(hidden)]
+    pub fn on_ack_frame(&mut self, now: Instant, name: ReaderId, id: u64) {
+        if let Some(reader) = self.readers.get_mut(&name).filter(|_| self.mode == Mode::Reliable) {
+            reader.has_moved |= reader.last_ack.replace(id) == Some(id);
+        }
+        self.ack(now, name, id);
+    }
+
     /// Whether the reader is a child on a slow link that must acknowledge before it gets more. Only on a live track.
     #[doc(hidden)]
     #[must_use]
@@ -472,7 +498,7 @@ impl Track {
     /// Whether every reader has read all stored objects.
     #[must_use]
     pub fn is_read(&self) -> bool {
-        self.readers.values().all(|reader| reader.cut_off || reader.cursor.id() >= self.ring.newest())
+        self.readers.values().all(|reader| reader.cut_off || reader.unsent() >= self.ring.newest())
     }
 
     /// The id to acknowledge to the parent: all readers here have consumed the objects below it.
@@ -486,7 +512,8 @@ impl Track {
     /// The time for which a reader's next entry has been waiting.
     #[must_use]
     pub fn behind(&self, now: Instant, name: ReaderId) -> Duration {
-        let since = self.readers.get(&name).and_then(|reader| self.ring.waits_since(&reader.cursor));
+        let reader = self.readers.get(&name).filter(|reader| !reader.is_parked());
+        let since = reader.and_then(|reader| self.ring.waits_since(&reader.cursor));
         since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 

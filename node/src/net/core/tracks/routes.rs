@@ -112,7 +112,11 @@ impl Core {
         let Publication { epoch, origin, .. } = publication;
         let ended = self.mesh.table().live(&origin).and_then(|row| row.tracks.get(&track));
         let ended = ended.is_some_and(|entry| entry.role == Role::Ended && entry.epoch == epoch);
-        self.local_track(&track).shared.lock().epochs.follow(Instant::now(), epochs::Publication { epoch, age, ended });
+        let skips_beginning = self.mesh.may_skip_beginning(&track, epoch);
+        let mut state = self.local_track(&track).shared.lock();
+        state.epochs.follow(Instant::now(), epochs::Publication { epoch, age, ended });
+        state.epochs.set_skips_beginning(skips_beginning);
+        drop(state);
         // Use the link's connection only if the parent can move the stream off it later. A parent of version 0.1.0 cannot.
         let on_link = self.mesh.is_light_in_crowd(&track) && self.mesh.table().extension(&parent).is_some();
         self.spawn_pull(&track, (parent, ticket), publication, on_link);

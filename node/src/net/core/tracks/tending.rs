@@ -142,7 +142,9 @@ impl Core {
             if state.is_awaited() {
                 let awaited = match age {
                     Some(age) if age < state.await_max() => {
-                        age < GOSSIP_DELAY + self.mesh.crowd_delay() || self.mesh.is_awaited(track, line.epoch)
+                        age < GOSSIP_DELAY + self.mesh.crowd_delay()
+                            || state.awaits_first_ack()
+                            || self.mesh.is_awaited(track, line.epoch)
                     }
                     _ => false,
                 };
