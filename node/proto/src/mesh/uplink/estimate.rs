@@ -52,6 +52,8 @@ pub(super) struct Capacity {
     inherited: u64,
     /// Whether this node learned its site after the estimate was made. The estimate may then be that of a link between sites.
     is_outdated: bool,
+    /// The time of the first estimate that was [tempered](Self::temper).
+    tempered: Option<Instant>,
 }
 
 impl Default for Capacity {
@@ -63,6 +65,7 @@ impl Default for Capacity {
             retry: Backoff::new(REPROBE_BACKOFF),
             inherited: 0,
             is_outdated: false,
+            tempered: None,
         }
     }
 }
@@ -108,6 +111,13 @@ impl Capacity {
     /// Replaces the rate of a rough estimate, without new evidence about this uplink.
     pub(super) fn adjust(&mut self, rate: u64) {
         self.estimate = self.estimate.map(|estimate| Estimate { rate, ..estimate });
+    }
+
+    /// Lowers the estimate to `rate`, unless an earlier one was lowered. A second probe that measures as much is believed.
+    pub(super) fn temper(&mut self, rate: u64) {
+        if self.estimate.is_some_and(|known| rate < known.rate && *self.tempered.get_or_insert(known.at) == known.at) {
+            self.adjust(rate);
+        }
     }
 
     /// Makes the estimate due for a probe: this node has learned of a narrow link beyond its own.

@@ -63,6 +63,9 @@ impl Mesh {
         peers.sort_by_cached_key(|peer| {
             (self.seems_far(peer), is_slow(peer), is_distant(peer), family.contains(peer), *peer < self.me)
         });
+        if peers.first().is_some_and(|peer| !is_slow(peer)) {
+            peers.retain(|peer| !is_slow(peer));
+        }
         let rtt = peers.iter().filter_map(|peer| self.least_rtt(peer)).min().unwrap_or_default();
         let purpose = if rtt > GENTLE_QUEUE_MAX {
             // Lanes of different lengths would stretch the time of the answers.
@@ -131,18 +134,23 @@ impl Mesh {
         }
     }
 
-    /// Corrects a recently probed uplink estimate, using the other nodes' estimates. Applies only if a track needs more than
-    /// a quarter of the estimate: a probe is too imprecise for such a track.
+    /// Corrects a recently probed uplink estimate, using the other nodes' estimates. A probe is too imprecise for tracks
+    /// of which only a few children fit.
     pub(super) fn compare_estimate(&mut self, now: Instant) {
         let estimate = self.uplink.capacity.estimate();
         let Some(own) = estimate.filter(|own| own.source == Source::Probed && now < own.at + COMPARED_FOR) else {
             return;
         };
-        let rate = self.trees.values().map(|tree| tree.load().rate).max().unwrap_or(0);
-        if own.rate / 4 < rate {
-            let corrected = shape::corrected(own.rate, shape::usual_uplink(self.table().iter_live()), rate);
-            self.uplink.capacity.adjust(corrected);
-            self.row_changed |= corrected != own.rate;
+        let rates = || self.trees.values().map(|tree| tree.load().rate);
+        let heaviest = rates().max().unwrap_or(0);
+        if own.rate / 4 < heaviest {
+            let usual = shape::usual_uplink(self.table().iter_live());
+            self.uplink.capacity.adjust(shape::corrected(own.rate, usual, heaviest));
+        } else {
+            let median = || shape::uplink_quartile(self.table().iter_live(), 2);
+            let tempered = shape::tempered(own.rate, median, rates().fold(0, u64::saturating_add));
+            self.uplink.capacity.temper(tempered);
         }
+        self.row_changed |= self.uplink() != Some(own.rate);
     }
 }
