@@ -178,6 +178,7 @@ impl Tree {
             fresh: opening.fresh,
             silent: false,
             shed: None,
+            redirects: 0,
         });
         self.upstream.last_depth = Some(depth);
         self.upstream.reported_height = attempt.reported_height;

@@ -30,9 +30,12 @@ impl Tree {
 
     /// Starts an optional search in the site of `to`, unless another search is running.
     pub(super) fn on_redirect(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, to: PeerId) {
-        if self.parent() == Some(from) && self.upstream.attempt.is_none() && self.may_seek() {
+        let Some(parent) = self.upstream.parent.as_mut().filter(|parent| parent.peer == from) else { return };
+        parent.redirects = parent.redirects.saturating_add(1);
+        let tries = parent.redirects;
+        if self.upstream.attempt.is_none() && self.may_seek() {
             let mut attempt = self.new_attempt(now, MoveReason::Shed, u8::MAX, vec![to]);
-            attempt.redirected_to = Some(to);
+            (attempt.redirected_to, attempt.accepts_gap) = (Some(to), self.gives_up_backlog(tries));
             self.upstream.attempt = Some(attempt);
             self.try_next_candidate(now, cx);
         }

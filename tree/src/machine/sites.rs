@@ -38,8 +38,8 @@ const REFERRAL_LIFETIME: Duration = Duration::from_secs(10);
 const REFERRALS_MAX: usize = 256;
 /// Backoff of a *surplus entry* (its site has a better entry) between tries to move below a near peer: (first, longest).
 const MERGE_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(16));
-/// Tries of a surplus entry to move without a gap. A new entry holds the needed objects by then, unless this node lags.
-const GAPLESS_MERGES: u32 = 2;
+/// Tries of an entry to move without a gap. A new entry holds the needed objects by then, unless this node lags.
+const GAPLESS_TRIES: u32 = 2;
 /// How long a surplus entry in a chain waits for the origin to reorder the chain. That saves each entry its own move.
 const MERGE_DELAY_IN_CHAIN: Duration = Duration::from_secs(1);
 
@@ -191,10 +191,15 @@ impl Tree {
         self.sites.merge.is_some()
     }
 
-    /// Whether this surplus entry of a live track gives up its backlog to move. Behind a full link it may lag by more than any
-    /// ring holds, and its own copy keeps that link full.
+    /// Whether this surplus entry gives up its backlog to move.
     pub(super) fn must_merge(&self) -> bool {
-        !self.is_reliable && !self.load.takes_all() && self.sites.merge.is_some_and(|(_, tries)| tries > GAPLESS_MERGES)
+        self.sites.merge.is_some_and(|(_, tries)| self.gives_up_backlog(tries))
+    }
+
+    /// Whether this node accepts a gap after so many `tries` to relieve a link. Only on a live track: behind a full link the
+    /// node may lag by more than any ring holds, and its own copy keeps that link full.
+    pub(super) fn gives_up_backlog(&self, tries: u32) -> bool {
+        !self.is_reliable && !self.load.takes_all() && tries > GAPLESS_TRIES
     }
 
     /// The site that the new parent of an optional move must be in, if any.

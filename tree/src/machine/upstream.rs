@@ -58,6 +58,8 @@ pub(super) struct Parent {
     pub(super) silent: bool,
     /// The peers that the parent named when it shed this node.
     pub(super) shed: Option<Vec<PeerId>>,
+    /// The number of [redirects](super::redirect) from this parent.
+    pub(super) redirects: u32,
 }
 
 /// The reason why a peer is excluded for a while.

@@ -174,3 +174,20 @@ fn behind_a_full_link_a_far_peer_is_tried_only_after_a_long_pause() {
     });
     assert!(asked_after.is_some_and(|tenths| tenths > 50), "{asked_after:?}");
 }
+
+#[test]
+fn a_child_that_is_redirected_again_and_again_gives_up_its_backlog_only_on_a_live_track() {
+    for is_reliable in [false, true] {
+        let mut solo = redirected_to_the_west();
+        solo.tree.set_reliable(is_reliable);
+        let needs = [(); 3].map(|()| {
+            let (_, _, need, _) = solo.asked(peer(20)).expect("each redirect is tried");
+            solo.refused_by(peer(20), RefuseReason::Behind, &[]);
+            solo.pass_attached(Config::default().refused_for);
+            solo.outputs.clear();
+            solo.message(SOURCE.origin, Message::Shed { try_instead: vec![peer(20), SOURCE.origin] });
+            need
+        });
+        assert_eq!(needs, [Some(7), Some(7), is_reliable.then_some(7)]);
+    }
+}

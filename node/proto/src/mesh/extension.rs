@@ -91,7 +91,7 @@ impl Mesh {
             Extension::History(_) => {}
             Extension::Echo(round, hops) => self.on_echo(now, from, round, hops),
             Extension::Echoed(round, floor_us, idle_us, is_clear) => {
-                self.on_echoed(now, from, round, [floor_us, idle_us], is_clear)
+                self.on_echoed(now, from, round, [floor_us, idle_us], is_clear);
             }
             Extension::Narrow(track, ends, carries) => self.on_narrow_link(now, from, track, ends, carries),
         }

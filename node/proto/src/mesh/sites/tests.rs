@@ -273,6 +273,17 @@ fn a_node_that_joined_under_load_takes_the_idle_round_trip_time_from_its_peers()
 }
 
 #[test]
+fn a_clear_path_is_remembered_after_the_peer_has_ended_its_own_survey() {
+    let (mut survey, ended) = surveyed(6, QUIET, QUIET, &[0, 0, 20, 30]);
+    for has_clear_path in [Some(true), Some(false), None] {
+        survey.on_answer(ended, &peer(3), 0, Report { has_clear_path, ..Report::default() });
+    }
+    let paths: Vec<_> = survey.findings(ended).values().map(|finding| finding.has_clear_path).collect();
+    assert_eq!(paths, [None, None, None, Some(false)]);
+    assert!(survey.delays_so_far().map(|(_, delay)| delay.as_millis()).eq([0, 0, 20, 30]));
+}
+
+#[test]
 fn only_the_second_survey_in_a_row_makes_all_neighbours_far() {
     // Hosts 0 to 2 are in this node's site.
     let far_after = |surveys: &[[u64; 6]]| {

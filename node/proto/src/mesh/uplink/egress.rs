@@ -74,8 +74,8 @@ impl Mesh {
         self.row_changed |= self.uplink.egress.limit() != before;
     }
 
-    /// Bytes a second of tracks other than `measured` that leave this site, by the rows, and could take another way. One copy of each of the
-    /// site's own publications cannot.
+    /// Bytes a second of tracks other than `measured` that leave this site, by the rows, and could take another way.
+    /// One copy of each of the site's own publications cannot.
     fn transit(&self, now: Instant, measured: &TrackName) -> u64 {
         let table = self.table();
         let is_inside = |peer: &PeerId| !table.is_far(&self.me, peer);

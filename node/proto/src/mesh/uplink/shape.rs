@@ -22,7 +22,7 @@ pub(super) fn uplink_quartile<'a>(rows: impl Iterator<Item = &'a Row>, nth: usiz
 }
 
 /// Lowers a `probed` estimate towards the mesh's `median`, as far as [`ENOUGH_CHILDREN`] of all tracks, together of `rate`, still
-/// fit. A busy processor bunches the answers of a short train, which then measures up to twice the link. One child too many makes
+/// fit. On a slow link a train is short, and can measure twice the link if processors are busy. One child too many makes
 /// a subtree lag for seconds.
 pub(super) fn tempered(probed: u64, median: impl FnOnce() -> Option<u64>, rate: u64) -> u64 {
     let enough = (ENOUGH_CHILDREN * rate as f64 / SHARE) as u64;
