@@ -93,8 +93,7 @@ impl World {
                 None if std::mem::replace(&mut pulling.told_lenders, lenders) == lenders => return Some(()),
                 None => (pulling.conn, Frame::Lenders(lenders)),
             };
-            let size = frame.wire_bytes();
-            self.transmit(conn, 1, Packet::Ack(frame), size);
+            self.send_upstream(conn, frame);
         }
     }
 }

@@ -7,11 +7,7 @@ use banyan_node::relay::{
 };
 
 use super::Line;
-use crate::{
-    conn::{ConnId, Packet},
-    queue::Nanos,
-    world::World,
-};
+use crate::{conn::ConnId, queue::Nanos, world::World};
 
 #[derive(Debug)]
 pub(super) struct Parting {
@@ -47,8 +43,7 @@ impl World {
             };
             if let Some(frame) = frame {
                 parting.deadline = self.now + patience();
-                let size = frame.wire_bytes();
-                self.transmit(parting.conn, 1, Packet::Ack(frame), size);
+                self.send_upstream(parting.conn, frame);
             }
             if is_settled || self.now >= parting.deadline {
                 self.close_end(parting.conn, host);

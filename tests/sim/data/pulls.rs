@@ -101,8 +101,7 @@ impl World {
         let moved = pulling.acks.moved();
         local.partings.push(Parting::new(now, pulling.conn, line, pulling.acks, until));
         if let Some(frame) = moved {
-            let size = frame.wire_bytes();
-            self.transmit(pulling.conn, 1, Packet::Ack(frame), size);
+            self.send_upstream(pulling.conn, frame);
         }
         pulling.loans.into_values().for_each(|conn| self.close_end(conn, host));
         self.poll_partings(host, track);
@@ -237,11 +236,16 @@ impl World {
                 }
                 AckStep::Send(frame) => {
                     pulling.ack_due = None;
-                    let size = frame.wire_bytes();
-                    self.transmit(conn, 1, Packet::Ack(frame), size);
+                    self.send_upstream(conn, frame);
                 }
             }
         }
+    }
+
+    /// Sends a frame to the parent or the lender of a stream.
+    pub(super) fn send_upstream(&mut self, conn: ConnId, frame: Frame) {
+        let size = frame.wire_bytes();
+        self.transmit(conn, 1, Packet::Ack(frame), size);
     }
 
     pub(crate) fn send_ack(&mut self, host: u32, conn: ConnId) {

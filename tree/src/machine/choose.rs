@@ -126,12 +126,12 @@ impl Tree {
         let Some(attempt) = self.upstream.attempt.as_mut() else {
             return;
         };
-        if attempt.reason == MoveReason::MovedUp || attempt.redirected_to.is_some() {
-            self.upstream.attempt = None;
-            return;
-        }
         if attempt.reason == MoveReason::Withheld {
             return self.abandon_trial(now, cx);
+        }
+        if attempt.is_optional() {
+            self.upstream.attempt = None;
+            return;
         }
         let full = backoff((first, longest), self.upstream.failures);
         // Table changes end a wait early, so even a recent search may have failed many times.

@@ -159,8 +159,7 @@ impl Mesh {
 
     fn reason_to_list(&self, track: &TrackName, key: TrackKey, tree: &Tree, legacy: &Legacy<'_>) -> Option<Reason> {
         let (table, listed) = (self.table(), self.budget.listed.get(track).copied());
-        let is_called = |source: Source| table.extension(&source.origin).is_some_and(|of| of.calls_roll(key));
-        if legacy.takes_part_in(track) || tree.source().is_some_and(is_called) {
+        if legacy.takes_part_in(track) || self.is_roll_called(key, tree) {
             return Some(Reason::Demanded);
         }
         if tree.is_entry(table) {
@@ -220,8 +219,13 @@ impl Mesh {
 
     /// Whether the rows list all members of `track`: no row is sparse, or the origin has made a roll call.
     pub(super) fn are_members_listed(&self, track: &TrackName) -> bool {
-        let origin = self.trees.get(track).and_then(Tree::source).and_then(|of| self.table().extension(&of.origin));
-        self.table().sparse_len() == 0 || origin.is_some_and(|origin| origin.calls_roll(TrackKey::of(track)))
+        self.table().sparse_len() == 0
+            || self.trees.get(track).is_some_and(|tree| self.is_roll_called(TrackKey::of(track), tree))
+    }
+
+    /// Whether the origin of `tree` asks all members to list the track with `key`.
+    fn is_roll_called(&self, key: TrackKey, tree: &Tree) -> bool {
+        tree.source().and_then(|source| self.table().extension(&source.origin)).is_some_and(|of| of.calls_roll(key))
     }
 
     /// Asks all members of `track`, which this node publishes, to list it in their rows. Returns whether the wait is over.

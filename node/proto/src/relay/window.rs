@@ -369,6 +369,11 @@ mod tests {
         window.set_way(true, 20);
         run(&mut window, start, 4, 2.5e6, way);
         let before = window.bytes();
+        for levels in [19, 20, 35, 22] {
+            window.set_way(true, levels);
+            window.follow_levels();
+        }
+        // Heights within a round do not count.
         [19, 3, 45, 22].into_iter().for_each(|levels| window.set_way(true, levels));
         window.follow_levels();
         assert_eq!(window.bytes(), before);

@@ -61,7 +61,7 @@ struct Answers {
     report: Report,
 }
 
-/// What a peer says about its own paths when it answers an echo.
+/// A peer's measurements of its own paths, sent with each answer to an echo.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Report {
     pub(super) floor: Option<Duration>,
@@ -141,8 +141,9 @@ impl Survey {
 
     /// Each peer's median delay behind the quickest peer, in the rounds that it has answered.
     pub(super) fn delays_so_far(&self) -> impl Iterator<Item = (&PeerId, Duration)> {
-        self.peers.iter().filter_map(|(peer, answers)| {
-            let delay = |round: usize| Some(answers.rtts[round]?.saturating_sub(self.least_rtt(round)?));
+        let least: [_; ROUNDS] = std::array::from_fn(|round| self.least_rtt(round));
+        self.peers.iter().filter_map(move |(peer, answers)| {
+            let delay = |round: usize| Some(answers.rtts[round]?.saturating_sub(least[round]?));
             Some((peer, quantile((0..ROUNDS).filter_map(delay).collect(), 2)?))
         })
     }

@@ -84,7 +84,7 @@ impl Mesh {
             let copies =
                 outside.filter_map(|row| row.tracks.get(tree.track())?.parent).filter(is_inside).count() as u64;
             let is_own = tree.source().is_some_and(|source| is_inside(&source.origin));
-            let seen = || self.uplink.gauge.pace(tree.track()).map_or(0, |pace| pace.rate(now));
+            let seen = || self.uplink.gauge.rate_of(now, tree.track());
             let rate = if tree.load().takes_all() { seen() } else { tree.load().rate };
             rate.saturating_mul(copies.saturating_sub(is_own.into()))
         };

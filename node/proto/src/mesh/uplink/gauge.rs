@@ -163,6 +163,11 @@ impl Gauge {
         self.paces.get(track)
     }
 
+    /// Bytes a second at which `track` arrives at this node; 0 if that is unknown.
+    pub(super) fn rate_of(&self, now: Instant, track: &TrackName) -> u64 {
+        self.pace(track).map_or(0, |pace| pace.rate(now))
+    }
+
     /// Records a sample. `need` gives a track's bytes a second; `None` for an unpaced track, whose children always lag.
     pub(super) fn note(
         &mut self,

@@ -241,7 +241,7 @@ impl Mesh {
                 && (!carried.held.is_zero() || carried.flows.iter().any(|flow| flow.behind >= lag::LATE))
         };
         let is_heavy = |track: &TrackName| {
-            let seen = || self.uplink.gauge.pace(track).map_or(0, |pace| pace.rate(now));
+            let seen = || self.uplink.gauge.rate_of(now, track);
             load(track).is_some_and(|load| !load.is_light() || seen() >= LIGHT_BYTES_PER_S)
         };
         if traffic.tracks.iter().any(has_unpaced_backlog) || self.uplink.gauge.is_any_child_behind(is_heavy) {
@@ -425,7 +425,7 @@ impl Mesh {
         let load = tree.load();
         let terms = tree.source().map(|source| self.terms_of(track, source));
         // A parent of version 0.1.0 does not report the rate, so measure it here.
-        let seen = || self.uplink.gauge.pace(track).map_or(0, |pace| pace.rate(now));
+        let seen = || self.uplink.gauge.rate_of(now, track);
         Use {
             rate: if load.takes_all() { 0 } else { Some(load.rate).filter(|rate| *rate > 0).unwrap_or_else(seen) },
             unpaced: if load.takes_all() { seen().saturating_mul(tree.staying().into()) } else { 0 },

@@ -112,7 +112,8 @@ impl Core {
         let Publication { epoch, origin, .. } = publication;
         let ended = self.mesh.table().live(&origin).and_then(|row| row.tracks.get(&track));
         let ended = ended.is_some_and(|entry| entry.role == Role::Ended && entry.epoch == epoch);
-        let skips_beginning = self.mesh.may_skip_beginning(&track, epoch);
+        // `may_skip_beginning` reads the whole table, and matters only for a young publication.
+        let skips_beginning = age.is_some_and(|age| age < epochs::YOUNG) && self.mesh.may_skip_beginning(&track, epoch);
         let mut state = self.local_track(&track).shared.lock();
         state.epochs.follow(Instant::now(), epochs::Publication { epoch, age, ended });
         state.epochs.set_skips_beginning(skips_beginning);
