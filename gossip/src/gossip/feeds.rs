@@ -54,6 +54,11 @@ impl Gossip {
         if self.push.has_chosen_feeds() && is_second_way() { 1 } else { self.feeds() }
     }
 
+    /// Whether `peer` is far, and neither end feeds the other. Only the periodic comparison of tables uses such a link.
+    pub(super) fn is_spare_far_link(&self, peer: &PeerId) -> bool {
+        self.push.has_chosen_feeds() && self.table.is_far(&self.me, peer) && self.push.is_pruned_both_ways(peer)
+    }
+
     pub(super) fn graft(&mut self, peer: PeerId) {
         self.push.graft(&peer);
         self.send(peer, Message::Graft);

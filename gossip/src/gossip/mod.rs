@@ -328,7 +328,9 @@ impl Gossip {
             if !self.push.is_linked(&peer) {
                 continue;
             }
-            if self.may_compare(now) {
+            if self.is_spare_far_link(&peer) {
+                self.resend_events(now, peer);
+            } else if self.may_compare(now) {
                 let message = self.shared(now).root();
                 self.send(peer, message);
                 self.resend_events(now, peer);

@@ -196,6 +196,10 @@ impl Push {
         self.links.values().filter(|link| link.pruned.is_none()).count()
     }
 
+    pub(super) fn is_pruned_both_ways(&self, peer: &PeerId) -> bool {
+        self.links.get(peer).is_some_and(|link| link.silenced && link.pruned.is_some())
+    }
+
     /// Marks the link to `peer` as pruned by this node.
     pub(super) fn prune(&mut self, now: Instant, peer: &PeerId) {
         if let Some(link) = self.links.get_mut(peer) {

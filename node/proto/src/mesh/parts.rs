@@ -286,7 +286,15 @@ impl Mesh {
         }
         let is_new_row = link.query_inputs.replace(stamp).is_some_and(|before| before.0 != stamp.0);
         let is_below = |tree: &Tree| tree.root_path().first() == Some(&peer);
-        let offers = |tree: &Tree| if is_below(tree) { Offers::None } else { tree.offers() };
+        // A node with a near parent looks for backups in its own site.
+        let stays_near = |tree: &Tree| {
+            table.is_far(&self.me, &peer) && tree.parent().is_some_and(|parent| table.is_near(&self.me, &parent))
+        };
+        let offers = |tree: &Tree| match tree.offers() {
+            _ if is_below(tree) => Offers::None,
+            Offers::Few if tree.state() == State::Attached && stays_near(tree) => Offers::None,
+            offers => offers,
+        };
         let lookups = self.searches.lookups.iter().map(|(track, (key, _))| (track, *key, Offers::None));
         let wanted = lookups.chain(self.trees.keyed().map(|(track, key, tree)| (track, key, offers(tree))));
         let named = wanted.filter(|(_, key, offers)| {

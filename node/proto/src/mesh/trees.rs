@@ -118,7 +118,9 @@ impl Trees {
                 return Some((track.clone(), output));
             }
             let offers = cached.tree.offers();
-            self.revision += u64::from(std::mem::replace(&mut cached.offers, offers) != offers);
+            // The parent's site decides whether far peers are among the few.
+            let has_moved = offers == Offers::Few && cached.parent != cached.tree.parent();
+            self.revision += u64::from(std::mem::replace(&mut cached.offers, offers) != offers || has_moved);
             let now = (cached.tree.poll_timeout(), cached.tree.parent());
             let before = (std::mem::replace(&mut cached.timeout, now.0), std::mem::replace(&mut cached.parent, now.1));
             let track = self.touched.pop_first().expect("there is one");

@@ -16,7 +16,8 @@ use std::{
 
 use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
 use banyan_tree::{State, Tree};
-use survey::{Distance, Finding, MARGIN, Report, Survey, indicates_queue};
+pub(super) use survey::indicates_queue;
+use survey::{Distance, Finding, MARGIN, Report, Survey};
 use vote::Ballot;
 
 use super::{Mesh, Output, connector::Dial, extension::Extension};
@@ -242,7 +243,9 @@ impl Mesh {
     }
 
     /// Whether a narrow link may lie between this node and `peer`, by the rows or by the last survey.
-    pub(super) fn is_far(&self, peer: &PeerId) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_far(&self, peer: &PeerId) -> bool {
         let is_found_far = || self.sites.finding(peer).is_some_and(|finding| finding.distance == Distance::Far);
         self.table().is_far(&self.me, peer) || self.sites.vote.is_some() && is_found_far()
     }
@@ -279,7 +282,10 @@ impl Mesh {
         let is_known = |peer: &PeerId| self.sites.far.contains(peer) && table.is_far(&self.me, peer);
         let is_child = |peer: &PeerId| self.trees.values().any(|tree| tree.children().any(|(child, _)| child == *peer));
         let count = peers.len();
-        let mut is_sampled = |peer: &PeerId| (0..NEAR_MIN).any(|nth| sampled.insert((table.site(peer), nth)));
+        // A node that only joins a survey needs a few far peers in all, to compare the others with.
+        let has_others = matches!(reach, Reach::Joined(_)) && table.sites().count() > NEAR_MIN;
+        let per_site = if has_others && self.sites.learned.is_some() { 1 } else { NEAR_MIN };
+        let mut is_sampled = |peer: &PeerId| (0..per_site).any(|nth| sampled.insert((table.site(peer), nth)));
         peers.retain(|peer| !is_known(peer) || is_sampled(peer) || is_child(peer));
         // A survey needs at least four nodes: two sites of two nodes each.
         if count >= 3 {
@@ -313,7 +319,10 @@ impl Mesh {
         let (survey, _) = self.sites.survey.as_ref().filter(|_| table.is_far(&self.me, asker))?;
         let third =
             survey.delays_so_far().filter(|(peer, _)| table.is_far(&self.me, peer) && table.is_far(asker, peer));
-        let queues = third.filter_map(|(peer, delay)| Some(delay.saturating_sub(self.idle_rtt_to_site_of(peer)?)));
+        // The floor of a peer with neighbours is the queue at its own link.
+        let at_peer = |peer| if self.is_alone_in_site(peer) { Duration::ZERO } else { survey.floor_of(peer) };
+        let queues = third
+            .filter_map(|(peer, delay)| Some(delay.saturating_sub(self.idle_rtt_to_site_of(peer)? + at_peer(peer))));
         queues.min().map(|queue| queue <= CLEAR_QUEUE_MAX)
     }
 
@@ -416,13 +425,16 @@ impl Mesh {
     /// in a learned site leaves that site.
     fn vote(&mut self, is_late: bool) {
         let (table, sites) = (self.gossip.table(), &self.sites);
-        let Some(SurveyResult { findings, .. }) = &sites.last else { return };
+        let Some(SurveyResult { findings, floor, .. }) = &sites.last else { return };
         let peers: BTreeSet<&PeerId> = findings.keys().chain(&sites.far).collect();
         let ballot = |peer: &PeerId| Ballot {
             peer: *peer,
             site: table.site(peer),
             site_size: table.site_members(peer).map_or(0, |members| members.len()),
             distance: findings.get(peer).filter(|_| !sites.far.contains(peer)).map_or(Distance::Far, |of| of.distance),
+            is_prompt: findings
+                .get(peer)
+                .is_some_and(|of| of.distance == Distance::Near && !indicates_queue(*floor, of.floor)),
         };
         let mut ballots: Vec<Ballot<'_>> = peers.into_iter().map(ballot).collect();
         // Beside a long queue, the peers behind a short one also count as near. Their site must not win by its size.

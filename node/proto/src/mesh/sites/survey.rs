@@ -148,6 +148,11 @@ impl Survey {
         })
     }
 
+    /// The floor that `peer` has reported; zero if it has not.
+    pub(super) fn floor_of(&self, peer: &PeerId) -> Duration {
+        self.peers.get(peer).and_then(|answers| answers.report.floor).unwrap_or_default()
+    }
+
     /// This node's *floor*: the lower quartile of each round's least round-trip time.
     pub(super) fn floor(&self) -> Option<Duration> {
         quantile((0..ROUNDS).filter_map(|round| self.least_rtt(round)).collect(), 4)
@@ -223,7 +228,7 @@ fn noise_max(mut delays: Vec<Duration>, usual: Duration) -> Duration {
 }
 
 /// Whether `delay` exceeds `usual` by so much that it indicates a queue.
-pub(super) fn indicates_queue(delay: Duration, usual: Duration) -> bool {
+pub(in crate::mesh) fn indicates_queue(delay: Duration, usual: Duration) -> bool {
     delay > 4 * usual + MARGIN
 }
 

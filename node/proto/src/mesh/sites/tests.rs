@@ -63,6 +63,7 @@ impl Network {
                 site: sites[other].as_deref(),
                 site_size: sites.iter().filter(|site| **site == sites[other]).count(),
                 distance: findings[&peer(other)].distance,
+                is_prompt: findings[&peer(other)].distance == Distance::Near,
             };
             let chosen =
                 choose(peer(host), sites[host].as_deref(), &others(host).map(ballot).collect::<Vec<_>>(), true);
@@ -182,8 +183,22 @@ fn on_busy_processors_a_group_beyond_a_gap_is_far_and_scattered_delays_are_not()
 fn ballots(groups: &[(&'static str, Distance, usize)]) -> Vec<Ballot<'static>> {
     let all = groups.iter().flat_map(|(site, distance, count)| vec![(*site, *distance, *count); *count]);
     all.zip(1..)
-        .map(|((site, distance, site_size), host)| Ballot { peer: peer(host), site: Some(site), site_size, distance })
+        .map(|((site, distance, site_size), host)| Ballot {
+            peer: peer(host),
+            site: Some(site),
+            site_size,
+            distance,
+            is_prompt: distance == Distance::Near,
+        })
         .collect()
+}
+
+#[test]
+fn a_node_between_two_narrow_links_founds_a_site_of_its_own() {
+    let mut all_far = ballots(&[("lan", Distance::Far, 4), ("lan~other", Distance::Far, 3)]);
+    assert_eq!(choose(peer(0), Some("lan"), &all_far, true), None, "its own link may be the slow one");
+    all_far[6].is_prompt = true;
+    assert!(choose(peer(0), Some("lan"), &all_far, true).is_some_and(|site| site != "lan~other"));
 }
 
 #[test]

@@ -6,14 +6,14 @@ use banyan_gossip::PeerId;
 use banyan_tree::{Load, State, Tree};
 
 use super::{
-    estimate::Source,
+    estimate::{PROBE_RAISE_FACTOR, Source},
     gauge::Laggards,
     is_uplink_limited,
     prober::{Outcome, Purpose},
     shape,
     train::GENTLE_QUEUE_MAX,
 };
-use crate::mesh::{Mesh, message::Probed};
+use crate::mesh::{Mesh, message::Probed, sites::indicates_queue};
 
 /// Number of children that an uplink is assumed to carry while no upstream node has an estimate.
 const EXPECTED_CHILDREN: u64 = 8;
@@ -93,6 +93,16 @@ impl Mesh {
         if peers.first().is_some_and(|peer| !self.seems_far(peer)) {
             peers.retain(|peer| !self.seems_far(peer));
         }
+        // Before the first survey has ended, only gossip and pings show which paths have a queue.
+        let rtt = |peer: &PeerId| self.links.link(peer)?.rtt();
+        let least = peers.iter().filter_map(rtt).min().unwrap_or_default();
+        let is_clear = |peer: &PeerId| {
+            let is_congested = self.backpressure.get(peer).is_some_and(|link| link.is_congested(now));
+            !is_congested && rtt(peer).is_some_and(|rtt| !indicates_queue(rtt, least))
+        };
+        if peers.iter().any(|peer| is_clear(peer) && !self.seems_far(peer)) {
+            peers.retain(is_clear);
+        }
         self.uplink.prober.begin(now, purpose, peers, &mut self.rng);
         self.step_prober(now);
     }
@@ -118,7 +128,7 @@ impl Mesh {
             Some(Outcome::Rate(rate)) => {
                 let total = ((rate + self.uplink.gauge.traffic_during_probe(rate)) as f64 * SAFETY_FACTOR) as u64;
                 // On a slow uplink, an unpaced track may leave so little bandwidth that the train times out.
-                let total = total.max(self.uplink.gauge.total_rate_if_unpaced(now));
+                let total = total.max(self.uplink.gauge.total_rate_if_unpaced(now)).max(self.presumed_rate());
                 let before = self.uplink();
                 self.update_estimate(now, total, Source::Probed);
                 // Two trains to one peer halve each other's rate. So probe again until the estimate stops rising.
@@ -134,6 +144,15 @@ impl Mesh {
         }
     }
 
+    /// The rate that a probe cannot disprove. In a site of two nodes, both measure the slower of their links, and neither might
+    /// feed the other. So each presumes room for one child of each track, until its uplink has been full.
+    fn presumed_rate(&self) -> u64 {
+        let is_pair = self.table().site_members(&self.me).is_some_and(|members| members.len() == 2);
+        let has_been_full = self.uplink.capacity.estimate().is_some_and(|own| own.source != Source::Probed);
+        let received: f64 = self.trees.values().map(|tree| tree.load().rate as f64).sum();
+        if is_pair && !has_been_full { (received * PROBE_RAISE_FACTOR) as u64 } else { 0 }
+    }
+
     /// Corrects a recently probed uplink estimate, using the other nodes' estimates. A probe is too imprecise for tracks
     /// of which only a few children fit.
     pub(super) fn compare_estimate(&mut self, now: Instant) {
@@ -144,7 +163,10 @@ impl Mesh {
         let rates = || self.trees.values().map(|tree| tree.load().rate);
         let heaviest = rates().max().unwrap_or(0);
         if own.rate / 4 < heaviest {
-            let usual = shape::usual_uplink(self.table().iter_live());
+            // If all probes have measured a little too low for a child, the uplinks above show what is possible.
+            let carries = |usual: &u64| Load { rate: heaviest, ..Load::default() }.fits_alone(*usual);
+            let inherited = || self.trees.values().filter_map(|tree| tree.load().uplink).max();
+            let usual = shape::usual_uplink(self.table().iter_live()).filter(carries).or_else(inherited);
             self.uplink.capacity.adjust(shape::corrected(own.rate, usual, heaviest));
         } else {
             let median = || shape::uplink_quartile(self.table().iter_live(), 2);
