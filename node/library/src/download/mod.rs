@@ -31,7 +31,9 @@ mod progress;
 mod site;
 mod source;
 mod start;
+mod starved;
 pub(crate) mod surroundings;
+mod turns;
 
 #[cfg(test)]
 mod tests;
@@ -307,7 +309,7 @@ impl Download {
         }
         if got == size {
             source.slots.remove(&(request, piece));
-            source.on_piece();
+            source.on_piece(now);
             self.stale = true;
             self.on_piece(now, peer, request, piece, given_up);
         }

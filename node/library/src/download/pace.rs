@@ -39,6 +39,11 @@ impl Pace {
         (self.bytes > 0).then(|| self.bytes as f64 / self.time.max(SAMPLE).as_secs_f64())
     }
 
+    /// The rate, once it covers a second. The first pieces were begun before the time was counted.
+    pub(super) fn settled_rate(&self) -> Option<f64> {
+        self.rate().filter(|_| self.time >= DECAY_THRESHOLD.0 / 2)
+    }
+
     /// An upper bound of the rate, which assumes that two more pieces have nearly arrived.
     pub(super) fn rate_upper_bound(&self) -> f64 {
         (self.bytes + 2 * u64::from(PIECE_BYTES)) as f64 / self.time.max(SAMPLE).as_secs_f64()

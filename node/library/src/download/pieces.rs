@@ -21,6 +21,8 @@ pub(super) enum Order {
     /// Prefer the piece with this node's highest [`score`]. Otherwise nodes that fetch a package together would all request
     /// the same next piece, and the only source would send it to each of them.
     Scored(PeerId),
+    /// As `Scored`, but among all pieces. Nodes behind a link that is not yet known would all fetch the same rarest piece.
+    ScoredOnly(PeerId),
 }
 
 /// The rendezvous score of `node` for `lot`. All versions of Banyan must compute the same score.
@@ -184,12 +186,12 @@ impl Pieces {
         let from = rng.u32(0..self.pool.len().max(1));
         let candidates = || self.pool.both_from(have, from).take(CANDIDATES_MAX as usize);
         let rarest = candidates().min_by_key(rarity)?;
-        let is_as_rare = |piece: &Piece| rarity(piece) <= rarity(&rarest);
+        let is_as_rare = |piece: &Piece| matches!(order, Order::ScoredOnly(_)) || rarity(piece) <= rarity(&rarest);
         let first = match order {
             Order::After(next) => {
                 Some(next).filter(|next| self.pool.contains(*next) && have.contains(*next) && is_as_rare(next))
             }
-            Order::Scored(me) => {
+            Order::Scored(me) | Order::ScoredOnly(me) => {
                 candidates().filter(is_as_rare).min_by_key(|piece| (!score(&me, self.lot(piece.0)), piece.0))
             }
         };

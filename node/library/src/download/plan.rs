@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
-use super::{Download, Output, RequestId, pieces::Order, source::Source};
+use super::{Download, Output, RequestId, pieces::Order, source::Source, starved::JUDGED_AFTER};
 use crate::{
     bitfield::PieceSet,
     piece::{PIECE_BYTES, Piece},
@@ -44,6 +44,9 @@ impl Download {
         }
         self.review_site(now);
         for (peer, target) in self.room() {
+            if let Some(piece) = self.release_starved(now, peer) {
+                self.request(now, peer, piece..piece + 1);
+            }
             if !self.start_allows(now, &peer) {
                 continue;
             }
@@ -95,8 +98,14 @@ impl Download {
     /// Picks the rarest pieces of `peer`: a run of at most `due` bytes, or else a single piece of at most `room` bytes.
     fn pick(&mut self, now: Instant, peer: PeerId, due: u64, room: u64) -> Option<std::ops::Range<u32>> {
         let source = &self.sources[&peer];
-        let is_shared = self.others_fetch() || self.is_starting(now);
-        let order = if is_shared { Order::Scored(self.me) } else { Order::After(Piece(source.next)) };
+        let order = match self.is_starting(now) {
+            true if !source.have.is_full() => Order::ScoredOnly(self.me),
+            false if !self.others_fetch() => Order::After(Piece(source.next)),
+            _ => Order::Scored(self.me),
+        };
+        // A longer run would reach into the next lot, which another node will probably own.
+        let is_proven = source.goodput.rate().is_some();
+        let due = if self.is_starting(now) && !is_proven { due.min(PIECE_BYTES.into()) } else { due };
         let pick = |bytes, rng: &mut _| self.pieces.pick(&source.have, bytes, order, rng);
         let mut rng = self.rng.fork();
         pick(due.min(room), &mut rng).or_else(|| {
@@ -125,6 +134,10 @@ impl Download {
     /// Returns whether one was moved.
     fn take_over(&mut self, now: Instant, faster: PeerId) -> bool {
         let overdue = |source: PeerId, slow: &Source, have: &PieceSet| {
+            // Through a full link the first bytes take a while, and until then a source's rate says little.
+            if self.is_outside(&source) && slow.sending_for(now) < JUDGED_AFTER {
+                return None;
+            }
             let mut pieces = slow.pending_pieces().rev().take_while(|(_, _, got)| *got == 0);
             let (request, piece, _) = pieces.find(|(_, piece, _)| self.can_take(have, *piece))?;
             Some(Overdue { source, request, piece, time: slow.time(0)? })

@@ -25,6 +25,7 @@ use super::{
     pieces::score,
     source::Source,
     surroundings::{OWNERS_MAX, Surroundings},
+    turns::{Queues, TURNS, TURNS_RATE_MAX},
 };
 use crate::piece::{PIECE_BYTES, Piece};
 
@@ -61,6 +62,8 @@ pub(super) struct Site {
     /// The pieces that this node fetches from outside, in order.
     share: Vec<u32>,
     owner_count: usize,
+    /// Set while the owners take [turns](super::turns).
+    turns: Option<Queues>,
     /// Near sources that are relied on: pieces that they have are not requested from outside.
     covering: Vec<PeerId>,
     /// Sources in sites that have no complete copy. They get requests only for pieces that no other outside source can send.
@@ -75,7 +78,13 @@ pub(super) struct Site {
 impl Site {
     /// This node's part of the site's [`OUTSIDE_CONNECTIONS`].
     fn connections_max(&self) -> usize {
-        (OUTSIDE_CONNECTIONS / self.owner_count).max(1)
+        let total = if self.turns.is_some() { TURNS } else { OUTSIDE_CONNECTIONS };
+        (total / self.owner_count).max(1)
+    }
+
+    /// The greatest rate at which any node of the site fetches from outside.
+    pub(super) fn best_rate(&self) -> Option<f64> {
+        self.paces.values().chain([&self.own_pace]).filter_map(Pace::settled_rate).reduce(f64::max)
     }
 
     pub(super) fn on_received(&mut self, peer: &PeerId, bytes: u32) {
@@ -104,6 +113,7 @@ impl Download {
                 last_new_piece_at: now,
                 share: Vec::new(),
                 owner_count: 1,
+                turns: None,
                 covering: Vec::new(),
                 detours: BTreeSet::new(),
                 explored: None,
@@ -159,6 +169,15 @@ impl Download {
         site.covering.iter().any(has_it)
     }
 
+    /// Whether a near source has the piece, and has been clearly faster than this node's sources outside.
+    fn has_fast_near_holder(&self, site: &Site, piece: u32) -> bool {
+        let is_fast = |source: &Source| {
+            source.goodput.rate().zip(site.own_pace.rate()).is_some_and(|(near, outside)| near > LAG_RATIO * outside)
+        };
+        let mut near = site.covering.iter().filter_map(|peer| self.sources.get(peer));
+        near.any(|source| source.have.contains(Piece(piece)) && is_fast(source))
+    }
+
     /// Updates the rates of the near nodes, recomputes which pieces this node fetches from outside,
     /// and cancels outside requests that are no longer needed.
     pub(super) fn review_site(&mut self, now: Instant) {
@@ -209,11 +228,11 @@ impl Download {
     /// Computes this node's share of the pieces that the site lacks. Returns the nodes that have pieces to fetch.
     fn divide(&self, now: Instant, site: &mut Site) -> BTreeSet<PeerId> {
         let me = site.around.me;
-        let best = || site.paces.values().filter_map(Pace::rate).fold(0.0, f64::max);
+        let best = || site.best_rate().unwrap_or_default();
         let dry = now.saturating_duration_since(site.last_new_piece_at);
         let is_overdue = |rate: f64| rate * dry.as_secs_f64() >= LAG_RATIO * f64::from(PIECE_BYTES);
         let is_starved = dry >= STARVATION_TIMEOUT && site.own_pace.rate().is_none_or(is_overdue);
-        let standard = if is_starved { f64::INFINITY } else { site.own_pace.rate().unwrap_or_else(best) };
+        let standard = if is_starved { f64::INFINITY } else { site.own_pace.settled_rate().unwrap_or_else(best) };
         let lags = |pace: &Pace| pace.worked() >= LAG_GRACE_PERIOD && pace.rate_upper_bound() * LAG_RATIO < standard;
         let first = |peers: &mut dyn Iterator<Item = PeerId>, count| -> Vec<PeerId> {
             peers.chain([me]).collect::<BTreeSet<_>>().into_iter().take(count).collect()
@@ -227,7 +246,7 @@ impl Download {
             self.sources.iter().filter(|(peer, _)| !site.around.is_near(peer)).map(|(_, source)| source).collect();
         let offering = site.around.pusher.and_then(|peer| self.sources.get(&peer)).filter(|it| !it.have.is_full());
 
-        let (mut share, mut working) = (Vec::new(), BTreeSet::new());
+        let (mut share, mut working, mut queues) = (Vec::new(), BTreeSet::new(), Queues::default());
         for piece in 0..self.pieces.stored().len() {
             let has_it = |source: &Source| source.have.contains(Piece(piece));
             if self.pieces.is_received(piece)
@@ -239,6 +258,7 @@ impl Download {
             let lot = self.pieces.lot(piece);
             let ((top, owner), (_, heir)) = (winner(&owners, lot), winner(&heirs, lot));
             working.extend([owner, heir]);
+            queues.add(heir, self.pieces.size(piece));
             if offering.is_some_and(has_it) {
                 // The pushing peer offers this piece to no other node.
                 share.push((0, 0, piece));
@@ -253,6 +273,13 @@ impl Download {
         // Shares are uneven. The last owners take over the connections of those that are done, and so keep the link busy.
         let counts = |heir: &&PeerId| working.contains(heir) || self.may_lack_fetchers(now);
         site.owner_count = heirs.iter().filter(counts).count().max(1);
+        let is_narrow = site.best_rate().is_none_or(|rate| rate < TURNS_RATE_MAX)
+            && offering.is_none()
+            // A turn passes at a review, and the link would be idle between rare ones.
+            && REVIEW_INTERVAL.1 * self.pieces.stored().len() <= REVIEW_INTERVAL.0
+            && (site.turns.is_some() || self.has_queues(site));
+        working.retain(|peer| !is_narrow || !heirs.contains(peer) || queues.has_turn(peer, 0));
+        site.turns = is_narrow.then_some(queues);
         working
     }
 
@@ -270,7 +297,10 @@ impl Download {
                 let is_offer = site.around.pusher == Some(*peer) && source.record.stored_bytes == 0 && got > 0;
                 let is_foreign =
                     have_changed && !is_offer && got < self.pieces.size(piece) / 2 && !share.contains(&piece);
-                if is_foreign || self.covers(site, piece) {
+                // While the sites are being learned, a holder that counts as near may lie behind the link too.
+                let is_in_site = || got == 0 || !self.is_starting(now) || self.has_fast_near_holder(site, piece);
+                let is_misplaced = if self.covers(site, piece) { is_in_site() } else { is_foreign };
+                if is_misplaced {
                     misplaced.push((*peer, request, piece));
                 }
             }
@@ -286,11 +316,11 @@ impl Download {
         bytes: u64,
         bytes_max: u64,
     ) -> Option<Range<u32>> {
-        let site = self.site.as_ref().filter(|site| self.has_connection_for(site, &peer))?;
+        let site =
+            self.site.as_ref().filter(|site| self.has_connection_for(site, &peer) && self.has_turn(site, &peer))?;
         let mut wanted = self.requestable_from(site, peer);
         let first = wanted.next().filter(|first| u64::from(self.pieces.size(*first)) <= bytes_max)?;
-        let explores = self.sources[&peer].goodput.rate().is_none()
-            && site.explored.is_none_or(|at| now.saturating_duration_since(at) >= EXPLORE_EVERY);
+        let explores = self.sources[&peer].goodput.rate().is_none() && self.may_explore(now);
         if !explores && !self.is_among_fastest(site, peer) {
             return None;
         }
@@ -302,10 +332,36 @@ impl Download {
             }
             end += 1;
         }
-        if let Some(site) = self.site.as_mut().filter(|_| explores) {
-            site.explored = Some(now);
+        if explores {
+            self.note_explored(now, &peer);
         }
         Some(first..end)
+    }
+
+    /// Whether an outside source of unknown rate may be tried now.
+    pub(super) fn may_explore(&self, now: Instant) -> bool {
+        self.site.as_ref().and_then(|site| site.explored).is_none_or(|at| now >= at + EXPLORE_EVERY)
+    }
+
+    /// Records a request to `peer` as a trial, if the rate of that source is unknown.
+    pub(super) fn note_explored(&mut self, now: Instant, peer: &PeerId) {
+        if let Some(site) = self.site.as_mut().filter(|_| self.sources[peer].goodput.rate().is_none()) {
+            site.explored = Some(now);
+        }
+    }
+
+    /// Whether the survey shows a queue on the path to any source. A survey that shows none may be outdated.
+    fn has_queues(&self, site: &Site) -> bool {
+        self.sources.keys().any(|peer| site.around.queues(peer) == Some(true))
+    }
+
+    /// Whether this node may ask `peer` now. A path without a queue needs no [turn](super::turns).
+    fn has_turn(&self, site: &Site, peer: &PeerId) -> bool {
+        let is_requested = |piece: &&u32| !self.pieces.pool().contains(Piece(**piece));
+        let requested =
+            || site.share.iter().filter(is_requested).map(|piece| u64::from(self.pieces.size(*piece))).sum();
+        let is_clear = site.around.queues(peer) == Some(false) && self.has_queues(site);
+        is_clear || site.turns.as_ref().is_none_or(|queues| queues.has_turn(&site.around.me, requested()))
     }
 
     /// The pieces of this node's share that may be asked of `peer` now, in order.
@@ -324,13 +380,17 @@ impl Download {
     /// Whether a request to the outside source `peer` keeps this node within its number of connections through full links.
     /// Slow connections count too: a full link starves some, and each replacement would add to the loss.
     fn has_connection_for(&self, site: &Site, peer: &PeerId) -> bool {
-        // A survey that shows no queue at all may be outdated. Then every source counts that is not known to be fast.
-        let has_queues = self.sources.keys().any(|peer| site.around.queues(peer) == Some(true));
+        // Without a survey, every source counts that is not known to be fast.
+        let has_queues = self.has_queues(site);
         let is_fast =
             |peer: &PeerId| self.sources[peer].goodput.time(PIECE_BYTES.into()).is_some_and(|time| time <= NEAR_SLOW);
         let counts = |peer: &PeerId| {
             !site.around.is_near(peer)
-                && site.around.queues(peer).filter(|_| has_queues).unwrap_or_else(|| !is_fast(peer))
+                && site
+                    .around
+                    .queues(peer)
+                    .filter(|_| has_queues)
+                    .unwrap_or_else(|| site.turns.is_some() || !is_fast(peer))
         };
         let busy = || self.sources.iter().filter(|(other, source)| source.outstanding > 0 && counts(other));
         // The rate of one connection through a full link fluctuates, so this node's long-term rate decides.

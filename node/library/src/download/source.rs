@@ -60,6 +60,8 @@ pub(super) struct Source {
     pub(super) goodput: Goodput,
     /// Start of the stall timer: the time when bytes last arrived, or of the first request after an idle period.
     silent_since: Instant,
+    /// The time since which the source has been sending its present piece.
+    sending_since: Instant,
     /// The stall timeout, computed from the rate when bytes last arrived. A later drop of the rate does not extend it.
     stall_timeout: Duration,
     /// End of the current backoff.
@@ -92,6 +94,7 @@ impl Source {
             outstanding: 0,
             goodput: Goodput::default(),
             silent_since: now,
+            sending_since: now,
             stall_timeout: STALL_TIMEOUT_INITIAL,
             backoff: None,
             failing: None,
@@ -136,9 +139,14 @@ impl Source {
         self.goodput.time(self.outstanding + bytes)
     }
 
+    /// The time that the source has spent on its present piece.
+    pub(super) fn sending_for(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.sending_since)
+    }
+
     pub(super) fn on_requested(&mut self, now: Instant, request: RequestId, piece: u32, bytes: u32) {
         if self.outstanding == 0 {
-            self.silent_since = now;
+            (self.silent_since, self.sending_since) = (now, now);
             self.goodput.settle(now, true);
         }
         self.slots.insert((request, piece), Slot { got: 0, given_up: false });
@@ -163,7 +171,8 @@ impl Source {
     }
 
     /// Resets the failure state after a whole piece has arrived.
-    pub(super) fn on_piece(&mut self) {
+    pub(super) fn on_piece(&mut self, now: Instant) {
+        self.sending_since = now;
         self.failures = 0;
         if self.failing.take() == Some(Backoff::Stalled) {
             self.backoff = None;

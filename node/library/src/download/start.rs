@@ -17,8 +17,8 @@ use crate::piece::PIECE_BYTES;
 
 /// The time from the first request in which nodes that began together learn of each other.
 const START_ALONE: Duration = Duration::from_millis(1500);
-/// The length of the start if other nodes fetch the package too. It leaves time for a second survey.
-const START_SHARED: Duration = Duration::from_secs(3);
+/// The length of the start if other nodes fetch the package too. It leaves time for a second survey and its vote.
+const START_SHARED: Duration = Duration::from_secs(4);
 
 impl Download {
     /// Sets the id of this node, which decides the pieces that the download begins with.
@@ -28,7 +28,7 @@ impl Download {
     }
 
     pub(super) fn is_starting(&self, now: Instant) -> bool {
-        self.age(now) < START_ALONE || self.site.is_none() && self.may_lack_fetchers(now) && self.others_fetch()
+        self.age(now) < START_ALONE || self.may_lack_fetchers(now) && self.others_fetch()
     }
 
     /// Whether nodes that began together with this one may still be unknown, or in the wrong site.
@@ -47,10 +47,13 @@ impl Download {
         }
         let pipelined =
             self.goodput.rate().unwrap_or_default() * (self.config.span * self.config.pipeline).as_secs_f64();
-        let busy = self.sources.values().filter(|source| source.outstanding > 0).count();
+        // Near and outside sources count apart, so that neither kind waits for the other.
+        let alike = self.sources.iter().filter(|(other, _)| self.is_outside(other) == self.is_outside(peer));
+        let busy = alike.filter(|(_, source)| source.outstanding > 0).count();
         // With two sources, a slow one does not hold up the download. But the first pieces of other fetchers are few, and
         // everybody would ask for those.
-        let least: usize = if self.others_fetch() && self.age(now) < START_ALONE { 1 } else { 2 };
+        let is_early = self.others_fetch() && self.age(now) < START_ALONE;
+        let least: usize = if is_early || self.site.is_some() && !self.is_outside(peer) { 1 } else { 2 };
         busy < least.saturating_add((pipelined / f64::from(PIECE_BYTES)) as usize)
     }
 }

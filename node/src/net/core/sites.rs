@@ -99,7 +99,7 @@ impl Core {
         table.site(&me).filter(|_| table.has_sites())?;
         let position = |peer: &PeerId| Position {
             site: table.site(peer).map(str::to_owned),
-            is_near: table.is_near(&me, peer),
+            is_near: table.is_near(&me, peer) && !self.mesh.is_far(peer),
             queues: self.mesh.path_queues(peer),
         };
         let sharing = table.iter_live().filter(|row| row.peer != me && row.library.is_some());

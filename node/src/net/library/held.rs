@@ -3,10 +3,11 @@
 use std::{
     ops::Range,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use super::{
-    lock,
+    Shared, lock,
     root::{Content, Local, Root},
 };
 use crate::{
@@ -14,7 +15,7 @@ use crate::{
         attributes::Attributes,
         author::Author,
         bitfield::PieceSet,
-        manifest::Manifest,
+        manifest::{Manifest, PackageId},
         piece::Piece,
         scan,
         sentinel::Title,
@@ -23,6 +24,9 @@ use crate::{
     },
     net::fs_store::FsFile,
 };
+
+/// (interval, number) of the checks whether a commit has put a download's files in place.
+const MOVE_CHECKS: (Duration, u32) = (Duration::from_millis(10), 100);
 
 /// A download that is under way.
 #[derive(Debug)]
@@ -100,6 +104,21 @@ impl Held {
             Self::Partial(partial) => {
                 store.open(&partial.root.library.staged(&partial.folder, entry), Access::Read).ok()
             }
+        }
+    }
+}
+
+impl Shared {
+    /// Waits briefly while a commit moves the file of `piece`. A failed read would waste what the peer has of that piece.
+    pub(super) async fn wait_while_moving(&self, package: PackageId, piece: Piece) {
+        let is_finished = |held: &Held| matches!(held, Held::Partial(partial) if lock(&partial.have).is_full());
+        for _ in 0..MOVE_CHECKS.1 {
+            let Some(held) = self.held(package).filter(is_finished) else { return };
+            let is_missing = move || held.manifest().locate(piece).is_some_and(|at| held.open(at.file).is_none());
+            if !self.spawn_blocking(is_missing).await.unwrap_or(false) {
+                return;
+            }
+            tokio::time::sleep(MOVE_CHECKS.0).await;
         }
     }
 }

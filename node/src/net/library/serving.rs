@@ -360,6 +360,11 @@ impl Shared {
                 session.wake.notified().await;
                 continue;
             }
+            if let Some(Part::Block { manifest, piece, .. }) =
+                parts.iter().find(|part| matches!(part, Part::Block { .. }))
+            {
+                self.wait_while_moving(manifest.id(), *piece).await;
+            }
             let shared = Arc::clone(self);
             let permit = self.serving.reads.acquire().await.map_err(io::Error::other)?;
             let read = self
@@ -377,7 +382,7 @@ impl Shared {
     }
 
     /// Reads `parts` from disk into a batch, blocking the thread. If a block cannot be read, its request is answered
-    /// with `Gone`. This happens when a commit moves a download's files; the peer may then send the request again.
+    /// with `Gone`. This happens when a slow commit moves a download's files; the peer may then send the request again.
     fn read_parts(&self, session: &PeerSession, parts: Vec<Part>) -> Batch {
         let mut gone = lock(&session.gone);
         let mut out = Batch::new(&self.buffers);

@@ -155,7 +155,7 @@ fn a_site_keeps_to_its_number_of_connections() {
     for seed in 0..2 {
         let mut campus = Campus::new(&[6, 6], 50.0 * MBIT, 80, seed);
         campus.run();
-        assert!((4..=8).contains(&campus.connections_max), "seed {seed}: {} connections", campus.connections_max);
+        assert!((3..=6).contains(&campus.connections_max), "seed {seed}: {} connections", campus.connections_max);
     }
 }
 
@@ -167,6 +167,18 @@ fn a_fast_source_outside_is_found_although_the_trunk_seems_full() {
     campus.sim.nodes[0].up = 6.0 * MBIT;
     let times = campus.run().0 / campus.one_copy(50.0 * MBIT);
     assert!(times <= 1.3, "{times:.2} × one copy");
+}
+
+#[test]
+fn a_site_does_not_wait_for_a_starved_connection() {
+    for seed in 0..4 {
+        let mut campus = Campus { always_queues: true, meet: 0, ..Campus::new(&[2, 4], 20.0 * MBIT, 24, seed) };
+        let (slow, have) = (campus.members(0)[0], campus.sim.nodes[0].have.clone());
+        let slow = &mut campus.sim.nodes[slow];
+        (slow.have, slow.download, slow.up) = (have, None, 1.5 * MBIT);
+        let times = campus.run().0 / campus.one_copy(20.0 * MBIT);
+        assert!(times <= 1.4, "seed {seed}: {times:.2} × one copy");
+    }
 }
 
 #[test]
