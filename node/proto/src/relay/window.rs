@@ -5,6 +5,9 @@
 //! minimum, and shrinks when the delay is longer. Periodically the window is reduced to measure that minimum again, as in
 //! BBR's ProbeRTT.
 //!
+//! If the delay does not fall with the window, the queue belongs to other traffic. The window then stops yielding, as in Copa's
+//! competitive mode, and leaves the sharing of the link to TCP.
+//!
 //! If nothing at all is consumed, the cause is a lost reader's claim rather than a queue. Then the window grows with time, so
 //! that the publisher keeps its pace and the other readers are not affected.
 
@@ -29,6 +32,8 @@ const LEVELS_FACTOR: u8 = 2;
 /// In the steady phase, each round multiplies the window either by at least `GROWTH` or by at most `DECREASE`.
 const GROWTH: f64 = 1.125;
 const DECREASE: f64 = 0.875;
+/// Decreases are judged after this many rounds. The delay follows the window a round late, so fewer rounds prove nothing.
+const DECREASES_JUDGED: u32 = 4;
 /// The length of a measuring period, as a fraction of the probe interval. The minimum delay covers the last two periods.
 const MIN_DELAY_PERIOD_SHARE: f64 = 0.8;
 /// A probe for the minimum delay shrinks the window to this fraction; probes are at least `PROBE_EVERY` apart.
@@ -54,6 +59,14 @@ enum Phase {
     Steady,
     /// A small window drains the queues, to measure the minimum delay. After `rounds` more rounds it is restored to `bytes`.
     ProbeMinDelay { bytes: usize, rounds: u8 },
+}
+
+/// A series of rounds that have all decreased the window.
+#[derive(Debug, Clone, Copy)]
+struct Decreases {
+    rounds: u32,
+    bytes_before: usize,
+    longest_delay: Duration,
 }
 
 /// The window of one publication, at its origin.
@@ -83,6 +96,7 @@ pub struct Window {
     /// Whether the publisher has ever completed a round without waiting. If so, it publishes at its own pace.
     has_pace: bool,
     phase: Phase,
+    decreases: Option<Decreases>,
     /// The minimum delay in the current period and in the previous one.
     min_delays: (Duration, Duration),
     period_start: Option<Instant>,
@@ -112,6 +126,7 @@ impl Window {
             was_limited: false,
             has_pace: false,
             phase: Phase::SlowStart,
+            decreases: None,
             min_delays: (Duration::MAX, Duration::MAX),
             period_start: None,
             known_min_delay: None,
@@ -232,8 +247,9 @@ impl Window {
         let allowed = least.mul_f64(DELAY_FACTOR) + DELAY_MARGIN + DELAY_PER_LEVEL * u32::from(self.levels);
         if delay > allowed {
             self.phase = Phase::Steady;
-            self.resize(allowed.div_duration_f64(delay).sqrt().clamp(0.5, DECREASE));
+            self.decrease(delay, allowed);
         } else {
+            self.decreases = None;
             // Grow quickly: the delay rises no faster than the window, and on a long path a round takes most of a second.
             let room = allowed.div_duration_f64(delay);
             self.resize(if self.phase == Phase::SlowStart { room } else { room.sqrt() }.clamp(GROWTH, 2.0));
@@ -244,9 +260,25 @@ impl Window {
         }
     }
 
+    /// Shrinks the window after a round whose `delay` was more than `allowed`, unless the last decreases had no effect.
+    fn decrease(&mut self, delay: Duration, allowed: Duration) {
+        let series =
+            self.decreases.get_or_insert(Decreases { rounds: 0, bytes_before: self.bytes, longest_delay: delay });
+        (series.rounds, series.longest_delay) = (series.rounds.saturating_add(1), series.longest_delay.max(delay));
+        // An own queue falls in proportion to the window.
+        let has_shrunk = series.rounds > DECREASES_JUDGED && 5 * self.bytes <= 3 * series.bytes_before;
+        if has_shrunk && delay >= series.longest_delay.mul_f64(DECREASE) {
+            let least = delay.div_f64(DELAY_FACTOR);
+            (self.bytes, self.min_delays, self.decreases) = (series.bytes_before, (least, least), None);
+        } else {
+            self.resize(allowed.div_duration_f64(delay).sqrt().clamp(0.5, DECREASE));
+        }
+    }
+
     /// Begins or extends a probe of the minimum delay. The probe takes two rounds, because the first round still queues behind
     /// data of the larger window.
     fn probe_min_delay(&mut self) {
+        self.decreases = None;
         if let Phase::ProbeMinDelay { rounds, .. } = &mut self.phase {
             *rounds = 1;
         } else {
@@ -340,6 +372,14 @@ mod tests {
         run(&mut window, start, 20, 12.5e6, way);
         let (used, delay) = run(&mut window, start + Duration::from_secs(20), 40, 1.25e6, way);
         assert!(used > 0.9 && delay < Duration::from_millis(300), "{used}, {delay:?}");
+    }
+
+    #[test]
+    fn the_queue_of_other_traffic_does_not_starve_the_window() {
+        let (mut window, start) = (Window::new(MOST), Instant::now());
+        run(&mut window, start, 2, 5e6, Duration::from_millis(50));
+        let (used, _) = run(&mut window, start + Duration::from_secs(2), 6, 5e6, Duration::from_millis(200));
+        assert!(used > 0.8, "{used}");
     }
 
     #[test]
