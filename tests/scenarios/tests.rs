@@ -148,6 +148,24 @@ fn a_host_that_is_slow_on_one_track_relays_no_other() {
     }
 }
 
+/// In each network one wrong verdict, unless it is corrected, overloads a link until live objects are skipped.
+#[test]
+fn no_tree_stays_in_a_shape_that_skips_objects() {
+    for (seed, trap) in [
+        (812, "the free place of a site is at the end of its chain"),
+        (970, "a host that is alone in its site seems slow"),
+        (1_655, "a host lies between two narrow links"),
+        (2_066, "a probe for room shares the peer's link with the track"),
+        (2_162, "entries seem slow before their site is known"),
+        (2_590, "all probes measure a little too low for one child"),
+        (3_406, "a live track passes a site that is narrow outwards"),
+    ] {
+        let report = run("drawn", Params::new(0, seed));
+        let has_rate = report.get("slowest_share").is_some_and(|share| share > 0.85);
+        assert!(has_rate && report.get("lost") == Some(0.0), "{trap}: {report:?}");
+    }
+}
+
 /// Four kinds of lies.
 #[test]
 fn a_liar_keeps_nobody_from_the_stream() {

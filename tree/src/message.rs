@@ -164,7 +164,7 @@ pub enum RefuseReason {
     NotHere,
     /// The peer follows an older publication.
     OldSource,
-    /// The peer is not attached to a live origin itself.
+    /// The peer is not attached to a live origin itself, or lags far behind an asker that can stay where it is.
     Detached,
     /// The peer has no free slot for this kind of request.
     Full,

@@ -68,7 +68,7 @@ impl Tree {
                     _ => Vec::new(),
                 };
                 self.send(from, Message::Refuse { request: join.request, reason, try_instead });
-                if reason == RefuseReason::Behind && self.is_outrun_by(&from, &join) {
+                if matches!(reason, RefuseReason::Behind | RefuseReason::Detached) && self.is_outrun_by(&from, &join) {
                     self.yield_entry_to(now, cx, &from);
                 }
             }
@@ -189,8 +189,12 @@ impl Tree {
             (Some(_), None) => self.part == Part::Member,
             (Some(need), Some(oldest)) => need < oldest,
         };
-        if behind || self.is_outrun_by(&from, join) {
+        if behind {
             return Err(RefuseReason::Behind);
+        }
+        // `Behind` would make the asker give up its backlog, which does not help here.
+        if self.is_outrun_by(&from, join) {
+            return Err(RefuseReason::Detached);
         }
         let free = if cx.slots.is_held_by(&from) { u16::MAX } else { self.free_in_pool(cx, join.repair) };
         // When a fork is lost, its parent accepts both of the fork's children, and sheds one of them later.
@@ -272,6 +276,7 @@ impl Tree {
             redirected_at: None,
             deferred: false,
             slow_until: None,
+            was_near_when_slow: false,
             instead_of,
             is_surplus: false,
             is_spur: false,

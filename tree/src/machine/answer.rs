@@ -7,6 +7,7 @@ use banyan_gossip::PeerId;
 use super::{
     Tree,
     attempt::{Attempt, HINTS_MAX, Opening, Phase},
+    redirect::Redirects,
     sites,
     upstream::{NotAsked, Parent},
     volunteer::Summons,
@@ -178,7 +179,7 @@ impl Tree {
             fresh: opening.fresh,
             silent: false,
             shed: None,
-            redirects: 0,
+            redirects: Redirects::default(),
         });
         self.upstream.last_depth = Some(depth);
         self.upstream.reported_height = attempt.reported_height;
@@ -186,6 +187,9 @@ impl Tree {
         self.upstream.timed_out.clear();
         self.summons = Summons::default();
         self.restart_pause(now);
+        if attempt.redirected_to.is_some() {
+            self.expect_pause(now);
+        }
         self.on_moved(now, attempt.reason);
         self.event(Event::Attached {
             parent: peer,

@@ -278,6 +278,7 @@ impl Tree {
         attempt.reported_height = height;
         attempt.phase = Phase::Asked { peer, request, until: now + patience };
         let need = if attempt.accepts_gap { None } else { need };
+        let repair = repair && attempt.redirected_to.is_none();
         // A new request ends the former session at that peer.
         self.close_given_up(Some(peer));
         let lost = self.upstream.lost.filter(|lost| cx.links.silent(lost) || !cx.links.linked(lost));

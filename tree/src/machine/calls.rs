@@ -278,7 +278,7 @@ impl Tree {
         self.calls.pending.clear();
         // A member follows one call per phase. Reset its timer, so that it can follow a call in the next phase.
         self.calls.last = self.calls.last.filter(|_| self.is_origin());
-        self.children.values_mut().filter(|child| child.is_shed_for(ShedFor::Link)).for_each(|child| child.shed = None);
+        self.keep_shed_children(usize::MAX);
     }
 
     pub(super) fn on_call(

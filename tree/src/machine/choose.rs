@@ -78,7 +78,10 @@ impl Tree {
                 return self.follow_call(now, cx);
             }
             let only_better = attempt.is_optional();
-            if attempt.burst >= if only_better { MOVE_TRIES } else { self.config.burst } {
+            // A redirect names only a site's entry, and the free place may be far below that node.
+            if attempt.burst
+                >= if only_better && attempt.redirected_to.is_none() { MOVE_TRIES } else { self.config.burst }
+            {
                 let reason = attempt.last_failure.unwrap_or(StuckReason::Unreachable);
                 return self.back_off(now, cx, reason);
             }
@@ -130,6 +133,9 @@ impl Tree {
             return self.abandon_trial(now, cx);
         }
         if attempt.is_optional() {
+            if let Some(parent) = self.upstream.parent.as_mut().filter(|_| attempt.redirected_to.is_some()) {
+                parent.redirects.on_failed(attempt.behind > 0);
+            }
             self.upstream.attempt = None;
             return;
         }

@@ -97,13 +97,31 @@ impl Tree {
     }
 
     /// Bars a child with a slow link from relaying for [`SLOW_CHILD_PERIOD`].
-    pub(super) fn on_slow_child(&mut self, now: Instant, peer: PeerId) {
-        if let Some(child) = self.children.get_mut(&peer) {
-            let known = child.slow_until.replace(now + SLOW_CHILD_PERIOD).is_some_and(|until| until > now);
-            if !known {
-                self.pulse(now);
-            }
+    pub(super) fn on_slow_child(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
+        let Some(child) = self.children.get_mut(&peer) else { return };
+        child.was_near_when_slow = !cx.peers.is_far(&self.me, &peer);
+        if child.slow_until.replace(now + SLOW_CHILD_PERIOD).is_some_and(|until| until > now) {
+            return;
         }
+        self.pulse(now);
+        // Shed children wait until the others have caught up, and a slow one never does. So choose again who stays.
+        if !self.is_calling() && self.children.values().any(|child| child.is_shed_for(ShedFor::Link)) {
+            self.keep_shed_children(usize::MAX);
+            self.fit_children(now, cx);
+        }
+    }
+
+    /// Lets up to `count` children stay that were shed for lack of bandwidth.
+    pub(super) fn keep_shed_children(&mut self, count: usize) {
+        let shed = self.children.values_mut().filter(|child| child.is_shed_for(ShedFor::Link));
+        shed.take(count).for_each(|child| child.shed = None);
+    }
+
+    /// Whether `child` is shed, and gets only the bandwidth that the other children leave.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_deferred(&self, child: &PeerId) -> bool {
+        self.children.get(child).is_some_and(|child| child.deferred)
     }
 
     /// The maximum number of children on this track. Both the uplink's bandwidth and the origin's limit apply.
@@ -145,8 +163,7 @@ impl Tree {
                 self.pulse(now);
             }
         } else {
-            let shed = self.children.values_mut().filter(|child| child.is_shed_for(ShedFor::Link));
-            shed.take(usize::from(cap - staying)).for_each(|child| child.shed = None);
+            self.keep_shed_children(usize::from(cap - staying));
         }
     }
 }

@@ -257,7 +257,7 @@ impl Tree {
             Input::Load(load) if self.is_origin() => self.on_own_load(now, cx, load),
             Input::Load(_) => {}
             Input::Fit { children_max, uplink } => self.on_fit(now, cx, children_max, uplink),
-            Input::SlowChild { peer } => self.on_slow_child(now, peer),
+            Input::SlowChild { peer } => self.on_slow_child(now, cx, peer),
             Input::Rules(rules) => self.on_rules(now, cx, rules),
         }
         self.settle(now, cx);

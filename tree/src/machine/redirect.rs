@@ -13,9 +13,35 @@ use crate::{Context, Event, Message, MoveReason, ShedFor};
 /// Time that a redirected child has to move. Afterwards the redirect has failed, and may be repeated.
 const REDIRECT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A child's count of the redirects from its parent that it could not follow.
+#[derive(Debug, Default)]
+pub(super) struct Redirects {
+    failed: u32,
+    /// The failures in which the named site no longer held the needed object.
+    too_late: u32,
+}
+
+impl Redirects {
+    pub(super) fn on_failed(&mut self, is_too_late: bool) {
+        self.failed = self.failed.saturating_add(1);
+        self.too_late = self.too_late.saturating_add(is_too_late.into());
+    }
+
+    /// The number of the next try, for [`Tree::gives_up_backlog`]. Other failures count half: if the named site lags, it is
+    /// better that its entry moves here first.
+    fn tries(&self) -> u32 {
+        self.too_late.max(self.failed / 2).saturating_add(1)
+    }
+}
+
 impl Tree {
     /// Asks `child` to move into the site of `to`. Returns `false` if an earlier redirect of that child has just timed out.
     pub(super) fn redirect(&mut self, now: Instant, child: PeerId, to: PeerId) -> bool {
+        // Two children that move into each other's sites at once would form a loop.
+        let target_moves = self.children.get(&to).and_then(|other| other.redirected_at);
+        if target_moves.is_some_and(|at| now < at + REDIRECT_TIMEOUT / 2) {
+            return true;
+        }
         let Some(state) = self.children.get_mut(&child) else { return false };
         if state.redirected_at.is_some_and(|at| now < at + REDIRECT_TIMEOUT) {
             return true;
@@ -30,9 +56,8 @@ impl Tree {
 
     /// Starts an optional search in the site of `to`, unless another search is running.
     pub(super) fn on_redirect(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, to: PeerId) {
-        let Some(parent) = self.upstream.parent.as_mut().filter(|parent| parent.peer == from) else { return };
-        parent.redirects = parent.redirects.saturating_add(1);
-        let tries = parent.redirects;
+        let Some(parent) = self.upstream.parent.as_ref().filter(|parent| parent.peer == from) else { return };
+        let tries = parent.redirects.tries();
         if self.upstream.attempt.is_none() && self.may_seek() {
             let mut attempt = self.new_attempt(now, MoveReason::Shed, u8::MAX, vec![to]);
             (attempt.redirected_to, attempt.accepts_gap) = (Some(to), self.gives_up_backlog(tries));

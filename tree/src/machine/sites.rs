@@ -255,9 +255,15 @@ impl Tree {
     /// child. So the child is sent to the site that precedes its own, by their `Rank` and then by their names. The sites
     /// then form a chain, in which each link carries one copy each way. If this site belongs after the child's, the child is sent
     /// to the node that feeds this site.
+    ///
+    /// That order can fail, because the first site has no place or lags most. With `any_order`, the child is sent to any
+    /// other site that this site feeds.
     #[doc(hidden)]
-    pub fn relieve_narrow_link(&mut self, now: Instant, cx: &mut Context<'_>, child: PeerId) -> bool {
+    pub fn relieve_narrow_link(&mut self, now: Instant, cx: &mut Context<'_>, child: PeerId, any_order: bool) -> bool {
         let (peers, Some(source)) = (cx.peers, self.source) else { return false };
+        if let Some(child) = self.children.get_mut(&child).filter(|child| child.was_near_when_slow) {
+            child.slow_until = None;
+        }
         // Skip a child whose site has another entry: one of the two is about to move anyway.
         let is_sole = self.stays(&child) && self.entries_near(peers, &child).iter().all(|entry| *entry == child);
         let Some(site) = peers.site(&child).filter(|_| is_sole) else { return false };
@@ -271,11 +277,21 @@ impl Tree {
         sites.sort_by_cached_key(|(_, members)| Rank::of(peers, *members));
         // A child that cannot relay belongs at the end of the chain, whatever its site.
         let is_relay = self.is_relay(now, cx, &child);
-        let before =
-            sites.iter().take_while(|(other, _)| *other != site || !is_relay).filter(|(other, _)| *other != site);
-        let before = before.filter_map(|(_, members)| members.first());
-        let entries = before.filter_map(|member| self.entries_near(peers, member).first().copied());
-        let Some(entry) = entries.filter(is_beside).last().or_else(|| self.bypass(peers, &child)) else { return false };
+        let place = sites.iter().position(|(other, _)| *other == site && is_relay).unwrap_or(sites.len());
+        let entry_of = |(other, members): &(&str, &BTreeSet<PeerId>)| {
+            let member = members.first().filter(|_| *other != site)?;
+            self.entries_near(peers, member).first().copied().filter(is_beside)
+        };
+        // A site of a clearly later rank would send the child back.
+        let is_sibling = |entry: &PeerId| {
+            self.listed_parent(cx, entry).is_some_and(|of| !peers.is_far(&self.me, &of))
+                && !Rank::near(peers, &child).is_well_before(&Rank::near(peers, entry))
+        };
+        let later = || sites[place..].iter().filter(|_| any_order).filter_map(entry_of).find(is_sibling);
+        // A child that cannot relay only moves towards the end, or two sites would pass it back and forth.
+        let own = peers.site(&self.me).filter(|_| !is_relay && peers.is_far(&self.me, &source.origin));
+        let earlier = sites[..place].iter().rev().take_while(|(other, _)| Some(*other) != own).find_map(entry_of);
+        let Some(entry) = earlier.or_else(|| self.bypass(peers, &child)).or_else(later) else { return false };
         self.step_time = now;
         let may_move = self.redirect(now, child, entry);
         self.settle(now, cx);
@@ -288,13 +304,15 @@ impl Tree {
         Rank::near(peers, child).is_well_before(&Rank::near(peers, &self.me)).then_some(*feeder)
     }
 
-    /// Whether the table shows that the track leaves a site with a narrow outgoing link for a site with a wider one.
+    /// Whether the table shows that the track leaves a site whose outgoing link is narrower than that of the last site.
+    /// The order of the other sites does not matter: each of them sends one copy.
     pub(super) fn passes_narrow_site(&self, peers: &PeerTable) -> bool {
         let edges = peers.iter_live().filter_map(|row| Some((row.tracks.get(&self.track)?.parent?, row.peer)));
-        edges.filter(|(from, to)| peers.is_far(from, to) && peers.is_far(&self.me, from)).any(|(from, to)| {
-            let (from, to) = (Rank::near(peers, &from), Rank::near(peers, &to));
-            is_narrower(from.egress.0, to.egress.0) && !to.has_leaf
-        })
+        let edges: Vec<_> = edges.filter(|(from, to)| peers.is_far(from, to) && peers.is_far(&self.me, from)).collect();
+        let passed: BTreeSet<Option<&str>> = edges.iter().map(|(from, _)| peers.site(from)).collect();
+        let narrowest = edges.iter().map(|(from, _)| Rank::near(peers, from).egress.0).min().unwrap_or(u64::MAX);
+        let last = edges.iter().filter(|(_, to)| !passed.contains(&peers.site(to)));
+        last.map(|(_, to)| Rank::near(peers, to)).any(|last| is_narrower(narrowest, last.egress.0) && !last.has_leaf)
     }
 }
 

@@ -28,7 +28,9 @@ impl Tree {
         let children = row.tracks.get(&self.track).map_or(1, |entry| entry.children);
         let has_place =
             self.may_be_spur(cx, &self.me, &parent, children) || !is_beyond_site(cx.peers, &self.me, &child);
-        if !has_place || self.prefers_leaf(cx, &child) {
+        // The child of a site's entry would become a second entry, and move back.
+        let would_return = self.is_entry(cx.peers) && cx.peers.is_near(&self.me, &child) && !self.is_unpaced_chain();
+        if !has_place || would_return || self.prefers_leaf(cx, &child) {
             return false;
         }
         self.step_time = now;

@@ -12,6 +12,7 @@ use super::{
     Part, Tree,
     answer::SHORT_EXCLUSION,
     attempt::{Attempt, Phase},
+    redirect::Redirects,
 };
 use crate::{
     Context, DetachReason, Event, LinkSettings, Message, MoveReason, Output, RefuseReason, Source, StuckReason,
@@ -58,8 +59,7 @@ pub(super) struct Parent {
     pub(super) silent: bool,
     /// The peers that the parent named when it shed this node.
     pub(super) shed: Option<Vec<PeerId>>,
-    /// The number of [redirects](super::redirect) from this parent.
-    pub(super) redirects: u32,
+    pub(super) redirects: Redirects,
 }
 
 /// The reason why a peer is excluded for a while.

@@ -32,6 +32,8 @@ const FREQUENT_TRIALS_MAX: u32 = 4;
 const RARE_INTERVAL_PER_PEER: Duration = Duration::from_secs(4);
 /// Minimum interval between rare trials.
 const RARE_INTERVAL_MIN: Duration = Duration::from_secs(60);
+/// The pause that a redirect to a lagging site may cause: about the time that a live ring holds.
+const EXPECTED_PAUSE: Duration = Duration::from_secs(5);
 /// Time for which a parent that has withheld objects is excluded.
 const WITHHOLDER_EXCLUDED_FOR: Duration = Duration::from_secs(600);
 
@@ -46,13 +48,15 @@ pub(super) struct Pauses {
     fruitless: u32,
     /// Time at which the last trial ended.
     tried: Instant,
+    /// Before this time a pause is no reason for a trial.
+    expected_until: Instant,
     /// Time at which the next trial begins.
     pub(super) at: Option<Instant>,
 }
 
 impl Pauses {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { since: now, usual: Duration::ZERO, fruitless: 0, tried: now, at: None }
+        Self { since: now, usual: Duration::ZERO, fruitless: 0, tried: now, expected_until: now, at: None }
     }
 }
 
@@ -77,6 +81,11 @@ impl Tree {
         (self.pauses.since, self.pauses.fruitless, self.pauses.at) = (now, 0, None);
     }
 
+    /// Postpones trials, because the new parent may lag by seconds.
+    pub(super) fn expect_pause(&mut self, now: Instant) {
+        self.pauses.expected_until = now + EXPECTED_PAUSE;
+    }
+
     /// Called after every step: sets the deadline for suspecting an idle parent.
     pub(super) fn update_trial_timer(&mut self, cx: &Context<'_>) {
         let fed = self.upstream.parent.as_ref().is_some_and(|parent| !parent.silent && parent.shed.is_none());
@@ -97,7 +106,7 @@ impl Tree {
                 _ => RARE_INTERVAL_MIN.max(RARE_INTERVAL_PER_PEER * u32::try_from(cx.peers.len()).unwrap_or(u32::MAX)),
             };
             self.pauses.at = Some(match self.pauses.fruitless {
-                0 => self.pauses.since + patience,
+                0 => self.pauses.since.max(self.pauses.expected_until) + patience,
                 // Jitter, so that siblings do not begin their trials together.
                 _ => self.pauses.tried + patience + patience.mul_f64(self.rng.f64() / 2.0),
             });

@@ -121,7 +121,7 @@ fn an_entry_that_lags_moves_below_a_deeper_entry_that_is_ahead() {
         solo.row(peer(10), Some(2), Some(peer(2)), 5);
         let need = Some(need);
         let merge = Message::Join { request: 1, source: Some(SOURCE), height: 0, need, repair: false, lost: None };
-        assert_eq!(solo.ask(peer(10), merge).err(), is_ahead.then_some(RefuseReason::Behind));
+        assert_eq!(solo.ask(peer(10), merge).err(), is_ahead.then_some(RefuseReason::Detached));
         assert_eq!(solo.asked(peer(10)).is_some(), is_ahead);
     }
 }
@@ -190,4 +190,37 @@ fn a_child_that_is_redirected_again_and_again_gives_up_its_backlog_only_on_a_liv
         });
         assert_eq!(needs, [Some(7), Some(7), is_reliable.then_some(7)]);
     }
+}
+
+#[test]
+fn a_redirected_child_finds_the_end_of_a_chain() {
+    let mut solo = redirected_to_the_west();
+    settle(&mut solo, "west", &[21, 22, 23, 24]);
+    for number in 20..24 {
+        solo.row(peer(number + 1), Some(number - 18), Some(peer(number)), (number == 23).into());
+    }
+    for number in 20..23 {
+        solo.refused_by(peer(number), RefuseReason::Full, &[peer(number + 1)]);
+    }
+    assert!(solo.asked(peer(24)).is_some(), "{:?}", solo.all_asked());
+}
+
+#[test]
+fn a_redirect_is_no_repair() {
+    // A peer that lags far behind refuses only optional moves.
+    let (.., is_repair) = redirected_to_the_west().asked(peer(20)).expect("the redirect is followed");
+    assert!(!is_repair);
+}
+
+#[test]
+fn a_slow_child_changes_places_with_a_shed_one() {
+    let mut solo = Solo::origin(8, Config::default());
+    for child in [peer(10), peer(11)] {
+        solo.take(child);
+        solo.row(child, Some(1), Some(SOURCE.origin), 5);
+    }
+    solo.input(Input::Fit { children_max: 1, uplink: Some(1_000_000) });
+    let [shed, kept] = if solo.tree.is_deferred(&peer(10)) { [peer(10), peer(11)] } else { [peer(11), peer(10)] };
+    solo.input(Input::SlowChild { peer: kept });
+    assert!(solo.tree.is_deferred(&kept) && !solo.tree.is_deferred(&shed));
 }

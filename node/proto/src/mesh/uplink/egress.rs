@@ -1,4 +1,4 @@
-//! Detects that the outgoing link of this node's site is the bottleneck of an *unpaced* (full-speed) track.
+//! Detects that the outgoing link of this node's site is the bottleneck of a track.
 //!
 //! Many links are narrower outwards than inwards. A chain that passes through such a site runs at the outward rate. So the relay
 //! at the site's exit names that rate in its row, as the *egress limit*, and trees put the site last.
@@ -66,9 +66,17 @@ impl Mesh {
         let exit = exits.max_by_key(|(_, flow)| flow.bytes);
         let before = self.uplink.egress.limit();
         let rate = self.uplink.egress.measure(now, exit.map(|(_, flow)| flow.bytes));
-        if let Some((rate, (track, flow))) = rate.zip(exit)
-            && self.queues_to_third_sites(&flow.child)
-        {
+        self.row_changed |= self.uplink.egress.limit() != before;
+        if let Some((rate, (track, flow))) = rate.zip(exit) {
+            self.limit_egress(now, track, &flow.child, rate);
+        }
+    }
+
+    /// Sets the egress limit if this site's link is the reason why the far `child` gets only `rate` of `track`.
+    pub(super) fn limit_egress(&mut self, now: Instant, track: &TrackName, child: &PeerId, rate: u64) {
+        let before = self.uplink.egress.limit();
+        // If the link of the child's site is full too, no other order of the sites is faster.
+        if self.queues_to_third_sites(child) && !self.is_site_link_full(child) {
             self.uplink.egress.confirm(now, rate.saturating_add(self.transit(now, track)));
         }
         self.row_changed |= self.uplink.egress.limit() != before;
@@ -108,8 +116,7 @@ impl Mesh {
             *votes.entry(table.site(peer)).or_default() += if queues { 1 } else { -1 };
         }
         let most_queue = 4 * votes.values().filter(|vote| **vote > 0).count() > 3 * votes.len();
-        // If the link of the child's site is full too, no other order of the sites is faster.
-        !third.is_empty() && !self.is_site_link_full(child) && (most_queue || self.is_alone_in_site(&self.me))
+        !third.is_empty() && (most_queue || self.is_alone_in_site(&self.me))
     }
 }
 

@@ -93,6 +93,9 @@ pub const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 /// Initial and maximum backoff after far children were told to find parents in other sites. They return if they find none.
 const CHAINING_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
+/// If a far child lags for this long, two redirects have failed to put the sites in their order.
+const ANY_ORDER_AFTER: Duration = Duration::from_secs(3);
+
 /// Whether a track with a fixed rate is so heavy that a node's uplink, rather than its slots, may limit its children.
 fn is_uplink_limited(load: &Load) -> bool {
     !load.is_light() && (load.full || load.uplink.is_some_and(|uplink| load.fitting_into(uplink) < CAPACITY_CEILING))
@@ -269,17 +272,27 @@ impl Mesh {
 
     fn on_slow_path(&mut self, now: Instant, path: SlowPath) {
         let SlowPath { track, child, .. } = &path;
-        // While a striped tree is being laid out, children are expected to lag.
-        let Some(tree) = self.trees.get(track).filter(|tree| !tree.is_calling()) else { return };
-        if path.is_far && !self.is_congested(child) {
-            let mut is_relieved = false;
-            self.with_tree(track, |tree, cx| is_relieved = tree.relieve_narrow_link(now, cx, *child));
-            if !is_relieved {
-                self.report_narrow_link(now, &path);
-            }
+        // While a striped tree is being laid out, children are expected to lag. So is a child that waits for its siblings.
+        let Some(tree) = self.trees.get(track).filter(|tree| !tree.is_calling() && !tree.is_deferred(child)) else {
             return;
+        };
+        let is_known = tree.is_slow(now, child);
+        let is_own_link = !path.is_far || self.is_congested(child);
+        // A child that is alone in its site is easily taken for slow: its floor may hold the queue of this site's link.
+        if !is_own_link || !is_known && path.is_far && self.is_alone_in_site(child) {
+            let (any_order, mut is_relieved) = (path.lasted >= ANY_ORDER_AFTER, false);
+            self.with_tree(track, |tree, cx| is_relieved = tree.relieve_narrow_link(now, cx, *child, any_order));
+            if !is_relieved && !is_own_link {
+                self.report_narrow_link(now, &path);
+                if any_order && path.rate > 0 {
+                    self.limit_egress(now, track, child, path.rate);
+                }
+            }
+            if is_relieved || !is_own_link || !any_order {
+                return;
+            }
         }
-        if !tree.is_slow(now, child) {
+        if !is_known {
             self.outputs.push_back(Output::Event(Event::SlowChild(track.clone(), *child)));
         }
         self.tree_input(now, track, banyan_tree::Input::SlowChild { peer: *child });
@@ -302,7 +315,7 @@ impl Mesh {
             };
             let far: Vec<PeerId> = tree.children().map(|(child, _)| child).filter(|child| self.is_far(child)).collect();
             for child in far {
-                self.with_tree(track, |tree, cx| is_moved |= tree.relieve_narrow_link(now, cx, child));
+                self.with_tree(track, |tree, cx| is_moved |= tree.relieve_narrow_link(now, cx, child, false));
             }
         }
         if is_moved {

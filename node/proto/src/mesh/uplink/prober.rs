@@ -81,7 +81,8 @@ impl Purpose {
         let room = laggards.out as f64 * ROOM_FRACTION.min(ROOM_CHILDREN / laggards.in_time.len().max(1) as f64);
         let is_crowded = laggards.late.len() > 1 && train.queued() >= CROWDED_QUEUE_DELAY;
         let room = room as u64 * if is_crowded { CROWDED_FACTOR } else { 1 };
-        train.rate() > room.max((LATE_CHILD_FACTOR * laggards.each as f64) as u64)
+        // No train outruns all the traffic of a full uplink. A higher bar may exceed what the track leaves of the peer's link.
+        train.rate() > room.max((LATE_CHILD_FACTOR * laggards.each as f64) as u64).min(laggards.out)
     }
 }
 

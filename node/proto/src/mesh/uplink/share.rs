@@ -192,6 +192,8 @@ impl Shares {
         }
         let all = Demand::of(uses.iter(), carries);
         let live = Demand::of(uses.iter().filter(|of| !of.reliable), carries);
+        // An unpaced track yields to extra children, so no lag would end the experiment. Only a peer in need gets such a place.
+        let extra = if unpaced > 0.0 && !uses.iter().any(|of| of.wanted) { 0 } else { self.extra_children };
         let fit = |of: &Use| {
             let rivals = if of.reliable { all } else { live };
             let others = rivals.total_rate - of.takes() as f64;
@@ -207,7 +209,7 @@ impl Shares {
             let part_max = of.rate as f64 + (left - of.rate as f64) / rivals.heavy.max(1) as f64;
             let part = if of.is_heavy(carries) { part.min(part_max) } else { part };
             let fitting = Load::fitting(of.rate, part.max(room - others), left);
-            fitting.saturating_add(self.extra_children).max(of.staying).max(of.least)
+            fitting.saturating_add(extra).max(of.staying).max(of.least)
         };
         uses.iter().map(fit).collect()
     }
