@@ -61,7 +61,7 @@ enum Phase {
     ProbeMinDelay { bytes: usize, rounds: u8 },
 }
 
-/// A series of rounds that have all decreased the window.
+/// A series of rounds that have all decreased the window, but not the delay.
 #[derive(Debug, Clone, Copy)]
 struct Decreases {
     rounds: u32,
@@ -262,12 +262,12 @@ impl Window {
 
     /// Shrinks the window after a round whose `delay` was more than `allowed`, unless the last decreases had no effect.
     fn decrease(&mut self, delay: Duration, allowed: Duration) {
+        // An own queue falls in proportion to the window, which ends the series.
+        self.decreases.take_if(|series| delay < series.longest_delay.mul_f64(DECREASE));
         let series =
             self.decreases.get_or_insert(Decreases { rounds: 0, bytes_before: self.bytes, longest_delay: delay });
         (series.rounds, series.longest_delay) = (series.rounds.saturating_add(1), series.longest_delay.max(delay));
-        // An own queue falls in proportion to the window.
-        let has_shrunk = series.rounds > DECREASES_JUDGED && 5 * self.bytes <= 3 * series.bytes_before;
-        if has_shrunk && delay >= series.longest_delay.mul_f64(DECREASE) {
+        if series.rounds > DECREASES_JUDGED && 5 * self.bytes <= 3 * series.bytes_before {
             let least = delay.div_f64(DELAY_FACTOR);
             (self.bytes, self.min_delays, self.decreases) = (series.bytes_before, (least, least), None);
         } else {
