@@ -228,7 +228,12 @@ fn add_host_in(subnet: usize, host: usize, device: &str) -> Done {
 /// Chooses the congestion control of a host's TCP connections to the other hosts.
 #[allow(dead_code, reason = "the benchmark beside other systems does not")]
 pub(crate) fn set_congestion_control(host: usize, name: &str) -> Done {
-    command(&format!("ip -n {} route replace 10.78.0.0/24 dev eth0 congctl {name}", namespace(host)))
+    let namespace = namespace(host);
+    let routes = Command::new("ip").args(["-n", &namespace, "route", "show"]).output()?.stdout;
+    String::from_utf8_lossy(&routes)
+        .lines()
+        .map(|route| route.replace("linkdown", ""))
+        .try_for_each(|route| command(&format!("ip -n {namespace} route replace {} congctl {name}", route.trim())))
 }
 
 /// Frees the name of a host. Its namespace goes with its last process.

@@ -39,6 +39,9 @@ impl<'a> Campus<'a> {
                 0 => network::lay_cable(ends),
                 delay => fibre::lay(ends, Duration::from_millis(delay)),
             })?;
+        if let Some(name) = &args.tcp {
+            (1..=hosts.len()).try_for_each(|host| network::set_congestion_control(host, name))?;
+        }
         let old = args.old.as_deref().map(Path::canonicalize).transpose()?;
         let programs = [banyan, old.as_deref().unwrap_or(banyan)];
         let takes_names = [takes_site_name(programs[0])?, takes_site_name(programs[1])?];

@@ -34,6 +34,9 @@ pub(crate) struct Args {
     /// Another binary, for every second host; then only the loss of reliable objects and packages is judged
     #[arg(long, value_name = "PATH")]
     old: Option<PathBuf>,
+    /// Congestion control of the hosts' TCP, such as cubic or bbr; that of this system if none is named
+    #[arg(long, value_name = "NAME")]
+    tcp: Option<String>,
     /// Print the trunks, the slowest host and every node's site and parent, for each second
     #[arg(long)]
     timeline: bool,
