@@ -187,7 +187,7 @@ impl fmt::Display for RefuseReason {
         f.write_str(match self {
             Self::NotHere => "not in the track",
             Self::OldSource => "follows an older publication",
-            Self::Detached => "not attached to the origin",
+            Self::Detached => "not attached to the origin, or far behind",
             Self::Full => "no free slot",
             Self::TooDeep => "depth limit",
             Self::Ancestor => "would be a loop",

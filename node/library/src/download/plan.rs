@@ -173,7 +173,7 @@ impl Download {
     }
 
     /// Whether `piece` is in `have` and is pending at exactly one source.
-    fn can_take(&self, have: &PieceSet, piece: u32) -> bool {
+    pub(super) fn can_take(&self, have: &PieceSet, piece: u32) -> bool {
         self.pieces.requests(piece) == 1 && have.contains(Piece(piece))
     }
 

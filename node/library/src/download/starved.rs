@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use banyan_gossip::PeerId;
 
 use super::{Download, RequestId, source::Source};
-use crate::piece::Piece;
 
 /// A connection is judged after it has spent this long on a piece. A move must also save this much time.
 pub(super) const JUDGED_AFTER: Duration = Duration::from_secs(1);
@@ -30,8 +29,8 @@ impl Download {
             let slow_rate = source.goodput.rate()?.max(f64::from(got) / spent.as_secs_f64());
             let (staying, moving) = (f64::from(size - got) / slow_rate, f64::from(size) / rate);
             let gains = staying > f64::from(STARVED_FACTOR) * moving + JUDGED_AFTER.as_secs_f64();
-            let is_movable = || self.pieces.requests(piece) == 1 && self.may_take_over(&other, piece);
-            (gains && idle.have.contains(Piece(piece)) && is_movable()).then_some((*peer, request, piece))
+            let is_movable = || self.can_take(&idle.have, piece) && self.may_take_over(&other, piece);
+            (gains && is_movable()).then_some((*peer, request, piece))
         };
         let (peer, request, piece) = self.sources.iter().filter(|(peer, _)| self.is_outside(peer)).find_map(starved)?;
         self.give_up(now, peer, request, piece);

@@ -68,7 +68,7 @@ impl Core {
                 let _ = reply.send(self.positions());
             }
             LibraryRequest::Served(served) => {
-                let away = served.iter().filter(|(peer, _)| self.is_far(peer));
+                let away = served.iter().filter(|(peer, _)| self.is_in_other_site(peer));
                 self.meters.package_egress.inc_by(away.map(|(_, bytes)| bytes).sum());
             }
             LibraryRequest::Offer(library) => self.mesh.set_library(now, library),

@@ -88,7 +88,7 @@ impl Core {
     }
 
     /// Whether `peer` is known to be in another site.
-    pub(super) fn is_far(&self, peer: &PeerId) -> bool {
+    pub(super) fn is_in_other_site(&self, peer: &PeerId) -> bool {
         self.mesh.table().is_far(&self.mesh.me(), peer)
     }
 

@@ -39,9 +39,10 @@ impl Core {
 
     /// The bytes of a sample that went to other sites. All borrowers are assumed to get equal shares.
     fn bytes_to_other_sites(&self, carried: &Carried) -> u64 {
-        let fed: u64 = carried.flows.iter().filter(|flow| self.is_far(&flow.child)).map(|flow| flow.bytes).sum();
+        let fed: u64 =
+            carried.flows.iter().filter(|flow| self.is_in_other_site(&flow.child)).map(|flow| flow.bytes).sum();
         let borrowers = self.tracks.get(&carried.track).map_or(&[][..], |local| &local.borrowers);
-        let far = borrowers.iter().filter(|(peer, _)| self.is_far(peer)).count();
+        let far = borrowers.iter().filter(|(peer, _)| self.is_in_other_site(peer)).count();
         fed + carried.lent * far as u64 / borrowers.len().max(1) as u64
     }
 }
