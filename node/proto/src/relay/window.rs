@@ -83,6 +83,8 @@ pub struct Window {
     levels: u8,
     /// The number of levels at which the minimum delay was measured.
     measured_levels: u8,
+    /// Whether the last round was the first to end with far fewer levels than `measured_levels`.
+    was_shorter: bool,
     /// The first object id and the start time of the current round.
     round: Option<(u64, Instant)>,
     delays: Delays,
@@ -118,6 +120,7 @@ impl Window {
             links: true,
             levels: 0,
             measured_levels: 0,
+            was_shorter: false,
             round: None,
             delays: Delays::default(),
             progress_at: None,
@@ -169,11 +172,13 @@ impl Window {
     }
 
     /// Resets the minimum delay after a large change of levels. Only the end of a round counts: during a repair or a move the
-    /// height is wrong, and no round ends.
+    /// height is wrong. Acknowledgements in flight can still end one round of a cut chain, so a fall must last for two.
     fn follow_levels(&mut self) {
         let levels = self.levels;
         let (fewer, more) = (levels.min(self.measured_levels), levels.max(self.measured_levels));
-        if fewer < more && fewer <= more / LEVELS_FACTOR {
+        let is_large = fewer < more && fewer <= more / LEVELS_FACTOR;
+        self.was_shorter = is_large && levels < self.measured_levels && !self.was_shorter;
+        if is_large && !self.was_shorter {
             self.measured_levels = levels;
             (self.min_delays, self.period_start) = ((Duration::MAX, Duration::MAX), None);
             // A standing queue would be mistaken for the new path's minimum delay, and the window would grow on top of it.
@@ -420,6 +425,20 @@ mod tests {
         window.set_way(true, 10);
         window.follow_levels();
         assert!(window.bytes() < before, "half of the way has another least delay");
+    }
+
+    #[test]
+    fn a_chain_that_is_cut_for_one_round_keeps_its_window() {
+        for (heights, is_kept) in [([7, 25], true), ([7, 7], false)] {
+            let (mut window, mut now, mut id) = (Window::new(4 << 20), Instant::now(), 0);
+            for levels in [25; 20].into_iter().chain(heights) {
+                window.set_way(true, levels);
+                window.on_published(now, id, 1, window.bytes());
+                (now, id) = (now + Duration::from_millis(100), id + 1);
+                window.on_stable(now, id);
+            }
+            assert_eq!(window.bytes() == 4 << 20, is_kept);
+        }
     }
 
     #[test]
