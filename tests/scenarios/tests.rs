@@ -148,17 +148,21 @@ fn a_host_that_is_slow_on_one_track_relays_no_other() {
     }
 }
 
-/// In each network one wrong verdict, unless it is corrected, overloads a link until live objects are skipped.
+/// In each network one wrong verdict, unless it is corrected, overloads a link for good.
 #[test]
-fn no_tree_stays_in_a_shape_that_skips_objects() {
+fn no_tree_stays_in_a_shape_that_overloads_a_link() {
     for (seed, trap) in [
+        (54, "a shed child waits for a sibling that is slow on another track"),
         (812, "the free place of a site is at the end of its chain"),
         (970, "a host that is alone in its site seems slow"),
+        (1_419, "a track that keeps up sends three copies through a full trunk"),
         (1_655, "a host lies between two narrow links"),
+        (1_703, "a spur rests on a probe that measured too little"),
         (2_066, "a probe for room shares the peer's link with the track"),
         (2_162, "entries seem slow before their site is known"),
         (2_590, "all probes measure a little too low for one child"),
         (3_406, "a live track passes a site that is narrow outwards"),
+        (3_971, "a site has learned two names"),
     ] {
         let report = run("drawn", Params::new(0, seed));
         let has_rate = report.get("slowest_share").is_some_and(|share| share > 0.85);

@@ -55,7 +55,7 @@ pub(super) struct Calls {
 pub(super) struct Regrouping {
     /// Time since which the rows show a site with more than one entry.
     since: Option<Instant>,
-    /// The number of rebuilds since each site last had a single entry, and the number of sites at the last rebuild.
+    /// The number of rebuilds since the chain last stayed in order, and the number of sites at the last rebuild.
     tries: (u32, usize),
     /// The placeholder stripes that an unstriped chain sends during its calls.
     chain: Option<Stripes>,
@@ -159,7 +159,9 @@ impl Tree {
             return;
         }
         if !self.is_misordered(cx) {
-            self.regrouping = Regrouping::default();
+            // An order that lasts only for moments must not reset the backoff.
+            let tries = if self.calls.is_recent(now) { self.regrouping.tries } else { (0, 0) };
+            self.regrouping = Regrouping { tries, ..Regrouping::default() };
             return;
         }
         let ((tries, sites_before), sites) = (self.regrouping.tries, cx.peers.sites().count());

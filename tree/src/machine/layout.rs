@@ -25,6 +25,7 @@ impl Tree {
             let fits = if feeds { each.min(row.map_or(each, |row| row.capacity)) } else { 0 };
             Ranked {
                 feeds,
+                keeps_up: !self.is_slow(now, peer),
                 open: child.is_open(),
                 known: uplink.is_some(),
                 height: child.height,
@@ -95,6 +96,8 @@ impl Tree {
 struct Ranked {
     /// Whether the child can relay.
     feeds: bool,
+    /// Whether the child's link carries the track. Shed children wait for those that stay.
+    keeps_up: bool,
     /// Whether the child's stream is open. A reservation may never be used.
     open: bool,
     /// Whether the child has measured its uplink.

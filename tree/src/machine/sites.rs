@@ -100,10 +100,14 @@ impl Tree {
         let enters =
             |entry: &TrackEntry| entry.role != Role::Member || entry.parent.is_some_and(|of| peers.is_far(peer, &of));
         let entries = self.attached_near(peers, peer).filter(|(row, entry)| enters(entry) && self.can_feed(row, entry));
-        // Keep the shallowest entry, because it cannot be a descendant of another entry.
-        let mut ranked: Vec<_> = entries.map(|(row, entry)| (entry.depth, row.peer)).collect();
+        let mut ranked: Vec<_> = entries.map(|(row, entry)| self.entry_rank(peers, row.peer, entry.depth)).collect();
         ranked.sort_unstable();
-        ranked.into_iter().map(|(_, peer)| peer).collect()
+        ranked.into_iter().map(|(.., peer)| peer).collect()
+    }
+
+    /// The sort key of an entry. The shallowest is kept, because it cannot be a descendant of another entry.
+    fn entry_rank(&self, peers: &PeerTable, peer: PeerId, depth: Option<u8>) -> (Option<u8>, bool, PeerId) {
+        (depth, self.prefers_leaf(peers, &peer), peer)
     }
 
     /// Whether the table shows a site with more than one entry that can feed others.
@@ -160,7 +164,9 @@ impl Tree {
         // Use this node's live state: its row may not be in the table yet, or may be older than the other entry's row.
         let depth = |peer: &PeerId| cx.peers.live(peer)?.tracks.get(&self.track)?.depth;
         let feeds = self.entry().is_some_and(|own| own.free.saturating_add(own.children) > 0);
-        let outranks = |best: &PeerId| *best != self.me && (!feeds || (depth(best), *best) < (self.depth(), self.me));
+        let rank = |peer, depth| self.entry_rank(cx.peers, peer, depth);
+        let outranks =
+            |best: &PeerId| *best != self.me && (!feeds || rank(*best, depth(best)) < rank(self.me, self.depth()));
         let is_outrun = is_entry && self.sites.outrun_until.is_some_and(|until| now < until);
         if !is_outrun && !best.as_ref().is_some_and(outranks) {
             self.sites.merge = None;

@@ -12,7 +12,7 @@
 
 use std::time::Instant;
 
-use banyan_gossip::{PeerId, unstable::RowExtension};
+use banyan_gossip::{PeerId, table::PeerTable, unstable::RowExtension};
 
 use super::{Tree, sites::is_beyond_site};
 use crate::{Context, ShedFor};
@@ -21,16 +21,15 @@ impl Tree {
     /// Sends this node's only child to the parent, if the rows show that the parent will take it. Returns whether it did so.
     #[doc(hidden)]
     pub fn step_aside(&mut self, now: Instant, cx: &mut Context<'_>) -> bool {
-        let is_calm = self.upstream.attempt.is_none() && self.children.len() == 1 && self.prefers_leaf(cx, &self.me);
+        let is_calm =
+            self.upstream.attempt.is_none() && self.children.len() == 1 && self.prefers_leaf(cx.peers, &self.me);
         let child = self.children.iter().find(|(_, child)| is_calm && child.is_open() && child.shed.is_none());
         let Some((parent, child)) = self.parent().zip(child.map(|(peer, _)| *peer)) else { return false };
         let Some(row) = cx.peers.live(&parent).filter(|row| row.free > 0) else { return false };
         let children = row.tracks.get(&self.track).map_or(1, |entry| entry.children);
         let has_place =
             self.may_be_spur(cx, &self.me, &parent, children) || !is_beyond_site(cx.peers, &self.me, &child);
-        // The child of a site's entry would become a second entry, and move back.
-        let would_return = self.is_entry(cx.peers) && cx.peers.is_near(&self.me, &child) && !self.is_unpaced_chain();
-        if !has_place || would_return || self.prefers_leaf(cx, &child) {
+        if !has_place || self.prefers_leaf(cx.peers, &child) {
             return false;
         }
         self.step_time = now;
@@ -48,13 +47,26 @@ impl Tree {
         self.is_unpaced_chain() && has_room && !cx.peers.is_far(spur, parent)
     }
 
+    /// Ends the spurs that no longer fit. The estimates on which a spur rests may have been too low or too high.
+    #[doc(hidden)]
+    pub fn review_spurs(&mut self, now: Instant, cx: &mut Context<'_>) {
+        let others = self.staying().saturating_sub(1);
+        let is_void = |peer: &PeerId| self.stays(peer) && !self.may_be_spur(cx, peer, &self.me, others);
+        let void = self.children.iter().find(|(peer, child)| child.is_spur && is_void(peer)).map(|(peer, _)| *peer);
+        let Some(child) = void.and_then(|peer| self.children.get_mut(&peer)) else { return };
+        child.is_spur = false;
+        self.step_time = now;
+        self.fit_children(now, cx);
+        self.settle(now, cx);
+    }
+
     fn is_unpaced_chain(&self) -> bool {
         self.load.children_max == Some(1) && self.load.stripes.is_none()
     }
 
-    fn prefers_leaf(&self, cx: &Context<'_>, peer: &PeerId) -> bool {
+    pub(super) fn prefers_leaf(&self, peers: &PeerTable, peer: &PeerId) -> bool {
         let applies = !self.load.is_light() && self.load.stripes.is_none();
-        applies && cx.peers.extension(peer).is_some_and(RowExtension::prefers_leaf)
+        applies && peers.extension(peer).is_some_and(RowExtension::prefers_leaf)
     }
 
     /// The number of children that do not count towards the origin's limit.
@@ -69,12 +81,13 @@ impl Tree {
     fn child_stepping_aside(&self, cx: &Context<'_>, newcomer: &PeerId) -> Option<PeerId> {
         let child =
             self.listed_parent(cx, newcomer).filter(|child| self.stays(child) && !self.children[child].is_spur)?;
-        (self.prefers_leaf(cx, &child) && !self.prefers_leaf(cx, newcomer)).then_some(child)
+        (self.prefers_leaf(cx.peers, &child) && !self.prefers_leaf(cx.peers, newcomer)).then_some(child)
     }
 
     /// The peer that becomes a spur if this full node accepts `newcomer`: the newcomer, or its present parent.
     pub(super) fn spur_for(&self, cx: &Context<'_>, newcomer: PeerId) -> Option<PeerId> {
-        let spur = if self.prefers_leaf(cx, &newcomer) { newcomer } else { self.child_stepping_aside(cx, &newcomer)? };
+        let spur =
+            if self.prefers_leaf(cx.peers, &newcomer) { newcomer } else { self.child_stepping_aside(cx, &newcomer)? };
         let is_just_full = self.staying() == self.children_max() && self.has_spare_slot(cx);
         (is_just_full && self.may_be_spur(cx, &spur, &self.me, self.staying())).then_some(spur)
     }

@@ -122,6 +122,8 @@ pub(super) struct Sites {
     learned: Option<String>,
     survey: Option<(Survey, Reach)>,
     last: Option<SurveyResult>,
+    /// The peers that the last survey has asked in vain.
+    unanswered: Vec<PeerId>,
     /// When a screening (a local check) last ended without signs of a saturated link.
     screened_at: Option<Instant>,
     /// Peers that any survey has found far. Later surveys may miss them, because trees soon avoid a saturated link.
@@ -142,6 +144,7 @@ impl Default for Sites {
             learned: None,
             survey: None,
             last: None,
+            unanswered: Vec::new(),
             screened_at: None,
             far: BTreeSet::new(),
             vote: None,
@@ -246,8 +249,17 @@ impl Mesh {
     #[doc(hidden)]
     #[must_use]
     pub fn is_far(&self, peer: &PeerId) -> bool {
-        let is_found_far = || self.sites.finding(peer).is_some_and(|finding| finding.distance == Distance::Far);
-        self.table().is_far(&self.me, peer) || self.sites.vote.is_some() && is_found_far()
+        self.table().is_far(&self.me, peer) || self.sites.vote.is_some() && self.is_found_far(peer)
+    }
+
+    /// Whether a survey has ended within the last `time`, and `peer` has not reported its floor in time.
+    pub(super) fn has_missed_survey(&self, now: Instant, peer: &PeerId, time: Duration) -> bool {
+        self.sites.last.as_ref().is_some_and(|last| now < last.ended + time) && self.sites.unanswered.contains(peer)
+    }
+
+    /// Whether the last survey has found `peer` far.
+    pub(super) fn is_found_far(&self, peer: &PeerId) -> bool {
+        self.sites.finding(peer).is_some_and(|finding| finding.distance == Distance::Far)
     }
 
     /// Whether the last survey has found a queue at a peer's own link, and none at this node's. The floor of a peer that is alone
@@ -336,7 +348,9 @@ impl Mesh {
     pub(super) fn is_site_link_full(&self, peer: &PeerId) -> bool {
         let findings = self.sites.last.iter().flat_map(|last| &last.findings);
         let beside = findings.filter(|(other, _)| self.table().is_near(peer, other));
-        beside.filter_map(|(_, finding)| finding.has_clear_path).max() == Some(false)
+        // The majority decides, because a lone host behind another link may bear the site's name.
+        let votes = beside.filter_map(|(_, finding)| finding.has_clear_path);
+        votes.map(|is_clear| if is_clear { -1 } else { 1 }).sum::<i32>() > 0
     }
 
     pub(super) fn on_echoed(
@@ -414,10 +428,19 @@ impl Mesh {
         if !has_far {
             sites.join_pause.fail();
         }
+        // Two parts of one site stay apart while each node has more links into its own part.
+        let is_other_part = |peer: &PeerId| {
+            let is_akin = table.site(peer).zip(sites.own()).is_some_and(|(other, own)| vote::are_akin(other, own));
+            is_akin && table.site_members(peer).is_some_and(|members| members.is_disjoint(&sites.far))
+        };
+        let other_part = at(Distance::Near).find(is_other_part);
         sites.vote = has_far.then_some((now, now + VOTE_DURATION));
+        sites.unanswered = survey.peers().filter(|peer| !findings.contains_key(peer)).collect();
         sites.last = Some(SurveyResult { ended: now, floor, findings });
         if lacks_near {
             self.dial_for_survey(now);
+        } else if let Some(peer) = other_part {
+            self.dial_larger_part(now, &peer);
         }
     }
 
@@ -438,9 +461,9 @@ impl Mesh {
         };
         let mut ballots: Vec<Ballot<'_>> = peers.into_iter().map(ballot).collect();
         // Beside a long queue, the peers behind a short one also count as near. Their site must not win by its size.
-        let prompt = findings.iter().filter(|(_, of)| of.delay <= of.floor + MARGIN);
-        let prompt: BTreeSet<Option<&str>> = prompt.map(|(peer, _)| table.site(peer)).collect();
-        ballots.retain(|ballot| ballot.distance != Distance::Near || prompt.contains(&ballot.site));
+        let undelayed = findings.iter().filter(|(_, of)| of.delay <= of.floor + MARGIN);
+        let undelayed: BTreeSet<Option<&str>> = undelayed.map(|(peer, _)| table.site(peer)).collect();
+        ballots.retain(|ballot| ballot.distance != Distance::Near || undelayed.contains(&ballot.site));
         let is_alone = sites.learned.is_some() && self.is_alone_in_site(&self.me);
         let chosen = if is_late { vote::rejoin(&ballots).filter(|_| is_alone) } else { None };
         let chosen = chosen.or_else(|| vote::choose(self.me, sites.own(), &ballots, !is_late));
@@ -458,8 +481,24 @@ impl Mesh {
         let mut peers: Vec<PeerId> =
             unlinked.take(SURVEY_DIALS).filter_map(|(_, of)| self.rng.choice(of).copied()).collect();
         peers.extend((0..4 * SURVEY_DIALS).filter_map(|_| Some(table.sample_live(&mut self.rng)?.peer)));
+        self.dial_some(now, peers);
+    }
+
+    /// Dials members of the site of the near `peer`, unless that site is the smaller one, so that the next vote can merge the two.
+    fn dial_larger_part(&mut self, now: Instant, peer: &PeerId) {
+        let table = self.gossip.table();
+        let Some((own, other)) = table.site_members(&self.me).zip(table.site_members(peer)) else { return };
+        let linked = |members: &BTreeSet<PeerId>| self.links.iter().filter(|(peer, _)| members.contains(peer)).count();
+        if other.len() >= own.len() && linked(other) <= linked(own) {
+            let peers = self.rng.choose_multiple(other.iter().copied(), 4 * SURVEY_DIALS);
+            self.dial_some(now, peers);
+        }
+    }
+
+    /// Dials the first [`SURVEY_DIALS`] of `peers` that are neither linked nor known to be far.
+    fn dial_some(&mut self, now: Instant, mut peers: Vec<PeerId>) {
         let mut seen = BTreeSet::from([self.me]);
-        peers.retain(|peer| seen.insert(*peer) && links.link(peer).is_none() && !self.sites.far.contains(peer));
+        peers.retain(|peer| seen.insert(*peer) && self.links.link(peer).is_none() && !self.sites.far.contains(peer));
         peers.retain(|peer| !self.connector.is_dialling(peer));
         for peer in peers.into_iter().take(SURVEY_DIALS) {
             if let Some(Dial::Peer(peer, addresses)) = self.connector.dial_now(now, self.gossip.table(), peer) {

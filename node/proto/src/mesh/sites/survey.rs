@@ -103,6 +103,10 @@ impl Survey {
         Self { first_round, sent: Vec::new(), window_part: 0.0, peers }
     }
 
+    pub(super) fn peers(&self) -> impl Iterator<Item = PeerId> {
+        self.peers.keys().copied()
+    }
+
     /// The time of the next round, or of the end; `None` before the first round.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let is_answered = self.peers.values().all(|answers| answers.rtts[ROUNDS - 1].is_some());

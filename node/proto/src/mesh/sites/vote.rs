@@ -39,6 +39,11 @@ fn base(site: &str) -> &str {
     site.split_once('~').map_or(site, |(base, _)| base)
 }
 
+/// Whether two sites differ only by what their nodes have learned.
+pub(super) fn are_akin(one: &str, other: &str) -> bool {
+    one != other && base(one) == base(other)
+}
+
 /// The site to which node `me` moves from `own`; `None` if it stays. A new site is created only if `may_found`.
 pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>], may_found: bool) -> Option<String> {
     let mut scores: BTreeMap<&str, i32> = own.map(|own| (own, WEIGHT_FOR)).into_iter().collect();
@@ -74,10 +79,14 @@ pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>], may_
     (own != Some(&chosen)).then_some(chosen)
 }
 
-/// Returns the site with the most near peers. Used by a node that has ended up alone in its learned site.
+/// Returns the site with the most near peers, unless more of its members are far. Used by a node that has ended up alone in its
+/// learned site. A host that is truly alone finds another site near whenever that site's link is not full.
 pub(super) fn rejoin(ballots: &[Ballot<'_>]) -> Option<String> {
-    let near = || ballots.iter().filter(|ballot| ballot.distance == Distance::Near).filter_map(|ballot| ballot.site);
-    near().max_by_key(|site| near().filter(|other| other == site).count()).map(str::to_owned)
+    let at =
+        |distance| ballots.iter().filter(move |ballot| ballot.distance == distance).filter_map(|ballot| ballot.site);
+    let count = |distance, site: &str| at(distance).filter(|other| *other == site).count();
+    let open = at(Distance::Near).filter(|site| count(Distance::Near, site) >= count(Distance::Far, site));
+    open.max_by_key(|site| count(Distance::Near, site)).map(str::to_owned)
 }
 
 /// Names a new site that splits off `former`. Nodes with the same `least` (smallest near peer id) get the same name.

@@ -6,10 +6,13 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{TrackName, unstable::Backoff};
+use banyan_gossip::{
+    TrackName,
+    unstable::{Backoff, RowExtension},
+};
 use banyan_tree::{SHARE, State};
 
-use super::{Traffic, egress::BACKLOG_FOR, estimate::PROBE_RAISE_FACTOR, shape};
+use super::{Traffic, egress::BACKLOG_FOR, estimate::PROBE_RAISE_FACTOR, lag::LATE, shape};
 use crate::mesh::Mesh;
 
 /// Published or relayed traffic is worth a move if it is at least this part of the node's traffic.
@@ -51,16 +54,24 @@ impl Mesh {
     pub(super) fn watch_bottleneck(&mut self, now: Instant, traffic: &Traffic, tracks: &[TrackName]) {
         let before = self.uplink.bottleneck.is_confirmed();
         if self.trees.of(tracks).any(|(_, tree)| tree.load().takes_all()) {
-            let has_backlog = self.unpaced_backlogs(traffic).next().is_some();
+            let has_backlog = self.unpaced_flows(traffic).any(|(_, flow)| flow.behind >= LATE / 2);
             // `gains_as_leaf` may read the whole table, and most samples cannot change the state.
             let matters = !before && (has_backlog || matches!(self.uplink.bottleneck, Bottleneck::Suspected(_)));
             let sent = self.uplink.gauge.total_rate_if_unpaced(now) as f64;
+            if self.uplink().is_none()
+                && (matters && self.gains_as_leaf(now, tracks, sent as u64) || self.feeds_a_leaf(tracks))
+            {
+                self.probe_beside_unpaced(now, sent as u64);
+            }
             // An unpaced track never corrects an estimate that is too high.
             let is_full = matters
                 && self.uplink().is_some_and(|own| {
                     sent * PROBE_RAISE_FACTOR >= SHARE * own as f64 && self.gains_as_leaf(now, tracks, own)
                 });
             self.uplink.bottleneck.note(now, is_full, has_backlog);
+            for track in tracks.iter().filter(|_| has_backlog) {
+                self.with_tree(track, |tree, cx| tree.review_spurs(now, cx));
+            }
         } else {
             self.uplink.bottleneck = Bottleneck::No;
         }
@@ -82,6 +93,12 @@ impl Mesh {
         let counts = |part: f64| part >= PART_MIN * (published + relayed);
         let is_narrow = || shape::usual_uplink(self.table().iter_live()).is_some_and(|usual| uplink <= usual / 2);
         counts(relayed) && (counts(published) || is_narrow())
+    }
+
+    /// Whether a child prefers to be a leaf. This node's uplink then decides whether it can feed that child beside the chain.
+    fn feeds_a_leaf(&self, tracks: &[TrackName]) -> bool {
+        let mut children = self.trees.of(tracks).flat_map(|(_, tree)| tree.children());
+        children.any(|(child, _)| self.table().extension(&child).is_some_and(RowExtension::prefers_leaf))
     }
 
     fn leave_chains(&mut self, now: Instant, tracks: &[TrackName]) {

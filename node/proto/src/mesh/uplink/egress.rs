@@ -11,19 +11,37 @@ use std::{
 use banyan_gossip::{PeerId, TrackName};
 use banyan_tree::Tree;
 
-use super::{Carried, Flow, Traffic, lag::LATE};
+use super::{Carried, Flow, SAMPLE_EVERY, Traffic};
 use crate::mesh::Mesh;
 
-/// A backlog must stand for this long. A shorter one may be a burst, or a child that catches up after a move.
+/// A backlog must stand for this long in all, and ends after as long a break. A shorter backlog may be a burst, or a child that
+/// catches up after a move.
 pub(super) const BACKLOG_FOR: Duration = Duration::from_secs(1);
 /// Lifetime of a limit. A site that is last sends nothing, so only expiry tests its link again.
 const LIMIT_LIFETIME: Duration = Duration::from_secs(600);
 
+/// A recurring backlog towards a far child. The connection's buffers hold most of a small window, so even the relay at the
+/// bottleneck sees a backlog in only a part of its samples.
+#[derive(Debug, Clone, Copy)]
+struct Backlog {
+    first_seen: Instant,
+    last_seen: Instant,
+    /// The total time of the samples that have shown the backlog.
+    stood: Duration,
+    /// Bytes sent to the child since `first_seen`.
+    sent: u64,
+}
+
+impl Backlog {
+    const fn new(now: Instant) -> Self {
+        Self { first_seen: now, last_seen: now, stood: Duration::ZERO, sent: 0 }
+    }
+}
+
 /// The egress limit that this node has found, and the backlog that may lead to one.
 #[derive(Debug, Default)]
 pub(super) struct Egress {
-    /// The start of the present backlog, and the bytes that were sent since.
-    backlog: Option<(Instant, u64)>,
+    backlog: Option<Backlog>,
     /// Bytes a second, and the time of the measurement.
     limit: Option<(u64, Instant)>,
 }
@@ -33,14 +51,27 @@ impl Egress {
         self.limit.map(|(rate, _)| rate)
     }
 
-    /// Records a sample. `sent` is the bytes for a far child with a backlog; `None` if there is no such child.
-    /// Returns the rate to that child each time the backlog has stood for [`BACKLOG_FOR`].
-    fn measure(&mut self, now: Instant, sent: Option<u64>) -> Option<u64> {
+    /// Whether the limit is missing, or older than one measurement. Setting the limit reads the whole table.
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        self.limit.is_none_or(|(_, at)| now >= at + BACKLOG_FOR)
+    }
+
+    /// Records a sample. `exit` is the flow of an unpaced track to a far child, if there is one.
+    /// Returns the rate to that child each time a backlog has stood for [`BACKLOG_FOR`].
+    fn measure(&mut self, now: Instant, exit: Option<&Flow>) -> Option<u64> {
         self.limit.take_if(|(_, at)| now >= *at + LIMIT_LIFETIME);
-        self.backlog = sent.map(|sent| self.backlog.map_or((now, 0), |(since, before)| (since, before + sent)));
-        let (since, bytes) = self.backlog.filter(|(since, _)| now >= *since + BACKLOG_FOR)?;
-        self.backlog = Some((now, 0));
-        Some((bytes as f64 / now.duration_since(since).as_secs_f64()) as u64)
+        self.backlog.take_if(|backlog| exit.is_none() || now > backlog.last_seen + BACKLOG_FOR);
+        let (sent, is_behind) = exit.map(|flow| (flow.bytes, !flow.behind.is_zero()))?;
+        let Some(backlog) = &mut self.backlog else {
+            self.backlog = is_behind.then(|| Backlog::new(now));
+            return None;
+        };
+        backlog.sent += sent;
+        if is_behind {
+            (backlog.last_seen, backlog.stood) = (now, backlog.stood + SAMPLE_EVERY);
+        }
+        let ended = (backlog.stood >= BACKLOG_FOR).then(|| std::mem::replace(backlog, Backlog::new(now)))?;
+        Some((ended.sent as f64 / now.duration_since(ended.first_seen).as_secs_f64()) as u64)
     }
 
     /// Sets or renews the limit. Competing traffic only lowers a measurement, so only a clearly higher rate replaces the limit.
@@ -51,25 +82,31 @@ impl Egress {
 }
 
 impl Mesh {
-    /// The flows of unpaced tracks that have a backlog at this node.
-    pub(super) fn unpaced_backlogs<'a>(&self, traffic: &'a Traffic) -> impl Iterator<Item = (&'a TrackName, &'a Flow)> {
+    /// The flows of unpaced tracks at this node.
+    pub(super) fn unpaced_flows<'a>(&self, traffic: &'a Traffic) -> impl Iterator<Item = (&'a TrackName, &'a Flow)> {
         // While a chain is being rebuilt, children are expected to lag.
         let is_settled_and_unpaced = |tree: &Tree| tree.load().takes_all() && !tree.is_calling();
         let counts = move |carried: &&Carried| self.trees.get(&carried.track).is_some_and(is_settled_and_unpaced);
         let flows = |carried: &'a Carried| carried.flows.iter().map(|flow| (&carried.track, flow));
-        traffic.tracks.iter().filter(counts).flat_map(flows).filter(|(_, flow)| flow.behind >= LATE / 2)
+        traffic.tracks.iter().filter(counts).flat_map(flows)
     }
 
     /// Updates the egress limit from a traffic sample.
     pub(super) fn watch_egress(&mut self, now: Instant, traffic: &Traffic) {
-        let exits = self.unpaced_backlogs(traffic).filter(|(_, flow)| self.table().is_far(&self.me, &flow.child));
+        let exits = self.unpaced_flows(traffic).filter(|(_, flow)| self.table().is_far(&self.me, &flow.child));
         let exit = exits.max_by_key(|(_, flow)| flow.bytes);
         let before = self.uplink.egress.limit();
-        let rate = self.uplink.egress.measure(now, exit.map(|(_, flow)| flow.bytes));
+        let rate = self.uplink.egress.measure(now, exit.map(|(_, flow)| flow));
         self.row_changed |= self.uplink.egress.limit() != before;
         if let Some((rate, (track, flow))) = rate.zip(exit) {
             self.limit_egress(now, track, &flow.child, rate);
         }
+    }
+
+    /// Whether any member of this node's site has found an egress limit.
+    pub(super) fn has_egress_limit(&self) -> bool {
+        let mut members = self.table().site_members(&self.me).into_iter().flatten();
+        members.any(|peer| self.table().extension(peer).is_some_and(|row| row.egress().is_some()))
     }
 
     /// Sets the egress limit if this site's link is the reason why the far `child` gets only `rate` of `track`.
@@ -77,14 +114,14 @@ impl Mesh {
         let before = self.uplink.egress.limit();
         // If the link of the child's site is full too, no other order of the sites is faster.
         if self.queues_to_third_sites(child) && !self.is_site_link_full(child) {
-            self.uplink.egress.confirm(now, rate.saturating_add(self.transit(now, track)));
+            self.uplink.egress.confirm(now, rate.saturating_add(self.transit(now, track, rate)));
         }
         self.row_changed |= self.uplink.egress.limit() != before;
     }
 
     /// Bytes a second of tracks other than `measured` that leave this site, by the rows, and could take another way.
-    /// One copy of each of the site's own publications cannot.
-    fn transit(&self, now: Instant, measured: &TrackName) -> u64 {
+    /// One copy of each of the site's own publications cannot. On a full link no copy gets more than the measured one, `each_max`.
+    fn transit(&self, now: Instant, measured: &TrackName, each_max: u64) -> u64 {
         let table = self.table();
         let is_inside = |peer: &PeerId| !table.is_far(&self.me, peer);
         let transit = |tree: &Tree| {
@@ -94,7 +131,7 @@ impl Mesh {
             let is_own = tree.source().is_some_and(|source| is_inside(&source.origin));
             let seen = || self.uplink.gauge.rate_of(now, tree.track());
             let rate = if tree.load().takes_all() { seen() } else { tree.load().rate };
-            rate.saturating_mul(copies.saturating_sub(is_own.into()))
+            rate.min(each_max).saturating_mul(copies.saturating_sub(is_own.into()))
         };
         self.trees
             .values()
@@ -103,16 +140,24 @@ impl Mesh {
             .fold(0, u64::saturating_add)
     }
 
+    /// The linked peers that are neither in this node's site nor in that of `child`.
+    pub(super) fn peers_of_third_sites(&self, child: &PeerId) -> impl Iterator<Item = &PeerId> {
+        let linked = self.links.iter().map(|(peer, _)| peer);
+        linked.filter(|peer| self.table().is_far(&self.me, peer) && self.table().is_far(child, peer))
+    }
+
     /// Whether the paths to the sites other than that of `child` have a queue too. These paths share only this site's link, so
     /// the queue is not in the link of the child's site. A survey cannot see the link of a node that is alone in its site.
     fn queues_to_third_sites(&self, child: &PeerId) -> bool {
         let table = self.table();
-        let linked = self.links.iter().map(|(peer, _)| peer);
-        let third: Vec<&PeerId> =
-            linked.filter(|peer| table.is_far(&self.me, peer) && table.is_far(child, peer)).collect();
+        let third: Vec<&PeerId> = self.peers_of_third_sites(child).collect();
         // Each site has one vote: a large site may have a queue in its own link.
         let mut votes: BTreeMap<Option<&str>, i32> = BTreeMap::new();
         for (peer, queues) in third.iter().filter_map(|peer| Some((peer, self.path_queues(peer)?))) {
+            // A lone host that has joined under load takes the queue for distance, and has no neighbour to correct that.
+            if !queues && self.is_alone_in_site(peer) && self.is_found_far(peer) {
+                continue;
+            }
             *votes.entry(table.site(peer)).or_default() += if queues { 1 } else { -1 };
         }
         let most_queue = 4 * votes.values().filter(|vote| **vote > 0).count() > 3 * votes.len();
@@ -122,16 +167,21 @@ impl Mesh {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::SAMPLE_EVERY, *};
+    use super::{super::tests::peer, *};
+
+    /// The rates that 10 s of samples yield; `is_behind` selects the samples with a backlog.
+    fn rates(is_behind: impl Fn(u32) -> bool) -> Vec<u64> {
+        let (mut egress, start) = (Egress::default(), Instant::now());
+        let behind = |sample| Duration::from_millis(if is_behind(sample) { 40 } else { 0 });
+        let flow = |sample| Flow { child: peer(1), bytes: 1_000, behind: behind(sample), reach: None };
+        (0..=100).filter_map(|sample| egress.measure(start + SAMPLE_EVERY * sample, Some(&flow(sample)))).collect()
+    }
 
     #[test]
-    fn only_an_unbroken_backlog_is_measured() {
-        let (mut egress, start) = (Egress::default(), Instant::now());
-        let at = |sample: u32| start + SAMPLE_EVERY * sample;
-        let broken = (0..90).filter_map(|sample| egress.measure(at(sample), (sample % 9 != 8).then_some(1_000)));
-        assert_eq!(broken.count(), 0);
-        let rates: Vec<u64> = (90..=110).filter_map(|sample| egress.measure(at(sample), Some(1_000))).collect();
-        assert_eq!(rates, [10_000; 2]);
+    fn a_recurring_backlog_is_measured_and_a_burst_is_not() {
+        assert_eq!(rates(|_| true), [10_000; 10]);
+        assert_eq!(rates(|sample| sample % 10 < 2), [10_000; 2], "buffers hide most of the backlog");
+        assert_eq!(rates(|sample| sample % 20 < 8), [0; 0]);
     }
 
     #[test]

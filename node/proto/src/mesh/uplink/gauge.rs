@@ -78,6 +78,17 @@ pub(super) struct SlowPath {
     pub(super) lasted: Duration,
 }
 
+/// What the lag of a child can say about the uplink.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// The child is in this site.
+    Near,
+    /// A link between sites may cause the lag.
+    Far,
+    /// This node causes the lag: the child is shed, and waits for its siblings.
+    Deferred,
+}
+
 /// The prober's state, as far as a verdict depends on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Room {
@@ -174,7 +185,7 @@ impl Gauge {
         now: Instant,
         traffic: &Traffic,
         need: impl Fn(&TrackName) -> Option<u64>,
-        is_far: impl Fn(&PeerId) -> bool,
+        standing: impl Fn(&TrackName, &PeerId) -> Standing,
     ) {
         let since = std::mem::replace(&mut self.sampled_at, now);
         let (mut paces, mut lags, mut bytes) = (BTreeMap::new(), BTreeMap::new(), traffic.packages);
@@ -190,9 +201,14 @@ impl Gauge {
                     unpaced += flow.bytes;
                     continue;
                 };
+                let standing = standing(&carried.track, &flow.child);
+                if standing == Standing::Deferred {
+                    bytes += flow.bytes;
+                    continue;
+                }
                 let key = (carried.track.clone(), flow.child);
                 let mut lag = self.lags.remove(&key).unwrap_or_default();
-                lag.is_far = is_far(&flow.child);
+                lag.is_far = standing == Standing::Far;
                 bytes += lag.note(now, flow, need);
                 lags.insert(key, lag);
             }

@@ -21,6 +21,7 @@ mod pace;
 mod prober;
 mod probing;
 mod recent;
+mod relief;
 mod shape;
 mod share;
 #[cfg(test)]
@@ -41,7 +42,7 @@ use banyan_tree::{Load, Right, State, Stripes, Tree, unstable::LIGHT_BYTES_PER_S
 use bottleneck::Bottleneck;
 use egress::Egress;
 use estimate::{Capacity, Source};
-use gauge::{Gauge, Prior, SlowPath, Verdict};
+use gauge::{Gauge, Prior, Standing, Verdict};
 use prober::Prober;
 use shape::Followers;
 use share::{Shares, Use};
@@ -90,12 +91,6 @@ pub struct Flow {
 /// Least interval between two samples.
 pub const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 
-/// Initial and maximum backoff after far children were told to find parents in other sites. They return if they find none.
-const CHAINING_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-
-/// If a far child lags for this long, two redirects have failed to put the sites in their order.
-const ANY_ORDER_AFTER: Duration = Duration::from_secs(3);
-
 /// Whether a track with a fixed rate is so heavy that a node's uplink, rather than its slots, may limit its children.
 fn is_uplink_limited(load: &Load) -> bool {
     !load.is_light() && (load.full || load.uplink.is_some_and(|uplink| load.fitting_into(uplink) < CAPACITY_CEILING))
@@ -141,7 +136,7 @@ impl Uplink {
             bottleneck: Bottleneck::No,
             final_probe_at: None,
             final_probe_delay: None,
-            chaining_backoff: Backoff::new(CHAINING_PAUSE),
+            chaining_backoff: Backoff::new(relief::CHAINING_PAUSE),
             next_chaining_at: now,
             last_fits,
         }
@@ -215,11 +210,11 @@ impl Mesh {
                 }
             }
             Verdict::Ambiguous(_) => {}
-            Verdict::SlowPaths(paths) => paths.into_iter().for_each(|path| self.on_slow_path(now, path)),
+            Verdict::SlowPaths(paths) => paths.iter().for_each(|path| self.on_slow_path(now, path)),
         }
         self.probe_if_due(now, share::crowd_out_unpaced(&self.uses(now, &tracks)));
         self.compare_estimate(now);
-        self.chain_sites_beside_unpaced(now, &tracks);
+        self.chain_sites(now, &tracks);
         for track in &tracks {
             self.shape_tree(now, track);
         }
@@ -235,9 +230,23 @@ impl Mesh {
         if !far.is_empty() && self.links.iter().all(|(peer, _)| self.is_far(peer)) {
             far.clear();
         }
+        let waiting = |carried: &&Carried| {
+            let tree = self.trees.get(&carried.track);
+            tree.is_some_and(|tree| self.has_waiting_children(tree))
+        };
+        let deferring: Vec<_> = traffic.tracks.iter().filter(waiting).map(|carried| &carried.track).collect();
         let load = |track: &TrackName| self.trees.get(track).map(Tree::load);
         let need = |track: &TrackName| load(track).filter(|load| !load.takes_all()).map(|load| load.rate);
-        self.uplink.gauge.note(now, traffic, need, |child| far.contains(child));
+        let standing = |track: &TrackName, child: &PeerId| {
+            let is_deferred =
+                deferring.contains(&track) && self.trees.get(track).is_some_and(|tree| tree.is_deferred(child));
+            match is_deferred {
+                true => Standing::Deferred,
+                false if far.contains(child) => Standing::Far,
+                false => Standing::Near,
+            }
+        };
+        self.uplink.gauge.note(now, traffic, need, standing);
         // The backlog of an unpaced track stands at the relay before its narrowest link, which may be far from the origin.
         let has_unpaced_backlog = |carried: &Carried| {
             load(&carried.track).is_some_and(|load| load.takes_all())
@@ -267,60 +276,6 @@ impl Mesh {
             self.uplink.shares.request_cut();
         } else {
             self.uplink.shares.on_raised();
-        }
-    }
-
-    fn on_slow_path(&mut self, now: Instant, path: SlowPath) {
-        let SlowPath { track, child, .. } = &path;
-        // While a striped tree is being laid out, children are expected to lag. So is a child that waits for its siblings.
-        let Some(tree) = self.trees.get(track).filter(|tree| !tree.is_calling() && !tree.is_deferred(child)) else {
-            return;
-        };
-        let is_known = tree.is_slow(now, child);
-        let is_own_link = !path.is_far || self.is_congested(child);
-        // A child that is alone in its site is easily taken for slow: its floor may hold the queue of this site's link.
-        if !is_own_link || !is_known && path.is_far && self.is_alone_in_site(child) {
-            let (any_order, mut is_relieved) = (path.lasted >= ANY_ORDER_AFTER, false);
-            self.with_tree(track, |tree, cx| is_relieved = tree.relieve_narrow_link(now, cx, *child, any_order));
-            if !is_relieved && !is_own_link {
-                self.report_narrow_link(now, &path);
-                if any_order && path.rate > 0 {
-                    self.limit_egress(now, track, child, path.rate);
-                }
-            }
-            if is_relieved || !is_own_link || !any_order {
-                return;
-            }
-        }
-        if !is_known {
-            self.outputs.push_back(Output::Event(Event::SlowChild(track.clone(), *child)));
-        }
-        self.tree_input(now, track, banyan_tree::Input::SlowChild { peer: *child });
-    }
-
-    /// Arranges the sites of each fixed-rate track in a chain, while an *unpaced* (full-speed) track flows. Each copy to a far
-    /// child uses this site's outgoing link. That slows the unpaced track, although no child lags.
-    fn chain_sites_beside_unpaced(&mut self, now: Instant, tracks: &[TrackName]) {
-        if !self.table().has_sites() || now < self.uplink.next_chaining_at {
-            return;
-        }
-        let is_unpaced = |tree: &Tree| tree.load().takes_all();
-        if !self.trees.of(tracks).any(|(_, tree)| is_unpaced(tree)) {
-            return self.uplink.chaining_backoff.reset();
-        }
-        let mut is_moved = false;
-        for track in tracks {
-            let Some(tree) = self.trees.get(track).filter(|tree| !is_unpaced(tree) && !tree.load().is_light()) else {
-                continue;
-            };
-            let far: Vec<PeerId> = tree.children().map(|(child, _)| child).filter(|child| self.is_far(child)).collect();
-            for child in far {
-                self.with_tree(track, |tree, cx| is_moved |= tree.relieve_narrow_link(now, cx, child, false));
-            }
-        }
-        if is_moved {
-            self.uplink.next_chaining_at = now + self.uplink.chaining_backoff.wait();
-            self.uplink.chaining_backoff.fail();
         }
     }
 

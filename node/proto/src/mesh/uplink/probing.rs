@@ -13,7 +13,7 @@ use super::{
     shape,
     train::GENTLE_QUEUE_MAX,
 };
-use crate::mesh::{Mesh, message::Probed, sites::indicates_queue};
+use crate::mesh::{Mesh, links::Link, message::Probed, sites::indicates_queue};
 
 /// Number of children that an uplink is assumed to carry while no upstream node has an estimate.
 const EXPECTED_CHILDREN: u64 = 8;
@@ -46,6 +46,13 @@ impl Mesh {
         }
     }
 
+    /// Probes an uplink that has no estimate, and carries `sent` bytes a second with an unpaced track.
+    pub(super) fn probe_beside_unpaced(&mut self, now: Instant, sent: u64) {
+        if sent > 0 && self.uplink.prober.may_measure(now) {
+            self.probe_capacity(now, sent.saturating_mul(2), false);
+        }
+    }
+
     /// Probes peers outside this node's trees, whose links are idle. Each node begins with the peer after itself in the order of
     /// ids, so that no peer gets many trains at once. `is_recheck`: an estimate exists, and a heavy track is running.
     fn probe_capacity(&mut self, now: Instant, expected: u64, is_recheck: bool) {
@@ -66,7 +73,8 @@ impl Mesh {
         if peers.first().is_some_and(|peer| !is_slow(peer)) {
             peers.retain(|peer| !is_slow(peer));
         }
-        let rtt = peers.iter().filter_map(|peer| self.least_rtt(peer)).min().unwrap_or_default();
+        let measured = peers.iter().filter(|peer| self.least_rtt(peer).is_some());
+        let rtt = measured.map(|peer| self.distance(peer)).min().unwrap_or_default();
         let purpose = if rtt > GENTLE_QUEUE_MAX {
             // Lanes of different lengths would stretch the time of the answers.
             peers.retain(|peer| self.least_rtt(peer).is_some_and(|own| own < rtt + GENTLE_QUEUE_MAX));
@@ -77,6 +85,12 @@ impl Mesh {
             Purpose::Capacity(expected)
         };
         self.begin_probe(now, purpose, peers);
+    }
+
+    /// The round-trip time of the idle path to `peer`; zero while a busy processor may explain the measurement.
+    fn distance(&self, peer: &PeerId) -> Duration {
+        let link = self.links.link(peer).filter(|link| link.is_rtt_confirmed() || self.seems_far(peer));
+        link.and_then(|link| link.least_rtt()).unwrap_or_default()
     }
 
     /// Starts a headroom probe, preferably to children that keep up, otherwise to other peers.
@@ -93,12 +107,13 @@ impl Mesh {
         if peers.first().is_some_and(|peer| !self.seems_far(peer)) {
             peers.retain(|peer| !self.seems_far(peer));
         }
-        // Before the first survey has ended, only gossip and pings show which paths have a queue.
-        let rtt = |peer: &PeerId| self.links.link(peer)?.rtt();
+        // Gossip and pings show the queue of a path before any survey does.
+        let is_evidence = |link: &&Link| link.is_rtt_confirmed() || self.table().has_sites();
+        let rtt = |peer: &PeerId| self.links.link(peer).filter(is_evidence)?.rtt();
         let least = peers.iter().filter_map(rtt).min().unwrap_or_default();
         let is_clear = |peer: &PeerId| {
             let is_congested = self.backpressure.get(peer).is_some_and(|link| link.is_congested(now));
-            !is_congested && rtt(peer).is_some_and(|rtt| !indicates_queue(rtt, least))
+            !is_congested && rtt(peer).map_or(!self.table().has_sites(), |rtt| !indicates_queue(rtt, least))
         };
         if peers.iter().any(|peer| is_clear(peer) && !self.seems_far(peer)) {
             peers.retain(is_clear);
@@ -128,7 +143,9 @@ impl Mesh {
             Some(Outcome::Rate(rate)) => {
                 let total = ((rate + self.uplink.gauge.traffic_during_probe(rate)) as f64 * SAFETY_FACTOR) as u64;
                 // On a slow uplink, an unpaced track may leave so little bandwidth that the train times out.
-                let total = total.max(self.uplink.gauge.total_rate_if_unpaced(now)).max(self.presumed_rate());
+                let total = total.max(self.uplink.gauge.total_rate_if_unpaced(now));
+                // A failed probe makes no estimate.
+                let total = if total > 0 { total.max(self.presumed_rate()) } else { 0 };
                 let before = self.uplink();
                 self.update_estimate(now, total, Source::Probed);
                 // Two trains to one peer halve each other's rate. So probe again until the estimate stops rising.

@@ -18,6 +18,7 @@ struct Star {
     behind: Vec<f64>,
     /// The number of children, from the first on, that are in another site.
     far: u8,
+    deferred: Option<PeerId>,
     room: Room,
     prior: Prior,
     /// Whether each child also gets a light track, which never lags.
@@ -32,6 +33,7 @@ impl Star {
             now,
             behind: vec![0.0; children],
             far: 0,
+            deferred: None,
             room: Room::Unknown,
             prior,
             has_light_track: false,
@@ -61,7 +63,12 @@ impl Star {
             let flows = carried.flows.iter().map(|flow| Flow { bytes: 0, behind: Duration::ZERO, ..*flow }).collect();
             let light = self.has_light_track.then(|| Carried { track: track("log"), arrived: 0, flows, ..carried });
             let traffic = Traffic { tracks: [carried].into_iter().chain(light).collect(), packages: 0 };
-            self.gauge.note(self.now, &traffic, |_| Some(need * MBIT), |child| *child < peer(self.far));
+            let standing = |_: &TrackName, child: &PeerId| match *child {
+                child if child < peer(self.far) => Standing::Far,
+                child if self.deferred == Some(child) => Standing::Deferred,
+                _ => Standing::Near,
+            };
+            self.gauge.note(self.now, &traffic, |_| Some(need * MBIT), standing);
             match self.gauge.judge(self.now, &self.prior, self.room) {
                 Verdict::Clear => {}
                 verdict => return Some((verdict, self.now - begun)),
@@ -91,6 +98,12 @@ fn fitting(uses: &[Use], estimate: Option<u64>, is_cut: bool) -> Vec<u16> {
 // --- Verdicts --------------------------------------------------------------------------------
 
 #[test]
+fn a_child_that_waits_for_a_slow_sibling_is_no_sign_of_a_full_uplink() {
+    let mut star = Star { deferred: Some(peer(1)), room: Room::Found(true), ..Star::new(2) };
+    assert_eq!(star.slow(10, 100, &[5, 0]), [(peer(0), false)]);
+}
+
+#[test]
 fn a_full_uplink_is_measured_soon_and_as_many_children_stay_as_fit() {
     // A small excess shows late, and does little harm until then.
     for (need, fit, millis) in [(10, 6, 3_000), (20, 3, 1_600), (42, 1, 1_600), (90, 1, 1_600), (120, 0, 1_600)] {
@@ -118,7 +131,7 @@ fn a_burst_into_empty_buffers_does_not_raise_the_estimate() {
     let bytes = uplink * MBIT / 20 + 128 * 1024;
     let flows = (0..2).map(|child| Flow { child: peer(child), bytes, behind: Duration::ZERO, reach: None }).collect();
     let carried = Carried { track: track("cam"), arrived: bytes, held: Duration::ZERO, flows, lent: 0 };
-    star.gauge.note(star.now, &Traffic { tracks: vec![carried], packages: 0 }, |_| Some(0), |_| false);
+    star.gauge.note(star.now, &Traffic { tracks: vec![carried], packages: 0 }, |_| Some(0), |_, _| Standing::Near);
     let mut capacity = saturated(star.now, uplink, uplink);
     assert!(!capacity.update(star.now, star.gauge.carried(star.now), Source::Carried));
 }
