@@ -244,8 +244,8 @@ impl Window {
                 return;
             }
         }
-        // A publisher that is not limited by the window shows nothing about the path's capacity.
-        if !self.was_limited {
+        // A publisher that is not limited by the window shows nothing about the path's capacity. Nor does a path in doubt.
+        if !self.was_limited || self.was_shorter {
             return;
         }
         let least = self.min_delays.0.min(self.min_delays.1);
@@ -423,6 +423,7 @@ mod tests {
         window.follow_levels();
         assert_eq!(window.bytes(), before);
         window.set_way(true, 10);
+        window.follow_levels();
         window.follow_levels();
         assert!(window.bytes() < before, "half of the way has another least delay");
     }
