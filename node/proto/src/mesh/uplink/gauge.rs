@@ -140,10 +140,12 @@ impl Prior {
     }
 
     /// Returns `measured`, or the prior estimate if `time` is short and the two differ by less than a factor of about 1.5.
-    /// Buffers make a short measurement imprecise.
+    /// Buffers make a short measurement imprecise. The children may have wider links, so their estimate adds a quarter at most:
+    /// the children that fit then still leave the uplink room.
     fn refine(&self, time: Duration, measured: u64) -> u64 {
         let is_alike = |rate: &u64| measured / 3 > rate / 5 && measured / 3 < rate / 2;
-        self.rate().or(self.of_children).filter(|rate| time < FULL_FOR && is_alike(rate)).unwrap_or(measured)
+        let of_children = self.of_children.filter(is_alike).map(|rate| rate.min(measured.saturating_add(measured / 4)));
+        self.rate().or(of_children).filter(|rate| time < FULL_FOR && is_alike(rate)).unwrap_or(measured)
     }
 }
 

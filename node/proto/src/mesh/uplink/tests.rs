@@ -104,6 +104,16 @@ fn a_child_that_waits_for_a_slow_sibling_is_no_sign_of_a_full_uplink() {
 }
 
 #[test]
+fn wider_links_of_the_children_do_not_overbook_a_full_uplink() {
+    for theirs in 50..100 {
+        let prior = Prior { of_children: Some(theirs * MBIT), ..Prior::default() };
+        let verdict = Star { prior, ..Star::new(13) }.run(5, 10, 50, &[]);
+        let Some((Verdict::Full(rate), _)) = verdict else { panic!("{verdict:?}") };
+        assert!(fitting(&[uses(10, 13)], Some(rate / MBIT), true)[0] < 5, "{theirs}: {rate}");
+    }
+}
+
+#[test]
 fn a_full_uplink_is_measured_soon_and_as_many_children_stay_as_fit() {
     // A small excess shows late, and does little harm until then.
     for (need, fit, millis) in [(10, 6, 3_000), (20, 3, 1_600), (42, 1, 1_600), (90, 1, 1_600), (120, 0, 1_600)] {
