@@ -131,7 +131,9 @@ impl Tree {
             leaf && self.may_feed(now, cx, peer) == Some(false) && frees(peer)
         };
         let yields = |(peer, child): &(&PeerId, &Child)| {
-            child.is_open() && child.shed.is_none() && frees(peer) && self.yields_to_near(now, cx, peer, newcomer)
+            let is_outranked =
+                || self.yields_to_near(now, cx, peer, newcomer) || self.yields_to_earlier_site(cx, peer, newcomer);
+            child.is_open() && child.shed.is_none() && frees(peer) && is_outranked()
         };
         let far = || self.children.iter().filter(yields).min_by_key(|(_, child)| child.height);
         self.children
@@ -276,7 +278,6 @@ impl Tree {
             redirected_at: None,
             deferred: false,
             slow_until: None,
-            was_near_when_slow: false,
             instead_of,
             is_surplus: false,
             is_spur: false,

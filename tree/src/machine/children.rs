@@ -24,8 +24,6 @@ pub(super) struct Child {
     pub(super) deferred: bool,
     /// Time until which the child may not relay, because its link is too slow for the track.
     pub(super) slow_until: Option<Instant>,
-    /// Whether the child was found slow before a link between the sites was known, which may be the true cause.
-    pub(super) was_near_when_slow: bool,
     /// The leaf that this child replaces. The leaf is shed once this child is fed.
     pub(super) instead_of: Option<PeerId>,
     /// Whether the child was [accepted beyond the limit](super::rescue). If so, some child is shed once this one is fed.

@@ -9,6 +9,8 @@ use crate::{Context, Load, ShedFor};
 
 /// Time for which a child with a slow link may not relay.
 const SLOW_CHILD_PERIOD: Duration = Duration::from_secs(60);
+/// Time for which that ban outlasts a move. A new parent needs about 2 s to find the link slow.
+const SLOW_AFTER_MOVE: Duration = Duration::from_secs(4);
 /// Longest wait of an urgent search; see [`Tree::cap_if_urgent`].
 const URGENT_WAIT: Duration = Duration::from_millis(500);
 
@@ -54,6 +56,7 @@ impl Tree {
 
     /// Applies a new load, which this node has measured as the origin or received from its parent.
     pub(super) fn on_load(&mut self, now: Instant, cx: &mut Context<'_>, load: Load) {
+        let load = self.carry_over_ban(now, cx, load);
         let before = std::mem::replace(&mut self.load, load);
         if before.uplink.is_none() {
             self.postpone_moves(now);
@@ -72,6 +75,21 @@ impl Tree {
         } else if before.stripes != load.stripes {
             self.pulse(now);
         }
+    }
+
+    /// Adds the former parent's ban on relaying to the `load` of a new parent: a slow link moves with its node. If either parent
+    /// is far, the move may have left the true bottleneck behind.
+    fn carry_over_ban(&mut self, now: Instant, cx: &Context<'_>, load: Load) -> Load {
+        let Some(parent) = self.parent() else { return load };
+        if load.children_max == Some(0) {
+            self.upstream.banned = Some((parent, now));
+            return load;
+        }
+        let is_far = |peer: &PeerId| cx.peers.is_far(&self.me, peer);
+        self.upstream
+            .banned
+            .take_if(|(by, at)| *by == parent || now >= *at + SLOW_AFTER_MOVE || is_far(by) || is_far(&parent));
+        Load { children_max: load.children_max.or(self.upstream.banned.map(|_| 0)), ..load }
     }
 
     /// Whether the link of a child was found to be too slow for the track.
@@ -99,7 +117,6 @@ impl Tree {
     /// Bars a child with a slow link from relaying for [`SLOW_CHILD_PERIOD`].
     pub(super) fn on_slow_child(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
         let Some(child) = self.children.get_mut(&peer) else { return };
-        child.was_near_when_slow = !cx.peers.is_far(&self.me, &peer);
         if child.slow_until.replace(now + SLOW_CHILD_PERIOD).is_some_and(|until| until > now) {
             return;
         }
@@ -109,6 +126,12 @@ impl Tree {
             self.keep_shed_children(usize::MAX);
             self.fit_children(now, cx);
         }
+    }
+
+    /// Lets a child relay again that was taken for slow, because a link between sites has turned out to be the cause.
+    #[doc(hidden)]
+    pub fn clear_slow(&mut self, child: &PeerId) {
+        self.children.entry(*child).and_modify(|child| child.slow_until = None);
     }
 
     /// Lets up to `count` children stay that were shed for lack of bandwidth.

@@ -255,6 +255,16 @@ impl Tree {
             && !self.children.keys().any(is_near_relay)
     }
 
+    /// Whether the far `child` must give its slot to a `newcomer` that the child's site has [sent here](Self::bypass). A chain
+    /// has no free place, so two sites can only change their order this way.
+    pub(super) fn yields_to_earlier_site(&self, cx: &Context<'_>, child: &PeerId, newcomer: &PeerId) -> bool {
+        let peers = cx.peers;
+        !self.load.takes_all()
+            && [child, newcomer].iter().all(|peer| peers.is_far(&self.me, peer))
+            && self.listed_parent(cx, newcomer).is_some_and(|parent| peers.is_near(&parent, child))
+            && Rank::near(peers, newcomer).is_well_before(&Rank::near(peers, child))
+    }
+
     /// Called when the path to the far `child` is too slow for the track. Returns whether the child is about to move.
     ///
     /// The bottleneck may be this site's own link, which all far children share. In that case another site should feed the
@@ -267,9 +277,6 @@ impl Tree {
     #[doc(hidden)]
     pub fn relieve_narrow_link(&mut self, now: Instant, cx: &mut Context<'_>, child: PeerId, any_order: bool) -> bool {
         let (peers, Some(source)) = (cx.peers, self.source) else { return false };
-        if let Some(child) = self.children.get_mut(&child).filter(|child| child.was_near_when_slow) {
-            child.slow_until = None;
-        }
         // Skip a child whose site has another entry: one of the two is about to move anyway.
         let is_sole = self.stays(&child) && self.entries_near(peers, &child).iter().all(|entry| *entry == child);
         let Some(site) = peers.site(&child).filter(|_| is_sole) else { return false };
@@ -294,8 +301,8 @@ impl Tree {
                 && !Rank::near(peers, &child).is_well_before(&Rank::near(peers, entry))
         };
         let later = || sites[place..].iter().filter(|_| any_order).filter_map(entry_of).find(is_sibling);
-        // A child that cannot relay only moves towards the end, or two sites would pass it back and forth.
-        let own = peers.site(&self.me).filter(|_| !is_relay && peers.is_far(&self.me, &source.origin));
+        // A child only moves towards its place in the order, or two sites would pass it back and forth.
+        let own = peers.site(&self.me).filter(|_| !(is_relay && any_order) && peers.is_far(&self.me, &source.origin));
         let earlier = sites[..place].iter().rev().take_while(|(other, _)| Some(*other) != own).find_map(entry_of);
         let Some(entry) = earlier.or_else(|| self.bypass(peers, &child)).or_else(later) else { return false };
         self.step_time = now;

@@ -47,7 +47,7 @@ impl Tree {
         self.is_unpaced_chain() && has_room && !cx.peers.is_far(spur, parent)
     }
 
-    /// Ends the spurs that no longer fit. The estimates on which a spur rests may have been too low or too high.
+    /// Ends one spur that no longer fits. The estimates on which a spur rests may have been too low or too high.
     #[doc(hidden)]
     pub fn review_spurs(&mut self, now: Instant, cx: &mut Context<'_>) {
         let others = self.staying().saturating_sub(1);

@@ -30,6 +30,8 @@ pub(super) struct Upstream {
     /// gracefully once another parent feeds this node. If the old parent was only slow, it then releases this node's
     /// claim.
     pub(super) given_up: Option<(PeerId, u64)>,
+    /// The parent that has last forbidden this node to relay because of its slow link, and the time of that pulse.
+    pub(super) banned: Option<(PeerId, Instant)>,
     /// Depth when last attached.
     pub(super) last_depth: Option<u8>,
     /// Peers not to be asked for now.

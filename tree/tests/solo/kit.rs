@@ -69,6 +69,8 @@ pub(crate) struct Solo {
     pub(crate) sites: BTreeMap<PeerId, &'static str>,
     /// The peers whose next rows say that they prefer to be leaves. They need a site.
     pub(crate) leaves: BTreeSet<PeerId>,
+    /// The egress limits in the peers' next rows. They need a site too.
+    pub(crate) egress: BTreeMap<PeerId, u64>,
     last_request: Option<u64>,
     used_before: u16,
 }
@@ -88,6 +90,7 @@ impl Solo {
             uplinks: BTreeMap::new(),
             sites: BTreeMap::new(),
             leaves: BTreeSet::new(),
+            egress: BTreeMap::new(),
             last_request: None,
             used_before: 0,
         }
@@ -166,7 +169,7 @@ impl Solo {
             more: Some(banyan_gossip::TrackDigest::default()),
         };
         let op = match self.sites.get(&peer) {
-            Some(site) => in_site(&row, site, self.leaves.contains(&peer)),
+            Some(site) => in_site(&row, site, self.leaves.contains(&peer), self.egress.get(&peer).copied()),
             None => SignedOp::new(Op::Row(row), [0; 64]),
         };
         self.table.merge_row(self.now, op);
@@ -195,6 +198,12 @@ impl Solo {
         let mut cx = Context { peers: &self.table, slots: &mut self.slots, links: &self.links };
         self.tree.handle_input(self.now, &mut cx, input);
         self.collect();
+    }
+
+    /// Tells the machine that the path to the far `child` is too slow. Returns whether the child is about to move.
+    pub(crate) fn relieve(&mut self, child: PeerId, any_order: bool) -> bool {
+        let mut cx = Context { peers: &self.table, slots: &mut self.slots, links: &self.links };
+        self.tree.relieve_narrow_link(self.now, &mut cx, child, any_order)
     }
 
     pub(crate) fn message(&mut self, from: PeerId, message: Message) {
@@ -300,12 +309,11 @@ impl Solo {
 }
 
 /// The op of a row whose extension names a site, as it comes from the wire.
-fn in_site(row: &Row, site: &str, prefers_leaf: bool) -> SignedOp {
+fn in_site(row: &Row, site: &str, prefers_leaf: bool, egress: Option<u64>) -> SignedOp {
+    let mut extension = vec![("l".into(), site.into()), ("f".into(), prefers_leaf.into())];
+    extension.extend(egress.map(|limit| ("e".into(), limit.into())));
     let mut fields = Value::serialized(row).expect("a row has fields");
-    fields
-        .as_map_mut()
-        .expect("a map")
-        .push(("x".into(), Value::Map(vec![("l".into(), site.into()), ("f".into(), prefers_leaf.into())])));
+    fields.as_map_mut().expect("a map").push(("x".into(), Value::Map(extension)));
     let mut bytes = Vec::new();
     ciborium::into_writer(&Value::Map(vec![("r".into(), fields)]), &mut bytes).expect("written to memory");
     let mut wire = Vec::new();

@@ -224,3 +224,51 @@ fn a_slow_child_changes_places_with_a_shed_one() {
     solo.input(Input::SlowChild { peer: kept });
     assert!(solo.tree.is_deferred(&kept) && !solo.tree.is_deferred(&shed));
 }
+
+#[test]
+fn a_slow_node_feeds_nobody_until_its_next_parent_can_judge_it() {
+    let pulse = |children_max| Message::Pulse {
+        origin_age_ms: 0,
+        load: Some(Load { rate: 100_000, children_max, ..Load::default() }),
+    };
+    for (site, is_barred) in [("north", true), ("south", false)] {
+        let mut solo = Solo::member(1, 5, Config::default());
+        settle(&mut solo, "north", &[1]);
+        settle(&mut solo, site, &[10, 50]);
+        solo.row(SOURCE.origin, Some(0), None, 5);
+        solo.row(peer(10), Some(1), Some(SOURCE.origin), 5);
+        solo.message(SOURCE.origin, pulse(Some(0)));
+        solo.message(SOURCE.origin, Message::Shed { try_instead: vec![peer(10)] });
+        solo.accepted_by(peer(10), &[SOURCE.origin, peer(10)], 9);
+        solo.message(peer(10), pulse(None));
+        assert_eq!(solo.ask(peer(60), join(1)).is_err(), is_barred, "{site}");
+        solo.pass_attached(ms(5_000));
+        assert!(solo.ask(peer(61), join(1)).is_ok(), "the new parent has found no fault");
+    }
+}
+
+#[test]
+fn a_full_parent_inserts_a_site_before_one_that_is_narrow_outwards() {
+    for is_narrow in [false, true] {
+        let mut solo = origin_with_an_entry();
+        solo.input(Input::Fit { children_max: 1, uplink: Some(1_000_000) });
+        solo.egress.extend(is_narrow.then_some((peer(11), 100_000)));
+        solo.row(peer(11), Some(2), Some(peer(10)), 5);
+        solo.row(peer(20), Some(3), Some(peer(11)), 5);
+        assert_eq!(solo.ask(peer(20), join(1)).is_ok(), is_narrow);
+    }
+}
+
+#[test]
+fn a_child_stays_below_the_site_that_precedes_its_own_unless_it_lags_for_long() {
+    for (own, other, any_order, moves) in [("b", "c", false, true), ("c", "b", false, false), ("c", "b", true, true)] {
+        let mut solo = Solo::member(1, 5, Config::default());
+        for (site, number) in [("a", 1), (own, 50), (other, 10), ("d", 20)] {
+            settle(&mut solo, site, &[number]);
+        }
+        solo.row(SOURCE.origin, Some(0), None, 5);
+        solo.row(peer(10), Some(1), Some(SOURCE.origin), 5);
+        solo.take(peer(20));
+        assert_eq!(solo.relieve(peer(20), any_order), moves, "in {own}");
+    }
+}

@@ -70,7 +70,9 @@ impl Mesh {
                 });
             self.uplink.bottleneck.note(now, is_full, has_backlog);
             for track in tracks.iter().filter(|_| has_backlog) {
-                self.with_tree(track, |tree, cx| tree.review_spurs(now, cx));
+                if self.trees.get(track).is_some_and(|tree| tree.staying() > 1) {
+                    self.with_tree(track, |tree, cx| tree.review_spurs(now, cx));
+                }
             }
         } else {
             self.uplink.bottleneck = Bottleneck::No;

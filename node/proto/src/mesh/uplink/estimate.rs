@@ -1,15 +1,14 @@
 //! The estimate of the uplink: a rate with its source and its age, and the time at which it is probed again.
 //!
-//! Noise can make an uplink look slower than it is, but never faster. So only a full uplink lowers the estimate, and a doubtful
-//! estimate is probed again. Probes repeat while a track needs the estimate, and a final one follows when the last such track
-//! has ended.
+//! Noise usually makes an uplink look slower than it is. So while tracks flow, only a full uplink lowers the estimate, and a
+//! doubtful estimate is probed again. After the last track that needs the estimate, a probe of the idle links corrects it.
 
 use std::time::{Duration, Instant};
 
 use banyan_gossip::unstable::Backoff;
 
-/// Observed traffic raises the estimate only if it exceeds the estimate by this factor. Probes are less precise, so they need
-/// the greater `PROBE_RAISE_FACTOR`.
+/// Observed traffic, or a probe of idle links, raises the estimate only if it exceeds the estimate by this factor. Probes beside
+/// tracks are less precise, so they need the greater `PROBE_RAISE_FACTOR`.
 const TRAFFIC_RAISE_FACTOR: f64 = 1.25;
 pub(super) const PROBE_RAISE_FACTOR: f64 = 1.5;
 /// The estimate is doubtful if this uplink's peak rate, or the estimate of upstream nodes, exceeds it by this factor.
@@ -24,10 +23,18 @@ const AGREEING_MAX: u32 = 8;
 pub(super) enum Source {
     /// The rate of a probe, plus the concurrent traffic.
     Probed,
+    /// The rate of a probe while no track flows.
+    Idle,
     /// The traffic of a full uplink.
     Saturated,
     /// Traffic that has exceeded the former estimate: a lower bound.
     Carried,
+}
+
+impl Source {
+    pub(super) const fn is_probe(self) -> bool {
+        matches!(self, Self::Probed | Self::Idle)
+    }
 }
 
 /// Bytes a second that the uplink carries.
@@ -82,12 +89,17 @@ impl Capacity {
     /// Records a measurement. Returns whether it replaced the estimate.
     pub(super) fn update(&mut self, now: Instant, rate: u64, source: Source) -> bool {
         let exceeds = |factor: f64| self.estimate.map(|known| rate as f64 > factor * known.rate as f64);
+        // A probe beside tracks can measure twice the link. A fall to a third, or far below past traffic, is a bad moment.
+        let is_plausible = |known: u64| rate > known / 3 && self.peak as f64 <= TRAFFIC_RAISE_FACTOR * rate as f64;
+        let corrects_probe =
+            self.estimate.is_some_and(|known| known.source == Source::Probed && is_plausible(known.rate));
         let is_taken = match source {
             Source::Saturated => true,
             Source::Carried => exceeds(TRAFFIC_RAISE_FACTOR) == Some(true),
             Source::Probed => rate > 0 && exceeds(PROBE_RAISE_FACTOR) != Some(false),
+            Source::Idle => corrects_probe || exceeds(TRAFFIC_RAISE_FACTOR) == Some(true),
         };
-        if source == Source::Probed {
+        if source.is_probe() {
             self.is_outdated = false;
         } else {
             self.peak = self.peak.max(rate);
@@ -97,7 +109,7 @@ impl Capacity {
             if !self.is_below_peak() {
                 self.retry.reset();
             }
-        } else if let Some(estimate) = self.estimate.as_mut().filter(|_| source == Source::Probed) {
+        } else if let Some(estimate) = self.estimate.as_mut().filter(|_| source.is_probe()) {
             estimate.at = now;
             self.agreeing_probes += 1;
             self.retry.fail();
@@ -133,16 +145,19 @@ impl Capacity {
         self.is_far_below(self.peak)
     }
 
-    /// Whether a probe has agreed with the estimate, and the uplink has never carried much more.
+    /// Whether a probe has agreed with the estimate, and the uplink has never carried much more. Two probes beside tracks do
+    /// not confirm each other.
     pub(super) fn is_confirmed(&self) -> bool {
-        self.agreeing_probes > 0 && !self.is_below_peak()
+        self.agreeing_probes > 0
+            && !self.is_below_peak()
+            && self.estimate.is_some_and(|known| known.source != Source::Probed)
     }
 
     /// Whether a probe is due while a track needs the estimate. `inherited` is the uplink estimate of upstream nodes.
     pub(super) fn is_due(&self, now: Instant, inherited: Option<u64>) -> bool {
         let Some(estimate) = self.estimate else { return true };
         // Hosts differ, so a second probe or a full uplink ends this doubt, until the upstream estimate doubles.
-        let is_lone_probe = estimate.source == Source::Probed && self.agreeing_probes == 0;
+        let is_lone_probe = estimate.source.is_probe() && self.agreeing_probes == 0;
         let is_open = |above: u64| is_lone_probe || above / 2 > self.inherited;
         let is_below = inherited.is_some_and(|above| self.is_far_below(above) && is_open(above));
         let age = now.saturating_duration_since(estimate.at);

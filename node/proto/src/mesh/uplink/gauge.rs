@@ -6,10 +6,10 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::SHARE;
+use banyan_tree::{SHARE, unstable::LIGHT_BYTES_PER_S};
 
 use super::{
-    Traffic,
+    SAMPLE_EVERY, Traffic,
     lag::{LATE, Lag},
     pace::Pace,
     recent::Recent,
@@ -78,7 +78,7 @@ pub(super) struct SlowPath {
     pub(super) lasted: Duration,
 }
 
-/// What the lag of a child can say about the uplink.
+/// The standing of a child, which decides whether its lag is evidence about the uplink.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Standing {
     /// The child is in this site.
@@ -154,6 +154,8 @@ impl Prior {
 pub(super) struct Gauge {
     sampled_at: Instant,
     out: SentBytes,
+    /// The time of the last sample with more than light traffic, in or out.
+    busy_at: Instant,
     /// The bytes sent in the last second for *unpaced* tracks, which are published as fast as the network allows.
     unpaced: Recent<u64, 1_000>,
     lags: BTreeMap<(TrackName, PeerId), Lag>,
@@ -169,7 +171,17 @@ pub(super) struct Gauge {
 impl Gauge {
     pub(super) fn new(now: Instant) -> Self {
         let (out, unpaced, lags, paces) = Default::default();
-        Self { sampled_at: now, out, unpaced, lags, paces, full_since: None, lagged_at: now, cut_at: None }
+        Self {
+            sampled_at: now,
+            out,
+            busy_at: now,
+            unpaced,
+            lags,
+            paces,
+            full_since: None,
+            lagged_at: now,
+            cut_at: None,
+        }
     }
 
     pub(super) fn pace(&self, track: &TrackName) -> Option<&Pace> {
@@ -218,6 +230,10 @@ impl Gauge {
         (self.paces, self.lags) = (paces, lags);
         self.out.push(now, since, bytes + unpaced);
         self.unpaced.push(now, now, unpaced);
+        let arrived: u64 = traffic.tracks.iter().map(|carried| carried.arrived).sum();
+        if (arrived + bytes + unpaced) as f64 > LIGHT_BYTES_PER_S as f64 * SAMPLE_EVERY.as_secs_f64() {
+            self.busy_at = now;
+        }
         if self.lags.values().any(|lag| lag.since.is_some()) {
             self.lagged_at = now;
         }
@@ -226,6 +242,11 @@ impl Gauge {
         let (lagging, children) = self.count_lagging(|lag| !lag.is_far);
         let is_full = lagging >= 2 && 4 * lagging >= 3 * children || lagging >= 4 && 2 * lagging >= children;
         self.full_since = is_full.then(|| self.full_since.unwrap_or(now));
+    }
+
+    /// Whether the node has lately had no more traffic than a light track causes.
+    pub(super) fn is_idle(&self, now: Instant) -> bool {
+        now > self.busy_at + SentBytes::SPAN
     }
 
     /// Counts the children that `counts` selects; returns (lagging, all). A child of several tracks counts once, and lags if

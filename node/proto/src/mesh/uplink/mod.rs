@@ -113,6 +113,8 @@ pub(super) struct Uplink {
     bottleneck: Bottleneck,
     /// When to run the final probe, which follows the end of the last heavy track.
     final_probe_at: Option<Instant>,
+    /// Whether the latest probe is that final one.
+    is_probe_final: bool,
     /// This node's random delay from the end of the last heavy track to the final probe.
     final_probe_delay: Option<Duration>,
     /// The backoff after far children were told to find parents in other sites.
@@ -135,6 +137,7 @@ impl Uplink {
             egress,
             bottleneck: Bottleneck::No,
             final_probe_at: None,
+            is_probe_final: false,
             final_probe_delay: None,
             chaining_backoff: Backoff::new(relief::CHAINING_PAUSE),
             next_chaining_at: now,
@@ -230,21 +233,15 @@ impl Mesh {
         if !far.is_empty() && self.links.iter().all(|(peer, _)| self.is_far(peer)) {
             far.clear();
         }
-        let waiting = |carried: &&Carried| {
-            let tree = self.trees.get(&carried.track);
-            tree.is_some_and(|tree| self.has_waiting_children(tree))
-        };
-        let deferring: Vec<_> = traffic.tracks.iter().filter(waiting).map(|carried| &carried.track).collect();
+        let trees = traffic.tracks.iter().filter_map(|carried| self.trees.get(&carried.track));
+        let waiting: Vec<(&TrackName, PeerId)> =
+            trees.flat_map(|tree| self.waiting_children(tree).map(|child| (tree.track(), child))).collect();
         let load = |track: &TrackName| self.trees.get(track).map(Tree::load);
         let need = |track: &TrackName| load(track).filter(|load| !load.takes_all()).map(|load| load.rate);
-        let standing = |track: &TrackName, child: &PeerId| {
-            let is_deferred =
-                deferring.contains(&track) && self.trees.get(track).is_some_and(|tree| tree.is_deferred(child));
-            match is_deferred {
-                true => Standing::Deferred,
-                false if far.contains(child) => Standing::Far,
-                false => Standing::Near,
-            }
+        let standing = |track: &TrackName, child: &PeerId| match waiting.contains(&(track, *child)) {
+            true => Standing::Deferred,
+            false if far.contains(child) => Standing::Far,
+            false => Standing::Near,
         };
         self.uplink.gauge.note(now, traffic, need, standing);
         // The backlog of an unpaced track stands at the relay before its narrowest link, which may be far from the origin.

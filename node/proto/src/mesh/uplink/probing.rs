@@ -73,8 +73,7 @@ impl Mesh {
         if peers.first().is_some_and(|peer| !is_slow(peer)) {
             peers.retain(|peer| !is_slow(peer));
         }
-        let measured = peers.iter().filter(|peer| self.least_rtt(peer).is_some());
-        let rtt = measured.map(|peer| self.distance(peer)).min().unwrap_or_default();
+        let rtt = peers.iter().filter_map(|peer| self.distance(peer)).min().unwrap_or_default();
         let purpose = if rtt > GENTLE_QUEUE_MAX {
             // Lanes of different lengths would stretch the time of the answers.
             peers.retain(|peer| self.least_rtt(peer).is_some_and(|own| own < rtt + GENTLE_QUEUE_MAX));
@@ -88,9 +87,9 @@ impl Mesh {
     }
 
     /// The round-trip time of the idle path to `peer`; zero while a busy processor may explain the measurement.
-    fn distance(&self, peer: &PeerId) -> Duration {
-        let link = self.links.link(peer).filter(|link| link.is_rtt_confirmed() || self.seems_far(peer));
-        link.and_then(|link| link.least_rtt()).unwrap_or_default()
+    fn distance(&self, peer: &PeerId) -> Option<Duration> {
+        let link = self.links.link(peer)?;
+        link.least_rtt().map(|rtt| if link.is_rtt_confirmed() || self.seems_far(peer) { rtt } else { Duration::ZERO })
     }
 
     /// Starts a headroom probe, preferably to children that keep up, otherwise to other peers.
@@ -118,6 +117,7 @@ impl Mesh {
         if peers.iter().any(|peer| is_clear(peer) && !self.seems_far(peer)) {
             peers.retain(is_clear);
         }
+        self.uplink.is_probe_final = false;
         self.uplink.prober.begin(now, purpose, peers, &mut self.rng);
         self.step_prober(now);
     }
@@ -135,6 +135,7 @@ impl Mesh {
             && let Some(expected) = self.uplink.capacity.begin_probe(None)
         {
             self.probe_capacity(now, expected, false);
+            self.uplink.is_probe_final = true;
         }
     }
 
@@ -147,9 +148,10 @@ impl Mesh {
                 // A failed probe makes no estimate.
                 let total = if total > 0 { total.max(self.presumed_rate()) } else { 0 };
                 let before = self.uplink();
-                self.update_estimate(now, total, Source::Probed);
-                // Two trains to one peer halve each other's rate. So probe again until the estimate stops rising.
-                if before.is_some() && self.uplink() > before {
+                let is_idle = self.uplink.is_probe_final && self.uplink.gauge.is_idle(now);
+                self.update_estimate(now, total, if is_idle { Source::Idle } else { Source::Probed });
+                // Two trains to one peer halve each other's rate. So probe again until the estimate stops changing.
+                if before.is_some() && self.uplink() != before {
                     self.uplink.final_probe_at = Some(now + FINAL_PROBE_DELAY.mul_f64(1.0 + self.rng.f64()));
                 }
             }
@@ -165,7 +167,7 @@ impl Mesh {
     /// feed the other. So each presumes room for one child of each track, until its uplink has been full.
     fn presumed_rate(&self) -> u64 {
         let is_pair = self.table().site_members(&self.me).is_some_and(|members| members.len() == 2);
-        let has_been_full = self.uplink.capacity.estimate().is_some_and(|own| own.source != Source::Probed);
+        let has_been_full = self.uplink.capacity.estimate().is_some_and(|own| !own.source.is_probe());
         let received: f64 = self.trees.values().map(|tree| tree.load().rate as f64).sum();
         if is_pair && !has_been_full { (received * PROBE_RAISE_FACTOR) as u64 } else { 0 }
     }

@@ -47,6 +47,7 @@ impl Mesh {
     }
 
     fn relieve_link(&mut self, now: Instant, path: &SlowPath) {
+        self.with_tree(&path.track, |tree, _| tree.clear_slow(&path.child));
         if self.send_to_other_site(now, path) {
             return;
         }
@@ -66,16 +67,16 @@ impl Mesh {
     /// Marks `peer` as slow on `track`, and on each track whose shed children would wait for that peer.
     fn mark_slow(&mut self, now: Instant, track: &TrackName, peer: PeerId) {
         let is_concerned =
-            |tree: &&Tree| tree.track() == track || !tree.is_calling() && self.has_waiting_children(tree);
+            |tree: &&Tree| tree.track() == track || !tree.is_calling() && self.waiting_children(tree).next().is_some();
         let trees = self.trees.values().filter(is_concerned);
         for track in trees.map(|tree| tree.track().clone()).collect::<Vec<_>>() {
             self.tree_input(now, &track, Input::SlowChild { peer });
         }
     }
 
-    /// Whether `tree` has shed children that get nothing while a sibling lags.
-    pub(super) fn has_waiting_children(&self, tree: &Tree) -> bool {
-        tree.children().any(|(child, _)| tree.is_deferred(&child)) && self.is_live(tree.track())
+    /// The shed children of `tree` that get nothing while a sibling lags.
+    pub(super) fn waiting_children(&self, tree: &Tree) -> impl Iterator<Item = PeerId> {
+        tree.children().map(|(child, _)| child).filter(|child| tree.is_deferred(child) && self.is_live(tree.track()))
     }
 
     /// Arranges the sites of each paced track in a chain, while another track needs this site's outgoing link: an *unpaced*

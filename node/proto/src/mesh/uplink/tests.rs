@@ -260,7 +260,27 @@ fn a_first_probe_that_finds_much_less_than_the_uplinks_above_is_repeated_once() 
 }
 
 #[test]
-fn only_a_full_uplink_lowers_the_estimate() {
+fn a_probe_of_idle_links_corrects_a_rough_estimate_once() {
+    use Source::{Carried, Idle, Probed, Saturated};
+    for (history, estimate, is_confirmed) in [
+        (&[(190, Probed), (90, Probed)][..], 190, false),
+        (&[(190, Probed), (90, Idle)], 90, false),
+        (&[(80, Probed), (90, Idle), (50, Idle)], 90, true),
+        (&[(100, Probed), (60, Idle), (90, Idle)], 90, false),
+        (&[(100, Probed), (3, Idle)], 100, false),
+        (&[(100, Probed), (80, Carried), (50, Idle)], 100, false),
+        (&[(100, Saturated), (60, Idle)], 100, true),
+    ] {
+        let (mut capacity, now) = (Capacity::default(), Instant::now());
+        for (mbit, source) in history {
+            capacity.update(now, mbit * MBIT, *source);
+        }
+        assert_eq!((capacity.rate(), capacity.is_confirmed()), (Some(estimate * MBIT), is_confirmed), "{history:?}");
+    }
+}
+
+#[test]
+fn while_tracks_flow_only_a_full_uplink_lowers_the_estimate() {
     let now = Instant::now();
     let mut capacity = saturated(now, 0, 100);
     for (mbit, source, estimate) in [
