@@ -4,20 +4,22 @@
 //! saturated (*full*) links. They then correct their sites by a [vote]. Each row names its node's site, and trees and downloads
 //! use the sites in the rows (`docs/decisions/0018-sites.md`).
 
+mod far;
 mod survey;
 #[cfg(test)]
 mod tests;
 mod vote;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeSet, VecDeque},
     time::{Duration, Instant},
 };
 
 use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
 use banyan_tree::{State, Tree};
+use far::FarPeers;
 pub(super) use survey::indicates_queue;
-use survey::{Distance, Finding, MARGIN, Report, Survey};
+use survey::{Distance, Finding, Findings, MARGIN, Report, Survey};
 use vote::Ballot;
 
 use super::{Mesh, Output, connector::Dial, extension::Extension};
@@ -40,8 +42,6 @@ const NEAR_MIN: usize = 2;
 const SURVEY_DIALS: usize = 4;
 /// A path whose queue is at most this long is *clear*. Bursts cause such a queue on a link that is not full.
 const CLEAR_QUEUE_MAX: Duration = Duration::from_millis(10);
-/// Maximum number of far peers that are remembered.
-const FAR_MAX: usize = 256;
 /// Maximum number of notices queued for [`Mesh::poll_notice`]. When the queue is full, the oldest is dropped.
 const NOTICES_MAX: usize = 64;
 
@@ -82,21 +82,12 @@ struct SurveyResult {
     ended: Instant,
     /// This node's floor: its least round-trip time to any peer.
     floor: Duration,
-    findings: BTreeMap<PeerId, Finding>,
+    findings: Findings,
+    /// The peers that the survey has asked in vain.
+    unanswered: Vec<PeerId>,
 }
 
 impl SurveyResult {
-    /// Marks the `next` survey's findings as unclear if it has lost all near peers of the own site, which `is_beside` selects.
-    /// A burst of this node's own data to those peers delays their echoes too. A second such survey in a row is believed.
-    fn doubt_reversal(&self, next: &mut BTreeMap<PeerId, Finding>, is_beside: impl Fn(&PeerId) -> bool) {
-        let has = |findings: &BTreeMap<PeerId, Finding>, distance| {
-            findings.iter().any(|(peer, finding)| finding.distance == distance && is_beside(peer))
-        };
-        if has(&self.findings, Distance::Near) && !has(next, Distance::Near) && has(next, Distance::Far) {
-            next.values_mut().for_each(|finding| finding.distance = Distance::Unclear);
-        }
-    }
-
     /// Whether the delay to `peer` exceeds that of the idle path. `is_beside` selects the other members of the peer's site.
     fn has_queue(
         &self,
@@ -115,6 +106,24 @@ impl SurveyResult {
     }
 }
 
+/// Marks the `next` survey's findings as unclear if it has lost all near peers of the own site, which `is_beside` selects.
+/// A burst of this node's own data to those peers delays their echoes too. A second such survey in a row is believed.
+/// A first survey has no `last` one to contradict, and is doubted only if this node's own link has a queue.
+fn doubt_reversal(
+    last: Option<&Findings>,
+    next: &mut Findings,
+    has_own_queue: bool,
+    is_beside: impl Fn(&PeerId) -> bool,
+) {
+    let has = |findings: &Findings, distance| {
+        findings.iter().any(|(peer, finding)| finding.distance == distance && is_beside(peer))
+    };
+    let had_near = last.map_or(has_own_queue, |last| has(last, Distance::Near));
+    if had_near && !has(next, Distance::Near) && has(next, Distance::Far) {
+        next.values_mut().for_each(|finding| finding.distance = Distance::Unclear);
+    }
+}
+
 /// This node's site, and the measurements from which the site is learned.
 #[derive(Debug)]
 pub(super) struct Sites {
@@ -122,12 +131,9 @@ pub(super) struct Sites {
     learned: Option<String>,
     survey: Option<(Survey, Reach)>,
     last: Option<SurveyResult>,
-    /// The peers that the last survey has asked in vain.
-    unanswered: Vec<PeerId>,
     /// When a screening (a local check) last ended without signs of a saturated link.
     screened_at: Option<Instant>,
-    /// Peers that any survey has found far. Later surveys may miss them, because trees soon avoid a saturated link.
-    far: BTreeSet<PeerId>,
+    far: FarPeers,
     /// The time of the vote's next step, and the time at which the vote ends.
     vote: Option<(Instant, Instant)>,
     pause: Backoff,
@@ -144,9 +150,8 @@ impl Default for Sites {
             learned: None,
             survey: None,
             last: None,
-            unanswered: Vec::new(),
             screened_at: None,
-            far: BTreeSet::new(),
+            far: FarPeers::default(),
             vote: None,
             pause: Backoff::new(SURVEY_PAUSE),
             join_pause: Backoff::new(JOIN_PAUSE),
@@ -254,7 +259,7 @@ impl Mesh {
 
     /// Whether a survey has ended within the last `time`, and `peer` has not reported its floor in time.
     pub(super) fn has_missed_survey(&self, now: Instant, peer: &PeerId, time: Duration) -> bool {
-        self.sites.last.as_ref().is_some_and(|last| now < last.ended + time) && self.sites.unanswered.contains(peer)
+        self.sites.last.as_ref().is_some_and(|last| now < last.ended + time && last.unanswered.contains(peer))
     }
 
     /// Whether the last survey has found `peer` far.
@@ -402,24 +407,15 @@ impl Mesh {
 
     fn end_survey(&mut self, now: Instant, survey: &Survey) {
         let (mut findings, floor) = (survey.findings(now), survey.floor().unwrap_or_default());
-        if let Some(last) = &self.sites.last {
-            last.doubt_reversal(&mut findings, |peer| self.table().is_near(&self.me, peer));
-        }
-        let at = |distance| findings.iter().filter(move |(_, of)| of.distance == distance).map(|(peer, _)| *peer);
-        let (table, sites) = (self.gossip.table(), &mut self.sites);
-        // Forget far peers that did not end up in another site; the new findings replace them.
-        sites.far.retain(|peer| table.is_far(&self.me, peer));
-        if at(Distance::Near).count() >= NEAR_MIN && at(Distance::Near).all(|peer| sites.far.contains(&peer)) {
-            // All near peers were far before: the machine may have been moved to another site.
-            let is_left = at(Distance::Far).filter(|peer| table.is_near(&self.me, peer)).count() >= NEAR_MIN;
-            sites.far.retain(|_| !is_left);
-        }
-        let room = FAR_MAX.saturating_sub(sites.far.len());
-        sites.far.extend(at(Distance::Far).take(room));
-        let has_far = at(Distance::Far).next().is_some();
         // If all paths to this node's peers cross one saturated link, even the least round-trip time includes that
         // link's queue.
         let is_cut_off = survey.median_floor().is_some_and(|usual| indicates_queue(floor, usual));
+        let last = self.sites.last.as_ref().map(|last| &last.findings);
+        doubt_reversal(last, &mut findings, is_cut_off, |peer| self.table().is_near(&self.me, peer));
+        let at = |distance| findings.iter().filter(move |(_, of)| of.distance == distance).map(|(peer, _)| *peer);
+        let (table, sites) = (self.gossip.table(), &mut self.sites);
+        sites.far.update(now, &self.me, &findings, |peer| table.site(peer));
+        let has_far = at(Distance::Far).next().is_some();
         let lacks_near =
             is_cut_off || has_far && at(Distance::Near).filter(|peer| !sites.far.contains(peer)).count() < NEAR_MIN;
         if has_far || sites.has_been_idle_for(now, 2 * BACKOFF_RESET_AFTER) {
@@ -431,12 +427,13 @@ impl Mesh {
         // Two parts of one site stay apart while each node has more links into its own part.
         let is_other_part = |peer: &PeerId| {
             let is_akin = table.site(peer).zip(sites.own()).is_some_and(|(other, own)| vote::are_akin(other, own));
-            is_akin && table.site_members(peer).is_some_and(|members| members.is_disjoint(&sites.far))
+            is_akin
+                && table.site_members(peer).is_some_and(|members| !sites.far.iter().any(|far| members.contains(far)))
         };
         let other_part = at(Distance::Near).find(is_other_part);
         sites.vote = has_far.then_some((now, now + VOTE_DURATION));
-        sites.unanswered = survey.peers().filter(|peer| !findings.contains_key(peer)).collect();
-        sites.last = Some(SurveyResult { ended: now, floor, findings });
+        let unanswered = survey.peers().filter(|peer| !findings.contains_key(peer)).collect();
+        sites.last = Some(SurveyResult { ended: now, floor, findings, unanswered });
         if lacks_near {
             self.dial_for_survey(now);
         } else if let Some(peer) = other_part {
@@ -449,7 +446,7 @@ impl Mesh {
     fn vote(&mut self, is_late: bool) {
         let (table, sites) = (self.gossip.table(), &self.sites);
         let Some(SurveyResult { findings, floor, .. }) = &sites.last else { return };
-        let peers: BTreeSet<&PeerId> = findings.keys().chain(&sites.far).collect();
+        let peers: BTreeSet<&PeerId> = findings.keys().chain(sites.far.iter()).collect();
         let ballot = |peer: &PeerId| Ballot {
             peer: *peer,
             site: table.site(peer),

@@ -97,6 +97,9 @@ pub(super) struct Finding {
     pub(super) has_clear_path: Option<bool>,
 }
 
+/// A survey's results, by peer.
+pub(super) type Findings = BTreeMap<PeerId, Finding>;
+
 impl Survey {
     pub(super) fn new(first_round: u32, peers: impl IntoIterator<Item = PeerId>) -> Self {
         let peers = peers.into_iter().take(PEERS_MAX).map(|peer| (peer, Answers::default())).collect();
@@ -197,7 +200,7 @@ impl Survey {
     }
 
     /// The result for each peer that has reported its least round-trip time.
-    pub(super) fn findings(&self, now: Instant) -> BTreeMap<PeerId, Finding> {
+    pub(super) fn findings(&self, now: Instant) -> Findings {
         let own = self.floor().unwrap_or_default();
         let usual = self.median_floor().unwrap_or_default();
         let finding = |answers: &Answers| {
@@ -205,7 +208,7 @@ impl Survey {
             let (delay, floor) = quantile(self.delays(now, answers), 4).zip(floor)?;
             Some(Finding { distance: Distance::Unclear, delay, floor, idle_rtt, has_clear_path })
         };
-        let mut findings: BTreeMap<PeerId, Finding> =
+        let mut findings: Findings =
             self.peers.iter().filter_map(|(peer, answers)| Some((*peer, finding(answers)?))).collect();
         let noise = noise_max(findings.values().map(|finding| finding.delay).collect(), usual);
         for Finding { distance, delay, floor, .. } in findings.values_mut() {

@@ -1,5 +1,7 @@
 //! Surveys and votes in networks that are drawn from a seed.
 
+use std::collections::BTreeMap;
+
 use super::{
     survey::Survey,
     vote::{Ballot, choose},
@@ -98,12 +100,7 @@ fn queues_at_the_own_links_of_hosts_make_no_site() {
 
 /// The surveys of hosts that all begin at once, and share one processor on which an echo takes `cost`. A trunk with a `queue`
 /// lies between the even and the odd hosts. Returns each host's findings.
-fn survey_together(
-    hosts: usize,
-    cost: Duration,
-    queue: Duration,
-    rng: &mut fastrand::Rng,
-) -> Vec<BTreeMap<PeerId, Finding>> {
+fn survey_together(hosts: usize, cost: Duration, queue: Duration, rng: &mut fastrand::Rng) -> Vec<Findings> {
     let start = Instant::now();
     let others = |host: usize| (0..hosts).filter(move |other| *other != host).map(peer);
     let mut surveys: Vec<Survey> = (0..hosts).map(|host| Survey::new(0, others(host))).collect();
@@ -163,7 +160,7 @@ fn surveys_that_share_a_processor_find_no_trunk_where_there_is_none() {
     }
 }
 
-fn count_far(findings: &BTreeMap<PeerId, Finding>) -> usize {
+fn count_far(findings: &Findings) -> usize {
     findings.values().filter(|finding| finding.distance == Distance::Far).count()
 }
 
@@ -264,7 +261,7 @@ fn surveyed(rounds: usize, own: Duration, theirs: Duration, delays_ms: &[u64]) -
 fn a_queue_is_told_from_distance_by_the_least_round_trip_time_to_the_whole_site() {
     // Hosts 0 and 1 are near. All far hosts answer after 20 ms.
     let (survey, ended) = surveyed(6, QUIET, QUIET, &[0, 0, 20, 20, 20]);
-    let result = SurveyResult { ended, floor: QUIET, findings: survey.findings(ended) };
+    let result = SurveyResult { ended, floor: QUIET, findings: survey.findings(ended), unanswered: Vec::new() };
     let has_queue = |host: usize, site: &[usize], least_ms: [u64; 5]| {
         let number = |peer: &PeerId| usize::from(peer.key_bytes()[0]);
         let least_rtt = |peer: &PeerId| Some(Duration::from_millis(least_ms[number(peer)]));
@@ -287,7 +284,7 @@ fn a_node_that_joined_under_load_takes_the_idle_round_trip_time_from_its_peers()
             0,
             Report { idle_rtt: Some(Duration::from_millis(idle_ms)), ..Report::default() },
         );
-        let result = SurveyResult { ended, floor: QUIET, findings: survey.findings(ended) };
+        let result = SurveyResult { ended, floor: QUIET, findings: survey.findings(ended), unanswered: Vec::new() };
         result.has_queue(&peer(2), |other| *other == peer(3), |_| Some(Duration::from_millis(19)))
     };
     assert_eq!([1, 19].map(has_queue), [Some(true), Some(false)]);
@@ -307,20 +304,49 @@ fn a_clear_path_is_remembered_after_the_peer_has_ended_its_own_survey() {
 #[test]
 fn only_the_second_survey_in_a_row_makes_all_neighbours_far() {
     // Hosts 0 to 2 are in this node's site.
-    let far_after = |surveys: &[[u64; 6]]| {
-        let mut last = SurveyResult { ended: Instant::now(), floor: QUIET, findings: BTreeMap::new() };
-        for delays in surveys {
-            let (survey, ended) = surveyed(6, QUIET, QUIET, delays);
-            let mut findings = survey.findings(ended);
-            last.doubt_reversal(&mut findings, |peer| peer.key_bytes()[0] < 3);
-            last.findings = findings;
-        }
-        count_far(&last.findings)
+    let far_after = |has_own_queue, surveys: &[[u64; 6]]| {
+        let last = surveys.iter().fold(None, |last: Option<Findings>, delays| {
+            let mut findings = findings_of(delays);
+            doubt_reversal(last.as_ref(), &mut findings, has_own_queue, |peer| peer.key_bytes()[0] < 3);
+            Some(findings)
+        });
+        count_far(&last.unwrap_or_default())
     };
     let (usual, reversed, split) = ([0, 0, 0, 20, 20, 20], [20, 20, 20, 0, 0, 0], [0, 20, 20, 20, 20, 20]);
-    assert_eq!(far_after(&[usual, reversed]), 0);
-    assert_eq!(far_after(&[usual, reversed, reversed]), 3);
-    assert_eq!(far_after(&[usual, split]), 5, "a link inside the site is found at once");
+    assert_eq!(far_after(false, &[usual, reversed]), 0);
+    assert_eq!(far_after(false, &[usual, reversed, reversed]), 3);
+    assert_eq!(far_after(false, &[usual, split]), 5, "a link inside the site is found at once");
+    assert_eq!(far_after(false, &[reversed]), 3, "so is a wrong name");
+    assert_eq!([1, 2].map(|count| far_after(true, &[reversed; 2][..count])), [0, 3]);
+}
+
+fn findings_of(delays_ms: &[u64]) -> Findings {
+    let (survey, ended) = surveyed(6, QUIET, QUIET, delays_ms);
+    survey.findings(ended)
+}
+
+/// The hosts that host 6 remembers as far after two surveys, `seconds` apart. `sites` has a letter for each host.
+fn remembered(sites: &str, surveys: [[u64; 6]; 2], seconds: u64) -> Vec<u8> {
+    let (mut far, start) = (FarPeers::default(), Instant::now());
+    let site = |peer: &PeerId| sites.get(peer.key_bytes()[0].into()..)?.get(..1);
+    for (delays, after) in surveys.iter().zip([0, seconds]) {
+        far.update(start + Duration::from_secs(after), &peer(6), &findings_of(delays), site);
+    }
+    far.iter().map(|peer| peer.key_bytes()[0]).collect()
+}
+
+#[test]
+fn a_far_peer_is_forgotten_if_it_shares_a_site_with_the_quickest_one() {
+    let surveys = [[0, 0, 20, 20, 20, 20], [0, 0, 0, 0, 20, 20]];
+    assert_eq!(remembered("aaaaccx", surveys, 1), [4, 5]);
+    assert_eq!(remembered("aabbccx", surveys, 1), [2, 3, 4, 5], "the link to b is merely not full now");
+}
+
+#[test]
+fn findings_that_reverse_within_seconds_do_not_show_a_relocation() {
+    let surveys = [[0, 0, 0, 20, 20, 20], [20, 20, 20, 0, 0, 0]];
+    assert_eq!(remembered("aaabbba", surveys, 2), [0, 1, 2, 3, 4, 5]);
+    assert_eq!(remembered("aaabbba", surveys, 600), [0, 1, 2]);
 }
 
 #[test]

@@ -8,17 +8,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, TrackName};
+use banyan_gossip::{
+    PeerId, TrackName,
+    unstable::{RowExtension, backoff},
+};
 use banyan_tree::Tree;
 
-use super::{Carried, Flow, SAMPLE_EVERY, Traffic};
+use super::{Carried, Flow, Traffic};
 use crate::mesh::Mesh;
 
 /// A backlog must stand for this long in all, and ends after as long a break. A shorter backlog may be a burst, or a child that
 /// catches up after a move.
 pub(super) const BACKLOG_FOR: Duration = Duration::from_secs(1);
-/// Lifetime of a limit. A site that is last sends nothing, so only expiry tests its link again.
-const LIMIT_LIFETIME: Duration = Duration::from_secs(600);
+/// Shortest and longest lifetime of a limit. A site that is last sends nothing, so only expiry tests its link again. The longest
+/// applies unless a *rival* site has a clearly higher limit: this limit may stem from a bad moment, and the rival be narrower.
+const LIMIT_LIFETIME: (Duration, Duration) = (Duration::from_secs(20), Duration::from_secs(600));
 
 /// A recurring backlog towards a far child. The connection's buffers hold most of a small window, so even the relay at the
 /// bottleneck sees a backlog in only a part of its samples.
@@ -26,6 +30,7 @@ const LIMIT_LIFETIME: Duration = Duration::from_secs(600);
 struct Backlog {
     first_seen: Instant,
     last_seen: Instant,
+    sampled_at: Instant,
     /// The total time of the samples that have shown the backlog.
     stood: Duration,
     /// Bytes sent to the child since `first_seen`.
@@ -34,7 +39,7 @@ struct Backlog {
 
 impl Backlog {
     const fn new(now: Instant) -> Self {
-        Self { first_seen: now, last_seen: now, stood: Duration::ZERO, sent: 0 }
+        Self { first_seen: now, last_seen: now, sampled_at: now, stood: Duration::ZERO, sent: 0 }
     }
 }
 
@@ -44,6 +49,8 @@ pub(super) struct Egress {
     backlog: Option<Backlog>,
     /// Bytes a second, and the time of the measurement.
     limit: Option<(u64, Instant)>,
+    /// The number of limits that have expired.
+    expired: u32,
 }
 
 impl Egress {
@@ -59,7 +66,6 @@ impl Egress {
     /// Records a sample. `exit` is the flow of an unpaced track to a far child, if there is one.
     /// Returns the rate to that child each time a backlog has stood for [`BACKLOG_FOR`].
     fn measure(&mut self, now: Instant, exit: Option<&Flow>) -> Option<u64> {
-        self.limit.take_if(|(_, at)| now >= *at + LIMIT_LIFETIME);
         self.backlog.take_if(|backlog| exit.is_none() || now > backlog.last_seen + BACKLOG_FOR);
         let (sent, is_behind) = exit.map(|flow| (flow.bytes, !flow.behind.is_zero()))?;
         let Some(backlog) = &mut self.backlog else {
@@ -67,18 +73,32 @@ impl Egress {
             return None;
         };
         backlog.sent += sent;
+        let interval = now.saturating_duration_since(std::mem::replace(&mut backlog.sampled_at, now));
         if is_behind {
-            (backlog.last_seen, backlog.stood) = (now, backlog.stood + SAMPLE_EVERY);
+            (backlog.last_seen, backlog.stood) = (now, backlog.stood + interval);
         }
         let ended = (backlog.stood >= BACKLOG_FOR).then(|| std::mem::replace(backlog, Backlog::new(now)))?;
         Some((ended.sent as f64 / now.duration_since(ended.first_seen).as_secs_f64()) as u64)
     }
 
+    /// Drops a limit that is too old. Each test of the link may cost two rebuilds of a chain, so the lifetime grows fourfold.
+    fn expire(&mut self, now: Instant, has_rival: impl FnOnce() -> bool) {
+        let shortest = backoff(LIMIT_LIFETIME, self.expired.saturating_mul(2));
+        if self.limit.take_if(|(_, at)| now >= *at + LIMIT_LIFETIME.1 || now >= *at + shortest && has_rival()).is_some()
+        {
+            self.expired = self.expired.saturating_add(1);
+        }
+    }
+
     /// Sets or renews the limit. Competing traffic only lowers a measurement, so only a clearly higher rate replaces the limit.
     fn confirm(&mut self, now: Instant, rate: u64) {
-        let kept = self.limit().filter(|known| rate <= known.saturating_add(known / 4));
+        let kept = self.limit().filter(|known| !is_clearly_above(rate, *known));
         self.limit = Some((kept.unwrap_or(rate), now));
     }
+}
+
+const fn is_clearly_above(rate: u64, other: u64) -> bool {
+    rate > other.saturating_add(other / 4)
 }
 
 impl Mesh {
@@ -94,8 +114,14 @@ impl Mesh {
     /// Updates the egress limit from a traffic sample.
     pub(super) fn watch_egress(&mut self, now: Instant, traffic: &Traffic) {
         let exits = self.unpaced_flows(traffic).filter(|(_, flow)| self.table().is_far(&self.me, &flow.child));
-        let exit = exits.max_by_key(|(_, flow)| flow.bytes);
+        let exit = exits.max_by_key(|(_, flow)| (!flow.behind.is_zero(), flow.bytes));
         let before = self.uplink.egress.limit();
+        let table = self.gossip.table();
+        let is_rival = |peer: &PeerId| {
+            let limits = table.extension(peer).and_then(RowExtension::egress).zip(before);
+            limits.is_some_and(|(other, own)| is_clearly_above(other, own)) && table.is_far(&self.me, peer)
+        };
+        self.uplink.egress.expire(now, || table.iter_live().any(|row| is_rival(&row.peer)));
         let rate = self.uplink.egress.measure(now, exit.map(|(_, flow)| flow));
         self.row_changed |= self.uplink.egress.limit() != before;
         if let Some((rate, (track, flow))) = rate.zip(exit) {
@@ -167,7 +193,10 @@ impl Mesh {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::tests::peer, *};
+    use super::{
+        super::{SAMPLE_EVERY, tests::peer},
+        *,
+    };
 
     /// The rates that 10 s of samples yield; `is_behind` selects the samples with a backlog.
     fn rates(is_behind: impl Fn(u32) -> bool) -> Vec<u64> {
@@ -185,13 +214,27 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_rises_but_does_not_fall_until_it_expires() {
+    fn a_limit_rises_but_does_not_fall() {
         let (mut egress, now) = (Egress::default(), Instant::now());
         for (rate, limit) in [(1_000, 1_000), (400, 1_000), (1_100, 1_000), (2_000, 2_000)] {
             egress.confirm(now, rate);
             assert_eq!(egress.limit(), Some(limit));
         }
-        egress.measure(now + LIMIT_LIFETIME, None);
-        assert_eq!(egress.limit(), None);
+    }
+
+    #[test]
+    fn a_limit_is_tested_again_less_and_less_often_and_early_only_beside_a_rival() {
+        let lifetimes = |has_rival| {
+            let (mut egress, start) = (Egress::default(), Instant::now());
+            [(); 4].map(|()| {
+                egress.confirm(start, 1_000);
+                (0..1_000).find(|seconds| {
+                    egress.expire(start + Duration::from_secs(*seconds), || has_rival);
+                    egress.limit().is_none()
+                })
+            })
+        };
+        assert_eq!(lifetimes(true), [20, 80, 320, 600].map(Some));
+        assert_eq!(lifetimes(false), [Some(600); 4]);
     }
 }

@@ -1,0 +1,69 @@
+//! The peers that surveys have found far. Later surveys may miss them, because trees soon avoid a saturated link.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+
+use super::{
+    NEAR_MIN,
+    survey::{Distance, Findings},
+};
+
+/// Maximum number of far peers that are remembered.
+const FAR_MAX: usize = 256;
+/// The least time in which a machine is carried to another site. Findings that reverse sooner show a node between two links.
+const RELOCATION_MIN: Duration = Duration::from_secs(20);
+
+/// The latest survey that has found a peer far.
+#[derive(Debug, Clone, Copy)]
+struct Evidence {
+    at: Instant,
+    /// The quickest peer of that survey. The queue lay between the witness and the far peer.
+    witness: PeerId,
+}
+
+/// The far peers, each with its evidence.
+#[derive(Debug, Default)]
+pub(super) struct FarPeers(BTreeMap<PeerId, Evidence>);
+
+impl FarPeers {
+    pub(super) fn contains(&self, peer: &PeerId) -> bool {
+        self.0.contains_key(peer)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &PeerId> {
+        self.0.keys()
+    }
+
+    /// Adds the `findings` of a survey by `me`, and drops refuted evidence. `site` gives a live node's site by the rows.
+    pub(super) fn update<'a>(
+        &mut self,
+        now: Instant,
+        me: &PeerId,
+        findings: &Findings,
+        site: impl Fn(&PeerId) -> Option<&'a str>,
+    ) {
+        let share_site = |one: &PeerId, other: &PeerId| site(one).zip(site(other)).map(|(one, other)| one == other);
+        let at = |distance| findings.iter().filter(move |(_, of)| of.distance == distance).map(|(peer, _)| peer);
+        let is_near = |peer: &PeerId| findings.get(peer).is_some_and(|of| of.distance == Distance::Near);
+        self.0.retain(|peer, evidence| {
+            // A full uplink delays some connections more than others, which looks like a link within one site.
+            let is_refuted = is_near(peer) && share_site(peer, &evidence.witness) == Some(true);
+            share_site(me, peer) == Some(false) && !is_refuted
+        });
+        let was_far = |peer: &PeerId| self.0.get(peer).is_some_and(|evidence| now >= evidence.at + RELOCATION_MIN);
+        let has_left_site = at(Distance::Far).filter(|peer| share_site(me, peer) == Some(true)).count() >= NEAR_MIN;
+        if has_left_site && at(Distance::Near).count() >= NEAR_MIN && at(Distance::Near).all(was_far) {
+            self.0.clear();
+        }
+        let Some((&witness, _)) = findings.iter().min_by_key(|(_, of)| of.delay) else { return };
+        for peer in at(Distance::Far) {
+            if self.0.len() < FAR_MAX || self.contains(peer) {
+                self.0.insert(*peer, Evidence { at: now, witness });
+            }
+        }
+    }
+}
