@@ -229,8 +229,11 @@ fn add_host_in(subnet: usize, host: usize, device: &str) -> Done {
 #[allow(dead_code, reason = "the benchmark beside other systems does not")]
 pub(crate) fn set_congestion_control(host: usize, name: &str) -> Done {
     let namespace = namespace(host);
-    let routes = Command::new("ip").args(["-n", &namespace, "route", "show"]).output()?.stdout;
-    String::from_utf8_lossy(&routes)
+    let routes = Command::new("ip").args(["-n", &namespace, "route", "show"]).output()?;
+    if !routes.status.success() {
+        return Err(format!("no routes of {namespace}: {}", String::from_utf8_lossy(&routes.stderr).trim()).into());
+    }
+    String::from_utf8_lossy(&routes.stdout)
         .lines()
         .map(|route| route.replace("linkdown", ""))
         .try_for_each(|route| command(&format!("ip -n {namespace} route replace {} congctl {name}", route.trim())))

@@ -82,10 +82,11 @@ pub struct Scenario {
 
 /// All of them.
 pub const ALL: &[Scenario] = &{
-    let mut all = [sites::DRAWN; ONE_SITE.len() + CASES.len() + 2];
+    let mut all = [sites::DRAWN; ONE_SITE.len() + CASES.len() + 3];
+    all[all.len() - 2] = sites::DRAWN_SETTLED;
     all[all.len() - 1] = sites::DRAWN_PUBLISHERS;
     let mut index = 0;
-    while index < all.len() - 2 {
+    while index < all.len() - 3 {
         all[index] = if index < ONE_SITE.len() { ONE_SITE[index] } else { sites::case(index - ONE_SITE.len()) };
         index += 1;
     }

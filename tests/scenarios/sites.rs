@@ -19,6 +19,13 @@ pub(super) const DRAWN: Scenario = Scenario {
     run: |world, params, report| run(world, params, report, &sites::draw(params.seed)),
 };
 
+pub(super) const DRAWN_SETTLED: Scenario = Scenario {
+    name: "drawn-settled",
+    claim: "the same from 40 to 60 s after the first object",
+    nodes: 0,
+    run: |world, params, report| run(world, params, report, &sites::draw_settled(params.seed)),
+};
+
 pub(super) const DRAWN_PUBLISHERS: Scenario = Scenario {
     name: "drawn-publishers",
     claim: "the same for up to five live tracks on one switch",

@@ -27,7 +27,7 @@ macro_rules! scenarios {
 
         #[test]
         fn every_scenario_is_run() {
-            let tested = [$($name,)* "liar", "random", "drawn", "drawn-publishers", "sixty-slow-hosts"];
+            let tested = [$($name,)* "liar", "random", "drawn", "drawn-settled", "drawn-publishers", "sixty-slow-hosts"];
             let missing: Vec<&str> =
                 scenarios::ALL.iter().map(|scenario| scenario.name).filter(|name| !tested.contains(name)).collect();
             assert!(missing.is_empty(), "{missing:?} have no test");
@@ -166,6 +166,19 @@ fn no_tree_stays_in_a_shape_that_overloads_a_link() {
     ] {
         let report = run("drawn", Params::new(0, seed));
         let has_rate = report.get("slowest_share").is_some_and(|share| share > 0.85);
+        assert!(has_rate && report.get("lost") == Some(0.0), "{trap}: {report:?}");
+    }
+}
+
+#[test]
+fn no_early_error_slows_a_settled_tree() {
+    for (seed, trap) in [
+        (902, "a slow host's own probe makes its neighbours seem far"),
+        (1_478, "two lone hosts are both taken for slow"),
+        (1_562, "two sites must change places in a full chain"),
+    ] {
+        let report = run("drawn-settled", Params::new(0, seed));
+        let has_rate = report.get("slowest_share").is_some_and(|share| share > 0.8);
         assert!(has_rate && report.get("lost") == Some(0.0), "{trap}: {report:?}");
     }
 }

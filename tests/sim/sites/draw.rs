@@ -18,7 +18,8 @@ const TOTAL_MBIT: f64 = 120.0;
 pub type Draw = fn(u64) -> Plan;
 
 /// The kinds of drawn networks, by their names on the command line.
-pub const DRAWS: [(&str, Draw); 2] = [("drawn", draw), ("drawn-publishers", draw_publishers)];
+pub const DRAWS: [(&str, Draw); 3] =
+    [("drawn", draw), ("drawn-settled", draw_settled), ("drawn-publishers", draw_publishers)];
 
 /// A network of up to four sites, with up to three tracks.
 #[must_use]
@@ -29,6 +30,12 @@ pub fn draw(seed: u64) -> Plan {
     add_tracks(rng, &mut plan);
     add_comings_and_goings(rng, &mut plan);
     plan
+}
+
+/// The network of [`draw`], judged long after its last change. A poor result is then a lasting fault, and no slow start.
+#[must_use]
+pub fn draw_settled(seed: u64) -> Plan {
+    Plan { judged_from: 40, seconds: 60, ..draw(seed) }
 }
 
 /// A network of one switch in which several hosts publish live tracks. Together the tracks take up to 80 % of a link.

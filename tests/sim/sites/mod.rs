@@ -16,7 +16,7 @@ use banyan_node::relay::Mode;
 
 pub use best::PAYLOAD;
 pub use cases::{CASES, Case};
-pub use draw::{DRAWS, Draw, Tally, draw, draw_publishers};
+pub use draw::{DRAWS, Draw, Tally, draw, draw_publishers, draw_settled};
 pub use record::{Belief, Flowed, Record};
 pub use verdict::{Figures, Must};
 
