@@ -14,7 +14,7 @@ use banyan_gossip::{
 };
 use banyan_tree::Tree;
 
-use super::{Carried, Flow, Traffic};
+use super::{Carried, Flow, SAMPLE_EVERY, Traffic};
 use crate::mesh::Mesh;
 
 /// A backlog must stand for this long in all, and ends after as long a break. A shorter backlog may be a burst, or a child that
@@ -75,7 +75,8 @@ impl Egress {
         backlog.sent += sent;
         let interval = now.saturating_duration_since(std::mem::replace(&mut backlog.sampled_at, now));
         if is_behind {
-            (backlog.last_seen, backlog.stood) = (now, backlog.stood + interval);
+            // A much longer interval is a stall of this node, and says nothing about the link.
+            (backlog.last_seen, backlog.stood) = (now, backlog.stood + interval.min(2 * SAMPLE_EVERY));
         }
         let ended = (backlog.stood >= BACKLOG_FOR).then(|| std::mem::replace(backlog, Backlog::new(now)))?;
         Some((ended.sent as f64 / now.duration_since(ended.first_seen).as_secs_f64()) as u64)
@@ -193,10 +194,7 @@ impl Mesh {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        super::{SAMPLE_EVERY, tests::peer},
-        *,
-    };
+    use super::{super::tests::peer, *};
 
     /// The rates that 10 s of samples yield; `is_behind` selects the samples with a backlog.
     fn rates(is_behind: impl Fn(u32) -> bool) -> Vec<u64> {

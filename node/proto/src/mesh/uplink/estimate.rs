@@ -23,7 +23,7 @@ const AGREEING_MAX: u32 = 8;
 pub(super) enum Source {
     /// The rate of a probe, plus the concurrent traffic.
     Probed,
-    /// The rate of a probe while no track flows.
+    /// The rate of a probe while the links are nearly idle.
     Idle,
     /// The traffic of a full uplink.
     Saturated,

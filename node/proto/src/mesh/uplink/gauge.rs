@@ -6,10 +6,10 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::{SHARE, unstable::LIGHT_BYTES_PER_S};
+use banyan_tree::SHARE;
 
 use super::{
-    SAMPLE_EVERY, Traffic,
+    Traffic,
     lag::{LATE, Lag},
     pace::Pace,
     recent::Recent,
@@ -36,8 +36,8 @@ const FEW_CHILDREN: usize = 4;
 /// A child that lags for this long while the uplink has spare bandwidth is considered to be on a slow path.
 const SLOW_AFTER: Duration = Duration::from_millis(1_500);
 
-/// Recent samples of bytes sent, each with its start time.
-type SentBytes = Recent<u64, 1_200>;
+/// Recent samples of bytes, each with its start time.
+type RecentBytes = Recent<u64, 1_200>;
 
 /// The cause of the children's lag.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -153,9 +153,9 @@ impl Prior {
 #[derive(Debug)]
 pub(super) struct Gauge {
     sampled_at: Instant,
-    out: SentBytes,
-    /// The time of the last sample with more than light traffic, in or out.
-    busy_at: Instant,
+    out: RecentBytes,
+    /// The bytes of all tracks that have recently arrived.
+    arrived: RecentBytes,
     /// The bytes sent in the last second for *unpaced* tracks, which are published as fast as the network allows.
     unpaced: Recent<u64, 1_000>,
     lags: BTreeMap<(TrackName, PeerId), Lag>,
@@ -170,18 +170,8 @@ pub(super) struct Gauge {
 
 impl Gauge {
     pub(super) fn new(now: Instant) -> Self {
-        let (out, unpaced, lags, paces) = Default::default();
-        Self {
-            sampled_at: now,
-            out,
-            busy_at: now,
-            unpaced,
-            lags,
-            paces,
-            full_since: None,
-            lagged_at: now,
-            cut_at: None,
-        }
+        let (out, arrived, unpaced, lags, paces) = Default::default();
+        Self { sampled_at: now, out, arrived, unpaced, lags, paces, full_since: None, lagged_at: now, cut_at: None }
     }
 
     pub(super) fn pace(&self, track: &TrackName) -> Option<&Pace> {
@@ -230,10 +220,7 @@ impl Gauge {
         (self.paces, self.lags) = (paces, lags);
         self.out.push(now, since, bytes + unpaced);
         self.unpaced.push(now, now, unpaced);
-        let arrived: u64 = traffic.tracks.iter().map(|carried| carried.arrived).sum();
-        if (arrived + bytes + unpaced) as f64 > LIGHT_BYTES_PER_S as f64 * SAMPLE_EVERY.as_secs_f64() {
-            self.busy_at = now;
-        }
+        self.arrived.push(now, since, traffic.tracks.iter().map(|carried| carried.arrived).sum());
         if self.lags.values().any(|lag| lag.since.is_some()) {
             self.lagged_at = now;
         }
@@ -244,9 +231,10 @@ impl Gauge {
         self.full_since = is_full.then(|| self.full_since.unwrap_or(now));
     }
 
-    /// Whether the node has lately had no more traffic than a light track causes.
-    pub(super) fn is_idle(&self, now: Instant) -> bool {
-        now > self.busy_at + SentBytes::SPAN
+    /// Whether the recent traffic, in and out, is below a tenth of `rate`: too little to distort a probe that has measured `rate`.
+    pub(super) fn is_idle(&self, now: Instant, rate: u64) -> bool {
+        let recent = self.out.iter().chain(self.arrived.iter()).filter(|(since, _)| now <= *since + RecentBytes::SPAN);
+        recent.map(|(_, bytes)| bytes as f64).sum::<f64>() / RecentBytes::SPAN.as_secs_f64() < rate as f64 / 10.0
     }
 
     /// Counts the children that `counts` selects; returns (lagging, all). A child of several tracks counts once, and lags if
@@ -273,7 +261,7 @@ impl Gauge {
     /// A rate that the uplink has just carried. Empty buffers absorb a burst faster than any uplink, so all recent samples are
     /// averaged. The rate is halved while children lag, since growing buffers may have absorbed half.
     pub(super) fn carried(&self, now: Instant) -> u64 {
-        self.rate_out(now, SentBytes::SPAN) / if self.lagged_at == now { 2 } else { 1 }
+        self.rate_out(now, RecentBytes::SPAN) / if self.lagged_at == now { 2 } else { 1 }
     }
 
     /// Estimates the children's bytes a second during a probe that measured `rate`. No child gets more than before the probe,
@@ -284,7 +272,7 @@ impl Gauge {
 
     /// The total outgoing rate if any of it belongs to an unpaced track; otherwise 0.
     pub(super) fn total_rate_if_unpaced(&self, now: Instant) -> u64 {
-        if self.unpaced.sum() > 0 { self.rate_out(now, SentBytes::SPAN) } else { 0 }
+        if self.unpaced.sum() > 0 { self.rate_out(now, RecentBytes::SPAN) } else { 0 }
     }
 
     /// Bytes a second that went out in the last `time`.
@@ -322,7 +310,7 @@ impl Gauge {
     fn judge_full(&self, now: Instant, lasted: Duration, prior: &Prior) -> Verdict {
         // The uplink was already full while the children's lag grew to `LATE`.
         let time = lasted + LATE;
-        let span = time.min(SentBytes::SPAN);
+        let span = time.min(RecentBytes::SPAN);
         // With many children on a slow uplink, their sockets may accept no bytes for the whole span.
         let uncounted_rate = self.lags.values().map(Lag::uncounted_bytes).sum::<u64>() as f64 / span.as_secs_f64();
         let rate = prior.refine(time, self.rate_out(now, span).max(uncounted_rate as u64));
@@ -355,7 +343,7 @@ impl Gauge {
         let late: BTreeSet<PeerId> = late.into_iter().map(|((_, child), _)| *child).collect();
         let in_time: BTreeSet<PeerId> = others.into_iter().map(|((_, child), _)| *child).collect();
         let in_time = in_time.difference(&late).copied().collect();
-        Some(Laggards { out: self.rate_out(now, SentBytes::SPAN), each, late, in_time })
+        Some(Laggards { out: self.rate_out(now, RecentBytes::SPAN), each, late, in_time })
             .filter(|laggards| laggards.out > 0)
     }
 

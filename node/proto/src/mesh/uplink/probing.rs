@@ -148,7 +148,7 @@ impl Mesh {
                 // A failed probe makes no estimate.
                 let total = if total > 0 { total.max(self.presumed_rate()) } else { 0 };
                 let before = self.uplink();
-                let is_idle = self.uplink.is_probe_final && self.uplink.gauge.is_idle(now);
+                let is_idle = self.uplink.is_probe_final && self.uplink.gauge.is_idle(now, rate);
                 self.update_estimate(now, total, if is_idle { Source::Idle } else { Source::Probed });
                 // Two trains to one peer halve each other's rate. So probe again until the estimate stops changing.
                 if before.is_some() && self.uplink() != before {

@@ -260,6 +260,14 @@ fn a_first_probe_that_finds_much_less_than_the_uplinks_above_is_repeated_once() 
 }
 
 #[test]
+fn links_are_idle_beside_little_traffic_or_soon_after_the_last_sample() {
+    let mut star = Star::new(2);
+    star.run(2, 1, 100, &[]);
+    assert_eq!([10, 100].map(|mbit| star.gauge.is_idle(star.now, mbit * MBIT)), [false, true]);
+    assert!(star.gauge.is_idle(star.now + Duration::from_millis(1_500), MBIT));
+}
+
+#[test]
 fn a_probe_of_idle_links_corrects_a_rough_estimate_once() {
     use Source::{Carried, Idle, Probed, Saturated};
     for (history, estimate, is_confirmed) in [
