@@ -28,6 +28,8 @@ pub(super) struct Attempt {
     pub(super) hints: VecDeque<PeerId>,
     /// Peers to ask next, drawn from the table.
     pub(super) drawn: VecDeque<PeerId>,
+    /// Candidates whose dial has timed out. Their links may still come up.
+    pub(super) slow_dials: VecDeque<PeerId>,
     /// Greatest depth that the new parent may have.
     pub(super) deepest: u8,
     /// The number of candidates that no longer held the needed object.
@@ -53,6 +55,11 @@ impl Attempt {
     /// Whether the search is optional: the node can stay with its current parent.
     pub(super) const fn is_optional(&self) -> bool {
         matches!(self.reason, MoveReason::MovedUp | MoveReason::Withheld) || self.redirected_to.is_some()
+    }
+
+    fn note_slow_dial(&mut self, peer: PeerId) {
+        self.slow_dials.push_front(peer);
+        self.slow_dials.truncate(TIMED_OUT_MAX);
     }
 }
 
@@ -96,7 +103,7 @@ pub(super) struct Opening {
 
 /// Maximum number of suggested peers that a search keeps.
 pub(super) const HINTS_MAX: usize = 16;
-/// Maximum number of timed-out requests whose answers are still used.
+/// Maximum number of timed-out requests whose answers are still used, and of timed-out dials whose links are.
 const TIMED_OUT_MAX: usize = 4;
 /// Timeout for a link during a repair, or while a crowd may be dialling the same peer.
 const REPAIR_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -180,6 +187,7 @@ impl Tree {
             burst: 0,
             hints: hints.into(),
             drawn: VecDeque::new(),
+            slow_dials: VecDeque::new(),
             deepest,
             behind: 0,
             has_met_holder: false,
@@ -314,6 +322,9 @@ impl Tree {
                 self.upstream.timed_out.pop_front();
             }
         }
+        if let Phase::Connecting { peer, .. } = phase {
+            attempt.note_slow_dial(peer);
+        }
         if let Some(peer) = phase.peer() {
             attempt.last_failure = Some(StuckReason::Unreachable);
             self.upstream.exclude(now, peer, self.cap_if_urgent(self.config.refused_for), NotAsked::Unreachable);
@@ -322,6 +333,21 @@ impl Tree {
             self.cancel_pending_session(cx, &opening);
         }
         self.try_next_candidate(now, cx);
+    }
+
+    /// Asks `peer` next if its dial has timed out, and its link has now come up. On a full uplink every dial outlasts the
+    /// timeout, and the search would dial one peer after the other without asking any.
+    pub(super) fn use_slow_dial(&mut self, now: Instant, cx: &Context<'_>, peer: PeerId) {
+        let is_slow = |attempt: &Attempt| attempt.reason != MoveReason::Called && attempt.slow_dials.contains(&peer);
+        let is_wanted = self.upstream.attempt.as_ref().is_some_and(is_slow) && self.may_ask(now, cx, peer);
+        let Some(attempt) = self.upstream.attempt.as_mut().filter(|_| is_wanted) else { return };
+        attempt.slow_dials.retain(|slow| *slow != peer);
+        if let Phase::Connecting { peer: dialled, .. } = attempt.phase {
+            attempt.note_slow_dial(dialled);
+            return self.ask(now, cx, peer);
+        }
+        attempt.hints.push_front(peer);
+        attempt.hints.truncate(HINTS_MAX);
     }
 
     pub(super) fn on_connect_failed(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {

@@ -341,7 +341,7 @@ impl Tree {
     }
 
     /// Whether a suggested peer is worth a request. The suggestion may be outdated.
-    fn may_ask(&self, now: Instant, cx: &Context<'_>, peer: PeerId) -> bool {
+    pub(super) fn may_ask(&self, now: Instant, cx: &Context<'_>, peer: PeerId) -> bool {
         let Some((source, attempt)) = self.source.zip(self.upstream.attempt.as_ref()) else {
             return false;
         };

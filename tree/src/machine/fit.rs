@@ -58,7 +58,10 @@ impl Tree {
     pub(super) fn on_load(&mut self, now: Instant, cx: &mut Context<'_>, load: Load) {
         let load = self.carry_over_ban(now, cx, load);
         let before = std::mem::replace(&mut self.load, load);
-        if before.uplink.is_none() {
+        // Nobody knows yet how many children of this rate fit. Moves would gather children at the shallow nodes.
+        if before.is_light() && !load.is_light() {
+            self.pause_moves(now);
+        } else if before.uplink.is_none() {
             self.postpone_moves(now);
         }
         let was_calling = before.stripes.is_some_and(|stripes| stripes.calling);

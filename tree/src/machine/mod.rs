@@ -347,7 +347,9 @@ impl Tree {
             Message::Path { path, source, backups } => self.on_path(now, cx, from, path, source, backups),
             Message::Pulse { origin_age_ms, load } => {
                 self.on_pulse(now, from, OriginAge::from_ms(now, origin_age_ms));
-                if self.parent() == Some(from) {
+                // A parent that was given up as silent may still feed this node, and thus its children.
+                let feeder = self.parent().or(self.upstream.given_up.map(|(peer, _)| peer));
+                if feeder == Some(from) {
                     self.on_load(now, cx, load.unwrap_or_default());
                 } else if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {
                     opening.load = load;

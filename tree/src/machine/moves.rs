@@ -78,8 +78,13 @@ impl Tree {
     /// While nodes shed children to fit their uplinks, many places look free but are planned for those children.
     pub(super) fn postpone_moves(&mut self, now: Instant) {
         if self.load.uplink.is_some() {
-            self.moves.not_before = self.moves.not_before.max(now + FITTING_PAUSE);
+            self.pause_moves(now);
         }
+    }
+
+    /// Delays optional moves until the tree has had time to fit the uplinks.
+    pub(super) fn pause_moves(&mut self, now: Instant) {
+        self.moves.not_before = self.moves.not_before.max(now + FITTING_PAUSE);
     }
 
     pub(super) fn on_moves_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {

@@ -270,7 +270,7 @@ impl Tree {
         match self.upstream.attempt.as_ref().map(|attempt| &attempt.phase) {
             Some(Phase::Connecting { peer: wanted, .. }) if *wanted == peer => self.ask(now, cx, peer),
             Some(Phase::Waiting { .. }) if cx.peers.live(&peer).is_some() => self.wake_attempt(now, cx),
-            _ => {}
+            _ => self.use_slow_dial(now, cx, peer),
         }
     }
 

@@ -114,6 +114,58 @@ fn unlinked_candidate_is_connected_first() {
 }
 
 #[test]
+fn a_link_that_comes_up_after_its_timeout_is_used() {
+    let mut solo = Solo::new(50, 4, Config::default());
+    solo.row(ORIGIN, Some(0), None, 0);
+    for candidate in (10..20).map(peer) {
+        solo.row(candidate, Some(1), Some(ORIGIN), 3);
+        solo.unlink(candidate);
+    }
+    solo.input(Input::Subscribe);
+    solo.pass(Config::default().connect_timeout + ms(100));
+    let is_dialled = |peer: &PeerId| solo.outputs.contains(&Output::Connect { peer: *peer });
+    let stranger = (10..20).map(peer).find(|peer| !is_dialled(peer)).expect("not all are dialled");
+    let dial = |output: &Output| if let Output::Connect { peer } = output { Some(*peer) } else { None };
+    let dialled: Vec<PeerId> = solo.outputs.iter().filter_map(dial).collect();
+    assert_eq!(dialled.len(), 2);
+    for peer in [stranger, dialled[0], dialled[1]] {
+        solo.link(peer);
+        solo.input(Input::LinkUp { peer });
+    }
+    assert_eq!(solo.all_asked(), dialled[..1]);
+    solo.refused_by(dialled[0], RefuseReason::Full, &[]);
+    assert_eq!(solo.all_asked(), dialled);
+}
+
+fn pulse_of(rate: u64) -> Message {
+    Message::Pulse { origin_age_ms: 0, load: Some(Load { rate, ..Load::default() }) }
+}
+
+#[test]
+fn an_orphan_learns_the_rate_from_the_silent_parent_that_still_feeds_it() {
+    let mut solo = Solo::member(1, 4, Config::default());
+    solo.give_up(ORIGIN);
+    solo.message(ORIGIN, pulse_of(250_000));
+    solo.message(peer(10), pulse_of(1));
+    assert_eq!((solo.tree.parent(), solo.tree.load().rate), (None, 250_000));
+}
+
+#[test]
+fn a_move_up_waits_while_a_track_has_just_become_heavy() {
+    let seconds_until_move = |rate| {
+        let mut solo = Solo::member(4, 4, Config::default());
+        solo.row(ORIGIN, Some(0), None, 9);
+        (0..10).find(|_| {
+            solo.message(peer(102), pulse_of(rate));
+            solo.input(Input::TableChanged);
+            solo.pass(ms(999));
+            solo.asked(ORIGIN).is_some()
+        })
+    };
+    assert_eq!([1_000, 250_000].map(seconds_until_move), [Some(0), Some(5)]);
+}
+
+#[test]
 fn late_acceptance_is_welcome_and_a_second_one_is_given_back() {
     let mut solo = seeker(&[10, 11]);
     let [first] = solo.all_asked()[..] else { panic!("one request") };

@@ -225,9 +225,11 @@ impl Gauge {
             self.lagged_at = now;
         }
         // The uplink is full if three quarters of the near children lag. With many children, half is enough,
-        // because TCP lets a few connections keep up.
+        // because TCP lets a few connections keep up. From then on a third is enough: connections take turns, and starved
+        // children leave.
         let (lagging, children) = self.count_lagging(|lag| !lag.is_far);
-        let is_full = lagging >= 2 && 4 * lagging >= 3 * children || lagging >= 4 && 2 * lagging >= children;
+        let one_in = if self.full_since.is_some() { 3 } else { 2 };
+        let is_full = lagging >= 2 && 4 * lagging >= 3 * children || lagging >= 4 && one_in * lagging >= children;
         self.full_since = is_full.then(|| self.full_since.unwrap_or(now));
     }
 

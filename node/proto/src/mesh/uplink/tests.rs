@@ -125,6 +125,16 @@ fn a_full_uplink_is_measured_soon_and_as_many_children_stay_as_fit() {
 }
 
 #[test]
+fn a_full_uplink_is_found_although_starved_children_leave() {
+    let mut star = Star { room: Room::Found(false), ..Star::new(12) };
+    assert_eq!(star.run(1, 10, 1_000, &[5; 6]), None);
+    star.behind[4..].fill(0.0);
+    star.behind.truncate(10);
+    let found = star.run(1, 10, 1_000, &[5; 4]);
+    assert!(matches!(found, Some((Verdict::Full(_), _))), "{found:?}");
+}
+
+#[test]
 fn a_light_track_to_the_same_children_does_not_hide_a_full_uplink() {
     for children in 2..=6 {
         let found = Star { has_light_track: true, ..Star::new(children) }.run(5, 80, 100, &[]);
