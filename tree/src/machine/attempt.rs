@@ -169,6 +169,7 @@ impl Tree {
         }
         (attempt.reason, attempt.deepest, attempt.hints) = (reason, deepest, hints.into());
         attempt.drawn.clear();
+        attempt.slow_dials.clear();
         (attempt.burst, attempt.dials_from, attempt.redirected_to) = (0, None, None);
         match &mut attempt.phase {
             Phase::Waiting { .. } => self.try_next_candidate(now, cx),
