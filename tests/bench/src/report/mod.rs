@@ -113,7 +113,7 @@ $bench case banyan sustained --receivers 16 --size 65536
 ";
 
 const LINKS: &str = "\
-The rows of Banyan and of zenoh's chain are medians of three runs (`--only banyan --only 'zenoh chain' --runs 3`), from another day than the other rows.
+In the first table, the rows of Banyan and of zenoh's chain are medians of three runs (`--only banyan --only 'zenoh chain' --runs 3`), from another day than the other rows.
 On one switch both are limited by the two processors, and Banyan's single runs vary from 69 to 90 Mbit/s.
 
 The rate of a receiver is its payload until its last object came. Each node is a process. Banyan runs with its defaults. Zenoh has larger queues and buffers than by default, as under [settings](#settings-and-versions). Objects
