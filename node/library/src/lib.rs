@@ -37,6 +37,7 @@ pub mod wire;
 /// Items for the other crates of this workspace only. They may change in any release.
 #[doc(hidden)]
 pub mod unstable {
+    pub use crate::download::seeders::{CongestedSeeders, Swarm};
     pub use crate::download::surroundings::{Position, Surroundings};
     pub use crate::store::{conformance::check as check_store, ops::is_zero};
 }

@@ -26,11 +26,13 @@ pub(super) struct Case {
     pushes: bool,
 }
 
-pub(super) const CASES: [Case; 4] = [
+pub(super) const CASES: [Case; 6] = [
     Case { name: "get-two-sites", claim: "a package that all fetch crosses a trunk once", plan: two, pushes: false },
     Case { name: "get-four-sites", claim: "the same with three trunks", plan: four, pushes: false },
+    Case { name: "get-lone-server", claim: "the same from a server without neighbours", plan: lone, pushes: false },
     Case { name: "push-two-sites", claim: "a package that is pushed crosses a trunk once", plan: two, pushes: true },
     Case { name: "push-four-sites", claim: "the same with three trunks", plan: four, pushes: true },
+    Case { name: "push-lone-server", claim: "the same from a server without neighbours", plan: lone, pushes: true },
 ];
 
 const PACKAGE: &str = "game";
@@ -43,6 +45,10 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 fn two() -> Plan {
     Plan::new(&[6, 6], 1_000.0, 50.0)
+}
+
+fn lone() -> Plan {
+    Plan::new(&[1, 11], 1_000.0, 50.0)
 }
 
 fn four() -> Plan {

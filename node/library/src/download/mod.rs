@@ -14,6 +14,7 @@
 //! pieces of a stalled source are requested from other sources.
 //!
 //! In a mesh with several sites, the nodes of a site divide among themselves the pieces to fetch from outside (`site.rs`).
+//! A congested source with a complete copy counts as being outside too (`seeders.rs`).
 //! Until the sites can be known, a download asks few sources at once (`start.rs`).
 //!
 //! # Driving it
@@ -28,6 +29,7 @@ mod pace;
 mod pieces;
 mod plan;
 mod progress;
+pub(crate) mod seeders;
 mod site;
 mod source;
 mod start;

@@ -67,6 +67,7 @@ impl Core {
                 }
                 let _ = reply.send(self.positions());
             }
+            LibraryRequest::WatchPaths(peers, reply) => drop(reply.send(self.mesh.watch_paths(now, &peers))),
             LibraryRequest::Served(served) => {
                 let away = served.iter().filter(|(peer, _)| self.is_in_other_site(peer));
                 self.meters.package_egress.inc_by(away.map(|(_, bytes)| bytes).sum());

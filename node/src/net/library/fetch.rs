@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Surroundings;
+use banyan_library::unstable::{CongestedSeeders, Surroundings, Swarm};
 use tokio::{
     sync::mpsc,
     time::{MissedTickBehavior, interval, sleep, sleep_until},
@@ -234,6 +234,7 @@ impl Shared {
             events,
             sources: BTreeMap::new(),
             left_out: BTreeSet::new(),
+            congested: CongestedSeeders::default(),
             pieces: BTreeMap::new(),
         };
         let gone =
@@ -375,6 +376,7 @@ struct Fetch {
     sources: BTreeMap<PeerId, mpsc::Sender<Command>>,
     /// The sources that misbehaved; they are not used again.
     left_out: BTreeSet<PeerId>,
+    congested: CongestedSeeders,
     /// Received pieces that wait for the planner to store or discard them.
     pieces: BTreeMap<(PeerId, RequestId, Piece), Vec<u8>>,
 }
@@ -420,9 +422,7 @@ impl Fetch {
                     }
                 }
                 _ = look.tick() => {
-                    let (me, pusher) = (self.shared.me, self.job.pushed.as_ref().map(|pushed| pushed.by));
-                    let positions = self.shared.port.positions(self.planner.in_flight_bytes() > 0).await;
-                    let around = positions.map(|peers| Surroundings { me, peers, pusher });
+                    let around = self.surroundings().await;
                     now = Instant::now();
                     self.look_for_sources(now, around.as_ref());
                     self.planner.set_surroundings(now, around);
@@ -433,6 +433,29 @@ impl Fetch {
                 }
             }
         }
+    }
+
+    /// The peers that offer the package, except for those that are left out.
+    fn swarm(&self) -> Swarm {
+        let mut swarm = Swarm::default();
+        let state = lock(&self.shared.state);
+        for (peer, holding) in state.merged.holders(self.job.package).filter(|(peer, _)| !self.left_out.contains(peer))
+        {
+            if holding > Holding::Partial { &mut swarm.seeders } else { &mut swarm.fetchers }.insert(peer);
+        }
+        swarm
+    }
+
+    /// Asks the core where the peers are. `None` if no narrow link is known.
+    async fn surroundings(&mut self) -> Option<Surroundings> {
+        let (me, pusher) = (self.shared.me, self.job.pushed.as_ref().map(|pushed| pushed.by));
+        let (swarm, port) = (self.swarm(), &self.shared.port);
+        // A pushing peer divides the pieces among its near targets itself.
+        if pusher.is_none() {
+            self.congested.update(&swarm, &port.watch_paths(CongestedSeeders::candidates(&swarm)).await);
+        }
+        let positions = port.positions(self.planner.in_flight_bytes() > 0).await;
+        self.congested.put_outside(me, &swarm, positions.map(|peers| Surroundings { me, peers, pusher }))
     }
 
     fn report_progress(&self) {
@@ -535,11 +558,7 @@ impl Fetch {
         holders.sort_by_key(|peer| !self.sources.contains_key(peer));
         let room = SOURCES_ASKED_MAX.min(SOURCES_MAX - self.left_out.len().min(SOURCES_MAX));
         let Some(around) = around else { return holders.into_iter().take(room).collect() };
-        let whole: BTreeSet<PeerId> = {
-            let state = lock(&self.shared.state);
-            let holders = state.merged.holders(self.job.package);
-            holders.filter(|(_, holding)| *holding > Holding::Partial).map(|(peer, _)| peer).collect()
-        };
+        let whole = self.swarm().seeders;
         around.choose(&holders, |peer| whole.contains(peer), room)
     }
 

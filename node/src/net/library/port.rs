@@ -67,6 +67,8 @@ pub(crate) enum LibraryRequest {
     /// Requests the peers' positions; the reply is `None` unless there are several sites. If `is_flowing` is set, also
     /// checks for saturated links. A check before data flows would find nothing, and would delay the next check.
     Positions { is_flowing: bool, reply: oneshot::Sender<Option<BTreeMap<PeerId, Position>>> },
+    /// Includes these peers in the next check for saturated links. The reply lists those whose paths have a queue.
+    WatchPaths(Vec<PeerId>, oneshot::Sender<Vec<PeerId>>),
     /// Reports the package bytes sent to each peer since the last report.
     Served(BTreeMap<PeerId, u64>),
     /// Sets the library digest in this node's row.
@@ -165,6 +167,13 @@ impl Port {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::Positions { is_flowing, reply }).await;
         answer.await.ok().flatten()
+    }
+
+    /// Those of `peers` whose paths have a queue. See [`LibraryRequest::WatchPaths`].
+    pub(super) async fn watch_paths(&self, peers: Vec<PeerId>) -> Vec<PeerId> {
+        let (reply, answer) = oneshot::channel();
+        self.send(LibraryRequest::WatchPaths(peers, reply)).await;
+        answer.await.unwrap_or_default()
     }
 
     /// Reports the package bytes sent to each peer. See [`LibraryRequest::Served`].

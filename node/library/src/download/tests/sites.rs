@@ -8,6 +8,7 @@ use super::sim::*;
 use crate::{
     download::{
         Config, Download,
+        seeders::{CongestedSeeders, Swarm},
         surroundings::{OWNERS_MAX, Position, Surroundings},
     },
     push::{Offers, ahead_bytes},
@@ -30,6 +31,8 @@ struct Campus {
     always_queues: bool,
     /// Nodes that neither have a site nor know of any.
     old: Vec<usize>,
+    /// If set, no sites are learned. At the look `known`, the nodes only find a queue on the path to node 0.
+    finds_only_seeder: bool,
 }
 
 impl Campus {
@@ -48,7 +51,15 @@ impl Campus {
             sim.download(node, Config::default());
         }
         (1..sites.len()).for_each(|site| sim.add_trunk(site, trunk));
-        Self { sim, known: 0, meet: 3, connections_max: 0, always_queues: false, old: Vec::new() }
+        Self {
+            sim,
+            known: 0,
+            meet: 3,
+            connections_max: 0,
+            always_queues: false,
+            old: Vec::new(),
+            finds_only_seeder: false,
+        }
     }
 
     fn pushed(mut self) -> Self {
@@ -66,6 +77,10 @@ impl Campus {
 
     fn around(&self, node: usize) -> Surroundings {
         let nodes = &self.sim.nodes;
+        if self.finds_only_seeder {
+            let swarm = swarm(0..1, (1..nodes.len()).filter(|other| *other != node));
+            return congested(&swarm).put_outside(peer(node), &swarm, None).expect("several nodes fetch");
+        }
         let position = |other: usize| Position {
             site: Some(nodes[other].site.to_string()),
             is_near: nodes[other].site == nodes[node].site,
@@ -121,6 +136,17 @@ impl Campus {
     }
 }
 
+fn swarm(seeders: impl Iterator<Item = usize>, fetchers: impl Iterator<Item = usize>) -> Swarm {
+    Swarm { seeders: seeders.map(peer).collect(), fetchers: fetchers.map(peer).collect() }
+}
+
+/// The state after every candidate of `swarm` has answered late.
+fn congested(swarm: &Swarm) -> CongestedSeeders {
+    let mut congested = CongestedSeeders::default();
+    congested.update(swarm, &CongestedSeeders::candidates(swarm));
+    congested
+}
+
 fn busy_outside(download: &Download) -> usize {
     download.sources.iter().filter(|(peer, source)| download.is_outside(peer) && source.outstanding > 0).count()
 }
@@ -141,6 +167,38 @@ fn each_piece_enters_a_site_about_once() {
             assert_about_once(campus, 50.0 * MBIT, &format!("{sites:?}, known {known}, push {pushes}, seed {seed}"));
         }
     }
+}
+
+#[test]
+fn a_lone_server_sends_each_piece_about_once_without_sites() {
+    for seed in 0..4 {
+        let fetchers = fastrand::Rng::with_seed(seed).usize(6..14);
+        let campus = || Campus::new(&[1, fetchers], 20.0 * MBIT, 30, seed);
+        let (_, unaware) = Campus { known: u32::MAX, ..campus() }.run();
+        assert!(unaware > 1.3, "{fetchers} fetchers: {unaware:.2} copies");
+        let aware = Campus { known: 3, finds_only_seeder: true, ..campus() };
+        assert_about_once(aware, 20.0 * MBIT, &format!("{fetchers} fetchers"));
+    }
+}
+
+#[test]
+fn congested_seeders_are_outside_only_while_they_are_few() {
+    for (seeders, fetchers, is_outside) in [(1, 0, false), (1, 2, true), (3, 3, false), (3, 9, true), (4, 30, false)] {
+        let swarm = swarm(0..seeders, 100..100 + fetchers);
+        let around = congested(&swarm).put_outside(peer(255), &swarm, None);
+        assert_eq!(around.map(|around| around.near().collect()), is_outside.then_some(swarm.fetchers));
+    }
+}
+
+#[test]
+fn a_seeder_stays_outside_without_a_queue_until_it_leaves() {
+    let (first, later) = (swarm(0..1, 1..9), swarm(0..5, 5..9));
+    let mut congested = congested(&first);
+    congested.update(&later, &[]);
+    let around = congested.put_outside(peer(255), &later, None).expect("the first seeder is outside");
+    assert!(around.near().eq((1..9).map(peer)));
+    congested.update(&swarm(1..5, 5..9), &[]);
+    assert_eq!(congested.put_outside(peer(255), &later, None), None);
 }
 
 #[test]

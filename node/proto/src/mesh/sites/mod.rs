@@ -134,6 +134,10 @@ pub(super) struct Sites {
     /// When a screening (a local check) last ended without signs of a saturated link.
     screened_at: Option<Instant>,
     far: FarPeers,
+    /// Peers that the next survey asks before any others.
+    watched: BTreeSet<PeerId>,
+    /// The peers that have answered late in the latest survey or screening, and the time of that result.
+    late: Option<(Vec<PeerId>, Instant)>,
     /// The time of the vote's next step, and the time at which the vote ends.
     vote: Option<(Instant, Instant)>,
     pause: Backoff,
@@ -152,6 +156,8 @@ impl Default for Sites {
             last: None,
             screened_at: None,
             far: FarPeers::default(),
+            watched: BTreeSet::new(),
+            late: None,
             vote: None,
             pause: Backoff::new(SURVEY_PAUSE),
             join_pause: Backoff::new(JOIN_PAUSE),
@@ -236,6 +242,17 @@ impl Mesh {
         Some(has_queue && self.sites.screened_at <= Some(last.ended))
     }
 
+    /// Returns those of `peers` that have just answered late, wherever the queue is. The next survey asks `peers`.
+    /// None is returned while several other nodes of this site are late too: a vote is then about to split the site.
+    pub fn watch_paths(&mut self, now: Instant, peers: &[PeerId]) -> Vec<PeerId> {
+        let watched = &mut self.sites.watched;
+        watched.extend(peers.iter().take((survey::PEERS_MAX / 2).saturating_sub(watched.len())));
+        let recent = self.sites.late.iter().filter(|(_, at)| now < *at + VOTE_DURATION).flat_map(|(late, _)| late);
+        let in_site = recent.filter(|peer| !self.table().is_far(&self.me, peer));
+        let (asked, others): (Vec<PeerId>, Vec<PeerId>) = in_site.partition(|peer| peers.contains(peer));
+        if others.len() < NEAR_MIN { asked } else { Vec::new() }
+    }
+
     /// The next notice. Poll it along with [`Mesh::poll_output`].
     pub fn poll_notice(&mut self) -> Option<Notice> {
         self.sites.notices.pop_front()
@@ -294,6 +311,8 @@ impl Mesh {
         let mut peers: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).collect();
         peers.retain(|peer| self.speaks_extensions(peer));
         self.rng.shuffle(&mut peers);
+        let watched = std::mem::take(&mut self.sites.watched);
+        peers.sort_by_key(|peer| !watched.contains(peer));
         // Peers already known to be far need no echo request. Measure only a few of each site, and this node's children.
         let (table, mut sampled) = (self.gossip.table(), BTreeSet::new());
         let is_known = |peer: &PeerId| self.sites.far.contains(peer) && table.is_far(&self.me, peer);
@@ -387,10 +406,14 @@ impl Mesh {
     /// Sends the next round of echoes, or ends the survey.
     fn step_survey(&mut self, now: Instant) {
         let Some((mut survey, reach)) = self.sites.survey.take() else { return };
+        let late = survey.late_peers(now);
+        if let Some(late) = &late {
+            self.sites.late = Some((late.clone(), now));
+        }
         // A single late peer may just have a slow link. Count it only if it is far, since the link between the sites may then
         // be the cause.
         let is_sign = |late: Vec<PeerId>| late.len() >= 2 || late.iter().any(|peer| self.is_far(peer));
-        let hops = match (reach, survey.late_peers(now).map(is_sign)) {
+        let hops = match (reach, late.map(is_sign)) {
             (Reach::Screening, Some(true)) => return self.begin_survey(now, Reach::Begun),
             (Reach::Screening, Some(false)) => {
                 self.sites.screened_at = Some(now);
