@@ -35,6 +35,8 @@ const JOIN_PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(5);
 /// Duration of the vote, in which nodes choose their sites from the results of a survey.
 const VOTE_DURATION: Duration = Duration::from_secs(2);
+/// A late answer counts for this long, so that the answer outlasts the vote after its survey.
+const LATE_FOR: Duration = VOTE_DURATION.saturating_mul(2);
 /// Mean interval between the steps of a vote: enough time for a few changed rows to arrive.
 const VOTE_INTERVAL: Duration = Duration::from_millis(100);
 /// A node that finds fewer near peers than this dials [`SURVEY_DIALS`] more peers for the next survey.
@@ -243,14 +245,14 @@ impl Mesh {
     }
 
     /// Returns those of `peers` that have just answered late, wherever the queue is. The next survey asks `peers`.
-    /// None is returned while several other nodes of this site are late too: a vote is then about to split the site.
+    /// No peer is returned during a vote, or while several other nodes of this site are late too: the site is about to split.
     pub fn watch_paths(&mut self, now: Instant, peers: &[PeerId]) -> Vec<PeerId> {
         let watched = &mut self.sites.watched;
         watched.extend(peers.iter().take((survey::PEERS_MAX / 2).saturating_sub(watched.len())));
-        let recent = self.sites.late.iter().filter(|(_, at)| now < *at + VOTE_DURATION).flat_map(|(late, _)| late);
+        let recent = self.sites.late.iter().filter(|(_, at)| now < *at + LATE_FOR).flat_map(|(late, _)| late);
         let in_site = recent.filter(|peer| !self.table().is_far(&self.me, peer));
         let (asked, others): (Vec<PeerId>, Vec<PeerId>) = in_site.partition(|peer| peers.contains(peer));
-        if others.len() < NEAR_MIN { asked } else { Vec::new() }
+        if self.sites.vote.is_none() && others.len() < NEAR_MIN { asked } else { Vec::new() }
     }
 
     /// The next notice. Poll it along with [`Mesh::poll_output`].
