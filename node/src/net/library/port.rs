@@ -169,7 +169,7 @@ impl Port {
         answer.await.ok().flatten()
     }
 
-    /// Those of `peers` whose paths have a queue. See [`LibraryRequest::WatchPaths`].
+    /// Returns the `peers` whose paths have a queue. See [`LibraryRequest::WatchPaths`].
     pub(super) async fn watch_paths(&self, peers: Vec<PeerId>) -> Vec<PeerId> {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::WatchPaths(peers, reply)).await;

@@ -244,7 +244,7 @@ impl Mesh {
         Some(has_queue && self.sites.screened_at <= Some(last.ended))
     }
 
-    /// Returns those of `peers` that have just answered late, wherever the queue is. The next survey asks `peers`.
+    /// Returns the `peers` that have just answered late, wherever the queue is. The next survey asks `peers`.
     /// No peer is returned during a vote, or while several other nodes of this site are late too: the site is about to split.
     pub fn watch_paths(&mut self, now: Instant, peers: &[PeerId]) -> Vec<PeerId> {
         let watched = &mut self.sites.watched;
