@@ -4,7 +4,8 @@
 #
 #   tests/netns/stripes.sh [path to banyan] [options of publish, such as --integrity signed]
 #
-# There are 12 hosts, which may be 10 levels deep, so that they do not fit into a chain. With HOSTS=40 nothing is set.
+# HOSTS (12) sets the size. The depth is limited so that the followers do not fit into a chain, even after the kill: a chain has
+# no lender. With HOSTS=40 the default limit of 32 does that, and nothing is set.
 # Needs root, iproute2 and jq. Exits 77 where it may not make namespaces.
 set -euo pipefail
 source "$(dirname "$0")/hosts.sh"
@@ -14,7 +15,8 @@ isolate "$@"
 banyan=$(realpath "${1:-target/release/banyan}")
 count=${HOSTS:-12}
 settings=()
-((count > 33)) || settings=(--max-depth 10)
+survivors=$((count - 2))
+((survivors > 32)) || settings=(--max-depth $((survivors - 1)))
 declare -A subscriber
 
 ask() { inside "$1" "$banyan" "${@:2}" --format json 2>/dev/null; }
@@ -55,6 +57,7 @@ kill_host "$fork"
 unset "subscriber[$fork]"
 
 wait_for 60 "12 MiB" has "$borrower" 12
+inside 1 "$banyan" tree file
 wait_for 30 "somebody to borrow again" find_borrower
 say "pulling the cable of the lender h$lender"
 ip link set "port$lender" nomaster
