@@ -1,37 +1,31 @@
-//! Fetching a package: drives the *planner* (the `Download` state machine) with network and disk events,
-//! then puts the package in place.
+//! The steps of a job that fetches a package: gets the manifest, opens the download, runs the [transfer](super::transfer), and
+//! puts the package in place.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::{Arc, Mutex},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{CongestedSeeders, Surroundings, Swarm};
-use tokio::{
-    sync::mpsc,
-    time::{MissedTickBehavior, interval, sleep, sleep_until},
-};
+use tokio::time::sleep;
 
 use super::{
     Kind, LibraryError, Shared, State,
     checking::unpacker,
-    disk::{Disk, DiskDownload, Written},
+    disk::DiskDownload,
     held::Partial,
     jobs::{HOLDING, Job},
     lock, reuse,
     root::{Local, Purpose, Root},
-    source::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
+    transfer::TICK_INTERVAL,
 };
 use crate::{
     library::{
         attributes::Attributes,
         author::Author,
         catalog::Holding,
-        download::{Config, Download, End, Input, Output, RequestId, SOURCES_MAX, Why},
         manifest::Manifest,
-        piece::Piece,
         sentinel::Title,
         store::StoreError,
         transaction::{Report, TransactionError},
@@ -39,14 +33,8 @@ use crate::{
     platform::files::free_bytes,
 };
 
-/// Maximum number of sources that a job uses at a time; each needs a link.
-const SOURCES_ASKED_MAX: usize = 32;
-/// The interval between searches for sources, and between progress reports.
-const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// A pushed job that waits for permission to install fails if the pushing peer is disconnected for this long.
 const PUSHER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of queued events that are handled before the planner runs again.
-const EVENT_BATCH_MAX: usize = 64;
 
 impl Shared {
     /// Fetches the job's package and puts it in place, replacing any other version or the `damaged` copy.
@@ -210,48 +198,6 @@ impl Shared {
         .await
     }
 
-    async fn fetch_pieces(
-        self: &Arc<Self>,
-        job: &Arc<Job>,
-        download: DiskDownload,
-        partial: &Arc<Partial>,
-        liars: BTreeSet<PeerId>,
-    ) -> Result<DiskDownload, LibraryError> {
-        job.set_phase("running", "fetching");
-        let manifest = Arc::clone(download.manifest());
-        let (now, have) = (Instant::now(), download.have().clone());
-        let mut planner = Download::new(manifest.piece_sizes(), have, Config::default(), fastrand::Rng::new(), now);
-        planner.set_own_id(self.me);
-        liars.into_iter().for_each(|source| planner.handle_input(now, Input::Misbehaved { source }));
-        let (disk, mut written) = Disk::start(self, download, Arc::clone(partial));
-        let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
-        let mut fetch = Fetch {
-            shared: Arc::clone(self),
-            job: Arc::clone(job),
-            manifest,
-            planner,
-            disk,
-            events,
-            sources: BTreeMap::new(),
-            left_out: BTreeSet::new(),
-            congested: CongestedSeeders::default(),
-            pieces: BTreeMap::new(),
-        };
-        let gone =
-            || LibraryError::BadRoot(format!("{} was removed, replaced or emptied", partial.root.path.display()));
-        let outcome = partial.root.closed_token.run_until_cancelled(fetch.run(&mut inbox, &mut written)).await;
-        let outcome = outcome.unwrap_or_else(|| Err(gone()));
-        // Drop the receivers, so that no sender blocks on a full queue.
-        drop((inbox, written));
-        let peers: Vec<PeerId> = fetch.sources.keys().copied().collect();
-        for peer in peers {
-            fetch.detach(&peer, Command::Detach(job.id));
-        }
-        let download = fetch.disk.finish().await;
-        outcome?;
-        download
-    }
-
     /// If the job is a push with `hold` set, waits until the pushing peer allows the installation.
     async fn wait_for_pusher(&self, job: &Job) -> Result<(), LibraryError> {
         let Some(pushed) = job.pushed.as_ref().filter(|pushed| pushed.hold) else { return Ok(()) };
@@ -363,240 +309,4 @@ fn check_room(root: &Root, manifest: &Manifest) -> Result<(), LibraryError> {
     }
     let [needed, free] = [manifest.bytes(), free].map(|bytes| bytes.div_ceil(1_000_000));
     Err(LibraryError::DiskFull(format!("it needs {needed} MB, and {} has {free} MB of room", root.path.display())))
-}
-
-/// The state of a running download.
-struct Fetch {
-    shared: Arc<Shared>,
-    job: Arc<Job>,
-    manifest: Arc<Manifest>,
-    planner: Download,
-    disk: Disk,
-    events: mpsc::Sender<(PeerId, SourceEvent)>,
-    sources: BTreeMap<PeerId, mpsc::Sender<Command>>,
-    /// The sources that misbehaved; they are not used again.
-    left_out: BTreeSet<PeerId>,
-    congested: CongestedSeeders,
-    /// Received pieces that wait for the planner to store or discard them.
-    pieces: BTreeMap<(PeerId, RequestId, Piece), Vec<u8>>,
-}
-
-impl Fetch {
-    async fn run(
-        &mut self,
-        inbox: &mut mpsc::Receiver<(PeerId, SourceEvent)>,
-        written: &mut mpsc::Receiver<Written>,
-    ) -> Result<(), LibraryError> {
-        let mut look = interval(TICK_INTERVAL);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut now = Instant::now();
-        loop {
-            self.carry_out(now);
-            if self.planner.is_complete() {
-                self.report_progress();
-                return Ok(());
-            }
-            let due = self.planner.poll_timeout().unwrap_or_else(|| Instant::now() + Duration::from_secs(3600));
-            tokio::select! {
-                biased;
-                () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
-                () = self.shared.stop.cancelled() => return Err(LibraryError::Unavailable),
-                Some(first) = written.recv() => {
-                    now = Instant::now();
-                    let mut next = Some(first);
-                    while let Some(done) = next {
-                        self.on_written(now, done)?;
-                        next = written.try_recv().ok();
-                    }
-                }
-                () = sleep_until(due.into()) => {
-                    now = Instant::now();
-                    self.planner.handle_timeout(now);
-                }
-                Some((peer, event)) = inbox.recv() => {
-                    now = Instant::now();
-                    self.on_event(now, peer, event);
-                    for _ in 0..EVENT_BATCH_MAX {
-                        let Ok((peer, event)) = inbox.try_recv() else { break };
-                        self.on_event(now, peer, event);
-                    }
-                }
-                _ = look.tick() => {
-                    let around = self.surroundings().await;
-                    now = Instant::now();
-                    self.look_for_sources(now, around.as_ref());
-                    self.planner.set_surroundings(now, around);
-                    self.report_progress();
-                    if self.planner.explain() == Why::NoSource {
-                        self.shared.check_unchanged(&self.job)?;
-                    }
-                }
-            }
-        }
-    }
-
-    /// The peers that offer the package, except for those that are left out.
-    fn swarm(&self) -> Swarm {
-        let mut swarm = Swarm::default();
-        let state = lock(&self.shared.state);
-        for (peer, holding) in state.merged.holders(self.job.package).filter(|(peer, _)| !self.left_out.contains(peer))
-        {
-            if holding > Holding::Partial { &mut swarm.seeders } else { &mut swarm.fetchers }.insert(peer);
-        }
-        swarm
-    }
-
-    /// Asks the core where the peers are. `None` if no narrow link is known.
-    async fn surroundings(&mut self) -> Option<Surroundings> {
-        let (me, pusher) = (self.shared.me, self.job.pushed.as_ref().map(|pushed| pushed.by));
-        let (swarm, port) = (self.swarm(), &self.shared.port);
-        // A pushing peer divides the pieces among its near targets itself.
-        if pusher.is_none() {
-            self.congested.update(&swarm, &port.watch_paths(CongestedSeeders::candidates(&swarm)).await);
-        }
-        let positions = port.positions(self.planner.in_flight_bytes() > 0).await;
-        self.congested.put_outside(me, &swarm, positions.map(|peers| Surroundings { me, peers, pusher }))
-    }
-
-    fn report_progress(&self) {
-        let labels = |peer: &str| lock(&self.shared.state).labels.get(peer).cloned();
-        self.job.set_fetch_progress(self.planner.progress(), self.planner.explain(), labels);
-    }
-
-    /// Carries out the planner's pending outputs.
-    fn carry_out(&mut self, now: Instant) {
-        while let Some(output) = self.planner.poll_output(now) {
-            match output {
-                Output::Request { source, request, pieces } => {
-                    if !self.send_command(source, Command::Pieces(self.job.id, request, pieces)) {
-                        let end = End::Busy(Duration::ZERO);
-                        self.planner.handle_input(now, Input::Ended { source, request, end });
-                    }
-                }
-                Output::Cancel { source, request, piece } => {
-                    // If the cancellation cannot be queued, the only harm is that an unneeded piece arrives.
-                    self.send_command(source, Command::Cancel(self.job.id, request, piece));
-                }
-                Output::Store { source, request, piece } => match self.pieces.remove(&(source, request, piece)) {
-                    Some(bytes) => self.disk.write(source, piece, bytes),
-                    None => self.planner.handle_input(now, Input::Corrupt { source, piece }),
-                },
-                Output::Discard { source, request, piece } => {
-                    let bytes = self.pieces.remove(&(source, request, piece));
-                    self.shared.buffers.give(bytes.unwrap_or_default());
-                }
-                Output::Quarantine { source, fault } => {
-                    tracing::warn!(job = self.job.id, peer = %source, %fault, "left out a source");
-                    self.left_out.insert(source);
-                    self.detach(&source, Command::LeaveOut(self.job.id));
-                }
-                Output::Complete => {}
-            }
-        }
-    }
-
-    /// Queues `command` for `source`. Returns whether it was queued.
-    fn send_command(&self, source: PeerId, command: Command) -> bool {
-        let taken = self.sources.get(&source).is_some_and(|commands| commands.try_send(command).is_ok());
-        if !taken {
-            tracing::debug!(peer = %source, "a source takes no more requests");
-        }
-        taken
-    }
-
-    fn on_written(&mut self, now: Instant, written: Written) -> Result<(), LibraryError> {
-        match written {
-            Written::Input(input) => self.planner.handle_input(now, input),
-            Written::Failed(error) => return Err(error),
-        }
-        Ok(())
-    }
-
-    fn on_event(&mut self, now: Instant, source: PeerId, event: SourceEvent) {
-        if !self.sources.contains_key(&source) {
-            return;
-        }
-        match event {
-            SourceEvent::Up(have) => self.planner.handle_input(now, Input::SourceUp { source, have }),
-            SourceEvent::Has(ranges) => {
-                for (first, end) in ranges {
-                    self.planner.handle_input(now, Input::SourceHas { source, pieces: first..end });
-                }
-            }
-            // The source may just be committing its own download.
-            // It is attached again if it still advertises the package.
-            SourceEvent::Down => {
-                self.planner.handle_input(now, Input::SourceDown { source });
-                self.detach(&source, Command::Detach(self.job.id));
-            }
-            SourceEvent::Block { request, piece, bytes, whole } => {
-                let is_whole = whole.is_some();
-                if let Some(whole) = whole {
-                    self.pieces.insert((source, request, piece), whole);
-                }
-                self.planner.handle_input(now, Input::Received { source, request, piece, bytes });
-                // Drop a complete piece that the planner neither stores nor discards.
-                if is_whole {
-                    self.carry_out(now);
-                    self.pieces.remove(&(source, request, piece));
-                }
-            }
-            SourceEvent::Ended(request, end) => self.planner.handle_input(now, Input::Ended { source, request, end }),
-            // A fetch pushes nothing, so it ignores push states.
-            SourceEvent::Push(_) => {}
-            SourceEvent::Misbehaved(reason) => {
-                tracing::debug!(peer = %source, reason, "a source broke the protocol");
-                self.planner.handle_input(now, Input::Misbehaved { source });
-            }
-        }
-    }
-
-    /// Chooses the peers to fetch from. Current sources are kept, unless the selection by site prefers other peers.
-    fn choose_sources(&self, around: Option<&Surroundings>) -> BTreeSet<PeerId> {
-        let mut holders: Vec<PeerId> = self.shared.holders(&self.job).difference(&self.left_out).copied().collect();
-        fastrand::shuffle(&mut holders);
-        holders.sort_by_key(|peer| !self.sources.contains_key(peer));
-        let room = SOURCES_ASKED_MAX.min(SOURCES_MAX - self.left_out.len().min(SOURCES_MAX));
-        let Some(around) = around else { return holders.into_iter().take(room).collect() };
-        let whole = self.swarm().seeders;
-        around.choose(&holders, |peer| whole.contains(peer), room)
-    }
-
-    fn look_for_sources(&mut self, now: Instant, around: Option<&Surroundings>) {
-        self.leave_out_misstated(now);
-        // Carry out the planner's quarantine outputs before choosing sources.
-        self.carry_out(now);
-        let holders = self.choose_sources(around);
-        let gone: Vec<PeerId> = self.sources.keys().filter(|peer| !holders.contains(peer)).copied().collect();
-        for peer in gone {
-            self.detach(&peer, Command::Detach(self.job.id));
-            self.planner.handle_input(now, Input::SourceDown { source: peer });
-        }
-        let new: Vec<PeerId> = holders.into_iter().filter(|peer| !self.sources.contains_key(peer)).collect();
-        for peer in new {
-            let commands = self.shared.source(peer);
-            let attach = Command::Attach(self.job.id, Attachment::new(Arc::clone(&self.manifest), self.events.clone()));
-            if commands.try_send(attach).is_ok() {
-                self.sources.insert(peer, commands);
-            }
-        }
-    }
-
-    /// Excludes from this download the sources that advertise the package with a size that differs from the manifest's.
-    fn leave_out_misstated(&mut self, now: Instant) {
-        let liars: Vec<PeerId> = lock(&self.shared.state).merged.misstating(&self.manifest).collect();
-        for source in liars {
-            if self.left_out.insert(source) {
-                tracing::warn!(job = self.job.id, peer = %source, "a source offers a package with a wrong size");
-                self.planner.handle_input(now, Input::Misbehaved { source });
-            }
-        }
-    }
-
-    fn detach(&mut self, peer: &PeerId, command: Command) {
-        self.pieces.retain(|(source, ..), _| source != peer);
-        if let Some(commands) = self.sources.remove(peer) {
-            let _ = commands.try_send(command);
-        }
-    }
 }

@@ -29,6 +29,7 @@ mod service;
 mod serving;
 mod source;
 mod targets;
+mod transfer;
 mod update;
 mod watching;
 
