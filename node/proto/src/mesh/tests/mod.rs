@@ -7,6 +7,7 @@ mod many_tracks;
 mod power_cut;
 mod receipts;
 mod volunteers;
+mod watched_paths;
 mod whereabouts;
 
 use std::{
@@ -58,6 +59,8 @@ struct World {
     cut: BTreeSet<PeerId>,
     /// What waits for them; a link loses nothing while it lives.
     held: Vec<(PeerId, PeerId, Control)>,
+    /// Hosts whose extension messages wait in a queue for this long.
+    delays: BTreeMap<PeerId, Duration>,
     /// Parent, child, ticket, the track, whether the child knows that it is open.
     streams: BTreeMap<(PeerId, PeerId, u64), (TrackName, bool)>,
     queue: BTreeMap<(Instant, u64), Do>,
@@ -109,6 +112,7 @@ impl World {
             links: BTreeSet::new(),
             cut: BTreeSet::new(),
             held: Vec::new(),
+            delays: BTreeMap::new(),
             streams: BTreeMap::new(),
             queue: BTreeMap::new(),
             sequence: 0,
@@ -148,7 +152,8 @@ impl World {
 
     fn later(&mut self, what: Do) {
         self.sequence += 1;
-        self.queue.insert((self.now + LATENCY, self.sequence), what);
+        let delay = if let Do::Extension { from, .. } = &what { self.delays.get(from).copied() } else { None };
+        self.queue.insert((self.now + LATENCY + delay.unwrap_or_default(), self.sequence), what);
     }
 
     fn input(&mut self, peer: PeerId, input: Input) {
