@@ -103,9 +103,9 @@ say "healed into one tree"
 inside 1 "$banyan" tree feed --socket "$work/h1.sock"
 
 touch "$work/stop"
-wait "$publish_pid" || fail "publish ended with $?"
+wait_for_exit 120 "publish" "$publish_pid"
 for host in "${hosts[@]:1}"; do
-    wait "${subscribe_pid[$host]}" || fail "the subscriber of host $host ended with $?"
+    wait_for_exit 120 "the subscriber of host $host" "${subscribe_pid[$host]}"
     unset "subscribe_pid[$host]"
     cmp "$work/sent" "$work/out$host" || fail "host $host has not what was sent"
 done

@@ -65,8 +65,8 @@ unset "subscriber[$lender]"
 
 for host in "${!subscriber[@]}"; do
     wait_for 120 "host $host to have the file" has "$host" 30
-    wait "${subscriber[$host]}" || fail "subscriber $host ended with $?"
+    wait_for_exit 120 "subscriber $host" "${subscriber[$host]}"
     cmp "$work/sent.bin" "$work/$host.bin" || fail "subscriber $host has not what was sent"
 done
-wait "$publisher" || fail "publishing ended with $?"
+wait_for_exit 120 "publishing" "$publisher"
 say "${#subscriber[@]} survivors hold the whole file"

@@ -60,8 +60,8 @@ echo hello | at 2 publish back --mode reliable --receivers 1 >>"$work/back.log" 
 
 say "the switch works"
 for host in 1 2; do ip link set "port$host" master switch; done
-wait "$subscriber" || fail "the subscriber ended with $?"
-wait "$download" || fail "the download ended with $?"
+wait_for_exit 120 "the subscriber" "$subscriber"
+wait_for_exit 120 "the download" "$download"
 cmp "$work/sent.bin" "$work/got.bin" || fail "the track has changed"
 has_copy large || fail "the package has changed"
 say "$(sent wlan0) bytes over Wi-Fi, $(sent eth0) over the cable"
