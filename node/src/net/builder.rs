@@ -280,6 +280,7 @@ impl Builder {
             instance: fastrand::u64(..),
             asks: true,
             observed: None,
+            replaced: None,
         };
         let door = self.door()?;
         let host_config = HostConfig {

@@ -57,6 +57,10 @@ pub(crate) struct Hello {
     /// The receiver's address as the sender sees it on this connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) observed: Option<String>,
+    /// The `instance` that the receiver's peer id had before its last restart, as the sender saw it. If that is the receiver's
+    /// own instance, there was no restart: another process has the same key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replaced: Option<u64>,
 }
 
 /// Why the exchange of greetings failed.
@@ -324,7 +328,15 @@ mod tests {
     #[tokio::test]
     async fn a_greeting_has_at_most_1_kib() {
         let mesh = "a".parse().expect("a name");
-        let own = Hello { version: PROTOCOL_VERSION, mesh, incarnation: 1, instance: 1, asks: true, observed: None };
+        let own = Hello {
+            version: PROTOCOL_VERSION,
+            mesh,
+            incarnation: 1,
+            instance: 1,
+            asks: true,
+            observed: None,
+            replaced: None,
+        };
         let mut hello = Vec::new();
         ciborium::into_writer(&own, &mut hello).expect("it is written");
         for (length, taken) in [(HELLO_BYTES_MAX, true), (HELLO_BYTES_MAX + 1, false)] {

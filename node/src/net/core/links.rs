@@ -218,7 +218,8 @@ impl Core {
         address: Multiaddr,
     ) {
         let (hello, tasks, host) = (self.hello.clone(), self.tasks.clone(), self.host.clone());
-        let own = Hello { incarnation: self.mesh.incarnation(), observed: Some(address.to_string()), ..hello };
+        let (observed, replaced) = (Some(address.to_string()), self.mismatches.replaced_instance(&peer));
+        let own = Hello { incarnation: self.mesh.incarnation(), observed, replaced, ..hello };
         tokio::spawn(async move {
             let event = match control::greet(&mut stream, &own).await {
                 Ok(hello) => {
@@ -257,6 +258,9 @@ impl Core {
     pub(super) fn on_greeted(&mut self, setup: Setup) {
         let Setup { peer, connection, stream, dialer, dial, address, hello, is_local, outer } = setup;
         self.mismatches.greeted(Instant::now(), peer, hello.instance);
+        if hello.replaced == Some(self.hello.instance) {
+            self.on_duplicate_identity();
+        }
         self.unreached.forget(&peer);
         let session = Session { instance: hello.instance, incarnation: hello.incarnation, dialer };
         let purpose = dial.and_then(|dial| self.dials.remove(&dial));

@@ -71,6 +71,11 @@ impl Mismatches {
         }
     }
 
+    /// The instance with which `peer` greeted before its current one.
+    pub(super) fn replaced_instance(&self, peer: &PeerId) -> Option<u64> {
+        self.instances.get(peer)?.before
+    }
+
     /// Records that the link to a live peer broke. `closed_early` means that it broke at once and without a reason.
     /// Returns `true` if the peer keeps closing early. Such a peer prefers its link to another node that has this node's
     /// key.
