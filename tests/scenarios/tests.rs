@@ -170,6 +170,12 @@ fn no_tree_stays_in_a_shape_that_overloads_a_link() {
     }
 }
 
+/// A host behind a narrow link joins a chain at full speed after 4.5 s, while no node has an estimate of its uplink.
+#[test]
+fn a_late_follower_does_not_stall_a_chain_by_fetching_the_beginning() {
+    run("drawn", Params::new(0, 12_284));
+}
+
 #[test]
 fn no_early_error_slows_a_settled_tree() {
     for (seed, trap) in [

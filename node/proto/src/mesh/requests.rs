@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::{
-    LibraryDigest, PeerId, Role, TrackEntry, TrackName,
+    LibraryDigest, PeerId, Role, Row, TrackEntry, TrackName,
     op::{UserEvent, UserEventError},
 };
 use banyan_tree::{Right, Rules, Tree};
@@ -115,7 +115,14 @@ impl Mesh {
     pub fn may_skip_beginning(&self, track: &TrackName, epoch: u64) -> bool {
         self.are_members_listed(track)
             && !self.is_awaited(track, epoch)
-            && self.table().iter_live().any(|row| row.uplink.is_some())
+            && self.table().iter_live().any(|row| row.uplink.is_some() || self.is_full_with_free_slots(row, track))
+    }
+
+    /// Whether `row` shows a relay that has slots to spare, but none for `track`. So its uplink is the limit. A chain at full
+    /// speed forms without any estimate, and shows only in this way.
+    fn is_full_with_free_slots(&self, row: &Row, track: &TrackName) -> bool {
+        let is_full = |entry: &TrackEntry| entry.role == Role::Member && entry.children > 0 && entry.free == 0;
+        row.free > self.config.tree.repair_slots && row.tracks.get(track).is_some_and(is_full)
     }
 
     /// Marks this node's publication of `track` as ended. Its objects are still served.
