@@ -195,8 +195,10 @@ mod tests {
             let sealer = Arc::downgrade(&Sealer::start(Arc::clone(&line), scope, race.clone()));
             *lock(&race.0) =
                 RaceState { sealer: sealer.clone(), steps_left, last_objects, is_interrupted, ..RaceState::default() };
+            let deadline = Instant::now() + Duration::from_secs(60);
             // The task holds the last reference to the sealer.
             while sealer.strong_count() > 0 {
+                assert!(Instant::now() < deadline, "case {case}: the task does not end");
                 lock(&race.0).sealer.upgrade().inspect(|sealer| publish_unsealed(sealer));
                 sleep(Duration::from_millis(1)).await;
             }
