@@ -56,6 +56,8 @@ pub struct Params {
     pub tracks: Option<usize>,
     /// Cores that all hosts share, where computing costs time; the scenario's own choice if not given.
     pub cores: Option<usize>,
+    /// The `--capacity` of all hosts, where a plan decides the network; the program's default if not given.
+    pub capacity: Option<u16>,
     /// Whether figures beyond the scenario's bounds are a violation, where computing costs time or there are sites.
     pub bounds: bool,
     /// Share of the interior that is killed, in percent, where a scenario kills.
@@ -154,6 +156,7 @@ impl Params {
             table_rows: None,
             tracks: None,
             cores: None,
+            capacity: None,
             bounds: true,
             kill: 30,
             strict: false,
@@ -177,6 +180,9 @@ impl Params {
         }
         if let Some(cores) = self.cores {
             line += &format!(" --cores {cores}");
+        }
+        if let Some(capacity) = self.capacity {
+            line += &format!(" --capacity {capacity}");
         }
         if !self.bounds {
             line += " --no-bounds";

@@ -8,13 +8,13 @@ use super::{Params, Scenario, setup};
 use crate::{
     measure::Report,
     queue::{MS, Nanos, SECOND},
-    sites::{self, Action, Belief, CASES, DRAIN_S, FOLLOW_AHEAD, Figures, Plan, Record},
+    sites::{self, Action, Belief, CASES, DRAIN_S, FOLLOW_AHEAD, Judged, Plan, Record},
     world::World,
 };
 
 pub(super) const DRAWN: Scenario = Scenario {
     name: "drawn",
-    claim: "in a network that the seed draws the slowest host gets half of the best possible, and mostly 70 %",
+    claim: "in a network that the seed draws no reliable object is lost, and mostly everybody gets 70 % of the best possible",
     nodes: 0,
     run: |world, params, report| run(world, params, report, &sites::draw(params.seed)),
 };
@@ -65,6 +65,7 @@ struct Run<'a> {
 }
 
 fn run(world: &mut World, params: &Params, report: &mut Report, plan: &Plan) {
+    let plan = &params.capacity.map_or_else(|| plan.clone(), |capacity| plan.clone().with_capacity(capacity));
     if params.timeline {
         eprintln!("{plan}");
     }
@@ -75,20 +76,26 @@ fn run(world: &mut World, params: &Params, report: &mut Report, plan: &Plan) {
     run.play();
     let Run { world, record, began, .. } = run;
 
-    let figures = Figures::new(plan, &record);
+    let judged = Judged::new(plan, &record);
+    let Judged { whole: figures, settled } = &judged;
     report.nodes = plan.hosts.len();
     report.set("slowest_share", figures.share);
     report.set("slowest_mbit", figures.slowest_mbit);
     report.set("lost", figures.lost as f64);
     report.set("lost_reliable", figures.lost_reliable as f64);
     report.set("p99_ms", figures.p99_ms);
-    report.set("pause_ms", figures.pause_ms);
-    report.set_some("trunk_copies", figures.copies_max());
-    report.set_some("trunk_load", figures.copies_max().map(|_| figures.trunk_load));
+    report.set("settled_share", settled.share);
+    report.set("settled_lost", settled.lost as f64);
+    report.set("settled_p99_ms", settled.p99_ms);
+    report.set("pause_ms", settled.pause_ms);
+    report.set_some("trunk_copies", settled.copies_max());
+    report.set_some("trunk_load", settled.copies_max().map(|_| settled.trunk_load));
+    report.set("depth", figures.depth as f64);
+    report.set("sites", figures.sites as f64);
     report.set_some("estimate_min", figures.estimate);
     report.set("moves_mean", world.measure.moves_since(began).count() as f64 / plan.hosts.len() as f64);
-    let broken = figures.broken(&plan.must);
-    if params.bounds && !broken.is_empty() {
+    let broken = judged.broken(plan);
+    if figures.lost_reliable > 0 || params.bounds && !broken.is_empty() {
         world.violated(&format!("{} [{plan}]", broken.join("; ")));
     }
 }
@@ -142,6 +149,7 @@ impl Run<'_> {
             self.publish(now);
             self.world.run(STEP);
         }
+        self.record.at_end = self.beliefs();
         let end = self.world.now() + DRAIN_S * SECOND;
         while !self.record.is_drained(self.plan) && self.world.now() < end {
             self.world.run(100 * MS);
@@ -183,6 +191,8 @@ impl Run<'_> {
                     self.world.stall(host, (seconds * 1e9) as Nanos);
                 }
             }
+            Action::Pause(host, seconds) => self.world.stall(host as u32, (seconds * 1e9) as Nanos),
+            Action::Resume(_) => {}
             Action::ReadEstimates => self.record.estimates = self.beliefs(),
         }
     }
@@ -209,6 +219,9 @@ impl Run<'_> {
     fn publish(&mut self, now: f64) {
         let bytes = self.plan.object_bytes;
         for (index, track) in self.plan.tracks.iter().enumerate().filter(|(index, _)| self.flowing[*index]) {
+            if !self.world.is_awake(track.origin as u32) {
+                continue;
+            }
             let due = track.mbit.map_or(f64::INFINITY, |mbit| (now - track.start) * mbit * 125_000.0 / bytes as f64);
             let sent = &mut self.record.tracks[index].sent;
             let most = sent.len() + STEP_OBJECTS;

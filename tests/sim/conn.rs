@@ -57,6 +57,8 @@ pub(crate) struct Pipe {
     pub(crate) held_since: Nanos,
     /// Bytes sent and not yet arrived.
     pub(crate) in_flight: usize,
+    /// Bytes that have arrived while the receiving process stands still.
+    pub(crate) unread: usize,
     /// What waits for its turn on an uplink that has a rate.
     pub(crate) unsent: Unsent,
     pub(crate) passage: Passage,

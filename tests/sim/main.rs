@@ -1,14 +1,22 @@
 //! Runs a scenario of the simulator, or sweeps over sizes and writes the tables of
 //! `docs/SIMULATION.md`.
 
-use std::{ops::RangeInclusive, path::PathBuf, process::ExitCode, time::Instant};
+use std::{
+    num::NonZero,
+    ops::RangeInclusive,
+    path::PathBuf,
+    process::ExitCode,
+    sync::{Mutex, mpsc},
+    thread,
+    time::Instant,
+};
 
 use banyan_sim::{
     cost_plot,
     measure::Report,
     parse_seeds,
     scenarios::{self, Params, Scenario},
-    sites::{DRAWS, Tally},
+    sites::{DRAWS, FIXED_CAPACITIES, Tally},
     sweep,
 };
 use clap::{Parser, ValueEnum};
@@ -40,6 +48,12 @@ struct Args {
     /// Cores that all hosts share, where computing costs time.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     cores: Option<u16>,
+    /// The capacity of all hosts, where a plan decides the network.
+    #[arg(long)]
+    capacity: Option<u16>,
+    /// Where a plan decides the network: also run it with each of the capacities 1, 2, 3 and 30.
+    #[arg(long, conflicts_with = "capacity")]
+    fixed: bool,
     /// Where computing costs time or there are sites: report the figures also if they are beyond the scenario's bounds.
     #[arg(long)]
     no_bounds: bool,
@@ -93,7 +107,14 @@ fn main() -> ExitCode {
         "sweep" => sweep(&args),
         "cost-plot" => plot_costs(&args),
         name => match scenarios::find(name) {
-            Some(scenario) => run(scenario, &args),
+            Some(scenario) => {
+                let code = run(scenario, &args, args.capacity);
+                for capacity in FIXED_CAPACITIES.into_iter().filter(|_| args.fixed) {
+                    eprintln!("with --capacity {capacity}:");
+                    run(scenario, &args, Some(capacity));
+                }
+                code
+            }
             None => {
                 eprintln!("there is no scenario {name:?}; `sim list` names them");
                 ExitCode::from(2)
@@ -120,12 +141,9 @@ fn use_huge_pages() {
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 const fn use_huge_pages() {}
 
-fn run(scenario: &Scenario, args: &Args) -> ExitCode {
-    let (mut done, mut failed) = (0_u64, 0_u64);
-    let is_drawn = DRAWS.iter().any(|(name, _)| *name == scenario.name);
-    let mut tally = (is_drawn && args.seeds.is_some()).then(Tally::default);
-    let began = Instant::now();
-    for seed in args.seeds.clone().unwrap_or(args.seed..=args.seed) {
+/// Runs the seeds on all cores, and passes on each result as it comes.
+fn run_seeds(scenario: &Scenario, args: &Args, capacity: Option<u16>, each: impl FnMut(Result<Report, String>)) {
+    let run = |seed| {
         let params = Params {
             nodes: args.nodes.unwrap_or(scenario.nodes),
             seed,
@@ -133,6 +151,7 @@ fn run(scenario: &Scenario, args: &Args) -> ExitCode {
             table_rows: args.table_rows,
             tracks: args.tracks,
             cores: args.cores.map(usize::from),
+            capacity,
             bounds: !args.no_bounds,
             kill: args.kill,
             strict: args.strict,
@@ -140,17 +159,35 @@ fn run(scenario: &Scenario, args: &Args) -> ExitCode {
             timeline: args.timeline,
         };
         let started = Instant::now();
-        let result = scenario.run(&params);
+        let mut report = scenario.run(&params)?;
+        report.set("wall_s", started.elapsed().as_secs_f64());
+        report.set_some("memory_peak_mib", sweep::peak_memory_mib());
+        Ok(report)
+    };
+    let seeds = Mutex::new(args.seeds.clone().unwrap_or(args.seed..=args.seed));
+    let next_seed = || seeds.lock().ok()?.next();
+    let threads = if args.log || args.timeline { 1 } else { thread::available_parallelism().map_or(1, NonZero::get) };
+    thread::scope(|scope| {
+        let (results, received) = mpsc::sync_channel(threads);
+        for results in vec![results; threads] {
+            scope.spawn(move || std::iter::from_fn(next_seed).try_for_each(|seed| results.send(run(seed)).ok()));
+        }
+        received.into_iter().for_each(each);
+    });
+}
+
+fn run(scenario: &Scenario, args: &Args, capacity: Option<u16>) -> ExitCode {
+    let (mut done, mut failed) = (0_u64, 0_u64);
+    let is_drawn = DRAWS.iter().any(|(name, _)| *name == scenario.name);
+    let mut tally = (is_drawn && args.seeds.is_some()).then(Tally::default);
+    let began = Instant::now();
+    run_seeds(scenario, args, capacity, |result| {
         if let Some(tally) = &mut tally {
             tally.add(result.as_ref().ok().and_then(|report| report.get("slowest_share")).unwrap_or(0.0));
         }
         match result {
             Ok(_) if args.quiet => {}
-            Ok(mut report) => {
-                report.set("wall_s", started.elapsed().as_secs_f64());
-                report.set_some("memory_peak_mib", sweep::peak_memory_mib());
-                show(&report, args.format);
-            }
+            Ok(report) => show(&report, args.format),
             Err(line) => {
                 failed += 1;
                 eprintln!("VIOLATED {line}");
@@ -160,7 +197,7 @@ fn run(scenario: &Scenario, args: &Args) -> ExitCode {
         if args.quiet && done % 1000 == 0 {
             eprintln!("{done} runs, {failed} violations, {:.0} s", began.elapsed().as_secs_f64());
         }
-    }
+    });
     if args.quiet || done > 1 {
         println!("{done} runs of {}, {failed} violations, {:.1} s", scenario.name, began.elapsed().as_secs_f64());
     }

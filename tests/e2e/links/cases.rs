@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use banyan_node::relay::Mode;
+use banyan_sim::sites::FIXED_CAPACITIES;
 
 use super::Args;
 use crate::{lab::Done, load::Pace};
@@ -163,7 +164,16 @@ pub(super) fn chosen(args: &Args) -> Done<Vec<Case>> {
         }
         case.run_args = format!("{} {}", case.run_args, args.run_args);
     }
-    Ok(cases)
+    let with_fixed = |case: Case| {
+        let fixed = FIXED_CAPACITIES.map(|capacity| Case {
+            name: format!("{}-capacity-{capacity}", case.name),
+            run_args: format!("{} --capacity {capacity}", case.run_args),
+            must: Must::default(),
+            ..case.clone()
+        });
+        [case].into_iter().chain(fixed.into_iter().filter(|_| args.fixed))
+    };
+    Ok(cases.into_iter().flat_map(with_fixed).collect())
 }
 
 fn named(name: &str) -> Option<Case> {

@@ -59,6 +59,9 @@ pub(crate) struct Args {
     /// More arguments for `banyan run` on every host, such as "--root-slots 2"
     #[arg(long, value_name = "ARGUMENTS", allow_hyphen_values = true, default_value = "")]
     run_args: String,
+    /// Run each case also with `--capacity` 1, 2, 3 and 30 on all hosts
+    #[arg(long)]
+    fixed: bool,
     /// Print a line for every receiver
     #[arg(long)]
     receivers: bool,

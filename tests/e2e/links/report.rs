@@ -63,6 +63,8 @@ struct Sum {
     /// Latency in milliseconds, once everybody should have settled.
     p50: f64,
     p99: f64,
+    /// The 99th percentile of the latency of all objects.
+    whole_p99: f64,
 }
 
 /// Time that a tree has to settle, after the first object and after trouble.
@@ -73,8 +75,8 @@ const STEP: Duration = Duration::from_millis(500);
 const FULL: f64 = 0.9;
 
 pub(super) const HEAD: &str = "\
-| case | links; track | Mbit/s: slowest, median | first object s | full rate after s | lost: first 5 s, later | doubled | p50, p99 ms | depth | children: publisher, most | moves a node | cpu: machine, nodes | |
-|---|---|---|---|---|---|---|---|---|---|---|---|---|";
+| case | links; track | Mbit/s of the slowest: from the first object, after 5 s | first object s | full rate after s | lost: first 5 s, later | doubled | p99 ms from the first object | p50, p99 ms after 5 s | depth | children: publisher, most | moves a node | cpu: machine, nodes | |
+|---|---|---|---|---|---|---|---|---|---|---|---|---|---|";
 
 impl Place {
     pub(super) fn of(node: &Node) -> Self {
@@ -144,11 +146,15 @@ impl Report {
             let of_then = self.sent.iter().enumerate().filter(|(_, at)| self.is_settled(**at) == settled);
             of_then.filter(|(place, _)| came(*place).is_none()).count()
         };
-        let mut latencies: Vec<f64> = (self.sent.iter().enumerate())
-            .filter(|(_, at)| self.is_settled(**at))
-            .filter_map(|(place, at)| Some(came(place)?.saturating_sub(*at).as_secs_f64() * 1e3))
-            .collect();
-        latencies.sort_unstable_by(f64::total_cmp);
+        let latencies = |counts: &dyn Fn(Duration) -> bool| {
+            let mut latencies: Vec<f64> = (self.sent.iter().enumerate())
+                .filter(|(_, at)| counts(**at))
+                .filter_map(|(place, at)| Some(came(place)?.saturating_sub(*at).as_secs_f64() * 1e3))
+                .collect();
+            latencies.sort_unstable_by(f64::total_cmp);
+            latencies
+        };
+        let (all, latencies) = (latencies(&|_| true), latencies(&|at| self.is_settled(at)));
         let in_time = || got.at.iter().flatten().filter(|at| **at <= self.ended);
         Sum {
             first: got.at.iter().flatten().min().map(|at| at.saturating_sub(self.start())),
@@ -160,6 +166,7 @@ impl Report {
             doubled: got.doubled,
             p50: percentile(&latencies, 0.5),
             p99: percentile(&latencies, 0.99),
+            whole_p99: percentile(&all, 0.99),
         }
     }
 
@@ -208,8 +215,7 @@ impl Report {
     /// One line for the whole case.
     pub(super) fn summary(&self) -> String {
         let (sums, healthy) = self.sums();
-        let mut rates: Vec<f64> = healthy.iter().map(|sum| sum.settled).collect();
-        rates.sort_unstable_by(f64::total_cmp);
+        let least = |value: &dyn Fn(&Sum) -> f64| healthy.iter().map(value).fold(f64::INFINITY, f64::min);
         let worst = |value: &dyn Fn(&Sum) -> f64| healthy.iter().map(value).fold(0.0, f64::max);
         let total = |value: &dyn Fn(&Sum) -> usize| sums.iter().map(value).sum::<usize>();
         let last = |value: &dyn Fn(&Sum) -> Option<Duration>| {
@@ -223,16 +229,17 @@ impl Report {
             Some(broken) => format!("BROKEN: {}", broken.join(", ")),
         };
         let mut line = format!(
-            "| {} | {} | {:.1}, {:.1} | {} | {} | {}, {} | {} | {:.1}, {:.0} | {} | {}, {} | {:.1} | {} | {verdict} |",
+            "| {} | {} | {:.1}, {:.1} | {} | {} | {}, {} | {} | {:.0} | {:.1}, {:.0} | {} | {}, {} | {:.1} | {} | {verdict} |",
             self.case.name,
             self.case.text(),
-            percentile(&rates, 0.0),
-            percentile(&rates, 0.5),
+            least(&|sum| sum.whole),
+            least(&|sum| sum.settled),
             last(&|sum| sum.first),
             last(&|sum| sum.full),
             total(&|sum| sum.lost_early),
             total(&|sum| sum.lost_late),
             sums.iter().map(|sum| sum.doubled).sum::<u64>(),
+            worst(&|sum| sum.whole_p99),
             worst(&|sum| sum.p50),
             worst(&|sum| sum.p99),
             self.places.iter().filter_map(|place| place.depth).max().unwrap_or(0),
@@ -317,6 +324,7 @@ impl Report {
                 "doubled": sum.doubled,
                 "p50_ms": sum.p50,
                 "p99_ms": sum.p99,
+                "p99_ms_from_first_object": sum.whole_p99,
                 "mbit_s_each_second": per_second.iter().map(|count| self.mbit(*count, 1.0)).collect::<Vec<_>>(),
                 "cut_off": self.got[place].lives.saturating_sub(1),
                 "errors": self.got[place].errors,

@@ -13,7 +13,7 @@ use std::{
 
 use banyan_sim::{
     parse_seeds,
-    sites::{CASES, DRAWS, Figures, Must, Plan, Tally},
+    sites::{CASES, DRAWS, FIXED_CAPACITIES, Judged, Must, Plan, Tally},
 };
 
 use self::campus::Campus;
@@ -34,6 +34,9 @@ pub(crate) struct Args {
     /// Another binary, for every second host; then only the loss of reliable objects and packages is judged
     #[arg(long, value_name = "PATH")]
     old: Option<PathBuf>,
+    /// Run each named network of tracks also with `--capacity` 1, 2, 3 and 30 on all hosts
+    #[arg(long)]
+    fixed: bool,
     /// Congestion control of the hosts' TCP, such as cubic or bbr; that of this system if none is named
     #[arg(long, value_name = "NAME")]
     tcp: Option<String>,
@@ -46,8 +49,8 @@ pub(crate) struct Args {
 }
 
 const HEAD: &str = "\
-| case | network, in Mbit/s | slowest: Mbit/s, of the best | lost | p99 ms | pause ms | copies in each trunk | fullest trunk | lowest estimate | cpu: machine, nodes | |
-|---|---|---|---|---|---|---|---|---|---|---|";
+| case | network, in Mbit/s | slowest: Mbit/s, of the best | lost | p99 ms: from the first object, settled | pause ms | depth, sites | copies in each trunk | fullest trunk | lowest estimate | cpu: machine, nodes | |
+|---|---|---|---|---|---|---|---|---|---|---|---|";
 
 fn help() -> String {
     let tracks = CASES.iter().map(|case| (case.name, case.claim));
@@ -75,7 +78,7 @@ enum Job {
 
 /// The cells of a row from the slowest host to the processors, and the bounds that were broken.
 struct Outcome {
-    cells: [String; 8],
+    cells: [String; 9],
     broken: Vec<String>,
 }
 
@@ -89,19 +92,20 @@ pub(crate) fn run(banyan: &Path, args: &Args) -> Done<ExitCode> {
             Job::Package(case) => (case.plan)(),
         }
         .scaled(args.scale);
-        if args.scale < 1.0 {
-            (plan.must.p99_ms, plan.must.pause_ms) = (None, None);
-        }
-        if args.old.is_some() {
-            plan.must = Must::default();
+        for must in [&mut plan.must, &mut plan.must_settled] {
+            if args.old.is_some() {
+                *must = Must::default();
+            } else if args.scale < 1.0 {
+                (must.p99_ms, must.pause_ms) = (None, None);
+            }
         }
         let mut share = 0.0;
         let outcome = Campus::new(banyan, &name, &plan, args).and_then(|mut campus| {
             let outcome = match job {
                 Job::Package(case) => packages::measure(&mut campus, case, args.old.is_none()),
-                _ => tracks::measure(&mut campus, args.timeline).map(|(figures, cpu)| {
-                    share = figures.share;
-                    Outcome::of_tracks(&figures, &plan.must, cpu)
+                _ => tracks::measure(&mut campus, args.timeline).map(|(judged, cpu)| {
+                    share = judged.whole.share;
+                    Outcome::of_tracks(&judged, &plan, cpu)
                 }),
             };
             if args.keep.is_some() {
@@ -139,22 +143,30 @@ fn jobs(args: &Args) -> Done<Vec<(String, Job)>> {
             jobs.push(all().find(|(known, _)| known == name).ok_or_else(|| format!("there is no case {name}"))?);
         }
     }
-    Ok(jobs)
+    let with_fixed = |(name, job): (String, Job)| {
+        let plan = if let (Job::Tracks(plan), true) = (&job, args.fixed) { Some(plan.clone()) } else { None };
+        let fixed = |capacity| Some((format!("{name}-capacity-{capacity}"), Job::Tracks(plan.clone()?.with_capacity(capacity))));
+        let fixed = FIXED_CAPACITIES.map(fixed);
+        [(name, job)].into_iter().chain(fixed.into_iter().flatten())
+    };
+    Ok(jobs.into_iter().flat_map(with_fixed).collect())
 }
 
 impl Outcome {
-    fn of_tracks(figures: &Figures, must: &Must, cpu: String) -> Self {
+    fn of_tracks(judged: &Judged, plan: &Plan, cpu: String) -> Self {
+        let Judged { whole, settled } = judged;
         let cells = [
-            format!("{:.1}, {}", figures.slowest_mbit, percent(figures.share)),
-            figures.lost.to_string(),
-            format!("{:.0}", figures.p99_ms),
-            format!("{:.0}", figures.pause_ms),
-            copies(&figures.copies),
-            figures.copies_max().map(|_| percent(figures.trunk_load)).unwrap_or_default(),
-            figures.estimate.map(percent).unwrap_or_default(),
+            format!("{:.1}, {}", whole.slowest_mbit, percent(whole.share)),
+            whole.lost.to_string(),
+            format!("{:.0}, {:.0}", whole.p99_ms, settled.p99_ms),
+            format!("{:.0}", settled.pause_ms),
+            format!("{}, {}", whole.depth, whole.sites),
+            copies(&settled.copies),
+            settled.copies_max().map(|_| percent(settled.trunk_load)).unwrap_or_default(),
+            whole.estimate.map(percent).unwrap_or_default(),
             cpu,
         ];
-        Self { cells, broken: figures.broken(must) }
+        Self { cells, broken: judged.broken(plan) }
     }
 }
 

@@ -89,7 +89,7 @@ pub(super) fn measure(campus: &mut Campus, case: &Case, bounds: bool) -> Done<Ou
     let rate = format!("{:.1}, {} ({times:.2} × one copy)", trunk_mbit / times, percent(1.0 / times / PAYLOAD));
     let (load, none) = (percent(most / PAYLOAD / times), String::new);
     Ok(Outcome {
-        cells: [rate, without.to_string(), none(), none(), copies(&of_trunks), load, none(), cpu],
+        cells: [rate, without.to_string(), none(), none(), none(), copies(&of_trunks), load, none(), cpu],
         broken: checks.into_iter().filter_map(|(is_broken, words)| is_broken.then_some(words)).collect(),
     })
 }

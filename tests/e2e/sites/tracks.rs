@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_sim::sites::{Action, Belief, DRAIN_S, FOLLOW_AHEAD, Figures, Record};
+use banyan_sim::sites::{Action, Belief, DRAIN_S, FOLLOW_AHEAD, Judged, Record};
 use rustix::process::Signal;
 
 use super::Campus;
@@ -31,7 +31,7 @@ struct Run<'a, 'b> {
 }
 
 /// Returns the figures, and the use of the processors in words.
-pub(super) fn measure(campus: &mut Campus, timeline: bool) -> Done<(Figures, String)> {
+pub(super) fn measure(campus: &mut Campus, timeline: bool) -> Done<(Judged, String)> {
     campus.start()?;
     let (plan, epoch) = (campus.plan, Instant::now());
     let mut run = Run {
@@ -56,6 +56,7 @@ pub(super) fn measure(campus: &mut Campus, timeline: bool) -> Done<(Figures, Str
         }
     }
     let cpu = cpu.until_now(&run.campus.nodes).text();
+    run.record.at_end = run.beliefs();
     (0..plan.tracks.len()).for_each(|track| run.end(track));
     let _ = eventually(Duration::from_secs(DRAIN_S), || {
         let has_ended = run.publishers.values().all(|publisher| publisher.ended().is_some());
@@ -65,7 +66,7 @@ pub(super) fn measure(campus: &mut Campus, timeline: bool) -> Done<(Figures, Str
     for (second, beliefs) in beliefs {
         println!("{}", run.record.timeline(plan, second, &beliefs));
     }
-    Ok((Figures::new(plan, &run.record), cpu))
+    Ok((Judged::new(plan, &run.record), cpu))
 }
 
 fn name(track: usize) -> String {
@@ -105,9 +106,17 @@ impl Run<'_, '_> {
                 wait_until(Instant::now() + Duration::from_secs_f64(seconds));
                 odd().try_for_each(|node| node.signal(Signal::CONT))?;
             }
+            Action::Pause(host, _) => self.signal(host, Signal::STOP)?,
+            Action::Resume(host) => self.signal(host, Signal::CONT)?,
             Action::ReadEstimates => self.record.estimates = self.beliefs(),
         }
         Ok(())
+    }
+
+    /// Sends a signal to the node of a host, unless that node was killed.
+    fn signal(&self, host: usize, signal: Signal) -> Done {
+        let node = &self.campus.nodes[host];
+        if node.is_running() { node.signal(signal) } else { Ok(()) }
     }
 
     fn follow(&mut self, host: usize, track: usize, from: &'static str) {

@@ -11,7 +11,7 @@ use banyan_node::{
     },
 };
 
-use super::{Line, LocalTrack};
+use super::{Line, LocalTrack, traffic::Stopwatch};
 use crate::{
     conn::{ConnId, Packet},
     world::World,
@@ -26,6 +26,9 @@ pub(super) struct Feeding {
     pub(super) given: u64,
     /// All that the child was sent; each chunk counts as an object.
     pub(super) sent: Volume,
+    /// Runs while the connection takes no more, or the child must acknowledge first.
+    pub(super) blocked: Stopwatch,
+    pub(super) is_deferred: bool,
 }
 
 /// Bytes that are sent in one go. They arrive together, as a record of TLS does.
@@ -71,7 +74,8 @@ impl World {
             if let Some(link) = link {
                 line.lock().set_owner(feed.reader(), (*child, link.session.instance));
             }
-            local.feeds.insert(key, Feeding { conn, line, feed, given: 0, sent: Volume::default() });
+            let (sent, blocked) = Default::default();
+            local.feeds.insert(key, Feeding { conn, line, feed, given: 0, sent, blocked, is_deferred: false });
             return self.pump(host, conn);
         }
         if let Some((conn, _)) = waiting {
@@ -82,7 +86,8 @@ impl World {
 
     pub(crate) fn defer_child(&mut self, host: u32, track: &TrackName, child: &PeerId, ticket: u64, deferred: bool) {
         let key = self.host_of(child).map(|other| (other, ticket));
-        if let Some(feeding) = key.and_then(|key| self.track(host, track)?.feeds.get(&key)) {
+        if let Some(feeding) = key.and_then(|key| self.track(host, track)?.feeds.get_mut(&key)) {
+            feeding.is_deferred = deferred;
             feeding.line.lock().set_deferred(feeding.feed.reader(), deferred);
         }
     }
@@ -175,19 +180,21 @@ impl World {
             let Some(side) = self.conns.get(conn).map(|conn| 1 - conn.side(host)) else {
                 return;
             };
-            if !self.takes_more(conn, side) {
-                return;
-            }
+            let (now, takes_more) = (self.now, self.takes_more(conn, side));
             let Some(local) = self.track(host, &track) else {
                 return;
             };
-            let Some(Feeding { line, feed, given, sent, .. }) = local.feeds.get_mut(&key) else {
+            let Some(Feeding { line, feed, given, sent, blocked, .. }) = local.feeds.get_mut(&key) else {
                 return;
             };
+            if !takes_more {
+                return blocked.set(now, true);
+            }
             let mut frames = Vec::new();
             let filled = feed.fill(&mut line.lock(), feed.batch_bytes(BATCH_BYTES), |frame| frames.push(frame));
             let size = frames.iter().map(Frame::wire_bytes).sum();
             *given += size as u64;
+            blocked.set(now, frames.is_empty() && line.lock().waits_for_ack(feed.reader()));
             for chunk in frames.iter().filter(|frame| matches!(frame, Frame::Chunk(_))) {
                 *sent = sent.plus(Volume { objects: 1, bytes: chunk.wire_bytes() as u64 });
             }

@@ -70,7 +70,7 @@ impl World {
         let (epoch, mut ours) = (line.epoch, line.lock());
         let may = ours.may_publish_at(now, length);
         if let Some(local) = self.track(host, track) {
-            local.sampled.hold(virtual_now, !may);
+            local.sampled.held.set(virtual_now, !may);
         }
         if !may {
             return None;

@@ -7,6 +7,7 @@ use banyan_gossip::TrackName;
 use banyan_node::mesh::{
     Input,
     offload::Volume,
+    unstable::behind_if_blocked,
     uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
 };
 
@@ -24,23 +25,29 @@ const REPORT_INTERVAL: Nanos = SECOND;
 pub(super) struct Sampled {
     /// The epoch, and what had arrived of it.
     arrived: (u64, u64),
-    /// For how long the publisher has waited since, and since when it waits now.
-    held: Nanos,
-    held_since: Option<Nanos>,
+    /// Runs while the publisher waits for its readers.
+    pub(super) held: Stopwatch,
 }
 
-impl Sampled {
-    /// The publisher waits for those who read, or does not.
-    pub(super) fn hold(&mut self, now: Nanos, held: bool) {
-        if let Some(since) = self.held_since.take() {
-            self.held += now - since;
+/// Sums the time for which a condition holds.
+#[derive(Debug, Default)]
+pub(super) struct Stopwatch {
+    total: Nanos,
+    running_since: Option<Nanos>,
+}
+
+impl Stopwatch {
+    pub(super) fn set(&mut self, now: Nanos, runs: bool) {
+        if let Some(since) = self.running_since.take() {
+            self.total += now - since;
         }
-        self.held_since = held.then_some(now);
+        self.running_since = runs.then_some(now);
     }
 
-    fn take_held(&mut self, now: Nanos) -> Duration {
-        self.hold(now, self.held_since.is_some());
-        Duration::from_nanos(std::mem::take(&mut self.held))
+    /// The time since the last call for which the stopwatch ran.
+    fn take(&mut self, now: Nanos) -> Duration {
+        self.set(now, self.running_since.is_some());
+        Duration::from_nanos(std::mem::take(&mut self.total))
     }
 }
 
@@ -52,12 +59,13 @@ impl World {
         let Some(process) = place.process.as_mut().filter(|_| place.uplink.is_some() || self.costs) else {
             return;
         };
-        if u128::from(now - process.traffic_sampled) < SAMPLE_EVERY.as_nanos() {
+        let period = Duration::from_nanos(now - process.traffic_sampled);
+        if period < SAMPLE_EVERY {
             return;
         }
         process.traffic_sampled = now;
         let names: Vec<TrackName> = process.tracks.keys().cloned().collect();
-        let tracks = names.into_iter().filter_map(|track| self.sample(host, track)).collect();
+        let tracks = names.into_iter().filter_map(|track| self.sample(host, track, period)).collect();
         self.input(host, Input::Traffic(Traffic { tracks, packages: 0 }));
     }
 
@@ -74,7 +82,7 @@ impl World {
         Some(())
     }
 
-    fn sample(&mut self, host: u32, track: TrackName) -> Option<Carried> {
+    fn sample(&mut self, host: u32, track: TrackName, period: Duration) -> Option<Carried> {
         let (now, instant) = (self.now, self.instant());
         let children = self.streams_fed(host).filter(|(of, ..)| **of == track);
         let peers: Vec<_> = children.map(|(_, child, _)| self.peer(child)).collect();
@@ -92,9 +100,11 @@ impl World {
         let flows = feeds.values_mut().zip(peers).map(|(feeding, child)| {
             let ours = feeding.line.lock();
             let (behind, reach) = (ours.behind(instant, feeding.feed.reader()), ours.reach(instant));
+            let blocked = feeding.blocked.take(now);
+            let behind = behind_if_blocked(behind, if feeding.is_deferred { period } else { blocked }, period);
             Flow { child, bytes: std::mem::take(&mut feeding.given), behind, reach }
         });
         let flows = flows.collect();
-        Some(Carried { track, arrived, held: sampled.take_held(now), flows, lent: std::mem::take(lent) })
+        Some(Carried { track, arrived, held: sampled.held.take(now), flows, lent: std::mem::take(lent) })
     }
 }

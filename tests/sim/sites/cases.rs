@@ -18,6 +18,30 @@ pub struct Case {
 /// All of them.
 pub const CASES: &[Case] = &[
     Case {
+        name: "waiting-12x20",
+        claim: "12 waiting hosts of 20 Mbit/s get a live track of 5 in time, from its first object on",
+        plan: || waiting(12, 20.0, 5.0),
+    },
+    Case { name: "waiting-24x20", claim: "the same for 24 hosts of 20, and a track of 4", plan: || waiting(24, 20.0, 4.0) },
+    Case { name: "waiting-30x10", claim: "the same for 30 hosts of 10, and a track of 3", plan: || waiting(30, 10.0, 3.0) },
+    Case { name: "waiting-40x5", claim: "the same for 40 hosts of 5, and a track of 1.5", plan: || waiting(40, 5.0, 1.5) },
+    Case {
+        name: "half-a-link-30",
+        claim: "30 waiting hosts of 10 Mbit/s miss nothing of a live track of 5, and are in time after 15 s",
+        plan: || half_a_link(30, 10.0),
+    },
+    Case {
+        name: "half-a-link-40",
+        claim: "the same for 40 hosts of 5, which are more than a chain holds",
+        plan: || half_a_link(40, 5.0),
+    },
+    Case {
+        name: "pausing-publisher",
+        claim: "a publisher that stands still for 0.9 s in every 6 deepens the tree by a level at most",
+        plan: || pausing(&[0]),
+    },
+    Case { name: "pausing-relays", claim: "the same for three other hosts", plan: || pausing(&[2, 5, 8]) },
+    Case {
         name: "two-sites",
         claim: "a live track that fits a trunk three times reaches six hosts beyond it in time, without settings",
         plan: two_sites,
@@ -27,7 +51,7 @@ pub const CASES: &[Case] = &[
         claim: "a reliable track gets four fifths of a trunk, without settings",
         plan: || Plan {
             tracks: vec![Track { mode: Mode::Reliable, mbit: None, ..live(0.0) }],
-            must: Must { share: 0.8 / super::PAYLOAD, ..Must::default() },
+            must_settled: Must { share: 0.8 / super::PAYLOAD, ..Must::default() },
             ..Plan::new(&[6, 6], 200.0, 50.0)
         },
     },
@@ -56,7 +80,7 @@ pub const CASES: &[Case] = &[
         claim: "a live track that fits each trunk once reaches four distant sites, two of which have a single host",
         plan: || {
             let tracks = vec![Track { origin: 1, ..live(7.0) }];
-            distant(Plan { tracks, must: Must::ALL, ..Plan::new(&[1, 3, 4, 1], 100.0, 11.0).named() })
+            distant(Plan { tracks, must_settled: Must::ALL, ..Plan::new(&[1, 3, 4, 1], 100.0, 11.0).named() })
         },
     },
     Case {
@@ -92,7 +116,7 @@ pub const CASES: &[Case] = &[
     Case {
         name: "entry-killed",
         claim: "another host takes over from the entry of a named site within 300 ms, and nothing is lost",
-        plan: || entry_killed(Plan { seconds: 8, judged_from: 2, ..two_sites().named() }),
+        plan: || entry_killed(Plan { seconds: 8, settled_from: 2, ..two_sites().named() }),
     },
     Case {
         name: "entry-killed-bare",
@@ -103,7 +127,7 @@ pub const CASES: &[Case] = &[
         name: "wrong-name",
         claim: "hosts that have the name of another site leave nobody without the track",
         plan: || {
-            let mut plan = Plan { must: Must::ALL, ..two_sites().named() };
+            let mut plan = Plan { must_settled: Must::ALL, ..two_sites().named() };
             (plan.hosts[1].name, plan.hosts[2].name) = (plan.hosts[2].name.clone(), plan.hosts[1].name.clone());
             plan
         },
@@ -132,7 +156,7 @@ pub const CASES: &[Case] = &[
         name: "site-no-slots",
         claim: "the hosts of a site in which nobody has a slot are all fed from outside",
         plan: || {
-            let mut plan = Plan { tracks: vec![live(6.0)], must: Must::ALL, ..Plan::new(&[4, 4], 100.0, 50.0).named() };
+            let mut plan = Plan { tracks: vec![live(6.0)], must_settled: Must::ALL, ..Plan::new(&[4, 4], 100.0, 50.0).named() };
             plan.hosts.iter_mut().filter(|host| host.site == 1).for_each(|host| host.capacity = Some(0));
             plan
         },
@@ -142,7 +166,7 @@ pub const CASES: &[Case] = &[
         claim: "a second publication fits the trunk from its first second, without settings",
         plan: || Plan {
             tracks: vec![Track { end: Some(15.0), ..live(15.0) }, Track { start: 25.0, ..live(15.0) }],
-            judged_from: 26,
+            settled_from: 26,
             seconds: 32,
             ..two_sites()
         },
@@ -168,7 +192,7 @@ pub const CASES: &[Case] = &[
         plan: || Plan {
             tracks: vec![live(2.0)],
             seconds: 25,
-            must: Must { p99_ms: Some(500.0), ..Must::ALL },
+            must_settled: Must { p99_ms: Some(500.0), ..Must::ALL },
             ..Plan::new(&[60], 10.0, 0.0)
         },
     },
@@ -181,23 +205,45 @@ const fn live(mbit: f64) -> Track {
     Track { origin: 0, mode: Mode::Live, mbit: Some(mbit), start: 0.0, end: None }
 }
 
+/// One switch, and a live track of which a link carries three copies.
+fn waiting(hosts: usize, link_mbit: f64, mbit: f64) -> Plan {
+    let must = Must { p99_ms: Some(500.0), ..Must::ALL };
+    Plan { tracks: vec![live(mbit)], seconds: 30, must, ..Plan::new(&[hosts], link_mbit, 0.0) }
+}
+
+fn half_a_link(hosts: usize, link_mbit: f64) -> Plan {
+    Plan {
+        settled_from: 15,
+        must: Must::LOSSLESS,
+        must_settled: Must { p99_ms: Some(1_000.0), ..Must::ALL },
+        ..waiting(hosts, link_mbit, link_mbit / 2.0)
+    }
+}
+
+/// Without pauses this tree has three levels.
+fn pausing(hosts: &[usize]) -> Plan {
+    let mut plan = Plan { must: Must { depth: Some(4), sites: Some(1), ..Must::LOSSLESS }, ..waiting(12, 20.0, 5.0) };
+    (0..).zip(hosts).for_each(|(nth, host)| plan.add_pauses(*host, 2.0 + 1.3 * f64::from(nth), 6.0, 0.9));
+    plan
+}
+
 fn two_sites() -> Plan {
     Plan {
         tracks: vec![live(15.0)],
-        must: Must { p99_ms: Some(200.0), trunk_load: Some(0.8), ..Must::ALL },
+        must_settled: Must { p99_ms: Some(200.0), trunk_load: Some(0.8), ..Must::ALL },
         ..Plan::new(&[6, 6], 1_000.0, 50.0)
     }
 }
 
 fn four_sites(mbit: f64) -> Plan {
-    Plan { tracks: vec![live(mbit)], must: Must::ALL, ..Plan::new(&[4, 5, 5, 5], 100.0, 20.0) }
+    Plan { tracks: vec![live(mbit)], must_settled: Must::ALL, ..Plan::new(&[4, 5, 5, 5], 100.0, 20.0) }
 }
 
 /// The largest site would be the first of the chain, but it sends a third of what it receives.
 fn narrow_outwards() -> Plan {
     let mut plan = Plan {
         tracks: vec![Track { mode: Mode::Reliable, mbit: None, origin: 1, ..live(0.0) }],
-        must: Must { share: 0.8, ..Must::default() },
+        must_settled: Must { share: 0.8, ..Must::default() },
         ..Plan::new(&[2, 3, 5, 3], 100.0, 18.0).named()
     };
     plan.trunks[1].mbit[1] = 6.0;
@@ -208,16 +254,16 @@ fn narrow_outwards() -> Plan {
 fn beside_a_file(mut plan: Plan) -> Plan {
     plan.hosts[2].mbit = 12.0;
     plan.tracks = vec![Track { mode: Mode::Reliable, mbit: None, ..live(0.0) }, Track { origin: 2, ..live(5.0) }];
-    Plan { must: Must { share: 0.8, lossless: true, ..Must::default() }, ..plan }
+    Plan { must_settled: Must { share: 0.8, lossless: true, ..Must::default() }, ..plan }
 }
 
 /// Trunks that would carry a copy for every host.
 fn wide_trunks() -> Plan {
     Plan {
         tracks: vec![live(8.0)],
-        judged_from: 1,
+        settled_from: 1,
         seconds: 8,
-        must: Must { copies: ONE_COPY, ..Must::ALL },
+        must_settled: Must { copies: ONE_COPY, ..Must::ALL },
         ..Plan::new(&[4, 4, 4], 100.0, 100.0)
     }
 }
@@ -228,13 +274,13 @@ fn distant(mut plan: Plan) -> Plan {
 }
 
 fn entry_killed(mut plan: Plan) -> Plan {
-    plan.events.push((plan.judged_from as f64 + 2.0, Action::KillEntry(1)));
-    Plan { must: Must { pause_ms: Some(300.0), trunk_load: Some(0.8), ..Must::ALL }, ..plan }
+    plan.events.push((plan.settled_from as f64 + 2.0, Action::KillEntry(1)));
+    Plan { must_settled: Must { pause_ms: Some(300.0), trunk_load: Some(0.8), ..Must::ALL }, ..plan }
 }
 
 /// Host 1 is alone in its site until the others come.
 fn first_with_capacity(capacity: u16) -> Plan {
-    let mut plan = Plan { must: Must { copies: ONE_COPY, ..Must::ALL }, ..two_sites().named() };
+    let mut plan = Plan { must_settled: Must { copies: ONE_COPY, ..Must::ALL }, ..two_sites().named() };
     plan.hosts[1].capacity = Some(capacity);
     plan.hosts.iter_mut().skip(2).filter(|host| host.site == 1).for_each(|host| host.late = Some(2.0));
     plan
@@ -242,7 +288,7 @@ fn first_with_capacity(capacity: u16) -> Plan {
 
 /// Host 1 has a link of 4 Mbit/s, and is alone in its site until the others come.
 fn first_with_slow_link(tracks: Vec<Track>) -> Plan {
-    let mut plan = Plan { tracks, must: Must::ALL, ..Plan::new(&[4, 4], 100.0, 50.0).named() };
+    let mut plan = Plan { tracks, must_settled: Must::ALL, ..Plan::new(&[4, 4], 100.0, 50.0).named() };
     plan.hosts[1].mbit = 4.0;
     plan.hosts.iter_mut().skip(2).filter(|host| host.site == 1).for_each(|host| host.late = Some(0.5));
     plan
@@ -255,9 +301,9 @@ fn weather(events: &[(f64, Action)]) -> Plan {
         tracks: vec![Track { end: Some(12.0), ..live(2.0) }, Track { start: READ + FOLLOW_AHEAD + 0.5, ..live(30.0) }],
         object_bytes: 8 * 1024,
         events: [events, &[(READ, Action::ReadEstimates)]].concat(),
-        judged_from: 44,
+        settled_from: 44,
         seconds: 52,
-        must: Must { p99_ms: Some(200.0), estimate: Some(0.5), ..Must::ALL },
+        must_settled: Must { p99_ms: Some(200.0), estimate: Some(0.5), ..Must::ALL },
         ..Plan::new(&[10], 100.0, 0.0)
     }
 }

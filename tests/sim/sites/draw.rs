@@ -5,11 +5,10 @@ use std::fmt;
 use banyan_node::relay::Mode;
 use fastrand::Rng;
 
-use super::{Action, Must, Plan, Track, Trunk};
+use super::{Action, Plan, Track, Trunk};
 
-/// The slowest host gets this part of the best possible in every network, and [`SHARE_USUAL`] in nine of ten.
-const SHARE_MIN: f64 = 0.5;
-const SHARE_USUAL: f64 = 0.7;
+/// The slowest host gets this part of the best possible, in so many networks of a hundred.
+const QUANTILES: [(f64, usize); 2] = [(0.7, 95), (0.5, 99)];
 
 /// The typical rate of the narrowest link, times the number of hosts, is at most this.
 const TOTAL_MBIT: f64 = 120.0;
@@ -29,13 +28,14 @@ pub fn draw(seed: u64) -> Plan {
     let mut plan = network(rng);
     add_tracks(rng, &mut plan);
     add_comings_and_goings(rng, &mut plan);
+    add_pauses(rng, &mut plan);
     plan
 }
 
 /// The network of [`draw`], judged long after its last change. A poor result is then a lasting fault, and no slow start.
 #[must_use]
 pub fn draw_settled(seed: u64) -> Plan {
-    Plan { judged_from: 40, seconds: 60, ..draw(seed) }
+    Plan { settled_from: 40, seconds: 60, ..draw(seed) }
 }
 
 /// A network of one switch in which several hosts publish live tracks. Together the tracks take up to 80 % of a link.
@@ -45,13 +45,13 @@ pub fn draw_publishers(seed: u64) -> Plan {
     let hosts = rng.usize(3..=14);
     let mut plan = Plan::new(&[hosts], between(rng, 1.0, 2.0) * TOTAL_MBIT / hosts.max(6) as f64, 0.0);
     plan.object_bytes = 4096 << rng.u8(..3);
-    plan.must = Must { share: SHARE_MIN, ..Must::default() };
     for _ in 0..rng.usize(2..=5) {
         let weight = Some(between(rng, 0.3, 1.0));
         plan.tracks.push(Track { origin: rng.usize(..hosts), mode: Mode::Live, mbit: weight, start: 0.0, end: None });
     }
     scale_tracks(&mut plan, between(rng, 0.3, 0.8));
     add_comings_and_goings(rng, &mut plan);
+    add_pauses(rng, &mut plan);
     plan
 }
 
@@ -81,7 +81,6 @@ fn network(rng: &mut Rng) -> Plan {
         }
     }
     plan.object_bytes = 4096 << rng.u8(..3);
-    plan.must = Must { share: SHARE_MIN, ..Must::default() };
     match rng.u8(..4) {
         0 => plan.named(),
         1 => Plan { routed: true, ..plan },
@@ -131,36 +130,48 @@ fn add_comings_and_goings(rng: &mut Rng, plan: &mut Plan) {
     plan.events.extend(others.take(killed).map(|host| (between(rng, 3.0, 15.0), Action::Kill(host))));
 }
 
+/// In half of the networks, up to three hosts are busy with other work, and their nodes stand still now and then.
+fn add_pauses(rng: &mut Rng, plan: &mut Plan) {
+    let count = if rng.bool() { rng.usize(1..=3) } else { 0 };
+    for host in rng.choose_multiple(0..plan.hosts.len(), count) {
+        let period = between(rng, 3.0, 9.0);
+        let first = plan.hosts[host].late.map_or(0.0, |late| late + 1.0) + between(rng, 0.0, period);
+        plan.add_pauses(host, first, period, between(rng, 0.05, 0.15) * period.min(6.0));
+    }
+}
+
 /// The slowest hosts' shares of the best possible, over many networks.
 #[derive(Debug, Default)]
-pub struct Tally {
-    networks: usize,
-    good: usize,
-}
+pub struct Tally(Vec<f64>);
 
 impl Tally {
     /// Counts a network.
     pub fn add(&mut self, share: f64) {
-        self.networks += 1;
-        self.good += usize::from(share >= SHARE_USUAL);
+        self.0.push(share);
     }
 
-    /// Whether at most one network of each ten, or part of ten, is below the usual share.
+    fn reaching(&self, least: f64) -> usize {
+        self.0.iter().filter(|share| **share >= least).count()
+    }
+
+    /// Whether the networks agree with the claimed quantiles. They are a sample, so the number of misses may exceed the claimed
+    /// one by three standard deviations.
     #[must_use]
-    pub const fn holds(&self) -> bool {
-        self.networks - self.good <= self.networks.div_ceil(10)
+    pub fn holds(&self) -> bool {
+        QUANTILES.iter().all(|(least, percent)| {
+            let expected = (self.0.len() * (100 - percent)) as f64 / 100.0;
+            (self.0.len() - self.reaching(*least)) as f64 <= expected + 3.0 * expected.sqrt()
+        })
     }
 }
 
 impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { networks, good } = self;
-        let verdict = if self.holds() { "kept" } else { "BROKEN: nine of ten were claimed" };
-        let percent = SHARE_USUAL * 100.0;
-        write!(
-            f,
-            "the slowest gets at least {percent:.0} % of the best possible in {good} of {networks} networks; {verdict}"
-        )
+        write!(f, "of {} networks, the slowest host gets", self.0.len())?;
+        for (least, percent) in QUANTILES {
+            write!(f, " {:.0} % of the best possible in {} ({percent} % are claimed),", least * 100.0, self.reaching(least))?;
+        }
+        f.write_str(if self.holds() { " kept" } else { " BROKEN" })
     }
 }
 

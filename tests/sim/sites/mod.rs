@@ -1,7 +1,7 @@
 //! Networks of several sites: what happens in them, and what must come of it.
 //!
 //! The simulator and `e2e sites` share this module. A rig takes a [`Plan`], from [`CASES`] or from [`draw()`], carries out
-//! its [script](Plan::script), fills a [`Record`], and has it [judged](Figures). Rates are in Mbit/s, times in seconds
+//! its [script](Plan::script), fills a [`Record`], and has it [judged](Judged). Rates are in Mbit/s, times in seconds
 //! since the first object. Hosts and sites are counted from 0.
 
 mod best;
@@ -18,7 +18,7 @@ pub use best::PAYLOAD;
 pub use cases::{CASES, Case};
 pub use draw::{DRAWS, Draw, Tally, draw, draw_publishers, draw_settled};
 pub use record::{Belief, Flowed, Record};
-pub use verdict::{Figures, Must};
+pub use verdict::{Figures, Judged, Must};
 
 /// The link between a site and the hub, which is site 0.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -78,6 +78,10 @@ pub enum Action {
     Links(Option<f64>),
     /// The nodes of the odd hosts stand still for so long.
     Stall(f64),
+    /// The node of a host stands still for so long.
+    Pause(usize, f64),
+    /// The pause of a host ends. [`Plan::script`] adds this step.
+    Resume(usize),
     /// The nodes' estimates of their uplinks are recorded.
     ReadEstimates,
 }
@@ -97,14 +101,18 @@ pub struct Plan {
     pub object_bytes: usize,
     /// Kills and weather, each with its time.
     pub events: Vec<(f64, Action)>,
-    /// The figures are those of the time from this second to the end.
-    pub judged_from: usize,
+    /// The trees have settled by this second.
+    pub settled_from: usize,
     /// When publishing ends.
     pub seconds: usize,
-    /// What must hold.
+    /// What must hold from the first object on.
     pub must: Must,
+    /// What must hold once the trees have settled.
+    pub must_settled: Must,
 }
 
+/// The values of `--capacity` with which the defaults are compared.
+pub const FIXED_CAPACITIES: [u16; 4] = [1, 2, 3, 30];
 /// Hosts subscribe so long before a track begins.
 pub const FOLLOW_AHEAD: f64 = 1.5;
 /// An object that has not arrived so long after the end counts as lost. The slowest network takes half of that for a full
@@ -124,9 +132,10 @@ impl Plan {
             tracks: Vec::new(),
             object_bytes: 16 * 1024,
             events: Vec::new(),
-            judged_from: 10,
+            settled_from: 10,
             seconds: 20,
             must: Must::default(),
+            must_settled: Must::default(),
         }
     }
 
@@ -135,6 +144,20 @@ impl Plan {
     pub fn named(mut self) -> Self {
         self.hosts.iter_mut().for_each(|host| host.name = Some(site_name(host.site)));
         self
+    }
+
+    /// The same with a `--capacity` for every host that has none. Nothing but safety is demanded then.
+    #[must_use]
+    pub fn with_capacity(mut self, capacity: u16) -> Self {
+        self.hosts.iter_mut().for_each(|host| host.capacity = host.capacity.or(Some(capacity)));
+        Self { must: Must::default(), must_settled: Must::default(), ..self }
+    }
+
+    /// Lets the node of `host` stand still for `pause` seconds in every `period`, from `first` on.
+    pub fn add_pauses(&mut self, host: usize, first: f64, period: f64, pause: f64) {
+        let times = (0..).map(|nth| first + f64::from(nth) * period);
+        let times = times.take_while(|at| at + pause < self.seconds as f64);
+        self.events.extend(times.map(|at| (at, Action::Pause(host, pause))));
     }
 
     /// The plan with all rates multiplied by `factor`. Objects keep their size: their number decides the processor load.
@@ -155,6 +178,10 @@ impl Plan {
     #[must_use]
     pub fn script(&self) -> Vec<(f64, Action)> {
         let mut script = self.events.clone();
+        script.extend(self.events.iter().filter_map(|(at, action)| match action {
+            Action::Pause(host, seconds) => Some((at + seconds, Action::Resume(*host))),
+            _ => None,
+        }));
         for (index, track) in self.tracks.iter().enumerate() {
             script.extend([(track.start - FOLLOW_AHEAD, Action::Follow(index)), (track.start, Action::Publish(index))]);
             script.extend(track.end.map(|end| (end, Action::End(index))));
@@ -229,7 +256,9 @@ impl fmt::Display for Plan {
         }
         let late = self.hosts.iter().filter(|host| host.late.is_some()).count();
         let kills = self.events.iter().filter(|(_, action)| matches!(action, Action::Kill(_) | Action::KillEntry(_)));
-        for (count, what) in [(late, "late"), (kills.count(), "killed")].into_iter().filter(|(count, _)| *count > 0) {
+        let pauses = self.events.iter().filter(|(_, action)| matches!(action, Action::Pause(..)));
+        let counts = [(late, "late"), (kills.count(), "killed"), (pauses.count(), "pauses")];
+        for (count, what) in counts.into_iter().filter(|(count, _)| *count > 0) {
             write!(f, "; {count} {what}")?;
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! What a rig saw, and a line about each second of it.
 
-use std::{collections::BTreeMap, fmt::Write as _, ops::Range};
+use std::{collections::{BTreeMap, BTreeSet}, fmt::Write as _, ops::Range};
 
 use super::{PAYLOAD, Plan, joined, site_name};
 
@@ -35,6 +35,8 @@ pub struct Record {
     pub killed: BTreeMap<usize, f64>,
     /// By host, what it believed at [`super::Action::ReadEstimates`].
     pub estimates: Vec<Option<Belief>>,
+    /// By host, what it believed when publishing ended.
+    pub at_end: Vec<Option<Belief>>,
 }
 
 /// The use of one direction of a trunk.
@@ -81,6 +83,19 @@ impl Record {
             let mut tracks = plan.tracks.iter().zip(&self.tracks);
             tracks.all(|(track, of)| track.origin == host || track.end.is_some() || of.got[host].len() >= of.sent.len())
         })
+    }
+
+    /// The depth of the deepest tree when publishing ended.
+    pub(super) fn depth(&self) -> usize {
+        let parent = |track: usize, host: &usize| *self.at_end[*host].as_ref()?.parents.get(track)?;
+        let path = |track, host| std::iter::successors(parent(track, &host), move |above| parent(track, above));
+        let places = (0..self.tracks.len()).flat_map(|track| (0..self.at_end.len()).map(move |host| (track, host)));
+        places.map(|(track, host)| path(track, host).take(self.at_end.len()).count()).max().unwrap_or(0)
+    }
+
+    /// The number of sites in which the nodes believed when publishing ended.
+    pub(super) fn sites(&self) -> usize {
+        self.at_end.iter().flatten().map(|node| &node.site).collect::<BTreeSet<_>>().len()
     }
 
     /// The use of the trunk of `site` in these seconds: from the hub, and to the hub.

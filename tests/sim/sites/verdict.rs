@@ -1,5 +1,7 @@
 //! The figures of a run, and the bounds that they must keep.
 
+use std::ops::Range;
+
 use banyan_node::relay::Mode;
 
 use super::{Flowed, PAYLOAD, Plan, Record};
@@ -21,9 +23,16 @@ pub struct Must {
     pub trunk_load: Option<f64>,
     /// At least.
     pub estimate: Option<f64>,
+    /// At most.
+    pub depth: Option<usize>,
+    /// At most.
+    pub sites: Option<usize>,
 }
 
 impl Must {
+    /// Nobody misses an object, however late some come.
+    pub const LOSSLESS: Self = Self { share: 0.0, ..Self::ALL };
+
     /// Everybody gets every object, at the full rate.
     pub const ALL: Self = Self {
         share: 0.97,
@@ -33,10 +42,43 @@ impl Must {
         copies: None,
         trunk_load: None,
         estimate: None,
+        depth: None,
+        sites: None,
     };
 }
 
-/// The worst values in the judged time, over the tracks that last to the end and the hosts that survive. A host whose link is
+/// The figures of a run.
+#[derive(Debug, Clone)]
+pub struct Judged {
+    /// From the first object on.
+    pub whole: Figures,
+    /// From [`Plan::settled_from`] on.
+    pub settled: Figures,
+}
+
+impl Judged {
+    /// Sums up a complete record.
+    #[must_use]
+    pub fn new(plan: &Plan, record: &Record) -> Self {
+        let lasting = plan.tracks.iter().filter(|track| track.end.is_none());
+        let first = lasting.map(|track| track.start as usize).max().unwrap_or(0);
+        let [whole, settled] = [first, plan.settled_from].map(|from| Figures::new(plan, record, from..plan.seconds));
+        Self { whole, settled }
+    }
+
+    /// The bounds that were broken, in words.
+    #[must_use]
+    pub fn broken(&self, plan: &Plan) -> Vec<String> {
+        let lost = self.whole.first_lost.map(|(host, id)| {
+            format!("{} objects of a reliable track are lost, first {id} at h{host}", self.whole.lost_reliable)
+        });
+        let settled = self.settled.broken(&plan.must_settled).into_iter();
+        let settled = settled.map(|words| format!("from {} s on, {words}", plan.settled_from));
+        lost.into_iter().chain(self.whole.broken(&plan.must)).chain(settled).collect()
+    }
+}
+
+/// The worst values in a span of time, over the tracks that last to the end and the hosts that survive. A host whose link is
 /// slower than the tracks counts only in `share`.
 #[derive(Debug, Clone, Default)]
 pub struct Figures {
@@ -62,20 +104,24 @@ pub struct Figures {
     pub trunk_load: f64,
     /// The lowest estimate of an uplink, as a part of the link's rate, if any node had one.
     pub estimate: Option<f64>,
+    /// The depth of the deepest tree at the end.
+    pub depth: usize,
+    /// The number of sites at the end, as the nodes see them.
+    pub sites: usize,
 }
 
 impl Figures {
-    /// Sums up a complete record.
-    #[must_use]
-    pub fn new(plan: &Plan, record: &Record) -> Self {
-        let seconds = plan.judged_from..plan.seconds;
-        let mut figures = Self { share: f64::INFINITY, ..Self::default() };
+    fn new(plan: &Plan, record: &Record, seconds: Range<usize>) -> Self {
+        let mut figures = Self { share: f64::INFINITY, depth: record.depth(), sites: record.sites(), ..Self::default() };
         let mut best = vec![0.0; plan.tracks.len()];
         for second in seconds.clone() {
             let hosts: Vec<_> = record.running(plan, second as f64).filter(|host| !plan.is_too_slow(*host)).collect();
             best.iter_mut().zip(plan.best(&hosts)).for_each(|(mean, rate)| *mean += rate / seconds.len() as f64);
         }
         for host in record.running(plan, f64::MAX) {
+            // A late host needs a moment to start, and to join the mesh.
+            let joined = plan.hosts[host].late.map_or(0, |late| late.ceil() as usize + 1);
+            let seconds = seconds.start.max(joined)..seconds.end;
             let followed = (0..plan.tracks.len()).filter(|at| plan.tracks[*at].origin != host);
             let followed = followed.filter(|at| plan.tracks[*at].end.is_none());
             let mbit = |track: usize| {
@@ -88,7 +134,7 @@ impl Figures {
             }
             for track in followed {
                 figures.add_rate(host, mbit(track), best[track]);
-                figures.add_objects(plan, host, plan.tracks[track].mode, &record.tracks[track]);
+                figures.add_objects(plan, &seconds, host, plan.tracks[track].mode, &record.tracks[track]);
             }
         }
         for site in 1..=plan.trunks.len() {
@@ -108,10 +154,10 @@ impl Figures {
         }
     }
 
-    fn add_objects(&mut self, plan: &Plan, host: usize, mode: Mode, flowed: &Flowed) {
-        let (seconds, got) = (plan.judged_from..plan.seconds, &flowed.got[host]);
+    fn add_objects(&mut self, plan: &Plan, seconds: &Range<usize>, host: usize, mode: Mode, flowed: &Flowed) {
+        let got = &flowed.got[host];
         let came = |id: usize| got.get(id).copied().flatten();
-        self.lost += flowed.published(&seconds).filter(|id| came(*id).is_none()).count();
+        self.lost += flowed.published(seconds).filter(|id| came(*id).is_none()).count();
         if mode == Mode::Reliable {
             let first = plan.hosts[host].late.and_then(|_| got.iter().position(Option::is_some)).unwrap_or(0);
             let missing = || (first..flowed.sent.len()).filter(|id| came(*id).is_none());
@@ -119,12 +165,12 @@ impl Figures {
             self.first_lost = self.first_lost.or(missing().next().map(|id| (host, id)));
         }
         let mut latencies: Vec<f64> =
-            flowed.published(&seconds).filter_map(|id| Some(came(id)? - flowed.sent[id])).collect();
+            flowed.published(seconds).filter_map(|id| Some(came(id)? - flowed.sent[id])).collect();
         latencies.sort_unstable_by(f64::total_cmp);
         let p99 = latencies.get(latencies.len() * 99 / 100).copied().unwrap_or(f64::INFINITY);
         self.p99_ms = self.p99_ms.max(p99 * 1e3);
         let mut last = seconds.start as f64;
-        for at in flowed.arrivals(host, &seconds).chain([seconds.end as f64]) {
+        for at in flowed.arrivals(host, seconds).chain([seconds.end as f64]) {
             self.pause_ms = self.pause_ms.max((at - std::mem::replace(&mut last, at)) * 1e3);
         }
     }
@@ -135,17 +181,13 @@ impl Figures {
         self.copies.iter().copied().reduce(f64::max)
     }
 
-    /// The bounds that were broken, in words.
-    #[must_use]
-    pub fn broken(&self, must: &Must) -> Vec<String> {
+    fn broken(&self, must: &Must) -> Vec<String> {
         let mut broken = Vec::new();
         if self.share < must.share {
             let (host, share, least) = (self.slowest, self.share * 100.0, must.share * 100.0);
             broken.push(format!("h{host} gets {share:.0} % of the best possible, not {least:.0} %"));
         }
-        if let Some((host, id)) = self.first_lost {
-            broken.push(format!("{} objects of a reliable track are lost, first {id} at h{host}", self.lost_reliable));
-        } else if must.lossless && self.lost > 0 {
+        if must.lossless && self.lost > 0 {
             broken.push(format!("{} objects are lost", self.lost));
         }
         for (what, value, most) in [
@@ -153,6 +195,8 @@ impl Figures {
             ("the pause in ms", self.pause_ms, must.pause_ms),
             ("the number of copies in a trunk", self.copies_max().unwrap_or(0.0), must.copies),
             ("the load of a trunk", self.trunk_load, must.trunk_load),
+            ("the depth", self.depth as f64, must.depth.map(|most| most as f64)),
+            ("the number of sites", self.sites as f64, must.sites.map(|most| most as f64)),
         ] {
             broken.extend(most.filter(|most| value > *most).map(|most| format!("{what} is {value:.2}, above {most}")));
         }

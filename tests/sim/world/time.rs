@@ -101,7 +101,7 @@ impl World {
         loop {
             let place = &mut self.hosts[host as usize];
             if place.process.is_none() || place.backlog.is_empty() {
-                return;
+                return self.open_windows(host);
             }
             if place.stalled_until > self.now {
                 let at = place.stalled_until;

@@ -104,6 +104,9 @@ impl World {
         let (host, other, life) = (conn.ends[side], conn.ends[1 - side], conn.lives[side]);
         let (open, other_open, other_life) = (conn.open[side], conn.open[1 - side], conn.lives[1 - side]);
         let data = conn.what != Use::Link;
+        if data && !self.costs && self.hosts[host as usize].stalled_until > self.now {
+            conn.pipes[side].unread += size;
+        }
         self.note(5, u64::from(host) << 32 | u64::from(other), size as u64);
         let rated = self.hosts[other as usize].uplink.is_some();
         if rated {

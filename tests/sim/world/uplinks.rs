@@ -9,6 +9,8 @@ use crate::{
 
 /// A connection with so many bytes in front of a full trunk sends no more.
 const BEFORE_TRUNK_BYTES: usize = 2 * TURN_BYTES;
+/// The receive window of a stream: a process that stands still takes so many bytes.
+const UNREAD_BYTES: usize = 256 * 1024;
 
 impl World {
     /// Gives the link of a host a rate, in bytes a second up and down, or changes it. Hosts without one send 1 Gbit/s, and
@@ -60,11 +62,22 @@ impl World {
         let (from, receiver) = (&self.hosts[from_host as usize], &self.hosts[to_host as usize]);
         let window = receiver.downlink.as_ref().map_or(usize::MAX, |downlink| downlink.window(latency));
         let pipe = &mut self.conns.get_mut(id).expect("it was there just now").pipes[to];
-        let has_room = pipe.in_flight < window && pipe.passage.waiting < BEFORE_TRUNK_BYTES;
+        let has_room = pipe.in_flight < window && pipe.passage.waiting < BEFORE_TRUNK_BYTES && pipe.unread < UNREAD_BYTES;
         let may = from.powered && has_room && self.net.reaches(from_host, to_host);
         if let Some(uplink) = from.uplink.filter(|_| may && pipe.unsent.wants_turn()) {
             self.uplinks[uplink].wait(id, to);
             self.next_turn(uplink);
+        }
+    }
+
+    /// A process that stood still has read what came meanwhile, so its senders go on.
+    pub(super) fn open_windows(&mut self, host: u32) {
+        for id in self.conns.of(host).collect::<Vec<_>>() {
+            let Some(conn) = self.conns.get_mut(id) else { continue };
+            let side = conn.side(host);
+            if std::mem::take(&mut conn.pipes[side].unread) >= UNREAD_BYTES {
+                self.want_turn(id, side);
+            }
         }
     }
 

@@ -89,6 +89,7 @@ pub mod unstable {
         inquiry::{Answers, Inquiry, Receipt, SUBJECTS_MAX, Statement, Statements, Subject},
         sites::Notice,
         tally::{Goal, RECEIVERS_MAX, Tally},
+        uplink::lag::behind_if_blocked,
     };
 }
 

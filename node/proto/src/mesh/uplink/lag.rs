@@ -14,6 +14,13 @@ const RING_END: f64 = 0.9;
 /// Bytes that a new connection absorbs in its socket buffer and one batch. They are not counted as uplink traffic.
 const BUFFER_BYTES: u64 = 2 * Allowance::LEAST_BYTES as u64;
 
+/// The [`Flow::behind`] of a child whose oldest unsent object has this `age`, if its connection was `blocked` for so long in a
+/// sample of `period`. Objects that wait for the processor, and not for the connection, say nothing about a link.
+#[must_use]
+pub fn behind_if_blocked(age: Duration, blocked: Duration, period: Duration) -> Duration {
+    if 4 * blocked >= period { age } else { Duration::ZERO }
+}
+
 /// The recent history of one child on one track.
 #[derive(Debug, Default)]
 pub(super) struct Lag {

@@ -16,7 +16,7 @@ mod bottleneck;
 mod egress;
 mod estimate;
 mod gauge;
-mod lag;
+pub(super) mod lag;
 mod pace;
 mod prober;
 mod probing;

@@ -96,7 +96,10 @@ export class Titles {
   constructor({ jobs, names, act, place }) {
     Object.assign(this, { jobs, names, act, place, library: null, only: 'all' });
     this.at = (id) => document.getElementById(id);
-    this.list = new List(this.at('titles'), (title) => title.name, (title) => new Card(title, this));
+    // What was sent may have the name of a package, or of what another node has sent.
+    const isFirst = (title) => this.library.titles.find(({ name }) => name === title.name) === title;
+    const key = (title) => (isFirst(title) ? title.name : `${title.name}@${title.versions[0].version}`);
+    this.list = new List(this.at('titles'), key, (title) => new Card(title, this));
     this.at('search').addEventListener('input', () => this.show(this.library));
     for (const only of ['all', 'here']) {
       this.at(`show-${only}`).addEventListener('click', () => {

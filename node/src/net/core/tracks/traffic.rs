@@ -8,6 +8,7 @@ use banyan_tree::Tree;
 use super::{Core, LocalTrack};
 use crate::mesh::{
     self,
+    unstable::behind_if_blocked,
     uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
 };
 
@@ -80,10 +81,10 @@ impl LocalTrack {
             let written = sent.written();
             let bytes = written - std::mem::replace(&mut feeding.written, written);
             let (behind, reach) = feeding.behind(now);
-            // Lag counts only if the connection was blocked: objects that wait for the CPU do not indicate a full uplink.
-            let blocked = sent.blocked.total(now);
-            let is_blocked = 4 * blocked.saturating_sub(std::mem::replace(&mut feeding.blocked, blocked)) >= period;
-            let behind = if is_blocked || feeding.deferred { behind.max(sent.unsent_for(now)) } else { Duration::ZERO };
+            let total = sent.blocked.total(now);
+            let blocked = total.saturating_sub(std::mem::replace(&mut feeding.blocked, total));
+            let blocked = if feeding.deferred { period } else { blocked };
+            let behind = behind_if_blocked(behind.max(sent.unsent_for(now)), blocked, period);
             Some(Flow { child: *child, bytes, behind, reach })
         });
         let lent = self.lent.volume().bytes;
