@@ -228,7 +228,7 @@ impl World {
                 AckStep::Wait => return,
                 AckStep::At(at) => {
                     let at = now + at.saturating_duration_since(base).as_nanos() as Nanos;
-                    if pulling.ack_due.is_none_or(|due| due < now || due > at) {
+                    if pulling.ack_due.is_none_or(|due| due <= now || due > at) {
                         pulling.ack_due = Some(at);
                         self.queue.push(at, Event::Arrive { host, life, arrival: Arrival::AckDue(conn) });
                     }
