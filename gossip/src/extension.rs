@@ -24,6 +24,8 @@ pub struct RowExtension {
     egress: Option<u64>,
     #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
     prefers_leaf: bool,
+    #[serde(rename = "w", default, skip_serializing_if = "std::ops::Not::not")]
+    is_unwired: bool,
     #[serde(rename = "t", default, with = "serde_bytes", skip_serializing_if = "Vec::is_empty")]
     topics: Vec<u8>,
 }
@@ -68,6 +70,18 @@ impl RowExtension {
     #[must_use]
     pub const fn prefers_leaf(&self) -> bool {
         self.prefers_leaf
+    }
+
+    /// The same extension with another [medium](Self::is_unwired).
+    #[must_use]
+    pub fn with_unwired(self, is_unwired: bool) -> Self {
+        Self { is_unwired, ..self }
+    }
+
+    /// Whether the owner is on Wi-Fi or behind a tunnel. A copy that such a node relays crosses the shared medium twice.
+    #[must_use]
+    pub const fn is_unwired(&self) -> bool {
+        self.is_unwired
     }
 
     /// The same extension with the topic advertisement `advert`, truncated to [`TOPICS_BYTES_MAX`] bytes.
@@ -146,6 +160,7 @@ mod tests {
             .with_site(Some(&site))
             .with_egress(Some(u64::MAX))
             .with_prefers_leaf(true)
+            .with_unwired(true)
             .with_topics(&[7; 200])
             .encode_with(&row);
         let plain = Op::Row(row);

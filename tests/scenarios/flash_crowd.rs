@@ -11,7 +11,7 @@ use crate::{
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "flash-crowd",
-    claim: "a crowd that wants a track at once is attached within a second, in few tries, in a flat tree",
+    claim: "a crowd that wants a light track at once is attached within a second, in few tries, in a flat tree",
     nodes: 60,
     run,
 };
@@ -22,8 +22,11 @@ pub(super) const CAPACITY: u16 = 8;
 fn run(world: &mut World, params: &Params, report: &mut Report) {
     setup::mesh(world, params, CAPACITY);
     let (before, since) = (world.traffic(), world.now());
-    setup::follow_all(world, Mode::Live, 100 * MS);
     let track = setup::track();
+    assert!(world.publish(0, &track, Mode::Live), "host 0 publishes");
+    // A first line shows that the track is light.
+    world.publish_object(0, &track, 100);
+    setup::subscribe_all(world, 100 * MS);
     let waited = world.run_until(20 * SECOND, |world| world.measure.waiting() == 0);
     if !waited {
         world.violated(&format!("{} of the crowd have no parent after 20 s", world.measure.waiting()));

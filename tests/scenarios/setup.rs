@@ -72,8 +72,13 @@ pub(super) fn tree(world: &mut World, params: &Params, capacity: u16, mode: Mode
 
 /// Host 0 publishes, all others subscribe within `span`.
 pub(super) fn follow_all(world: &mut World, mode: Mode, span: Nanos) {
+    assert!(world.publish(0, &track(), mode), "host 0 publishes");
+    subscribe_all(world, span);
+}
+
+/// The other hosts subscribe to the track of host 0 within `span`, once they have heard of it.
+pub(super) fn subscribe_all(world: &mut World, span: Nanos) {
     let track = track();
-    assert!(world.publish(0, &track, mode), "host 0 publishes");
     world.run(100 * MS);
     let count = world.hosts.len() as u32;
     let mut at: Vec<(Nanos, u32)> = (1..count).map(|host| (world.rng.u64(..span.max(1)), host)).collect();

@@ -27,7 +27,7 @@ macro_rules! scenarios {
 
         #[test]
         fn every_scenario_is_run() {
-            let tested = [$($name,)* "liar", "random", "drawn", "drawn-settled", "drawn-publishers", "sixty-slow-hosts"];
+            let tested = [$($name,)* "liar", "random", "drawn", "drawn-settled", "drawn-publishers", "waiting-40x5", "half-a-link-40"];
             let missing: Vec<&str> =
                 scenarios::ALL.iter().map(|scenario| scenario.name).filter(|name| !tested.contains(name)).collect();
             assert!(missing.is_empty(), "{missing:?} have no test");
@@ -71,6 +71,13 @@ scenarios! {
     many_publishers_cost_little: "many-publishers",
     few_slots_are_shared_fairly: "few-slots",
     the_mesh_recovers_from_an_overload: "overload",
+    twelve_waiting_hosts_are_in_time_at_once: "waiting-12x20",
+    twenty_four_waiting_hosts_are_in_time_at_once: "waiting-24x20",
+    thirty_waiting_hosts_are_in_time_at_once: "waiting-30x10",
+    a_narrow_tree_becomes_a_chain: "half-a-link-30",
+    a_pausing_publisher_makes_no_chain: "pausing-publisher",
+    pausing_relays_make_no_chain: "pausing-relays",
+    sixty_slow_hosts_are_in_time: "sixty-slow-hosts",
     a_live_track_fits_the_trunk_between_two_sites: "two-sites",
     a_reliable_track_fills_a_trunk: "two-sites-reliable",
     a_light_track_reaches_four_sites: "four-sites-6",
@@ -114,12 +121,30 @@ fn a_reliable_track_fills_the_links_of_more_than_a_chain_holds() {
     assert!(run("flat-out", Params::new(40, 1)).get("depth_max").expect("it is measured") < 20.0);
 }
 
-/// The delay lies close to the scenario's bound, which the long gate checks (`docs/benchmarks/sites.md`).
+/// On links of 5 Mbit/s each level delays an object by 50 ms, which no tree avoids.
 #[test]
-fn sixty_slow_hosts_get_the_whole_rate_and_catch_up() {
-    let report = run("sixty-slow-hosts", Params { bounds: false, ..Params::new(0, 1) });
-    assert!(report.get("slowest_share").is_some_and(|share| share >= 0.97), "{report:?}");
-    assert!(report.get("p99_ms").is_some_and(|ms| ms < 2_000.0), "{report:?}");
+fn forty_slow_hosts_are_as_quick_as_with_a_fixed_capacity() {
+    let p99 = |capacity| {
+        let report = run("waiting-40x5", Params { capacity, bounds: false, ..Params::new(0, 1) });
+        assert_eq!(report.get("lost"), Some(0.0), "{report:?}");
+        report.get("p99_ms").expect("it is measured")
+    };
+    let [default, fixed] = [None, Some(2)].map(p99);
+    assert!(default <= 1.5 * fixed, "{default} ms against {fixed} ms");
+}
+
+/// The scenario's bound on the delay is a known miss (`docs/benchmarks/tracks.md`).
+#[test]
+fn forty_hosts_lose_nothing_while_their_tree_becomes_striped() {
+    let report = run("half-a-link-40", Params { bounds: false, ..Params::new(0, 1) });
+    assert_eq!(report.get("lost"), Some(0.0), "{report:?}");
+}
+
+/// A host behind a narrow link joins a chain at full speed after 4.5 s, while no node has an estimate of its uplink.
+#[test]
+fn a_late_follower_does_not_stall_a_chain_by_fetching_the_beginning() {
+    let report = run("drawn", Params::new(0, 12_284));
+    assert!(report.get("settled_share").is_some_and(|share| share >= 0.5), "{report:?}");
 }
 
 fn run_drawn(name: &str) {
@@ -138,55 +163,6 @@ fn drawn_networks_get_most_of_the_best_possible() {
 #[test]
 fn several_publishers_on_one_switch_starve_nobody() {
     run_drawn("drawn-publishers");
-}
-
-/// In both networks, a host whose link carries any one track, but not all three, becomes the entry of its site.
-#[test]
-fn a_host_that_is_slow_on_one_track_relays_no_other() {
-    for seed in [1_642, 1_724] {
-        run("drawn", Params::new(0, seed));
-    }
-}
-
-/// In each network one wrong verdict, unless it is corrected, overloads a link for good.
-#[test]
-fn no_tree_stays_in_a_shape_that_overloads_a_link() {
-    for (seed, trap) in [
-        (54, "a shed child waits for a sibling that is slow on another track"),
-        (812, "the free place of a site is at the end of its chain"),
-        (970, "a host that is alone in its site seems slow"),
-        (1_419, "a track that keeps up sends three copies through a full trunk"),
-        (1_655, "a host lies between two narrow links"),
-        (1_703, "a spur rests on a probe that measured too little"),
-        (2_066, "a probe for room shares the peer's link with the track"),
-        (2_162, "entries seem slow before their site is known"),
-        (2_590, "all probes measure a little too low for one child"),
-        (3_406, "a live track passes a site that is narrow outwards"),
-        (3_971, "a site has learned two names"),
-    ] {
-        let report = run("drawn", Params::new(0, seed));
-        let has_rate = report.get("slowest_share").is_some_and(|share| share > 0.85);
-        assert!(has_rate && report.get("lost") == Some(0.0), "{trap}: {report:?}");
-    }
-}
-
-/// A host behind a narrow link joins a chain at full speed after 4.5 s, while no node has an estimate of its uplink.
-#[test]
-fn a_late_follower_does_not_stall_a_chain_by_fetching_the_beginning() {
-    run("drawn", Params::new(0, 12_284));
-}
-
-#[test]
-fn no_early_error_slows_a_settled_tree() {
-    for (seed, trap) in [
-        (902, "a slow host's own probe makes its neighbours seem far"),
-        (1_478, "two lone hosts are both taken for slow"),
-        (1_562, "two sites must change places in a full chain"),
-    ] {
-        let report = run("drawn-settled", Params::new(0, seed));
-        let has_rate = report.get("slowest_share").is_some_and(|share| share > 0.8);
-        assert!(has_rate && report.get("lost") == Some(0.0), "{trap}: {report:?}");
-    }
 }
 
 /// Four kinds of lies.

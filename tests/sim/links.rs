@@ -114,6 +114,9 @@ impl World {
                     if let Control::Probe(probe) = &message {
                         self.send(host, &from, Control::Probed(answer(probe)));
                     }
+                    if let Control::Tree { track, message: banyan_tree::Message::Join { .. }, .. } = &message {
+                        self.weigh(host, track);
+                    }
                     self.input(host, Input::Message { from, message });
                 }
             }

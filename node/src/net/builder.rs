@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    num::NonZeroU64,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
@@ -58,6 +59,8 @@ pub struct Builder {
     pub(crate) label: Option<Label>,
     pub(crate) tags: BTreeMap<String, String>,
     pub(crate) site: Option<String>,
+    pub(crate) learns_sites: bool,
+    pub(crate) uplink: Option<NonZeroU64>,
     pub(crate) heartbeat: Option<Heartbeat>,
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) listen: Vec<String>,
@@ -105,6 +108,20 @@ impl Builder {
     #[must_use]
     pub fn site(mut self, name: impl Into<String>) -> Self {
         self.site = Some(name.into());
+        self
+    }
+
+    /// Whether the node may find a narrow link inside its site, and then name a site of its own. Default: `true`.
+    #[must_use]
+    pub const fn learn_sites(mut self, learns: bool) -> Self {
+        self.learns_sites = learns;
+        self
+    }
+
+    /// The bytes a second that the node's uplink carries. No measurement replaces this rate. Default: measured when needed.
+    #[must_use]
+    pub const fn uplink(mut self, bytes_per_s: NonZeroU64) -> Self {
+        self.uplink = Some(bytes_per_s);
         self
     }
 
@@ -302,7 +319,13 @@ impl Builder {
             BookKeeper::new(config.address_book.clone(), dir.address_book_path(), Instant::now())
         });
         let shared = Arc::new(SharedKeys::new(Ed25519Keys::from_seed(&identity.seed)));
-        let mesh = Mesh::new(me, config, shared, fastrand::Rng::new(), Instant::now());
+        let mut mesh = Mesh::new(me, config, shared, fastrand::Rng::new(), Instant::now());
+        if let Some(rate) = self.uplink {
+            mesh.set_uplink(Instant::now(), rate.get());
+        }
+        if !self.learns_sites {
+            mesh.keep_declared_site();
+        }
         let (requests, from_users) = mpsc::channel(REQUESTS_MAX);
         let (bootstraps, watched) = watch::channel(bootstraps);
         tokio::spawn(seeds::run(watched, host.clone(), requests.downgrade()));
@@ -444,6 +467,8 @@ impl Default for Builder {
             label: None,
             tags: BTreeMap::new(),
             site: None,
+            learns_sites: true,
+            uplink: None,
             heartbeat: None,
             data_dir: None,
             listen: Vec::new(),

@@ -145,7 +145,9 @@ fn jobs(args: &Args) -> Done<Vec<(String, Job)>> {
     }
     let with_fixed = |(name, job): (String, Job)| {
         let plan = if let (Job::Tracks(plan), true) = (&job, args.fixed) { Some(plan.clone()) } else { None };
-        let fixed = |capacity| Some((format!("{name}-capacity-{capacity}"), Job::Tracks(plan.clone()?.with_capacity(capacity))));
+        let fixed = |capacity| {
+            Some((format!("{name}-capacity-{capacity}"), Job::Tracks(plan.clone()?.with_capacity(capacity))))
+        };
         let fixed = FIXED_CAPACITIES.map(fixed);
         [(name, job)].into_iter().chain(fixed.into_iter().flatten())
     };

@@ -1,5 +1,4 @@
-//! Samples of what goes out, for the mesh to fit its trees to the uplink; only of hosts whose uplink has a rate, or
-//! where computing costs time.
+//! Samples of what goes out, for the mesh to fit its trees to the uplink.
 
 use std::time::Duration;
 
@@ -55,14 +54,26 @@ impl World {
     /// Takes a sample if one is due.
     pub(super) fn sample_traffic(&mut self, host: u32) {
         let now = self.now;
-        let place = &mut self.hosts[host as usize];
-        let Some(process) = place.process.as_mut().filter(|_| place.uplink.is_some() || self.costs) else {
-            return;
-        };
-        let period = Duration::from_nanos(now - process.traffic_sampled);
-        if period < SAMPLE_EVERY {
-            return;
+        if self
+            .process(host)
+            .is_some_and(|process| u128::from(now - process.traffic_sampled) >= SAMPLE_EVERY.as_nanos())
+        {
+            self.sample_now(host);
         }
+    }
+
+    /// Before a peer's request for `track` is judged: samples the objects that the mesh has not been told of.
+    pub(crate) fn weigh(&mut self, host: u32, track: &TrackName) -> Option<()> {
+        self.mesh(host).filter(|mesh| mesh.weighs_before_join(track))?;
+        let local = self.track(host, track)?;
+        let is_news = local.epochs.line()?.lock().counters().bytes != local.sampled.arrived.1;
+        is_news.then(|| self.sample_now(host))
+    }
+
+    fn sample_now(&mut self, host: u32) {
+        let now = self.now;
+        let Some(process) = self.process(host) else { return };
+        let period = Duration::from_nanos(now - process.traffic_sampled);
         process.traffic_sampled = now;
         let names: Vec<TrackName> = process.tracks.keys().cloned().collect();
         let tracks = names.into_iter().filter_map(|track| self.sample(host, track, period)).collect();

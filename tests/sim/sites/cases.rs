@@ -22,9 +22,21 @@ pub const CASES: &[Case] = &[
         claim: "12 waiting hosts of 20 Mbit/s get a live track of 5 in time, from its first object on",
         plan: || waiting(12, 20.0, 5.0),
     },
-    Case { name: "waiting-24x20", claim: "the same for 24 hosts of 20, and a track of 4", plan: || waiting(24, 20.0, 4.0) },
-    Case { name: "waiting-30x10", claim: "the same for 30 hosts of 10, and a track of 3", plan: || waiting(30, 10.0, 3.0) },
-    Case { name: "waiting-40x5", claim: "the same for 40 hosts of 5, and a track of 1.5", plan: || waiting(40, 5.0, 1.5) },
+    Case {
+        name: "waiting-24x20",
+        claim: "the same for 24 hosts of 20, and a track of 4",
+        plan: || waiting(24, 20.0, 4.0),
+    },
+    Case {
+        name: "waiting-30x10",
+        claim: "the same for 30 hosts of 10, and a track of 3",
+        plan: || waiting(30, 10.0, 3.0),
+    },
+    Case {
+        name: "waiting-40x5",
+        claim: "the same for 40 hosts of 5, and a track of 1.5",
+        plan: || waiting(40, 5.0, 1.5),
+    },
     Case {
         name: "half-a-link-30",
         claim: "30 waiting hosts of 10 Mbit/s miss nothing of a live track of 5, and are in time after 15 s",
@@ -156,7 +168,8 @@ pub const CASES: &[Case] = &[
         name: "site-no-slots",
         claim: "the hosts of a site in which nobody has a slot are all fed from outside",
         plan: || {
-            let mut plan = Plan { tracks: vec![live(6.0)], must_settled: Must::ALL, ..Plan::new(&[4, 4], 100.0, 50.0).named() };
+            let mut plan =
+                Plan { tracks: vec![live(6.0)], must_settled: Must::ALL, ..Plan::new(&[4, 4], 100.0, 50.0).named() };
             plan.hosts.iter_mut().filter(|host| host.site == 1).for_each(|host| host.capacity = Some(0));
             plan
         },

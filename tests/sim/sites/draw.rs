@@ -169,7 +169,12 @@ impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "of {} networks, the slowest host gets", self.0.len())?;
         for (least, percent) in QUANTILES {
-            write!(f, " {:.0} % of the best possible in {} ({percent} % are claimed),", least * 100.0, self.reaching(least))?;
+            write!(
+                f,
+                " {:.0} % of the best possible in {} ({percent} % are claimed),",
+                least * 100.0,
+                self.reaching(least)
+            )?;
         }
         f.write_str(if self.holds() { " kept" } else { " BROKEN" })
     }

@@ -1,6 +1,10 @@
 //! What a rig saw, and a line about each second of it.
 
-use std::{collections::{BTreeMap, BTreeSet}, fmt::Write as _, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+    ops::Range,
+};
 
 use super::{PAYLOAD, Plan, joined, site_name};
 

@@ -112,7 +112,8 @@ pub struct Figures {
 
 impl Figures {
     fn new(plan: &Plan, record: &Record, seconds: Range<usize>) -> Self {
-        let mut figures = Self { share: f64::INFINITY, depth: record.depth(), sites: record.sites(), ..Self::default() };
+        let mut figures =
+            Self { share: f64::INFINITY, depth: record.depth(), sites: record.sites(), ..Self::default() };
         let mut best = vec![0.0; plan.tracks.len()];
         for second in seconds.clone() {
             let hosts: Vec<_> = record.running(plan, second as f64).filter(|host| !plan.is_too_slow(*host)).collect();

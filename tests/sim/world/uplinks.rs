@@ -1,5 +1,7 @@
 //! Hosts whose links have a rate.
 
+use banyan_node::mesh::uplink::Card;
+
 use super::{Event, World};
 use crate::{
     conn::{ConnId, Packet},
@@ -32,6 +34,7 @@ impl World {
         for host in hosts {
             let place = &mut self.hosts[host as usize];
             (place.uplink, place.is_station) = (Some(uplink), true);
+            self.with_mesh(host, |mesh, now| mesh.set_card(now, Card { is_unwired: true, speed: None }));
         }
     }
 
@@ -62,7 +65,8 @@ impl World {
         let (from, receiver) = (&self.hosts[from_host as usize], &self.hosts[to_host as usize]);
         let window = receiver.downlink.as_ref().map_or(usize::MAX, |downlink| downlink.window(latency));
         let pipe = &mut self.conns.get_mut(id).expect("it was there just now").pipes[to];
-        let has_room = pipe.in_flight < window && pipe.passage.waiting < BEFORE_TRUNK_BYTES && pipe.unread < UNREAD_BYTES;
+        let has_room =
+            pipe.in_flight < window && pipe.passage.waiting < BEFORE_TRUNK_BYTES && pipe.unread < UNREAD_BYTES;
         let may = from.powered && has_room && self.net.reaches(from_host, to_host);
         if let Some(uplink) = from.uplink.filter(|_| may && pipe.unsent.wants_turn()) {
             self.uplinks[uplink].wait(id, to);

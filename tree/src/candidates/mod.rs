@@ -13,7 +13,7 @@ use banyan_gossip::{
     table::{PeerTable, Publication, Status},
 };
 
-use crate::{Config, Links, Source, message::PATH_MAX};
+use crate::{Config, Links, Source, machine::caution::is_unwired, message::PATH_MAX};
 
 /// Factor on a candidate's weight for each level of depth.
 const LEVEL_FACTOR: f64 = 0.25;
@@ -122,6 +122,7 @@ pub(crate) fn survey(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -
     let key = |(weight, peer): (f64, PeerId)| ((1.0 - rng.f64()).ln() / weight, peer);
     let mut keyed: Vec<(f64, PeerId)> = pool.into_iter().map(key).collect();
     keyed.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
+    keyed.sort_by_key(|(_, peer)| *peer != query.source.origin && is_unwired(query.peers, peer));
     // All seekers of one site must ask the same far parent. That parent then makes one of them the site's entry.
     let enters_site = query.site.is_some() && !query.is_in_site(&query.me);
     if enters_site || origin_has_room_for_all(query) {

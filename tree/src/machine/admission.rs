@@ -7,6 +7,7 @@ use banyan_gossip::{PeerId, Row, TrackEntry};
 use super::{
     Part, Tree,
     attempt::Phase,
+    caution::is_unwired,
     children::{Child, Shed, Stage},
 };
 use crate::{
@@ -281,6 +282,7 @@ impl Tree {
             instead_of,
             is_surplus: false,
             is_spur: false,
+            is_good_relay: self.may_feed(now, cx, &from) != Some(false) && !is_unwired(cx.peers, &from),
             lost: join.lost.or_else(|| self.listed_parent(cx, &from).filter(|_| join.repair)),
             leased,
             last_pulse: None,
@@ -296,9 +298,9 @@ impl Tree {
             settings: LinkSettings { heartbeat_ms, ..self.config.settings },
         };
         self.send(from, message);
-        if self.is_tight() {
+        if self.is_tight() || self.load.rate > 0 {
             // The child may get join requests as soon as it is fed, and must know by then how many children fit.
-            self.send(from, self.pulse_message(now, &from));
+            self.send_pulse(now, from);
         }
     }
 
@@ -320,13 +322,13 @@ impl Tree {
             staying.truncate(TRY_INSTEAD_MAX);
             return staying;
         }
-        let mut ranked: Vec<(u8, u32, PeerId)> = Vec::new();
+        let mut ranked: Vec<(u8, bool, u32, PeerId)> = Vec::new();
         for (peer, child) in self.children.iter().filter(|(peer, child)| **peer != from && child.shed.is_none()) {
             let entry = cx.peers.live(peer).and_then(|row| Some((row.free, row.tracks.get(&self.track)?)));
             let has_room = entry.is_none_or(|(free, entry)| free.min(entry.free) > 0);
             let crossings = u8::from(cx.peers.is_far(&from, peer)) * (1 + u8::from(cx.peers.is_far(&self.me, peer)));
-            let rank = crossings * 4 + u8::from(!has_room) * 2 + u8::from(!child.is_open());
-            ranked.push((rank, self.rng.u32(..), *peer));
+            let rank = crossings * 4 + u8::from(!child.is_good_relay) * 2 + u8::from(!has_room);
+            ranked.push((rank, !child.is_open(), self.rng.u32(..), *peer));
         }
         ranked.sort_unstable();
         // Suggest the last node of a chain directly. Otherwise each node would redirect the seeker to the next.

@@ -57,6 +57,8 @@ pub(super) struct Regrouping {
     since: Option<Instant>,
     /// The number of rebuilds since the chain last stayed in order, and the number of sites at the last rebuild.
     tries: (u32, usize),
+    /// Whether the tree has been seen without forks, or was rebuilt. Later forks are there for a reason.
+    was_chain: bool,
     /// The placeholder stripes that an unstriped chain sends during its calls.
     chain: Option<Stripes>,
     /// During the calls of a chain: a hash of the parents in the rows, and the time at which it last changed.
@@ -151,33 +153,56 @@ impl Tree {
         self.load.stripes.map(|stripes| stripes.lenders).filter(|lenders| *lenders != NO_FORKS)
     }
 
-    /// At the origin: rebuilds a chain or striped tree that keeps entering a site more than once.
+    /// At the origin: rebuilds a tree that has just turned out to need a chain, or a chain or striped tree that keeps entering a
+    /// site more than once.
     /// The table must list all followers.
     #[doc(hidden)]
     pub fn regroup(&mut self, now: Instant, cx: &mut Context<'_>, live: bool) {
         if !self.is_origin() || !self.is_chain() || self.is_calling() {
             return;
         }
-        if !self.is_misordered(cx) {
+        let is_forked = !std::mem::replace(&mut self.regrouping.was_chain, true) && self.is_forked(cx);
+        if !is_forked && !self.is_misordered(cx) {
             // An order that lasts only for moments must not reset the backoff.
             let tries = if self.calls.is_recent(now) { self.regrouping.tries } else { (0, 0) };
-            self.regrouping = Regrouping { tries, ..Regrouping::default() };
+            self.regrouping = Regrouping { tries, was_chain: true, ..Regrouping::default() };
             return;
         }
         let ((tries, sites_before), sites) = (self.regrouping.tries, cx.peers.sites().count());
         let tries = if sites == sites_before { tries } else { 0 };
         let wait = backoff(REGROUP_AFTER, tries);
-        if now < *self.regrouping.since.get_or_insert(now) + wait {
+        if !is_forked && now < *self.regrouping.since.get_or_insert(now) + wait {
             return;
         }
         let chain = Stripes { lenders: NO_FORKS, live, calling: true, ..Stripes::default() };
         let stripes = self.load.stripes.map_or(chain, |stripes| Stripes { calling: true, ..stripes });
         let chain = self.load.stripes.is_none().then_some(chain);
-        self.regrouping = Regrouping { since: None, tries: (tries + 1, sites), chain, shape: None };
+        self.regrouping = Regrouping {
+            since: None,
+            tries: (tries + u32::from(!is_forked), sites),
+            was_chain: true,
+            chain,
+            shape: None,
+        };
         self.step_time = now;
         self.on_load(now, cx, Load { stripes: Some(stripes), ..self.load });
         self.call_all(now, cx, stripes.lenders);
         self.settle(now, cx);
+    }
+
+    /// Whether the rows show relays with several children, although a chain would hold all followers of this paced track. Each
+    /// relay would notice its own full uplink only after all above it have shed a child.
+    fn is_forked(&self, cx: &Context<'_>) -> bool {
+        let members = || {
+            cx.peers
+                .iter_live()
+                .filter_map(|row| row.tracks.get(&self.track))
+                .filter(|entry| entry.role == Role::Member)
+        };
+        self.load.stripes.is_none()
+            && !self.load.takes_all()
+            && members().count() <= self.config.max_depth.into()
+            && members().any(|entry| entry.children > 1)
     }
 
     /// Whether the rows show a site with several entries, or a chain that passes through a site which should be its last.

@@ -30,6 +30,8 @@ pub(super) struct Child {
     pub(super) is_surplus: bool,
     /// Whether the child is a [leaf beside a chain](super::spur).
     pub(super) is_spur: bool,
+    /// Whether the child has slots and a cable.
+    pub(super) is_good_relay: bool,
     /// The parent that this child had lost before it joined this node.
     pub(super) lost: Option<PeerId>,
     /// Whether the child treats each pulse (heartbeat) as valid until the next, and so needs no periodic pulses.

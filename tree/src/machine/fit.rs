@@ -163,7 +163,9 @@ impl Tree {
     pub(super) fn admitted_max(&self) -> u16 {
         let inherited =
             self.load.uplink.filter(|_| self.fitting == u16::MAX && self.uplink.is_none() && !self.is_narrow());
-        self.children_max().min(inherited.map_or(u16::MAX, |carries| self.load.fitting_into(carries)))
+        self.children_max()
+            .min(self.cautious_max())
+            .min(inherited.map_or(u16::MAX, |carries| self.load.fitting_into(carries)))
     }
 
     /// Applies a new limit: the node's uplink carries `children_max` children of this track.

@@ -5,6 +5,7 @@ mod answer;
 mod attempt;
 mod backup;
 mod calls;
+pub(crate) mod caution;
 mod children;
 mod choose;
 pub(crate) mod crowd;
@@ -100,6 +101,8 @@ pub struct Tree {
     load: Load,
     /// The number of children that the uplink carries.
     fitting: u16,
+    /// See [`Tree::set_proven_children`].
+    proven: u16,
     /// This node's measured uplink, in bytes a second.
     uplink: Option<u64>,
     /// Time at which this node last refused an unattached peer for lack of a slot.
@@ -174,6 +177,7 @@ impl Tree {
             sites: Sites::default(),
             load: Load::default(),
             fitting: u16::MAX,
+            proven: u16::MAX,
             uplink: None,
             refused_full_at: None,
             volunteer: false,

@@ -199,7 +199,7 @@ impl Tree {
         if self.load.takes_all() {
             return None;
         }
-        if self.load.uplink.is_none_or(|uplink| self.load.fitting_into(uplink) > FEW_CHILDREN) {
+        if self.load.uplink.map_or(!self.is_cautious(), |uplink| self.load.fitting_into(uplink) > FEW_CHILDREN) {
             return Some(u8::MAX);
         }
         let near = u8::try_from(2 * followers.max(1).ilog2()).unwrap_or(u8::MAX);

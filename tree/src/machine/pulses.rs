@@ -50,16 +50,15 @@ impl Tree {
         let due = open.filter_map(|(peer, child)| {
             let told = (fresh, self.load_for(now, peer));
             let is_due = if child.leased && light { child.last_pulse != Some(told) } else { heartbeat };
-            is_due.then_some((*peer, told))
+            is_due.then_some(*peer)
         });
-        for (peer, told) in due.collect::<Vec<_>>() {
-            self.children.entry(peer).and_modify(|child| child.last_pulse = Some(told));
-            self.send(peer, self.pulse_message(now, &peer));
-        }
+        due.collect::<Vec<_>>().into_iter().for_each(|peer| self.send_pulse(now, peer));
     }
 
-    pub(super) fn pulse_message(&self, now: Instant, child: &PeerId) -> Message {
-        Message::Pulse { origin_age_ms: self.origin_age_ms(now), load: self.load_for(now, child) }
+    pub(super) fn send_pulse(&mut self, now: Instant, peer: PeerId) {
+        let (fresh, load) = (self.is_fresh(now), self.load_for(now, &peer));
+        self.children.entry(peer).and_modify(|child| child.last_pulse = Some((fresh, load)));
+        self.send(peer, Message::Pulse { origin_age_ms: self.origin_age_ms(now), load });
     }
 
     pub(super) fn origin_age_ms(&self, now: Instant) -> u64 {

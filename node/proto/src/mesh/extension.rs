@@ -43,8 +43,7 @@ pub enum Extension {
     #[serde(rename = "e")]
     Echo(u32, u8),
     /// The response to an echo request: the round, the sender's floor, and the least round-trip time that the sender has ever
-    /// had to the receiver's site. Times are in microseconds. The flag says whether the sender has a path without a queue to a
-    /// third site.
+    /// had to the receiver's site. Times are in microseconds. Only version 0.1.1 sets and reads the flag.
     #[serde(rename = "f")]
     Echoed(u32, Option<u32>, Option<u32>, Option<bool>),
     /// A report of a narrow link, passed up to the origin: the track, the link's two ends, and the bytes a second that get
@@ -90,9 +89,7 @@ impl Mesh {
             Extension::Vacate => self.on_vacate(now, from),
             Extension::History(_) => {}
             Extension::Echo(round, hops) => self.on_echo(now, from, round, hops),
-            Extension::Echoed(round, floor_us, idle_us, is_clear) => {
-                self.on_echoed(now, from, round, [floor_us, idle_us], is_clear);
-            }
+            Extension::Echoed(round, floor_us, idle_us, _) => self.on_echoed(now, from, round, [floor_us, idle_us]),
             Extension::Narrow(track, ends, carries) => self.on_narrow_link(now, from, track, ends, carries),
         }
         self.settle(now);

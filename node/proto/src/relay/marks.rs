@@ -100,6 +100,13 @@ impl Marks {
         self.starts.is_empty()
     }
 
+    /// Whether the publisher has sent a header, and no start point yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_first_start(&self) -> bool {
+        self.pending_header.is_some() && self.starts.is_empty()
+    }
+
     /// Records the publisher's `mark` for object `id`, which is already in `ring`.
     pub fn published(&mut self, mark: Mark, id: u64, ring: &Ring) {
         match mark {

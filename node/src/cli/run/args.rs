@@ -1,6 +1,6 @@
 //! The options of `banyan run`. Each is also a [setting](crate::cli::config).
 
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{net::SocketAddr, num::NonZeroU64, path::PathBuf, time::Duration};
 
 use banyan_gossip::{Label, name::InvalidName};
 use banyan_tree::Rule;
@@ -36,6 +36,9 @@ pub(crate) struct Run {
     /// The building, rack or zone of this node; tracks and packages enter each once [default: its subnet]
     #[arg(long, value_name = "NAME", value_parser = parse_site)]
     pub(crate) site: Option<String>,
+    /// Stay in that site, and do not learn another from delays
+    #[arg(long)]
+    pub(crate) no_site_learning: bool,
     /// Who may publish and who may follow a track or topic, or all whose names begin so: "cam/*: publish=WHO subscribe=WHO", where
     /// WHO is all, none, or peer ids, tag:KEY and tag:KEY=VALUE with commas; may be repeated, the first that matches
     /// decides [default: everybody may]
@@ -70,6 +73,9 @@ pub(crate) struct Run {
     /// How many children to feed at most, over all tracks; 0 never relays
     #[arg(long, value_name = "N")]
     pub(crate) capacity: Option<u16>,
+    /// What this node can send to the others, in bits a second: 800kbit, 20mbit, 2.5gbit [default: measured when needed]
+    #[arg(long, value_name = "RATE", value_parser = parse_uplink)]
+    pub(crate) uplink: Option<NonZeroU64>,
     /// Whether to relay tracks that this node does not follow, for nodes that find no free slot
     #[arg(long, value_name = "POLICY", default_value = "when-asked", ignore_case = true)]
     pub(crate) relay: Relay,
@@ -159,6 +165,18 @@ pub(crate) fn parse_http(text: &str) -> Result<SocketAddr, &'static str> {
     local.or_else(|_| text.parse()).map_err(|_| "write 127.0.0.1:7070, or 0.0.0.0:7070 for everybody in reach")
 }
 
+/// Parses bits a second with a unit, as in `20mbit` or `20 Mbit/s`. Returns bytes a second.
+fn parse_uplink(text: &str) -> Result<NonZeroU64, &'static str> {
+    let text = text.trim().to_ascii_lowercase();
+    let in_unit = |(prefix, factor): (&str, f64)| {
+        let number = ["bit", "bit/s", "bps"].iter().find_map(|unit| text.strip_suffix(unit)?.strip_suffix(prefix))?;
+        Some(number.trim().parse::<f64>().ok()? * factor)
+    };
+    let bits = [("k", 1e3), ("m", 1e6), ("g", 1e9)].into_iter().find_map(in_unit);
+    let bytes = bits.filter(|bits| (1e4..=1e12).contains(bits)).and_then(|bits| NonZeroU64::new((bits / 8.0) as u64));
+    bytes.ok_or("write a rate with its unit, from 10kbit to 1000gbit: 20mbit")
+}
+
 fn parse_site(text: &str) -> Result<String, String> {
     crate::net::core::check_site(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
 }
@@ -194,3 +212,18 @@ SETTINGS:
   commas, rules with semicolons) or in a file (max-links = 8): see `banyan config init`. A flag comes before the environment,
   and that before the file. An empty one counts as not set. On SIGHUP the file is read again.
   BANYAN_KEY holds a mesh key, or the text of a key file; BANYAN_JOIN an invitation; BANYAN_CONFIG names the file.";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_uplink_has_a_unit_and_bounds() {
+        let bytes = |text| parse_uplink(text).ok().map(NonZeroU64::get);
+        assert_eq!(["20mbit", " 20 Mbit/s", "20Mbps", "0.02gbit"].map(bytes), [Some(2_500_000); 4]);
+        assert_eq!(["10kbit", "1000gbit"].map(bytes), [Some(1_250), Some(125_000_000_000)]);
+        for text in ["20", "20MB", "9.9kbit", "1001gbit", "-5mbit", "nanmbit", "infgbit", "mbit", ""] {
+            assert_eq!(bytes(text), None, "{text:?}");
+        }
+    }
+}

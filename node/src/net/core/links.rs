@@ -142,7 +142,9 @@ impl Core {
     pub(super) fn advertise_addresses(&mut self, now: Instant) {
         let ways = host::Ways::read();
         let addresses = self.own_addresses.advertised(&ways.likeliest());
-        self.site.subnet = addresses.first().and_then(|first| ways.subnet_of(&first.parse().ok()?));
+        let first = addresses.first().and_then(|first| first.parse().ok());
+        self.site.subnet = first.as_ref().and_then(|first| ways.subnet_of(first));
+        self.mesh.set_card(now, first.and_then(|first| ways.card_of(&first)).unwrap_or_default());
         self.declare_site(now);
         self.mesh.handle_input(now, mesh::Input::Addresses(addresses));
     }
@@ -327,6 +329,7 @@ impl Core {
                 match &message {
                     Control::Probe(probe) => self.on_probe(from.peer, probe.clone()),
                     Control::Probed(probed) => self.on_probed(from.peer, probed.clone()),
+                    Control::Tree { track, message: banyan_tree::Message::Join { .. }, .. } => self.weigh(track),
                     _ => {}
                 }
                 self.mesh.handle_input(Instant::now(), mesh::Input::Message { from: from.peer, message });

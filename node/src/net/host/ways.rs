@@ -14,9 +14,12 @@ use super::{
     interfaces::{Interface, default_sources, interfaces, source_for},
     resolve::{Name, Shape},
 };
-use crate::platform::{
-    Medium,
-    network::{is_card, medium, speed_mbit},
+use crate::{
+    mesh::uplink::Card,
+    platform::{
+        Medium,
+        network::{is_card, medium, speed_mbit},
+    },
 };
 
 /// The quality of an interface. Smaller values are better.
@@ -104,6 +107,14 @@ impl Ways {
             IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << (128 - bits))).into(),
         };
         Some(format!("{network}/{bits}"))
+    }
+
+    /// The medium and the speed of the interface that has `address`.
+    pub(crate) fn card_of(&self, address: &Multiaddr) -> Option<Card> {
+        let (quality, _) = self.interface_with(ip_of(address)?)?;
+        let is_unwired = quality.medium != Medium::Wired;
+        let speed = quality.speed_mbit.0.filter(|_| !is_unwired).map(|mbit| mbit.saturating_mul(125_000));
+        Some(Card { is_unwired, speed })
     }
 
     /// The interface that has the local address `ip`.
@@ -218,6 +229,18 @@ mod tests {
         let row = ["10.9.0.2", "fd00::2", "10.0.0.2", "10.0.0.3"];
         assert_eq!(better(&ways, &row, "10.0.0.3"), [tcp("10.0.0.2")]);
         assert_eq!(better(&ways, &row, "10.0.0.2"), []);
+    }
+
+    #[test]
+    fn only_a_wired_card_has_a_speed() {
+        let ways =
+            machine(&[(Medium::Wired, Some(100), &["10.0.0.1/24"]), (Medium::Wireless, Some(866), &["10.0.1.1/24"])]);
+        let [cable, air] =
+            [(false, Some(12_500_000)), (true, None)].map(|(is_unwired, speed)| Card { is_unwired, speed });
+        assert_eq!(
+            ["10.0.0.1", "10.0.1.1", "192.0.2.1"].map(|ip| ways.card_of(&tcp(ip))),
+            [Some(cable), Some(air), None]
+        );
     }
 
     #[test]

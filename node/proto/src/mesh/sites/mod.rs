@@ -42,8 +42,6 @@ const VOTE_INTERVAL: Duration = Duration::from_millis(100);
 /// A node that finds fewer near peers than this dials [`SURVEY_DIALS`] more peers for the next survey.
 const NEAR_MIN: usize = 2;
 const SURVEY_DIALS: usize = 4;
-/// A path whose queue is at most this long is *clear*. Bursts cause such a queue on a link that is not full.
-const CLEAR_QUEUE_MAX: Duration = Duration::from_millis(10);
 /// Maximum number of notices queued for [`Mesh::poll_notice`]. When the queue is full, the oldest is dropped.
 const NOTICES_MAX: usize = 64;
 
@@ -85,8 +83,6 @@ struct SurveyResult {
     /// This node's floor: its least round-trip time to any peer.
     floor: Duration,
     findings: Findings,
-    /// The peers that the survey has asked in vain.
-    unanswered: Vec<PeerId>,
 }
 
 impl SurveyResult {
@@ -108,29 +104,13 @@ impl SurveyResult {
     }
 }
 
-/// Marks the `next` survey's findings as unclear if it has lost all near peers of the own site, which `is_beside` selects.
-/// A burst of this node's own data to those peers delays their echoes too. A second such survey in a row is believed.
-/// A first survey has no `last` one to contradict, and is doubted only if this node's own link has a queue.
-fn doubt_reversal(
-    last: Option<&Findings>,
-    next: &mut Findings,
-    has_own_queue: bool,
-    is_beside: impl Fn(&PeerId) -> bool,
-) {
-    let has = |findings: &Findings, distance| {
-        findings.iter().any(|(peer, finding)| finding.distance == distance && is_beside(peer))
-    };
-    let had_near = last.map_or(has_own_queue, |last| has(last, Distance::Near));
-    if had_near && !has(next, Distance::Near) && has(next, Distance::Far) {
-        next.values_mut().for_each(|finding| finding.distance = Distance::Unclear);
-    }
-}
-
 /// This node's site, and the measurements from which the site is learned.
 #[derive(Debug)]
 pub(super) struct Sites {
     declared: Option<String>,
     learned: Option<String>,
+    /// Whether surveys may correct the declared site.
+    learns: bool,
     survey: Option<(Survey, Reach)>,
     last: Option<SurveyResult>,
     /// When a screening (a local check) last ended without signs of a saturated link.
@@ -154,6 +134,7 @@ impl Default for Sites {
         Self {
             declared: None,
             learned: None,
+            learns: true,
             survey: None,
             last: None,
             screened_at: None,
@@ -204,11 +185,16 @@ impl Mesh {
     /// Declares this node's site: a name or a subnet. A changed declaration discards the learned site.
     pub fn set_site(&mut self, now: Instant, site: Option<String>) {
         if self.sites.declared != site {
-            self.sites = Sites { declared: site, ..Sites::default() };
+            self.sites = Sites { declared: site, learns: self.sites.learns, ..Sites::default() };
             self.uplink.on_site_changed();
             self.row_changed = true;
             self.settle(now);
         }
+    }
+
+    /// Keeps this node in its declared site, whatever surveys find. Call it before the node has any link.
+    pub const fn keep_declared_site(&mut self) {
+        self.sites.learns = false;
     }
 
     /// This node's site, declared or learned.
@@ -276,11 +262,6 @@ impl Mesh {
         self.table().is_far(&self.me, peer) || self.sites.vote.is_some() && self.is_found_far(peer)
     }
 
-    /// Whether a survey has ended within the last `time`, and `peer` has not reported its floor in time.
-    pub(super) fn has_missed_survey(&self, now: Instant, peer: &PeerId, time: Duration) -> bool {
-        self.sites.last.as_ref().is_some_and(|last| now < last.ended + time && last.unanswered.contains(peer))
-    }
-
     /// Whether the last survey has found `peer` far.
     pub(super) fn is_found_far(&self, peer: &PeerId) -> bool {
         self.sites.finding(peer).is_some_and(|finding| finding.distance == Distance::Far)
@@ -338,7 +319,7 @@ impl Mesh {
         let idle = self.table().is_far(&self.me, &from).then(|| self.idle_rtt_to_site_of(&from)).flatten();
         let [floor, idle] =
             [current.or(recent), idle].map(|time| time.map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)));
-        self.send_extension(from, Extension::Echoed(round, floor, idle, self.has_clear_path(&from)));
+        self.send_extension(from, Extension::Echoed(round, floor, idle, None));
         let Some(hops) = hops.min(SURVEY_HOPS_MAX).checked_sub(1) else { return };
         if !self.sites.may_join(now) {
             return;
@@ -351,45 +332,16 @@ impl Mesh {
         }
     }
 
-    /// Whether the survey in progress shows a path without a queue to a site other than that of the far `asker`.
-    fn has_clear_path(&self, asker: &PeerId) -> Option<bool> {
-        let table = self.table();
-        let (survey, _) = self.sites.survey.as_ref().filter(|_| table.is_far(&self.me, asker))?;
-        let third =
-            survey.delays_so_far().filter(|(peer, _)| table.is_far(&self.me, peer) && table.is_far(asker, peer));
-        // The floor of a peer with neighbours is the queue at its own link.
-        let at_peer = |peer| if self.is_alone_in_site(peer) { Duration::ZERO } else { survey.floor_of(peer) };
-        let queues = third
-            .filter_map(|(peer, delay)| Some(delay.saturating_sub(self.idle_rtt_to_site_of(peer)? + at_peer(peer))));
-        queues.min().map(|queue| queue <= CLEAR_QUEUE_MAX)
-    }
-
     /// The least round-trip time that any link to the site of `peer` has had.
     fn idle_rtt_to_site_of(&self, peer: &PeerId) -> Option<Duration> {
         let beside = self.links.iter().filter(|(other, _)| self.table().is_near(peer, other));
         beside.filter_map(|(_, link)| link.least_rtt()).min()
     }
 
-    /// Whether, by the last survey, the site of `peer` meets a queue on its paths to all third sites.
-    pub(super) fn is_site_link_full(&self, peer: &PeerId) -> bool {
-        let findings = self.sites.last.iter().flat_map(|last| &last.findings);
-        let beside = findings.filter(|(other, _)| self.table().is_near(peer, other));
-        // The majority decides, because a lone host behind another link may bear the site's name.
-        let votes = beside.filter_map(|(_, finding)| finding.has_clear_path);
-        votes.map(|is_clear| if is_clear { -1 } else { 1 }).sum::<i32>() > 0
-    }
-
-    pub(super) fn on_echoed(
-        &mut self,
-        now: Instant,
-        from: PeerId,
-        round: u32,
-        times_us: [Option<u32>; 2],
-        has_clear_path: Option<bool>,
-    ) {
+    pub(super) fn on_echoed(&mut self, now: Instant, from: PeerId, round: u32, times_us: [Option<u32>; 2]) {
         if let Some((survey, _)) = &mut self.sites.survey {
             let [floor, idle_rtt] = times_us.map(|time| time.map(|us| Duration::from_micros(us.into())));
-            survey.on_answer(now, &from, round, Report { floor, idle_rtt, has_clear_path });
+            survey.on_answer(now, &from, round, Report { floor, idle_rtt });
         }
     }
 
@@ -431,12 +383,10 @@ impl Mesh {
     }
 
     fn end_survey(&mut self, now: Instant, survey: &Survey) {
-        let (mut findings, floor) = (survey.findings(now), survey.floor().unwrap_or_default());
+        let (findings, floor) = (survey.findings(now), survey.floor().unwrap_or_default());
         // If all paths to this node's peers cross one saturated link, even the least round-trip time includes that
         // link's queue.
         let is_cut_off = survey.median_floor().is_some_and(|usual| indicates_queue(floor, usual));
-        let last = self.sites.last.as_ref().map(|last| &last.findings);
-        doubt_reversal(last, &mut findings, is_cut_off, |peer| self.table().is_near(&self.me, peer));
         let at = |distance| findings.iter().filter(move |(_, of)| of.distance == distance).map(|(peer, _)| *peer);
         let (table, sites) = (self.gossip.table(), &mut self.sites);
         sites.far.update(now, &self.me, &findings, |peer| table.site(peer));
@@ -449,20 +399,10 @@ impl Mesh {
         if !has_far {
             sites.join_pause.fail();
         }
-        // Two parts of one site stay apart while each node has more links into its own part.
-        let is_other_part = |peer: &PeerId| {
-            let is_akin = table.site(peer).zip(sites.own()).is_some_and(|(other, own)| vote::are_akin(other, own));
-            is_akin
-                && table.site_members(peer).is_some_and(|members| !sites.far.iter().any(|far| members.contains(far)))
-        };
-        let other_part = at(Distance::Near).find(is_other_part);
-        sites.vote = has_far.then_some((now, now + VOTE_DURATION));
-        let unanswered = survey.peers().filter(|peer| !findings.contains_key(peer)).collect();
-        sites.last = Some(SurveyResult { ended: now, floor, findings, unanswered });
+        sites.vote = (has_far && sites.learns).then_some((now, now + VOTE_DURATION));
+        sites.last = Some(SurveyResult { ended: now, floor, findings });
         if lacks_near {
             self.dial_for_survey(now);
-        } else if let Some(peer) = other_part {
-            self.dial_larger_part(now, &peer);
         }
     }
 
@@ -470,22 +410,15 @@ impl Mesh {
     /// in a learned site leaves that site.
     fn vote(&mut self, is_late: bool) {
         let (table, sites) = (self.gossip.table(), &self.sites);
-        let Some(SurveyResult { findings, floor, .. }) = &sites.last else { return };
+        let Some(SurveyResult { findings, .. }) = &sites.last else { return };
         let peers: BTreeSet<&PeerId> = findings.keys().chain(sites.far.iter()).collect();
         let ballot = |peer: &PeerId| Ballot {
             peer: *peer,
             site: table.site(peer),
             site_size: table.site_members(peer).map_or(0, |members| members.len()),
             distance: findings.get(peer).filter(|_| !sites.far.contains(peer)).map_or(Distance::Far, |of| of.distance),
-            is_prompt: findings
-                .get(peer)
-                .is_some_and(|of| of.distance == Distance::Near && !indicates_queue(*floor, of.floor)),
         };
-        let mut ballots: Vec<Ballot<'_>> = peers.into_iter().map(ballot).collect();
-        // Beside a long queue, the peers behind a short one also count as near. Their site must not win by its size.
-        let undelayed = findings.iter().filter(|(_, of)| of.delay <= of.floor + MARGIN);
-        let undelayed: BTreeSet<Option<&str>> = undelayed.map(|(peer, _)| table.site(peer)).collect();
-        ballots.retain(|ballot| ballot.distance != Distance::Near || undelayed.contains(&ballot.site));
+        let ballots: Vec<Ballot<'_>> = peers.into_iter().map(ballot).collect();
         let is_alone = sites.learned.is_some() && self.is_alone_in_site(&self.me);
         let chosen = if is_late { vote::rejoin(&ballots).filter(|_| is_alone) } else { None };
         let chosen = chosen.or_else(|| vote::choose(self.me, sites.own(), &ballots, !is_late));
@@ -503,22 +436,6 @@ impl Mesh {
         let mut peers: Vec<PeerId> =
             unlinked.take(SURVEY_DIALS).filter_map(|(_, of)| self.rng.choice(of).copied()).collect();
         peers.extend((0..4 * SURVEY_DIALS).filter_map(|_| Some(table.sample_live(&mut self.rng)?.peer)));
-        self.dial_some(now, peers);
-    }
-
-    /// Dials members of the site of the near `peer`, unless that site is the smaller one, so that the next vote can merge the two.
-    fn dial_larger_part(&mut self, now: Instant, peer: &PeerId) {
-        let table = self.gossip.table();
-        let Some((own, other)) = table.site_members(&self.me).zip(table.site_members(peer)) else { return };
-        let linked = |members: &BTreeSet<PeerId>| self.links.iter().filter(|(peer, _)| members.contains(peer)).count();
-        if other.len() >= own.len() && linked(other) <= linked(own) {
-            let peers = self.rng.choose_multiple(other.iter().copied(), 4 * SURVEY_DIALS);
-            self.dial_some(now, peers);
-        }
-    }
-
-    /// Dials the first [`SURVEY_DIALS`] of `peers` that are neither linked nor known to be far.
-    fn dial_some(&mut self, now: Instant, mut peers: Vec<PeerId>) {
         let mut seen = BTreeSet::from([self.me]);
         peers.retain(|peer| seen.insert(*peer) && self.links.link(peer).is_none() && !self.sites.far.contains(peer));
         peers.retain(|peer| !self.connector.is_dialling(peer));

@@ -67,8 +67,6 @@ pub(super) struct Report {
     pub(super) floor: Option<Duration>,
     /// See [`Finding::idle_rtt`].
     pub(super) idle_rtt: Option<Duration>,
-    /// See [`Finding::has_clear_path`].
-    pub(super) has_clear_path: Option<bool>,
 }
 
 /// How far away a peer is, according to one survey.
@@ -93,8 +91,6 @@ pub(super) struct Finding {
     pub(super) floor: Duration,
     /// The least round-trip time that the peer has ever had to this node's site, if the peer is in another.
     pub(super) idle_rtt: Option<Duration>,
-    /// Whether the peer has a path without a queue to a third site; `None` if it has measured no such path.
-    pub(super) has_clear_path: Option<bool>,
 }
 
 /// A survey's results, by peer.
@@ -104,10 +100,6 @@ impl Survey {
     pub(super) fn new(first_round: u32, peers: impl IntoIterator<Item = PeerId>) -> Self {
         let peers = peers.into_iter().take(PEERS_MAX).map(|peer| (peer, Answers::default())).collect();
         Self { first_round, sent: Vec::new(), window_part: 0.0, peers }
-    }
-
-    pub(super) fn peers(&self) -> impl Iterator<Item = PeerId> {
-        self.peers.keys().copied()
     }
 
     /// The time of the next round, or of the end; `None` before the first round.
@@ -140,24 +132,8 @@ impl Survey {
         let round = round.wrapping_sub(self.first_round) as usize;
         if let Some((answers, sent)) = self.peers.get_mut(from).zip(self.sent.get(round)) {
             answers.rtts[round].get_or_insert(now.saturating_duration_since(*sent));
-            let (floor, has_clear_path) =
-                (report.floor.or(answers.report.floor), report.has_clear_path.or(answers.report.has_clear_path));
-            answers.report = Report { floor, has_clear_path, ..report };
+            answers.report = Report { floor: report.floor.or(answers.report.floor), ..report };
         }
-    }
-
-    /// Each peer's median delay behind the quickest peer, in the rounds that it has answered.
-    pub(super) fn delays_so_far(&self) -> impl Iterator<Item = (&PeerId, Duration)> {
-        let least: [_; ROUNDS] = std::array::from_fn(|round| self.least_rtt(round));
-        self.peers.iter().filter_map(move |(peer, answers)| {
-            let delay = |round: usize| Some(answers.rtts[round]?.saturating_sub(least[round]?));
-            Some((peer, quantile((0..ROUNDS).filter_map(delay).collect(), 2)?))
-        })
-    }
-
-    /// The floor that `peer` has reported; zero if it has not.
-    pub(super) fn floor_of(&self, peer: &PeerId) -> Duration {
-        self.peers.get(peer).and_then(|answers| answers.report.floor).unwrap_or_default()
     }
 
     /// This node's *floor*: the lower quartile of each round's least round-trip time.
@@ -204,9 +180,9 @@ impl Survey {
         let own = self.floor().unwrap_or_default();
         let usual = self.median_floor().unwrap_or_default();
         let finding = |answers: &Answers| {
-            let Report { floor, idle_rtt, has_clear_path } = answers.report;
+            let Report { floor, idle_rtt } = answers.report;
             let (delay, floor) = quantile(self.delays(now, answers), 4).zip(floor)?;
-            Some(Finding { distance: Distance::Unclear, delay, floor, idle_rtt, has_clear_path })
+            Some(Finding { distance: Distance::Unclear, delay, floor, idle_rtt })
         };
         let mut findings: Findings =
             self.peers.iter().filter_map(|(peer, answers)| Some((*peer, finding(answers)?))).collect();

@@ -65,7 +65,6 @@ impl Network {
                 site: sites[other].as_deref(),
                 site_size: sites.iter().filter(|site| **site == sites[other]).count(),
                 distance: findings[&peer(other)].distance,
-                is_prompt: findings[&peer(other)].distance == Distance::Near,
             };
             let chosen =
                 choose(peer(host), sites[host].as_deref(), &others(host).map(ballot).collect::<Vec<_>>(), true);
@@ -180,22 +179,8 @@ fn on_busy_processors_a_group_beyond_a_gap_is_far_and_scattered_delays_are_not()
 fn ballots(groups: &[(&'static str, Distance, usize)]) -> Vec<Ballot<'static>> {
     let all = groups.iter().flat_map(|(site, distance, count)| vec![(*site, *distance, *count); *count]);
     all.zip(1..)
-        .map(|((site, distance, site_size), host)| Ballot {
-            peer: peer(host),
-            site: Some(site),
-            site_size,
-            distance,
-            is_prompt: distance == Distance::Near,
-        })
+        .map(|((site, distance, site_size), host)| Ballot { peer: peer(host), site: Some(site), site_size, distance })
         .collect()
-}
-
-#[test]
-fn a_node_between_two_narrow_links_founds_a_site_of_its_own() {
-    let mut all_far = ballots(&[("lan", Distance::Far, 4), ("lan~other", Distance::Far, 3)]);
-    assert_eq!(choose(peer(0), Some("lan"), &all_far, true), None, "its own link may be the slow one");
-    all_far[6].is_prompt = true;
-    assert!(choose(peer(0), Some("lan"), &all_far, true).is_some_and(|site| site != "lan~other"));
 }
 
 #[test]
@@ -261,7 +246,7 @@ fn surveyed(rounds: usize, own: Duration, theirs: Duration, delays_ms: &[u64]) -
 fn a_queue_is_told_from_distance_by_the_least_round_trip_time_to_the_whole_site() {
     // Hosts 0 and 1 are near. All far hosts answer after 20 ms.
     let (survey, ended) = surveyed(6, QUIET, QUIET, &[0, 0, 20, 20, 20]);
-    let result = SurveyResult { ended, floor: QUIET, findings: survey.findings(ended), unanswered: Vec::new() };
+    let result = SurveyResult { ended, floor: QUIET, findings: survey.findings(ended) };
     let has_queue = |host: usize, site: &[usize], least_ms: [u64; 5]| {
         let number = |peer: &PeerId| usize::from(peer.key_bytes()[0]);
         let least_rtt = |peer: &PeerId| Some(Duration::from_millis(least_ms[number(peer)]));
@@ -284,40 +269,10 @@ fn a_node_that_joined_under_load_takes_the_idle_round_trip_time_from_its_peers()
             0,
             Report { idle_rtt: Some(Duration::from_millis(idle_ms)), ..Report::default() },
         );
-        let result = SurveyResult { ended, floor: QUIET, findings: survey.findings(ended), unanswered: Vec::new() };
+        let result = SurveyResult { ended, floor: QUIET, findings: survey.findings(ended) };
         result.has_queue(&peer(2), |other| *other == peer(3), |_| Some(Duration::from_millis(19)))
     };
     assert_eq!([1, 19].map(has_queue), [Some(true), Some(false)]);
-}
-
-#[test]
-fn a_clear_path_is_remembered_after_the_peer_has_ended_its_own_survey() {
-    let (mut survey, ended) = surveyed(6, QUIET, QUIET, &[0, 0, 20, 30]);
-    for has_clear_path in [Some(true), Some(false), None] {
-        survey.on_answer(ended, &peer(3), 0, Report { has_clear_path, ..Report::default() });
-    }
-    let paths: Vec<_> = survey.findings(ended).values().map(|finding| finding.has_clear_path).collect();
-    assert_eq!(paths, [None, None, None, Some(false)]);
-    assert!(survey.delays_so_far().map(|(_, delay)| delay.as_millis()).eq([0, 0, 20, 30]));
-}
-
-#[test]
-fn only_the_second_survey_in_a_row_makes_all_neighbours_far() {
-    // Hosts 0 to 2 are in this node's site.
-    let far_after = |has_own_queue, surveys: &[[u64; 6]]| {
-        let last = surveys.iter().fold(None, |last: Option<Findings>, delays| {
-            let mut findings = findings_of(delays);
-            doubt_reversal(last.as_ref(), &mut findings, has_own_queue, |peer| peer.key_bytes()[0] < 3);
-            Some(findings)
-        });
-        count_far(&last.unwrap_or_default())
-    };
-    let (usual, reversed, split) = ([0, 0, 0, 20, 20, 20], [20, 20, 20, 0, 0, 0], [0, 20, 20, 20, 20, 20]);
-    assert_eq!(far_after(false, &[usual, reversed]), 0);
-    assert_eq!(far_after(false, &[usual, reversed, reversed]), 3);
-    assert_eq!(far_after(false, &[usual, split]), 5, "a link inside the site is found at once");
-    assert_eq!(far_after(false, &[reversed]), 3, "so is a wrong name");
-    assert_eq!([1, 2].map(|count| far_after(true, &[reversed; 2][..count])), [0, 3]);
 }
 
 fn findings_of(delays_ms: &[u64]) -> Findings {

@@ -30,18 +30,11 @@ pub(super) struct Ballot<'a> {
     /// The number of nodes in the peer's site, by the table.
     pub(super) site_size: usize,
     pub(super) distance: Distance,
-    /// Whether the last survey has reached the peer without a queue, whatever earlier surveys found.
-    pub(super) is_prompt: bool,
 }
 
 /// Strips the `~` suffix of a learned site, which leaves the declared name or subnet.
 fn base(site: &str) -> &str {
     site.split_once('~').map_or(site, |(base, _)| base)
-}
-
-/// Whether two sites differ only by what their nodes have learned.
-pub(super) fn are_akin(one: &str, other: &str) -> bool {
-    one != other && base(one) == base(other)
 }
 
 /// The site to which node `me` moves from `own`; `None` if it stays. A new site is created only if `may_found`.
@@ -68,12 +61,7 @@ pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>], may_
     let size = |site: &str| ballots.iter().find(|ballot| ballot.site == Some(site)).map(|ballot| ballot.site_size);
     let chosen = match open.min_by_key(|(site, score)| (Reverse((**score, size(site))), **site)) {
         Some((site, _)) => (*site).to_owned(),
-        None if is_refuted && may_found => {
-            // A node between two narrow links has found the peers beyond each of them far, and is a site of its own.
-            let is_between = ballots.iter().any(|ballot| ballot.is_prompt && ballot.site != own)
-                && !ballots.iter().any(|ballot| ballot.is_prompt && ballot.site == own);
-            new_site_name(own.unwrap_or_default(), near.first().copied().or(is_between.then_some(me))?.min(me))
-        }
+        None if is_refuted && may_found => new_site_name(own.unwrap_or_default(), me.min(*near.first()?)),
         None => return None,
     };
     (own != Some(&chosen)).then_some(chosen)

@@ -8,10 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{
-    PeerId, TrackName,
-    unstable::{RowExtension, backoff},
-};
+use banyan_gossip::{PeerId, TrackName};
 use banyan_tree::Tree;
 
 use super::{Carried, Flow, SAMPLE_EVERY, Traffic};
@@ -20,9 +17,8 @@ use crate::mesh::Mesh;
 /// A backlog must stand for this long in all, and ends after as long a break. A shorter backlog may be a burst, or a child that
 /// catches up after a move.
 pub(super) const BACKLOG_FOR: Duration = Duration::from_secs(1);
-/// Shortest and longest lifetime of a limit. A site that is last sends nothing, so only expiry tests its link again. The longest
-/// applies unless a *rival* site has a clearly higher limit: this limit may stem from a bad moment, and the rival be narrower.
-const LIMIT_LIFETIME: (Duration, Duration) = (Duration::from_secs(20), Duration::from_secs(600));
+/// Lifetime of a limit. A site that is last sends nothing, so only expiry tests its link again.
+const LIMIT_LIFETIME: Duration = Duration::from_secs(600);
 
 /// A recurring backlog towards a far child. The connection's buffers hold most of a small window, so even the relay at the
 /// bottleneck sees a backlog in only a part of its samples.
@@ -49,8 +45,6 @@ pub(super) struct Egress {
     backlog: Option<Backlog>,
     /// Bytes a second, and the time of the measurement.
     limit: Option<(u64, Instant)>,
-    /// The number of limits that have expired.
-    expired: u32,
 }
 
 impl Egress {
@@ -58,7 +52,7 @@ impl Egress {
         self.limit.map(|(rate, _)| rate)
     }
 
-    /// Whether the limit is missing, or older than one measurement. Setting the limit reads the whole table.
+    /// Whether the limit is missing, or older than one measurement.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         self.limit.is_none_or(|(_, at)| now >= at + BACKLOG_FOR)
     }
@@ -66,6 +60,7 @@ impl Egress {
     /// Records a sample. `exit` is the flow of an unpaced track to a far child, if there is one.
     /// Returns the rate to that child each time a backlog has stood for [`BACKLOG_FOR`].
     fn measure(&mut self, now: Instant, exit: Option<&Flow>) -> Option<u64> {
+        self.limit.take_if(|(_, at)| now >= *at + LIMIT_LIFETIME);
         self.backlog.take_if(|backlog| exit.is_none() || now > backlog.last_seen + BACKLOG_FOR);
         let (sent, is_behind) = exit.map(|flow| (flow.bytes, !flow.behind.is_zero()))?;
         let Some(backlog) = &mut self.backlog else {
@@ -82,24 +77,11 @@ impl Egress {
         Some((ended.sent as f64 / now.duration_since(ended.first_seen).as_secs_f64()) as u64)
     }
 
-    /// Drops a limit that is too old. Each test of the link may cost two rebuilds of a chain, so the lifetime grows fourfold.
-    fn expire(&mut self, now: Instant, has_rival: impl FnOnce() -> bool) {
-        let shortest = backoff(LIMIT_LIFETIME, self.expired.saturating_mul(2));
-        if self.limit.take_if(|(_, at)| now >= *at + LIMIT_LIFETIME.1 || now >= *at + shortest && has_rival()).is_some()
-        {
-            self.expired = self.expired.saturating_add(1);
-        }
-    }
-
     /// Sets or renews the limit. Competing traffic only lowers a measurement, so only a clearly higher rate replaces the limit.
     fn confirm(&mut self, now: Instant, rate: u64) {
-        let kept = self.limit().filter(|known| !is_clearly_above(rate, *known));
+        let kept = self.limit().filter(|known| rate <= known.saturating_add(known / 4));
         self.limit = Some((kept.unwrap_or(rate), now));
     }
-}
-
-const fn is_clearly_above(rate: u64, other: u64) -> bool {
-    rate > other.saturating_add(other / 4)
 }
 
 impl Mesh {
@@ -117,58 +99,24 @@ impl Mesh {
         let exits = self.unpaced_flows(traffic).filter(|(_, flow)| self.table().is_far(&self.me, &flow.child));
         let exit = exits.max_by_key(|(_, flow)| (!flow.behind.is_zero(), flow.bytes));
         let before = self.uplink.egress.limit();
-        let table = self.gossip.table();
-        let is_rival = |peer: &PeerId| {
-            let limits = table.extension(peer).and_then(RowExtension::egress).zip(before);
-            limits.is_some_and(|(other, own)| is_clearly_above(other, own)) && table.is_far(&self.me, peer)
-        };
-        self.uplink.egress.expire(now, || table.iter_live().any(|row| is_rival(&row.peer)));
         let rate = self.uplink.egress.measure(now, exit.map(|(_, flow)| flow));
         self.row_changed |= self.uplink.egress.limit() != before;
-        if let Some((rate, (track, flow))) = rate.zip(exit) {
-            self.limit_egress(now, track, &flow.child, rate);
+        if let Some((rate, (_, flow))) = rate.zip(exit) {
+            self.limit_egress(now, &flow.child, rate);
         }
     }
 
-    /// Whether any member of this node's site has found an egress limit.
-    pub(super) fn has_egress_limit(&self) -> bool {
-        let mut members = self.table().site_members(&self.me).into_iter().flatten();
-        members.any(|peer| self.table().extension(peer).is_some_and(|row| row.egress().is_some()))
-    }
-
-    /// Sets the egress limit if this site's link is the reason why the far `child` gets only `rate` of `track`.
-    pub(super) fn limit_egress(&mut self, now: Instant, track: &TrackName, child: &PeerId, rate: u64) {
+    /// Sets the egress limit if this site's link is the reason why the far `child` gets only `rate`.
+    pub(super) fn limit_egress(&mut self, now: Instant, child: &PeerId, rate: u64) {
         let before = self.uplink.egress.limit();
-        // If the link of the child's site is full too, no other order of the sites is faster.
-        if self.queues_to_third_sites(child) && !self.is_site_link_full(child) {
-            self.uplink.egress.confirm(now, rate.saturating_add(self.transit(now, track, rate)));
+        if self.queues_to_third_sites(child) {
+            self.uplink.egress.confirm(now, rate);
         }
         self.row_changed |= self.uplink.egress.limit() != before;
-    }
-
-    /// Bytes a second of tracks other than `measured` that leave this site, by the rows, and could take another way.
-    /// One copy of each of the site's own publications cannot. On a full link no copy gets more than the measured one, `each_max`.
-    fn transit(&self, now: Instant, measured: &TrackName, each_max: u64) -> u64 {
-        let table = self.table();
-        let is_inside = |peer: &PeerId| !table.is_far(&self.me, peer);
-        let transit = |tree: &Tree| {
-            let outside = table.iter_live().filter(|row| !is_inside(&row.peer));
-            let copies =
-                outside.filter_map(|row| row.tracks.get(tree.track())?.parent).filter(is_inside).count() as u64;
-            let is_own = tree.source().is_some_and(|source| is_inside(&source.origin));
-            let seen = || self.uplink.gauge.rate_of(now, tree.track());
-            let rate = if tree.load().takes_all() { seen() } else { tree.load().rate };
-            rate.min(each_max).saturating_mul(copies.saturating_sub(is_own.into()))
-        };
-        self.trees
-            .values()
-            .filter(|tree| tree.track() != measured && !tree.load().is_light())
-            .map(transit)
-            .fold(0, u64::saturating_add)
     }
 
     /// The linked peers that are neither in this node's site nor in that of `child`.
-    pub(super) fn peers_of_third_sites(&self, child: &PeerId) -> impl Iterator<Item = &PeerId> {
+    fn peers_of_third_sites(&self, child: &PeerId) -> impl Iterator<Item = &PeerId> {
         let linked = self.links.iter().map(|(peer, _)| peer);
         linked.filter(|peer| self.table().is_far(&self.me, peer) && self.table().is_far(child, peer))
     }
@@ -212,27 +160,13 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_rises_but_does_not_fall() {
+    fn a_limit_rises_and_expires_but_does_not_fall() {
         let (mut egress, now) = (Egress::default(), Instant::now());
         for (rate, limit) in [(1_000, 1_000), (400, 1_000), (1_100, 1_000), (2_000, 2_000)] {
             egress.confirm(now, rate);
             assert_eq!(egress.limit(), Some(limit));
         }
-    }
-
-    #[test]
-    fn a_limit_is_tested_again_less_and_less_often_and_early_only_beside_a_rival() {
-        let lifetimes = |has_rival| {
-            let (mut egress, start) = (Egress::default(), Instant::now());
-            [(); 4].map(|()| {
-                egress.confirm(start, 1_000);
-                (0..1_000).find(|seconds| {
-                    egress.expire(start + Duration::from_secs(*seconds), || has_rival);
-                    egress.limit().is_none()
-                })
-            })
-        };
-        assert_eq!(lifetimes(true), [20, 80, 320, 600].map(Some));
-        assert_eq!(lifetimes(false), [Some(600); 4]);
+        egress.measure(now + LIMIT_LIFETIME, None);
+        assert_eq!(egress.limit(), None);
     }
 }

@@ -29,6 +29,8 @@ pub(super) enum Source {
     Saturated,
     /// Traffic that has exceeded the former estimate: a lower bound.
     Carried,
+    /// The setting `uplink`, which nothing replaces.
+    Configured,
 }
 
 impl Source {
@@ -59,8 +61,6 @@ pub(super) struct Capacity {
     inherited: u64,
     /// Whether this node learned its site after the estimate was made. The estimate may then be that of a link between sites.
     is_outdated: bool,
-    /// The time of the first estimate that was [tempered](Self::temper).
-    tempered: Option<Instant>,
 }
 
 impl Default for Capacity {
@@ -72,7 +72,6 @@ impl Default for Capacity {
             retry: Backoff::new(REPROBE_BACKOFF),
             inherited: 0,
             is_outdated: false,
-            tempered: None,
         }
     }
 }
@@ -86,6 +85,15 @@ impl Capacity {
         self.estimate.map(|estimate| estimate.rate)
     }
 
+    /// The greatest rate that the uplink has carried.
+    pub(super) const fn peak(&self) -> u64 {
+        self.peak
+    }
+
+    fn is_configured(&self) -> bool {
+        self.estimate.is_some_and(|known| known.source == Source::Configured)
+    }
+
     /// Records a measurement. Returns whether it replaced the estimate.
     pub(super) fn update(&mut self, now: Instant, rate: u64, source: Source) -> bool {
         let exceeds = |factor: f64| self.estimate.map(|known| rate as f64 > factor * known.rate as f64);
@@ -94,6 +102,8 @@ impl Capacity {
         let corrects_probe =
             self.estimate.is_some_and(|known| known.source == Source::Probed && is_plausible(known.rate));
         let is_taken = match source {
+            Source::Configured => true,
+            _ if self.is_configured() => false,
             Source::Saturated => true,
             Source::Carried => exceeds(TRAFFIC_RAISE_FACTOR) == Some(true),
             Source::Probed => rate > 0 && exceeds(PROBE_RAISE_FACTOR) != Some(false),
@@ -125,13 +135,6 @@ impl Capacity {
         self.estimate = self.estimate.map(|estimate| Estimate { rate, ..estimate });
     }
 
-    /// Lowers the estimate to `rate`, unless an earlier one was lowered. A second probe that measures as much is believed.
-    pub(super) fn temper(&mut self, rate: u64) {
-        if self.estimate.is_some_and(|known| rate < known.rate && *self.tempered.get_or_insert(known.at) == known.at) {
-            self.adjust(rate);
-        }
-    }
-
     /// Makes the estimate due for a probe: this node has learned of a narrow link beyond its own.
     pub(super) const fn mark_outdated(&mut self) {
         self.is_outdated = self.estimate.is_some();
@@ -148,14 +151,16 @@ impl Capacity {
     /// Whether a probe has agreed with the estimate, and the uplink has never carried much more. Two probes beside tracks do
     /// not confirm each other.
     pub(super) fn is_confirmed(&self) -> bool {
-        self.agreeing_probes > 0
-            && !self.is_below_peak()
-            && self.estimate.is_some_and(|known| known.source != Source::Probed)
+        let is_exact = self.estimate.is_some_and(|known| known.source != Source::Probed);
+        self.is_configured() || self.agreeing_probes > 0 && !self.is_below_peak() && is_exact
     }
 
     /// Whether a probe is due while a track needs the estimate. `inherited` is the uplink estimate of upstream nodes.
     pub(super) fn is_due(&self, now: Instant, inherited: Option<u64>) -> bool {
         let Some(estimate) = self.estimate else { return true };
+        if self.is_configured() {
+            return false;
+        }
         // Hosts differ, so a second probe or a full uplink ends this doubt, until the upstream estimate doubles.
         let is_lone_probe = estimate.source.is_probe() && self.agreeing_probes == 0;
         let is_open = |above: u64| is_lone_probe || above / 2 > self.inherited;

@@ -6,11 +6,10 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::SHARE;
 
 use super::{
-    Traffic,
-    lag::{LATE, Lag},
+    SAMPLE_EVERY, Traffic,
+    lag::{LATE, Lag, PAUSED_AFTER},
     pace::Pace,
     recent::Recent,
 };
@@ -19,20 +18,12 @@ use super::{
 const FULL_FOR: Duration = Duration::from_millis(750);
 /// If an estimate predicts a full uplink, the uplink counts as full once most children have lagged for this long.
 const FULL_FOR_PREDICTED: Duration = Duration::from_millis(300);
-/// Gossip about a new tree layout competes with the children for the uplink. It is assumed to last this long per node of the
-/// mesh, up to `GOSSIP_TIME_MAX`.
-const GOSSIP_TIME_PER_NODE: Duration = Duration::from_millis(15);
-const GOSSIP_TIME_MAX: Duration = Duration::from_secs(3);
 /// Settling time after the uplink was found full. The remaining children catch up during this time, so a rate at or below
 /// the current estimate is ignored.
 const SETTLING: Duration = Duration::from_secs(3);
 /// How long some children must lag before a probe tests for spare bandwidth. With many children, a full uplink may starve only
 /// some of them, far ones first.
 const PROBE_AFTER: Duration = Duration::from_millis(500);
-/// How long a near child must lag before a probe, if there are at most `FEW_CHILDREN` children. With so few children, a full
-/// uplink would make most of them lag. So a brief lag of one child needs no probe.
-const PROBE_AFTER_OF_FEW: Duration = Duration::from_millis(1_200);
-const FEW_CHILDREN: usize = 4;
 /// A child that lags for this long while the uplink has spare bandwidth is considered to be on a slow path.
 const SLOW_AFTER: Duration = Duration::from_millis(1_500);
 
@@ -46,9 +37,6 @@ pub(super) enum Verdict {
     Clear,
     /// The uplink is full with this many bytes a second.
     Full(u64),
-    /// The children need far more than the uplink estimate of upstream nodes. Shed children until the rest fit that estimate;
-    /// their traffic will then show the true rate.
-    Overbooked,
     /// Some children lag, and only a probe can tell whether the uplink has room.
     Ambiguous(Laggards),
     /// The uplink has room, and these children lag for other reasons.
@@ -100,53 +88,13 @@ pub(super) enum Room {
     Found(bool),
 }
 
-/// The estimates and the demand that are known before a sample.
+/// What is known before a sample.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Prior {
     /// This uplink's estimate.
     pub(super) own: Option<u64>,
-    /// The uplink estimate inherited from upstream nodes.
-    pub(super) inherited: Option<u64>,
-    /// The children's typical uplink estimate. Set only if most children have an estimate, which shows who can relay.
-    pub(super) of_children: Option<u64>,
-    /// Bytes a second that the children need.
-    pub(super) needs: u64,
-    /// Live nodes in the mesh.
-    pub(super) nodes: u32,
-}
-
-impl Prior {
-    fn rate(&self) -> Option<u64> {
-        self.own.or(self.inherited)
-    }
-
-    fn gossip_time(&self) -> Duration {
-        GOSSIP_TIME_PER_NODE.saturating_mul(self.nodes).min(GOSSIP_TIME_MAX)
-    }
-
-    /// How long most children must lag before the uplink counts as full. Zero if they need more than 1.5 times the estimate.
-    fn full_for(&self) -> Duration {
-        match self.rate() {
-            Some(rate) if self.needs / 3 > rate / 2 => Duration::ZERO,
-            Some(rate) if self.needs > rate => FULL_FOR_PREDICTED,
-            None if self.of_children.is_some() => FULL_FOR_PREDICTED,
-            _ => FULL_FOR,
-        }
-    }
-
-    /// Whether gossip may explain a low `measured` rate: the children fit the estimate, and `measured` is at least 2/5 of it.
-    fn may_be_gossip(&self, measured: u64) -> bool {
-        self.rate().is_some_and(|rate| self.needs as f64 <= SHARE * rate as f64 && measured / 2 >= rate / 5)
-    }
-
-    /// Returns `measured`, or the prior estimate if `time` is short and the two differ by less than a factor of about 1.5.
-    /// Buffers make a short measurement imprecise. The children may have wider links, so their estimate adds a quarter at most:
-    /// the children that fit then still leave the uplink room.
-    fn refine(&self, time: Duration, measured: u64) -> u64 {
-        let is_alike = |rate: &u64| measured / 3 > rate / 5 && measured / 3 < rate / 2;
-        let of_children = self.of_children.filter(is_alike).map(|rate| rate.min(measured.saturating_add(measured / 4)));
-        self.rate().or(of_children).filter(|rate| time < FULL_FOR && is_alike(rate)).unwrap_or(measured)
-    }
+    /// Whether the children need more than that estimate, or than the one inherited from upstream nodes.
+    pub(super) is_overbooked: bool,
 }
 
 /// The recent history of the uplink.
@@ -179,8 +127,8 @@ impl Gauge {
     }
 
     /// Bytes a second at which `track` arrives at this node; 0 if that is unknown.
-    pub(super) fn rate_of(&self, now: Instant, track: &TrackName) -> u64 {
-        self.pace(track).map_or(0, |pace| pace.rate(now))
+    pub(super) fn rate_of(&self, track: &TrackName) -> u64 {
+        self.pace(track).and_then(Pace::rate).unwrap_or(0)
     }
 
     /// Records a sample. `need` gives a track's bytes a second; `None` for an unpaced track, whose children always lag.
@@ -190,6 +138,7 @@ impl Gauge {
         traffic: &Traffic,
         need: impl Fn(&TrackName) -> Option<u64>,
         standing: impl Fn(&TrackName, &PeerId) -> Standing,
+        heard: impl Fn(&PeerId) -> Instant,
     ) {
         let since = std::mem::replace(&mut self.sampled_at, now);
         let (mut paces, mut lags, mut bytes) = (BTreeMap::new(), BTreeMap::new(), traffic.packages);
@@ -206,14 +155,15 @@ impl Gauge {
                     continue;
                 };
                 let standing = standing(&carried.track, &flow.child);
-                if standing == Standing::Deferred {
+                // After a pause of this node, every child is behind.
+                if standing == Standing::Deferred || now > since + PAUSED_AFTER {
                     bytes += flow.bytes;
                     continue;
                 }
                 let key = (carried.track.clone(), flow.child);
                 let mut lag = self.lags.remove(&key).unwrap_or_default();
                 lag.is_far = standing == Standing::Far;
-                bytes += lag.note(now, flow, need);
+                bytes += lag.note(now, flow, need, heard(&flow.child));
                 lags.insert(key, lag);
             }
         }
@@ -260,33 +210,27 @@ impl Gauge {
         self.lags.iter().any(|((track, _), lag)| lag.behind() >= LATE / 2 && counts(track))
     }
 
-    /// A rate that the uplink has just carried. Empty buffers absorb a burst faster than any uplink, so all recent samples are
-    /// averaged. The rate is halved while children lag, since growing buffers may have absorbed half.
+    /// A rate that the uplink has just carried. Empty buffers absorb a burst faster than any uplink, so the bytes count as
+    /// spread over the whole window.
     pub(super) fn carried(&self, now: Instant) -> u64 {
-        self.rate_out(now, RecentBytes::SPAN) / if self.lagged_at == now { 2 } else { 1 }
+        let spread = (self.out.sum() as f64 / RecentBytes::SPAN.as_secs_f64()) as u64;
+        self.out.per_second(now, RecentBytes::SPAN).min(spread)
     }
 
-    /// Estimates the children's bytes a second during a probe that measured `rate`. No child gets more than before the probe,
-    /// nor more than the probe.
+    /// The children's bytes a second during a probe that measured `rate`. The probe displaces them, so only the latest samples
+    /// count, and no child has got more than the probe.
     pub(super) fn traffic_during_probe(&self, rate: u64) -> u64 {
-        self.lags.values().map(|lag| rate.min(lag.rate())).sum::<u64>() + rate.min(self.unpaced.sum())
+        let most = self.lags.values().map(|lag| rate.min(lag.rate())).sum::<u64>() + rate.min(self.unpaced.sum());
+        self.out.per_second(self.sampled_at, 2 * SAMPLE_EVERY).min(most)
     }
 
     /// The total outgoing rate if any of it belongs to an unpaced track; otherwise 0.
     pub(super) fn total_rate_if_unpaced(&self, now: Instant) -> u64 {
-        if self.unpaced.sum() > 0 { self.rate_out(now, RecentBytes::SPAN) } else { 0 }
-    }
-
-    /// Bytes a second that went out in the last `time`.
-    fn rate_out(&self, now: Instant, time: Duration) -> u64 {
-        let within = self.out.iter().rev().take_while(|(since, _)| now.saturating_duration_since(*since) <= time);
-        let (took, bytes) = within
-            .fold((Duration::ZERO, 0), |(_, sum), (since, bytes)| (now.saturating_duration_since(since), sum + bytes));
-        if took.is_zero() { 0 } else { (bytes as f64 / took.as_secs_f64()) as u64 }
+        if self.unpaced.sum() > 0 { self.carried(now) } else { 0 }
     }
 
     /// The cause of the present lags.
-    pub(super) fn judge(&self, now: Instant, prior: &Prior, room: Room) -> Verdict {
+    pub(super) fn judge(&self, now: Instant, prior: Prior, room: Room) -> Verdict {
         if let Some(since) = self.full_since {
             return self.judge_full(now, now.saturating_duration_since(since), prior);
         }
@@ -304,40 +248,28 @@ impl Gauge {
             lasted: lag.since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since)),
         };
         let paths: Vec<SlowPath> = slow.map(path).collect();
-        let is_told = has_room && !paths.is_empty() && !self.was_cut_within(now, prior.gossip_time());
-        if is_told { Verdict::SlowPaths(paths) } else { Verdict::Clear }
+        if has_room && !paths.is_empty() { Verdict::SlowPaths(paths) } else { Verdict::Clear }
     }
 
     /// The verdict after most children have lagged for `lasted`.
-    fn judge_full(&self, now: Instant, lasted: Duration, prior: &Prior) -> Verdict {
+    fn judge_full(&self, now: Instant, lasted: Duration, prior: Prior) -> Verdict {
         // The uplink was already full while the children's lag grew to `LATE`.
-        let time = lasted + LATE;
-        let span = time.min(RecentBytes::SPAN);
-        // With many children on a slow uplink, their sockets may accept no bytes for the whole span.
-        let uncounted_rate = self.lags.values().map(Lag::uncounted_bytes).sum::<u64>() as f64 / span.as_secs_f64();
-        let rate = prior.refine(time, self.rate_out(now, span).max(uncounted_rate as u64));
-        let is_settling = self.was_cut_within(now, SETTLING) && prior.own.is_some_and(|own| rate <= own);
-        let may_be_gossip = prior.may_be_gossip(rate) && time < prior.gossip_time();
+        let rate = self.out.per_second(now, lasted + LATE);
+        let is_settling = self.is_settling(now) && prior.own.is_some_and(|own| rate <= own);
+        let has_lasted = lasted >= if prior.is_overbooked { FULL_FOR_PREDICTED } else { FULL_FOR };
         // A rate of 0 means that the children are still waiting for their first bytes.
-        if lasted < prior.full_for() || is_settling || may_be_gossip || rate == 0 {
-            Verdict::Clear
-        } else if prior.own.is_none() && prior.full_for().is_zero() {
-            Verdict::Overbooked
-        } else {
-            Verdict::Full(rate)
-        }
+        if has_lasted && !is_settling && rate > 0 { Verdict::Full(rate) } else { Verdict::Clear }
     }
 
     /// The measurements for a probe of spare bandwidth; `None` unless such a probe should begin or continue. A probe continues
     /// while any child is late, because on a full uplink children starve and catch up by turns.
     fn laggards(&self, now: Instant, room: Room) -> Option<Laggards> {
         let is_due = |lag: &Lag| match room {
-            Room::Unknown if lag.is_far || self.lags.len() > FEW_CHILDREN => lag.has_lasted(now, PROBE_AFTER),
-            Room::Unknown => lag.has_lasted(now, PROBE_AFTER_OF_FEW),
+            Room::Unknown => lag.has_lasted(now, PROBE_AFTER),
             Room::Probing => lag.is_late(),
             Room::Found(_) => false,
         };
-        if !self.lags.values().any(is_due) || self.was_cut_within(now, SETTLING) {
+        if !self.lags.values().any(is_due) || self.is_settling(now) {
             return None;
         }
         let (late, others): (Vec<_>, Vec<_>) = self.lags.iter().partition(|(_, lag)| lag.is_late());
@@ -345,17 +277,17 @@ impl Gauge {
         let late: BTreeSet<PeerId> = late.into_iter().map(|((_, child), _)| *child).collect();
         let in_time: BTreeSet<PeerId> = others.into_iter().map(|((_, child), _)| *child).collect();
         let in_time = in_time.difference(&late).copied().collect();
-        Some(Laggards { out: self.rate_out(now, RecentBytes::SPAN), each, late, in_time })
-            .filter(|laggards| laggards.out > 0)
+        Some(Laggards { out: self.carried(now), each, late, in_time }).filter(|laggards| laggards.out > 0)
     }
 
-    fn was_cut_within(&self, now: Instant, time: Duration) -> bool {
-        self.cut_at.is_some_and(|at| now.saturating_duration_since(at) < time)
+    fn is_settling(&self, now: Instant) -> bool {
+        self.cut_at.is_some_and(|at| now < at + SETTLING)
     }
 
-    /// Records a *cut* (children were shed). Resets the lag timers, because the remaining children need time to catch up.
-    pub(super) fn on_cut(&mut self, now: Instant, was_measured: bool) {
-        self.cut_at = was_measured.then_some(now).or(self.cut_at);
+    /// Records a *cut*: the uplink was found full, and children are shed. The remaining children need time to catch up, so
+    /// their lag timers begin anew.
+    pub(super) fn on_cut(&mut self, now: Instant) {
+        self.cut_at = Some(now);
         self.lags.values_mut().for_each(|lag| lag.since = None);
     }
 }

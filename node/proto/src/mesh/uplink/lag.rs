@@ -7,6 +7,8 @@ use crate::relay::allowance::Allowance;
 
 /// A child that is this far behind is late. A key frame or a retransmission causes less delay than this.
 pub(super) const LATE: Duration = Duration::from_millis(200);
+/// A process that shows no activity for this long stands still.
+pub(super) const PAUSED_AFTER: Duration = Duration::from_millis(400);
 /// A late child counts as catching up if its lag shrank by this much in the last 500 ms (3 %).
 const CATCH_UP_MIN: Duration = Duration::from_millis(15);
 /// A child whose lag reaches this fraction of the ring's time span is about to lose objects.
@@ -30,13 +32,22 @@ pub(super) struct Lag {
     pub(super) since: Option<Instant>,
     /// Whether the child is in another site. A link between the sites may then cause its lag.
     pub(super) is_far: bool,
+    /// When the connection last took bytes.
+    took_bytes_at: Option<Instant>,
     /// Bytes attributed to the connection's buffers so far, up to `BUFFER_BYTES`.
     buffered: u64,
 }
 
 impl Lag {
-    /// Records a sample; `need` is the track's bytes a second, 0 if unknown. Returns the bytes that have left the machine.
-    pub(super) fn note(&mut self, now: Instant, flow: &Flow, need: u64) -> u64 {
+    /// Records a sample; `need` is the track's bytes a second, 0 if unknown, and `heard` the child's last sign of life. Returns
+    /// the bytes that have left the machine.
+    pub(super) fn note(&mut self, now: Instant, flow: &Flow, need: u64, heard: Instant) -> u64 {
+        let took_bytes_at = *self.took_bytes_at.insert(self.took_bytes_at.filter(|_| flow.bytes == 0).unwrap_or(now));
+        // A running child that gets nothing pings its parent. So this child's process stands still, and no link is the limit.
+        if now > took_bytes_at.max(heard) + PAUSED_AFTER {
+            (self.behind, self.since) = (Recent::default(), None);
+            return 0;
+        }
         let buffered = flow.bytes.min(BUFFER_BYTES - self.buffered);
         self.buffered += buffered;
         let bytes = flow.bytes - buffered;
@@ -64,11 +75,6 @@ impl Lag {
     /// Whether the child has lagged for `time`.
     pub(super) fn has_lasted(&self, now: Instant, time: Duration) -> bool {
         self.since.is_some_and(|since| now >= since + time)
-    }
-
-    /// Estimated bytes sent but not yet counted: a full socket accepts more only after half of its buffer has drained.
-    pub(super) const fn uncounted_bytes(&self) -> u64 {
-        if self.since.is_some() && self.buffered >= BUFFER_BYTES / 2 { BUFFER_BYTES / 4 } else { 0 }
     }
 
     /// Bytes that the child was sent in the last second.

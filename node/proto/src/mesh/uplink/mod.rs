@@ -7,7 +7,7 @@
 //!                     └─── prober ────┘
 //! ```
 //!
-//! The bandwidth is measured, not configured. Ten times a second the driver reports how far behind each child is. The gauge
+//! A tree [begins narrow](widening), and most trees never fill an uplink. Ten times a second the driver reports how far behind each child is. The gauge
 //! finds the cause: a full uplink, a slow child, or a narrow link between sites. A full uplink sets the estimate. The children
 //! that fit then stay, and the others move below them ([`banyan_tree::Input::Fit`]). See
 //! `docs/decisions/0013-trees-fit-uplinks.md`.
@@ -28,16 +28,14 @@ mod share;
 mod tests;
 mod train;
 mod warnings;
+mod widening;
 
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{
-    PeerId, TrackName,
-    unstable::{Backoff, RowExtension},
-};
+use banyan_gossip::{PeerId, TrackName, unstable::RowExtension};
 use banyan_tree::{Load, Right, State, Stripes, Tree, unstable::LIGHT_BYTES_PER_S};
 use bottleneck::Bottleneck;
 use egress::Egress;
@@ -47,8 +45,12 @@ use prober::Prober;
 use shape::Followers;
 use share::{Shares, Use};
 use warnings::Warnings;
+#[doc(hidden)]
+pub use widening::Card;
+pub(super) use widening::UNPROVEN_CHILDREN;
+use widening::Widening;
 
-use super::{CAPACITY_CEILING, Event, Mesh, Output, trees::Trees};
+use super::{CAPACITY_CEILING, Event, Link, Mesh, Output, trees::Trees};
 use crate::relay::Mode;
 
 /// A node's traffic to other machines since the last sample.
@@ -104,6 +106,7 @@ fn is_heavy_paced_relay(tree: &Tree) -> bool {
 /// The state of the bandwidth model.
 #[derive(Debug)]
 pub(super) struct Uplink {
+    widening: Widening,
     gauge: Gauge,
     capacity: Capacity,
     prober: Prober,
@@ -117,9 +120,6 @@ pub(super) struct Uplink {
     is_probe_final: bool,
     /// This node's random delay from the end of the last heavy track to the final probe.
     final_probe_delay: Option<Duration>,
-    /// The backoff after far children were told to find parents in other sites.
-    chaining_backoff: Backoff,
-    next_chaining_at: Instant,
     /// The child limit and the uplink estimate last given to each tree.
     last_fits: BTreeMap<TrackName, (u16, Option<u64>)>,
 }
@@ -129,6 +129,7 @@ impl Uplink {
         let (capacity, prober, warnings, egress, last_fits) = Default::default();
         let (gauge, shares) = (Gauge::new(now), Shares::new(now));
         Self {
+            widening: Widening::default(),
             gauge,
             capacity,
             prober,
@@ -139,8 +140,6 @@ impl Uplink {
             final_probe_at: None,
             is_probe_final: false,
             final_probe_delay: None,
-            chaining_backoff: Backoff::new(relief::CHAINING_PAUSE),
-            next_chaining_at: now,
             last_fits,
         }
     }
@@ -159,7 +158,10 @@ impl Uplink {
 
     /// Adds the bottlenecks that this node has found to the `extension` of its row.
     pub(super) fn describe(&self, extension: RowExtension) -> RowExtension {
-        extension.with_egress(self.egress.limit()).with_prefers_leaf(self.bottleneck.is_confirmed())
+        extension
+            .with_unwired(self.widening.card.is_unwired)
+            .with_egress(self.egress.limit())
+            .with_prefers_leaf(self.bottleneck.is_confirmed())
     }
 }
 
@@ -171,6 +173,13 @@ impl Mesh {
             Some(estimate) => Some(estimate.rate),
             None => None,
         }
+    }
+
+    /// Fixes the uplink at `rate` bytes a second. No measurement replaces that rate.
+    #[doc(hidden)]
+    pub fn set_uplink(&mut self, now: Instant, rate: u64) {
+        self.update_estimate(now, rate, Source::Configured);
+        self.settle(now);
     }
 
     /// The linked peers from which to borrow stripes of `track`: its lenders, and the parent as a fallback.
@@ -196,15 +205,11 @@ impl Mesh {
         self.watch_egress(now, traffic);
         self.watch_bottleneck(now, traffic, &tracks);
         self.update_estimate(now, self.uplink.gauge.carried(now), Source::Carried);
-        match self.uplink.gauge.judge(now, &prior, self.uplink.prober.room(now)) {
+        match self.uplink.gauge.judge(now, prior, self.uplink.prober.room(now)) {
             // A headroom probe makes more children lag on a full uplink. The probe must outlast that.
             Verdict::Clear if self.uplink.gauge.lagged_at == now => {}
             Verdict::Clear => self.uplink.prober.on_no_lag(now),
             Verdict::Full(rate) => self.update_estimate(now, rate, Source::Saturated),
-            Verdict::Overbooked => {
-                self.uplink.gauge.on_cut(now, false);
-                self.uplink.shares.request_cut();
-            }
             Verdict::Ambiguous(laggards) if self.uplink.prober.is_idle() => {
                 // A light track is not worth a probe.
                 let is_heavy = self.trees.values().any(|tree| !tree.load().is_light());
@@ -217,7 +222,6 @@ impl Mesh {
         }
         self.probe_if_due(now, share::crowd_out_unpaced(&self.uses(now, &tracks)));
         self.compare_estimate(now);
-        self.chain_sites(now, &tracks);
         for track in &tracks {
             self.shape_tree(now, track);
         }
@@ -238,19 +242,20 @@ impl Mesh {
             trees.flat_map(|tree| self.waiting_children(tree).map(|child| (tree.track(), child))).collect();
         let load = |track: &TrackName| self.trees.get(track).map(Tree::load);
         let need = |track: &TrackName| load(track).filter(|load| !load.takes_all()).map(|load| load.rate);
+        let heard = |child: &PeerId| self.links.link(child).map_or(now, Link::heard);
         let standing = |track: &TrackName, child: &PeerId| match waiting.contains(&(track, *child)) {
             true => Standing::Deferred,
             false if far.contains(child) => Standing::Far,
             false => Standing::Near,
         };
-        self.uplink.gauge.note(now, traffic, need, standing);
+        self.uplink.gauge.note(now, traffic, need, standing, heard);
         // The backlog of an unpaced track stands at the relay before its narrowest link, which may be far from the origin.
         let has_unpaced_backlog = |carried: &Carried| {
             load(&carried.track).is_some_and(|load| load.takes_all())
                 && (!carried.held.is_zero() || carried.flows.iter().any(|flow| flow.behind >= lag::LATE))
         };
         let is_heavy = |track: &TrackName| {
-            let seen = || self.uplink.gauge.rate_of(now, track);
+            let seen = || self.uplink.gauge.rate_of(track);
             load(track).is_some_and(|load| !load.is_light() || seen() >= LIGHT_BYTES_PER_S)
         };
         if traffic.tracks.iter().any(has_unpaced_backlog) || self.uplink.gauge.is_any_child_behind(is_heavy) {
@@ -260,17 +265,14 @@ impl Mesh {
 
     /// Records a measurement of the uplink and, if the estimate changes, updates the row and the shares.
     fn update_estimate(&mut self, now: Instant, rate: u64, source: Source) {
-        let before = self.uplink();
         if !self.uplink.capacity.update(now, rate, source) {
             return;
         }
         self.row_changed = true;
         if source == Source::Saturated {
-            self.uplink.gauge.on_cut(now, true);
+            self.uplink.gauge.on_cut(now);
             self.uplink.shares.on_full();
             self.uplink.prober.on_full();
-        } else if before.is_none() {
-            self.uplink.shares.request_cut();
         } else {
             self.uplink.shares.on_raised();
         }
@@ -282,7 +284,7 @@ impl Mesh {
             return;
         };
         self.tree_input(now, track, banyan_tree::Input::Load(load));
-        if self.table().has_sites() && self.is_shaped_by_uplinks(&load) && self.call_roll(now, track) {
+        if self.is_shaped_by_uplinks(&load) && self.call_roll(now, track) {
             let live = self.is_live(track);
             self.with_tree(track, |tree, cx| tree.regroup(now, cx, live));
         }
@@ -310,6 +312,7 @@ impl Mesh {
                 self.tree_input(now, track, banyan_tree::Input::Fit { children_max, uplink });
             }
         }
+        self.widen_trees(now, tracks, &uses);
         self.uplink.last_fits.retain(|track, _| self.trees.contains_key(track));
         let moved = before.saturating_sub(staying(&self.trees));
         if let Some(carries) = uplink.filter(|_| is_cut && moved > 0) {
@@ -338,16 +341,9 @@ impl Mesh {
 
     fn prior(&self, now: Instant, tracks: &[TrackName]) -> Prior {
         let uses = self.uses(now, tracks);
-        let children: Vec<PeerId> =
-            self.trees.of(tracks).flat_map(|(_, tree)| tree.children().map(|(peer, _)| peer)).collect();
-        let measured = || children.iter().filter_map(|peer| self.table().live(peer)).filter(|row| row.uplink.is_some());
-        Prior {
-            own: self.uplink(),
-            inherited: uses.iter().filter_map(|of| of.inherited).min(),
-            of_children: shape::usual_uplink(measured()).filter(|_| 4 * measured().count() >= 3 * children.len()),
-            needs: uses.iter().map(Use::takes).fold(0, u64::saturating_add),
-            nodes: u32::try_from(self.table().live_len()).unwrap_or(u32::MAX),
-        }
+        let needs = uses.iter().map(Use::takes).fold(0, u64::saturating_add);
+        let carries = self.uplink().or(uses.iter().filter_map(|of| of.inherited).min());
+        Prior { own: self.uplink(), is_overbooked: carries.is_some_and(|rate| needs > rate) }
     }
 
     /// The load of a track that this node publishes.
@@ -362,7 +358,12 @@ impl Mesh {
             return Some(Load { children_max: Some(children), stripes: lenders.map(striped), ..Load::default() });
         }
         // Ignore small changes, but not a rise of a few percent: it may decide whether another child fits.
-        let rate = pace.rate(now);
+        let Some(rate) = pace.rate() else {
+            // The first objects looked light, and more have come.
+            let age = tree.source().and_then(|source| self.age_of(now, track, source));
+            let is_new = age.is_some_and(|age| age < Duration::from_secs(1));
+            return (is_new && before.is_light()).then(Load::default);
+        };
         let is_news = if rate.max(before.rate) < LIGHT_BYTES_PER_S {
             // Each change costs a message on every tree edge. So a light track reports only large changes, and
             // never a rate of 0.
@@ -390,7 +391,7 @@ impl Mesh {
         let load = tree.load();
         let terms = tree.source().map(|source| self.terms_of(track, source));
         // A parent of version 0.1.0 does not report the rate, so measure it here.
-        let seen = || self.uplink.gauge.rate_of(now, track);
+        let seen = || self.uplink.gauge.rate_of(track);
         Use {
             rate: if load.takes_all() { 0 } else { Some(load.rate).filter(|rate| *rate > 0).unwrap_or_else(seen) },
             unpaced: if load.takes_all() { seen().saturating_mul(tree.staying().into()) } else { 0 },

@@ -1,31 +1,25 @@
 //! The rate of a track, and whether it is *unpaced*: published as fast as the network allows.
 
-use std::{
-    collections::VecDeque,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use super::{Carried, recent::Recent};
+use banyan_tree::unstable::LIGHT_BYTES_PER_S;
+
+use super::{Carried, SAMPLE_EVERY, recent::Recent};
 
 /// A track is unpaced if its publisher is blocked for at least this long within half a second.
 const UNPACED_WAIT_MIN: Duration = Duration::from_millis(250);
 /// A track stops being unpaced after its publisher's waits have stayed below this, per half second, for [`PACED_AFTER`].
 const PACED_WAIT_MAX: Duration = Duration::from_millis(50);
 const PACED_AFTER: Duration = Duration::from_secs(10);
-/// A track's rate is that of the busiest second in a window of this many seconds. Most encoders send a key frame that often.
-const RATE_WINDOW_SECONDS: usize = 10;
-/// The current, incomplete second counts towards the rate once this much of it has passed.
-const PARTIAL_SECOND_MIN: Duration = Duration::from_millis(500);
-
-/// Bytes of the last 300 ms. Used during a track's first second, since a source may start slowly.
-type Newest = Recent<u64, 300>;
+/// The rate of a track that may be heavy is known after this time.
+const KNOWN_AFTER: Duration = Duration::from_millis(500);
 
 /// The recent history of one track at this node.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// For each of the last seconds: `(start time, bytes that arrived)`.
-    seconds: VecDeque<(Instant, u64)>,
-    newest: Newest,
+    /// The bytes that have arrived, with the start time of each sample. Most encoders send a key frame within this window.
+    arrived: Recent<u64, 10_000>,
+    rate: Option<u64>,
     /// The publisher's waits of the last half second.
     held: Recent<Duration, 499>,
     /// Whether the track is published as fast as possible.
@@ -34,8 +28,8 @@ pub(super) struct Pace {
     held_at: Option<Instant>,
     /// The greatest number of children that the track has had at this node.
     children_max: u64,
-    /// Bytes sent to all children in the current second.
-    sent: u64,
+    /// Bytes sent to all children in the last second.
+    sent: Recent<u64, 999>,
     /// The most bytes sent to all children in any one second so far.
     sent_max: u64,
 }
@@ -43,23 +37,19 @@ pub(super) struct Pace {
 impl Pace {
     /// Records the sample for the time from `since` to `now`.
     pub(super) fn note(&mut self, now: Instant, since: Instant, carried: &Carried) {
-        self.newest.push(now, since, carried.arrived);
-        match self.seconds.back_mut() {
-            Some((begun, bytes)) if now.saturating_duration_since(*begun) <= Duration::from_secs(1) => {
-                *bytes += carried.arrived;
-            }
-            // The first second begins with the first object.
-            None if carried.arrived == 0 => {}
-            _ => {
-                if self.seconds.len() == RATE_WINDOW_SECONDS {
-                    self.seconds.pop_front();
-                }
-                self.seconds.push_back((since, carried.arrived));
-                self.sent = 0;
-            }
+        // The window begins with the first object.
+        if self.arrived.iter().next().is_some() {
+            self.arrived.push(now, since, carried.arrived);
+        } else if carried.arrived > 0 {
+            self.arrived.push(
+                now,
+                now.checked_sub(SAMPLE_EVERY / 2).map_or(since, |at| at.max(since)),
+                carried.arrived,
+            );
         }
-        self.sent += carried.flows.iter().map(|flow| flow.bytes).sum::<u64>();
-        self.sent_max = self.sent_max.max(self.sent);
+        self.rate = self.measure(now);
+        self.sent.push(now, now, carried.flows.iter().map(|flow| flow.bytes).sum());
+        self.sent_max = self.sent_max.max(self.sent.sum());
         self.children_max = self.children_max.max(carried.flows.len() as u64);
         self.held.push(now, now, carried.held);
         let held = self.held.sum();
@@ -69,23 +59,27 @@ impl Pace {
         }
         // Stay unpaced if only a chain can carry this rate: a flat tree would block the publisher again.
         let is_unheld = self.held_at.is_none_or(|at| now.saturating_duration_since(at) >= PACED_AFTER);
-        if self.is_unpaced && is_unheld && self.rate(now) * self.children_max <= self.sent_max {
+        if self.is_unpaced && is_unheld && self.rate.unwrap_or(0) * self.children_max <= self.sent_max {
             self.is_unpaced = false;
         }
     }
 
-    /// Bytes in the busiest second. The current second is extrapolated.
-    pub(super) fn rate(&self, now: Instant) -> u64 {
-        let rate = |(begun, bytes): &(Instant, u64)| {
-            let took = now.saturating_duration_since(*begun).min(Duration::from_secs(1));
-            if took < PARTIAL_SECOND_MIN { 0 } else { (*bytes as f64 / took.as_secs_f64()) as u64 }
-        };
-        let known = self.seconds.iter().map(rate).max().unwrap_or(0);
-        if known == 0 || self.seconds.len() > 1 {
-            return known;
+    /// Bytes a second; `None` while a new track may be heavy.
+    pub(super) const fn rate(&self) -> Option<u64> {
+        self.rate
+    }
+
+    /// The mean over the window, or a higher rate that has lasted. A source that catches up after a pause has no higher rate:
+    /// the last three seconds include the pause, or the last second excludes the burst.
+    fn measure(&self, now: Instant) -> Option<u64> {
+        let Some((first, _)) = self.arrived.iter().next() else { return Some(0) };
+        let age = now.saturating_duration_since(first);
+        if age < KNOWN_AFTER {
+            let bytes = self.arrived.sum();
+            return (bytes as f64 / age.max(SAMPLE_EVERY).as_secs_f64() < LIGHT_BYTES_PER_S as f64).then_some(bytes);
         }
-        let since = self.newest.iter().next().map_or(now, |(since, _)| since);
-        let took = now.saturating_duration_since(since).max(Newest::SPAN);
-        known.max((self.newest.sum() as f64 / took.as_secs_f64()) as u64)
+        let [second, lasting, window] =
+            [Duration::from_secs(1), Duration::from_secs(3), age].map(|span| self.arrived.per_second(now, span));
+        Some(window.max(second.min(lasting)))
     }
 }

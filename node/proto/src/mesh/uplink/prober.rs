@@ -31,10 +31,6 @@ const LANES_MAX: usize = 4;
 /// the case `class` of `e2e links`.
 const ROOM_FRACTION: f64 = 0.2;
 const ROOM_CHILDREN: f64 = 3.0;
-/// If several children are late and a packet train is queued for this long, the train must be `CROWDED_FACTOR` times as fast to
-/// show spare bandwidth. A train can displace other connections and take a third of a saturated link.
-const CROWDED_QUEUE_DELAY: Duration = Duration::from_millis(8);
-const CROWDED_FACTOR: u64 = 3;
 /// To show spare bandwidth, a train must be this many times as fast as a late child. On a full uplink both are about equal.
 const LATE_CHILD_FACTOR: f64 = 1.5;
 /// Initial and maximum backoff between probes that are repeated for the same reason.
@@ -47,8 +43,6 @@ pub(super) enum Purpose {
     Capacity(u64),
     /// As `Capacity`, if even the nearest peer is this round-trip time away.
     Distant(Duration),
-    /// As `Capacity`, for an estimate that exists. The tree works meanwhile, so the train is [gentle](Train::gentle).
-    Recheck(u64),
     /// Tests whether the uplink has spare bandwidth while these children lag.
     Headroom(Laggards),
 }
@@ -70,7 +64,6 @@ impl Purpose {
         match self {
             Self::Capacity(expected) => Train::spread(now, &take(untried), *expected, rng),
             Self::Distant(rtt) => Train::distant(now, &take(untried), *rtt, rng),
-            Self::Recheck(expected) => Train::gentle(now, &take(untried), *expected, rng),
             Self::Headroom(laggards) => Train::new(now, untried.remove(0), laggards.out, rng),
         }
     }
@@ -79,10 +72,8 @@ impl Purpose {
     fn is_met_by(&self, train: &Train) -> bool {
         let Self::Headroom(laggards) = self else { return true };
         let room = laggards.out as f64 * ROOM_FRACTION.min(ROOM_CHILDREN / laggards.in_time.len().max(1) as f64);
-        let is_crowded = laggards.late.len() > 1 && train.queued() >= CROWDED_QUEUE_DELAY;
-        let room = room as u64 * if is_crowded { CROWDED_FACTOR } else { 1 };
         // No train outruns all the traffic of a full uplink. A higher bar may exceed what the track leaves of the peer's link.
-        train.rate() > room.max((LATE_CHILD_FACTOR * laggards.each as f64) as u64).min(laggards.out)
+        train.rate() > (room.max(LATE_CHILD_FACTOR * laggards.each as f64) as u64).min(laggards.out)
     }
 }
 
@@ -179,7 +170,7 @@ impl Prober {
             return None;
         }
         let outcome = match probe.purpose {
-            Purpose::Capacity(_) | Purpose::Distant(_) | Purpose::Recheck(_) => Outcome::Rate(probe.train.rate()),
+            Purpose::Capacity(_) | Purpose::Distant(_) => Outcome::Rate(probe.train.rate()),
             Purpose::Headroom(_) if is_met => Outcome::Room,
             Purpose::Headroom(laggards) => Outcome::Full(laggards.out),
         };
@@ -213,6 +204,7 @@ mod tests {
     };
 
     const OUT: u64 = 12_000_000;
+    const QUEUE: Duration = Duration::from_millis(16);
 
     fn laggards(late: u8, in_time: u8) -> Laggards {
         let each = OUT / u64::from(late + in_time) / if in_time == 0 { 1 } else { 2 };
@@ -264,25 +256,14 @@ mod tests {
     #[test]
     fn an_uplink_is_full_if_two_peers_can_get_little_more() {
         for part in [0.001, 0.04, 0.13] {
-            assert_eq!(check(&laggards(1, 20), 2 * CROWDED_QUEUE_DELAY, &[part]), (2, Some(OUT)), "{part}");
+            assert_eq!(check(&laggards(1, 20), QUEUE, &[part]), (2, Some(OUT)), "{part}");
         }
     }
 
     #[test]
-    fn while_several_are_late_a_train_that_meets_a_queue_and_gets_a_third_shows_no_room() {
-        assert_eq!(check(&laggards(3, 20), 2 * CROWDED_QUEUE_DELAY, &[0.33]), (2, Some(OUT)));
-        assert_eq!(check(&laggards(3, 20), 2 * CROWDED_QUEUE_DELAY, &[0.6]), (8, None));
-        assert_eq!(check(&laggards(3, 20), Duration::ZERO, &[0.33]), (8, None));
-    }
-
-    #[test]
     fn an_uplink_with_room_is_probed_less_and_less_often() {
-        assert_eq!(check(&laggards(1, 20), 2 * CROWDED_QUEUE_DELAY, &[0.17]), (8, None));
-        assert_eq!(
-            check(&laggards(1, 20), 2 * CROWDED_QUEUE_DELAY, &[0.04, 3.0]),
-            (16, None),
-            "one peer has little room itself"
-        );
+        assert_eq!(check(&laggards(1, 20), QUEUE, &[0.17]), (8, None));
+        assert_eq!(check(&laggards(1, 20), QUEUE, &[0.04, 3.0]), (16, None), "one peer has little room itself");
     }
 
     #[test]

@@ -6,17 +6,18 @@ use banyan_gossip::PeerId;
 use banyan_tree::{Load, State, Tree};
 
 use super::{
-    estimate::{PROBE_RAISE_FACTOR, Source},
+    estimate::Source,
     gauge::Laggards,
     is_uplink_limited,
     prober::{Outcome, Purpose},
     shape,
-    train::GENTLE_QUEUE_MAX,
 };
 use crate::mesh::{Mesh, links::Link, message::Probed, sites::indicates_queue};
 
 /// Number of children that an uplink is assumed to carry while no upstream node has an estimate.
 const EXPECTED_CHILDREN: u64 = 8;
+/// A peer with a longer round-trip time is distant: a train that waits for its answers would measure that time.
+const DISTANT_RTT: Duration = Duration::from_millis(10);
 /// Safety factor on a probed rate.
 const SAFETY_FACTOR: f64 = 0.95;
 /// After a probe, its estimate is compared with the other nodes' estimates for this long.
@@ -66,7 +67,7 @@ impl Mesh {
         let slow_below = (self.uplink().unwrap_or(expected) / 2).max(busy_below);
         let is_slow =
             |peer: &PeerId| self.table().live(peer).and_then(|row| row.uplink).is_some_and(|rate| rate < slow_below);
-        let is_distant = |peer: &PeerId| self.least_rtt(peer).is_some_and(|rtt| rtt > GENTLE_QUEUE_MAX);
+        let is_distant = |peer: &PeerId| self.least_rtt(peer).is_some_and(|rtt| rtt > DISTANT_RTT);
         peers.sort_by_cached_key(|peer| {
             (self.seems_far(peer), is_slow(peer), is_distant(peer), family.contains(peer), *peer < self.me)
         });
@@ -74,12 +75,10 @@ impl Mesh {
             peers.retain(|peer| !is_slow(peer));
         }
         let rtt = peers.iter().filter_map(|peer| self.distance(peer)).min().unwrap_or_default();
-        let purpose = if rtt > GENTLE_QUEUE_MAX {
+        let purpose = if rtt > DISTANT_RTT {
             // Lanes of different lengths would stretch the time of the answers.
-            peers.retain(|peer| self.least_rtt(peer).is_some_and(|own| own < rtt + GENTLE_QUEUE_MAX));
+            peers.retain(|peer| self.least_rtt(peer).is_some_and(|own| own < rtt + DISTANT_RTT));
             Purpose::Distant(rtt)
-        } else if is_recheck && rtt < GENTLE_QUEUE_MAX / 2 {
-            Purpose::Recheck(expected)
         } else {
             Purpose::Capacity(expected)
         };
@@ -145,8 +144,6 @@ impl Mesh {
                 let total = ((rate + self.uplink.gauge.traffic_during_probe(rate)) as f64 * SAFETY_FACTOR) as u64;
                 // On a slow uplink, an unpaced track may leave so little bandwidth that the train times out.
                 let total = total.max(self.uplink.gauge.total_rate_if_unpaced(now));
-                // A failed probe makes no estimate.
-                let total = if total > 0 { total.max(self.presumed_rate()) } else { 0 };
                 let before = self.uplink();
                 let is_idle = self.uplink.is_probe_final && self.uplink.gauge.is_idle(now, rate);
                 self.update_estimate(now, total, if is_idle { Source::Idle } else { Source::Probed });
@@ -163,15 +160,6 @@ impl Mesh {
         }
     }
 
-    /// The rate that a probe cannot disprove. In a site of two nodes, both measure the slower of their links, and neither might
-    /// feed the other. So each presumes room for one child of each track, until its uplink has been full.
-    fn presumed_rate(&self) -> u64 {
-        let is_pair = self.table().site_members(&self.me).is_some_and(|members| members.len() == 2);
-        let has_been_full = self.uplink.capacity.estimate().is_some_and(|own| !own.source.is_probe());
-        let received: f64 = self.trees.values().map(|tree| tree.load().rate as f64).sum();
-        if is_pair && !has_been_full { (received * PROBE_RAISE_FACTOR) as u64 } else { 0 }
-    }
-
     /// Corrects a recently probed uplink estimate, using the other nodes' estimates. A probe is too imprecise for tracks
     /// of which only a few children fit.
     pub(super) fn compare_estimate(&mut self, now: Instant) {
@@ -179,19 +167,15 @@ impl Mesh {
         let Some(own) = estimate.filter(|own| own.source == Source::Probed && now < own.at + COMPARED_FOR) else {
             return;
         };
-        let rates = || self.trees.values().map(|tree| tree.load().rate);
-        let heaviest = rates().max().unwrap_or(0);
-        if own.rate / 4 < heaviest {
-            // If all probes have measured a little too low for a child, the uplinks above show what is possible.
-            let carries = |usual: &u64| Load { rate: heaviest, ..Load::default() }.fits_alone(*usual);
-            let inherited = || self.trees.values().filter_map(|tree| tree.load().uplink).max();
-            let usual = shape::usual_uplink(self.table().iter_live()).filter(carries).or_else(inherited);
-            self.uplink.capacity.adjust(shape::corrected(own.rate, usual, heaviest));
-        } else {
-            let median = || shape::uplink_quartile(self.table().iter_live(), 2);
-            let tempered = shape::tempered(own.rate, median, rates().fold(0, u64::saturating_add));
-            self.uplink.capacity.temper(tempered);
+        let heaviest = self.trees.values().map(|tree| tree.load().rate).max().unwrap_or(0);
+        if own.rate / 4 >= heaviest {
+            return;
         }
+        // If all probes have measured a little too low for a child, the uplinks above show what is possible.
+        let carries = |usual: &u64| Load { rate: heaviest, ..Load::default() }.fits_alone(*usual);
+        let inherited = || self.trees.values().filter_map(|tree| tree.load().uplink).max();
+        let usual = shape::usual_uplink(self.table().iter_live()).filter(carries).or_else(inherited);
+        self.uplink.capacity.adjust(shape::corrected(own.rate, usual, heaviest));
         self.row_changed |= self.uplink() != Some(own.rate);
     }
 }

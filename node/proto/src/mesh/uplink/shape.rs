@@ -1,37 +1,16 @@
 //! The shape that the origin gives the tree of a track that fills uplinks: a chain, [stripes](Stripes), or several children each.
 
 use banyan_gossip::{Role, Row, table::PeerTable};
-use banyan_tree::{LENDER_SLOTS, LENDERS_MAX, Load, SHARE, SHARE_ALONE, Stripes, Tree};
+use banyan_tree::{LENDER_SLOTS, LENDERS_MAX, Load, SHARE_ALONE, Stripes, Tree};
 
 /// The fraction `1 / REPAIR_DEPTH_PART` of the tree's depth limit is reserved for repairs.
 const REPAIR_DEPTH_PART: usize = 5;
-/// Three children, and room for the rate to vary. Where uplinks carry few children, a fourth saves no time: each child waits for
-/// the copies of its siblings.
-const ENOUGH_CHILDREN: f64 = 3.5;
 
 /// The upper quartile of the estimates in `rows`. Most errors make an uplink look narrower than it is.
 pub(super) fn usual_uplink<'a>(rows: impl Iterator<Item = &'a Row>) -> Option<u64> {
-    uplink_quartile(rows, 3)
-}
-
-/// The `nth` quartile of the estimates in `rows`; the second is the median.
-pub(super) fn uplink_quartile<'a>(rows: impl Iterator<Item = &'a Row>, nth: usize) -> Option<u64> {
     let mut uplinks: Vec<u64> = rows.filter_map(|row| row.uplink).collect();
     uplinks.sort_unstable();
-    uplinks.get(uplinks.len() * nth / 4).copied()
-}
-
-/// Lowers a `probed` estimate towards the mesh's `median`, as far as [`ENOUGH_CHILDREN`] of all tracks, together of `rate`, still
-/// fit. On a slow link a train is short, and can measure twice the link if processors are busy. One child too many makes
-/// a subtree lag for seconds.
-pub(super) fn tempered(probed: u64, median: impl FnOnce() -> Option<u64>, rate: u64) -> u64 {
-    let enough = (ENOUGH_CHILDREN * rate as f64 / SHARE) as u64;
-    let is_in_doubt = (enough..enough.saturating_mul(2)).contains(&probed);
-    let alike = is_in_doubt.then(median).flatten().filter(|median| *median >= probed / 2);
-    let lower = alike.map(|median| median.clamp(enough, probed));
-    // Each change of an estimate reaches the whole mesh.
-    let children = |uplink: u64| Load { rate, ..Load::default() }.fitting_into(uplink);
-    lower.filter(|lower| children(*lower) < children(probed)).unwrap_or(probed)
+    uplinks.get(uplinks.len() * 3 / 4).copied()
 }
 
 /// Chooses the uplink estimate for a track of `rate`: the node's `probed` estimate, or the mesh's `usual` one. A probe beside a
@@ -238,14 +217,6 @@ mod tests {
     #[test]
     fn a_measure_that_carries_one_child_is_not_lowered_to_those_of_others() {
         assert_eq!([47, 73].map(|usual| corrected(92, Some(usual), 60)), [92, 92]);
-    }
-
-    #[test]
-    fn a_probe_admits_a_fourth_child_only_if_most_nodes_measure_as_much_or_the_link_is_far_wider() {
-        let children =
-            |probed, median| Load { rate: 200, ..Load::default() }.fitting_into(tempered(probed, || median, 200));
-        assert_eq!([700, 1_000, 1_500, 1_900, 10_100].map(|probed| children(probed, Some(950))), [2, 3, 3, 3, 35]);
-        assert_eq!([None, Some(100), Some(1_500), Some(9_000)].map(|median| children(1_900, median)), [6, 6, 5, 6]);
     }
 
     #[test]

@@ -22,8 +22,6 @@ pub(super) const WANTED_FOR: Duration = Duration::from_secs(2);
 /// Initial and maximum time without lag, after which a node tries one more child than its estimate allows. A node without an
 /// estimate of its own waits only a tenth of this time.
 const EXTRA_CHILD_BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(960));
-/// Time that the rate of a new track takes to become known.
-const RATE_KNOWN_AFTER: Duration = Duration::from_secs(2);
 
 /// A track that needs less than this fraction of the uplink per child is not counted when the uplink is divided.
 const HEAVY_FRACTION: f64 = 0.01;
@@ -98,10 +96,8 @@ impl Demand {
 pub(super) struct Shares {
     /// Whether the next division sheds the children that do not fit.
     must_cut: bool,
-    /// Whether the estimate is the traffic of a full uplink. Any other estimate is only a lower bound.
+    /// Whether the estimate is the traffic of a full uplink. Any other estimate is rough, or only a lower bound.
     is_exact: bool,
-    /// The time of the last cut (shedding of children), and the sum of the tracks' rates at that time.
-    cut: Option<(Instant, u64)>,
     /// Number of children allowed beyond the estimate, as an experiment after peers were refused.
     extra_children: u16,
     /// When `extra_children` last grew.
@@ -114,15 +110,10 @@ impl Shares {
         Self {
             must_cut: false,
             is_exact: false,
-            cut: None,
             extra_children: 0,
             extra_child_at: now,
             extra_child_backoff: Backoff::new(EXTRA_CHILD_BACKOFF),
         }
-    }
-
-    pub(super) const fn request_cut(&mut self) {
-        self.must_cut = true;
     }
 
     /// Handles a full uplink: stops allowing extra children, backs off, and requests that surplus children be shed.
@@ -160,20 +151,14 @@ impl Shares {
             };
             self.extra_child_at = now;
         }
-        // Shed again if the rate has risen soon after the last shedding: the first measured rate of a new track may be too low.
-        let rate: u64 = uses.iter().map(|of| of.rate).fold(0, u64::saturating_add);
-        let repeated =
-            self.cut.filter(|(at, before)| now < *at + RATE_KNOWN_AFTER && rate / 51 > before / 50).map(|(at, _)| at);
-        let cut_at = std::mem::take(&mut self.must_cut).then_some(now).or(repeated);
-        self.cut = cut_at.map(|at| (at, rate)).or(self.cut);
         // A risen rate may leave more children than fit. They can stay while all keep up, but have no room to catch up.
-        let lacks_headroom = lagged_at == now && estimate.is_some() && self.extra_children == 0;
-        let is_cut = cut_at.is_some() || lacks_headroom;
+        let lacks_headroom = lagged_at == now && self.is_exact && self.extra_children == 0;
+        let is_cut = std::mem::take(&mut self.must_cut) || lacks_headroom;
         (self.fitting(uses, estimate, is_cut), is_cut)
     }
 
     /// The child limit of each track. A limit is below the current number of children only if `is_cut` asks for shedding, or if
-    /// another track needs its share of the uplink.
+    /// the children need more than the whole uplink.
     pub(super) fn fitting(&self, uses: &[Use], estimate: Option<u64>, is_cut: bool) -> Vec<u16> {
         let inherited = uses.iter().filter_map(|of| of.inherited).min();
         let Some(carries) = estimate.or(inherited).map(|carries| carries as f64) else {
@@ -186,7 +171,7 @@ impl Shares {
         let room_of_firsts = SHARE_ALONE * carries * if !self.is_exact && each_fits { PROBE_RAISE_FACTOR } else { 1.0 };
         let mut uses = uses.to_vec();
         let fed = Demand::of(uses.iter().filter(|of| of.staying > 0), carries);
-        let is_overbooked = (fed.heavy > 1 || unpaced > 0.0) && fed.total_rate > room * SHARE_ALONE / SHARE;
+        let is_overbooked = fed.total_rate > room * SHARE_ALONE / SHARE;
         if is_cut || is_overbooked && estimate.is_some() && self.extra_children == 0 {
             cut(&mut uses, carries, room, room_of_firsts);
         }

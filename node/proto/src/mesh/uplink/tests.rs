@@ -19,6 +19,7 @@ struct Star {
     /// The number of children, from the first on, that are in another site.
     far: u8,
     deferred: Option<PeerId>,
+    silent: Option<PeerId>,
     room: Room,
     prior: Prior,
     /// Whether each child also gets a light track, which never lags.
@@ -34,6 +35,7 @@ impl Star {
             behind: vec![0.0; children],
             far: 0,
             deferred: None,
+            silent: None,
             room: Room::Unknown,
             prior,
             has_light_track: false,
@@ -63,13 +65,14 @@ impl Star {
             let flows = carried.flows.iter().map(|flow| Flow { bytes: 0, behind: Duration::ZERO, ..*flow }).collect();
             let light = self.has_light_track.then(|| Carried { track: track("log"), arrived: 0, flows, ..carried });
             let traffic = Traffic { tracks: [carried].into_iter().chain(light).collect(), packages: 0 };
+            let heard = |child: &PeerId| if self.silent == Some(*child) { begun } else { self.now };
             let standing = |_: &TrackName, child: &PeerId| match *child {
                 child if child < peer(self.far) => Standing::Far,
                 child if self.deferred == Some(child) => Standing::Deferred,
                 _ => Standing::Near,
             };
-            self.gauge.note(self.now, &traffic, |_| Some(need * MBIT), standing);
-            match self.gauge.judge(self.now, &self.prior, self.room) {
+            self.gauge.note(self.now, &traffic, |_| Some(need * MBIT), standing, heard);
+            match self.gauge.judge(self.now, self.prior, self.room) {
                 Verdict::Clear => {}
                 verdict => return Some((verdict, self.now - begun)),
             }
@@ -104,13 +107,9 @@ fn a_child_that_waits_for_a_slow_sibling_is_no_sign_of_a_full_uplink() {
 }
 
 #[test]
-fn wider_links_of_the_children_do_not_overbook_a_full_uplink() {
-    for theirs in 50..100 {
-        let prior = Prior { of_children: Some(theirs * MBIT), ..Prior::default() };
-        let verdict = Star { prior, ..Star::new(13) }.run(5, 10, 50, &[]);
-        let Some((Verdict::Full(rate), _)) = verdict else { panic!("{verdict:?}") };
-        assert!(fitting(&[uses(10, 13)], Some(rate / MBIT), true)[0] < 5, "{theirs}: {rate}");
-    }
+fn a_child_that_takes_nothing_and_says_nothing_is_no_evidence() {
+    let slow = |silent, path| Star { silent, room: Room::Found(true), ..Star::new(2) }.slow(10, 100, &[path]).len();
+    assert_eq!([slow(Some(peer(0)), 0), slow(None, 0), slow(Some(peer(0)), 5)], [0, 1, 1]);
 }
 
 #[test]
@@ -148,10 +147,17 @@ fn a_burst_into_empty_buffers_does_not_raise_the_estimate() {
     assert_eq!(star.run(2, uplink / 2, uplink, &[]), None);
     // Each of the two connections takes 128 KiB on top of what the uplink sends.
     star.now += SAMPLE_EVERY;
+    let now = star.now;
     let bytes = uplink * MBIT / 20 + 128 * 1024;
     let flows = (0..2).map(|child| Flow { child: peer(child), bytes, behind: Duration::ZERO, reach: None }).collect();
     let carried = Carried { track: track("cam"), arrived: bytes, held: Duration::ZERO, flows, lent: 0 };
-    star.gauge.note(star.now, &Traffic { tracks: vec![carried], packages: 0 }, |_| Some(0), |_, _| Standing::Near);
+    star.gauge.note(
+        star.now,
+        &Traffic { tracks: vec![carried], packages: 0 },
+        |_| Some(0),
+        |_, _| Standing::Near,
+        |_| now,
+    );
     let mut capacity = saturated(star.now, uplink, uplink);
     assert!(!capacity.update(star.now, star.gauge.carried(star.now), Source::Carried));
 }
@@ -193,15 +199,6 @@ fn far_children_that_lag_together_show_a_narrow_link_and_no_full_uplink() {
     assert!(matches!(Star::new(11).run(5, 15, 1_000, &trunk), Some((Verdict::Full(_), _))), "without sites");
     let mut star = Star { far: 6, room: Room::Found(true), ..Star::new(11) };
     assert_eq!(star.slow(15, 1_000, &trunk), (0..6).map(|child| (peer(child), true)).collect::<Vec<_>>());
-}
-
-#[test]
-fn a_low_measurement_waits_while_gossip_may_fill_the_uplink() {
-    let after = |nodes| {
-        let prior = Prior { inherited: Some(50 * MBIT), needs: 30 * MBIT, nodes, ..Prior::default() };
-        Star { prior, ..Star::new(3) }.run(9, 10, 22, &[]).expect("it is full").1
-    };
-    assert!(after(200) > after(10) + Duration::from_secs(1));
 }
 
 #[test]
@@ -394,8 +391,39 @@ fn one_more_child_is_tried_when_a_peer_needs_a_place_and_less_often_after_failur
 fn children_that_no_longer_fit_stay_until_one_lags() {
     let start = Instant::now();
     let (mut shares, now) = (Shares::new(start), start + Duration::from_secs(60));
-    let mut fit = |lagged_at| shares.divide(now, &[uses(30, 3)], Some(100 * MBIT), lagged_at).0[0];
-    assert_eq!([fit(start), fit(now)], [3, 2]);
+    let fit =
+        |shares: &mut Shares, mbit, lagged_at| shares.divide(now, &[uses(mbit, 3)], Some(100 * MBIT), lagged_at).0[0];
+    assert_eq!(
+        [30, 35].map(|mbit| fit(&mut shares, mbit, now)),
+        [3, 2],
+        "a probe sheds only what exceeds the whole uplink"
+    );
+    shares.on_full();
+    assert_eq!([(20, now), (30, start), (30, now)].map(|(mbit, at)| fit(&mut shares, mbit, at)), [3, 3, 2]);
+}
+
+#[test]
+fn without_an_estimate_only_the_card_and_past_traffic_admit_more_children() {
+    let now = Instant::now();
+    let mut uplink = Uplink::new(now);
+    let proven = |uplink: &Uplink| [0, 10].map(|mbit| uplink.proven_children(&[uses(mbit, 0)])[0]);
+    assert_eq!(proven(&uplink), [2, 2]);
+    uplink.capacity.update(now, 60 * MBIT, Source::Carried);
+    assert_eq!(proven(&uplink), [2, 4]);
+    uplink.widening.card.speed = Some(105 * MBIT);
+    assert_eq!(proven(&uplink), [2, 7]);
+    uplink.capacity.update(now, 30 * MBIT, Source::Saturated);
+    assert_eq!(proven(&uplink), [2, u16::MAX], "the estimate limits the children");
+}
+
+#[test]
+fn a_configured_uplink_is_neither_probed_nor_replaced() {
+    let (mut capacity, now) = (Capacity::default(), Instant::now());
+    assert!(capacity.update(now, 20 * MBIT, Source::Configured));
+    for source in [Source::Saturated, Source::Carried, Source::Probed, Source::Idle] {
+        assert!(![5, 500].iter().any(|mbit| capacity.update(now, mbit * MBIT, source)), "{source:?}");
+    }
+    assert!(capacity.is_confirmed() && probes(&mut capacity, now, 600, Some(1_000), 5).is_empty());
 }
 
 #[test]
@@ -407,6 +435,49 @@ fn the_bonus_of_a_node_without_an_estimate_does_not_overflow() {
 }
 
 // --- Paces -----------------------------------------------------------------------------------
+
+/// The rates after each sample, if `arrived` gives the bytes of each; `None` skips a sample.
+fn rates(samples: u32, mut arrived: impl FnMut(u32) -> Option<u64>) -> Vec<Option<u64>> {
+    let (start, mut pace) = (Instant::now(), Pace::default());
+    let mut since = start;
+    let rate = |sample| {
+        let now = start + SAMPLE_EVERY * (sample + 1);
+        if let Some(arrived) = arrived(sample) {
+            let carried = Carried { track: track("cam"), arrived, held: Duration::ZERO, flows: Vec::new(), lent: 0 };
+            pace.note(now, std::mem::replace(&mut since, now), &carried);
+        }
+        pace.rate()
+    };
+    (0..samples).map(rate).collect()
+}
+
+#[test]
+fn catching_up_after_a_pause_is_no_rise_of_the_rate() {
+    for seed in 0..200 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let (first, length, is_node_paused) = (rng.u32(20..150), rng.u32(1..=20), rng.bool());
+        let arrived = |sample: u32| match sample.checked_sub(first) {
+            Some(nth) if nth < length => (!is_node_paused).then_some(0),
+            Some(nth) if nth == length => Some(10_000 * u64::from(length + 1)),
+            _ => Some(10_000),
+        };
+        let highest = rates(300, arrived)[10..].iter().flatten().max().copied().unwrap_or(0);
+        assert!((100_000..=125_000).contains(&highest), "seed {seed}: {highest}");
+    }
+}
+
+#[test]
+fn a_rise_that_lasts_is_followed_within_three_seconds() {
+    let rates = rates(140, |sample| Some(if sample < 110 { 10_000 } else { 50_000 }));
+    assert_eq!([rates[109], rates[139]].map(|rate| rate.map(|rate| (rate + 5_000) / 10_000)), [Some(10), Some(50)]);
+}
+
+#[test]
+fn a_few_bytes_prove_a_new_track_light_and_many_prove_nothing_yet() {
+    assert_eq!(rates(2, |sample| Some(u64::from(sample) * 80)), [Some(0), Some(80)]);
+    let heavy = rates(6, |_| Some(16_384));
+    assert!(heavy[..4].iter().all(Option::is_none) && heavy[5] > Some(LIGHT_BYTES_PER_S), "{heavy:?}");
+}
 
 #[test]
 fn a_chain_stays_while_the_star_would_not_carry_the_rate() {

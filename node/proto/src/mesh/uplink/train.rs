@@ -14,12 +14,10 @@ use crate::mesh::{
 
 /// Bytes of one probe of a train with a single lane.
 const PROBE_BYTES: u32 = 32 * 1024;
-/// Bytes of one probe of a [gentle](Train::gentle) train.
-const GENTLE_PROBE_BYTES: u32 = 8 * 1024;
+/// Bytes of one probe of a [distant](Train::distant) train.
+const DISTANT_PROBE_BYTES: u32 = 8 * 1024;
 /// Number of probes in a [spread](Train::spread) train.
 const SPREAD_PROBES: u32 = 32;
-/// The longest queueing delay that a gentle train may build up.
-pub(super) const GENTLE_QUEUE_MAX: Duration = Duration::from_millis(10);
 /// Bytes at the start of a train that are not timed. They only fill the buffers.
 const UNTIMED_BYTES: u32 = 2 * PROBE_BYTES;
 /// Least number of probes sent at the start. Beyond twice [`UNTIMED_BYTES`], only responses within [`GROWTH_TIME`] allow more probes,
@@ -56,8 +54,6 @@ pub(super) struct Train {
     nonce: u64,
     sent: Instant,
     probe_bytes: u32,
-    /// The train adds probes to its queue only while the queueing delay is below this.
-    queue_max: Duration,
     /// The number of probes in the whole train.
     pieces: u32,
     /// Time of the answer to the last untimed probe.
@@ -82,20 +78,11 @@ impl Train {
         Self::of(now, peers, expected, (INITIAL_PROBES.max(UNTIMED_BYTES / probe_bytes), probe_bytes), rng)
     }
 
-    /// A spread train of small probes, which keep the queue short. Tracks on the path are hardly delayed. Behind a queue of
-    /// other traffic, such a train measures too little.
-    pub(super) fn gentle(now: Instant, peers: &[PeerId], expected: u64, rng: &mut fastrand::Rng) -> Self {
-        Self {
-            queue_max: GENTLE_QUEUE_MAX,
-            ..Self::of(now, peers, expected, (INITIAL_PROBES, GENTLE_PROBE_BYTES), rng)
-        }
-    }
-
     /// A spread train to peers that are `rtt` away. All probes leave at once, or the rate would be one window for each round
     /// trip. No answer can shorten such a train, so it has the length for a slow path.
     pub(super) fn distant(now: Instant, peers: &[PeerId], rtt: Duration, rng: &mut fastrand::Rng) -> Self {
-        let pieces = 2 * UNTIMED_BYTES / GENTLE_PROBE_BYTES;
-        Self { pieces, ..Self::of(now + rtt, peers, 0, (pieces, GENTLE_PROBE_BYTES), rng) }
+        let pieces = 2 * UNTIMED_BYTES / DISTANT_PROBE_BYTES;
+        Self { pieces, ..Self::of(now + rtt, peers, 0, (pieces, DISTANT_PROBE_BYTES), rng) }
     }
 
     fn of(
@@ -112,7 +99,6 @@ impl Train {
             nonce: TRAIN_NONCE_BIT | (u64::from(rng.u32(..)) << 16),
             sent: now,
             probe_bytes,
-            queue_max: Duration::MAX,
             pieces: train_bytes(expected) / probe_bytes,
             timing_start: None,
             last: now,
@@ -154,8 +140,7 @@ impl Train {
         // Probes that wait in other lanes may never be answered in time.
         let certain = answered + lane.allowed - lane.answered;
         if now < self.sent + GROWTH_TIME || certain < 2 * untimed {
-            let queue = now.saturating_duration_since(self.last) * (allowed - answered + 2);
-            let grows = queue < self.queue_max && now < self.sent + GROWTH_TIME;
+            let grows = now < self.sent + GROWTH_TIME;
             lane.allowed += self.pieces.saturating_sub(allowed).min(1 + u32::from(grows));
         }
         self.last = now;
@@ -179,14 +164,6 @@ impl Train {
 
     pub(super) fn is_over(&self, now: Instant) -> bool {
         self.answered() == self.allowed() || now >= self.deadline()
-    }
-
-    /// The time that the first probes spent in queues: their delay beyond what their bytes explain.
-    pub(super) fn queued(&self) -> Duration {
-        let sending = Duration::from_secs_f64(f64::from(UNTIMED_BYTES) / self.rate().max(1) as f64);
-        self.timing_start.map_or(UNANSWERED_TIMEOUT, |timing_start| {
-            timing_start.saturating_duration_since(self.sent).saturating_sub(sending)
-        })
     }
 
     /// Bytes a second that reached the peers. Responses may arrive in a burst, so the whole train's duration caps the rate.
@@ -218,9 +195,8 @@ mod tests {
     /// The result of a train.
     struct Run {
         mbit: f64,
-        /// The KiB that each peer was sent, and the most KiB that were on their way at once.
+        /// The KiB that each peer was sent.
         sent: Vec<u32>,
-        queued: u32,
     }
 
     /// Runs a train through an uplink and then a path for each lane, with these Mbit/s. `heard` maps the arrival of a probe
@@ -228,7 +204,7 @@ mod tests {
     fn run(start: Instant, mut train: Train, uplink: f64, paths: &[f64], heard: impl Fn(Duration) -> Duration) -> Run {
         let bytes = train.probe_bytes;
         let time = |mbit: f64| Duration::from_secs_f64(f64::from(bytes) / mbit / MBIT);
-        let (mut now, mut uplink_free, mut queued) = (Duration::ZERO, Duration::ZERO, 0);
+        let (mut now, mut uplink_free) = (Duration::ZERO, Duration::ZERO);
         let (mut paths_free, mut answers) = (vec![now; paths.len()], BTreeMap::new());
         loop {
             for (to, probe) in train.take_probes() {
@@ -242,11 +218,10 @@ mod tests {
                 let answer = Probed { nonce, unix_ms, version: String::new(), reached: Vec::new() };
                 answers.insert((heard(paths_free[lane]), to, nonce), answer);
             }
-            queued = queued.max(answers.len() as u32 * bytes / 1024);
             let Some(((at, from, _), answer)) = answers.pop_first().filter(|((at, ..), _)| !train.is_over(start + *at))
             else {
                 let sent = train.lanes.iter().map(|lane| lane.issued * bytes / 1024).collect();
-                return Run { mbit: train.rate() as f64 / MBIT, sent, queued };
+                return Run { mbit: train.rate() as f64 / MBIT, sent };
             };
             now = at;
             train.on_answer(start + now, peer(99), &answer);
@@ -272,21 +247,14 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_path_gets_a_short_train_and_a_gentle_train_keeps_its_queue_short() {
-        let sent = |mbit: f64, is_gentle: bool| {
+    fn a_slow_path_gets_a_short_train() {
+        let sent = |mbit: f64| {
             let (start, rng) = &mut begin();
-            let train = if is_gentle {
-                Train::gentle(*start, &[peer(0)], FAST, rng)
-            } else {
-                Train::new(*start, peer(0), FAST, rng)
-            };
-            let found = run(*start, train, mbit, &[mbit], |came| came);
+            let found = run(*start, Train::new(*start, peer(0), FAST, rng), mbit, &[mbit], |came| came);
             assert!((found.mbit / mbit - 1.0).abs() < 0.05, "{mbit}: {}", found.mbit);
-            [found.sent[0], found.queued]
+            found.sent[0]
         };
-        assert_eq!([sent(100.0, false)[0], sent(1.0, false)[0]], [832, 128]);
-        assert_eq!([sent(100.0, true)[0], sent(1.0, true)[0]], [832, 128]);
-        assert!(sent(20.0, false)[1] > 256 && sent(20.0, true)[1] == 32);
+        assert_eq!([100.0, 1.0].map(sent), [832, 128]);
     }
 
     #[test]

@@ -6,10 +6,13 @@ use banyan_gossip::TrackName;
 use banyan_tree::Tree;
 
 use super::{Core, LocalTrack};
-use crate::mesh::{
-    self,
-    unstable::behind_if_blocked,
-    uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
+use crate::{
+    mesh::{
+        self,
+        unstable::behind_if_blocked,
+        uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
+    },
+    relay::Track,
 };
 
 /// A light track is omitted from the samples once it has been idle for this long.
@@ -24,9 +27,21 @@ impl Core {
             |local: &LocalTrack| local.rest.is_none() && local.sent.values().any(|sent| sent.blocked.is_running());
         let interval =
             if all_slow && !self.tracks.values().any(is_blocked) { SLOW_SAMPLE_INTERVAL } else { SAMPLE_EVERY };
-        if now.saturating_duration_since(self.traffic_sampled) < interval {
-            return;
+        if now.saturating_duration_since(self.traffic_sampled) >= interval {
+            self.sample_now(now);
         }
+    }
+
+    /// Before a peer's request for `track` is judged: samples the objects that the mesh has not been told of.
+    pub(in crate::net::core) fn weigh(&mut self, track: &TrackName) {
+        let Some(local) = self.tracks.get_mut(track).filter(|_| self.mesh.weighs_before_join(track)) else { return };
+        if local.published.as_ref().is_some_and(|line| weight(&line.lock()) != local.sampled.1) {
+            local.rest = None;
+            self.sample_now(Instant::now());
+        }
+    }
+
+    fn sample_now(&mut self, now: Instant) {
         let period = now.saturating_duration_since(std::mem::replace(&mut self.traffic_sampled, now));
         let mesh = &self.mesh;
         let busy =
@@ -48,6 +63,11 @@ impl Core {
     }
 }
 
+/// The bytes of a track so far. A header that still waits for its first picture says nothing about the rate.
+fn weight(track: &Track) -> u64 {
+    if track.marks().awaits_first_start() { 0 } else { track.counters().bytes }
+}
+
 impl LocalTrack {
     /// Whether any child is on another machine.
     pub(super) fn has_remote_child(&self) -> bool {
@@ -62,7 +82,7 @@ impl LocalTrack {
             let mut state = line.lock();
             state.set_way(self.has_remote_child(), tree.map_or(0, Tree::delay_levels));
             state.set_hurried(tree.is_some_and(|tree| tree.load().takes_all()));
-            self.sampled = (line.epoch, state.counters().bytes, line.held.total(now));
+            self.sampled = (line.epoch, weight(&state), line.held.total(now));
             (arrived, held) = (self.sampled.1.saturating_sub(before), self.sampled.2.saturating_sub(waited_before));
             if state.waits_for_orphans() {
                 held = Duration::ZERO;
