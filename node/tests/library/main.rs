@@ -1,6 +1,7 @@
 //! Libraries of several nodes on real sockets and disks.
 
 mod as_they_are;
+mod copies;
 mod faults;
 mod fetching;
 mod folders;

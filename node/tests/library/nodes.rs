@@ -1,6 +1,7 @@
 //! Nodes with libraries, and packages for them.
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
     time::Duration,
@@ -157,6 +158,28 @@ pub(crate) fn same(a: &Path, b: &Path) -> bool {
     ["large.bin", "data/small", "data/empty", "version.ini"]
         .iter()
         .all(|file| fs::read(a.join(file)).ok().is_some_and(|bytes| Some(bytes) == fs::read(b.join(file)).ok()))
+}
+
+/// The content of every file below `dir`, by its path from there.
+pub(crate) fn tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for entry in fs::read_dir(dir).expect("lists").map(|entry| entry.expect("lists")) {
+        let name = PathBuf::from(entry.file_name());
+        if entry.path().is_dir() {
+            files.extend(tree(&entry.path()).into_iter().map(|(path, bytes)| (name.join(path), bytes)));
+        } else {
+            files.insert(name, fs::read(entry.path()).expect("reads"));
+        }
+    }
+    files
+}
+
+/// Copies the files of a folder, with the hidden ones.
+pub(crate) fn copy_tree(from: &Path, to: &Path) {
+    for (path, bytes) in tree(from) {
+        fs::create_dir_all(to.join(&path).parent().expect("is in a folder")).expect("makes folders");
+        fs::write(to.join(path), bytes).expect("writes");
+    }
 }
 
 pub(crate) fn folders<const N: usize>() -> [tempfile::TempDir; N] {

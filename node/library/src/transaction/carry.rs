@@ -9,6 +9,7 @@ use std::{
 };
 
 use super::{
+    home::HOME,
     inventory::{self, INVENTORY, Written},
     layout::{INSTALLED_DIR, INSTALLED_MARKER, PACKAGE_MARKER},
     receipt::RECEIPT,
@@ -25,7 +26,7 @@ const NAME_BYTES_MAX: usize = 240;
 /// Name of the file that is created and moved to test whether a folder can be changed.
 const PROBE: &str = ".banyan-probe";
 /// The names of the library's metadata files at the top of a package or of `local/`.
-const RECORDS: [&str; 5] = [INVENTORY, INSTALLED_MARKER, PACKAGE_MARKER, RECEIPT, KEPT_MANIFEST];
+const RECORDS: [&str; 6] = [HOME, INVENTORY, INSTALLED_MARKER, PACKAGE_MARKER, RECEIPT, KEPT_MANIFEST];
 
 /// Decides which files modified by the user keep their names. The other modified files get the suffix `.old`. The rule
 /// applies only to files that are the same in the old and the new package.

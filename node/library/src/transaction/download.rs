@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use super::{
-    Area, Cancel, Claim, Depth, Intent, Library, PACKAGE_MARKER, Receipt, Report, TransactionError, Work,
+    Area, Cancel, Claim, Depth, Intent, Library, PACKAGE_MARKER, Receipt, Report, TransactionError, Work, home,
     intent::Target, inventory, layout, receipt::RECEIPT,
 };
 use crate::{
@@ -320,6 +320,7 @@ impl<S: Store> Download<S> {
         let marker = path_of(&new, PACKAGE_MARKER);
         remove_tree(store, &marker)?;
         write_new(store, &marker, layout::marker(library.id, package).as_bytes())?;
+        home::write(store, &new, &name)?;
         let kept = path_of(&new, KEPT_MANIFEST);
         remove_tree(store, &kept)?;
         if !self.keeps_modes {
@@ -345,7 +346,7 @@ impl<S: Store> Download<S> {
         let mut remarks = Vec::new();
         if let Some(unpacker) = install {
             let source = StoreSource::of_manifest(store, &new, &self.manifest);
-            remarks = library.unpack_into(&source, &local, package, unpacker, cancel).inspect_err(|_| {
+            remarks = library.unpack_into(&source, &local, (&name, package), unpacker, cancel).inspect_err(|_| {
                 // Free the disk space. If this fails, the next attempt removes the folder.
                 let _ = remove_tree(store, &local);
             })?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     Area, Cancel, Claim, Depth, Intent, Library, Listing, PACKAGE_MARKER, Recovery, Report, TransactionError, Work,
-    carry,
+    carry, home,
     intent::Target,
     inventory::{self, Written},
     layout,
@@ -53,7 +53,7 @@ impl<S: Store> Library<S> {
         let old = self.installed_or_foreign(name)?;
         let mut remarks = Vec::new();
         let report = claim.run(&Intent { target: Target::Installed, old, new: Some(package) }, |work| {
-            remarks = self.unpack_into(&self.source(name)?, &work.fresh(), package, unpacker, cancel)?;
+            remarks = self.unpack_into(&self.source(name)?, &work.fresh(), (name, package), unpacker, cancel)?;
             self.check_installed(name, unpacker, cancel)
         })?;
         Ok(Report { remarks, ..report })
@@ -186,12 +186,13 @@ impl<S: Store> Library<S> {
         owned.map(Some).ok_or_else(|| TransactionError::NotOwned(dir.to_owned()))
     }
 
-    /// Unpacks into a new folder and syncs all of it except the folder's own name. Returns the unpacker's remarks.
+    /// Unpacks the package of the folder `name` into a new folder, and syncs all of that except its own name. Returns
+    /// the unpacker's remarks.
     pub(super) fn unpack_into(
         &self,
         from: &StoreSource<'_, S>,
         into: &str,
-        package: PackageId,
+        (name, package): (&str, PackageId),
         (unpacker, limits): (&dyn Unpacker, Limits),
         cancel: &Cancel,
     ) -> Result<Vec<String>, TransactionError> {
@@ -201,6 +202,7 @@ impl<S: Store> Library<S> {
         inventory::create(&self.store, into, files)?;
         let marker = layout::marker(self.id, package);
         write_new(&self.store, &path_of(into, layout::INSTALLED_MARKER), marker.as_bytes())?;
+        home::write(&self.store, into, name)?;
         sync_tree(&self.store, into)?;
         Ok(remarks)
     }

@@ -5,11 +5,13 @@
 //!   NAME/                        a package, complete if it has the sentinel
 //!     version.ini                the sentinel
 //!     .banyan-package            marker: fetched by this library, which may replace and remove it
+//!     .banyan-home               NAME: under another name the folder is the user's
 //!     .banyan-receipt            what was fetched, and who made it
 //!     .banyan-unpacked           inventory of the fetched files: all else in the folder is the user's
 //!     .banyan-manifest           its manifest, if the disk does not keep modes
 //!     local/                     what was unpacked; its being there says: installed
 //!       .banyan-installed        marker: unpacked by this library
+//!       .banyan-home             NAME, as above
 //!       .banyan-unpacked         inventory of the unpacked files: all else in `local/` is the user's
 //!   .banyan/                     belongs to the library, proven by
 //!     owner                      its number, which all markers repeat
@@ -36,11 +38,12 @@
 //! it there, and [`Library::installed_place`] finds the installed files. So during an update the old version stays
 //! usable until the new one is in place and durable.
 //!
-//! Nothing without a marker of this library is ever replaced or removed. In the work folders, only the names listed
-//! above are ever removed.
+//! Nothing without a marker of this library is ever replaced or removed, nor is a folder that was copied or renamed. In
+//! the work folders, only the names listed above are ever removed.
 
 mod carry;
 mod download;
+mod home;
 mod install;
 mod intent;
 mod inventory;
@@ -65,6 +68,7 @@ pub use layout::{INSTALLED_DIR, LibraryId, OWN_DIR};
 pub use recovery::{Recovered, Recovery};
 #[doc(hidden)]
 pub use {
+    home::Whereabouts,
     inventory::{Audit, Depth, modified_ns},
     layout::{INSTALLED_MARKER, OWNER, PACKAGE_MARKER},
     receipt::Receipt,
@@ -294,8 +298,10 @@ impl<S: Store> Library<S> {
         self.marker(&layout::local(name), layout::INSTALLED_MARKER)
     }
 
+    /// The package named by this library's `marker` in `dir`. `None` also if the folder was copied or renamed.
     fn marker(&self, dir: &str, marker: &str) -> Result<Option<PackageId>, TransactionError> {
-        Ok(layout::read_marker(&self.store, self.id, dir, marker)?)
+        let Some(package) = layout::read_marker(&self.store, self.id, dir, marker)? else { return Ok(None) };
+        Ok((home::whereabouts(&self.store, dir)? != Whereabouts::Moved).then_some(package))
     }
 
     fn is_complete(&self, dir: &str) -> Result<bool, StoreError> {

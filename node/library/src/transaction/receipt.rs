@@ -9,6 +9,7 @@ use serde_bytes::ByteBuf;
 
 use super::{
     Library, LibraryId, TransactionError,
+    home::HOME,
     inventory::{self, INVENTORY, Written},
     layout::{self, PACKAGE_MARKER},
 };
@@ -124,7 +125,7 @@ impl<S: Store> Library<S> {
     #[doc(hidden)]
     pub fn disown(self: &Arc<Self>, name: &str) -> Result<(), TransactionError> {
         let _claim = self.claim(name, "a change of owner")?;
-        for record in [PACKAGE_MARKER, RECEIPT, INVENTORY] {
+        for record in [PACKAGE_MARKER, HOME, RECEIPT, INVENTORY] {
             remove_tree(&self.store, &path_of(name, record))?;
             self.store.sync_dir(name)?;
         }

@@ -49,9 +49,9 @@ impl Shared {
 
     pub(super) fn package(&self, state: &State, selector: &Selector) -> Result<PackageView, LibraryError> {
         let Found { name, version } = find(state, selector, |_| true)?;
-        let here = state.roots().find_map(|root| Some((root, root.folder_of(version.package)?)));
-        let made_here = here.as_ref().is_some_and(|(_, (_, local))| !local.fetched);
-        let path = here.map(|(root, (folder, _))| root.path.join(folder).display().to_string());
+        let here = state.find_local(version.package);
+        let made_here = here.as_ref().is_some_and(|(_, _, local)| !local.fetched);
+        let path = here.map(|(root, folder, _)| root.path.join(folder).display().to_string());
         Ok(PackageView { name, version: version_view(state, &version), path, made_here })
     }
 
@@ -127,12 +127,7 @@ impl Shared {
 
     /// Finds a local package, intact or damaged. Returns its root, its folder and its state.
     pub(super) fn find_local(&self, package: PackageId) -> Result<(Arc<Root>, String, Local), LibraryError> {
-        let state = lock(&self.state);
-        let found = state.roots().find_map(|root| {
-            let (folder, local) = root.folder_of(package)?;
-            Some((Arc::clone(root), folder, local))
-        });
-        found.ok_or_else(|| LibraryError::NotFound(format!("{package} is not here")))
+        lock(&self.state).find_local(package).ok_or_else(|| LibraryError::NotFound(format!("{package} is not here")))
     }
 
     /// Turns `path`, a folder directly within a shared folder, into a package.
@@ -160,6 +155,17 @@ impl Shared {
         // After the timeout, the scan continues in the background.
         let _ = timeout(MAKE_TIMEOUT, read).await;
         Ok(())
+    }
+}
+
+impl State {
+    /// The root, the folder and the state of a local package. Of several folders that hold it, the original.
+    fn find_local(&self, package: PackageId) -> Option<(Arc<Root>, String, Local)> {
+        let found = self.roots().filter_map(|root| {
+            let (folder, local) = root.folder_of(package)?;
+            Some((Arc::clone(root), folder, local))
+        });
+        found.min_by_key(|(_, folder, local)| local.rank(folder))
     }
 }
 

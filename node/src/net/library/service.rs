@@ -73,7 +73,11 @@ impl Shared {
                     damaged.insert(entry.package, entry);
                     continue;
                 };
-                if found.get(&entry.package).is_none_or(|(known, _)| known.holding < entry.holding) {
+                let is_first = found.get(&entry.package).is_none_or(|(_, known)| match known {
+                    Held::Complete { folder: other, local: known, .. } => local.rank(folder) < known.rank(other),
+                    Held::Partial(_) => true,
+                });
+                if is_first {
                     let (root, folder, local) = (Arc::clone(root), folder.clone(), local.clone());
                     found.insert(entry.package, (entry, Held::Complete { root, folder, manifest, local }));
                 }

@@ -259,3 +259,20 @@ fn no_byte_of_a_user_is_lost_whatever_happens() {
         }
     }
 }
+
+#[test]
+fn renamed_folder_and_its_installation_are_the_users() {
+    let origin = version(1, &[("run", "one")]);
+    let disk = with_package(&origin, true);
+    let library = open(&disk);
+    disk.rename("p", "P").expect("renames");
+    let before = disk.image();
+    let install = library.install("P", origin.id(), &Archives::COPY, Limits::default(), &Cancel::default());
+    let download = library.download("P", Arc::clone(&origin.manifest)).map(drop);
+    for outcome in [library.remove("P"), library.uninstall("P"), install, download] {
+        assert!(matches!(outcome, Err(TransactionError::NotOwned(_))), "{outcome:?}");
+    }
+    assert_eq!(disk.image(), before);
+    disk.rename("P", "p").expect("renames");
+    library.remove("p").expect("it is the library's again");
+}

@@ -96,7 +96,10 @@ impl Root {
             }
         };
         let mut folders = (1..).map(|number| if number == 1 { plain.clone() } else { format!("{plain} ({number})") });
-        folders.find(|folder| title_in(folder).is_none_or(|title| title == name)).expect("there is always another one")
+        let suits = |folder: &String| {
+            !self.is_users_copy(folder).unwrap_or(false) && title_in(folder).is_none_or(|title| title == name)
+        };
+        folders.find(suits).expect("there is always another one")
     }
 
     /// The saved purpose of the download of `package` in `folder`. Blocks.
@@ -138,6 +141,11 @@ impl Root {
         found.map(|sources| sources.peers.clone()).unwrap_or_default()
     }
 
+    /// The folders into which `package` was fetched, according to the record of its sources.
+    pub(super) fn folders_with_sources(&self, package: PackageId) -> Vec<String> {
+        lock(&self.sources).iter().filter(|(_, it)| it.package == package).map(|(folder, _)| folder.clone()).collect()
+    }
+
     /// Saves the `peers` that had `package` when it was fetched into `folder`. Blocks.
     pub(in crate::net::library) fn save_sources(
         &self,
@@ -156,7 +164,7 @@ impl Root {
 }
 
 /// The folder name for the title `name`, with unsafe characters replaced.
-fn folder_for(name: &str) -> String {
+pub(super) fn folder_for(name: &str) -> String {
     let plain = |char: char| if char.is_alphanumeric() || " ._-+()[]".contains(char) { char } else { '_' };
     let mut folder: String = name.chars().map(plain).collect();
     while folder.len() > 200 {

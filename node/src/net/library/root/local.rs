@@ -1,6 +1,9 @@
 //! A package in a root. Either the user created it there, or it was fetched and may since have been damaged.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    sync::{Arc, OnceLock},
+    time::SystemTime,
+};
 
 use crate::library::{
     author::Author,
@@ -19,6 +22,8 @@ pub(in crate::net::library) struct Local {
     /// Whether this library fetched the package. The library never replaces or removes a folder that the user created
     /// or copied.
     pub(in crate::net::library) fetched: bool,
+    /// When the folder was created, if the disk tells.
+    pub(super) created: Option<SystemTime>,
 }
 
 /// What a package's folder holds.

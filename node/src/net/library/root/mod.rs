@@ -3,6 +3,7 @@
 
 mod archives;
 mod changes;
+mod copies;
 mod downloads;
 mod local;
 mod scanning;
@@ -259,10 +260,11 @@ impl Root {
         self.library.read_only().is_some()
     }
 
-    /// The folder and the local state of `package`, if this root has it.
+    /// The folder and the local state of `package`, if this root has it. Of several folders, the original.
     pub(super) fn folder_of(&self, package: PackageId) -> Option<(String, Local)> {
         let packages = self.packages();
-        let (folder, local) = packages.iter().find(|(_, local)| local.package() == package)?;
+        let (folder, local) =
+            packages.iter().filter(|(_, it)| it.package() == package).min_by_key(|(folder, it)| it.rank(folder))?;
         Some((folder.clone(), local.clone()))
     }
 

@@ -59,6 +59,8 @@ impl Hashes {
 enum Reading {
     Package(Local),
     Nothing,
+    /// A fetched folder that the user has copied or renamed.
+    UsersCopy,
     /// The folder is being written; holds its file count and its size in bytes.
     Busy((usize, u64)),
 }
@@ -141,7 +143,10 @@ impl Root {
         let mut hashes = lock(&self.hashes);
         let before = hashes.index.part(folder);
         let reading = self.read(folder, due, &mut hashes.index, keep_going);
-        if matches!(reading, Ok(Reading::Nothing | Reading::Package(Local { content: Content::Copy(..), .. }))) {
+        if matches!(
+            reading,
+            Ok(Reading::Nothing | Reading::UsersCopy | Reading::Package(Local { content: Content::Copy(..), .. }))
+        ) {
             hashes.index.retain(folder, |_| false);
         }
         hashes.is_saved &= hashes.index.part(folder) == before;
@@ -161,6 +166,10 @@ impl Root {
             Ok(Reading::Nothing) => {
                 let others: Vec<String> = self.not_a_package_hint(folder).into_iter().collect();
                 Remarks { is_unshared: others.is_empty() && self.is_folder(folder), others, ..Remarks::default() }
+            }
+            Ok(Reading::UsersCopy) => {
+                let others = vec![format!("{folder}: copied or renamed, so it is yours: left alone, and not shared")];
+                Remarks { others, ..Remarks::default() }
             }
             Err(_) if !keep_going() => return Err(Interrupted),
             Err(error) => Remarks { problem: Some(format!("{folder}: {error}")), ..Remarks::default() },
@@ -204,6 +213,10 @@ impl Root {
             return Ok(Reading::Nothing);
         }
         if let Some(package) = self.library.fetched(folder)? {
+            if self.is_users_copy(folder)? {
+                return Ok(Reading::UsersCopy);
+            }
+            self.record_home(folder);
             let receipt = match self.known_receipt(folder, package)? {
                 Some(receipt) => Some(receipt),
                 None if self.library.owned(folder)?.is_some() => {
@@ -250,7 +263,7 @@ impl Root {
         }
         let (content, installed) =
             (Content::Made(Arc::new(manifest), Arc::default()), self.library.installed(folder)?.is_some());
-        Ok(Reading::Package(Local { title, content, installed, fetched: false }))
+        Ok(Reading::Package(Local { title, content, installed, fetched: false, created: self.created(folder) }))
     }
 
     /// Compares a fetched folder with its receipt.
@@ -277,7 +290,7 @@ impl Root {
             None => Content::Unknown(package),
         };
         let (installed, fetched) = (self.library.installed(folder)?.is_some(), self.library.owned(folder)?.is_some());
-        Ok(Local { title, content, installed, fetched })
+        Ok(Local { title, content, installed, fetched, created: self.created(folder) })
     }
 
     /// The receipt of a fetched folder, from memory if it was read before.

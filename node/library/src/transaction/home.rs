@@ -1,0 +1,73 @@
+//! The *home* of a folder that the library has written: the name under which it was put in place.
+//!
+//! Markers are copied and renamed with their folder, so a marker alone does not tell the original from a backup. A
+//! folder that is not at its home belongs to the user. The home is a file of its own, so that the markers stay readable
+//! for versions that record no home.
+
+use std::sync::Arc;
+
+use super::{Library, PACKAGE_MARKER, TransactionError, layout};
+use crate::{
+    path::{PART_BYTES_MAX, fold},
+    store::{Store, StoreError, path_of, read_all, remove_tree, replace_file, write_new},
+};
+
+/// The file beside a marker that holds the name of the package's folder.
+pub(super) const HOME: &str = ".banyan-home";
+
+/// Where a folder with this library's marker is, compared with where it was put.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Whereabouts {
+    /// The folder has the name that the library gave it.
+    AtHome,
+    /// The folder was copied or renamed, and is the user's.
+    Moved,
+    /// The folder was fetched by a version that recorded no home.
+    Unrecorded,
+}
+
+/// Records in `dir` that it belongs to the package folder `name`. The file's name is not durable yet.
+pub(super) fn write<S: Store>(store: &S, dir: &str, name: &str) -> Result<(), StoreError> {
+    let path = path_of(dir, HOME);
+    remove_tree(store, &path)?;
+    write_new(store, &path, name.as_bytes())
+}
+
+/// The whereabouts of `dir`, which is a package's folder or its `local/`. A damaged record counts as another name.
+pub(super) fn whereabouts<S: Store>(store: &S, dir: &str) -> Result<Whereabouts, StoreError> {
+    let home = match read_all(store, &path_of(dir, HOME), PART_BYTES_MAX as u64) {
+        Ok(None) => return Ok(Whereabouts::Unrecorded),
+        Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => return Ok(Whereabouts::Moved),
+        home => home?.and_then(|home| String::from_utf8(home).ok()).unwrap_or_default(),
+    };
+    let name = dir.split('/').next().unwrap_or(dir);
+    // Some disks list a name in another case or Unicode composition than it was created with.
+    let is_home = home == name || (fold(&home) == fold(name) && store.metadata(&home)? == store.metadata(name)?);
+    Ok(if is_home { Whereabouts::AtHome } else { Whereabouts::Moved })
+}
+
+impl<S: Store> Library<S> {
+    /// The whereabouts of the folder `name`. `None` if it has no marker of this library.
+    ///
+    /// # Errors
+    /// The name is not valid, or the disk fails.
+    #[doc(hidden)]
+    pub fn whereabouts(&self, name: &str) -> Result<Option<Whereabouts>, TransactionError> {
+        layout::check_name(name)?;
+        let marker = layout::read_marker(&self.store, self.id, name, PACKAGE_MARKER)?;
+        Ok(marker.map(|_| whereabouts(&self.store, name)).transpose()?)
+    }
+
+    /// Records the present name of a fetched folder as its home, if it has none.
+    ///
+    /// # Errors
+    /// The package is busy, the library is read-only, or the disk fails.
+    #[doc(hidden)]
+    pub fn record_home(self: &Arc<Self>, name: &str) -> Result<(), TransactionError> {
+        let _claim = self.claim(name, "a check")?;
+        if self.whereabouts(name)? == Some(Whereabouts::Unrecorded) {
+            replace_file(&self.store, &path_of(name, HOME), name.as_bytes())?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,66 @@
+//! Folders that users have copied or renamed. They are the user's: never listed, offered, replaced or removed.
+
+use std::time::SystemTime;
+
+use super::{Local, Root, downloads::folder_for};
+use crate::library::{
+    manifest::PackageId,
+    transaction::{TransactionError, Whereabouts},
+};
+
+/// The order among folders that hold the same package. Commands act on the least, which is taken for the original.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::net::library) struct Rank {
+    is_users: bool,
+    has_another_name: bool,
+    /// When the folder was created, if the disk tells.
+    created: Option<SystemTime>,
+}
+
+impl Local {
+    /// The rank of this package, which lies in `folder`.
+    pub(in crate::net::library) fn rank(&self, folder: &str) -> Rank {
+        Rank { is_users: !self.fetched, has_another_name: folder != self.title.name, created: self.created }
+    }
+}
+
+impl Root {
+    /// When `folder` was created, if the disk tells. Blocks.
+    pub(super) fn created(&self, folder: &str) -> Option<SystemTime> {
+        self.path.join(folder).symlink_metadata().ok()?.created().ok()
+    }
+
+    /// Whether `folder` is a copy of a folder that this library has fetched, or such a folder under another name. Blocks.
+    pub(super) fn is_users_copy(&self, folder: &str) -> Result<bool, TransactionError> {
+        match (self.library.whereabouts(folder)?, self.library.fetched(folder)?) {
+            (Some(Whereabouts::Moved), _) => Ok(true),
+            (Some(Whereabouts::Unrecorded), Some(package)) => Ok(!self.was_fetched_into(folder, package)?),
+            _ => Ok(false),
+        }
+    }
+
+    /// Whether a version that recorded no home has put `package` into `folder`. The record of the package's sources
+    /// tells. Without one, the folder must have the name that the package would have been given.
+    fn was_fetched_into(&self, folder: &str, package: PackageId) -> Result<bool, TransactionError> {
+        let recorded = self.folders_with_sources(package);
+        if !recorded.is_empty() {
+            return Ok(recorded.iter().any(|it| it == folder));
+        }
+        let name_in = |folder: &str| Some(self.title(folder, folder).ok()??.name);
+        let title = self.known_receipt(folder, package)?.and_then(|receipt| receipt.title.clone());
+        let Some(name) = title.map(|title| title.name).or_else(|| name_in(folder)) else { return Ok(true) };
+        let plain = folder_for(&name);
+        let number = folder.strip_prefix(&plain).and_then(|rest| rest.strip_prefix(" (")?.strip_suffix(')'));
+        let is_numbered = number.is_some_and(|number| number.parse::<u32>().is_ok());
+        Ok(folder == plain || (is_numbered && name_in(&plain).is_some_and(|other| other != name)))
+    }
+
+    /// Records the home of a fetched folder that has none. After a failure the next scan tries again. Blocks.
+    pub(super) fn record_home(&self, folder: &str) {
+        if matches!(self.library.whereabouts(folder), Ok(Some(Whereabouts::Unrecorded)))
+            && let Err(error) = self.library.record_home(folder)
+        {
+            tracing::debug!(folder, %error, "cannot record the name of a fetched folder");
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Tests that folders which users copy or rename are left alone.
+
+use std::{fs, path::Path};
+
+use banyan_node::LibraryError;
+
+use crate::nodes::{Shared, copy_tree, folders, package, select, tree, until};
+
+/// Waits until the node has taken `folder` for the user's.
+async fn notices(node: &Shared, folder: &str) {
+    until("the copy is noticed", async || {
+        let roots = node.library().view().await.expect("it runs").roots;
+        roots[0].problems.iter().any(|note| note.starts_with(&format!("{folder}: copied or renamed"))).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_command_touches_a_copy_or_a_renamed_folder() {
+    let [a, b] = folders();
+    package(a.path(), "game", "1", 1000);
+    package(a.path(), "tools", "1", 10);
+    let host = Shared::start(a.path(), None).await;
+    let guest = Shared::start(b.path(), Some(&host)).await;
+    let (library, game) = (guest.library(), select("game"));
+    guest.sees("game", "1", 1).await;
+    guest.done(library.install(&game).await).await;
+    fs::write(b.path().join("game/local/save"), "forty hours").expect("writes");
+    copy_tree(&b.path().join("game"), &b.path().join("backup"));
+    notices(&guest, "backup").await;
+    let before = tree(&b.path().join("backup"));
+
+    guest.done(library.uninstall(&game).await).await;
+    assert!(matches!(library.uninstall(&game).await, Err(LibraryError::NotInstalled(_))));
+    guest.done(library.remove(&game).await).await;
+    assert!(matches!(library.remove(&game).await, Err(LibraryError::NotFound(_))));
+    assert!(!b.path().join("game").exists());
+
+    // Renamed a moment before the command, and to the name of another package.
+    guest.done(library.install(&game).await).await;
+    fs::rename(b.path().join("game"), b.path().join("tools")).expect("renames");
+    let renamed = tree(&b.path().join("tools"));
+    guest.done(library.get(&game, false).await).await;
+    guest.sees("tools", "1", 1).await;
+    guest.done(library.get(&select("tools"), false).await).await;
+    assert!(b.path().join("game/large.bin").is_file() && b.path().join("tools (2)/large.bin").is_file());
+    assert_eq!((tree(&b.path().join("backup")), tree(&b.path().join("tools"))), (before, renamed));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_of_an_authors_installed_folder_keeps_its_saves() {
+    let [a] = folders();
+    package(a.path(), "game", "1", 1000);
+    let host = Shared::start(a.path(), None).await;
+    host.has("game", "1", Some("complete")).await;
+    host.done(host.library().install(&select("game")).await).await;
+    fs::write(a.path().join("game/local/save"), "forty hours").expect("writes");
+    copy_tree(&a.path().join("game"), &a.path().join("backup"));
+    until("both are read", async || (host.library().view().await.ok()?.roots[0].packages == 2).then_some(())).await;
+    host.done(host.library().uninstall(&select("game")).await).await;
+    assert!(matches!(host.library().uninstall(&select("game")).await, Err(LibraryError::NotInstalled(_))));
+    assert!(!a.path().join("game/local").exists() && a.path().join("backup/local/save").is_file());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copies_from_before_homes_were_recorded_are_told_from_the_original() {
+    let forget = |path: &Path| fs::remove_file(path).expect("removes");
+    for has_sources in [true, false] {
+        let [a, b] = folders();
+        package(a.path(), "game", "1", 1000);
+        let host = Shared::start(a.path(), None).await;
+        let guest = Shared::start(b.path(), Some(&host)).await;
+        guest.sees("game", "1", 1).await;
+        guest.done(guest.library().get(&select("game"), false).await).await;
+        guest.node.shutdown().await;
+        forget(&b.path().join("game/.banyan-home"));
+        if !has_sources {
+            forget(&b.path().join(".banyan/sources"));
+        }
+        let copies = ["backup", "game (2)"];
+        copies.iter().for_each(|copy| copy_tree(&b.path().join("game"), &b.path().join(copy)));
+        let before = tree(&b.path().join("backup"));
+        let guest = Shared::start(b.path(), Some(&host)).await;
+        notices(&guest, "game (2)").await;
+        guest.has("game", "1", Some("complete")).await;
+        guest.done(guest.library().remove(&select("game")).await).await;
+        assert!(guest.library().remove(&select("game")).await.is_err() && !b.path().join("game").exists());
+        assert!(copies.iter().all(|copy| tree(&b.path().join(copy)) == before));
+    }
+}
