@@ -27,6 +27,7 @@ pub mod path;
 pub mod piece;
 pub mod push;
 pub mod scan;
+mod sending;
 pub mod sentinel;
 pub mod serve;
 pub mod store;
@@ -39,5 +40,6 @@ pub mod wire;
 pub mod unstable {
     pub use crate::download::seeders::{CongestedSeeders, Swarm};
     pub use crate::download::surroundings::{Position, Surroundings};
+    pub use crate::sending::Sender;
     pub use crate::store::{conformance::check as check_store, ops::is_zero};
 }

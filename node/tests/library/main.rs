@@ -9,3 +9,4 @@ mod keeping;
 mod nodes;
 mod pushing;
 mod random;
+mod sent;

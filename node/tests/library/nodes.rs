@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_node::{
-    Accept, Builder, Library, LibraryError, Node, Selector,
+    Accept, Builder, Library, LibraryError, Node, Selector, Targets,
     views::library::{JobView, VersionView},
 };
 use tokio::{
@@ -90,8 +90,8 @@ impl Shared {
     pub(crate) async fn sees(&self, name: &str, version: &str, peers: usize) -> VersionView {
         until(&format!("{peers} peers have {name} {version}"), async || {
             let view = self.library().view().await.expect("it runs");
-            let title = view.titles.into_iter().find(|title| title.name == name)?;
-            title.versions.into_iter().find(|found| found.version == version && found.peers.len() == peers)
+            let mut versions = view.titles.into_iter().filter(|title| title.name == name).flat_map(|it| it.versions);
+            versions.find(|found| found.version == version && found.peers.len() == peers)
         })
         .await
     }
@@ -99,11 +99,32 @@ impl Shared {
     pub(crate) async fn has(&self, name: &str, version: &str, here: Option<&str>) {
         until(&format!("{name} {version} is {here:?} here"), async || {
             let view = self.library().view().await.expect("it runs");
-            let versions = view.titles.into_iter().find(|title| title.name == name).map(|title| title.versions);
-            let found = versions.unwrap_or_default().into_iter().find(|found| found.version == version);
+            let mut versions = view.titles.into_iter().filter(|title| title.name == name).flat_map(|it| it.versions);
+            let found = versions.find(|found| found.version == version);
             (found.and_then(|found| found.here).as_deref() == here).then_some(())
         })
         .await;
+    }
+
+    /// Sends the folder `dir` to the node `to` under `name`, as the `banyan send` of version 0.1.1 does: with the Unix
+    /// time as the version, from a folder that is shared for the moment. Returns the ended job.
+    pub(crate) async fn send_dated(&self, dir: &Path, (name, time): (&str, u32), to: &Self) -> JobView {
+        let [outbox] = folders();
+        let version = (1_800_000_000 + time).to_string();
+        copy_tree(dir, &outbox.path().join("package"));
+        let sentinel = format!("name=\"{name}\"\nversion={version}\nunpack=none\n");
+        fs::write(outbox.path().join("package/version.ini"), sentinel).expect("writes");
+        fs::write(outbox.path().join(".banyan-outbox"), "").expect("writes");
+        self.library().add_root(outbox.path()).await.expect("shares");
+        self.has(name, &version, Some("complete")).await;
+        let (package, to) = (select(&format!("{name}@{version}")), Targets::Peer(to.node.peer_id()));
+        let job = until("the target's library is known", async || {
+            let job = self.ended(self.library().push(&package, &to, None).await.ok()?).await;
+            job.sources.iter().all(|target| !target.state.contains("no library")).then_some(job)
+        });
+        let job = job.await;
+        self.library().remove_root(outbox.path()).await.expect("is shared");
+        job
     }
 
     pub(crate) async fn ended(&self, job: JobView) -> JobView {

@@ -9,7 +9,9 @@ use super::{
 };
 use crate::{
     manifest::{MANIFEST_BYTES_MAX, PackageId},
-    store::{Kind, Store, StoreError, parent, read_all, remove_tree},
+    sending,
+    sentinel::SENTINEL_BYTES_MAX,
+    store::{Kind, Store, StoreError, parent, path_of, read_all, remove_tree},
 };
 
 /// The interrupted operations found at start-up.
@@ -120,7 +122,7 @@ impl<S: Store> Library<S> {
     }
 
     /// Moves users' files from `old/` to `new/`. If both folders hold the same package, the operation is a repair. A
-    /// repair resets more modified files than an update does.
+    /// repair resets more modified files than an update does. What was sent arrives exactly as it is, like a repair.
     fn keep_users_files(
         &self,
         work: &Work,
@@ -132,7 +134,11 @@ impl<S: Store> Library<S> {
         if self.store.metadata(&old)?.is_none() {
             return Ok(());
         }
-        let (in_package, in_local) = if intent.old == intent.new {
+        let is_sent = || {
+            let text = read_all(&self.store, &path_of(&new, &self.sentinel), SENTINEL_BYTES_MAX as u64)?;
+            Ok::<_, StoreError>(text.is_some_and(|text| sending::is_sentinel(&text)))
+        };
+        let (in_package, in_local) = if intent.old == intent.new || (intent.target == Target::Package && is_sent()?) {
             (KeepRule::None, KeepRule::Settings)
         } else {
             (KeepRule::Settings, KeepRule::Undamaged)

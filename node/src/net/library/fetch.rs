@@ -8,6 +8,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_library::unstable::Sender;
 use tokio::time::sleep;
 
 use super::{
@@ -16,7 +17,9 @@ use super::{
     disk::DiskDownload,
     held::Partial,
     jobs::{HOLDING, Job},
-    lock, reuse,
+    lock,
+    placing::Paused,
+    reuse,
     root::{Local, Purpose, Root},
     transfer::TICK_INTERVAL,
 };
@@ -44,11 +47,16 @@ impl Shared {
         install: bool,
         damaged: Option<Local>,
     ) -> Result<(), LibraryError> {
-        let (root, _, paused) = self.place_for(job).await?;
+        let roots = self.writable_roots()?;
+        let paused = self.paused_download(job, roots.clone()).await?;
         // A damaged copy is repaired from local data if possible. The job does not wait for a source to appear.
         let needs_holder = damaged.is_some() && paused.is_none();
         let no_source = || LibraryError::NoSource(format!("a whole copy of {} {}", job.name, job.version));
-        let (manifest, liars) = match paused.or_else(|| damaged.as_ref()?.manifest().cloned()) {
+        let (manifest, liars) = match paused
+            .as_ref()
+            .map(|it| Arc::clone(&it.manifest))
+            .or_else(|| damaged.as_ref()?.manifest().cloned())
+        {
             Some(manifest) => (manifest, BTreeSet::new()),
             None if needs_holder && self.holders(job).is_empty() => return Err(no_source()),
             None => self.fetch_manifest(job).await?,
@@ -59,6 +67,11 @@ impl Shared {
             Some(receipt) => (receipt.authors.clone(), receipt.attributes.clone()),
             None => self.fetch_metadata(job, &manifest, &self.metadata_sources(job, &liars)).await?,
         };
+        let sender = Sender::of_package(&title, &manifest, &authors);
+        let root = match paused {
+            Some(paused) => paused.root,
+            None => self.root_for(roots, title.name.clone(), sender.clone()).await?,
+        };
         let purpose = Purpose {
             package: job.package,
             name: title.name.clone(),
@@ -67,6 +80,7 @@ impl Shared {
             held_by: job.pushed.as_ref().filter(|pushed| pushed.hold).map(|pushed| pushed.by),
             had_by: lock(&job.past_holders).iter().copied().collect(),
             authors,
+            sender,
         };
         let (folder, Purpose { had_by, authors, .. }, opened) =
             self.open_download(job, &root, purpose, (&manifest, attributes)).await?;
@@ -157,45 +171,10 @@ impl Shared {
         if lock(&self.state).jobs.on_package(job.package).is_some() {
             return Err(LibraryError::Busy(format!("another job is fetching {}", job.name)));
         }
-        let (root, folder, paused) = self.place_for(job).await?;
-        if paused.is_some() { self.abandon(&root, folder).await } else { Ok(()) }
-    }
-
-    /// Returns the root and the folder for the job's package, and the manifest of its paused download there, if any.
-    async fn place_for(&self, job: &Job) -> Result<(Arc<Root>, String, Option<Arc<Manifest>>), LibraryError> {
-        let mut roots: Vec<Arc<Root>> = lock(&self.state).roots().filter(|root| !root.is_outbox).cloned().collect();
-        if roots.is_empty() && !self.stop.is_cancelled() {
-            return Err(lock(&self.state).no_root());
+        match self.paused_download(job, self.writable_roots()?).await? {
+            Some(Paused { root, folder, .. }) => self.abandon(&root, folder).await,
+            None => Ok(()),
         }
-        let first = roots.first().cloned();
-        roots.retain(|root| !root.is_read_only());
-        if let Some(root) = first.filter(|_| roots.is_empty()) {
-            let reason = root.library.read_only().unwrap_or_default();
-            let text = format!("no shared folder can be written; {}: {reason}", root.path.display());
-            return Err(LibraryError::BadRoot(text));
-        }
-        let (name, package) = (job.name.clone(), job.package);
-        self.blocking(move || {
-            // Prefer the root with a paused download or another version of the package; otherwise use the first root.
-            let mut best = None;
-            for root in &roots {
-                let folder = root.folder_for_title(&name);
-                let paused = root.library.paused(&folder)?;
-                if let Some(bytes) = paused
-                    && let Ok(manifest) = Manifest::decode(&bytes)
-                    && manifest.id() == package
-                {
-                    return Ok((Arc::clone(root), folder, Some(Arc::new(manifest))));
-                }
-                if best.is_none() && root.library.owned(&folder)?.is_some() {
-                    best = Some(Arc::clone(root));
-                }
-            }
-            let root = best.or_else(|| roots.first().cloned()).ok_or(LibraryError::Unavailable)?;
-            let folder = root.folder_for_title(&name);
-            Ok((root, folder, None))
-        })
-        .await
     }
 
     /// If the job is a push with `hold` set, waits until the pushing peer allows the installation.

@@ -7,6 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_library::unstable::Sender;
 use tokio_util::sync::CancellationToken;
 
 use super::{LibraryError, lock, port::Port};
@@ -151,6 +152,11 @@ impl Job {
             note: status.note.clone(),
             sources: status.sources.clone(),
         }
+    }
+
+    /// Whether the job works on any version of the package `name` `version`. Each sender's things are a title of their own.
+    fn is_on_title(&self, name: &str, version: &str) -> bool {
+        self.name == name && Sender::of_version(&self.version) == Sender::of_version(version)
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -318,7 +324,7 @@ impl Jobs {
         pushed: Option<Pushed>,
     ) -> Result<Arc<Job>, LibraryError> {
         let mut running = self.jobs.values().filter(|job| !job.is_over());
-        if let Some(job) = running.clone().find(|job| job.name == name) {
+        if let Some(job) = running.clone().find(|job| job.is_on_title(name, version)) {
             let (id, kind) = (job.id, job.kind.word());
             return Err(LibraryError::Busy(format!("{name}: job {id}, {kind}, is running")));
         }
@@ -377,14 +383,9 @@ impl Jobs {
         self.jobs.values().find(|job| job.package == package && !job.is_over() && !job.cancelled.is_cancelled())
     }
 
-    /// Whether a job is running on a package called `name`.
-    pub(super) fn is_busy(&self, name: &str) -> bool {
-        self.jobs.values().any(|job| job.name == name && !job.is_over())
-    }
-
-    /// Whether a running job on the title `name` is being cancelled.
-    pub(super) fn is_cancelling(&self, name: &str) -> bool {
-        self.jobs.values().any(|job| job.name == name && !job.is_over() && job.cancelled.is_cancelled())
+    /// The running job on any version of the package `name` `version`.
+    pub(super) fn on_title(&self, name: &str, version: &str) -> Option<&Arc<Job>> {
+        self.jobs.values().find(|job| job.is_on_title(name, version) && !job.is_over())
     }
 
     /// Views of all known jobs, newest first.

@@ -19,6 +19,7 @@ mod jobs;
 mod liars;
 mod manifests;
 mod operations;
+mod placing;
 pub(crate) mod port;
 mod push;
 mod pushed;
@@ -29,6 +30,7 @@ mod service;
 mod serving;
 mod source;
 mod targets;
+mod titles;
 mod transfer;
 mod update;
 mod watching;
@@ -44,6 +46,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_library::unstable::Sender;
 use tokio::{
     runtime::Handle,
     sync::{Notify, mpsc},
@@ -115,6 +118,8 @@ struct State {
     announced: Catalog,
     /// The packages in `own` whose files no longer match what was fetched.
     damaged: BTreeSet<PackageId>,
+    /// The senders of the local packages that are sendings.
+    senders: BTreeMap<PackageId, Sender>,
     /// Whether `announced` has been built from the local packages at least once.
     has_announced: bool,
     merged: MergedCatalog,
@@ -173,6 +178,7 @@ impl Library {
             own: empty.clone(),
             announced: empty,
             damaged: BTreeSet::new(),
+            senders: BTreeMap::new(),
             has_announced: false,
             merged: MergedCatalog::new(me),
             held: BTreeMap::new(),

@@ -34,7 +34,7 @@ pub(super) struct Found {
 
 impl Shared {
     pub(super) fn view(&self, state: &State) -> LibraryView {
-        let titles = state.merged.titles(&state.own).into_iter().map(|title| {
+        let titles = state.titles().into_iter().map(|(_, title)| {
             let mut versions = title.versions;
             versions.sort_by(|a, b| compare_versions(&b.version, &a.version));
             TitleView {
@@ -189,7 +189,8 @@ fn version_view(state: &State, version: &ListedVersion) -> VersionView {
     }
 }
 
-/// Finds the package that `selector` names, among the versions that `suits` accepts.
+/// Finds the package that `selector` names, among the versions that `suits` accepts. A bare name means something that
+/// was sent only if no author shares a package of that name.
 pub(super) fn find(
     state: &State,
     selector: &Selector,
@@ -197,17 +198,26 @@ pub(super) fn find(
 ) -> Result<Found, LibraryError> {
     let mut by_id: Vec<Found> = Vec::new();
     let mut by_title: Vec<Found> = Vec::new();
-    for title in state.merged.titles(&state.own) {
+    let mut is_shared = false;
+    for (sender, title) in state.titles() {
+        let is_bare_name = selector.as_str() == title.name;
+        is_shared |= is_bare_name && sender.is_none();
+        let is_meant = !(is_bare_name && is_shared && sender.is_some());
+        let mut versions = Vec::new();
         for version in title.versions.into_iter().filter(&suits) {
-            let is_title = selector.matches_title(&title.name, &version.version);
+            let is_title = is_meant && selector.matches_title(&title.name, &version.version);
             let is_id = selector.matches_id(&version.package.to_string());
             let found = Found { name: title.name.clone(), version };
             if is_title {
-                by_title.push(found);
+                versions.push(found);
             } else if is_id {
                 by_id.push(found);
             }
         }
+        let newest = versions.iter().map(|found| found.version.version.clone()).max_by(|a, b| compare_versions(a, b));
+        let is_newest =
+            |it: &Found| newest.as_ref().is_some_and(|to| compare_versions(&it.version.version, to).is_eq());
+        by_title.extend(versions.into_iter().filter(is_newest));
     }
     if by_title.is_empty() {
         // Peers may list the same package under different titles; prefer the local title.
@@ -215,9 +225,6 @@ pub(super) fn find(
         by_id.dedup_by_key(|found| found.version.package);
         return one_of(selector, by_id);
     }
-    let newest = by_title.iter().map(|found| found.version.version.clone()).max_by(|a, b| compare_versions(a, b));
-    by_title
-        .retain(|found| newest.as_ref().is_some_and(|newest| compare_versions(&found.version.version, newest).is_eq()));
     if by_title.iter().any(|found| found.version.here.is_some()) {
         by_title.retain(|found| found.version.here.is_some());
     }

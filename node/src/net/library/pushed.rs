@@ -64,7 +64,7 @@ impl Shared {
         // A fetched copy falls through to a new job that verifies it, unless another job is already working on that title.
         if let Ok((_, _, local)) = self.find_local(offer.package)
             && local.intact_manifest().is_some()
-            && (!local.fetched || lock(&self.state).jobs.is_busy(&offer.name))
+            && (!local.fetched || lock(&self.state).jobs.on_title(&offer.name, &offer.version).is_some())
         {
             return Ok(Handling::AlreadyHere);
         }
@@ -73,7 +73,7 @@ impl Shared {
             if let Some(job) = state.jobs.on_package(offer.package) {
                 return Ok(Handling::By(Arc::clone(job)));
             }
-            if state.jobs.is_cancelling(&offer.name) {
+            if state.jobs.on_title(&offer.name, &offer.version).is_some_and(|job| job.cancelled.is_cancelled()) {
                 return Ok(Handling::Deferred);
             }
         }

@@ -65,10 +65,11 @@ impl Shared {
             let entry = Entry::new(&partial.manifest, partial.title.clone(), Holding::Partial);
             found.insert(*package, (entry, Held::Partial(Arc::clone(partial))));
         }
-        let mut damaged = BTreeMap::new();
+        let (mut damaged, mut senders) = (BTreeMap::new(), BTreeMap::new());
         for root in state.roots() {
             for (folder, local) in &*root.packages() {
                 let entry = local.entry();
+                senders.extend(local.sender().map(|sender| (entry.package, sender)));
                 let Some(manifest) = local.intact_manifest().cloned() else {
                     damaged.insert(entry.package, entry);
                     continue;
@@ -86,7 +87,7 @@ impl Shared {
         damaged.retain(|package, _| found.get(package).is_none_or(|(entry, _)| entry.holding == Holding::Partial));
         let (mut offered, held): (Vec<Entry>, _) =
             found.into_iter().map(|(package, (entry, held))| (entry, (package, held))).unzip();
-        state.held = held;
+        (state.held, state.senders) = (held, senders);
         // A damaged copy is listed for the node's user, but not offered to peers.
         let mut entries: Vec<Entry> = offered.iter().filter(|it| !damaged.contains_key(&it.package)).cloned().collect();
         entries.extend(damaged.values().cloned());

@@ -67,12 +67,9 @@ impl Shared {
     }
 
     pub(super) async fn update(self: &Arc<Self>, name: &str) -> Result<JobView, LibraryError> {
-        let titles = {
-            let state = lock(&self.state);
-            state.merged.titles(&state.own)
-        };
-        let mut versions =
-            titles.into_iter().find(|title| title.name == name).map(|title| title.versions).unwrap_or_default();
+        let titles = lock(&self.state).titles().into_iter().map(|(_, title)| title);
+        let mut titles = titles.filter(|title| title.name == name).map(|title| title.versions);
+        let mut versions = titles.find(|versions| versions.iter().any(|it| it.here.is_some())).unwrap_or_default();
         versions.sort_by(|a, b| compare_versions(&b.version, &a.version).then(b.here.cmp(&a.here)));
         let found = |version: &ListedVersion| Found { name: name.to_owned(), version: version.clone() };
         let is_in_place = |version: &&ListedVersion| version.here > Some(Holding::Partial);

@@ -2,7 +2,10 @@
 
 use std::time::SystemTime;
 
-use super::{Local, Root, downloads::folder_for};
+use super::{
+    Local, Root,
+    downloads::{folder_for, is_named_after},
+};
 use crate::library::{
     manifest::PackageId,
     transaction::{TransactionError, Whereabouts},
@@ -50,9 +53,7 @@ impl Root {
         let title = self.known_receipt(folder, package)?.and_then(|receipt| receipt.title.clone());
         let Some(name) = title.map(|title| title.name).or_else(|| name_in(folder)) else { return Ok(true) };
         let plain = folder_for(&name);
-        let number = folder.strip_prefix(&plain).and_then(|rest| rest.strip_prefix(" (")?.strip_suffix(')'));
-        let is_numbered = number.is_some_and(|number| number.parse::<u32>().is_ok());
-        Ok(folder == plain || (is_numbered && name_in(&plain).is_some_and(|other| other != name)))
+        Ok(folder == plain || (is_named_after(folder, &plain) && name_in(&plain).is_some_and(|other| other != name)))
     }
 
     /// Records the home of a fetched folder that has none. After a failure the next scan tries again. Blocks.

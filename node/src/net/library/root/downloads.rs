@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use banyan_gossip::PeerId;
+use banyan_library::unstable::Sender;
 use serde::{Deserialize, Serialize};
 
-use super::{LibraryError, Root, lock};
+use super::{LibraryError, Local, Root, lock};
 use crate::library::{
     author::{self, Author},
     manifest::PackageId,
@@ -38,6 +39,9 @@ pub(in crate::net::library) struct Purpose {
     /// The authors of the package.
     #[serde(default)]
     pub(in crate::net::library) authors: Vec<Author>,
+    /// The node that has sent the package; `None` if it is no sending.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::net::library) sender: Option<Sender>,
 }
 
 /// The peers that had a package when it was fetched.
@@ -58,7 +62,8 @@ impl Root {
     /// record of an earlier attempt. Blocks.
     pub(in crate::net::library) fn reserve(&self, mut purpose: Purpose) -> Result<(String, Purpose), LibraryError> {
         let _alone = lock(&self.purposes_lock);
-        let folder = self.folder_for_title(&purpose.name);
+        let folder = self.folder_reserved_for(purpose.package);
+        let folder = folder.unwrap_or_else(|| self.folder_for_title(&purpose.name, purpose.sender.as_ref()));
         let before = self.saved_purposes().remove(&folder).filter(|before| before.package == purpose.package);
         if let Some(before) = before {
             author::merge(&mut purpose.authors, before.authors);
@@ -71,35 +76,58 @@ impl Root {
         Ok((folder, purpose))
     }
 
-    /// The folder to fetch the title `name` into: the title's existing folder, or else a folder that no other title
-    /// uses or has reserved.
-    pub(in crate::net::library) fn folder_for_title(&self, name: &str) -> String {
+    /// The folder of the unfinished download of `package`. Blocks.
+    pub(in crate::net::library) fn folder_reserved_for(&self, package: PackageId) -> Option<String> {
+        self.saved_purposes().into_iter().find(|(_, purpose)| purpose.package == package).map(|(folder, _)| folder)
+    }
+
+    /// The folder to fetch the title `name` into, which `sender` has sent or an author shares: the title's existing
+    /// folder, or else a folder that no other title uses or has reserved. Blocks.
+    pub(in crate::net::library) fn folder_for_title(&self, name: &str, sender: Option<&Sender>) -> String {
         let (plain, wanted) = (folder_for(name), self.saved_purposes());
-        let on_its_way = wanted.iter().find(|(_, purpose)| purpose.name == name).map(|(folder, _)| folder.clone());
-        let fetched = || {
-            let packages = self.packages();
-            packages
-                .iter()
-                .find(|(_, local)| local.fetched && local.title.name == name)
-                .map(|(folder, _)| folder.clone())
-        };
-        if let Some(folder) = on_its_way.or_else(fetched) {
+        let on_its_way = wanted.iter().find(|(_, purpose)| purpose.name == name && purpose.sender.as_ref() == sender);
+        if let Some((folder, _)) = on_its_way {
+            return folder.clone();
+        }
+        // The disk is asked, since the scan may not have reached a folder, or the user may have just replaced it.
+        let is_it = |folder: &String| !wanted.contains_key(folder) && self.has_fetched(folder, name, sender);
+        let listed = |(folder, local): (&String, &Local)| (local.title.name == name).then(|| folder.clone());
+        let mut known: Vec<String> = self.packages().iter().filter_map(listed).collect();
+        let entries = self.library.store().list("").unwrap_or_default();
+        known.extend(entries.into_iter().map(|entry| entry.name).filter(|folder| is_named_after(folder, &plain)));
+        if let Some(folder) = known.into_iter().find(is_it) {
             return folder;
         }
-        let title_in = |folder: &str| match wanted.get(folder) {
-            Some(purpose) => Some(purpose.name.clone()),
-            None => {
-                let dir = self.library.place(folder).ok()??;
-                // A sentinel without a name uses its folder's name, which differs between nodes.
-                // So treat it as having `name`.
-                Some(self.title(&dir, name).ok()??.name)
-            }
+        let is_free = |folder: &String| {
+            let is_there = self.library.store().metadata(folder).is_ok_and(|found| found.is_some());
+            !wanted.contains_key(folder) && (!is_there || (sender.is_none() && self.is_in_the_way(folder, name)))
         };
         let mut folders = (1..).map(|number| if number == 1 { plain.clone() } else { format!("{plain} ({number})") });
-        let suits = |folder: &String| {
-            !self.is_users_copy(folder).unwrap_or(false) && title_in(folder).is_none_or(|title| title == name)
+        folders.find(is_free).expect("there is always another one")
+    }
+
+    /// Whether this library has fetched the title `name` into `folder`: from `sender`, or else from an author.
+    fn has_fetched(&self, folder: &str, name: &str, sender: Option<&Sender>) -> bool {
+        let Ok(Some(package)) = self.library.owned(folder) else { return false };
+        if self.is_users_copy(folder).unwrap_or(true) {
+            return false;
+        }
+        let receipt = self.known_receipt(folder, package).ok().flatten();
+        let title = receipt.as_ref().and_then(|receipt| receipt.title.clone());
+        // A sentinel without a name uses its folder's name, which differs between nodes. So treat it as having `name`.
+        let Some(title) = title.or_else(|| self.title(folder, name).ok()?) else { return sender.is_none() };
+        let found = match receipt {
+            Some(receipt) => Sender::of_package(&title, &receipt.manifest, &receipt.authors),
+            None => Sender::of_version(&title.version),
         };
-        folders.find(suits).expect("there is always another one")
+        title.name == name && found.as_ref() == sender
+    }
+
+    /// Whether the user has put something in `folder` that seems to be the package `name`. A download is then refused,
+    /// rather than put beside it.
+    fn is_in_the_way(&self, folder: &str, name: &str) -> bool {
+        let is_ours = self.library.whereabouts(folder).is_ok_and(|found| found.is_some());
+        !is_ours && self.title(folder, name).ok().flatten().is_none_or(|title| title.name == name)
     }
 
     /// The saved purpose of the download of `package` in `folder`. Blocks.
@@ -161,6 +189,12 @@ impl Root {
         ciborium::into_writer(&*sources, &mut bytes).expect("writing to memory does not fail");
         Ok(replace_file(self.library.store(), SOURCES_FILE, &bytes)?)
     }
+}
+
+/// Whether `folder` is called `plain`, with or without a number in brackets after it.
+pub(super) fn is_named_after(folder: &str, plain: &str) -> bool {
+    let number = |rest: &str| rest.strip_prefix(" (")?.strip_suffix(')')?.parse::<u32>().ok();
+    folder.strip_prefix(plain).is_some_and(|rest| rest.is_empty() || number(rest).is_some())
 }
 
 /// The folder name for the title `name`, with unsafe characters replaced.

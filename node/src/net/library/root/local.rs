@@ -5,6 +5,8 @@ use std::{
     time::SystemTime,
 };
 
+use banyan_library::unstable::Sender;
+
 use crate::library::{
     author::Author,
     catalog::{Entry, Holding},
@@ -71,6 +73,14 @@ impl Local {
     /// The known authors of a fetched package; empty for other packages.
     pub(in crate::net::library) fn authors(&self) -> &[Author] {
         self.receipt().map_or(&[], |receipt| &receipt.authors)
+    }
+
+    /// The node that has sent this package; `None` if it is no sending.
+    pub(in crate::net::library) fn sender(&self) -> Option<Sender> {
+        match self.receipt() {
+            Some(receipt) => Sender::of_package(&self.title, &receipt.manifest, &receipt.authors),
+            None => Sender::of_version(&self.title.version),
+        }
     }
 
     pub(in crate::net::library) fn entry(&self) -> Entry {

@@ -40,9 +40,9 @@ fn with(dir: &Path, folder: &str, title: &str) -> Arc<Root> {
 fn titles_with_one_folder_name_do_not_replace_each_other() {
     let dir = tempfile::tempdir().expect("a folder");
     let root = with(dir.path(), "A_B", "A:B");
-    assert_eq!(root.folder_for_title("A:B"), "A_B");
-    assert_eq!(root.folder_for_title("A?B"), "A_B (2)");
-    assert_eq!(root.folder_for_title("C"), "C");
+    assert_eq!(root.folder_for_title("A:B", None), "A_B");
+    assert_eq!(root.folder_for_title("A?B", None), "A_B (2)");
+    assert_eq!(root.folder_for_title("C", None), "C");
     let purpose = Purpose {
         package: PackageId([1; 32]),
         name: "C?".to_owned(),
@@ -51,9 +51,10 @@ fn titles_with_one_folder_name_do_not_replace_each_other() {
         held_by: None,
         had_by: Vec::new(),
         authors: Vec::new(),
+        sender: None,
     };
     root.save_purpose("C_", Some(purpose)).expect("writes");
-    assert_eq!([root.folder_for_title("C?"), root.folder_for_title("C:")], ["C_", "C_ (2)"]);
+    assert_eq!([root.folder_for_title("C?", None), root.folder_for_title("C:", None)], ["C_", "C_ (2)"]);
 }
 
 #[test]
