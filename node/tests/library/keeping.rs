@@ -174,3 +174,26 @@ async fn only_pieces_that_are_nowhere_on_the_disk_are_fetched() {
     guest.sees("other", "1", 1).await;
     assert!(fetched_bytes(&guest.done(guest.library().get(&select("other"), false).await).await) < 100);
 }
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+async fn update_replaces_only_the_files_that_have_changed() {
+    use std::os::unix::fs::MetadataExt;
+
+    let [a, b] = folders();
+    package(a.path(), "game", "1", 3 << 20);
+    let host = Shared::start(a.path(), None).await;
+    let guest = Shared::start(b.path(), Some(&host)).await;
+    guest.sees("game", "1", 1).await;
+    guest.done(guest.library().install(&select("game")).await).await;
+    // Open files keep their inode numbers from being used again.
+    let paths = ["large.bin", "local/large.bin", "data/small"].map(|path| b.path().join("game").join(path));
+    let before = paths.each_ref().map(|path| fs::File::open(path).expect("opens"));
+    fs::write(a.path().join("game/data/small"), "2").expect("writes");
+    fs::write(a.path().join("game/version.ini"), "name=game\nversion=2\n").expect("writes");
+    guest.sees("game", "2", 1).await;
+    guest.done(guest.library().update("game").await).await;
+    let stays = |at: usize| before[at].metadata().expect("looks").ino() == paths[at].metadata().expect("looks").ino();
+    assert_eq!([0, 1, 2].map(stays), [true, true, false]);
+    guest.done(guest.library().verify(&select("game")).await).await;
+}

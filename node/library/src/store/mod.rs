@@ -292,6 +292,16 @@ pub trait Store {
     /// Nothing is there, or the new name is taken.
     fn rename(&self, from: &str, to: &str) -> Result<(), StoreError>;
 
+    /// Gives the file `from` the further name `to`, which must be free. The name is durable like that of a new file.
+    ///
+    /// # Errors
+    /// The disk has no hard links, or fails.
+    #[doc(hidden)]
+    fn hard_link(&self, from: &str, to: &str) -> Result<(), StoreError> {
+        let _ = from;
+        Err(StoreError::from_io(to, io::ErrorKind::Unsupported.into()))
+    }
+
     /// Removes a file or symbolic link.
     ///
     /// # Errors

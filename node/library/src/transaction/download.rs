@@ -39,6 +39,8 @@ pub struct Download<S: Store> {
     written: BTreeSet<usize>,
     /// Files that have not been synced since the download was opened, or since they were last written.
     unsynced: BTreeSet<usize>,
+    /// The files that are hard links to those of the version in place. Nothing may be written to them.
+    linked: BTreeSet<usize>,
     journal: Option<(S::File, u64)>,
     /// The file that was written last.
     open: Option<(usize, S::File)>,
@@ -85,6 +87,7 @@ impl<S: Store> Library<S> {
             unsaved: BTreeSet::new(),
             written: BTreeSet::new(),
             unsynced: BTreeSet::new(),
+            linked: BTreeSet::new(),
             journal: None,
             open: None,
             checkpoint: Checkpoint::new(),
@@ -178,10 +181,38 @@ impl<S: Store> Download<S> {
         self.restrict(&attributes)?;
         for (file, modified_ns) in attributes.modified_ns.iter().enumerate() {
             if let Some(modified_ns) = modified_ns.filter(|_| self.manifest.empty_folder(file).is_none()) {
-                self.store().set_modified(&self.store().open(&self.staged(file), Access::Write)?, modified_ns);
+                // A linked file may be a running program, which cannot be opened for writing.
+                let access = if self.linked.contains(&file) { Access::Read } else { Access::Write };
+                self.store().set_modified(&self.store().open(&self.staged(file), access)?, modified_ns);
             }
         }
         Ok(Some(attributes))
+    }
+
+    /// Takes `files`, which [`Library::unchanged`] has named, from the version in place as hard links. Each is verified
+    /// first. Stops early if `keep_going` returns `false`.
+    ///
+    /// # Errors
+    /// The disk fails.
+    #[doc(hidden)]
+    pub fn link_unchanged(&mut self, files: &[usize], keep_going: &dyn Fn() -> bool) -> Result<(), TransactionError> {
+        let (library, manifest) = (Arc::clone(&self.claim.library), Arc::clone(&self.manifest));
+        for (index, file) in files.iter().filter_map(|index| Some((*index, manifest.files().get(*index)?))) {
+            let from = path_of(&self.work.name, file.path.as_str());
+            let hash = || inventory::hash(&library.store, &from, file.size, &mut |_| keep_going()).ok().flatten();
+            if manifest.pieces_of(index).any(|piece| self.have.contains(Piece(piece))) || hash() != Some(file.root) {
+                continue;
+            }
+            if !library.link_over(&self.work, &from, &self.staged(index))? {
+                break;
+            }
+            for piece in manifest.pieces_of(index) {
+                self.have.insert(Piece(piece));
+            }
+            self.unsynced.remove(&index);
+            self.linked.insert(index);
+        }
+        Ok(())
     }
 
     /// Verifies a piece against the manifest and writes it. Returns whether the piece is new.
@@ -278,7 +309,7 @@ impl<S: Store> Download<S> {
     /// first, which is required if the existing version is installed.
     ///
     /// # Errors
-    /// Pieces are missing; unpacking fails; the commit was cancelled; the existing folder is not this library's; or the
+    /// Pieces are missing, also if a file kept from the old version has changed; unpacking fails; the commit was cancelled; the existing folder is not this library's; or the
     /// disk is full or fails. All pieces are kept for a retry. If the disk failed after the intent was written,
     /// recovery finishes the commit.
     pub fn commit(self, install: Option<(&dyn Unpacker, Limits)>, cancel: &Cancel) -> Result<(), TransactionError> {
@@ -351,9 +382,15 @@ impl<S: Store> Download<S> {
                 let _ = remove_tree(store, &local);
             })?;
             library.check_installed(&name, unpacker, cancel)?;
+            library.link_installed(&work, &layout::local(&name), &local)?;
         }
         // Hash the old files, so that a file that was edited without a new modification time counts as the user's.
-        library.audit_package(&name, Depth::Content, i128::MIN, &mut |_| !cancel.is_cancelled())?;
+        let audit = library.audit_package(&name, Depth::Content, i128::MIN, &mut |_| !cancel.is_cancelled())?;
+        let linked = self.linked.iter().map(|file| self.manifest.files()[*file].path.as_str()).collect();
+        if !library.are_links_intact((&name, &new), &linked, audit.as_ref())? {
+            let pieces = self.linked.iter().flat_map(|file| self.manifest.pieces_of(*file));
+            return Err(TransactionError::Incomplete(pieces.count() as u32));
+        }
         store.sync_dir(&new)?;
         if cancel.is_cancelled() {
             return Err(TransactionError::Cancelled);
@@ -394,7 +431,12 @@ impl<S: Store> Download<S> {
                 continue;
             }
             self.unsynced.insert(index);
-            let metadata = store.metadata(&path)?.filter(|metadata| metadata.kind == Kind::File);
+            let mut metadata = store.metadata(&path)?.filter(|metadata| metadata.kind == Kind::File);
+            if metadata.is_some() && !self.manifest.pieces_of(index).any(|piece| have.contains(Piece(piece))) {
+                // The file may be a link to one of the user's, and holds nothing that counts.
+                store.remove_file(&path)?;
+                metadata = None;
+            }
             if metadata.is_none_or(|metadata| metadata.size != entry.size) {
                 for piece in self.manifest.pieces_of(index) {
                     have.remove(Piece(piece));

@@ -54,7 +54,8 @@ impl<S: Store> Library<S> {
         let mut remarks = Vec::new();
         let report = claim.run(&Intent { target: Target::Installed, old, new: Some(package) }, |work| {
             remarks = self.unpack_into(&self.source(name)?, &work.fresh(), (name, package), unpacker, cancel)?;
-            self.check_installed(name, unpacker, cancel)
+            self.check_installed(name, unpacker, cancel)?;
+            Ok(self.link_installed(work, &layout::local(name), &work.fresh())?)
         })?;
         Ok(Report { remarks, ..report })
     }

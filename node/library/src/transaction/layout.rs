@@ -79,7 +79,7 @@ impl Work {
         self.child_path("old")
     }
 
-    /// The path used to test whether files can be moved into the work folder.
+    /// A path for temporary use: to test whether files can be moved into the work folder, and for new hard links.
     pub(super) fn probe(&self) -> String {
         self.child_path("probe")
     }

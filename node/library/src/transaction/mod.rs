@@ -23,7 +23,7 @@
 //!       new/                     the package to be, its sentinel as `.banyan-sentinel`
 //!       old/                     the package that it has replaced
 //!       intent                   the decision
-//!       probe                    was moved here to see whether users' files can be
+//!       probe                    was moved here to see whether users' files can be; or a link on its way to new/
 //!     do/NAME/                   an install, uninstall or removal; alike: new/ old/ intent
 //! ```
 //!
@@ -52,6 +52,7 @@ mod rebase;
 mod receipt;
 mod recovery;
 mod report;
+mod unchanged;
 
 #[cfg(test)]
 mod tests;

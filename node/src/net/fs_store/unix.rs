@@ -331,6 +331,11 @@ impl Store for FsStore {
         fs::renameat(&old_dir, old_name, &new_dir, new_name).map_err(to_store_error(to))
     }
 
+    fn hard_link(&self, from: &str, to: &str) -> Result<(), StoreError> {
+        let ((old_dir, old_name), (new_dir, new_name)) = (self.open_parent(from)?, self.open_parent(to)?);
+        fs::linkat(&old_dir, old_name, &new_dir, new_name, AtFlags::empty()).map_err(to_store_error(to))
+    }
+
     fn remove_file(&self, path: &str) -> Result<(), StoreError> {
         let (dir, name) = self.open_parent(path)?;
         match fs::unlinkat(&dir, name, AtFlags::empty()) {

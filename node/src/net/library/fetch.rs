@@ -19,21 +19,18 @@ use super::{
     jobs::{HOLDING, Job},
     lock,
     placing::Paused,
-    reuse,
+    reuse, room,
     root::{Local, Purpose, Root},
     transfer::TICK_INTERVAL,
 };
-use crate::{
-    library::{
-        attributes::Attributes,
-        author::Author,
-        catalog::Holding,
-        manifest::Manifest,
-        sentinel::Title,
-        store::StoreError,
-        transaction::{Report, TransactionError},
-    },
-    platform::files::free_bytes,
+use crate::library::{
+    attributes::Attributes,
+    author::Author,
+    catalog::Holding,
+    manifest::Manifest,
+    sentinel::Title,
+    store::StoreError,
+    transaction::{Report, TransactionError},
 };
 
 /// A pushed job that waits for permission to install fails if the pushing peer is disconnected for this long.
@@ -42,6 +39,19 @@ const PUSHER_TIMEOUT: Duration = Duration::from_secs(60);
 impl Shared {
     /// Fetches the job's package and puts it in place, replacing any other version or the `damaged` copy.
     pub(super) async fn fetch(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        install: bool,
+        damaged: Option<Local>,
+    ) -> Result<(), LibraryError> {
+        let result = self.try_fetch(job, install, damaged.clone()).await;
+        if result.is_err() && !job.may_link() {
+            return self.try_fetch(job, install, damaged).await;
+        }
+        result
+    }
+
+    async fn try_fetch(
         self: &Arc<Self>,
         job: &Arc<Job>,
         install: bool,
@@ -141,7 +151,12 @@ impl Shared {
         let (shared, job, root, manifest) = (Arc::clone(self), Arc::clone(job), Arc::clone(root), Arc::clone(manifest));
         self.blocking(move || {
             let (folder, purpose) = root.reserve(purpose)?;
-            let opened = begin(&root, &folder, &manifest);
+            let unchanged = if job.may_link() {
+                root.library.unchanged(&folder, &manifest, attributes.as_ref())?
+            } else {
+                Vec::new()
+            };
+            let opened = begin(&root, &folder, &manifest, &unchanged);
             if opened.is_err() && root.library.paused(&folder)?.is_none() {
                 // Forget the download, or it would fail again at each start of the node.
                 root.save_purpose(&folder, None)?;
@@ -152,6 +167,7 @@ impl Shared {
                 None => download.attributes()?,
             };
             let keep_going = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
+            download.link_unchanged(&unchanged, &keep_going)?;
             reuse::fill(&mut download, (&root, &folder), &shared.donors(&root, &folder), &job, &keep_going)?;
             Ok((folder, purpose, Some((download, attributes))))
         })
@@ -221,7 +237,11 @@ impl Shared {
                 // An existing installation is updated together with the package.
                 Some(download) => {
                     let unpacker = (install || installed.is_some()).then(unpacker);
-                    download.commit_reporting(&job.name, authors, unpacker, &job.cancel)?
+                    download.commit_reporting(&job.name, authors, unpacker, &job.cancel).inspect_err(|error| {
+                        if matches!(error, TransactionError::Incomplete(_)) {
+                            job.stop_linking();
+                        }
+                    })?
                 }
                 None if install && installed != Some(job.package) => {
                     root.library.install_reporting(&folder, job.package, unpacker(), &job.cancel)?
@@ -258,9 +278,14 @@ fn replacement_note(job: &Job, before: &Local) -> Option<String> {
 }
 
 /// Starts or resumes a download. Returns `None` if an earlier download was committed and is in place now.
-fn begin(root: &Root, folder: &str, manifest: &Arc<Manifest>) -> Result<Option<DiskDownload>, LibraryError> {
+fn begin(
+    root: &Root,
+    folder: &str,
+    manifest: &Arc<Manifest>,
+    unchanged: &[usize],
+) -> Result<Option<DiskDownload>, LibraryError> {
     if root.library.paused(folder)?.is_none() {
-        check_room(root, manifest)?;
+        room::check(root, manifest, unchanged)?;
     }
     match root.library.download(folder, Arc::clone(manifest)) {
         // The paused download is of another version, which is no longer wanted.
@@ -277,15 +302,4 @@ fn begin(root: &Root, folder: &str, manifest: &Arc<Manifest>) -> Result<Option<D
         }
         opened => Ok(Some(opened?)),
     }
-}
-
-/// Fails if the disk seems too small for the package. Sparse files may need less space, so the user can override the
-/// check by requesting the same package again.
-fn check_room(root: &Root, manifest: &Manifest) -> Result<(), LibraryError> {
-    let Some(free) = free_bytes(&root.path).ok().filter(|free| *free < manifest.bytes()) else { return Ok(()) };
-    if lock(&root.too_large).replace(manifest.id()) == Some(manifest.id()) {
-        return Ok(());
-    }
-    let [needed, free] = [manifest.bytes(), free].map(|bytes| bytes.div_ceil(1_000_000));
-    Err(LibraryError::DiskFull(format!("it needs {needed} MB, and {} has {free} MB of room", root.path.display())))
 }

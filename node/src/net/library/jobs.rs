@@ -2,7 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -108,6 +111,7 @@ pub(super) struct Job {
     pub(super) pushed: Option<Pushed>,
     /// The peers that have had the complete package at any time since the job began.
     pub(super) past_holders: Mutex<BTreeSet<PeerId>>,
+    may_link: AtomicBool,
     started: Instant,
     port: Port,
     status: Mutex<Status>,
@@ -157,6 +161,16 @@ impl Job {
     /// Whether the job works on any version of the package `name` `version`. Each sender's things are a title of their own.
     fn is_on_title(&self, name: &str, version: &str) -> bool {
         self.name == name && Sender::of_version(&self.version) == Sender::of_version(version)
+    }
+
+    /// Whether the job may keep unchanged files of the old version as hard links.
+    pub(super) fn may_link(&self) -> bool {
+        self.may_link.load(Ordering::Relaxed)
+    }
+
+    /// Notes that a linked file has changed during the download. The job tries once more, with copies.
+    pub(super) fn stop_linking(&self) {
+        self.may_link.store(false, Ordering::Relaxed);
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -366,6 +380,7 @@ impl Jobs {
             cancelled: CancellationToken::new(),
             pushed,
             past_holders: Mutex::default(),
+            may_link: AtomicBool::new(true),
             started: Instant::now(),
             port: port.clone(),
             status: Mutex::new(status),

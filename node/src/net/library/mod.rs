@@ -24,6 +24,7 @@ pub(crate) mod port;
 mod push;
 mod pushed;
 mod reuse;
+mod room;
 mod root;
 mod selector;
 mod service;

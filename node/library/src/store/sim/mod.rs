@@ -301,6 +301,18 @@ impl Store for SimStore {
         self.disk().operate(from, effect, |_| {})
     }
 
+    fn hard_link(&self, from: &str, to: &str) -> Result<(), StoreError> {
+        let effect = |disk: &mut Disk| {
+            let (inode, (dir, name)) = (disk.existing(from)?, disk.place(to)?);
+            if disk.find(to)?.is_some() {
+                return Err(StoreError::Exists(to.to_owned()));
+            }
+            disk.set_names(vec![(dir, name, Some(inode))]);
+            Ok(())
+        };
+        self.disk().operate(to, effect, |_| {})
+    }
+
     fn remove_file(&self, path: &str) -> Result<(), StoreError> {
         let effect = |disk: &mut Disk| {
             if disk.is_dir(disk.existing(path)?) {

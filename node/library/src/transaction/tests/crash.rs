@@ -98,11 +98,10 @@ impl World {
             index as u64 + 1
         };
         let Some(place) = library.place("p").expect("looks") else { return (None, None) };
-        let in_place = version(&place, library.marker(&place, PACKAGE_MARKER).expect("looks"));
-        let installed = library
-            .installed_place("p")
-            .expect("looks")
-            .map(|local| version(&local, library.marker(&local, layout::INSTALLED_MARKER).expect("looks")));
+        let in_place = version(&place, layout::read_marker(&disk, ID, &place, PACKAGE_MARKER).expect("looks"));
+        let installed = library.installed_place("p").expect("looks").map(|local| {
+            version(&local, layout::read_marker(&disk, ID, &local, layout::INSTALLED_MARKER).expect("looks"))
+        });
         (Some(in_place), installed)
     }
 

@@ -82,6 +82,7 @@ fn fetch(
     saved: &mut Vec<Piece>,
 ) -> Result<Download<SimStore>, TransactionError> {
     let mut download = library.download("p", Arc::clone(&origin.manifest))?;
+    download.link_unchanged(&library.unchanged("p", &origin.manifest, None)?, &|| true)?;
     let missing: Vec<Piece> = download.have().missing().collect();
     for (count, piece) in missing.into_iter().enumerate() {
         assert!(download.write_piece(Instant::now(), piece, origin.piece(piece))?);

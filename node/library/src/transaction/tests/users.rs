@@ -276,3 +276,42 @@ fn renamed_folder_and_its_installation_are_the_users() {
     disk.rename("P", "p").expect("renames");
     library.remove("p").expect("it is the library's again");
 }
+
+#[test]
+fn unchanged_file_stays_the_same_file() {
+    let disk = with_package(&version(1, &[("maps", "maps"), ("run", "one")]), false);
+    let inodes = || ["p/maps", "p/run"].map(|path| disk.metadata(path).expect("looks").expect("is there").inode);
+    let before = inodes();
+    put(&open(&disk), &version(2, &[("maps", "maps"), ("run", "two")]), false).expect("updates");
+    assert!(inodes()[0] == before[0] && inodes()[1] != before[1]);
+    holds(&disk, &[("maps", "maps"), ("run", "two")]);
+}
+
+#[test]
+fn kept_file_that_the_user_changes_during_the_download_is_neither_cut_nor_taken() {
+    let new = version(2, &[("log", "start")]);
+    for renames in [false, true] {
+        let disk = with_package(&version(1, &[("log", "start")]), false);
+        let library = open(&disk);
+        let download = fetch(&library, &new, &mut Vec::new()).expect("fetches");
+        if renames {
+            disk.rename("p", "kept").expect("renames");
+        }
+        let append = || {
+            let log = disk.open(if renames { "kept/log" } else { "p/log" }, Access::Write).expect("opens");
+            disk.write_at(&log, 5, b", more").expect("writes");
+        };
+        if !renames {
+            append();
+        }
+        let outcome = download.commit(None, &Cancel::default());
+        assert!(matches!(outcome, Err(TransactionError::Incomplete(1))), "{outcome:?}");
+        put(&library, &new, false).expect("updates");
+        if renames {
+            append();
+            holds(&disk, &[("log", "start")]);
+        } else {
+            holds(&disk, &[("log", "start"), ("log.old", "start, more")]);
+        }
+    }
+}

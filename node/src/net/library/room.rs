@@ -1,0 +1,56 @@
+//! Checks that a package fits on the disk before it is fetched.
+
+use super::{LibraryError, Root, lock};
+use crate::{
+    library::{
+        manifest::Manifest,
+        piece::{self, PIECE_BYTES, Piece},
+    },
+    platform::files::free_bytes,
+};
+
+/// Fails if the disk seems too small for the package, apart from its files with the indices `unchanged`. A disk that
+/// compresses may need less, so the user can override the check by requesting the same package again. Blocks.
+pub(super) fn check(root: &Root, manifest: &Manifest, unchanged: &[usize]) -> Result<(), LibraryError> {
+    let Some(free) = free_bytes(&root.path).ok().filter(|free| *free < manifest.bytes()) else { return Ok(()) };
+    let needed = needed_bytes(manifest, unchanged);
+    if needed <= free || lock(&root.too_large).replace(manifest.id()) == Some(manifest.id()) {
+        return Ok(());
+    }
+    let [needed, free] = [needed, free].map(|bytes| bytes.div_ceil(1_000_000));
+    Err(LibraryError::DiskFull(format!("it needs {needed} MB, and {} has {free} MB of room", root.path.display())))
+}
+
+/// The size of the pieces that have to be written. Pieces of zeros stay holes, and are known by their hashes.
+fn needed_bytes(manifest: &Manifest, unchanged: &[usize]) -> u64 {
+    let zeros = vec![0; PIECE_BYTES as usize];
+    let files = (0..manifest.files().len()).filter(|file| unchanged.binary_search(file).is_err());
+    let written = |piece: Piece| {
+        let bytes = manifest.locate(piece)?.bytes;
+        piece::verify(manifest, piece, &zeros[..bytes as usize]).is_err().then_some(u64::from(bytes))
+    };
+    files.flat_map(|file| manifest.pieces_of(file)).map(Piece).filter_map(written).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::library::{
+        manifest::{FileEntry, MODE_FILE},
+        piece::FileHasher,
+    };
+
+    #[test]
+    fn holes_and_unchanged_files_need_no_room() {
+        let file = |path: &str, bytes: &[u8]| {
+            let mut hasher = FileHasher::new();
+            hasher.update(bytes);
+            FileEntry::new(path.parse().expect("valid"), MODE_FILE, hasher.finish())
+        };
+        let mut image = vec![0; 3 * PIECE_BYTES as usize + 5];
+        image[PIECE_BYTES as usize] = 1;
+        let manifest = Manifest::new(vec![file("image", &image), file("notes", b"text")]).expect("valid");
+        assert_eq!(needed_bytes(&manifest, &[]), u64::from(PIECE_BYTES) + 4);
+        assert_eq!(needed_bytes(&manifest, &[0]), 4);
+    }
+}
