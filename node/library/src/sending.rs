@@ -50,10 +50,16 @@ impl Sender {
         Self::of_version(&title.version).or_else(|| dated_sentinel(title).is_some_and(has_sentinel).then(author))
     }
 
+    /// The version that names this sender.
+    #[must_use]
+    pub fn version(&self) -> String {
+        format!("{VERSION_PREFIX}{}", self.0)
+    }
+
     /// The text of the sentinel with which this node sends something called `name`.
     #[must_use]
     pub fn sentinel(&self, name: &str) -> String {
-        sentinel(name, &format!("{VERSION_PREFIX}{}", self.0))
+        sentinel(name, &self.version())
     }
 }
 

@@ -1,5 +1,6 @@
 //! An evening at three nodes, drawn from a seed: an author who releases versions, and two guests who play, save, delete,
-//! update, push and crash. `BANYAN_SEED` repeats one.
+//! update, push and crash. They also copy and rename folders, and are sent things under the game's name. `BANYAN_SEED`
+//! repeats one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,9 +13,9 @@ use banyan_node::{Accept, Targets};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use crate::nodes::{Mortal, Shared, select, until};
+use crate::nodes::{Mortal, Shared, copy_tree, select, tree, until};
 
-const STEPS: usize = 60;
+const STEPS: usize = 80;
 /// Paths that the author and the guests both write to.
 const PATHS: [&str; 6] = ["game.bin", "keys.cfg", "data/maps.pak", "data/more.pak", "saves/1", "saves/2"];
 /// The node that makes the package.
@@ -32,6 +33,10 @@ struct Evening {
     /// For each node: every file that its user wrote, and those that the user has not deleted.
     written: [BTreeSet<String>; 3],
     kept: [BTreeSet<String>; 3],
+    /// The folders that users have copied or renamed, with their files at that time.
+    copies: BTreeMap<PathBuf, BTreeMap<PathBuf, Vec<u8>>>,
+    /// The folder and the content of what was sent last, by (receiver, sender).
+    sent: BTreeMap<(usize, usize), (PathBuf, String)>,
 }
 
 /// The contents of the files below a folder, without the library's records.
@@ -53,8 +58,52 @@ impl Evening {
         &self.nodes[&node].shared
     }
 
+    /// The game's folder at a node: the first with its name that is neither a copy nor was sent. It may not exist.
     fn game(&self, node: usize) -> PathBuf {
-        self.dir.path().join(format!("{node}/game"))
+        let is_other = |dir: &PathBuf| self.copies.contains_key(dir) || self.sent.values().any(|(sent, _)| sent == dir);
+        let names = (1..STEPS).map(|number| if number == 1 { "game".to_owned() } else { format!("game ({number})") });
+        let dirs: Vec<_> = names.map(|name| self.node(node).folder.join(name)).filter(|dir| !is_other(dir)).collect();
+        dirs.iter().find(|dir| dir.exists()).unwrap_or(&dirs[0]).clone()
+    }
+
+    /// The user copies or renames the game's folder or one that was sent, to a name that sorts before or after it.
+    fn keep_copy(&mut self, node: usize, step: usize) {
+        let sender = self.rng.usize(..3);
+        let sent = self.sent.get(&(node, sender)).map(|(dir, _)| dir.clone());
+        let from = sent.unwrap_or_else(|| self.game(node));
+        if !from.is_dir() {
+            return;
+        }
+        let name = [format!("backup {step}"), format!("game ({})", step + 2), format!("old {step}")];
+        let to = from.with_file_name(&name[self.rng.usize(..name.len())]);
+        if to.exists() {
+            return;
+        }
+        if self.rng.bool() {
+            copy_tree(&from, &to);
+        } else {
+            fs::rename(&from, &to).expect("renames");
+            self.sent.retain(|_, (dir, _)| *dir != from);
+            let moved = contents(&to);
+            self.kept[node].retain(|text| !moved.contains(text));
+        }
+        self.copies.insert(to.clone(), tree(&to));
+    }
+
+    /// The author or the other guest sends a folder that is called like the game.
+    async fn send(&mut self, node: usize, step: usize) {
+        let sender = if self.rng.bool() { AUTHOR } else { 3 - node };
+        let (dir, text) = (self.dir.path().join(format!("sent {step}")), format!("sent by {sender} step {step}"));
+        write(&dir.join(PATHS[0]), &text);
+        let job = self.node(sender).send_dated(&dir, ("game", step as u32), self.node(node)).await;
+        assert_eq!(job.state, "done", "BANYAN_SEED={}, step {step}: {:?}", self.seed, job.error);
+        self.shared_ids.extend(job.package);
+        let dirs = fs::read_dir(&self.node(node).folder).expect("lists").map(|entry| entry.expect("lists").path());
+        let mut dirs = dirs.filter(|dir| fs::read_to_string(dir.join(PATHS[0])).is_ok_and(|found| found == text));
+        let dir = dirs.next().expect("it has arrived");
+        if let Some((before, _)) = self.sent.insert((node, sender), (dir.clone(), text)) {
+            assert_eq!(before, dir, "BANYAN_SEED={}, step {step}: it replaces what this sender has sent", self.seed);
+        }
     }
 
     async fn start(&mut self, node: usize) {
@@ -137,6 +186,7 @@ impl Evening {
             3 => library.verify(&game).await,
             4 => {
                 let pusher = if self.rng.bool() { AUTHOR } else { 3 - node };
+                self.newest(pusher).await;
                 let to: Targets = self.node(node).node.peer_id().to_string().parse().expect("a peer");
                 let activate_when = self.rng.bool().then_some(100);
                 self.node(pusher).library().push(&game, &to, activate_when).await
@@ -150,8 +200,12 @@ impl Evening {
         let dir = if whole { self.game(node) } else { self.game(node).join("local") };
         let doomed = contents(&dir);
         let game = select("game");
+        self.newest(node).await;
         if let Ok(job) = if whole { library.remove(&game).await } else { library.uninstall(&game).await } {
-            self.node(node).done(Ok(job)).await;
+            // The node may not have noticed yet that the folder was renamed.
+            let was_there = dir.exists();
+            let job = self.node(node).ended(job).await;
+            assert!(job.state == "done" || !was_there, "BANYAN_SEED={}: {:?}", self.seed, job.error);
             self.kept[node].retain(|text| !doomed.contains(text));
         }
     }
@@ -186,6 +240,14 @@ impl Evening {
 
     async fn check(&self, step: usize) {
         let context = format!("BANYAN_SEED={}, step {step}", self.seed);
+        for (dir, files) in &self.copies {
+            assert!(tree(dir) == *files, "{context}: {} was touched", dir.display());
+        }
+        for (dir, text) in self.sent.values() {
+            let mut found = contents(dir);
+            found.retain(|found| !found.starts_with("name="));
+            assert_eq!(found, [text.clone()].into(), "{context}: {} is not what was sent", dir.display());
+        }
         for node in 0..3 {
             let found = contents(&self.game(node));
             let lost: Vec<_> = self.kept[node].difference(&found).collect();
@@ -215,6 +277,8 @@ async fn users_lose_no_byte_and_get_none_that_the_author_did_not_share() {
         shared: BTreeSet::new(),
         written: Default::default(),
         kept: Default::default(),
+        copies: BTreeMap::new(),
+        sent: BTreeMap::new(),
     };
     for node in 0..3 {
         evening.start(node).await;
@@ -222,7 +286,7 @@ async fn users_lose_no_byte_and_get_none_that_the_author_did_not_share() {
     evening.release().await;
     for step in 0..STEPS {
         let guest = evening.rng.usize(1..3);
-        match evening.rng.u8(..24) {
+        match evening.rng.u8(..31) {
             0..2 => evening.release().await,
             2 => evening.remove(guest).await,
             3..5 => {
@@ -231,6 +295,9 @@ async fn users_lose_no_byte_and_get_none_that_the_author_did_not_share() {
                 evening.crash(victim).await;
             }
             5..13 => evening.begin(guest).await,
+            13..16 => evening.keep_copy(guest, step),
+            16..19 => evening.send(guest, step).await,
+            19 => evening.remove(guest).await,
             _ => evening.play(guest, step),
         }
         evening.settle().await;

@@ -7,6 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_library::unstable::Sender;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     sync::mpsc,
@@ -61,15 +62,19 @@ impl Shared {
     pub(super) fn refresh(&self) {
         let mut state = lock(&self.state);
         let mut found: BTreeMap<PackageId, (Entry, Held)> = BTreeMap::new();
+        let mut senders = BTreeMap::new();
         for (package, partial) in &state.partials {
+            let sender = Sender::of_package(&partial.title, &partial.manifest, &partial.authors);
+            senders.extend(sender.map(|sender| (*package, sender)));
             let entry = Entry::new(&partial.manifest, partial.title.clone(), Holding::Partial);
             found.insert(*package, (entry, Held::Partial(Arc::clone(partial))));
         }
-        let (mut damaged, mut senders) = (BTreeMap::new(), BTreeMap::new());
+        let mut damaged = BTreeMap::new();
         for root in state.roots() {
             for (folder, local) in &*root.packages() {
                 let entry = local.entry();
-                senders.extend(local.sender().map(|sender| (entry.package, sender)));
+                let sender = if root.is_outbox { Some(Sender::of_peer(self.me)) } else { local.sender() };
+                senders.extend(sender.map(|sender| (entry.package, sender)));
                 let Some(manifest) = local.intact_manifest().cloned() else {
                     damaged.insert(entry.package, entry);
                     continue;
@@ -93,6 +98,12 @@ impl Shared {
         entries.extend(damaged.values().cloned());
         entries.sort_unstable_by_key(|entry| entry.package);
         offered.retain(|entry| self.allow.permits(entry));
+        // Version 0.1.1 sends with the time as the version, which peers would take for an author's newest.
+        for entry in &mut offered {
+            if let Some(sender) = state.senders.get(&entry.package) {
+                entry.title.version = sender.version();
+            }
+        }
         let damaged: BTreeSet<PackageId> = damaged.into_keys().collect();
         let is_known = |state: &State, own: &[Entry], offered: &[Entry]| {
             state.has_announced

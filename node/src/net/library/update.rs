@@ -19,7 +19,10 @@ use super::{
 use crate::{
     library::{
         author::{self, AUTHORS_MAX, Author, Current, Provenance},
-        catalog::{Holding, merged::ListedVersion},
+        catalog::{
+            Holding,
+            merged::{ListedTitle, ListedVersion},
+        },
         manifest::PackageId,
     },
     views::library::JobView,
@@ -67,9 +70,17 @@ impl Shared {
     }
 
     pub(super) async fn update(self: &Arc<Self>, name: &str) -> Result<JobView, LibraryError> {
-        let titles = lock(&self.state).titles().into_iter().map(|(_, title)| title);
-        let mut titles = titles.filter(|title| title.name == name).map(|title| title.versions);
-        let mut versions = titles.find(|versions| versions.iter().any(|it| it.here.is_some())).unwrap_or_default();
+        let mut titles = lock(&self.state).titles();
+        titles.retain(|(_, title)| title.name == name);
+        // The name means something that was sent only if no author shares a package of that name.
+        let is_meant = |(sender, title): &(Option<_>, ListedTitle)| {
+            sender.is_none() || title.versions.iter().any(|it| it.here.is_some())
+        };
+        let (is_sent, mut versions) = titles
+            .into_iter()
+            .find(is_meant)
+            .map(|(sender, title)| (sender.is_some(), title.versions))
+            .unwrap_or_default();
         versions.sort_by(|a, b| compare_versions(&b.version, &a.version).then(b.here.cmp(&a.here)));
         let found = |version: &ListedVersion| Found { name: name.to_owned(), version: version.clone() };
         let is_in_place = |version: &&ListedVersion| version.here > Some(Holding::Partial);
@@ -79,7 +90,10 @@ impl Shared {
                 fetching.ok_or_else(|| LibraryError::NotFound(format!("nothing of {name} is here to update")))?;
             return self.get_found(Kind::Update, &found(fetching), false);
         };
-        let order = |version: &ListedVersion| compare_versions(&version.version, &here.version);
+        // Nothing tells which of two sendings is the newer.
+        let order = |version: &ListedVersion| {
+            if is_sent { Ordering::Equal } else { compare_versions(&version.version, &here.version) }
+        };
         let others = versions.iter().filter(|version| !is_in_place(version) && order(version) != Ordering::Less);
         let others: Vec<&ListedVersion> = others.take(CANDIDATES_MAX).collect();
         let (root, folder, local) = self.find_local(here.package)?;
