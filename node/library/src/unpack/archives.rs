@@ -1,22 +1,22 @@
 //! The unpackers that ship with Banyan.
 
-use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::io::{self, BufRead, BufReader, Read};
 
-use bzip2::bufread::MultiBzDecoder;
-use flate2::bufread::MultiGzDecoder;
+use bzip2::bufread::BzDecoder;
+use flate2::bufread::GzDecoder;
 use lzma_rust2::XzReader;
-use ruzstd::decoding::{FrameDecoder, StreamingDecoder};
 
-use super::{Sink, Source, SourceFile, UnpackError, Unpacker, sink::Stamp, tar, zip};
+use super::{
+    Sink, Source, SourceFile, UnpackError, Unpacker,
+    sink::Stamp,
+    streams::{Streams, ZstdFrame},
+    tar, zip,
+};
 use crate::attributes::{folders_of, is_private};
 
 const BUFFER_BYTES: usize = 256 * 1024;
 /// Memory limit of an xz decoder, in KiB. `xz -9` needs 65 MiB, and the highest level of 7-Zip needs 257 MiB.
 const XZ_MEMORY_KIB_MAX: u32 = 320 * 1024;
-/// Largest accepted window of a zstd frame, the size that `zstd --long` uses. Unpacking takes about this much memory.
-const ZSTD_WINDOW_BYTES_MAX: u64 = 128 * 1024 * 1024;
-/// The magic number of a skippable zstd frame. Parallel and seekable compressors write such frames.
-const ZSTD_SKIPPED: std::ops::RangeInclusive<u32> = 0x184d_2a50..=0x184d_2a5f;
 
 /// Unpacks a package's archives, including those in subfolders, into the top folder. Copies all other files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,29 +95,45 @@ impl Format {
             Self::TarZstd => Some(Compression::Zstd),
             Self::OtherTar(compression) => compression,
         };
-        let packed = BufReader::with_capacity(BUFFER_BYTES, package.open(file)?);
-        let inner: Box<dyn Read> = match compression {
+        let mut packed = BufReader::with_capacity(BUFFER_BYTES, package.open(file)?);
+        let start = packed.fill_buf().map_err(|error| UnpackError::reading(path, error))?;
+        // A plain archive without entries is all zeros. A compressed one is so only if its data was lost.
+        if start.is_empty() || (compression.is_some() && start.iter().all(|byte| *byte == 0)) {
+            return Err(UnpackError::Archive { path: path.to_owned(), reason: "it is empty".to_owned() });
+        }
+        let inner: Box<dyn Read> = match Compression::of_tar(start, compression) {
             Some(compression) => compression.decoder(packed),
             None => Box::new(packed),
         };
         let mut plain = BufReader::with_capacity(BUFFER_BYTES, Capped { inner, room: into.decoded_max() });
         tar::unpack(path, &mut plain, into)?;
-        if self != Self::TarZstd {
-            // The checksum comes after the end of the archive.
-            io::copy(&mut plain, &mut io::sink()).map_err(|error| UnpackError::reading(path, error))?;
-        }
+        // The checksum comes after the end of the archive.
+        io::copy(&mut plain, &mut io::sink()).map_err(|error| UnpackError::reading(path, error))?;
         Ok(())
     }
 }
 
 impl Compression {
+    /// The compression of a tar archive that begins with `start`. As for `tar`, the content counts, and not the file's
+    /// extension, which says `named`: a browser may have decompressed a download.
+    fn of_tar(start: &[u8], named: Option<Self>) -> Option<Self> {
+        match start {
+            _ if tar::is_header(start) => None,
+            [0x1f, 0x8b, ..] => Some(Self::Gzip),
+            [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..] => Some(Self::Bzip2),
+            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some(Self::Xz),
+            [0x28, 0xb5, 0x2f, 0xfd, ..] => Some(Self::Zstd),
+            _ => named,
+        }
+    }
+
     /// Decompresses all streams that follow each other in `packed`, as parallel compressors write them.
     pub(super) fn decoder<'a>(self, packed: impl BufRead + 'a) -> Box<dyn Read + 'a> {
         match self {
-            Self::Gzip => Box::new(MultiGzDecoder::new(packed)),
-            Self::Bzip2 => Box::new(MultiBzDecoder::new(packed)),
+            Self::Gzip => Box::new(Streams::<_, GzDecoder<_>>::Between(packed)),
+            Self::Bzip2 => Box::new(Streams::<_, BzDecoder<_>>::Between(packed)),
             Self::Xz => Box::new(XzReader::new_mem_limit(packed, true, XZ_MEMORY_KIB_MAX)),
-            Self::Zstd => Box::new(Frames { packed: Some(packed), frame: None }),
+            Self::Zstd => Box::new(Streams::<_, ZstdFrame<_>>::Between(packed)),
         }
     }
 }
@@ -163,52 +179,5 @@ impl<R: Read> Read for Capped<R> {
         let read = self.inner.read(buffer)?;
         self.room = self.room.checked_sub(read as u64).ok_or_else(|| io::Error::other("it unpacks to too much"))?;
         Ok(read)
-    }
-}
-
-/// A reader that decompresses consecutive zstd frames.
-struct Frames<R: BufRead> {
-    /// The input, while no frame is being read.
-    packed: Option<R>,
-    frame: Option<Frame<R>>,
-}
-
-/// The decoder of one zstd frame. The frame's first four bytes were already read, so they are put back before the input.
-type Frame<R> = StreamingDecoder<io::Chain<Cursor<[u8; 4]>, R>, FrameDecoder>;
-
-impl<R: BufRead> Read for Frames<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if buffer.is_empty() {
-            return Ok(0);
-        }
-        loop {
-            if let Some(frame) = &mut self.frame {
-                let read = frame.read(buffer)?;
-                if read > 0 {
-                    return Ok(read);
-                }
-                self.packed = self.frame.take().map(|frame| frame.into_inner().into_inner().1);
-            }
-            let Some(packed) = &mut self.packed else { return Err(io::Error::other("an earlier error")) };
-            if packed.fill_buf()?.is_empty() {
-                return Ok(0);
-            }
-            let mut number = || {
-                let mut number = [0; 4];
-                packed.read_exact(&mut number).map(|()| number)
-            };
-            let begin = number()?;
-            if ZSTD_SKIPPED.contains(&u32::from_le_bytes(begin)) {
-                let bytes = u64::from(u32::from_le_bytes(number()?));
-                if io::copy(&mut packed.take(bytes), &mut io::sink())? < bytes {
-                    return Err(io::ErrorKind::UnexpectedEof.into());
-                }
-                continue;
-            }
-            let packed = self.packed.take().expect("it was there just now");
-            let frame =
-                StreamingDecoder::new_with_max_window_size(Cursor::new(begin).chain(packed), ZSTD_WINDOW_BYTES_MAX);
-            self.frame = Some(frame.map_err(io::Error::other)?);
-        }
     }
 }

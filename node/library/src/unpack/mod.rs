@@ -10,6 +10,7 @@ mod links;
 mod sink;
 mod source;
 mod sparse;
+mod streams;
 mod tar;
 mod zip;
 

@@ -23,6 +23,10 @@ pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -
     let mut next = Attributes::default();
     while let Some(header) = read_block(input).map_err(reading)? {
         if header == [0; BLOCK_BYTES] {
+            // The end is two such blocks. One alone, before other data, is a header that was wiped.
+            if read_block(input).map_err(reading)?.is_some_and(|next| next != header) {
+                return Err(bad("a header is damaged"));
+            }
             break;
         }
         if !is_checksum_right(&header) {
@@ -112,6 +116,11 @@ pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -
         }
     }
     Ok(())
+}
+
+/// Whether `bytes` begin with the header of an entry.
+pub(super) fn is_header(bytes: &[u8]) -> bool {
+    bytes.first_chunk::<BLOCK_BYTES>().is_some_and(is_checksum_right)
 }
 
 /// The attributes that extended headers give the next entry.

@@ -1,4 +1,4 @@
-use std::io::{Cursor, Write};
+use std::io::{Cursor, Read, Write};
 
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 
@@ -388,7 +388,7 @@ fn damaged_archives_are_errors_and_never_panic() {
             // Some bits do not matter; none may panic, or put anything elsewhere.
             let _outcome = unpacked(name, &bytes);
             let cut = unpacked(name, &archive[..at]);
-            assert!(name.ends_with("zst") || cut.is_err(), "{name} cut to {at}");
+            assert!(cut.is_err(), "{name} cut to {at}");
         }
     }
     for bytes in [&b""[..], b"PK", &[0xff; 600]] {
@@ -399,4 +399,86 @@ fn damaged_archives_are_errors_and_never_panic() {
     let at = zip.windows(4).position(|four| four == b"PK\x01\x02").expect("has a directory") + 16;
     zip[at] ^= 1;
     assert!(matches!(unpacked("x.zip", &zip), Err(UnpackError::Archive { .. })), "a wrong sum");
+}
+
+/// A tar archive with the files `a` and `b`, which hardly compress.
+fn plain_tar() -> Vec<u8> {
+    let mut builder = ::tar::Builder::new(Vec::new());
+    let mut rng = fastrand::Rng::with_seed(1);
+    for name in [b"a", b"b"] {
+        let content: Vec<u8> = std::iter::repeat_with(|| rng.u8(..)).take(1024).collect();
+        builder.append(&header(name, 1024, ::tar::EntryType::Regular), &content[..]).expect("writes");
+    }
+    builder.into_inner().expect("writes")
+}
+
+/// Unpacks an archive of any format that is named in the sentinel. Returns the number of files that it gave.
+fn files_in(name: &str, archive: &[u8]) -> Result<usize, UnpackError> {
+    let disk = SimStore::new();
+    create_dirs(&disk, "p").expect("makes");
+    write_new(&disk, "p/version.ini", format!("version=1\nunpack={name}").as_bytes()).expect("writes");
+    write_new(&disk, &format!("p/{name}"), archive).expect("writes");
+    let limits = Limits { entries_max: 100_000, ..LIMITS };
+    let files = list(&StoreSource::new(&disk, "p")?, &Installer::FULL, limits, &Cancel::default())?.files;
+    Ok(files.iter().filter(|file| file.path.as_str() != "version.ini").count())
+}
+
+fn compressed_tars() -> [(&'static str, Vec<u8>); 3] {
+    let plain = plain_tar();
+    let (mut gzip, mut bzip2) = (Vec::new(), Vec::new());
+    flate2::read::GzEncoder::new(&plain[..], flate2::Compression::fast()).read_to_end(&mut gzip).expect("packs");
+    bzip2::read::BzEncoder::new(&plain[..], bzip2::Compression::fast()).read_to_end(&mut bzip2).expect("packs");
+    [("x.tar.gz", gzip), ("x.tar.bz2", bzip2), ("x.tar.zst", compress_to_vec(&plain[..], CompressionLevel::Fastest))]
+}
+
+#[test]
+fn tar_with_a_changed_byte_a_wiped_header_or_no_content_is_refused() {
+    for (name, mut archive) in compressed_tars() {
+        let at = archive.len() / 3;
+        archive[at] ^= 1;
+        for damaged in [&archive[..], &[], &[0; 2048]] {
+            assert!(files_in(name, damaged).is_err(), "{name} of {} bytes", damaged.len());
+        }
+    }
+    let mut plain = plain_tar();
+    plain[1536..2048].fill(0);
+    assert!(files_in("x.tar", &plain).is_err() && files_in("x.tar", &[]).is_err());
+}
+
+#[test]
+fn archives_may_be_padded_with_zeros_or_misnamed() {
+    for (name, mut archive) in compressed_tars().into_iter().chain([("x.tar.gz", plain_tar())]) {
+        archive.resize(10_240, 0);
+        assert_eq!([name, "x.tar.xz"].map(|name| files_in(name, &archive).ok()), [Some(2); 2], "{name}");
+    }
+    let zip = one_in_zip("a", b"content");
+    assert_eq!(files_in("x.zip", &[&zip[..], &[0; 9000]].concat()).ok(), Some(1));
+    assert_eq!(files_in("x.zip", &[b"#!/bin/sh\n", &zip[..]].concat()).ok(), Some(1));
+    let outer = zipped(|outer| {
+        outer.start_file("inner.zip", options().compression_method(::zip::CompressionMethod::Stored)).expect("writes");
+        outer.write_all(&zip).expect("writes");
+    });
+    assert!(
+        (0..outer.len()).all(|at| files_in("x.zip", &outer[..at]).is_err()),
+        "the inner archive is not taken for it"
+    );
+}
+
+/// A zip archive of `count` empty files without Zip64, whose end record states `stated` entries.
+fn zip_stating(count: usize, stated: u16) -> Vec<u8> {
+    let (mut body, mut directory) = (Vec::new(), Vec::new());
+    for name in (0..count).map(|number| format!("{}/{number}", number / 1000)) {
+        let (length, offset) = ((name.len() as u16).to_le_bytes(), (body.len() as u32).to_le_bytes());
+        body.extend([&b"PK\x03\x04"[..], &[0; 22], &length, &[0; 2], name.as_bytes()].concat());
+        directory.extend([&b"PK\x01\x02"[..], &[0; 24], &length, &[0; 12], &offset, name.as_bytes()].concat());
+    }
+    let [bytes, start] = [&directory, &body].map(|part| (part.len() as u32).to_le_bytes());
+    let end = [&b"PK\x05\x06"[..], &[0; 4], &stated.to_le_bytes(), &stated.to_le_bytes(), &bytes, &start, &[0; 2]];
+    [body, directory, end.concat()].concat()
+}
+
+#[test]
+fn zip_gives_all_its_files_or_fails_whatever_count_it_states() {
+    assert_eq!(files_in("x.zip", &zip_stating(65_538, 2)).ok(), Some(65_538));
+    assert_eq!([2, 3, 4].map(|stated| files_in("x.zip", &zip_stating(3, stated)).ok()), [None, Some(3), None]);
 }

@@ -40,6 +40,17 @@ const SECOND_NS: i64 = 1_000_000_000;
 /// Longest target of a link, in bytes.
 const LINK_BYTES_MAX: u64 = 4096;
 
+/// The place and the size of the archive's central directory, as its end record states them.
+struct Directory {
+    start: u64,
+    bytes: u64,
+    entries: u64,
+    /// Whether `entries` has 16 bits. Tools that do not write Zip64 let it wrap round, or stop at its maximum.
+    is_count_short: bool,
+    /// The size of a program or other data before the archive, which its offsets do not count.
+    prefix_bytes: u64,
+}
+
 /// An entry of the archive's central directory.
 struct Entry {
     name: Vec<u8>,
@@ -66,9 +77,10 @@ pub(super) fn unpack(archive: &str, input: &mut dyn ReadSeek, into: &mut Sink<'_
     let reading = |error| UnpackError::reading(archive, error);
     let bad = |reason: &str| UnpackError::Archive { path: archive.to_owned(), reason: reason.to_owned() };
     let mut input = BufReader::with_capacity(64 * 1024, input);
-    let (mut at, entries) = directory(&mut input).map_err(reading)?;
-    for _ in 0..entries {
-        input.seek(SeekFrom::Start(at)).map_err(reading)?;
+    let directory = Directory::find(&mut input).map_err(reading)?;
+    let (mut at, mut count) = (directory.start, 0);
+    while has_signature(&mut input, at, ENTRY).map_err(reading)? {
+        count += 1;
         let entry = Entry::read(&mut input).map_err(reading)?;
         at = input.stream_position().map_err(reading)?;
         let path = entry.path().map_err(bad)?;
@@ -87,7 +99,7 @@ pub(super) fn unpack(archive: &str, input: &mut dyn ReadSeek, into: &mut Sink<'_
         if entry.flags & 1 != 0 {
             return Err(bad("it is encrypted"));
         }
-        seek_data(&mut input, entry.local).map_err(reading)?;
+        seek_data(&mut input, entry.local.saturating_add(directory.prefix_bytes)).map_err(reading)?;
         let packed = input.by_ref().take(entry.packed);
         let mut content: Box<dyn Read> = match entry.method {
             STORED => Box::new(packed),
@@ -114,39 +126,65 @@ pub(super) fn unpack(archive: &str, input: &mut dyn ReadSeek, into: &mut Sink<'_
             return Err(bad("a file is damaged"));
         }
     }
+    if !directory.is_whole(count, at) {
+        return Err(bad("its directory is damaged"));
+    }
     Ok(())
 }
 
-/// Finds the central directory. Returns its offset and its number of entries.
-fn directory(input: &mut (impl Read + Seek)) -> io::Result<(u64, u64)> {
-    let len = input.seek(SeekFrom::End(0))?;
-    let tail_at = len.saturating_sub(END_BYTES + u64::from(u16::MAX));
-    input.seek(SeekFrom::Start(tail_at))?;
-    let mut tail = Vec::new();
-    input.take(len - tail_at).read_to_end(&mut tail)?;
-    let is_end = |at: &usize| {
-        let end = &tail[*at..];
-        u32_at(end, 0) == END && u64::from(u16_at(end, 20)) + END_BYTES == end.len() as u64
-    };
-    let last = tail.len().checked_sub(END_BYTES as usize).ok_or_else(|| invalid("it is no zip archive"))?;
-    let end = (0..=last).rev().find(is_end).ok_or_else(|| invalid("it is no zip archive"))?;
-    let (entries, bytes, start) = (u16_at(&tail[end..], 10), u32_at(&tail[end..], 12), u32_at(&tail[end..], 16));
-    if entries != u16::MAX && bytes != u32::MAX && start != u32::MAX {
-        return Ok((start.into(), entries.into()));
+impl Directory {
+    fn find(input: &mut BufReader<impl Read + Seek>) -> io::Result<Self> {
+        let len = input.seek(SeekFrom::End(0))?;
+        let tail_at = len.saturating_sub(END_BYTES + u64::from(u16::MAX));
+        input.seek(SeekFrom::Start(tail_at))?;
+        let mut tail = Vec::new();
+        input.take(len - tail_at).read_to_end(&mut tail)?;
+        let last = tail.len().checked_sub(END_BYTES as usize).ok_or_else(|| invalid("it is no zip archive"))?;
+        let mut ends = (0..=last).rev().filter(|at| u32_at(&tail, *at) == END);
+        let is_last = |at: &usize| usize::from(u16_at(&tail, at + 20)) == last - at;
+        // Bytes may follow the archive. Its offsets must then be exact, or this may be an archive within one that was cut.
+        let is_exact = |at: &usize| {
+            let end = tail_at + *at as u64;
+            let has_locator = at.checked_sub(20).is_some_and(|at| u32_at(&tail, at) == END_64_LOCATOR);
+            has_locator || u64::from(u32_at(&tail, at + 12)) + u64::from(u32_at(&tail, at + 16)) == end
+        };
+        let end = ends.clone().find(is_last).or_else(|| ends.find(is_exact));
+        let end = end.ok_or_else(|| invalid("it is no zip archive"))?;
+        let (end_at, end) = (tail_at + end as u64, &tail[end..]);
+        if !matches!(u16_at(end, 4), 0 | u16::MAX) {
+            return Err(invalid("it is one part of a split archive: join the parts first"));
+        }
+        if let Some(locator) = end_at.checked_sub(20)
+            && has_signature(input, locator, END_64_LOCATOR)?
+        {
+            let locator: [u8; 20] = read(input)?;
+            if !has_signature(input, u64_at(&locator, 8), END_64)? {
+                return Err(invalid("it has no directory"));
+            }
+            let end: [u8; 56] = read(input)?;
+            let (entries, bytes, start) = (u64_at(&end, 32), u64_at(&end, 40), u64_at(&end, 48));
+            return Ok(Self { start, bytes, entries, is_count_short: false, prefix_bytes: 0 });
+        }
+        let (entries, bytes, start) = (u16_at(end, 10).into(), u32_at(end, 12).into(), u64::from(u32_at(end, 16)));
+        let is_shifted = !has_signature(input, start, ENTRY)? && !has_signature(input, 0, LOCAL)?;
+        let prefix_bytes = if is_shifted { end_at.saturating_sub(start + bytes) } else { 0 };
+        Ok(Self { start: start + prefix_bytes, bytes, entries, is_count_short: true, prefix_bytes })
     }
-    let locator = (tail_at + end as u64).checked_sub(20).ok_or_else(|| invalid("it has no directory"))?;
-    input.seek(SeekFrom::Start(locator))?;
-    let locator: [u8; 20] = read(input)?;
-    if u32_at(&locator, 0) != END_64_LOCATOR {
-        // Not Zip64: a field just happens to have its maximum value.
-        return Ok((start.into(), entries.into()));
+
+    /// Whether `count` entries that end at the offset `end` are all that the directory is to have.
+    fn is_whole(&self, count: u64, end: u64) -> bool {
+        let short_max = u64::from(u16::MAX);
+        let is_short_of = self.is_count_short && [count & short_max, count.min(short_max)].contains(&self.entries);
+        (count == self.entries || is_short_of) && end - self.start >= self.bytes
     }
-    input.seek(SeekFrom::Start(u64_at(&locator, 8)))?;
-    let end: [u8; 56] = read(input)?;
-    if u32_at(&end, 0) != END_64 {
-        return Err(invalid("it has no directory"));
-    }
-    Ok((u64_at(&end, 48), u64_at(&end, 32)))
+}
+
+/// Whether the record at the offset `at` has this `signature`. If so, the input is left at `at`.
+fn has_signature(input: &mut BufReader<impl Read + Seek>, at: u64, signature: u32) -> io::Result<bool> {
+    input.seek(SeekFrom::Start(at))?;
+    let is_it = u32::from_le_bytes(read(input)?) == signature;
+    input.seek_relative(-4)?;
+    Ok(is_it)
 }
 
 impl Entry {
