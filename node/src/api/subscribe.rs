@@ -204,12 +204,16 @@ impl Feed {
         self.end.is_none() && self.large_payload[0].is_none() && self.batch.len() < BATCH_BYTES
     }
 
+    /// Whether the subscription has just begun, and has missed every object of a publication that has ended. Of an
+    /// empty publication it has missed nothing.
+    fn has_come_too_late(&self) -> bool {
+        self.subscriber.skipped() > 0 && self.last_object_at.elapsed() < LATE_END_WINDOW
+    }
+
     fn handle_item(&mut self, item: Item) {
         let awaits_first_item = std::mem::take(&mut self.awaits_first_item);
         match item {
-            Item::End(End::Complete) if awaits_first_item && self.last_object_at.elapsed() < LATE_END_WINDOW => {
-                self.subscriber.await_next()
-            }
+            Item::End(End::Complete) if awaits_first_item && self.has_come_too_late() => self.subscriber.await_next(),
             Item::Object { id, payload } => {
                 self.last_object_at = Instant::now();
                 self.publisher_lost_at = self.publisher_lost_at.map(|_| Instant::now());

@@ -40,7 +40,8 @@ pub(crate) struct Publish {
     /// input [default: -]
     #[arg(value_name = "SOURCE", conflicts_with = "program")]
     pub(crate) source: Option<OsString>,
-    /// A program whose output is published; if it ends with an error it is started again
+    /// A program whose output is published; if it ends with an error it is started again, with --receivers only if it
+    /// has written nothing
     #[arg(last = true, value_name = "PROGRAM")]
     pub(crate) program: Vec<OsString>,
     #[command(flatten)]
@@ -111,9 +112,12 @@ pub(crate) async fn publish(args: Publish) -> Outcome {
     let object_size = object_size.map_or_else(String::new, |bytes| format!("&object_size={bytes}"));
     let query = format!("framing={framing}&mode={mode}&integrity={integrity}{object_size}");
     let path = format!("/v1/tracks/{track}/publish?{query}{}", args.delivery.query());
+    source.check_exists()?;
     args.delivery.wait(&client, track).await?;
+    // A second run would begin from the start, and receivers would append it to the first.
+    let may_resume = !(args.delivery.are_counted() && source.is_program());
     tokio::select! {
-        delivered = run_until_ended(&client, path, &source) => {
+        delivered = run_until_ended(&client, path, &source, may_resume) => {
             let delivered = delivered?;
             print_summary(&delivered.published);
             args.delivery.report(&delivered)
@@ -122,13 +126,14 @@ pub(crate) async fn publish(args: Publish) -> Outcome {
     }
 }
 
-/// Publishes a source, restarting it after each failure if it is restartable.
-async fn run_until_ended(client: &Client, path: String, source: &Source) -> Outcome<Delivered> {
+/// Publishes a source, restarting it after each failure if it is restartable. Unless `may_resume` is set, a failure
+/// after the first data is final.
+async fn run_until_ended(client: &Client, path: String, source: &Source, may_resume: bool) -> Outcome<Delivered> {
     let (mut signals, mut backoff) = (Signals::listen()?, source.backoff());
     let (mut has_run, mut last_error) = (false, String::new());
     loop {
         let begun = Instant::now();
-        let FailedRun { error, had_begun } = match run(client, &path, source, &mut signals).await? {
+        let FailedRun { error, had_begun } = match run(client, &path, source, may_resume, &mut signals).await? {
             Ok(delivered) => return Ok(delivered),
             Err(broken) => broken,
         };
@@ -169,6 +174,7 @@ async fn run(
     client: &Client,
     path: &str,
     source: &Source,
+    may_resume: bool,
     signals: &mut Signals,
 ) -> Outcome<Result<Delivered, FailedRun>> {
     let is_restartable = source.is_restartable();
@@ -206,7 +212,7 @@ async fn run(
         () = signals.next() => Stop::Interrupted,
         stop = forwarded => stop,
     };
-    let may_come_back = is_restartable && begun.elapsed() >= LIVE_DURATION_MIN;
+    let may_come_back = is_restartable && may_resume && begun.elapsed() >= LIVE_DURATION_MIN;
     match stop {
         Stop::Failed(_) if may_come_back => publication.fail(),
         Stop::Failed(_) | Stop::Interrupted => publication.interrupt(),
@@ -220,6 +226,7 @@ async fn run(
     match stop {
         Stop::Ended | Stop::Refused => answer.map(Ok),
         Stop::Interrupted => Err(interrupted()),
+        Stop::Failed(error) if !may_resume => Err(Failure::new(Exit::Partial, error.to_string(), INCOMPLETE)),
         Stop::Failed(error) if is_restartable => Ok(Err(FailedRun { error, had_begun: true })),
         Stop::Failed(error) => Err(Failure::internal(format!("cannot read the source: {error}"), INCOMPLETE)),
     }

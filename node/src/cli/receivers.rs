@@ -36,6 +36,11 @@ pub(crate) struct Receivers {
 }
 
 impl Receivers {
+    /// Whether `--receivers` is given, so that the exit code 0 promises that each has exactly what was published.
+    pub(super) const fn are_counted(&self) -> bool {
+        self.receivers.is_some()
+    }
+
     /// The `receivers` parameter to append to the publish request's query. Empty without `--receivers`.
     pub(super) fn query(&self) -> String {
         self.receivers.map_or_else(String::new, |wanted| format!("&receivers={wanted}"))

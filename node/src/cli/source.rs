@@ -102,6 +102,25 @@ impl Source {
         }
     }
 
+    /// Whether the source is a program's output.
+    pub(super) fn is_program(&self) -> bool {
+        match self {
+            Self::Service(source, _) => source.is_program(),
+            source => matches!(source, Self::Program(_)),
+        }
+    }
+
+    /// Fails if the source is a file that does not exist. The file is not opened, since a named pipe would wait.
+    pub(super) fn check_exists(&self) -> Outcome {
+        match self {
+            Self::File(path) => {
+                path.metadata().map(drop).map_err(|error| cannot_read(&path.display().to_string(), &error))
+            }
+            Self::Service(source, _) => source.check_exists(),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn backoff(&self) -> Backoff {
         let longest = if matches!(self, Self::Program(_)) { PROGRAM_BACKOFF_MAX } else { CAMERA_BACKOFF_MAX };
         Backoff { next: BACKOFF_MIN, longest }

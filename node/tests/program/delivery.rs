@@ -398,3 +398,24 @@ fn of_two_live_publications_that_begin_together_over_http_one_is_refused_unless_
         assert!(got.matches("hello").count() >= accepted, "round {round}: {accepted} were accepted: {got}");
     }
 }
+
+#[test]
+fn receivers_get_an_empty_file_and_are_not_promised_a_program_that_failed() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let node = Process::start(folder.path(), "alone", &[]);
+    let at = |name: &str| folder.path().join(name).display().to_string();
+    assert_eq!(node.run(&["publish", "a", &at("empty"), "--receivers", "1", "--timeout", "60"]).status.code(), Some(3));
+
+    fs::write(at("empty"), "").expect("it is written");
+    let publisher = Running::start(&node, &["publish", "a", &at("empty"), "--receivers", "1"], Stdio::null());
+    let reader = Running::start(&node, &["subscribe", "a"], Stdio::null());
+    assert_eq!((publisher.end().0, reader.end().0), (Some(0), Some(0)));
+
+    let _reader = Running::start(&node, &["subscribe", "b"], Stdio::null());
+    let fails_once = "echo part; test -e \"$0\" || { touch \"$0\"; exit 1; }";
+    let output = banyan(&["publish", "b", "--receivers", "1", "--", "sh", "-c", fails_once, &at("failed")])
+        .env("BANYAN_SOCKET", &node.socket)
+        .output()
+        .expect("it starts");
+    assert_eq!(output.status.code(), Some(9), "{output:?}");
+}
