@@ -8,7 +8,10 @@ use std::{
 };
 
 use banyan_gossip::MeshName;
-use toml::{Table, Value};
+use toml::{
+    Spanned,
+    de::{DeTable, DeValue},
+};
 
 use super::settings::{Kind, Layer, Setting, settings};
 use crate::{
@@ -78,7 +81,7 @@ pub(super) fn read(path: &Path) -> Outcome<Layer> {
 
 /// Parses the `text` of a configuration file. `name` identifies the file in errors.
 pub(super) fn parse(text: &str, name: &str) -> Outcome<Layer> {
-    let table: Table = text.parse().map_err(|error: toml::de::Error| {
+    let table = DeTable::parse(text).map_err(|error| {
         let line = error.span().map_or(1, |span| text[..span.start].lines().count().max(1));
         Failure::usage(
             format!("{name}, line {line}: {}", one_line(error.message())),
@@ -87,11 +90,17 @@ pub(super) fn parse(text: &str, name: &str) -> Outcome<Layer> {
     })?;
     let settings = settings();
     let mut layer = Layer::new();
-    for (key, value) in &table {
+    for (key, value) in table.get_ref() {
+        let key: &str = key.get_ref();
         let setting =
-            settings.iter().find(|setting| setting.key == *key).ok_or_else(|| unknown_key(name, key, &settings))?;
+            settings.iter().find(|setting| setting.key == key).ok_or_else(|| unknown_key(name, key, &settings))?;
         let place = format!("{name}: {key}");
-        let values = values(setting.kind, value).ok_or_else(|| {
+        // A number may be a password or a name, so it is taken as it is written: `1.50` is not `1.5`.
+        let written = values(setting.kind, value, Some(text));
+        if written.is_some_and(|written| setting.clone().set(&mut layer, written, Some(&place)).is_ok()) {
+            continue;
+        }
+        let values = values(setting.kind, value, None).ok_or_else(|| {
             let wanted = match setting.kind {
                 Kind::Switch => "true or false",
                 Kind::One => "one value",
@@ -104,18 +113,22 @@ pub(super) fn parse(text: &str, name: &str) -> Outcome<Layer> {
     Ok(layer)
 }
 
-/// Converts a TOML `value` to a setting's values. `None` if its type does not match `kind`.
-fn values(kind: Kind, value: &Value) -> Option<Vec<OsString>> {
-    let scalar = |value: &Value| match value {
-        Value::String(text) => Some(text.into()),
-        Value::Integer(number) => Some(number.to_string().into()),
-        Value::Float(number) => Some(number.to_string().into()),
-        Value::Boolean(on) if kind == Kind::Switch => Some(on.to_string().into()),
-        Value::Boolean(_) | Value::Datetime(_) | Value::Array(_) | Value::Table(_) => None,
+/// Converts a TOML `value` to a setting's values. `None` if its type does not match `kind`. Numbers are spelt as in the
+/// text of the `file`, or without one in plain decimal digits.
+fn values(kind: Kind, value: &Spanned<DeValue<'_>>, file: Option<&str>) -> Option<Vec<OsString>> {
+    let scalar = |value: &Spanned<DeValue<'_>>| match (value.get_ref(), file) {
+        (DeValue::String(text), _) => Some(OsString::from(&**text)),
+        (DeValue::Integer(_) | DeValue::Float(_), Some(file)) => file.get(value.span()).map(Into::into),
+        (DeValue::Integer(number), None) => {
+            Some(i64::from_str_radix(number.as_str(), number.radix()).ok()?.to_string().into())
+        }
+        (DeValue::Float(number), None) => Some(number.as_str().parse::<f64>().ok()?.to_string().into()),
+        (DeValue::Boolean(on), _) if kind == Kind::Switch => Some(on.to_string().into()),
+        (DeValue::Boolean(_) | DeValue::Datetime(_) | DeValue::Array(_) | DeValue::Table(_), _) => None,
     };
-    match (kind, value) {
-        (Kind::Many, Value::Array(items)) => items.iter().map(scalar).collect(),
-        (_, value) => Some(vec![scalar(value)?]),
+    match (kind, value.get_ref()) {
+        (Kind::Many, DeValue::Array(items)) => items.iter().map(scalar).collect(),
+        _ => Some(vec![scalar(value)?]),
     }
 }
 
@@ -150,6 +163,17 @@ mod tests {
         assert_eq!(layer["bootstrap"], ["a:1", "b:2"]);
         assert_eq!(layer["listen"], ["/ip4/1.2.3.4/tcp/1"]);
         assert_eq!(parse("", "x.toml").expect("nothing is fine").len(), 0);
+    }
+
+    #[test]
+    fn numbers_stay_as_they_are_written_where_text_is_wanted() {
+        for written in ["1.50", "1e3", "1_000", "0x1F", "+7", "123456789012345678901234567890"] {
+            let layer = parse(&format!("http-password = {written}"), "x.toml").expect("it is valid");
+            assert_eq!(layer["http-password"], [written]);
+        }
+        for (written, number) in [("1_000", "1000"), ("0x1F", "31"), ("4.0", "4")] {
+            assert_eq!(parse(&format!("capacity = {written}"), "x.toml").expect("it is valid")["capacity"], [number]);
+        }
     }
 
     #[test]
