@@ -7,7 +7,7 @@ use super::{
     run::Run, show, subscribe::Subscribe, top, topics, wait, watch::Read, why,
 };
 
-/// One source, many machines: nodes that find each other and relay live streams.
+/// One source, many machines: nodes that find each other, send files and relay live streams.
 #[derive(Debug, Parser)]
 #[command(name = "banyan", version, max_term_width = 100, after_help = EXAMPLES)]
 pub(crate) struct Cli {
@@ -100,6 +100,7 @@ pub(crate) enum Command {
 const EXAMPLES: &str = "EXAMPLES:
   banyan demo                                     see it work
   banyan run                                      be a node of this LAN
+  banyan send disk.img                            a file or folder to every node
   ffmpeg … -f mpegts - | banyan publish cam/1     publish, on one machine
   banyan subscribe cam/1 | ffplay -               subscribe, on any other
   banyan put room/temperature 21.5 --retain       write to a topic, on any machine

@@ -21,6 +21,7 @@ mod key;
 mod library;
 mod log;
 mod open;
+mod overview;
 mod peers;
 mod pipe;
 mod play;
@@ -103,7 +104,7 @@ enum Invocation {
 
 impl Invocation {
     fn read(words: &[OsString]) -> Result<Self, clap::Error> {
-        let matches = config::lenient(Cli::command()).try_get_matches_from(words)?;
+        let matches = config::lenient(overview::grouped(Cli::command())).try_get_matches_from(words)?;
         match matches.subcommand() {
             Some(("run", given)) => Ok(Self::Run(config::flags(given))),
             _ => Cli::from_arg_matches(&matches).map(|cli| Self::Other(cli.command)),
