@@ -100,9 +100,11 @@ impl<R: BufRead> Stream<R> for BzDecoder<R> {
 /// The decoder of one zstd frame.
 pub(super) enum ZstdFrame<R: Read> {
     Skipped(R),
-    /// The frame's first four bytes were already read, so they are put back before the input.
-    Data(Box<StreamingDecoder<io::Chain<Cursor<[u8; 4]>, R>, FrameDecoder>>),
+    Data(Box<StreamingDecoder<FromMagic<R>, FrameDecoder>>),
 }
+
+/// The input of a frame. Its first four bytes were already read, so they are put back before the rest.
+type FromMagic<R> = io::Chain<Cursor<[u8; 4]>, R>;
 
 impl<R: Read> Read for ZstdFrame<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
