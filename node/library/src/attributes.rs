@@ -24,6 +24,12 @@ pub struct Attributes {
     pub(crate) private_files: Vec<(u32, u32)>,
     /// The folders that are not world-readable, each as (path, mode).
     pub(crate) private_folders: Vec<(PackagePath, u32)>,
+    /// The mode of the package's own folder, if that is not world-readable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) top_mode: Option<u32>,
+    /// Whether a sending was for all nodes, so that those who have it may list it in their catalogs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) for_all: bool,
 }
 
 /// Whether permission bits keep the group or others from reading.
@@ -55,7 +61,7 @@ impl Attributes {
     /// # Errors
     /// The disk fails.
     pub fn read<S: Store>(store: &S, dir: &str, manifest: &Manifest) -> Result<Self, StoreError> {
-        let mut attributes = Self::default();
+        let mut attributes = Self { top_mode: store.mode(dir)?.filter(|mode| is_private(*mode)), ..Self::default() };
         let place = |path: &PackagePath| {
             let plain = path_of(dir, path.as_str());
             let is_plain = store.metadata(&plain).is_ok_and(|found| found.is_some_and(|it| it.kind != Kind::Other));
@@ -83,6 +89,41 @@ impl Attributes {
                 .extend(store.mode(&place)?.filter(|mode| is_private(*mode)).map(|mode| (path, mode)));
         }
         Ok(attributes)
+    }
+
+    /// The attributes of a sending. `files` has the modification time and the mode of each file of its manifest, if it
+    /// has any. `folders` has the path and the mode of each folder; the empty path is the package's own.
+    #[must_use]
+    pub fn of_sending(
+        files: impl Iterator<Item = Option<(i64, u32)>>,
+        folders: impl Iterator<Item = (String, u32)>,
+        for_all: bool,
+    ) -> Self {
+        let mut attributes = Self { for_all, ..Self::default() };
+        for (index, file) in (0..).zip(files) {
+            attributes.modified_ns.push(file.map(|(modified_ns, _)| modified_ns));
+            attributes.private_files.extend(file.filter(|(_, mode)| is_private(*mode)).map(|(_, mode)| (index, mode)));
+        }
+        for (path, mode) in folders.filter(|(_, mode)| is_private(*mode)) {
+            if path.is_empty() {
+                attributes.top_mode = Some(mode);
+            }
+            attributes.private_folders.extend(PackagePath::new(&path).ok().map(|path| (path, mode)));
+        }
+        attributes
+    }
+
+    /// Whether a sending was for all nodes.
+    #[must_use]
+    pub const fn is_for_all(&self) -> bool {
+        self.for_all
+    }
+
+    /// Whether `other` gives the files the same dates and modes.
+    #[must_use]
+    pub fn is_alike(&self, other: &Self) -> bool {
+        (&self.modified_ns, &self.private_files) == (&other.modified_ns, &other.private_files)
+            && (&self.private_folders, self.top_mode) == (&other.private_folders, other.top_mode)
     }
 
     /// Encodes the attributes as CBOR.
@@ -124,7 +165,8 @@ impl Attributes {
     ) -> Result<(), StoreError> {
         let folders = self.private_folders.iter().map(|(path, mode)| (path_of(dir, path.as_str()), *mode));
         let files = self.private_files.iter().filter_map(|(index, mode)| Some((place(*index as usize)?, *mode)));
-        folders.chain(files).try_for_each(|(path, mode)| store.restrict(&path, mode))
+        let top = self.top_mode.map(|mode| (dir.to_owned(), mode));
+        top.into_iter().chain(folders).chain(files).try_for_each(|(path, mode)| store.restrict(&path, mode))
     }
 }
 
@@ -142,8 +184,13 @@ mod tests {
     #[test]
     fn attributes_of_other_files_than_the_packages_are_refused() {
         let folder = |path: &str| vec![(path.parse().expect("valid"), 0o700)];
-        let right =
-            Attributes { modified_ns: vec![Some(-1)], private_files: vec![(0, 0o600)], private_folders: folder("a") };
+        let right = Attributes {
+            modified_ns: vec![Some(-1)],
+            private_files: vec![(0, 0o600)],
+            private_folders: folder("a"),
+            top_mode: Some(0o700),
+            for_all: true,
+        };
         assert_eq!(Attributes::decode(&right.encode(), &manifest()), Some(right.clone()));
         for wrong in [
             Attributes { modified_ns: Vec::new(), ..right.clone() },

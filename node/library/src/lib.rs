@@ -40,6 +40,7 @@ pub mod wire;
 pub mod unstable {
     pub use crate::download::seeders::{CongestedSeeders, Swarm};
     pub use crate::download::surroundings::{Position, Surroundings};
+    pub use crate::path::fold;
     pub use crate::sending::Sender;
     pub use crate::store::{conformance::check as check_store, ops::is_zero};
 }

@@ -196,7 +196,9 @@ fn by_parts(a: &str, b: &str) -> Ordering {
 }
 
 /// Folds case and Unicode composition, so that names which some file systems treat as equal compare equal.
-pub(super) fn fold(text: &str) -> String {
+#[doc(hidden)]
+#[must_use]
+pub fn fold(text: &str) -> String {
     if text.is_ascii() {
         return text.to_ascii_lowercase();
     }

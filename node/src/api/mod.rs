@@ -40,6 +40,7 @@
 //! | `POST /v1/library/jobs/{id}/cancel` | stops a job |
 //! | `POST` or `DELETE /v1/library/roots` | starts or stops sharing a folder: `{"path":…}` |
 //! | `POST /v1/library/make` | turns a subfolder of a shared folder into a package: `{"path":…}` |
+//! | `POST /v1/send` | the dialogue of `banyan send` with its node |
 //! | `POST /v1/open` | the URL of the library's page, for a local user: `{"uid":…}` |
 //! | `GET` or `POST /v1/keys` | lists the fingerprints of the mesh keys; adds a key: `{"key":…}` |
 //! | `POST /v1/keys/{fingerprint}/use`, `DELETE /v1/keys/{fingerprint}` | switches to a key; removes a key |
@@ -72,6 +73,7 @@ mod publish;
 pub(crate) mod query;
 mod questions;
 pub(crate) mod receivers;
+pub(crate) mod send;
 mod server;
 pub(crate) mod sites;
 pub mod socket;
@@ -86,7 +88,7 @@ use axum::{
     extract::State,
     http::{HeaderMap, Method, Uri, Version, header},
     response::{IntoResponse, Response},
-    routing::{any, get},
+    routing::{any, get, post},
 };
 
 use tokio_util::sync::CancellationToken;
@@ -128,6 +130,7 @@ fn router(shared: Shared) -> Router {
         .merge(open::routes())
         .merge(topics::routes())
         .merge(questions::routes())
+        .route("/v1/send", post(send::send).fallback(async || not_allowed("POST")))
         .route("/v1/library", any(library::answer))
         .route("/v1/library/{*rest}", any(library::answer))
         .fallback(async |uri: Uri| ApiError::unknown_route(uri.path()))

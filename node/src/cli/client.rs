@@ -162,6 +162,12 @@ impl Client {
         self.open_stream(request(Method::POST, path, full(body))).await
     }
 
+    /// Posts the chunks of `body` while the response is read.
+    pub(crate) async fn converse(&self, path: &str, body: mpsc::Receiver<Bytes>) -> Outcome<Streamed> {
+        let frames = stream::unfold(body, async |mut body| Some((Ok(Frame::data(body.recv().await?)), body)));
+        self.open_stream(request(Method::POST, path, StreamBody::new(frames).boxed_unsync())).await
+    }
+
     fn timed_out(&self) -> Failure {
         let message = format!("the node on {} did not answer within 30 s", self.socket.display());
         Failure::new(Exit::Timeout, message, "is its machine overloaded? try again")

@@ -281,6 +281,11 @@ impl Node {
         self.library.is_used().then(|| self.library.clone())
     }
 
+    /// The library, to send something: that needs no shared folder.
+    pub(crate) fn sender(&self) -> Library {
+        self.library.clone()
+    }
+
     /// Shares a folder from now on, and starts the library if this is the first folder.
     ///
     /// # Errors

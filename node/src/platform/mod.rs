@@ -4,7 +4,7 @@
 //! | module | content |
 //! |---|---|
 //! | `console` | standard input and output, colours |
-//! | `files` | owner-only files, atomic replacement, free disk space |
+//! | `files` | owner-only files, atomic replacement, free disk space, reading at an offset |
 //! | `folders` | where settings and state are kept |
 //! | `local` | the local API's listener and its client |
 //! | `network` | options of sockets, the machine's names and interfaces |
@@ -63,6 +63,16 @@ pub fn check_length(path: &Path) -> Result<(), SocketError> {
         return Err(SocketError::TooLong(path.to_owned()));
     }
     Ok(())
+}
+
+/// The parts of a file's metadata that not every system has. Each is 0 on the others.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Identity {
+    /// The permission bits.
+    pub(crate) mode: u32,
+    pub(crate) inode: u64,
+    /// The last change of the content or the metadata, in nanoseconds since 1970.
+    pub(crate) changed_ns: i64,
 }
 
 /// A signal to the program.

@@ -26,6 +26,7 @@ mod page;
 mod power_cut;
 mod rtmp;
 mod send;
+mod sending;
 mod settings;
 mod sites;
 mod supervised;

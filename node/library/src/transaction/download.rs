@@ -7,7 +7,7 @@ use super::{
     intent::Target, inventory, layout, receipt::RECEIPT,
 };
 use crate::{
-    attributes::Attributes,
+    attributes::{Attributes, is_private},
     author::Author,
     bitfield::PieceSet,
     journal::{self, Checkpoint},
@@ -131,6 +131,19 @@ impl<S: Store> Library<S> {
         path_of(&fresh, if self.is_sentinel(file) { layout::SENTINEL_STAGED } else { file.path.as_str() })
     }
 
+    /// Makes the folder `new` as private as the user has made the folder `name`, which it is to replace.
+    fn keep_users_mode(&self, name: &str, new: &str) -> Result<(), TransactionError> {
+        if let Some(mode) = self.store.mode(name)?.filter(|mode| is_private(*mode))
+            && self
+                .receipt(name)?
+                .and_then(|receipt| receipt.attributes?.top_mode)
+                .is_none_or(|given| given & !mode & 0o044 != 0)
+        {
+            self.store.restrict(new, mode)?;
+        }
+        Ok(())
+    }
+
     pub(super) fn is_sentinel(&self, file: &FileEntry) -> bool {
         file.path.as_str() == self.sentinel
     }
@@ -166,6 +179,10 @@ impl<S: Store> Download<S> {
     #[doc(hidden)]
     pub fn set_attributes(&self, attributes: &Attributes) -> Result<(), TransactionError> {
         replace_file(self.store(), &self.work.attributes(), &attributes.encode())?;
+        if let Some(mode) = attributes.top_mode {
+            // The manifest there has the names of the private folder's files.
+            self.store().restrict(&self.work.dir, mode)?;
+        }
         self.restrict(attributes)
     }
 
@@ -342,6 +359,7 @@ impl<S: Store> Download<S> {
         }
         // Sync the file contents first, then the folders. The sentinel gets its real name last.
         let attributes = self.apply_attributes()?;
+        library.keep_users_mode(&name, &work.fresh())?;
         self.checkpoint()?;
         let unsynced = std::mem::take(&mut self.unsynced);
         self.sync_files(&unsynced)?;

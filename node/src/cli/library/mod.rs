@@ -2,7 +2,7 @@
 
 mod args;
 mod bar;
-mod outbox;
+mod dialogue;
 mod send;
 mod wait;
 mod watch;

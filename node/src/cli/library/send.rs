@@ -1,42 +1,63 @@
-//! `banyan send`: sends a file or folder to other nodes.
+//! `banyan send`: sends files or folders to other nodes.
 //!
-//! The command builds a package in an outbox, which is a temporary library folder. It asks the node to share that folder
-//! and to push the package, and then removes the folder.
+//! The command lists what is to be sent, and the node reads it where it lies. The sending is a job of the node.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    io::{self, Write},
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use clap::Args;
 use hyper::Method;
-use tokio::time::sleep;
 
-use super::{args::checked_targets, outbox::Outbox, wait};
+use super::{dialogue, wait};
 use crate::{
+    api::query::parse_timeout,
     cli::{
         args::{Format, Show},
         client::Client,
-        exit::{Exit, Failure, Outcome},
+        exit::{Exit, Failure, Outcome, one_line},
         render::library::deliveries,
         show::{client, items, print, print_view},
         signals::Signals,
     },
-    views::{
-        View,
-        library::{JobView, LibraryView, RootRequest, StartRequest},
-    },
+    library::transaction::PACKAGE_MARKER,
+    net::library::{Listing, Order},
+    platform::{Signal, files::canonical},
+    text::{self, some_of},
+    views::{View, library::JobView},
 };
 
-/// The polling interval while the node scans the outbox.
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// The lowest rate limit, in bytes a second. Below it, receivers would take the sender for stalled.
+const RATE_MIN: u64 = 64 * 1024;
+/// Maximum number of symbolic links that a warning names.
+const LINKS_NAMED_MAX: usize = 5;
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Send {
-    /// What to send
-    #[arg(value_name = "FILE|DIR")]
-    path: PathBuf,
-    /// To whom: all, label=GLOB, or the id of a peer
-    #[arg(long, value_name = "TARGETS", default_value = "all", value_parser = checked_targets)]
-    to: String,
+    /// What to send; several are sent one after the other
+    #[arg(value_name = "FILE|DIR", required = true)]
+    paths: Vec<PathBuf>,
+    /// To whom: all, a label or a pattern like 'pc-*', tag:KEY, tag:KEY=VALUE, site=NAME or a peer id; several with commas
+    #[arg(long, value_name = "TARGETS", default_value = "all", value_delimiter = ',')]
+    to: Vec<String>,
+    /// Exit with 9 unless at least this many nodes have it
+    #[arg(long, value_name = "N", conflicts_with = "detach")]
+    expect: Option<usize>,
+    /// For this long, send it also to nodes that come on later: 30m, 8h
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
+    keep_offering: Option<Duration>,
+    /// Give up after this time, and exit with 6: 90s, 10m
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
+    timeout: Option<Duration>,
+    /// Bytes a second that may leave this node: 500K, 10M
+    #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
+    rate: Option<u64>,
+    /// Do not wait for the receivers: the node goes on by itself
+    #[arg(long)]
+    detach: bool,
     #[command(flatten)]
     show: Show,
 }
@@ -44,64 +65,132 @@ pub(crate) struct Send {
 const EXAMPLES: &str = "EXAMPLES:
   banyan run --library ~/library --library-accept all      on the nodes that are to get it
   banyan send disk.img                                     to every node
-  banyan send slides/ --to 'label=room-*'";
+  banyan send slides/ notes.pdf --to pc-1,pc-2
+  banyan send disk.img --to 'room-*' --rate 20M --keep-offering 8h --detach";
 
-pub(crate) async fn send(Send { path, to, show }: Send) -> Outcome {
-    let (client, mut signals) = (client(&show)?, Signals::listen()?);
-    let outbox = Outbox::of(&path)?;
-    let root = RootRequest { path: outbox.root().to_owned() };
-    let _: LibraryView = client.send(Method::POST, "/v1/library/roots", Some(&root)).await?;
-    let mut begun = None;
-    let push = async {
-        wait_until_hashed(&client, &outbox).await?;
-        let request = StartRequest { package: outbox.selector(), install: None, to: Some(to), activate_when: None };
-        let job: JobView = client.send(Method::POST, "/v1/library/push", Some(&request)).await?;
-        begun = Some(job.id);
-        wait::follow(&client, job, show.format).await
-    };
-    let ended = tokio::select! {
-        biased;
-        () = signals.next() => Err(Failure::new(Exit::Partial, "the sending was interrupted", "send it again")),
-        ended = push => ended,
-    };
-    // Clean-up is best effort: a node that misses these requests drops the outbox once its folder is gone.
-    if let Some(id) = begun.filter(|_| ended.is_err()) {
-        let _ = client.send::<JobView>(Method::POST, &format!("/v1/library/jobs/{id}/cancel"), None::<&()>).await;
-    }
-    let _ = client.send::<LibraryView>(Method::DELETE, "/v1/library/roots", Some(&root)).await;
-    let job = ended?;
-    match show.format {
-        Format::Jsonl => print(&items(JobView::SCHEMA, std::slice::from_ref(&job)))?,
-        format => {
-            print_view(format, job.clone(), |style, job| deliveries(style, job, |folder| outbox.place_in(folder)))?
-        }
-    }
-    if job.state == "done" {
-        return Ok(());
-    }
-    let have = job.sources.iter().filter(|target| target.state.starts_with("done")).count();
-    let hint = "a node takes it if it runs with --library DIR --library-accept all; --to leaves nodes out";
-    Err(Failure::new(Exit::Partial, format!("{have} of {} nodes have {}", job.sources.len(), job.name), hint))
+fn parse_rate(text: &str) -> Result<u64, String> {
+    let rate = text::bytes(text.strip_suffix("/s").unwrap_or(text)).filter(|rate| *rate >= RATE_MIN);
+    rate.ok_or_else(|| "it is at least 64K bytes a second, as in 500K, 10M or 1.5MiB".to_owned())
 }
 
-/// Waits until the node has hashed the package in the outbox.
-async fn wait_until_hashed(client: &Client, outbox: &Outbox) -> Outcome {
-    let (path, title) = (outbox.root().display().to_string(), outbox.title());
-    loop {
-        let library: LibraryView = client.view("/v1/library").await?;
-        let root = library.roots.iter().find(|root| root.path == path);
-        let root =
-            root.ok_or_else(|| Failure::internal("the node has dropped what was to be sent", "send it again"))?;
-        let mut versions = library.titles.iter().filter(|it| it.name == title.name).flat_map(|it| &it.versions);
-        if root.packages == 1 && versions.any(|it| it.version == title.version && it.here.is_some()) {
-            return Ok(());
-        }
-        if let Some(problem) = root.problems.first().filter(|_| root.packages == 0 && !root.scanning) {
-            return Err(Failure::usage(
-                format!("it cannot be sent: {problem}"),
-                "change that, or send it as an archive",
-            ));
-        }
-        sleep(POLL_INTERVAL).await;
+pub(crate) async fn send(args: Send) -> Outcome {
+    if args.paths.len() > 1 && args.keep_offering.is_some() && !args.detach {
+        return Err(Failure::usage("the second path would wait until the first is no longer offered", "add --detach"));
     }
+    let client = client(&args.show)?;
+    // All are listed first, so that a mistyped path sends nothing. A signal still ends the process here.
+    let listings: Vec<Listing> = args.paths.iter().map(|path| list(path)).collect::<Outcome<_>>()?;
+    let is_twice = |(at, listing): &(usize, &Listing)| listings[..*at].iter().any(|other| other.name == listing.name);
+    if let Some((_, listing)) = listings.iter().enumerate().find(is_twice) {
+        let message = format!("two of them are called {}, and one would replace the other", listing.name);
+        return Err(Failure::usage(message, "send the folder that holds both"));
+    }
+    let (mut signals, mut failure) = (Signals::listen()?, None::<Failure>);
+    for listing in listings {
+        let mut begun = None;
+        let sent = tokio::select! {
+            biased;
+            () = interruption(&mut signals) => None,
+            sent = send_one(&client, &args, listing, &mut begun) => Some(sent),
+        };
+        let Some(sent) = sent else {
+            if let Some(id) = begun {
+                client.send::<JobView>(Method::POST, &format!("/v1/library/jobs/{id}/cancel"), None::<&()>).await?;
+            }
+            return Err(Failure::new(
+                Exit::Partial,
+                "the sending was interrupted",
+                "send it again: what has arrived stays",
+            ));
+        };
+        failure = match (failure, sent.err()) {
+            (Some(mut first), Some(next)) => {
+                first.view.message = format!("{}; {}", first.view.message, next.view.message);
+                Some(first)
+            }
+            (first, next) => first.or(next),
+        };
+    }
+    failure.map_or(Ok(()), Err)
+}
+
+/// Waits for a signal that asks to stop. The end of the terminal's session does not.
+async fn interruption(signals: &mut Signals) {
+    while signals.next_kind().await == Signal::Hangup {}
+}
+
+/// Lists the file or folder `given`. It is sent under the name that it is given by, also if that is a link. Blocks.
+fn list(given: &Path) -> Outcome<Listing> {
+    let source = canonical(given).map_err(|error| {
+        let exit = if error.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
+        Failure::new(exit, format!("{}: {error}", given.display()), "name a file or folder that you can read")
+    })?;
+    if source.join(PACKAGE_MARKER).exists() {
+        let message = format!("{} is a fetched package, and may hold your own files too", given.display());
+        return Err(Failure::usage(message, "send the package with `banyan library push`"));
+    }
+    let name = given.file_name().or(source.file_name()).and_then(|name| name.to_str()).map(str::to_owned);
+    let name = name
+        .ok_or_else(|| Failure::usage(format!("{} has no name in UTF-8", given.display()), "give it another name"))?;
+    Listing::of(source, name).map_err(|problems| {
+        Failure::usage(
+            format!("{} cannot be sent: {problems}", given.display()),
+            "change that, or send it as an archive",
+        )
+    })
+}
+
+/// Sends one file or folder, and prints the outcome. Sets `begun` to the job's id as soon as there is one.
+async fn send_one(client: &Client, args: &Send, listing: Listing, begun: &mut Option<u64>) -> Outcome {
+    if !listing.links.is_empty() {
+        let links = one_line(&some_of(&listing.links, LINKS_NAMED_MAX, ", "));
+        // The terminal may be gone.
+        let _ = writeln!(io::stderr(), "warning: symbolic links arrive as copies of what they lead to: {links}");
+    }
+    let (place, format) = (listing.place.clone(), args.show.format);
+    let Send { timeout, keep_offering, rate, detach, .. } = *args;
+    let order = Order { listing, to: args.to.clone(), timeout, keep_offering, rate, detach };
+    let (job, _reader) = dialogue::begin(client, order).await?;
+    if detach {
+        return print_view(format, job, |_, job| format!("job {0} has begun: see `banyan library jobs {0}`\n", job.id));
+    }
+    *begun = Some(job.id);
+    let job = wait::follow(client, job, format).await?;
+    match format {
+        Format::Jsonl => print(&items(JobView::SCHEMA, std::slice::from_ref(&job)))?,
+        format => {
+            print_view(format, job.clone(), |style, job| deliveries(style, job, |folder| place_in(folder, &place)))?
+        }
+    }
+    verdict(&job, args.expect)
+}
+
+/// The path of what was sent at a receiver that stores the package in `folder`, with the separator of its system.
+fn place_in(folder: &str, place: &str) -> String {
+    let separator = if folder.starts_with('/') { "/" } else { "\\" };
+    place.split_terminator('/').fold(folder.to_owned(), |path, name| path + separator + name)
+}
+
+/// Fails unless every node that was meant has what the ended `job` has sent, and they are as many as `expected`.
+fn verdict(job: &JobView, expected: Option<usize>) -> Outcome {
+    let count = |state: &str| job.sources.iter().filter(|target| target.state.starts_with(state)).count();
+    let (have, all) = (count("done"), job.sources.len().max(expected.unwrap_or(0)));
+    if job.state == "done" && have == all {
+        return Ok(());
+    }
+    let message = format!("{have} of {all} nodes have {}", job.name);
+    Err(match job.error.as_ref().filter(|error| error.code != "push_failed") {
+        Some(error) => {
+            let exit = if error.code == "timeout" { Exit::Timeout } else { Exit::Partial };
+            Failure::new(exit, format!("{}: {message}", error.message), "send it again: what has arrived stays")
+        }
+        None if count("failed") > 0 => {
+            Failure::new(Exit::Partial, message, "mend what its line says, and send it again")
+        }
+        None if count("refused") > 0 => {
+            let hint = "a node takes it if it runs with --library DIR --library-accept all; --to leaves nodes out";
+            Failure::new(Exit::Partial, message, hint)
+        }
+        None => Failure::new(Exit::Partial, message, "send it again when the others are on, or use --keep-offering"),
+    })
 }

@@ -1,7 +1,7 @@
 //! Waiting for a job, and showing its progress.
 
 use std::{
-    io::{self, IsTerminal},
+    io::{self, IsTerminal, Write},
     time::Duration,
 };
 
@@ -115,7 +115,8 @@ impl Report {
             Self::Bar(bar) => bar.show(job),
             Self::Lines(pace) => {
                 if pace.is_due(job, Instant::now()) {
-                    eprintln!("{}: {}", task(job), progress(job, None));
+                    // The terminal may be gone.
+                    let _ = writeln!(io::stderr(), "{}: {}", task(job), progress(job, None));
                 }
             }
             Self::JsonLines(pace) => {

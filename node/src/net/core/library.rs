@@ -100,6 +100,7 @@ impl Core {
                 peer: row.peer,
                 library: row.library.clone(),
                 label: row.label.as_ref().map(ToString::to_string),
+                site: table.site(&row.peer).map(str::to_owned),
             });
             Rows { revision, rows: rows.collect() }
         })

@@ -22,7 +22,11 @@ use std::{
 use crate::library::store::{Kind, StoreError};
 
 #[cfg(unix)]
+pub(crate) use unix::keeps_inodes;
+#[cfg(unix)]
 pub use unix::{FsFile, FsStore};
+#[cfg(windows)]
+pub(crate) use windows::keeps_inodes;
 #[cfg(windows)]
 pub use windows::{FsFile, FsStore};
 

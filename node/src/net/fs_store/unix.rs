@@ -96,6 +96,12 @@ fn to_store_error(path: &str) -> impl FnOnce(Errno) -> StoreError {
     }
 }
 
+/// Whether the disk of the file or folder at `path` has stable inode numbers.
+pub(crate) fn keeps_inodes(path: &Path) -> bool {
+    let dir = if path.is_dir() { path } else { path.parent().unwrap_or(path) };
+    fs::open(dir, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).map_or(true, |dir| has_lasting_inodes(&dir))
+}
+
 /// Whether inode numbers are stable. Windows file systems and FUSE may invent different ones at each lookup.
 #[cfg(target_os = "linux")]
 fn has_lasting_inodes(root: &OwnedFd) -> bool {

@@ -111,6 +111,11 @@ impl FsStore {
     }
 }
 
+/// Whether the disk at a path has stable inode numbers. None are read on Windows.
+pub(crate) const fn keeps_inodes(_: &Path) -> bool {
+    false
+}
+
 /// Opens a folder, or a link to one. It cannot be renamed or removed while the handle is open.
 fn open_dir(at: &Path, write: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();

@@ -32,6 +32,7 @@ impl Shared {
                 _ => local.receipt()?.attributes.as_ref().map(Attributes::encode),
             },
             Held::Partial(partial) => partial.attributes.as_ref().map(Attributes::encode),
+            Held::Sent(parcel) => Some(parcel.attributes.encode()),
         };
         self.spawn_blocking(encode).await.ok()?.filter(|bytes| bytes.len() <= MANIFEST_BYTES_MAX)
     }

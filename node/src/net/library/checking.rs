@@ -43,7 +43,13 @@ impl Shared {
         let finding = self.blocking(move || check(&checked.0, &checked.1, local, &checked.2, install_now)).await;
         self.refresh();
         let title = format!("{} {}", job.name, job.version);
-        match finding? {
+        let finding = match finding? {
+            Finding::Fine(edited) => {
+                self.sent_with_other_attributes(job).await?.map_or(Finding::Fine(edited), Finding::Damaged)
+            }
+            finding => finding,
+        };
+        match finding {
             Finding::Fine(edited) => {
                 let state = if install_now { "installed" } else { "here" };
                 job.note([format!("{title} is {state} already")].into_iter().chain(edited));
@@ -65,6 +71,16 @@ impl Shared {
                 Ok(())
             }
         }
+    }
+
+    /// The local copy of the job's package, if that is sent again with other dates or modes.
+    async fn sent_with_other_attributes(self: &Arc<Self>, job: &Job) -> Result<Option<Local>, LibraryError> {
+        let Some(pushed) = job.pushed.as_ref().filter(|_| job.is_sending()) else { return Ok(None) };
+        let (_, _, local) = self.find_local(job.package)?;
+        let Some(receipt) = local.receipt().filter(|_| local.fetched) else { return Ok(None) };
+        let (_, now) = self.fetch_metadata(job, &receipt.manifest, &[pushed.by]).await?;
+        let differ = now.is_some_and(|now| receipt.attributes.as_ref().is_none_or(|before| !before.is_alike(&now)));
+        Ok(differ.then_some(local))
     }
 }
 

@@ -59,6 +59,15 @@ pub enum LibraryError {
     /// Too few targets of a push have received the package.
     #[error("{0}")]
     PushFailed(String),
+    /// What is to be sent cannot be read, or cannot be a package.
+    #[error("{0}")]
+    BadSource(String),
+    /// No node is meant by a sending.
+    #[error("{0}")]
+    NoTarget(String),
+    /// A sending has not ended within its time.
+    #[error("{0}")]
+    TimedOut(String),
     /// The node has stopped.
     #[error("the library has stopped")]
     Unavailable,
@@ -69,7 +78,9 @@ impl LibraryError {
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
-            Self::NotFound(_) => "not_found",
+            Self::NotFound(_) | Self::NoTarget(_) => "not_found",
+            Self::BadSource(_) => "invalid_argument",
+            Self::TimedOut(_) => "timeout",
             Self::Ambiguous { .. } => "ambiguous",
             Self::Busy(_) => "busy",
             Self::NoSource(_) => "no_source",
@@ -106,6 +117,9 @@ impl LibraryError {
             Self::Cancelled => "ask for it again",
             Self::PusherGone(_) => "banyan library install puts it in place without waiting",
             Self::PushFailed(_) => "banyan library jobs ID says what each of them said",
+            Self::BadSource(_) => "change that, and send it again",
+            Self::NoTarget(_) => "banyan peers shows who is there; --keep-offering waits for others",
+            Self::TimedOut(_) => "send it again: what has arrived stays",
             Self::Unavailable => "start the node again with `banyan run`",
         }
     }

@@ -73,10 +73,16 @@ impl Shared {
         };
         let title = Title::new(&job.name, &job.version).map_err(|error| LibraryError::BadPackage(error.to_string()))?;
         let receipt = damaged.as_ref().and_then(Local::receipt).filter(|receipt| !receipt.authors.is_empty());
-        let (authors, attributes) = match receipt {
+        // What is sent again may have other dates or modes.
+        let is_sent_now = job.is_sending() && job.pushed.is_some();
+        let (authors, attributes) = match receipt.filter(|_| !is_sent_now) {
             Some(receipt) => (receipt.authors.clone(), receipt.attributes.clone()),
             None => self.fetch_metadata(job, &manifest, &self.metadata_sources(job, &liars)).await?,
         };
+        if is_sent_now && attributes.is_none() && !job.cancelled.is_cancelled() {
+            // Private files would arrive readable for all.
+            return Err(LibraryError::NoSource(format!("the modes of {}", job.name)));
+        }
         let sender = Sender::of_package(&title, &manifest, &authors);
         let root = match paused {
             Some(paused) => paused.root,
@@ -91,6 +97,7 @@ impl Shared {
             had_by: lock(&job.past_holders).iter().copied().collect(),
             authors,
             sender,
+            withdrawn_s: None,
         };
         let (folder, Purpose { had_by, authors, .. }, opened) =
             self.open_download(job, &root, purpose, (&manifest, attributes)).await?;
@@ -123,7 +130,11 @@ impl Shared {
         };
         let result = result.await;
         lock(&self.state).partials.remove(&job.package);
-        if job.cancelled.is_cancelled() && result.is_err() {
+        // Nobody at this machine has asked for what was sent, so it must not leave the disk full.
+        let is_too_large = job.is_sending() && matches!(result, Err(LibraryError::DiskFull(_)));
+        if job.is_withdrawn() && result.is_err() {
+            self.shelve(&root, folder, job.package).await?;
+        } else if is_too_large || (job.cancelled.is_cancelled() && result.is_err()) {
             self.abandon(&root, folder).await?;
         }
         self.refresh();
@@ -251,6 +262,9 @@ impl Shared {
             root.save_purpose(&folder, None)?;
             if let Err(error) = root.save_sources(&folder, job.package, sources) {
                 tracing::warn!(name = job.name, %error, "will not know later where a package has come from");
+            }
+            if let Some(remark) = report.renamed.after("what was changed there is now") {
+                job.remark.get_or_init(|| remark);
             }
             job.note_outcome(before.and_then(|before| replacement_note(&job, &before)), &report);
             root.record_arrival(&folder, job.package)

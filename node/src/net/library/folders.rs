@@ -216,11 +216,7 @@ impl Shared {
             Err(error) => tracing::warn!(%error, "a library folder is shared as soon as it can be opened"),
             Ok(()) => {}
         }
-        if !self.used.swap(true, Ordering::Relaxed) {
-            self.spawn(Arc::clone(self).follow_catalogs());
-            self.spawn(Arc::clone(self).restore_receipts());
-            self.spawn(Arc::clone(self).follow_folders());
-        }
+        self.activate();
         Ok(lock(&self.state).folders.iter().any(|folder| folder.path == path && folder.root.is_ok()))
     }
 
@@ -250,7 +246,7 @@ impl Shared {
     }
 
     /// Periodically checks which shared folders exist, until the node stops.
-    async fn follow_folders(self: Arc<Self>) {
+    pub(super) async fn follow_folders(self: Arc<Self>) {
         let follow = async {
             loop {
                 sleep(CHECK_EVERY).await;

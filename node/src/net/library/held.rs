@@ -9,6 +9,7 @@ use std::{
 use super::{
     Shared, lock,
     root::{Content, Local, Root},
+    send::{Parcel, ParcelFile},
 };
 use crate::{
     library::{
@@ -44,8 +45,39 @@ pub(super) struct Partial {
 /// A package that this node holds, completely or in part.
 #[derive(Debug, Clone)]
 pub(super) enum Held {
-    Complete { root: Arc<Root>, folder: String, manifest: Arc<Manifest>, local: Local },
+    Complete {
+        root: Arc<Root>,
+        folder: String,
+        manifest: Arc<Manifest>,
+        local: Local,
+    },
     Partial(Arc<Partial>),
+    /// Something that this node is sending, and that lies in no library folder.
+    Sent(Arc<Parcel>),
+}
+
+/// An open file of a package that this node holds.
+#[derive(Debug)]
+pub(super) enum Opened {
+    Stored(Arc<Root>, FsFile),
+    Sent(Arc<Parcel>, ParcelFile),
+}
+
+impl Opened {
+    /// Fills `buffer` from `offset`. `None` if that fails. Blocks.
+    pub(super) fn read(&self, offset: u64, buffer: &mut [u8]) -> Option<()> {
+        match self {
+            Self::Stored(root, file) => {
+                let mut filled = 0;
+                while filled < buffer.len() {
+                    let read = root.library.store().read_at(file, offset + filled as u64, &mut buffer[filled..]);
+                    filled += read.ok().filter(|read| *read > 0)?;
+                }
+                Some(())
+            }
+            Self::Sent(parcel, file) => parcel.read(file, offset, buffer),
+        }
+    }
 }
 
 impl Held {
@@ -53,19 +85,23 @@ impl Held {
         match self {
             Self::Complete { manifest, .. } => manifest,
             Self::Partial(partial) => &partial.manifest,
+            Self::Sent(parcel) => &parcel.manifest,
         }
     }
 
-    pub(super) fn root(&self) -> &Arc<Root> {
-        match self {
-            Self::Complete { root, .. } => root,
-            Self::Partial(partial) => &partial.root,
-        }
+    /// Whether the package's attributes say that it was sent to all nodes.
+    pub(super) fn is_for_all(&self) -> bool {
+        let attributes = match self {
+            Self::Complete { local, .. } => local.receipt().and_then(|receipt| receipt.attributes.as_ref()),
+            Self::Partial(partial) => partial.attributes.as_ref(),
+            Self::Sent(parcel) => Some(&parcel.attributes),
+        };
+        attributes.is_some_and(Attributes::is_for_all)
     }
 
     pub(super) fn pieces(&self) -> PieceSet {
         match self {
-            Self::Complete { manifest, .. } => PieceSet::full(manifest.piece_count()),
+            Self::Complete { .. } | Self::Sent(_) => PieceSet::full(self.manifest().piece_count()),
             Self::Partial(partial) => lock(&partial.have).clone(),
         }
     }
@@ -73,7 +109,7 @@ impl Held {
     /// Whether this node has all of `pieces`. For a complete package the range is not validated here.
     pub(super) fn has(&self, pieces: Range<u32>) -> bool {
         match self {
-            Self::Complete { .. } => true,
+            Self::Complete { .. } | Self::Sent(_) => true,
             Self::Partial(partial) => {
                 let have = lock(&partial.have);
                 pieces.end <= have.len() && pieces.into_iter().all(|piece| have.contains(Piece(piece)))
@@ -82,10 +118,14 @@ impl Held {
     }
 
     /// Opens the package's file with the index `file` for reading. Blocks.
-    pub(super) fn open(&self, file: usize) -> Option<FsFile> {
-        let entry = self.manifest().files().get(file)?;
-        let store = self.root().library.store();
-        match self {
+    pub(super) fn open(&self, file: usize) -> Option<Opened> {
+        let root = match self {
+            Self::Complete { root, .. } => root,
+            Self::Partial(partial) => &partial.root,
+            Self::Sent(parcel) => return Some(Opened::Sent(Arc::clone(parcel), parcel.open(file)?)),
+        };
+        let (entry, store) = (self.manifest().files().get(file)?, root.library.store());
+        let opened = match self {
             // The user may have modified the file since the last scan.
             Self::Complete { folder, local: Local { content: Content::Copy(_, audit), .. }, .. } => {
                 let path = path_of(folder, entry.path.as_str());
@@ -104,7 +144,9 @@ impl Held {
             Self::Partial(partial) => {
                 store.open(&partial.root.library.staged(&partial.folder, entry), Access::Read).ok()
             }
-        }
+            Self::Sent(_) => None,
+        };
+        opened.map(|opened| Opened::Stored(Arc::clone(root), opened))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -111,6 +111,11 @@ pub(super) struct Job {
     pub(super) pushed: Option<Pushed>,
     /// The peers that have had the complete package at any time since the job began.
     pub(super) past_holders: Mutex<BTreeSet<PeerId>>,
+    /// The peers of every offer that the job has answered: those who pushed, and their other targets.
+    pub(super) offered_by: Mutex<BTreeSet<PeerId>>,
+    /// What the pushing peer is told of users' files that had to make way.
+    pub(super) remark: OnceLock<String>,
+    is_withdrawn: AtomicBool,
     may_link: AtomicBool,
     started: Instant,
     port: Port,
@@ -203,6 +208,22 @@ impl Job {
     pub(super) fn cancel(&self) {
         self.cancel.cancel();
         self.cancelled.cancel();
+    }
+
+    /// Asks the job to stop because its pusher no longer wants it. The pieces of a sending stay for a repeat.
+    pub(super) fn withdraw(&self) {
+        self.is_withdrawn.store(self.is_sending(), Ordering::Relaxed);
+        self.cancel();
+    }
+
+    /// Whether the job's package is a sending that its sender has withdrawn.
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.is_withdrawn.load(Ordering::Relaxed)
+    }
+
+    /// Whether the job's package is a sending, whose id stays the same when it is repeated.
+    pub(super) fn is_sending(&self) -> bool {
+        Sender::of_version(&self.version).is_some()
     }
 
     /// Applies `change` and emits a job event. If `progress` is set, the event is rate-limited.
@@ -380,6 +401,9 @@ impl Jobs {
             cancelled: CancellationToken::new(),
             pushed,
             past_holders: Mutex::default(),
+            offered_by: Mutex::default(),
+            remark: OnceLock::new(),
+            is_withdrawn: AtomicBool::new(false),
             may_link: AtomicBool::new(true),
             started: Instant::now(),
             port: port.clone(),
@@ -401,6 +425,11 @@ impl Jobs {
     /// The running job on any version of the package `name` `version`.
     pub(super) fn on_title(&self, name: &str, version: &str) -> Option<&Arc<Job>> {
         self.jobs.values().find(|job| job.is_on_title(name, version) && !job.is_over())
+    }
+
+    /// The newest job on `package`, running or not.
+    pub(super) fn last_on_package(&self, package: PackageId) -> Option<&Arc<Job>> {
+        self.jobs.values().rev().find(|job| job.package == package)
     }
 
     /// Views of all known jobs, newest first.

@@ -36,8 +36,9 @@ impl Shared {
         if let Some(pushed) = &job.pushed {
             holders.insert(pushed.by);
             holders.extend(&pushed.peers);
-            holders.remove(&self.me);
         }
+        holders.extend(lock(&job.offered_by).iter());
+        holders.remove(&self.me);
         holders
     }
 

@@ -2,7 +2,7 @@
 //!
 //! All tasks of a node's library share one `Shared`. One task fetches the peers' catalogs (`service`), and one checks
 //! which shared folders exist (`folders`). There is also a task for each watched folder (`watching`), each peer that
-//! this node fetches from (`source`), each peer that it serves (`serving`), and each job (`fetch`, `operations`).
+//! this node fetches from (`source`), each peer that it serves (`serving`), and each job (`fetch`, `operations`, `push`).
 
 mod attributes;
 mod batch;
@@ -27,6 +27,7 @@ mod reuse;
 mod room;
 mod root;
 mod selector;
+mod send;
 mod service;
 mod serving;
 mod source;
@@ -35,6 +36,7 @@ mod titles;
 mod transfer;
 mod update;
 mod watching;
+mod withdrawn;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,9 +58,9 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub use error::LibraryError;
-#[cfg(feature = "net")]
-pub(crate) use root::OUTBOX_MARKER;
 pub use selector::{ID_DIGITS_MIN, Selector};
+#[cfg(feature = "net")]
+pub(crate) use send::{Errand, Listing, Order, Unread};
 
 use super::{pace::SharedPace, system::lock, types::BuildError};
 use crate::{
@@ -77,6 +79,7 @@ pub(crate) use jobs::Kind;
 use jobs::{Job, Jobs};
 use port::{LibraryHandle, Port};
 use root::Root;
+use send::{Hashes, Roster, Sending};
 use serving::Serving;
 use source::Sources;
 
@@ -95,6 +98,9 @@ struct Shared {
     runtime: Handle,
     state: Mutex<State>,
     memory: tokio::sync::Mutex<Memory>,
+    sent_hashes: Hashes,
+    roster: Mutex<Roster>,
+    started: Instant,
     sources: Sources,
     serving: Serving,
     buffers: Buffers,
@@ -104,7 +110,7 @@ struct Shared {
     liar: liars::Liar,
     /// Notified when this node's catalog has changed.
     catalog_changed: Notify,
-    /// Whether any folder has been shared since the start. Once this is set, the catalogs of peers are fetched.
+    /// Whether any folder has been shared, or anything sent, since the start. Once this is set, the catalogs of peers are fetched.
     used: AtomicBool,
 }
 
@@ -119,6 +125,10 @@ struct State {
     announced: Catalog,
     /// The packages in `own` whose files no longer match what was fetched.
     damaged: BTreeSet<PackageId>,
+    /// What this node is sending.
+    sendings: BTreeMap<PackageId, Arc<Sending>>,
+    /// The packages that were sent to some nodes only. They are in no catalog, and are served to those who know their ids.
+    unlisted: BTreeSet<PackageId>,
     /// The senders of the local packages that are sendings.
     senders: BTreeMap<PackageId, Sender>,
     /// Whether `announced` has been built from the local packages at least once.
@@ -141,6 +151,15 @@ impl Shared {
     /// Starts a task on the node's runtime. The library waits for it when it stops.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn_on(task, &self.runtime);
+    }
+
+    /// Starts the background tasks, unless they run already.
+    fn activate(self: &Arc<Self>) {
+        if !self.used.swap(true, Ordering::Relaxed) {
+            self.spawn(Arc::clone(self).follow_catalogs());
+            self.spawn(Arc::clone(self).restore_receipts());
+            self.spawn(Arc::clone(self).follow_folders());
+        }
     }
 
     fn spawn_blocking<T: Send + 'static>(&self, act: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
@@ -179,6 +198,8 @@ impl Library {
             own: empty.clone(),
             announced: empty,
             damaged: BTreeSet::new(),
+            sendings: BTreeMap::new(),
+            unlisted: BTreeSet::new(),
             senders: BTreeMap::new(),
             has_announced: false,
             merged: MergedCatalog::new(me),
@@ -203,6 +224,9 @@ impl Library {
             runtime: Handle::current(),
             state: Mutex::new(state),
             memory: Memory::load(data_dir).into(),
+            sent_hashes: Hashes::default(),
+            roster: Roster::load(data_dir).into(),
+            started: Instant::now(),
             sources: Sources::default(),
             serving: Serving::default(),
             buffers: Buffers::default(),
@@ -361,7 +385,7 @@ impl Library {
         let job = self.find(id)?;
         job.cancel();
         let is_fetch = matches!(job.kind, Kind::Get | Kind::Install | Kind::Update);
-        if is_fetch && job.error().is_some_and(|error| error != LibraryError::Cancelled) {
+        if is_fetch && job.error().is_some_and(|error| error != LibraryError::Cancelled || job.is_withdrawn()) {
             self.shared.discard(&job).await?;
         }
         Ok(job.view())

@@ -57,6 +57,7 @@ pub(crate) struct PeerRow {
     pub(crate) peer: PeerId,
     pub(crate) library: Option<LibraryDigest>,
     pub(crate) label: Option<String>,
+    pub(crate) site: Option<String>,
 }
 
 /// A request from the library to the core task.

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Instant};
 
 use banyan_gossip::PeerId;
+use banyan_library::unstable::Sender;
 
 use super::{Job, Kind, LibraryError, Selector, Shared, follows::put_new_pieces, held::Held, jobs::Pushed, lock};
 use crate::library::{
@@ -16,6 +17,8 @@ use crate::library::{
 
 /// Maximum length of a reason sent to the pushing peer, in bytes.
 const REASON_BYTES_MAX: usize = 300;
+/// Maximum number of peers that a job learns of from further offers of its package.
+const OFFERED_BY_MAX: usize = 512;
 
 /// The state of one push that a peer has sent on its stream.
 #[derive(Debug)]
@@ -71,7 +74,19 @@ impl Shared {
         {
             let state = lock(&self.state);
             if let Some(job) = state.jobs.on_package(offer.package) {
+                // The job may have been resumed after a restart, and the package may be in no catalog.
+                let mut offered_by = lock(&job.offered_by);
+                let room = OFFERED_BY_MAX.saturating_sub(offered_by.len());
+                offered_by.extend([peer].into_iter().chain(offer.peers.iter().copied()).take(room));
                 return Ok(Handling::By(Arc::clone(job)));
+            }
+            // What a sender sends now takes the place of what it was sending under that name.
+            if let Some(earlier) = state.jobs.on_title(&offer.name, &offer.version)
+                && earlier.kind == Kind::Get
+                && !earlier.cancelled.is_cancelled()
+                && Sender::of_version(&offer.version) == Some(Sender::of_peer(peer))
+            {
+                earlier.withdraw();
             }
             if state.jobs.on_title(&offer.name, &offer.version).is_some_and(|job| job.cancelled.is_cancelled()) {
                 return Ok(Handling::Deferred);
@@ -89,6 +104,13 @@ impl Shared {
     pub(super) fn place_blob(&self, peer: &PeerId, request: PackageId) -> Option<Vec<u8>> {
         let (root, folder, _) = self.accept.permits(peer).then(|| self.find_local(request_id(request)).ok())??;
         Some(root.path.join(folder).display().to_string().into_bytes())
+    }
+
+    /// The response to a request for the remark on a pushed package. It is empty if no file had to make way.
+    pub(super) fn remark_blob(&self, peer: &PeerId, request: PackageId) -> Option<Vec<u8>> {
+        let state = lock(&self.state);
+        let job = state.jobs.last_on_package(remark_id(request)).filter(|_| self.accept.permits(peer))?;
+        Some(shortened(job.remark.get().cloned().unwrap_or_default()).into_bytes())
     }
 
     /// How much of the offered package this node holds.
@@ -119,9 +141,12 @@ impl Shared {
     /// Cancels the job of a push that `peer` has withdrawn.
     pub(super) fn withdraw(&self, peer: PeerId, incoming: &IncomingPush) {
         if let Some(job) = incoming.job()
-            && job.pushed.as_ref().is_some_and(|pushed| pushed.by == peer)
+            && job
+                .pushed
+                .as_ref()
+                .map_or(Sender::of_version(&job.version) == Some(Sender::of_peer(peer)), |it| it.by == peer)
         {
-            job.cancel();
+            job.withdraw();
         }
     }
 
@@ -174,6 +199,11 @@ impl Shared {
             },
         }
     }
+}
+
+/// The id to put in a catalog request to get the remark on the pushed `package`. The mapping is its own inverse.
+pub(super) fn remark_id(package: PackageId) -> PackageId {
+    PackageId(package.0.map(|byte| byte ^ 0x55))
 }
 
 fn shortened(mut reason: String) -> String {

@@ -45,11 +45,12 @@ const CATALOG_RETRY: Duration = Duration::from_secs(2);
 const RESTORE_RECEIPTS_EVERY: Duration = Duration::from_secs(1);
 
 impl Shared {
-    /// This node's complete or partial copy of `package`, if the package is advertised to peers.
+    /// This node's complete or partial copy of `package`, if peers may fetch it.
     pub(super) fn held(&self, package: PackageId) -> Option<Held> {
         let state = lock(&self.state);
-        state.announced.entry(package)?;
-        state.held.get(&package).cloned()
+        let is_served = state.announced.entry(package).is_some() || state.unlisted.contains(&package);
+        let sent = || state.sendings.get(&package).map(|sending| Held::Sent(Arc::clone(&sending.parcel)));
+        state.held.get(&package).filter(|_| is_served).cloned().or_else(sent)
     }
 
     /// This node's advertised catalog, encoded, if its digest is `digest`.
@@ -81,7 +82,7 @@ impl Shared {
                 };
                 let is_first = found.get(&entry.package).is_none_or(|(_, known)| match known {
                     Held::Complete { folder: other, local: known, .. } => local.rank(folder) < known.rank(other),
-                    Held::Partial(_) => true,
+                    Held::Partial(_) | Held::Sent(_) => true,
                 });
                 if is_first {
                     let (root, folder, local) = (Arc::clone(root), folder.clone(), local.clone());
@@ -98,6 +99,17 @@ impl Shared {
         entries.extend(damaged.values().cloned());
         entries.sort_unstable_by_key(|entry| entry.package);
         offered.retain(|entry| self.allow.permits(entry));
+        let is_unlisted = |entry: &Entry| {
+            Sender::of_version(&entry.title.version).is_some()
+                && !state.held.get(&entry.package).is_some_and(Held::is_for_all)
+        };
+        let unlisted: BTreeSet<PackageId> = offered.iter().filter(|it| is_unlisted(it)).map(|it| it.package).collect();
+        offered.retain(|entry| !unlisted.contains(&entry.package));
+        state.unlisted = unlisted;
+        let parcels = state.sendings.values().map(|sending| &sending.parcel).filter(|it| it.attributes.is_for_all());
+        let parcels = parcels.filter(|parcel| !state.held.contains_key(&parcel.manifest.id()));
+        offered.extend(parcels.map(|parcel| Entry::new(&parcel.manifest, parcel.title.clone(), Holding::Complete)));
+        offered.sort_unstable_by_key(|entry| entry.package);
         // Version 0.1.1 sends with the time as the version, which peers would take for an author's newest.
         for entry in &mut offered {
             if let Some(sender) = state.senders.get(&entry.package) {
@@ -130,7 +142,7 @@ impl Shared {
             });
             root.set_fault(Fault::TooMany, text);
         }
-        offered.retain(|entry| own.entry(entry.package).is_some());
+        offered.retain(|entry| own.entry(entry.package).is_some() || state.sendings.contains_key(&entry.package));
         if is_known(&state, own.entries(), &offered) {
             return;
         }
@@ -291,13 +303,16 @@ impl Shared {
 
     /// Resumes an interrupted download.
     pub(super) async fn resume(self: &Arc<Self>, root: &Arc<Root>, folder: String, package: PackageId) {
-        let reading = Arc::clone(root);
-        let wanted = self.blocking(move || Ok::<_, LibraryError>(reading.saved_purpose(&folder, package))).await;
+        let (reading, name) = (Arc::clone(root), folder.clone());
+        let wanted = self.blocking(move || Ok::<_, LibraryError>(reading.saved_purpose(&name, package))).await;
         let Ok(Some(purpose)) = wanted else {
             tracing::warn!(root = %root.path.display(), %package, "it is not known what a download was for");
             return;
         };
-        let Purpose { name, version, install, held_by, .. } = purpose;
+        let Purpose { name, version, install, held_by, withdrawn_s, .. } = purpose;
+        if let Some(withdrawn_s) = withdrawn_s {
+            return self.expire(root, folder, package, withdrawn_s);
+        }
         let kind = if install { Kind::Install } else { Kind::Get };
         let pushed = held_by.map(|by| Pushed::new(by, Vec::new(), true));
         match self.begin_fetch(kind, package, (&name, &version), install, pushed) {

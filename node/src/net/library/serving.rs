@@ -23,20 +23,17 @@ use super::{
     Shared,
     batch::Batch,
     follows::{Follow, Follows, send_blob},
-    held::Held,
+    held::{Held, Opened},
     lock,
     port::Asking,
+    send::Parcel,
 };
-use crate::{
-    library::{
-        download::RequestId,
-        manifest::{Manifest, PackageId},
-        piece::Piece,
-        serve::{Output, Refused, Serve},
-        store::Store,
-        wire::{Answer, Ask, Block, HEAD_BYTES, Head, Kind, WireError},
-    },
-    net::fs_store::FsFile,
+use crate::library::{
+    download::RequestId,
+    manifest::{Manifest, PackageId},
+    piece::Piece,
+    serve::{Output, Refused, Serve},
+    wire::{Answer, Ask, Block, HEAD_BYTES, Head, Kind, WireError},
 };
 
 /// Maximum bytes read from disk and written to a peer in one batch. Serving one peer takes three times this much memory.
@@ -138,6 +135,15 @@ impl SendQueue {
 enum Part {
     Block { request: u64, manifest: Arc<Manifest>, piece: Piece, offset: u32, bytes: u32 },
     End(u64),
+}
+
+/// A batch of blocks that were read.
+struct Blocks {
+    batch: Batch,
+    /// The size of the blocks, with the zeros that are not sent.
+    bytes: u64,
+    /// The parcel of this node that the first block belongs to, whose rate limit applies.
+    parcel: Option<Arc<Parcel>>,
 }
 
 /// Why a peer is not served any more.
@@ -287,11 +293,11 @@ impl Shared {
         }
     }
 
-    /// The response to a catalog request. Requests for a package's authors or path use the same message.
+    /// The response to a catalog request. Requests for a package's authors, path or remark use the same message.
     fn catalog_response(&self, peer: &PeerId, digest: [u8; 32]) -> Option<Vec<u8>> {
         let about_package =
             || self.authors_blob(PackageId(digest)).or_else(|| self.place_blob(peer, PackageId(digest)));
-        self.own_catalog(digest).or_else(about_package)
+        self.own_catalog(digest).or_else(about_package).or_else(|| self.remark_blob(peer, PackageId(digest)))
     }
 
     fn on_pieces(
@@ -349,7 +355,7 @@ impl Shared {
     async fn read_blocks(
         self: &Arc<Self>,
         session: &Arc<PeerSession>,
-        blocks: &mpsc::Sender<(Batch, u64)>,
+        blocks: &mpsc::Sender<Blocks>,
     ) -> Result<(), SessionError> {
         loop {
             if lock(&self.serving.sessions).get(&session.peer).is_none_or(|current| current.number != session.number) {
@@ -360,10 +366,12 @@ impl Shared {
                 session.wake.notified().await;
                 continue;
             }
+            let mut parcel = None;
             if let Some(Part::Block { manifest, piece, .. }) =
                 parts.iter().find(|part| matches!(part, Part::Block { .. }))
             {
                 self.wait_while_moving(manifest.id(), *piece).await;
+                parcel = lock(&self.state).sendings.get(&manifest.id()).map(|sending| Arc::clone(&sending.parcel));
             }
             let shared = Arc::clone(self);
             let permit = self.serving.reads.acquire().await.map_err(io::Error::other)?;
@@ -375,7 +383,7 @@ impl Shared {
                 .await
                 .map_err(io::Error::other)?;
             drop(permit);
-            if blocks.send((read, bytes)).await.is_err() {
+            if blocks.send(Blocks { batch: read, bytes, parcel }).await.is_err() {
                 return Ok(());
             }
         }
@@ -387,7 +395,7 @@ impl Shared {
         let mut gone = lock(&session.gone);
         let mut out = Batch::new(&self.buffers);
         let mut held: Option<Held> = None;
-        let mut open: Option<(usize, FsFile)> = None;
+        let mut open: Option<(usize, Opened)> = None;
         for part in parts {
             let (request, manifest, piece, offset, bytes) = match part {
                 Part::End(request) => {
@@ -408,24 +416,17 @@ impl Shared {
                 gone.insert(request);
                 continue;
             };
-            let store = held.root().library.store();
             if open.as_ref().is_none_or(|(file, _)| *file != at.file) {
                 open = held.open(at.file).map(|file| (at.file, file));
             }
             let start = out.filled;
             out.put(|head| Block { id: request, piece: piece.0, offset }.put(head, bytes));
-            let (room, mut read) = (out.room(bytes as usize), 0);
-            while read < room.len() {
-                let place = at.offset + u64::from(offset) + read as u64;
-                match open.as_ref().map(|(_, file)| store.read_at(file, place, &mut room[read..])) {
-                    Some(Ok(more @ 1..)) => read += more,
-                    _ => break,
-                }
-            }
-            if read == bytes as usize && is_zero(room) {
+            let room = out.room(bytes as usize);
+            let is_read = open.as_ref().and_then(|(_, file)| file.read(at.offset + u64::from(offset), room)).is_some();
+            if is_read && is_zero(room) {
                 out.filled = start;
                 out.put(|head| Block { id: request, piece: piece.0, offset }.put_zeros(head, bytes));
-            } else if read < bytes as usize {
+            } else if !is_read {
                 out.filled = start;
                 out.put(|head| Answer::Gone(request).put(head));
                 gone.insert(request);
@@ -439,18 +440,21 @@ impl Shared {
         session: &PeerSession,
         mut stream: impl AsyncWrite + Unpin,
         mut answers: mpsc::Receiver<Vec<u8>>,
-        mut blocks: mpsc::Receiver<(Batch, u64)>,
+        mut blocks: mpsc::Receiver<Blocks>,
     ) -> Result<(), SessionError> {
         loop {
-            let (out, bytes) = tokio::select! {
+            let (out, bytes, parcel) = tokio::select! {
                 biased;
-                Some(out) = answers.recv() => (Batch::from(out), None),
-                Some((out, bytes)) = blocks.recv() => (out, Some(bytes)),
+                Some(out) = answers.recv() => (Batch::from(out), None, None),
+                Some(Blocks { batch, bytes, parcel }) = blocks.recv() => (batch, Some(bytes), parcel),
                 else => return Ok(()),
             };
             let begun = Instant::now();
             if let Some(bytes) = bytes {
                 self.pace.wait(bytes).await;
+            }
+            if let Some(parcel) = parcel {
+                parcel.wait_for_rate(out.filled as u64).await;
             }
             #[cfg(test)]
             let out = self.liar.change(out, &mut stream).await?;

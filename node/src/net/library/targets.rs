@@ -10,7 +10,7 @@ use crate::{library::push::Targets, views::Peer};
 pub(super) enum Absence {
     NoLibrary,
     Dead,
-    /// The node has left the mesh gracefully, so it does not count as a failure.
+    /// The node has left the mesh gracefully. That fails a sending, but no other push.
     Left,
 }
 

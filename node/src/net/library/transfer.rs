@@ -145,10 +145,21 @@ impl Transfer {
                     self.report_progress();
                     if self.planner.explain() == Why::NoSource {
                         self.shared.check_unchanged(&self.job)?;
+                        self.check_sender()?;
                     }
                 }
             }
         }
+    }
+
+    /// Fails if the package is a sending whose sender was quarantined. Its file has changed without a new date, and no
+    /// other source will turn up.
+    fn check_sender(&self) -> Result<(), LibraryError> {
+        let is_left_out = self.job.pushed.as_ref().is_some_and(|pushed| self.left_out.contains(&pushed.by));
+        if is_left_out && self.job.is_sending() {
+            return Err(LibraryError::Changed(format!("{} has changed while it was being sent", self.job.name)));
+        }
+        Ok(())
     }
 
     /// The peers that offer the package, except for those that are left out.

@@ -24,6 +24,7 @@ use crate::{
             merged::{ListedTitle, ListedVersion},
         },
         manifest::PackageId,
+        transaction::LibraryId,
     },
     views::library::JobView,
 };
@@ -44,6 +45,11 @@ impl Shared {
             }
             Held::Complete { local, .. } => local.authors().to_vec(),
             Held::Partial(partial) => partial.authors.clone(),
+            Held::Sent(_) => {
+                // No library holds it, so an id that no other node has stands for one.
+                let hash = blake3::hash(self.me.to_string().as_bytes());
+                vec![Author::new(self.me, LibraryId(std::array::from_fn(|at| hash.as_bytes()[at])))]
+            }
         };
         Some(author::encode(&authors))
     }

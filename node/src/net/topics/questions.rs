@@ -24,7 +24,7 @@ pub enum Target {
 }
 
 impl Target {
-    fn matches(&self, peer: &PeerId, label: Option<&str>, tags: &Tags) -> bool {
+    pub(crate) fn matches(&self, peer: &PeerId, label: Option<&str>, tags: &Tags) -> bool {
         match self {
             Self::All => true,
             Self::Label(pattern) => Targets::Label(pattern.clone()).matches(peer, label),

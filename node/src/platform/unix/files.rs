@@ -3,14 +3,16 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write},
-    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt},
+    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
 use rustix::{
-    fs::{Access, access, statvfs},
+    fs::{Access, OFlags, access, statvfs},
     process::geteuid,
 };
+
+use crate::platform::Identity;
 
 /// Creates a folder and its missing parents, accessible only to the owner.
 pub(crate) fn make_private_dir(path: &Path) -> io::Result<()> {
@@ -93,6 +95,22 @@ pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
 /// The absolute form of `path`, with symbolic links resolved.
 pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
     path.canonicalize()
+}
+
+/// The parts of `metadata` that not every system has.
+pub(crate) fn identity(metadata: &fs::Metadata) -> Identity {
+    let changed_ns = metadata.ctime().saturating_mul(1_000_000_000).saturating_add(metadata.ctime_nsec());
+    Identity { mode: metadata.mode() & 0o777, inode: metadata.ino(), changed_ns }
+}
+
+/// Opens a file for reading, without waiting if it turns out to be a named pipe.
+pub(crate) fn open_plain(path: &Path) -> io::Result<File> {
+    OpenOptions::new().read(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(path)
+}
+
+/// Fills `buffer` from `offset` of `file`, which no other thread reads.
+pub(crate) fn read_exact_at(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+    file.read_exact_at(buffer, offset)
 }
 
 #[cfg(test)]

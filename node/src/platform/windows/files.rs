@@ -6,7 +6,7 @@
 use std::{
     env,
     fs::{self, File, OpenOptions},
-    io::{self, Write},
+    io::{self, Read, Seek, SeekFrom, Write},
     path::{Path, PathBuf},
     process::{Command, Stdio},
     thread::park_timeout,
@@ -14,6 +14,7 @@ use std::{
 };
 
 use super::process::user_sid;
+use crate::platform::Identity;
 
 /// How long to retry while another program, typically a virus scanner, has a file open.
 const IN_USE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,6 +106,23 @@ pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
 /// A path with links resolved, and without the `\\?\` prefix where possible.
 pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
     dunce::canonicalize(path)
+}
+
+/// The parts of `metadata` that not every system has.
+pub(crate) fn identity(_: &fs::Metadata) -> Identity {
+    Identity::default()
+}
+
+/// Opens a file for reading, without waiting if it turns out to be a named pipe.
+pub(crate) fn open_plain(path: &Path) -> io::Result<File> {
+    File::open(path)
+}
+
+/// Fills `buffer` from `offset` of `file`, which no other thread reads.
+pub(crate) fn read_exact_at(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+    let mut file = file;
+    file.seek(SeekFrom::Start(offset))?;
+    file.read_exact(buffer)
 }
 
 #[cfg(test)]

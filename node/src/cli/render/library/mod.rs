@@ -168,7 +168,7 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
     text
 }
 
-/// The outcome of a push at each target. `place` maps a target's package folder to the path of the sent file.
+/// The outcome of a push at each target, and the job's note. `place` maps a target's package folder to the path of the sent file.
 pub(crate) fn deliveries(style: Style, job: &JobView, place: impl Fn(&str) -> String) -> String {
     let row = |target: &SourceView| {
         let outcome = match target.state.split_once(": ").unwrap_or((&target.state, "")) {
@@ -176,14 +176,17 @@ pub(crate) fn deliveries(style: Style, job: &JobView, place: impl Fn(&str) -> St
             ("done", folder) => format!("has it: {}", place(folder)),
             ("refused", "it has no library") => "has no library".to_owned(),
             ("refused", reason) => format!("refuses: {reason}"),
+            ("lost", _) if target.peer_id.is_empty() => "is not known: off for long, or mistyped".to_owned(),
             ("lost", _) => "is gone".to_owned(),
+            ("asked" | "fetching", _) => format!("has {} of it", amount(target.bytes)),
             _ => target.state.clone(),
         };
         vec![target.label.clone().unwrap_or_else(|| short(&target.peer_id).to_owned()), outcome]
     };
     let mut rows: Vec<_> = job.sources.iter().map(row).collect();
     rows.sort();
-    table(style, &["NODE", "OUTCOME"], &rows)
+    let note = job.note.as_ref().map(|note| one_line(note) + "\n").unwrap_or_default();
+    table(style, &["NODE", "OUTCOME"], &rows) + &note
 }
 
 /// Why a job is not faster.

@@ -42,6 +42,9 @@ pub(in crate::net::library) struct Purpose {
     /// The node that has sent the package; `None` if it is no sending.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::net::library) sender: Option<Sender>,
+    /// The Unix time in seconds at which the sender withdrew the package. The download then waits for a repeat.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::net::library) withdrawn_s: Option<u64>,
 }
 
 /// The peers that had a package when it was fetched.

@@ -47,9 +47,9 @@ use crate::{
     platform::files::canonical,
 };
 
-/// The file that marks a library folder as an *outbox*, which is shared for a single push. Nothing is fetched into an
-/// outbox, and it is not shared again after a restart.
-pub(crate) const OUTBOX_MARKER: &str = ".banyan-outbox";
+/// The file that marks a library folder as an *outbox*, which the `banyan send` of version 0.1.1 shares for a single
+/// push. Nothing is fetched into an outbox, and it is not shared again after a restart.
+pub(super) const OUTBOX_MARKER: &str = ".banyan-outbox";
 /// The version given to a folder that the user turns into a package.
 const FIRST_VERSION: &str = "1";
 /// The file that caches the hashes of unchanged files.
@@ -362,4 +362,9 @@ pub(super) fn new_id() -> LibraryId {
 /// The current Unix time in nanoseconds, the unit of file modification times.
 pub(super) fn now_ns() -> i128 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i128)
+}
+
+/// The current Unix time in seconds.
+pub(super) fn now_s() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }

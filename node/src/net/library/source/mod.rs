@@ -85,6 +85,9 @@ pub(super) enum BlobKind {
     /// The path at which the peer stored a pushed package.
     /// Sent as a catalog request with the bitwise inverse of the package id.
     Place(PackageId),
+    /// What the peer has to say of files that made way for a pushed package. Sent as a catalog request with the
+    /// package's [`remark_id`](super::pushed::remark_id).
+    Remark(PackageId),
 }
 
 /// An event from a peer to a job.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
-use super::{Attachment, BlobKind, Question, SourceEvent};
+use super::{super::pushed::remark_id, Attachment, BlobKind, Question, SourceEvent};
 use crate::library::{
     attributes::request_id,
     bitfield::PieceSet,
@@ -70,6 +70,7 @@ impl Table {
             BlobKind::Catalog(digest) => Ask::Catalog(id, digest),
             BlobKind::Authors(package) => Ask::Catalog(id, package.0),
             BlobKind::Place(package) => Ask::Catalog(id, request_id(package).0),
+            BlobKind::Remark(package) => Ask::Catalog(id, remark_id(package).0),
             BlobKind::Manifest(package) => Ask::Manifest(id, package),
         }
         .put(out);
@@ -110,7 +111,9 @@ impl Table {
             Answer::Blob(id, bytes) => {
                 if let Some((question, blob)) = self.questions.get_mut(&id) {
                     let most = match question.what {
-                        BlobKind::Catalog(_) | BlobKind::Authors(_) | BlobKind::Place(_) => CATALOG_BYTES_MAX,
+                        BlobKind::Catalog(_) | BlobKind::Authors(_) | BlobKind::Place(_) | BlobKind::Remark(_) => {
+                            CATALOG_BYTES_MAX
+                        }
                         BlobKind::Manifest(_) => MANIFEST_BYTES_MAX,
                     };
                     blob.expect(bytes, most)?;

@@ -1,5 +1,8 @@
 //! Pushing a package: offers it to the targets, tracks their progress, and lets them install it together.
 
+mod sending;
+mod target;
+
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -8,15 +11,17 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::unstable::Surroundings;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use tokio::{
     sync::mpsc,
     time::{MissedTickBehavior, interval, timeout},
 };
 
+use self::target::{State, Target};
 use super::{
     Job, Kind, LibraryError, Selector, Shared, lock,
     operations::find,
+    send::Sending,
     source::{Attachment, BlobKind, Command, EVENT_QUEUE_MAX, SourceEvent},
     targets::{self, Absence, Absent},
 };
@@ -29,6 +34,7 @@ use crate::{
         push::{Offers, Targets, ahead_bytes},
         wire::{OFFER_PEERS_MAX, Offer, PushState},
     },
+    text::some_of,
     views::library::{JobView, SourceView},
 };
 
@@ -66,32 +72,28 @@ impl Shared {
             let damage = local.damage().unwrap_or_default();
             return Err(LibraryError::Damaged(format!("{} is not what was fetched: {damage}", found.name)));
         };
-        if state.announced.entry(package).is_none() {
+        if state.announced.entry(package).is_none() && !state.unlisted.contains(&package) {
             return Err(LibraryError::NotFound(format!(
                 "{} is not offered to others: see --library-allow",
                 found.name
             )));
         }
-        if peers.is_empty() && !(root.is_outbox && absent.iter().any(|absent| absent.why != Absence::Left)) {
+        if peers.is_empty() && (!root.is_outbox || absent.is_empty()) {
             let why = join_clauses(absent.iter().map(Absent::describe));
             return Err(LibraryError::NotFound(format!("no other node that shares a folder is meant{why}")));
         }
         let (missed, excused): (Vec<Absent>, _) =
-            absent.into_iter().partition(|it| is_strict && it.why != Absence::Left);
+            absent.into_iter().partition(|it| root.is_outbox || (is_strict && it.why != Absence::Left));
         if peers.len() > TARGETS_MAX {
             let text = format!("{} nodes are meant: at most {TARGETS_MAX} at a time", peers.len());
             return Err(LibraryError::Busy(text));
         }
         let title = (&*local.title.name, &*local.title.version);
         let job = state.jobs.begin(Kind::Push, package, title, &self.port, None)?;
-        let bytes = manifest.bytes();
-        job.set_bytes(0, bytes * peers.len() as u64);
-        let ahead = ahead_bytes(bytes, peers.len());
-        state.pushes.insert(package, Offers::new(manifest.piece_sizes(), ahead, peers.iter().copied()));
+        job.set_bytes(0, manifest.bytes() * peers.len() as u64);
         drop(state);
         let missed = missed.into_iter().map(|absent| (absent.peer, Target::absent(absent)));
-        let targets = peers.into_iter().map(|peer| (peer, Target::new())).chain(missed).collect();
-        let (events, inbox) = mpsc::channel(EVENT_QUEUE_MAX);
+        let targets = peers.into_iter().map(|peer| (peer, Target::new(State::Offered, None))).chain(missed).collect();
         let (shared, job_running) = (Arc::clone(self), Arc::clone(&job));
         let push = Push {
             shared,
@@ -100,10 +102,12 @@ impl Shared {
             activate_when,
             targets,
             excused,
+            unknown: Vec::new(),
+            sending: None,
             asks_for_paths: root.is_outbox,
             barrier_open: false,
         };
-        self.spawn(push.run(events, inbox));
+        self.spawn(push.run());
         Ok(job.view())
     }
 
@@ -133,111 +137,78 @@ struct Push {
     targets: BTreeMap<PeerId, Target>,
     /// Selected nodes that cannot receive the package. They are reported, but do not count as failures.
     excused: Vec<Absent>,
+    /// The choices of a sending that select no known node. They count as failures.
+    unknown: Vec<String>,
+    /// Set if this is the push of something that this node sends.
+    sending: Option<Arc<Sending>>,
     /// Whether to ask each target at the end for the path at which it stored the package.
     asks_for_paths: bool,
     /// Whether enough targets have the package; from then on each target installs it as soon as it is ready.
     barrier_open: bool,
 }
 
-#[derive(Debug)]
-struct Target {
-    commands: Option<mpsc::Sender<Command>>,
-    state: State,
-    /// Since when there has been no stream to the target; `None` while it is connected.
-    away_since: Option<Instant>,
-    /// The target's label, if the target was absent from the start.
-    label: Option<String>,
-    /// The path at which the target stored the package.
-    place: Option<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum State {
-    Offered,
-    Reported(PushState),
-    Lost,
-    Misbehaved(String),
-}
-
-impl Target {
-    fn new() -> Self {
-        Self { commands: None, state: State::Offered, away_since: Some(Instant::now()), label: None, place: None }
-    }
-
-    fn absent(Absent { label, why, .. }: Absent) -> Self {
-        let refused = State::Reported(PushState::Refused("it has no library".to_owned()));
-        Self { state: if why == Absence::NoLibrary { refused } else { State::Lost }, label, ..Self::new() }
-    }
-
-    /// Whether the target has the package or is still expected to get it.
-    const fn can_succeed(&self) -> bool {
-        matches!(self.state, State::Offered | State::Reported(PushState::Fetching | PushState::Ready | PushState::Done))
-    }
-
-    const fn is_done(&self) -> bool {
-        matches!(self.state, State::Reported(PushState::Done))
-    }
-
-    const fn is_ready(&self) -> bool {
-        matches!(self.state, State::Reported(PushState::Ready | PushState::Done))
-    }
-
-    fn state_text(&self) -> String {
-        match &self.state {
-            State::Offered => "asked".to_owned(),
-            State::Reported(PushState::Fetching) => "fetching".to_owned(),
-            State::Reported(PushState::Ready) => "ready".to_owned(),
-            State::Reported(PushState::Done) => {
-                self.place.as_ref().map_or("done".to_owned(), |place| format!("done: {place}"))
-            }
-            State::Reported(PushState::Refused(reason)) => format!("refused: {reason}"),
-            State::Reported(PushState::Failed(reason)) => format!("failed: {reason}"),
-            State::Lost => "lost".to_owned(),
-            State::Misbehaved(reason) => format!("quarantined: {reason}"),
-        }
-    }
-}
-
 impl Push {
-    async fn run(
-        mut self,
-        events: mpsc::Sender<(PeerId, SourceEvent)>,
-        mut inbox: mpsc::Receiver<(PeerId, SourceEvent)>,
-    ) {
-        self.attach(&events);
-        let result = self.follow(&mut inbox).await;
-        let withdraw = result.is_err();
-        for target in self.targets.values().filter(|target| withdraw && target.can_succeed()) {
-            target.send_command(Command::Withdraw(self.job.id));
-        }
-        self.targets.values().for_each(|target| target.send_command(Command::Detach(self.job.id)));
-        lock(&self.shared.state).pushes.remove(&self.job.package);
-        if self.asks_for_paths {
-            self.ask_for_paths().await;
-        }
+    async fn run(mut self) {
+        let result = self.round().await;
+        self.end(result);
+    }
+
+    fn end(&self, result: Result<(), LibraryError>) {
         self.report_progress();
-        if result.is_ok() {
-            self.note_failures();
-        }
+        self.note_outcome(result.is_ok());
         self.job.end(result);
     }
 
-    async fn ask_for_paths(&mut self) {
+    /// Offers the package to the targets that are expected to get it, and follows them until each has it or has dropped out.
+    async fn round(&mut self) -> Result<(), LibraryError> {
+        let pending = || self.targets.iter().filter(|(_, target)| target.is_pending()).map(|(peer, _)| *peer);
+        let (bytes, done) = (self.manifest.bytes(), self.targets.values().filter(|target| target.is_done()).count());
+        self.job.set_bytes(bytes * done as u64, bytes * (done + pending().count()) as u64);
+        let offers = Offers::new(self.manifest.piece_sizes(), ahead_bytes(bytes, pending().count()), pending());
+        lock(&self.shared.state).pushes.insert(self.job.package, offers);
+        let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
+        self.attach(&events);
+        let result = self.follow(&mut inbox).await;
+        drop(inbox);
+        let mut served = Vec::new();
+        for (peer, target) in self.targets.iter_mut().filter(|(_, target)| target.commands.is_some()) {
+            if result.is_err() && target.can_succeed() {
+                target.send_command(Command::Withdraw(self.job.id));
+            }
+            target.send_command(Command::Detach(self.job.id));
+            target.commands = None;
+            served.extend(target.is_done().then_some(*peer));
+        }
+        if let Some(offers) = lock(&self.shared.state).pushes.remove(&self.job.package) {
+            self.targets.iter_mut().for_each(|(peer, target)| target.bytes = offers.have_bytes(peer));
+        }
+        if self.asks_for_paths {
+            self.ask_for_paths(served).await;
+        }
+        result
+    }
+
+    /// Asks the `served` targets where they have stored the package, and what had to make way.
+    async fn ask_for_paths(&mut self, served: Vec<PeerId>) {
         let (shared, package) = (&self.shared, self.job.package);
-        let done: Vec<PeerId> =
-            self.targets.iter().filter(|(_, target)| target.is_done()).map(|(peer, _)| *peer).collect();
-        let ask =
-            |peer| async move { (peer, timeout(PATH_TIMEOUT, shared.question(peer, BlobKind::Place(package))).await) };
-        for (peer, answer) in join_all(done.into_iter().map(ask)).await {
-            if let (Ok(Some(Ok(path))), Some(target)) = (answer, self.targets.get_mut(&peer)) {
-                target.place = String::from_utf8(path).ok().filter(|path| path.len() <= PATH_BYTES_MAX);
+        let text = |peer, what| async move {
+            let bytes = timeout(PATH_TIMEOUT, shared.question(peer, what)).await.ok()??.ok()?;
+            String::from_utf8(bytes).ok().filter(|text| text.len() <= PATH_BYTES_MAX)
+        };
+        let ask = |peer| async move {
+            (peer, join(text(peer, BlobKind::Place(package)), text(peer, BlobKind::Remark(package))).await)
+        };
+        for (peer, answers) in join_all(served.into_iter().map(ask)).await {
+            if let Some(target) = self.targets.get_mut(&peer) {
+                (target.place, target.remark) = answers;
             }
         }
     }
 
     fn attach(&mut self, events: &mpsc::Sender<(PeerId, SourceEvent)>) {
         let all: Vec<PeerId> = self.targets.iter().filter(|(_, it)| it.can_succeed()).map(|(peer, _)| *peer).collect();
-        for (at, (peer, target)) in self.targets.iter_mut().filter(|(_, it)| it.can_succeed()).enumerate() {
+        let targets = self.targets.iter_mut().filter(|(_, it)| it.can_succeed()).enumerate();
+        for (at, (peer, target)) in targets.filter(|(_, (_, it))| it.is_pending()) {
             // List the targets that follow this one, wrapping around.
             // Each target then appears in about the same number of offers.
             let others = all[at + 1..].iter().chain(&all[..at]);
@@ -273,6 +244,7 @@ impl Push {
                     self.offer_pieces();
                 }
                 _ = look.tick() => {
+                    self.check_sending()?;
                     self.give_up_lost();
                     self.exempt_far().await;
                     self.offer_pieces();
@@ -299,7 +271,7 @@ impl Push {
     fn give_up_lost(&mut self) {
         let mut state = lock(&self.shared.state);
         let mut offers = state.pushes.get_mut(&self.job.package);
-        for (peer, target) in self.targets.iter_mut().filter(|(_, target)| target.can_succeed() && !target.is_done()) {
+        for (peer, target) in self.targets.iter_mut().filter(|(_, target)| target.is_pending()) {
             if target.away_since.is_some_and(|since| since.elapsed() > LOST_AFTER) {
                 target.state = State::Lost;
                 if let Some(offers) = &mut offers {
@@ -383,16 +355,19 @@ impl Push {
         LibraryError::PushFailed(what + &self.describe_failures())
     }
 
-    fn note_failures(&self) {
-        let lacking = self.describe_failures();
-        if !lacking.is_empty() {
-            let (done, all) = (self.targets.values().filter(|target| target.is_done()).count(), self.targets.len());
-            self.job.note([format!(
-                "pushed {} {} to {done} of {}{lacking}",
-                self.job.name,
-                self.job.version,
-                all + self.excused.len()
-            )]);
+    /// Notes who lacks the package although the push `has_succeeded`, and what the targets have remarked.
+    fn note_outcome(&self, has_succeeded: bool) {
+        let (Job { name, version, .. }, lacking) = (&*self.job, self.describe_failures());
+        let (done, all) = (self.targets.values().filter(|target| target.is_done()).count(), self.targets.len());
+        let pushed = (has_succeeded && !lacking.is_empty())
+            .then(|| format!("pushed {name} {version} to {done} of {}{lacking}", all + self.excused.len()));
+        let remarks = self.targets.iter().filter_map(|(peer, target)| {
+            let remark = target.remark.as_ref().filter(|remark| !remark.is_empty())?;
+            Some(format!("{}: {remark}", target.label.clone().unwrap_or_else(|| peer.to_string())))
+        });
+        let clauses: Vec<String> = pushed.into_iter().chain(remarks).collect();
+        if !clauses.is_empty() {
+            self.job.note([some_of(&clauses, NAMED_MAX, "; ")]);
         }
     }
 
@@ -403,7 +378,8 @@ impl Push {
             let peer = peer.to_string();
             format!("{}: {}", state.labels.get(&peer).or(target.label.as_ref()).unwrap_or(&peer), target.state_text())
         });
-        join_clauses(failed.chain(self.excused.iter().map(Absent::describe)))
+        let unknown = self.unknown.iter().map(|choice| format!("{choice} is not known"));
+        join_clauses(failed.chain(self.excused.iter().map(Absent::describe)).chain(unknown))
     }
 
     fn report_progress(&self) {
@@ -415,22 +391,24 @@ impl Push {
             SourceView {
                 label: state.labels.get(&peer_id).or(target.label.as_ref()).cloned(),
                 peer_id,
-                bytes: if target.is_ready() { whole } else { offers.map_or(0, |offers| offers.have_bytes(peer)) },
+                bytes: if target.is_ready() {
+                    whole
+                } else {
+                    offers.map_or(target.bytes, |offers| offers.have_bytes(peer))
+                },
                 rate: 0.0,
                 state: target.state_text(),
             }
         };
-        let targets: Vec<SourceView> = self.targets.iter().map(view).collect();
+        let unknown = |choice: &String| SourceView {
+            peer_id: String::new(),
+            label: Some(choice.clone()),
+            bytes: 0,
+            rate: 0.0,
+            state: "lost".to_owned(),
+        };
+        let targets: Vec<SourceView> = self.targets.iter().map(view).chain(self.unknown.iter().map(unknown)).collect();
         drop(state);
         self.job.set_push_progress(targets.iter().map(|target| target.bytes).sum(), targets);
-    }
-}
-
-impl Target {
-    fn send_command(&self, command: Command) {
-        if let Some(commands) = &self.commands {
-            // A failed send means that the target is unreachable.
-            let _ = commands.try_send(command);
-        }
     }
 }

@@ -1,0 +1,164 @@
+//! `POST /v1/send`: the dialogue between `banyan send` and its node.
+//!
+//! Both bodies are open at the same time, and consist of frames: a length (u32 BE), then that many bytes. The request
+//! begins with an [`Order`] as CBOR. The response has a [`Said`] as CBOR in each frame. The command answers each
+//! [`Said::Read`] with a frame: [`DATA`] and the bytes, or [`UNREAD`] and an [`Unread`] as CBOR. So a node that runs as a
+//! service sends files that only the command's user can read, and no copy is made.
+
+use std::{convert::Infallible, pin::pin, time::Duration};
+
+use axum::{
+    body::Body,
+    extract::State,
+    http::{Uri, header},
+    response::{IntoResponse, Response},
+};
+use bytes::{Buf, Bytes, BytesMut};
+use futures::stream;
+use http_body_util::BodyExt;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::{sync::mpsc, time::timeout};
+
+use super::{Shared, error::ApiError, query};
+use crate::{
+    library::piece::PIECE_BYTES,
+    net::library::{Errand, Library, Order, Unread},
+    views::{ErrorView, library::JobView},
+};
+
+/// The first byte of an answer with the bytes that were asked for.
+pub(crate) const DATA: u8 = 0;
+/// The first byte of an answer that says why they were not read.
+pub(crate) const UNREAD: u8 = 1;
+/// Largest order, in bytes; enough for the listing of the largest package.
+const ORDER_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Largest frame after the order, in bytes.
+pub(crate) const FRAME_BYTES_MAX: usize = 1 + PIECE_BYTES as usize;
+/// Maximum number of choices of nodes in an order, and the length of each in bytes.
+const CHOICES_MAX: (usize, usize) = (256, 256);
+/// The time that the command has for its order, and for each answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A message from the node to the command.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Said {
+    /// Asks for `bytes` bytes from `offset` of the listing's file with the index `file`.
+    Read { file: usize, offset: u64, bytes: usize },
+    /// The job has begun. Reads may follow until it ends.
+    Begun(Box<JobView>),
+    /// No job has begun.
+    Refused(ErrorView),
+}
+
+/// A reader of the frames in a body.
+#[derive(Debug)]
+pub(crate) struct Frames<B> {
+    body: B,
+    buffer: BytesMut,
+}
+
+impl<B: hyper::body::Body<Data = Bytes> + Unpin> Frames<B> {
+    pub(crate) fn new(body: B) -> Self {
+        Self { body, buffer: BytesMut::new() }
+    }
+
+    /// The next frame. `None` if the body has ended or broken, or the frame is longer than `bytes_max`. Cancel-safe.
+    pub(crate) async fn next(&mut self, bytes_max: usize) -> Option<Bytes> {
+        loop {
+            if let Some((head, rest)) = self.buffer.split_first_chunk::<4>() {
+                let bytes = Some(u32::from_be_bytes(*head) as usize).filter(|bytes| *bytes <= bytes_max)?;
+                if rest.len() >= bytes {
+                    self.buffer.advance(4);
+                    return Some(self.buffer.split_to(bytes).freeze());
+                }
+            }
+            self.buffer.extend_from_slice(self.body.frame().await?.ok()?.data_ref()?);
+        }
+    }
+}
+
+/// The frame that consists of `parts`.
+pub(crate) fn frame(parts: &[&[u8]]) -> Bytes {
+    let bytes = u32::try_from(parts.iter().map(|part| part.len()).sum::<usize>()).unwrap_or(u32::MAX);
+    [&[&bytes.to_be_bytes()[..]], parts].concat().concat().into()
+}
+
+/// Encodes a message. `None` if it has a path that is not UTF-8.
+pub(crate) fn encode(message: &impl Serialize) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    ciborium::into_writer(message, &mut bytes).ok().map(|()| bytes)
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    ciborium::from_reader(bytes).ok()
+}
+
+pub(super) async fn send(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Response, ApiError> {
+    query::expect_none(&uri)?;
+    let mut answers = Frames::new(body);
+    let order = timeout(ANSWER_TIMEOUT, answers.next(ORDER_BYTES_MAX)).await.ok().flatten();
+    let order = tokio::task::spawn_blocking(move || decode::<Order>(&order?)).await.ok().flatten();
+    let order = order.filter(|order| order.listing.source.is_absolute()).ok_or_else(|| {
+        ApiError::bad_argument(
+            "the order is not understood, or too large",
+            "use the `banyan send` of this node's version",
+        )
+    })?;
+    if order.to.is_empty() || order.to.len() > CHOICES_MAX.0 || order.to.iter().any(|to| to.len() > CHOICES_MAX.1) {
+        return Err(ApiError::bad_argument("--to takes 1 to 256 names of at most 256 bytes", "use a pattern or a tag"));
+    }
+    let (say, said) = mpsc::channel(1);
+    let library = shared.node.sender();
+    tokio::spawn(async move { shared.stopping.run_until_cancelled(converse(library, order, answers, say)).await });
+    let frames = stream::unfold(said, async |mut said| {
+        let bytes = encode(&said.recv().await?)?;
+        Some((Ok::<_, Infallible>(frame(&[&bytes])), said))
+    });
+    Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(frames)).into_response())
+}
+
+/// Begins the sending, and passes the node's reads on to the command. Ends when the command or the sending does.
+async fn converse(library: Library, order: Order, mut answers: Frames<Body>, say: mpsc::Sender<Said>) -> Option<()> {
+    let (command, mut errands) = mpsc::channel(1);
+    let (mut beginning, mut has_begun) = (pin!(library.send(order, command)), false);
+    loop {
+        tokio::select! {
+            begun = &mut beginning, if !has_begun => {
+                has_begun = true;
+                let said = begun.map_or_else(|error| Said::Refused(error.view()), |job| Said::Begun(Box::new(job)));
+                say.send(said).await.ok()?;
+            }
+            errand = errands.recv(), if !(errands.is_closed() && !has_begun) => match errand {
+                Some(Errand { file, offset, bytes, answer }) => {
+                    say.send(Said::Read { file, offset, bytes }).await.ok()?;
+                    let frame = timeout(ANSWER_TIMEOUT, answers.next(FRAME_BYTES_MAX)).await.ok()??;
+                    let read = match frame.split_first()? {
+                        (&DATA, bytes) => Ok(bytes.to_vec()),
+                        (_, unread) => Err(decode::<Unread>(unread)?),
+                    };
+                    // The reader waits until it is answered.
+                    let _ = answer.send(read);
+                }
+                None if has_begun => return Some(()),
+                None => {}
+            },
+            // The command says nothing unasked, so it has gone.
+            _ = answers.next(0) => return None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn frames_are_read_across_chunks_and_are_bounded() {
+        let bytes = [frame(&[b"ab", b"c"]), frame(&[]), frame(&[b"long"])].concat();
+        let chunks = bytes.chunks(3).map(|chunk| Ok::<_, Infallible>(chunk.to_vec())).collect::<Vec<_>>();
+        let mut frames = Frames::new(Body::from_stream(stream::iter(chunks)));
+        for expected in [Some(&b"abc"[..]), Some(b""), None] {
+            assert_eq!(frames.next(3).await.as_deref(), expected);
+        }
+    }
+}

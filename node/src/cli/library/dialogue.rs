@@ -1,0 +1,77 @@
+//! The command's side of its [dialogue](crate::api::send) with the node: it hands over the order, and reads the files
+//! that the node cannot open.
+
+use std::{fs::File, sync::Arc};
+
+use bytes::Bytes;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::{
+    api::send::{DATA, FRAME_BYTES_MAX, Frames, Said, UNREAD, decode, encode, frame},
+    cli::{
+        client::{Client, Streamed},
+        exit::{Exit, Failure, Outcome},
+    },
+    net::library::{Listing, Order, Unread},
+    views::library::JobView,
+};
+
+/// Hands `order` to the node, and waits until it has read the files. Returns the job, and the task that goes on reading
+/// for the node.
+pub(super) async fn begin(client: &Client, order: Order) -> Outcome<(JobView, AbortOnDropHandle<Option<()>>)> {
+    let bytes =
+        encode(&order).ok_or_else(|| Failure::usage("its path is not UTF-8", "rename the folder that it is in"))?;
+    let (answers, body) = mpsc::channel(1);
+    answers.try_send(frame(&[&bytes])).expect("the channel is new");
+    let response = client.converse("/v1/send", body).await.map_err(|failure| match &*failure.view.code {
+        "unknown_route" => Failure::internal("the node is older than this command", "start the node again"),
+        _ => failure,
+    })?;
+    let (begun, job) = oneshot::channel();
+    let reader = AbortOnDropHandle::new(tokio::spawn(answer(Arc::new(order.listing), response, answers, begun)));
+    let gone = || Failure::new(Exit::Unreachable, "the node went away", "start it again with `banyan run`");
+    Ok((job.await.map_err(|_| gone())??, reader))
+}
+
+/// Follows what the node says, until it says no more.
+async fn answer(
+    listing: Arc<Listing>,
+    mut response: Streamed,
+    answers: mpsc::Sender<Bytes>,
+    begun: oneshot::Sender<Outcome<JobView>>,
+) -> Option<()> {
+    let (mut frames, mut begun, mut open) = (Frames::new(&mut response.body), Some(begun), None);
+    loop {
+        match decode(&frames.next(FRAME_BYTES_MAX).await?)? {
+            Said::Begun(job) => begun.take()?.send(Ok(*job)).ok()?,
+            Said::Refused(error) => begun.take()?.send(Err(error.into())).ok()?,
+            Said::Read { file, offset, bytes } => {
+                let (listing, mut last) = (Arc::clone(&listing), open.take());
+                let read = move || (read(&listing, &mut last, (file, offset), bytes.min(FRAME_BYTES_MAX)), last);
+                let (read, last) = tokio::task::spawn_blocking(read).await.ok()?;
+                open = last;
+                let answer = match read {
+                    Ok(bytes) => frame(&[&[DATA], &bytes]),
+                    Err(unread) => frame(&[&[UNREAD], &encode(&unread)?]),
+                };
+                answers.send(answer).await.ok()?;
+            }
+        }
+    }
+}
+
+/// Reads `bytes` bytes from `offset` of the listing's `file`. `last` keeps the file open for the next read. Blocks.
+fn read(
+    listing: &Listing,
+    last: &mut Option<(usize, File)>,
+    (file, offset): (usize, u64),
+    bytes: usize,
+) -> Result<Vec<u8>, Unread> {
+    let opened = match last.take().filter(|(index, _)| *index == file) {
+        Some((_, opened)) => opened,
+        None => listing.open(file)?,
+    };
+    let mut buffer = vec![0; bytes];
+    listing.read((file, &last.insert((file, opened)).1), offset, &mut buffer).map(|()| buffer)
+}

@@ -1,0 +1,99 @@
+//! One target of a push, and how far it has come.
+
+use std::time::Instant;
+
+use tokio::sync::mpsc;
+
+use crate::{
+    library::wire::PushState,
+    net::library::{
+        source::Command,
+        targets::{Absence, Absent},
+    },
+};
+
+#[derive(Debug)]
+pub(super) struct Target {
+    /// `None` unless the target takes part in the present round.
+    pub(super) commands: Option<mpsc::Sender<Command>>,
+    pub(super) state: State,
+    /// Since when there has been no stream to the target; `None` while it is connected.
+    pub(super) away_since: Option<Instant>,
+    /// The target's label, for the time when it is not in the peer table.
+    pub(super) label: Option<String>,
+    /// The bytes that the target had at the end of its round.
+    pub(super) bytes: u64,
+    /// The path at which the target stored the package.
+    pub(super) place: Option<String>,
+    /// What the target says of files that had to make way.
+    pub(super) remark: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum State {
+    Offered,
+    Reported(PushState),
+    Lost,
+    Misbehaved(String),
+}
+
+impl State {
+    pub(super) fn no_library() -> Self {
+        Self::Reported(PushState::Refused("it has no library".to_owned()))
+    }
+}
+
+impl Target {
+    pub(super) fn new(state: State, label: Option<String>) -> Self {
+        Self { commands: None, state, away_since: Some(Instant::now()), label, bytes: 0, place: None, remark: None }
+    }
+
+    pub(super) fn absent(Absent { label, why, .. }: Absent) -> Self {
+        Self::new(if why == Absence::NoLibrary { State::no_library() } else { State::Lost }, label)
+    }
+
+    /// Whether the target has the package or is still expected to get it.
+    pub(super) const fn can_succeed(&self) -> bool {
+        matches!(self.state, State::Offered | State::Reported(PushState::Fetching | PushState::Ready | PushState::Done))
+    }
+
+    /// Whether the target is still expected to get the package.
+    pub(super) const fn is_pending(&self) -> bool {
+        self.can_succeed() && !self.is_done()
+    }
+
+    /// Whether the target could not be asked, or was lost on the way.
+    pub(super) fn is_absent(&self) -> bool {
+        self.state == State::Lost || self.state == State::no_library()
+    }
+
+    pub(super) const fn is_done(&self) -> bool {
+        matches!(self.state, State::Reported(PushState::Done))
+    }
+
+    pub(super) const fn is_ready(&self) -> bool {
+        matches!(self.state, State::Reported(PushState::Ready | PushState::Done))
+    }
+
+    pub(super) fn state_text(&self) -> String {
+        match &self.state {
+            State::Offered => "asked".to_owned(),
+            State::Reported(PushState::Fetching) => "fetching".to_owned(),
+            State::Reported(PushState::Ready) => "ready".to_owned(),
+            State::Reported(PushState::Done) => {
+                self.place.as_ref().map_or("done".to_owned(), |place| format!("done: {place}"))
+            }
+            State::Reported(PushState::Refused(reason)) => format!("refused: {reason}"),
+            State::Reported(PushState::Failed(reason)) => format!("failed: {reason}"),
+            State::Lost => "lost".to_owned(),
+            State::Misbehaved(reason) => format!("quarantined: {reason}"),
+        }
+    }
+
+    pub(super) fn send_command(&self, command: Command) {
+        if let Some(commands) = &self.commands {
+            // A failed send means that the target is unreachable.
+            let _ = commands.try_send(command);
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The *audience* of a sending: the nodes that are meant, also those that are switched off. No IO.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use banyan_gossip::PeerId;
+use serde::{Deserialize, Serialize};
+
+use crate::net::topics::Target;
+
+/// What selects a node, apart from its id.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::net::library) struct Names {
+    pub(in crate::net::library) label: Option<String>,
+    pub(in crate::net::library) tags: BTreeMap<String, String>,
+    pub(in crate::net::library) site: Option<String>,
+}
+
+/// Whether a node can be sent something now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::net::library) enum Standing {
+    Able,
+    NoLibrary,
+    Gone,
+}
+
+/// The nodes that this one knows or remembers.
+pub(in crate::net::library) type Known = BTreeMap<PeerId, (Names, Standing)>;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Choice {
+    Nodes(Target),
+    Site(String),
+}
+
+/// The nodes that any of several choices selects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::net::library) struct Audience(Vec<Choice>);
+
+impl Choice {
+    fn matches(&self, peer: &PeerId, names: &Names) -> bool {
+        match self {
+            Self::Nodes(target) => target.matches(peer, names.label.as_deref(), &names.tags),
+            // A site that was divided by its delays has `~` and an identifier after its name.
+            Self::Site(site) => names.site.as_deref().and_then(|it| it.split('~').next()) == Some(site),
+        }
+    }
+
+    /// Whether the choice names a single node, so that no others can turn up.
+    fn is_one_node(&self) -> bool {
+        match self {
+            Self::Nodes(Target::Label(label)) => !label.contains(['*', '?']),
+            choice => matches!(choice, Self::Nodes(Target::Peer(_))),
+        }
+    }
+}
+
+impl Audience {
+    /// Parses choices: `all`, a label or a pattern, `label=GLOB`, `tag:KEY`, `tag:KEY=VALUE`, `site=NAME` or a peer id.
+    pub(super) fn new(choices: &[String]) -> Self {
+        let choice = |text: &String| match (text.strip_prefix("site="), text.parse()) {
+            (Some(site), _) => Choice::Site(site.to_owned()),
+            (None, Ok(target)) => Choice::Nodes(target),
+        };
+        Self(choices.iter().map(choice).collect())
+    }
+
+    pub(super) fn is_everybody(&self) -> bool {
+        self.0.contains(&Choice::Nodes(Target::All))
+    }
+
+    /// Whether each choice names a single node.
+    pub(in crate::net::library) fn is_closed(&self) -> bool {
+        self.0.iter().all(Choice::is_one_node)
+    }
+
+    /// The `known` nodes that are meant. A node that is gone is not meant by its label if a live one has that label:
+    /// the machine was set up anew.
+    pub(in crate::net::library) fn select<'a>(
+        &'a self,
+        known: &'a Known,
+    ) -> impl Iterator<Item = (PeerId, &'a Names, Standing)> {
+        let live = known.values().filter(|(_, standing)| *standing != Standing::Gone);
+        let live: BTreeSet<&String> = live.filter_map(|(names, _)| names.label.as_ref()).collect();
+        known.iter().map(|(peer, (names, standing))| (*peer, names, *standing)).filter(
+            move |(peer, names, standing)| {
+                let has_successor =
+                    *standing == Standing::Gone && names.label.as_ref().is_some_and(|it| live.contains(it));
+                let is_by_id = self.0.contains(&Choice::Nodes(Target::Peer(*peer)));
+                is_by_id || (!has_successor && self.0.iter().any(|choice| choice.matches(peer, names)))
+            },
+        )
+    }
+
+    /// The choices that select none of the `known` nodes, as the user would write them.
+    pub(in crate::net::library) fn unmatched(&self, known: &Known) -> Vec<String> {
+        let is_unmatched = |choice: &&Choice| !known.iter().any(|(peer, (names, _))| choice.matches(peer, names));
+        let text = |choice: &Choice| match choice {
+            Choice::Nodes(Target::Label(label)) => label.clone(),
+            Choice::Nodes(target) => target.to_string(),
+            Choice::Site(site) => format!("site={site}"),
+        };
+        self.0.iter().filter(is_unmatched).map(text).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_are_meant_by_names_patterns_tags_and_sites_also_when_they_are_off() {
+        let peer = |number| PeerId::from_key_bytes([number; 32]);
+        let node = |number, label: &str, room: &str, site: &str, standing| {
+            let tags = [("room".to_owned(), room.to_owned())].into();
+            (peer(number), (Names { label: Some(label.to_owned()), tags, site: Some(site.to_owned()) }, standing))
+        };
+        let known = Known::from([
+            node(1, "pc1", "a", "north", Standing::Able),
+            node(2, "pc2", "b", "north~7", Standing::Gone),
+            node(3, "pc1", "a", "north", Standing::Gone),
+            node(4, "desk", "b", "south", Standing::NoLibrary),
+        ]);
+        let audience = |to: &str| Audience::new(&to.split(',').map(str::to_owned).collect::<Vec<_>>());
+        for (to, meant) in [
+            ("all", &[1, 2, 4][..]),
+            ("pc2,desk", &[2, 4]),
+            ("label=pc*", &[1, 2]),
+            ("tag:room=b", &[2, 4]),
+            ("site=north", &[1, 2]),
+            (&peer(3).to_string(), &[3]),
+        ] {
+            let selected: BTreeSet<PeerId> = audience(to).select(&known).map(|(peer, ..)| peer).collect();
+            assert_eq!(selected, meant.iter().copied().map(peer).collect(), "{to}");
+        }
+        assert_eq!(audience("pc1,pc9,site=east").unmatched(&known), ["pc9", "site=east"]);
+        assert!(audience("pc1,pc9").is_closed() && !audience("pc1,pc?").is_closed());
+    }
+}

@@ -1,0 +1,203 @@
+//! The sender's side of `banyan send`: makes a package of a file or folder where it lies, and begins to push it.
+
+mod audience;
+mod listing;
+mod parcel;
+mod roster;
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+use banyan_library::unstable::Sender;
+use serde::{Deserialize, Serialize};
+use tokio::{sync::mpsc, time::sleep};
+use tokio_util::sync::CancellationToken;
+
+pub(super) use self::{
+    audience::{Audience, Known, Names, Standing},
+    parcel::{Hashes, Parcel, ParcelFile},
+    roster::Roster,
+};
+pub(crate) use self::{
+    listing::{Listing, Unread},
+    parcel::Errand,
+};
+use super::{Job, Kind, Library, LibraryError, Shared, lock, root::now_s};
+use crate::{
+    library::catalog::{Entry, Holding},
+    views::library::JobView,
+};
+
+/// A node that has just started gets this long to learn of a node that is meant.
+const MEETING_TIME: Duration = Duration::from_secs(2);
+/// The interval between checks while a sending waits to begin.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum length of any time in an [`Order`].
+const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
+
+/// What is to be sent, to whom, and how.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Order {
+    pub(crate) listing: Listing,
+    /// The choices of an [`Audience`].
+    pub(crate) to: Vec<String>,
+    /// The sending fails if it has not ended after this time.
+    pub(crate) timeout: Option<Duration>,
+    /// For this long, nodes that come on later are sent to as well.
+    pub(crate) keep_offering: Option<Duration>,
+    /// The limit of what leaves this node, in bytes a second.
+    pub(crate) rate: Option<u64>,
+    /// Whether the command ends once the job has begun, and so cannot read for the node.
+    pub(crate) detach: bool,
+}
+
+/// A running sending.
+#[derive(Debug)]
+pub(super) struct Sending {
+    pub(super) parcel: Arc<Parcel>,
+    pub(super) audience: Audience,
+    pub(super) deadline: Option<Instant>,
+    pub(super) offered_until: Option<Instant>,
+}
+
+impl Library {
+    /// Hashes what `order` lists, and begins to push it. The job outlives the caller. Files that this node cannot open
+    /// are asked for on `command`. Dropping the future stops the hashing.
+    ///
+    /// # Errors
+    /// The source cannot be read or has changed, no node is meant, or the same name is being sent to other nodes.
+    pub(crate) async fn send(&self, order: Order, command: mpsc::Sender<Errand>) -> Result<JobView, LibraryError> {
+        drop(self.state()?);
+        let shared = &self.shared;
+        let after = |time: Duration| Instant::now() + time.min(TIME_MAX);
+        let (audience, deadline) = (Audience::new(&order.to), order.timeout.map(after));
+        shared.activate();
+        if order.keep_offering.is_none() {
+            shared.meet(&audience).await?;
+        }
+        let files = parcel::Files { listing: order.listing, command: (!order.detach).then_some(command) };
+        let parcel = shared.pack(files, (audience.is_everybody(), order.rate), deadline).await?;
+        let offered_until = order.keep_offering.map(after);
+        let sending = Arc::new(Sending { parcel: Arc::new(parcel), audience, deadline, offered_until });
+        let job = shared.begin_sending(&sending).await?;
+        shared.refresh();
+        shared.spawn(Arc::clone(shared).run_sending(Arc::clone(&job), sending));
+        Ok(job.view())
+    }
+}
+
+impl Shared {
+    /// Fails if `audience` selects no node. Waits briefly for one that can take something.
+    async fn meet(&self, audience: &Audience) -> Result<(), LibraryError> {
+        loop {
+            let known = self.known_nodes().await?;
+            let standings: Vec<Standing> = audience.select(&known).map(|(.., standing)| standing).collect();
+            let is_new = self.started.elapsed() < MEETING_TIME;
+            if standings.is_empty() && !is_new {
+                let which = match audience.is_everybody() {
+                    true => "no other node is known".to_owned(),
+                    false => format!("no node is known as {}", audience.unmatched(&known).join(" or ")),
+                };
+                return Err(LibraryError::NoTarget(which));
+            }
+            if !is_new || standings.contains(&Standing::Able) {
+                return Ok(());
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn pack(
+        self: &Arc<Self>,
+        files: parcel::Files,
+        how: (bool, Option<u64>),
+        deadline: Option<Instant>,
+    ) -> Result<Parcel, LibraryError> {
+        let (shared, unwanted): (_, CancellationToken) = (Arc::clone(self), self.stop.child_token());
+        let _when_dropped = unwanted.clone().drop_guard();
+        self.blocking(move || {
+            let is_late = || deadline.is_some_and(|deadline| Instant::now() >= deadline);
+            let keep_going = || !unwanted.is_cancelled() && !is_late();
+            match Parcel::pack(files, (&Sender::of_peer(shared.me), &shared.sent_hashes), how, &keep_going) {
+                Err(LibraryError::Cancelled) if is_late() => {
+                    Err(LibraryError::TimedOut("the time was up before it was read".to_owned()))
+                }
+                packed => packed,
+            }
+        })
+        .await
+    }
+
+    /// Registers a sending and its job. An earlier sending of that name to the same nodes makes way.
+    async fn begin_sending(&self, sending: &Arc<Sending>) -> Result<Arc<Job>, LibraryError> {
+        let Parcel { title, manifest, .. } = &*sending.parcel;
+        if !self.allow.permits(&Entry::new(manifest, title.clone(), Holding::Complete)) {
+            return Err(LibraryError::NotFound(format!(
+                "{} is not offered to others: see --library-allow",
+                title.name
+            )));
+        }
+        loop {
+            {
+                let mut state = lock(&self.state);
+                let is_repeated = |job: &&Arc<Job>| {
+                    job.kind == Kind::Push
+                        && state.sendings.get(&job.package).is_none_or(|it| it.audience == sending.audience)
+                };
+                match state.jobs.on_title(&title.name, &title.version).filter(is_repeated) {
+                    Some(earlier) => earlier.cancel(),
+                    None => {
+                        let job = state.jobs.begin(
+                            Kind::Push,
+                            manifest.id(),
+                            (&title.name, &title.version),
+                            &self.port,
+                            None,
+                        )?;
+                        state.sendings.insert(manifest.id(), Arc::clone(sending));
+                        return Ok(job);
+                    }
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The other nodes: those of the peer table, and those of the roster.
+    pub(super) async fn known_nodes(&self) -> Result<Known, LibraryError> {
+        let live = self.port.rows(None).await.ok_or(LibraryError::Unavailable)?.rows;
+        let peers = self.port.peers().await.ok_or(LibraryError::Unavailable)?;
+        let mut known: Known =
+            lock(&self.roster).nodes(now_s()).map(|(peer, names)| (peer, (names.clone(), Standing::Gone))).collect();
+        for view in peers {
+            if let Ok(peer) = view.peer_id.parse() {
+                let (names, _) = known.entry(peer).or_insert((Names::default(), Standing::Gone));
+                (names.label, names.tags) = (view.label, view.tags);
+            }
+        }
+        for row in live {
+            let (names, standing) = known.entry(row.peer).or_insert((Names::default(), Standing::Gone));
+            (names.label, names.site) = (row.label, row.site);
+            *standing = if row.library.is_some() { Standing::Able } else { Standing::NoLibrary };
+        }
+        known.remove(&self.me);
+        Ok(known)
+    }
+
+    /// Adds nodes that have taken something to the roster.
+    pub(super) async fn remember_receivers(self: &Arc<Self>, receivers: Vec<(PeerId, Names)>) {
+        let shared = Arc::clone(self);
+        let save = move || {
+            let mut roster = lock(&shared.roster);
+            receivers.into_iter().for_each(|(peer, names)| roster.note(now_s(), peer, names));
+            if let Err(error) = roster.save() {
+                tracing::warn!(%error, "cannot note who has taken what was sent");
+            }
+        };
+        // A panic shows in the log.
+        let _ = self.spawn_blocking(save).await;
+    }
+}

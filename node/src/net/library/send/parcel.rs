@@ -1,0 +1,308 @@
+//! A *parcel*: something that this node sends, as a package whose files are read where they lie.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    fs::File,
+    path::PathBuf,
+    sync::{Arc, Mutex, OnceLock},
+    time::{Duration, Instant},
+};
+
+use banyan_library::unstable::Sender;
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::sleep_until,
+};
+
+use super::listing::{Listing, Stamp, Unread};
+use crate::{
+    library::{
+        attributes::Attributes,
+        manifest::{FileEntry, MODE_FILE, MODE_PROGRAM, Manifest},
+        path::PackagePath,
+        piece::{FileHasher, FileHashes, PIECE_BYTES},
+        sentinel::{SENTINEL, Title},
+    },
+    net::library::{LibraryError, lock, root::now_ns},
+};
+
+/// Number of sources whose hashes are remembered. Each file takes about 200 bytes, plus 32 bytes per MiB of its size.
+const REMEMBERED_MAX: usize = 4;
+/// A file that has changed within this time may change again without getting a new timestamp.
+const TICK_NS: i128 = 2_000_000_000;
+
+/// A request to the command, to read for the node.
+#[derive(Debug)]
+pub(crate) struct Errand {
+    /// The file's index in the listing.
+    pub(crate) file: usize,
+    pub(crate) offset: u64,
+    pub(crate) bytes: usize,
+    pub(crate) answer: oneshot::Sender<Result<Vec<u8>, Unread>>,
+}
+
+/// The files of a listing. Those that the node cannot open are read by the command.
+#[derive(Debug)]
+pub(super) struct Files {
+    pub(super) listing: Listing,
+    /// `None` if the command does not stay.
+    pub(super) command: Option<mpsc::Sender<Errand>>,
+}
+
+/// An open file of a parcel.
+#[derive(Debug)]
+pub(in crate::net::library) enum ParcelFile {
+    Sentinel,
+    /// A file's index in the listing, and the file if the node could open it.
+    Listed(usize, Option<File>),
+}
+
+/// The hashes of the files that were sent last, by source and path. The newest source is last.
+#[derive(Debug, Default)]
+pub(in crate::net::library) struct Hashes(Mutex<VecDeque<(PathBuf, Arc<SourceHashes>)>>);
+
+type SourceHashes = HashMap<String, (Stamp, FileHashes)>;
+
+/// Something that this node is sending.
+#[derive(Debug)]
+pub(in crate::net::library) struct Parcel {
+    pub(in crate::net::library) title: Title,
+    pub(in crate::net::library) manifest: Arc<Manifest>,
+    pub(in crate::net::library) attributes: Attributes,
+    sentinel: String,
+    files: Files,
+    /// For each file of the manifest, its index in the listing. `None` for the sentinel and for empty folders.
+    listed: Vec<Option<usize>>,
+    /// The first failure to read a file, which ends the sending.
+    fault: OnceLock<LibraryError>,
+    /// The limit in bytes a second, and the time until which it is used up.
+    pace: Option<(u64, Mutex<Instant>)>,
+}
+
+impl Files {
+    /// Opens the file with the index `file`. `None` if the command has to read it.
+    fn open(&self, file: usize) -> Result<Option<File>, LibraryError> {
+        match self.listing.open(file) {
+            Ok(opened) => Ok(Some(opened)),
+            // A service may not see the file, or see another one at its path. The command can tell.
+            Err(_) if self.command.is_some() => Ok(None),
+            Err(Unread::Changed) => Err(self.out_of_reach(file, "it has changed, or is hidden from the node")),
+            Err(Unread::Failed(reason)) => Err(self.out_of_reach(file, &reason)),
+        }
+    }
+
+    fn out_of_reach(&self, file: usize, reason: &str) -> LibraryError {
+        LibraryError::BadSource(format!(
+            "the node cannot read {}: {reason}; a node that runs as a service or as another user needs the command to stay and read for it",
+            self.listing.path_of(file).display()
+        ))
+    }
+
+    /// Fills `buffer` from `offset` of a file. Blocks.
+    fn read(&self, (file, opened): (usize, Option<&File>), offset: u64, buffer: &mut [u8]) -> Result<(), LibraryError> {
+        let read = match opened {
+            Some(opened) => self.listing.read((file, opened), offset, buffer),
+            None => {
+                let (answer, answered) = oneshot::channel();
+                let errand = Errand { file, offset, bytes: buffer.len(), answer };
+                let asked = self.command.as_ref().and_then(|command| command.blocking_send(errand).ok());
+                match asked.and_then(|()| answered.blocking_recv().ok()) {
+                    Some(Ok(bytes)) if bytes.len() == buffer.len() => {
+                        buffer.copy_from_slice(&bytes);
+                        Ok(())
+                    }
+                    Some(Err(unread)) => Err(unread),
+                    _ => return Err(self.out_of_reach(file, "it has changed, or the command that read it has ended")),
+                }
+            }
+        };
+        let path = || self.listing.path_of(file).display().to_string();
+        read.map_err(|unread| match unread {
+            Unread::Changed => LibraryError::Changed(format!("{} has changed while it was being sent", path())),
+            Unread::Failed(reason) => LibraryError::BadSource(format!("{}: {reason}", path())),
+        })
+    }
+
+    fn hash(&self, file: usize, buffer: &mut [u8], keep_going: &dyn Fn() -> bool) -> Result<FileHashes, LibraryError> {
+        let (opened, size) = (self.open(file)?, self.listing.files[file].stamp.size);
+        let (mut hasher, mut offset) = (FileHasher::new(), 0);
+        while offset < size {
+            if !keep_going() {
+                return Err(LibraryError::Cancelled);
+            }
+            let bytes = (size - offset).min(buffer.len() as u64) as usize;
+            self.read((file, opened.as_ref()), offset, &mut buffer[..bytes])?;
+            hasher.update(&buffer[..bytes]);
+            offset += bytes as u64;
+        }
+        Ok(hasher.finish())
+    }
+}
+
+impl Hashes {
+    /// The hashes of all `files`, in order. Only those that have changed since they were last sent are read. Blocks.
+    fn of(&self, files: &Files, keep_going: &dyn Fn() -> bool) -> Result<Vec<FileHashes>, LibraryError> {
+        let Listing { source, files: listed, .. } = &files.listing;
+        let known = lock(&self.0).iter().find(|(path, _)| path == source).map(|(_, known)| Arc::clone(known));
+        let (settled_ns, mut buffer) = (now_ns() - TICK_NS, vec![0; PIECE_BYTES as usize]);
+        let (mut all, mut settled) = (Vec::with_capacity(listed.len()), HashMap::new());
+        for (index, file) in listed.iter().enumerate() {
+            let hashes = match known.as_ref().and_then(|known| known.get(&file.path)) {
+                // Without a command, a file that the node cannot read is to be reported now.
+                Some((stamp, hashes))
+                    if *stamp == file.stamp && (files.command.is_some() || files.open(index).is_ok()) =>
+                {
+                    hashes.clone()
+                }
+                _ => files.hash(index, &mut buffer, keep_going)?,
+            };
+            if i128::from(file.stamp.modified_ns.max(file.stamp.changed_ns)) <= settled_ns {
+                settled.insert(file.path.clone(), (file.stamp, hashes.clone()));
+            }
+            all.push(hashes);
+        }
+        let mut sources = lock(&self.0);
+        sources.retain(|(path, _)| path != source);
+        if sources.len() == REMEMBERED_MAX {
+            sources.pop_front();
+        }
+        sources.push_back((source.clone(), Arc::new(settled)));
+        Ok(all)
+    }
+}
+
+impl Parcel {
+    /// Hashes `files`, and makes a package of them. The same content from the same `sender` has the same id. The parcel
+    /// is listed for all nodes if `is_for_all` is set, and leaves this node at no more than `rate` bytes a second. Blocks.
+    pub(super) fn pack(
+        files: Files,
+        (sender, hashes): (&Sender, &Hashes),
+        (is_for_all, rate): (bool, Option<u64>),
+        keep_going: &dyn Fn() -> bool,
+    ) -> Result<Self, LibraryError> {
+        let bad = |error: &dyn std::error::Error| LibraryError::BadSource(format!("it cannot be sent: {error}"));
+        let listing = &files.listing;
+        let sentinel = sender.sentinel(&listing.name);
+        let title = Title::new(&listing.name, &sender.version()).and_then(|_| Title::read(sentinel.as_bytes(), ""));
+        let title = title.map_err(|error| bad(&error))?;
+        // The listing comes from outside, so its paths are checked before any is opened.
+        let paths = listing.files.iter().map(|file| PackagePath::new(&listing.in_package(&file.path)));
+        let paths: Vec<PackagePath> = paths.collect::<Result<_, _>>().map_err(|error| bad(&error))?;
+        let mut entries = Vec::with_capacity(paths.len() + 1);
+        for ((path, file), hashes) in paths.iter().zip(&listing.files).zip(hashes.of(&files, keep_going)?) {
+            entries.push(FileEntry::new(
+                path.clone(),
+                if file.mode & 0o100 == 0 { MODE_FILE } else { MODE_PROGRAM },
+                hashes,
+            ));
+        }
+        let mut hasher = FileHasher::new();
+        hasher.update(sentinel.as_bytes());
+        entries.push(FileEntry::new(
+            PackagePath::new(SENTINEL).map_err(|error| bad(&error))?,
+            MODE_FILE,
+            hasher.finish(),
+        ));
+        let empty = listing.folders.iter().filter(|folder| folder.is_empty);
+        entries.extend(empty.filter_map(|folder| FileEntry::empty_folder(&listing.in_package(&folder.path))));
+        let manifest = Manifest::new(entries).map_err(|error| bad(&error))?;
+        let index_of: HashMap<&PackagePath, usize> = paths.iter().zip(0..).collect();
+        let listed: Vec<Option<usize>> =
+            manifest.files().iter().map(|file| index_of.get(&file.path).copied()).collect();
+        let of_files = listed
+            .iter()
+            .map(|index| index.map(|index| &listing.files[index]).map(|it| (it.stamp.modified_ns, it.mode)));
+        let of_folders = listing.folders.iter().map(|folder| (listing.in_package(&folder.path), folder.mode));
+        let attributes = Attributes::of_sending(of_files, of_folders, is_for_all);
+        let pace = rate.map(|rate| (rate.max(1), Mutex::new(Instant::now())));
+        Ok(Self {
+            title,
+            manifest: Arc::new(manifest),
+            attributes,
+            sentinel,
+            files,
+            listed,
+            fault: OnceLock::new(),
+            pace,
+        })
+    }
+
+    /// Opens the manifest's file with the index `file`. Blocks.
+    pub(in crate::net::library) fn open(&self, file: usize) -> Option<ParcelFile> {
+        // Nothing is ever read of an empty folder.
+        let Some(index) = *self.listed.get(file)? else { return Some(ParcelFile::Sentinel) };
+        self.note(self.files.open(index)).map(|opened| ParcelFile::Listed(index, opened))
+    }
+
+    /// Fills `buffer` from `offset` of `file`. `None` if that fails. Blocks.
+    pub(in crate::net::library) fn read(&self, file: &ParcelFile, offset: u64, buffer: &mut [u8]) -> Option<()> {
+        match file {
+            ParcelFile::Sentinel => {
+                buffer.copy_from_slice(
+                    self.sentinel.as_bytes().get(usize::try_from(offset).ok()?..)?.get(..buffer.len())?,
+                );
+                Some(())
+            }
+            ParcelFile::Listed(index, opened) => self.note(self.files.read((*index, opened.as_ref()), offset, buffer)),
+        }
+    }
+
+    fn note<T>(&self, result: Result<T, LibraryError>) -> Option<T> {
+        result.map_err(|error| self.fault.get_or_init(|| error)).ok()
+    }
+
+    /// Fails if a file could not be read as it was hashed.
+    pub(in crate::net::library) fn check(&self) -> Result<(), LibraryError> {
+        self.fault.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Waits until the rate limit lets `bytes` more leave this node.
+    pub(in crate::net::library) async fn wait_for_rate(&self, bytes: u64) {
+        let Some((rate, used_until)) = &self.pace else { return };
+        let due = {
+            let mut used_until = lock(used_until);
+            *used_until = Instant::now().max(*used_until) + Duration::from_secs_f64(bytes as f64 / *rate as f64);
+            *used_until
+        };
+        sleep_until(due.into()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, thread};
+
+    use banyan_gossip::PeerId;
+
+    use super::*;
+
+    #[test]
+    fn files_that_the_node_cannot_open_are_read_by_the_command() {
+        let dir = tempfile::tempdir().expect("a folder");
+        fs::write(dir.path().join("data"), "content").expect("writes");
+        let listing = Listing::of(dir.path().to_owned(), "work".to_owned()).expect("lists");
+        let hidden = Listing { source: dir.path().join("elsewhere"), ..listing.clone() };
+        let sender = Sender::of_peer(PeerId::from_key_bytes([1; 32]));
+        let pack = |listing: &Listing, command| {
+            let files = Files { listing: listing.clone(), command };
+            Parcel::pack(files, (&sender, &Hashes::default()), (true, None), &|| true)
+        };
+        let id = pack(&listing, None).expect("packs").manifest.id();
+        assert!(matches!(pack(&hidden, None), Err(LibraryError::BadSource(text)) if text.contains("service")));
+
+        let (command, mut errands) = mpsc::channel(1);
+        let reader = thread::spawn(move || {
+            for _ in 0..2 {
+                let Errand { file, offset, bytes, answer } = errands.blocking_recv().expect("it is asked");
+                let (opened, mut buffer) = (listing.open(file).expect("opens"), vec![0; bytes]);
+                answer.send(listing.read((file, &opened), offset, &mut buffer).map(|()| buffer)).expect("it waits");
+            }
+        });
+        let parcel = pack(&hidden, Some(command)).expect("packs");
+        let (file, mut buffer) = (parcel.open(0).expect("opens"), [0; 4]);
+        parcel.read(&file, 3, &mut buffer).expect("reads");
+        assert_eq!((parcel.manifest.id(), &buffer, parcel.check()), (id, b"tent", Ok(())));
+        reader.join().expect("it does not panic");
+        assert!(parcel.read(&file, 0, &mut buffer).is_none() && parcel.check().is_err(), "the command has ended");
+    }
+}

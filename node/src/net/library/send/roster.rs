@@ -1,0 +1,83 @@
+//! The *roster*: the nodes that have lately taken something from this one, kept in its data directory.
+//!
+//! The mesh forgets a node that is gone after some minutes. A machine that has been off all night is still meant by a
+//! sending, and is known from here.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{self, Read},
+    path::{Path, PathBuf},
+};
+
+use banyan_gossip::PeerId;
+
+use super::audience::Names;
+use crate::platform::files::write_private;
+
+const FILE: &str = "receivers";
+/// Size limit for reading the file; enough for a full roster of rows of the largest size.
+const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// Maximum number of nodes. Beyond it, the one that took something longest ago is forgotten.
+const NODES_MAX: usize = 1024;
+/// A node is forgotten if it has taken nothing for this long.
+const REMEMBERED_S: u64 = 14 * 24 * 3600;
+
+/// The nodes that have lately taken something. Times are in seconds since 1970.
+#[derive(Debug, Clone, Default)]
+pub(in crate::net::library) struct Roster {
+    /// `None`: the node has no data directory.
+    file: Option<PathBuf>,
+    /// The names of each node and when it last took something, by its id.
+    nodes: BTreeMap<String, (Names, u64)>,
+}
+
+impl Roster {
+    /// Loads the roster from `data_dir`. An unreadable file gives an empty one.
+    pub(in crate::net::library) fn load(data_dir: Option<&Path>) -> Self {
+        let file = data_dir.map(|dir| dir.join(FILE));
+        let read = |file: &PathBuf| {
+            let opened = fs::File::open(file).ok()?.take(FILE_BYTES_MAX);
+            serde_json::from_reader(io::BufReader::new(opened)).ok()
+        };
+        Self { nodes: file.as_ref().and_then(read).unwrap_or_default(), file }
+    }
+
+    pub(super) fn nodes(&self, now_s: u64) -> impl Iterator<Item = (PeerId, &Names)> {
+        let recent = self.nodes.iter().filter(move |(_, (_, took_s))| now_s.saturating_sub(*took_s) < REMEMBERED_S);
+        recent.filter_map(|(peer, (names, _))| Some((peer.parse().ok()?, names)))
+    }
+
+    /// Records that `peer` has taken something. It takes the place of an earlier node with its label.
+    pub(super) fn note(&mut self, now_s: u64, peer: PeerId, names: Names) {
+        self.nodes.retain(|_, (known, _)| known.label.is_none() || known.label != names.label);
+        self.nodes.insert(peer.to_string(), (names, now_s));
+        if self.nodes.len() > NODES_MAX
+            && let Some(oldest) = self.nodes.iter().min_by_key(|(_, (_, took_s))| *took_s).map(|(peer, _)| peer.clone())
+        {
+            self.nodes.remove(&oldest);
+        }
+    }
+
+    /// Writes the roster to its file. Blocks.
+    pub(super) fn save(&self) -> io::Result<()> {
+        self.file.as_ref().map_or(Ok(()), |file| write_private(file, &serde_json::to_vec(&self.nodes)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn receivers_are_remembered_across_restarts_for_a_while_and_not_too_many() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let peer = |number: usize| PeerId::from_key_bytes(*blake3::hash(&number.to_le_bytes()).as_bytes());
+        let mut roster = Roster::load(Some(dir.path()));
+        (0..=NODES_MAX).for_each(|number| roster.note(number as u64, peer(number), Names::default()));
+        roster.save().expect("writes");
+        let roster = Roster::load(Some(dir.path()));
+        assert!(roster.nodes(0).count() == NODES_MAX && roster.nodes(0).all(|(known, _)| known != peer(0)));
+        assert_eq!(roster.nodes(REMEMBERED_S + 10).count(), NODES_MAX - 10);
+    }
+}

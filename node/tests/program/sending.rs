@@ -1,0 +1,225 @@
+//! A sending over time: machines that are off, repeats, interruptions, and what stays private.
+
+use std::{
+    fs,
+    io::{Seek, SeekFrom, Write},
+    os::unix::fs::{MetadataExt, PermissionsExt, symlink},
+    path::PathBuf,
+    process::{Child, Command, Stdio},
+};
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::kit::process::{Process, banyan, until};
+
+/// A node `desk` without a library, and the folder for all files.
+struct Lab {
+    desk: Process,
+    folder: TempDir,
+}
+
+impl Lab {
+    fn new() -> Self {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        Self { desk: Process::start(folder.path(), "desk", &[]), folder }
+    }
+
+    fn at(&self, path: &str) -> PathBuf {
+        self.folder.path().join(path)
+    }
+
+    fn write(&self, path: &str, bytes: impl AsRef<[u8]>) {
+        fs::create_dir_all(self.at(path).parent().expect("is in a folder")).expect("makes");
+        fs::write(self.at(path), bytes).expect("writes");
+    }
+
+    /// Writes a file of 16 MiB that does not compress into holes, and returns its content.
+    fn image(&self) -> Vec<u8> {
+        let mut bytes = vec![0; 16 << 20];
+        fastrand::Rng::with_seed(1).fill(&mut bytes);
+        self.write("image", &bytes);
+        bytes
+    }
+
+    /// Starts a node that takes everything into the folder `NAME.lib`, and waits until the desk can send to it.
+    fn taker(&self, name: &str) -> Process {
+        let node = self.start(name);
+        self.write("hello", "hello");
+        until("it takes something", || self.send(&["hello", "--to", name]).0 == Some(0));
+        node
+    }
+
+    fn start(&self, name: &str) -> Process {
+        let library = self.at(&format!("{name}.lib"));
+        fs::create_dir_all(&library).expect("makes");
+        let library = library.to_str().expect("it is text");
+        let flags = ["--library", library, "--library-accept", "all", "--bootstrap", &self.desk.address()];
+        Process::start(self.folder.path(), name, &flags)
+    }
+
+    fn command(&self, words: &[&str]) -> Command {
+        let mut command = banyan(&[&["send"], words].concat());
+        command.env("BANYAN_SOCKET", &self.desk.socket).current_dir(self.folder.path());
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+    }
+
+    fn send(&self, words: &[&str]) -> (Option<i32>, String) {
+        ended(self.command(words).spawn().expect("it starts"))
+    }
+
+    /// Begins to send the image slowly, and waits until `to` has 2 MiB of it.
+    fn begin(&self, to: &Process) -> Child {
+        let child = self.command(&["image", "--rate", "2M"]).spawn().expect("it starts");
+        until("a part has arrived", || {
+            let job = newest_job(to);
+            job["name"] == "image" && job["state"] == "running" && job["bytes"].as_u64() >= Some(2 << 20)
+        });
+        child
+    }
+}
+
+/// The exit code, and what was printed.
+fn ended(child: Child) -> (Option<i32>, String) {
+    let output = child.wait_with_output().expect("it ends");
+    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+fn signal(child: &Child, signal: &str) {
+    assert!(Command::new("kill").args(["-s", signal, &child.id().to_string()]).status().expect("it runs").success());
+}
+
+fn newest_job(node: &Process) -> Value {
+    node.json(&["library", "jobs"]).unwrap_or_default()["jobs"][0].take()
+}
+
+fn has_line(text: &str, node: &str, outcome: &str) -> bool {
+    text.lines().any(|line| line.starts_with(node) && line.contains(outcome))
+}
+
+#[test]
+fn machines_that_are_off_get_a_line_and_the_file_when_they_come_on() {
+    let mut lab = Lab::new();
+    let mut off = lab.taker("pc2");
+    off.signal("TERM");
+    off.ended();
+    // A new start forgets the peer table.
+    lab.desk.signal("TERM");
+    lab.desk.ended();
+    lab.desk = Process::start(lab.folder.path(), "desk", &[]);
+    let _on = lab.taker("pc1");
+    lab.write("exam", "questions");
+    let (code, text) = lab.send(&["exam", "--to", "pc*,pc9"]);
+    let lines = [("pc1", "has it"), ("pc2", "is gone"), ("pc9", "is not known")];
+    assert!(code == Some(9) && lines.iter().all(|(node, outcome)| has_line(&text, node, outcome)), "{code:?} {text}");
+    assert_eq!(lab.send(&["exam", "--to", "pc1", "--expect", "2"]).0, Some(9));
+    assert_eq!(lab.send(&["exam", "--to", "pc9"]).0, Some(3));
+    assert_eq!(lab.send(&["exam", "--to", "pc2", "--keep-offering", "1h", "--timeout", "200ms"]).0, Some(6));
+
+    assert_eq!(lab.send(&["exam", "--to", "pc1,pc2", "--keep-offering", "1h", "--detach"]).0, Some(0));
+    until("it waits for the other", || newest_job(&lab.desk)["state"] == "waiting");
+    lab.write("pc1.lib/exam/exam", "answers");
+    let _late = lab.start("pc2");
+    until("all have it", || newest_job(&lab.desk)["state"] == "done");
+    let read = |path| fs::read_to_string(lab.at(path)).expect("reads");
+    assert_eq!([read("pc1.lib/exam/exam"), read("pc2.lib/exam/exam")], ["answers", "questions"]);
+}
+
+#[test]
+fn repeat_resumes_costs_nothing_where_it_has_arrived_and_restores_what_was_changed() {
+    let lab = Lab::new();
+    let (pc, image) = (lab.taker("pc"), lab.image());
+    let fetched = || newest_job(&pc)["sources"][0]["bytes"].as_u64().unwrap_or(0);
+    let child = lab.begin(&pc);
+    signal(&child, "INT");
+    assert_eq!(ended(child).0, Some(9));
+    until("it is withdrawn", || newest_job(&pc)["state"] == "cancelled");
+    assert!(!lab.at("pc.lib/image").exists());
+    assert_eq!(lab.send(&["image"]).0, Some(0));
+    assert!((1..15 << 20).contains(&fetched()), "{}", fetched());
+    assert!(fs::read(lab.at("pc.lib/image/image")).expect("reads") == image);
+
+    let inode = || lab.at("pc.lib/image/image").metadata().expect("looks").ino();
+    let before = inode();
+    assert_eq!((lab.send(&["image"]).0, fetched(), inode()), (Some(0), 0, before));
+    lab.write("pc.lib/hello/hello", "edited");
+    let (code, text) = lab.send(&["hello", "image"]);
+    assert!(code == Some(0) && text.contains("pc: what was changed there is now hello.old"), "{code:?} {text}");
+}
+
+#[test]
+fn sending_outlives_its_terminal_its_command_and_a_restart_of_the_receiver() {
+    let lab = Lab::new();
+    let (pc, image) = (lab.taker("pc"), lab.image());
+    let mut child = lab.begin(&pc);
+    signal(&child, "HUP");
+    until("more has arrived", || newest_job(&pc)["bytes"].as_u64() >= Some(4 << 20));
+    assert!(child.try_wait().expect("it is ours").is_none());
+    signal(&child, "KILL");
+    ended(child);
+    drop(pc);
+    let _pc = lab.start("pc");
+    until("it has arrived", || fs::read(lab.at("pc.lib/image/image")).is_ok_and(|found| found == image));
+}
+
+#[test]
+fn source_that_changes_ends_the_sending_even_if_its_date_stays() {
+    let lab = Lab::new();
+    let pc = lab.taker("pc");
+    for keeps_date in [false, true] {
+        lab.image();
+        let child = lab.begin(&pc);
+        let mut file = fs::File::options().write(true).open(lab.at("image")).expect("opens");
+        let date = file.metadata().and_then(|metadata| metadata.modified()).expect("has one");
+        // The node must not look between the write and the old date.
+        lab.desk.signal("STOP");
+        file.seek(SeekFrom::Start(10 << 20)).and_then(|_| file.write_all(&vec![7; 6 << 20])).expect("writes");
+        if keeps_date {
+            file.set_modified(date).expect("sets it");
+        }
+        lab.desk.signal("CONT");
+        let (code, text) = ended(child);
+        assert!(code == Some(9) && text.contains("has changed while it was being sent"), "{code:?} {text}");
+    }
+}
+
+#[test]
+fn what_is_private_or_for_some_stays_so() {
+    let lab = Lab::new();
+    let (pc1, pc2) = (lab.taker("pc1"), lab.taker("pc2"));
+    let set_mode = |path, mode| fs::set_permissions(lab.at(path), fs::Permissions::from_mode(mode)).expect("sets it");
+    let is_private = |path| lab.at(path).metadata().expect("looks").mode() & 0o077 == 0;
+    lab.write("solutions/inner/sheet", "42");
+    set_mode("solutions", 0o700);
+    assert_eq!(lab.send(&["solutions", "--to", "pc1"]).0, Some(0));
+    assert!(is_private("pc1.lib/solutions"));
+    // The content, and so the id, stays the same.
+    set_mode("solutions/inner", 0o700);
+    set_mode("solutions/inner/sheet", 0o600);
+    assert_eq!(lab.send(&["solutions", "--to", "pc1"]).0, Some(0));
+    assert!(is_private("pc1.lib/solutions/inner") && is_private("pc1.lib/solutions/inner/sheet"));
+
+    lab.write("notice", "for all");
+    assert_eq!(lab.send(&["notice"]).0, Some(0));
+    let peers = |node: &Process, name| Some(node.json(&["library", "show", name])?["peers"].as_array()?.len());
+    until("the other's catalog is known", || peers(&pc2, "notice") == Some(1) && peers(&pc1, "notice") == Some(1));
+    assert_eq!((peers(&pc1, "solutions"), peers(&pc2, "solutions")), (Some(0), None));
+
+    set_mode("pc2.lib/notice", 0o700);
+    lab.write("notice", "changed");
+    assert!(lab.send(&["notice"]).0 == Some(0) && is_private("pc2.lib/notice"));
+}
+
+#[test]
+fn all_that_cannot_be_sent_is_named_at_once_and_a_link_is_sent_under_its_own_name() {
+    let lab = Lab::new();
+    let _pc = lab.taker("pc");
+    let names = ["aux.c", "Smith, J.", "a\\b"];
+    names.iter().for_each(|name| lab.write(&format!("odd/{name}"), ""));
+    let (code, text) = lab.send(&["hello", "odd"]);
+    assert!(code == Some(2) && names.iter().all(|name| text.contains(name)) && !text.contains("has it"), "{text}");
+    symlink("hello", lab.at("latest")).expect("links");
+    assert_eq!(lab.send(&["latest"]).0, Some(0));
+    assert_eq!(fs::read_to_string(lab.at("pc.lib/latest/latest")).expect("reads"), "hello");
+}
