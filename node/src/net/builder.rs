@@ -78,6 +78,7 @@ pub struct Builder {
     pub(crate) library: Vec<PathBuf>,
     pub(crate) library_allow: AllowList,
     pub(crate) library_accept: Accept,
+    pub(crate) library_on_arrival: Option<PathBuf>,
     pub(crate) rules: Rules,
 }
 
@@ -338,7 +339,7 @@ impl Builder {
             port,
             (&self.library, self.data_dir.as_deref()),
             self.library_allow,
-            self.library_accept,
+            (self.library_accept, self.library_on_arrival),
         )
         .await?;
         let (topics, topics_requests) = Hub::start(me, stored, mesh.config(), host.clone());
@@ -487,6 +488,7 @@ impl Default for Builder {
             library: Vec::new(),
             library_allow: AllowList::default(),
             library_accept: Accept::default(),
+            library_on_arrival: None,
             rules: Rules::default(),
         }
     }

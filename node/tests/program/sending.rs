@@ -51,11 +51,15 @@ impl Lab {
     }
 
     fn start(&self, name: &str) -> Process {
+        self.start_with(name, &[])
+    }
+
+    fn start_with(&self, name: &str, more: &[&str]) -> Process {
         let library = self.at(&format!("{name}.lib"));
         fs::create_dir_all(&library).expect("makes");
         let library = library.to_str().expect("it is text");
         let flags = ["--library", library, "--library-accept", "all", "--bootstrap", &self.desk.address()];
-        Process::start(self.folder.path(), name, &flags)
+        Process::start(self.folder.path(), name, &[&flags, more].concat())
     }
 
     fn command(&self, words: &[&str]) -> Command {
@@ -222,4 +226,19 @@ fn all_that_cannot_be_sent_is_named_at_once_and_a_link_is_sent_under_its_own_nam
     symlink("hello", lab.at("latest")).expect("links");
     assert_eq!(lab.send(&["latest"]).0, Some(0));
     assert_eq!(fs::read_to_string(lab.at("pc.lib/latest/latest")).expect("reads"), "hello");
+}
+
+#[test]
+fn receivers_program_runs_once_for_each_arrival_and_its_failure_is_told() {
+    let lab = Lab::new();
+    lab.write("arrived", "#!/bin/sh\necho $BANYAN_NAME $(cat \"$1\"/note) >>\"$0.log\"\ngrep -q good \"$1\"/note\n");
+    fs::set_permissions(lab.at("arrived"), fs::Permissions::from_mode(0o755)).expect("sets it");
+    let _pc = lab.start_with("pc", &["--library-on-arrival", lab.at("arrived").to_str().expect("it is text")]);
+    lab.write("note", "good");
+    until("it takes something", || lab.send(&["note"]).0 == Some(0));
+    assert!(!lab.send(&["note"]).1.contains("program"));
+    lab.write("note", "bad");
+    let (code, text) = lab.send(&["note"]);
+    assert!(code == Some(0) && text.contains("pc: its program for arrivals has ended with"), "{code:?} {text}");
+    assert_eq!(fs::read_to_string(lab.at("arrived.log")).expect("reads"), "note good\nnote bad\n");
 }

@@ -27,7 +27,7 @@ pub(crate) struct Run {
         help = format!("A file with settings [default: {}, if it is there]", folders::SETTINGS)
     )]
     pub(crate) config: Option<PathBuf>,
-    /// This node's display name: A-Z a-z 0-9 _ -
+    /// This node's display name: A-Z a-z 0-9 _ - [default: the host's name]
     #[arg(long, value_parser = parse_label)]
     pub(crate) label: Option<Label>,
     /// A tag that describes this node to the others; may be repeated
@@ -100,6 +100,9 @@ pub(crate) struct Run {
     /// From whom packages are taken that others push: all, none, or the id of a peer; may be repeated [default: none]
     #[arg(long, value_name = "PEER", value_delimiter = ',')]
     pub(crate) library_accept: Vec<Accept>,
+    /// A program to run when something that was sent or pushed is in place; it gets that folder as its argument
+    #[arg(long, value_name = "PROGRAM", value_parser = path())]
+    pub(crate) library_on_arrival: Option<PathBuf>,
     /// Show a page for browsers, metrics and the API to read on this TCP address: 127.0.0.1:PORT
     #[arg(long, value_name = "IP:PORT", value_parser = parse_http)]
     pub(crate) http: Option<SocketAddr>,

@@ -2,7 +2,7 @@
 
 use std::{env, path::PathBuf};
 
-use banyan_gossip::RelayPolicy;
+use banyan_gossip::{Label, RelayPolicy};
 use banyan_tree::Rules;
 
 use super::args::{Relay, Run};
@@ -17,7 +17,7 @@ use crate::{
         exit::{Failure, Outcome},
     },
     library::{catalog::AllowList, push::Accept},
-    platform::folders,
+    platform::{folders, network::host_name},
 };
 
 /// Validates the settings as far as possible without starting a node.
@@ -37,9 +37,10 @@ pub(super) fn builder(args: &Run) -> Outcome<Builder> {
     let mut builder =
         Node::builder().mesh(args.at.mesh.clone()).data_dir(data_dir(args)?).mdns(!args.no_mdns).relay(relay);
     builder = builder.tags(args.tag.iter().cloned().collect()).rules(rules(args)?);
-    if let Some(label) = &args.label {
-        builder = builder.label(label.clone());
+    if let Some(label) = args.label.clone().or_else(|| label_of_host(&host_name()?)) {
+        builder = builder.label(label);
     }
+    builder.library_on_arrival.clone_from(&args.library_on_arrival);
     builder = args.site.iter().fold(builder, |builder, name| builder.site(name));
     builder = args.uplink.into_iter().fold(builder.learn_sites(!args.no_site_learning), Builder::uplink);
     builder = args.listen.iter().fold(builder, |builder, address| builder.listen(address));
@@ -69,6 +70,11 @@ pub(super) fn builder(args: &Run) -> Outcome<Builder> {
         builder = builder.max_links(links);
     }
     Ok(builder)
+}
+
+/// The label for a machine called `host`: its name without the domain. `None` if that is no name of its own, or no label.
+fn label_of_host(host: &str) -> Option<Label> {
+    host.trim().split('.').next().filter(|name| *name != "localhost")?.parse().ok()
 }
 
 /// The access rules given by `--rule`.
@@ -128,5 +134,11 @@ mod tests {
         let allow = allow_list(&["two words".to_owned(), id.clone()]);
         assert_eq!(allow.names.into_iter().collect::<Vec<_>>(), ["two words"]);
         assert_eq!(allow.packages.into_iter().map(|id| id.to_string()).collect::<Vec<_>>(), [id]);
+    }
+
+    #[test]
+    fn host_gives_its_name_without_the_domain() {
+        let labels = ["pc-7.lab.example\n", "localhost.localdomain", "(none)", ""].map(label_of_host);
+        assert_eq!(labels, [Label::new("pc-7").ok(), None, None, None]);
     }
 }

@@ -133,11 +133,14 @@ impl Shared {
         // Nobody at this machine has asked for what was sent, so it must not leave the disk full.
         let is_too_large = job.is_sending() && matches!(result, Err(LibraryError::DiskFull(_)));
         if job.is_withdrawn() && result.is_err() {
-            self.shelve(&root, folder, job.package).await?;
+            self.shelve(&root, folder.clone(), job.package).await?;
         } else if is_too_large || (job.cancelled.is_cancelled() && result.is_err()) {
-            self.abandon(&root, folder).await?;
+            self.abandon(&root, folder.clone()).await?;
         }
         self.refresh();
+        if result.is_ok() {
+            self.run_on_arrival(job, root.path.join(folder)).await;
+        }
         result
     }
 
@@ -264,7 +267,7 @@ impl Shared {
                 tracing::warn!(name = job.name, %error, "will not know later where a package has come from");
             }
             if let Some(remark) = report.renamed.after("what was changed there is now") {
-                job.remark.get_or_init(|| remark);
+                job.add_remark(remark);
             }
             job.note_outcome(before.and_then(|before| replacement_note(&job, &before)), &report);
             root.record_arrival(&folder, job.package)

@@ -113,8 +113,10 @@ pub(super) struct Job {
     pub(super) past_holders: Mutex<BTreeSet<PeerId>>,
     /// The peers of every offer that the job has answered: those who pushed, and their other targets.
     pub(super) offered_by: Mutex<BTreeSet<PeerId>>,
-    /// What the pushing peer is told of users' files that had to make way.
-    pub(super) remark: OnceLock<String>,
+    /// The first peer that has pushed the package while the job ran.
+    pub(super) first_offer: OnceLock<PeerId>,
+    /// What the pushing peer is told beside the outcome, such as users' files that had to make way.
+    remarks: Mutex<Vec<String>>,
     is_withdrawn: AtomicBool,
     may_link: AtomicBool,
     started: Instant,
@@ -224,6 +226,15 @@ impl Job {
     /// Whether the job's package is a sending, whose id stays the same when it is repeated.
     pub(super) fn is_sending(&self) -> bool {
         Sender::of_version(&self.version).is_some()
+    }
+
+    pub(super) fn add_remark(&self, remark: String) {
+        lock(&self.remarks).push(remark);
+    }
+
+    /// The remarks for the pushing peer, on one line.
+    pub(super) fn remark(&self) -> String {
+        lock(&self.remarks).join(", and ")
     }
 
     /// Applies `change` and emits a job event. If `progress` is set, the event is rate-limited.
@@ -402,7 +413,8 @@ impl Jobs {
             pushed,
             past_holders: Mutex::default(),
             offered_by: Mutex::default(),
-            remark: OnceLock::new(),
+            first_offer: OnceLock::new(),
+            remarks: Mutex::default(),
             is_withdrawn: AtomicBool::new(false),
             may_link: AtomicBool::new(true),
             started: Instant::now(),

@@ -4,6 +4,7 @@
 //! which shared folders exist (`folders`). There is also a task for each watched folder (`watching`), each peer that
 //! this node fetches from (`source`), each peer that it serves (`serving`), and each job (`fetch`, `operations`, `push`).
 
+mod arrival;
 mod attributes;
 mod batch;
 mod buffers;
@@ -93,6 +94,8 @@ struct Shared {
     port: Port,
     allow: AllowList,
     accept: Accept,
+    /// The program to run when something that was pushed is in place.
+    on_arrival: Option<PathBuf>,
     stop: CancellationToken,
     tasks: TaskTracker,
     runtime: Handle,
@@ -189,7 +192,7 @@ impl Library {
         port: Port,
         (folders, data_dir): (&[PathBuf], Option<&Path>),
         allow: AllowList,
-        accept: Accept,
+        (accept, on_arrival): (Accept, Option<PathBuf>),
     ) -> Result<(Self, LibraryHandle), BuildError> {
         let empty = Catalog::new(0, Vec::new()).expect("no packages are not too many");
         let state = State {
@@ -219,6 +222,7 @@ impl Library {
             port,
             allow,
             accept,
+            on_arrival,
             stop,
             tasks,
             runtime: Handle::current(),

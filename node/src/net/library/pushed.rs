@@ -75,6 +75,7 @@ impl Shared {
             let state = lock(&self.state);
             if let Some(job) = state.jobs.on_package(offer.package) {
                 // The job may have been resumed after a restart, and the package may be in no catalog.
+                job.first_offer.get_or_init(|| peer);
                 let mut offered_by = lock(&job.offered_by);
                 let room = OFFERED_BY_MAX.saturating_sub(offered_by.len());
                 offered_by.extend([peer].into_iter().chain(offer.peers.iter().copied()).take(room));
@@ -106,11 +107,11 @@ impl Shared {
         Some(root.path.join(folder).display().to_string().into_bytes())
     }
 
-    /// The response to a request for the remark on a pushed package. It is empty if no file had to make way.
+    /// The response to a request for the remark on a pushed package. It is empty if there is nothing to say.
     pub(super) fn remark_blob(&self, peer: &PeerId, request: PackageId) -> Option<Vec<u8>> {
         let state = lock(&self.state);
         let job = state.jobs.last_on_package(remark_id(request)).filter(|_| self.accept.permits(peer))?;
-        Some(shortened(job.remark.get().cloned().unwrap_or_default()).into_bytes())
+        Some(shortened(job.remark()).into_bytes())
     }
 
     /// How much of the offered package this node holds.

@@ -14,6 +14,8 @@ pub(in crate::net::library) struct Names {
     pub(in crate::net::library) label: Option<String>,
     pub(in crate::net::library) tags: BTreeMap<String, String>,
     pub(in crate::net::library) site: Option<String>,
+    /// Whether another node has had the same label at the same time, as cloned machines do.
+    pub(in crate::net::library) has_twin: bool,
 }
 
 /// Whether a node can be sent something now.
@@ -75,7 +77,7 @@ impl Audience {
     }
 
     /// The `known` nodes that are meant. A node that is gone is not meant by its label if a live one has that label:
-    /// the machine was set up anew.
+    /// the machine was set up anew. That does not hold for twins.
     pub(in crate::net::library) fn select<'a>(
         &'a self,
         known: &'a Known,
@@ -84,8 +86,9 @@ impl Audience {
         let live: BTreeSet<&String> = live.filter_map(|(names, _)| names.label.as_ref()).collect();
         known.iter().map(|(peer, (names, standing))| (*peer, names, *standing)).filter(
             move |(peer, names, standing)| {
-                let has_successor =
-                    *standing == Standing::Gone && names.label.as_ref().is_some_and(|it| live.contains(it));
+                let has_successor = *standing == Standing::Gone
+                    && !names.has_twin
+                    && names.label.as_ref().is_some_and(|it| live.contains(it));
                 let is_by_id = self.0.contains(&Choice::Nodes(Target::Peer(*peer)));
                 is_by_id || (!has_successor && self.0.iter().any(|choice| choice.matches(peer, names)))
             },
@@ -113,18 +116,25 @@ mod tests {
         let peer = |number| PeerId::from_key_bytes([number; 32]);
         let node = |number, label: &str, room: &str, site: &str, standing| {
             let tags = [("room".to_owned(), room.to_owned())].into();
-            (peer(number), (Names { label: Some(label.to_owned()), tags, site: Some(site.to_owned()) }, standing))
+            (
+                peer(number),
+                (
+                    Names { label: Some(label.to_owned()), tags, site: Some(site.to_owned()), has_twin: number == 5 },
+                    standing,
+                ),
+            )
         };
         let known = Known::from([
             node(1, "pc1", "a", "north", Standing::Able),
             node(2, "pc2", "b", "north~7", Standing::Gone),
             node(3, "pc1", "a", "north", Standing::Gone),
             node(4, "desk", "b", "south", Standing::NoLibrary),
+            node(5, "desk", "c", "south", Standing::Gone),
         ]);
         let audience = |to: &str| Audience::new(&to.split(',').map(str::to_owned).collect::<Vec<_>>());
         for (to, meant) in [
-            ("all", &[1, 2, 4][..]),
-            ("pc2,desk", &[2, 4]),
+            ("all", &[1, 2, 4, 5][..]),
+            ("pc2,desk", &[2, 4, 5]),
             ("label=pc*", &[1, 2]),
             ("tag:room=b", &[2, 4]),
             ("site=north", &[1, 2]),

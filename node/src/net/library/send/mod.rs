@@ -6,6 +6,7 @@ mod parcel;
 mod roster;
 
 use std::{
+    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -178,8 +179,11 @@ impl Shared {
                 (names.label, names.tags) = (view.label, view.tags);
             }
         }
+        let mut bearers: BTreeMap<Option<String>, usize> = BTreeMap::new();
+        live.iter().for_each(|row| *bearers.entry(row.label.clone()).or_default() += 1);
         for row in live {
             let (names, standing) = known.entry(row.peer).or_insert((Names::default(), Standing::Gone));
+            names.has_twin |= bearers.get(&row.label).is_some_and(|count| *count > 1);
             (names.label, names.site) = (row.label, row.site);
             *standing = if row.library.is_some() { Standing::Able } else { Standing::NoLibrary };
         }

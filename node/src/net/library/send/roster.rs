@@ -48,9 +48,9 @@ impl Roster {
         recent.filter_map(|(peer, (names, _))| Some((peer.parse().ok()?, names)))
     }
 
-    /// Records that `peer` has taken something. It takes the place of an earlier node with its label.
+    /// Records that `peer` has taken something. It takes the place of an earlier node with its label, except of a twin.
     pub(super) fn note(&mut self, now_s: u64, peer: PeerId, names: Names) {
-        self.nodes.retain(|_, (known, _)| known.label.is_none() || known.label != names.label);
+        self.nodes.retain(|_, (known, _)| known.label.is_none() || known.has_twin || known.label != names.label);
         self.nodes.insert(peer.to_string(), (names, now_s));
         if self.nodes.len() > NODES_MAX
             && let Some(oldest) = self.nodes.iter().min_by_key(|(_, (_, took_s))| *took_s).map(|(peer, _)| peer.clone())
