@@ -1,14 +1,16 @@
 //! File attributes that a copy of a package preserves: modification times, and modes that deny other users access.
 //!
 //! Attributes are not part of a manifest, so they do not change a package's id. They are sent separately and are not
-//! verified. Wrong attributes can only give files a wrong date or make them private.
+//! verified. Wrong attributes can only give files a wrong date or make them private. Only the node that pushes a sending
+//! can give it exact modes.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    manifest::{Manifest, PackageId},
+    link_list::{LINK_LIST, LINK_LIST_BYTES_MAX},
+    manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
     path::PackagePath,
     scan,
     store::{Kind, Store, StoreError, parent, path_of},
@@ -30,6 +32,12 @@ pub struct Attributes {
     /// Whether a sending was for all nodes, so that those who have it may list it in their catalogs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) for_all: bool,
+    /// Of a sending from Unix: the mode of each file of the manifest as a u16 BE, or 0 if it has none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty", with = "serde_bytes")]
+    pub(crate) exact_files: Vec<u8>,
+    /// Of a sending from Unix: its folders and symbolic links, each as (path, mode, modification time).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) exact_entries: Vec<(String, u32, i64)>,
 }
 
 /// Whether permission bits keep the group or others from reading.
@@ -113,13 +121,37 @@ impl Attributes {
         attributes
     }
 
+    /// Adds the exact `modes` of the files of `manifest`, and the paths, modes and times of `entries`, which are folders
+    /// and symbolic links. They are left out if they would make the attributes too large for version 0.1.1, unless the
+    /// sending has a link list, which that version is not sent.
+    #[must_use]
+    pub fn with_exact(
+        self,
+        manifest: &Manifest,
+        modes: impl Iterator<Item = u32>,
+        entries: Vec<(String, u32, i64)>,
+    ) -> Self {
+        let exact_files = modes.flat_map(|mode| ((mode & 0o777) as u16).to_be_bytes()).collect();
+        let exact = Self { exact_files, exact_entries: entries, ..self.clone() };
+        if exact.encode().len() <= Self::bytes_max(manifest).min(MANIFEST_BYTES_MAX) { exact } else { self }
+    }
+
+    /// The exact mode of each file of the manifest, as far as they are known.
+    pub(crate) fn exact_modes(&self) -> impl Iterator<Item = Option<u32>> {
+        self.exact_files
+            .as_chunks()
+            .0
+            .iter()
+            .map(|mode| Some(u32::from(u16::from_be_bytes(*mode))).filter(|mode| *mode != 0))
+    }
+
     /// Whether a sending was for all nodes.
     #[must_use]
     pub const fn is_for_all(&self) -> bool {
         self.for_all
     }
 
-    /// Whether `other` gives the files the same dates and modes.
+    /// Whether `other` gives the files the same dates and private modes.
     #[must_use]
     pub fn is_alike(&self, other: &Self) -> bool {
         (&self.modified_ns, &self.private_files) == (&other.modified_ns, &other.private_files)
@@ -150,10 +182,13 @@ impl Attributes {
         fits.then_some(attributes)
     }
 
-    /// Maximum encoded size in bytes, reached if every file and folder is private.
+    /// Maximum encoded size in bytes, reached if every file and folder is private. A link list makes room for the exact
+    /// modes and times of everything.
     fn bytes_max(manifest: &Manifest) -> usize {
         let folders = folders_of(manifest.files().iter().map(|file| file.path.as_str()));
-        128 + 20 * manifest.files().len() + folders.iter().map(|folder| folder.len() + 10).sum::<usize>()
+        let bytes = 128 + 20 * manifest.files().len() + folders.iter().map(|folder| folder.len() + 10).sum::<usize>();
+        let list = manifest.files().iter().find(|file| file.path.as_str() == LINK_LIST);
+        list.map_or(bytes, |list| 3 * (bytes + list.size.min(LINK_LIST_BYTES_MAX as u64) as usize))
     }
 
     /// Applies the private modes to a download in `dir`. `place` maps a file's index to its path in the store.
@@ -190,6 +225,7 @@ mod tests {
             private_folders: folder("a"),
             top_mode: Some(0o700),
             for_all: true,
+            ..Attributes::default()
         };
         assert_eq!(Attributes::decode(&right.encode(), &manifest()), Some(right.clone()));
         for wrong in [

@@ -21,6 +21,7 @@ pub mod cancel;
 pub mod catalog;
 pub mod download;
 pub mod journal;
+mod link_list;
 pub mod manifest;
 pub mod pace;
 pub mod path;
@@ -40,6 +41,7 @@ pub mod wire;
 pub mod unstable {
     pub use crate::download::seeders::{CongestedSeeders, Swarm};
     pub use crate::download::surroundings::{Position, Surroundings};
+    pub use crate::link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, substitute};
     pub use crate::path::fold;
     pub use crate::sending::Sender;
     pub use crate::store::{conformance::check as check_store, ops::is_zero};

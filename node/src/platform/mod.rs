@@ -70,7 +70,10 @@ pub fn check_length(path: &Path) -> Result<(), SocketError> {
 pub(crate) struct Identity {
     /// The permission bits.
     pub(crate) mode: u32,
+    pub(crate) device: u64,
     pub(crate) inode: u64,
+    /// The number of names that the file has.
+    pub(crate) names: u64,
     /// The last change of the content or the metadata, in nanoseconds since 1970.
     pub(crate) changed_ns: i64,
 }

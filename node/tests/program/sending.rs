@@ -1,10 +1,11 @@
 //! A sending over time: machines that are off, repeats, interruptions, and what stays private.
 
 use std::{
+    collections::BTreeMap,
     fs,
     io::{Seek, SeekFrom, Write},
     os::unix::fs::{MetadataExt, PermissionsExt, symlink},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 
@@ -221,7 +222,7 @@ fn all_that_cannot_be_sent_is_named_at_once_and_a_link_is_sent_under_its_own_nam
     let _pc = lab.taker("pc");
     let names = ["aux.c", "Smith, J.", "a\\b"];
     names.iter().for_each(|name| lab.write(&format!("odd/{name}"), ""));
-    let (code, text) = lab.send(&["hello", "odd"]);
+    let (code, text) = lab.send(&["hello", "odd", "--copy-links"]);
     assert!(code == Some(2) && names.iter().all(|name| text.contains(name)) && !text.contains("has it"), "{text}");
     symlink("hello", lab.at("latest")).expect("links");
     assert_eq!(lab.send(&["latest"]).0, Some(0));
@@ -241,4 +242,73 @@ fn receivers_program_runs_once_for_each_arrival_and_its_failure_is_told() {
     let (code, text) = lab.send(&["note"]);
     assert!(code == Some(0) && text.contains("pc: its program for arrivals has ended with"), "{code:?} {text}");
     assert_eq!(fs::read_to_string(lab.at("arrived.log")).expect("reads"), "note good\nnote bad\n");
+}
+
+/// The mode, the date, and the content or link text of everything below `dir`, except the library's own files.
+fn described(dir: &Path) -> BTreeMap<PathBuf, (u32, i64, i64, Vec<u8>)> {
+    let mut all = BTreeMap::new();
+    for entry in fs::read_dir(dir).expect("lists").map(|entry| entry.expect("lists")) {
+        let (name, found) = (PathBuf::from(entry.file_name()), entry.metadata().expect("looks"));
+        if name.to_string_lossy().contains("banyan") || name == Path::new("version.ini") {
+            continue;
+        }
+        let text = fs::read_link(entry.path()).map(|text| text.into_os_string().into_encoded_bytes());
+        let content = text.or_else(|_| fs::read(entry.path())).unwrap_or_default();
+        if found.is_dir() {
+            all.extend(described(&entry.path()).into_iter().map(|(path, it)| (name.join(path), it)));
+        }
+        all.insert(name, (found.mode(), found.mtime(), found.mtime_nsec(), content));
+    }
+    all
+}
+
+#[test]
+fn unix_folder_arrives_as_it_is_and_no_link_leads_a_write_out_of_it() {
+    let lab = Lab::new();
+    let _pc = lab.taker("pc");
+    for path in
+        ["lib/main.sh", "aux.c", "Smith, J./a\\b", "Smith, J./deep/line\nbreak", "net/MARK.h", "net/mark.h", "lib/one"]
+    {
+        lab.write(&format!("app/{path}"), path);
+    }
+    lab.write("outside/kept", "untouched");
+    ["app/bin", "app/empty", "app/nul"].iter().for_each(|dir| fs::create_dir(lab.at(dir)).expect("makes"));
+    for (text, path) in
+        [("../lib/main.sh".into(), "bin/tool"), ("nowhere".into(), "dangling"), (lab.at("outside"), "out")]
+    {
+        symlink::<PathBuf, _>(text, lab.at("app").join(path)).expect("links");
+    }
+    fs::hard_link(lab.at("app/lib/one"), lab.at("app/two")).expect("links");
+    for (path, mode) in [("lib/main.sh", 0o775), ("aux.c", 0o444), ("Smith, J.", 0o700), ("net", 0o775)] {
+        fs::set_permissions(lab.at("app").join(path), fs::Permissions::from_mode(mode)).expect("sets it");
+    }
+    let (here, there, outside) = (lab.at("app"), lab.at("pc.lib/app"), described(&lab.at("outside")));
+    let arrives = || {
+        let (code, text) = lab.send(&["app"]);
+        assert_eq!(code, Some(0), "{text}");
+        assert_eq!(described(&there), described(&here));
+    };
+    arrives();
+    let inode = |path: &str| there.join(path).metadata().expect("looks").ino();
+    assert_eq!(inode("lib/one"), inode("two"));
+
+    // A repeat restores a link, and follows a mode.
+    fs::remove_file(there.join("bin/tool")).expect("removes");
+    arrives();
+    fs::set_permissions(here.join("lib/one"), fs::Permissions::from_mode(0o664)).expect("sets it");
+    arrives();
+    // A link makes way for a folder, and others go.
+    ["out", "dangling", "two"].iter().for_each(|path| fs::remove_file(here.join(path)).expect("removes"));
+    fs::remove_dir_all(here.join("Smith, J.")).expect("removes");
+    lab.write("app/out/kept", "inside");
+    arrives();
+    assert_eq!(described(&lab.at("outside")), outside);
+
+    // What the receiver's user has changed is kept.
+    fs::write(there.join("net/mark.h"), "edited").expect("writes");
+    fs::remove_file(there.join("bin/tool")).and_then(|()| symlink("mine", there.join("bin/tool"))).expect("links");
+    assert_eq!(lab.send(&["app"]).0, Some(0));
+    let read = |path: &str| fs::read_to_string(there.join(path)).expect("reads");
+    assert_eq!([read("net/mark.h"), read("net/mark.h.old"), read("bin/tool")], ["net/mark.h", "edited", "lib/main.sh"]);
+    assert_eq!(fs::read_link(there.join("bin/tool.old")).expect("is a link"), Path::new("mine"));
 }

@@ -302,6 +302,42 @@ pub trait Store {
         Err(StoreError::from_io(to, io::ErrorKind::Unsupported.into()))
     }
 
+    /// Makes a symbolic link with `text` at `path`, which must be free. The name is durable like that of a new file.
+    ///
+    /// # Errors
+    /// The disk has no symbolic links, or fails.
+    #[doc(hidden)]
+    fn symbolic_link(&self, text: &str, path: &str) -> Result<(), StoreError> {
+        let _ = text;
+        Err(StoreError::from_io(path, io::ErrorKind::Unsupported.into()))
+    }
+
+    /// The text of the symbolic link at `path`, as it was written. `None` if that is no link, or the text is not UTF-8.
+    ///
+    /// # Errors
+    /// The disk fails.
+    #[doc(hidden)]
+    fn link_text(&self, path: &str) -> Result<Option<String>, StoreError> {
+        let _ = path;
+        Ok(None)
+    }
+
+    /// Sets the permission bits of a file or folder, if the disk has any.
+    ///
+    /// # Errors
+    /// The path does not exist or is a link, or the disk fails.
+    #[doc(hidden)]
+    fn set_mode(&self, path: &str, mode: u32) -> Result<(), StoreError> {
+        let _ = (path, mode);
+        Ok(())
+    }
+
+    /// Sets the modification time of a folder or of a symbolic link itself, as far as the disk allows it.
+    #[doc(hidden)]
+    fn set_time(&self, path: &str, modified_ns: i64) {
+        let _ = (path, modified_ns);
+    }
+
     /// Removes a file or symbolic link.
     ///
     /// # Errors

@@ -12,10 +12,12 @@ use super::{
     home::HOME,
     inventory::{self, INVENTORY, Written},
     layout::{INSTALLED_DIR, INSTALLED_MARKER, PACKAGE_MARKER},
+    links,
     receipt::RECEIPT,
     report::{Listing, Report},
 };
 use crate::{
+    link_list::{Link, LinkList},
     path::fold,
     scan::KEPT_MANIFEST,
     store::{Access, Kind, Metadata, Store, StoreError, TREE_DEPTH_MAX, parent, path_of, remove_tree, walk},
@@ -87,6 +89,12 @@ impl<'a, S: Store> FoldedInventory<'a, S> {
         written.matches(found).unwrap_or_else(by_content)
     }
 
+    /// Whether the file at `path` is there, and as the library wrote it.
+    fn has_intact(&self, path: &str) -> Result<bool, StoreError> {
+        let Some(found) = inventory::look(self.store, &path_of(self.dir, path))? else { return Ok(false) };
+        Ok(self.entry(path, &found)?.is_some_and(|written| self.is_intact(written, path, &found)))
+    }
+
     /// Whether the inventory exists and lists no file below `folder`.
     fn has_nothing_in(&self, folder: &str) -> bool {
         let prefix = fold(folder) + "/";
@@ -105,6 +113,31 @@ fn hash<S: Store>(store: &S, path: &str, size: u64) -> Option<[u8; 32]> {
 fn is_record(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or(path);
     name == PROBE || RECORDS.contains(&path.strip_suffix(".tmp").unwrap_or(path))
+}
+
+/// Removes from `old` the links of its sending that are as the library made them. What is left of them is the user's.
+pub(super) fn remove_links<S: Store>(store: &S, old: &str) -> Result<(), StoreError> {
+    let LinkList(list) = links::read(store, old)?.unwrap_or_default();
+    if list.is_empty() {
+        return Ok(());
+    }
+    let known = FoldedInventory::read(store, old)?;
+    for (path, link) in list.iter().rev() {
+        let place = path_of(old, path);
+        if links::is_there(store, old, path, link)? {
+            match link {
+                Link::Folder if store.list(&place)?.is_empty() => store.remove_dir(&place)?,
+                Link::Folder => {}
+                Link::Hard(file) if !known.has_intact(file.as_str())? => {}
+                Link::Hard(_) | Link::Symbolic(_) => store.remove_file(&place)?,
+            }
+        }
+    }
+    // The list itself may be moved next, and the links must not come back without it.
+    let dirs: BTreeSet<String> = list.iter().map(|(path, _)| parent(&path_of(old, path)).to_owned()).collect();
+    let is_folder =
+        |dir: &String| inventory::look(store, dir).is_ok_and(|found| found.is_some_and(|it| it.kind == Kind::Dir));
+    store.sync_all(&dirs.into_iter().filter(is_folder).map(|dir| (dir, Kind::Dir)).collect::<Vec<_>>())
 }
 
 /// Moves the user's files durably, and records them in `report`.
@@ -269,8 +302,13 @@ pub(super) fn list_users_files<S: Store>(
     if known.files.is_none() {
         return Ok(());
     }
+    let LinkList(list) = links::read(store, dir)?.unwrap_or_default();
+    let list: BTreeMap<String, Link> = list.into_iter().collect();
     walk(store, dir, &mut |place, kind| {
         let path = place[dir.len()..].trim_start_matches('/');
+        if list.get(path).map_or(Ok(false), |link| links::is_there(store, dir, path, link))? {
+            return Ok(());
+        }
         let is_installed = report_prefix.is_empty() && path.split('/').next() == Some(INSTALLED_DIR);
         if kind == Kind::Dir || is_record(path) || is_installed {
             return Ok(());

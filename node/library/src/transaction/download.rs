@@ -378,6 +378,7 @@ impl<S: Store> Download<S> {
         self.sync_dirs()?;
         let sentinel = path_of(&new, &library.sentinel);
         store.rename(&path_of(&new, layout::SENTINEL_STAGED), &sentinel)?;
+        library.make_links(&work, &self.manifest, attributes.as_ref())?;
         let text = read_all(store, &sentinel, SENTINEL_BYTES_MAX as u64)?.unwrap_or_default();
         let receipt = Receipt {
             manifest: Arc::clone(&self.manifest),
@@ -438,6 +439,8 @@ impl<S: Store> Download<S> {
             // A commit was interrupted before its intent was written.
             store.rename(&in_place, &staged)?;
         }
+        let files = (0..self.manifest.files().len()).map(|file| self.staged(file));
+        self.claim.library.remove_stale_links(&self.work, files)?;
         let mut last_dir = String::new();
         for (index, entry) in self.manifest.files().iter().enumerate() {
             let path = self.staged(index);

@@ -84,6 +84,11 @@ impl Work {
         self.child_path("probe")
     }
 
+    /// The file that says that links may have been made in `new/`.
+    pub(super) fn has_links(&self) -> String {
+        self.child_path("has-links")
+    }
+
     pub(super) fn intent(&self) -> String {
         self.child_path("intent")
     }

@@ -23,6 +23,7 @@
 //!       new/                     the package to be, its sentinel as `.banyan-sentinel`
 //!       old/                     the package that it has replaced
 //!       intent                   the decision
+//!       has-links                new/ may hold the links of a sending
 //!       probe                    was moved here to see whether users' files can be; or a link on its way to new/
 //!     do/NAME/                   an install, uninstall or removal; alike: new/ old/ intent
 //! ```
@@ -48,6 +49,7 @@ mod install;
 mod intent;
 mod inventory;
 mod layout;
+mod links;
 mod rebase;
 mod receipt;
 mod recovery;

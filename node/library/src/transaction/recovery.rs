@@ -153,6 +153,7 @@ impl<S: Store> Library<S> {
         let package =
             Move { old: &old, new: &new, report_prefix: "", stay: in_package, sentinel, skips_local: has_local, again };
         if intent.target == Target::Package {
+            carry::remove_links(&self.store, &old)?;
             carry::carry_over(&self.store, package, report)?;
         }
         if has_local {
@@ -211,7 +212,7 @@ impl<S: Store> Library<S> {
         // resumes a partly removed download nor rolls back a committed operation.
         let steps = [
             vec![work.journal(), work.manifest()],
-            vec![work.fresh(), work.old(), work.probe(), work.attributes()],
+            vec![work.fresh(), work.old(), work.probe(), work.attributes(), work.has_links()],
             vec![work.intent()],
         ];
         for step in steps {

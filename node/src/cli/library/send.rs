@@ -23,7 +23,7 @@ use crate::{
         signals::Signals,
     },
     library::transaction::PACKAGE_MARKER,
-    net::library::{Listing, Order},
+    net::library::{LibraryError, Links, Listing, Order},
     platform::{Signal, files::canonical},
     text::{self, some_of},
     views::{View, library::JobView},
@@ -55,6 +55,9 @@ pub(crate) struct Send {
     /// Bytes a second that may leave this node: 500K, 10M
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     rate: Option<u64>,
+    /// Send symbolic and hard links within a folder as copies, for disks that cannot hold links
+    #[arg(long)]
+    copy_links: bool,
     /// Do not wait for the receivers: the node goes on by itself
     #[arg(long)]
     detach: bool,
@@ -79,7 +82,8 @@ pub(crate) async fn send(args: Send) -> Outcome {
     }
     let client = client(&args.show)?;
     // All are listed first, so that a mistyped path sends nothing. A signal still ends the process here.
-    let listings: Vec<Listing> = args.paths.iter().map(|path| list(path)).collect::<Outcome<_>>()?;
+    let links = if args.copy_links || cfg!(windows) { Links::Copied } else { Links::Kept };
+    let listings: Vec<Listing> = args.paths.iter().map(|path| list(path, links)).collect::<Outcome<_>>()?;
     let is_twice = |(at, listing): &(usize, &Listing)| listings[..*at].iter().any(|other| other.name == listing.name);
     if let Some((_, listing)) = listings.iter().enumerate().find(is_twice) {
         let message = format!("two of them are called {}, and one would replace the other", listing.name);
@@ -120,7 +124,7 @@ async fn interruption(signals: &mut Signals) {
 }
 
 /// Lists the file or folder `given`. It is sent under the name that it is given by, also if that is a link. Blocks.
-fn list(given: &Path) -> Outcome<Listing> {
+fn list(given: &Path, links: Links) -> Outcome<Listing> {
     let source = canonical(given).map_err(|error| {
         let exit = if error.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
         Failure::new(exit, format!("{}: {error}", given.display()), "name a file or folder that you can read")
@@ -132,7 +136,7 @@ fn list(given: &Path) -> Outcome<Listing> {
     let name = given.file_name().or(source.file_name()).and_then(|name| name.to_str()).map(str::to_owned);
     let name = name
         .ok_or_else(|| Failure::usage(format!("{} has no name in UTF-8", given.display()), "give it another name"))?;
-    Listing::of(source, name).map_err(|problems| {
+    Listing::of(source, name, links).map_err(|problems| {
         Failure::usage(
             format!("{} cannot be sent: {problems}", given.display()),
             "change that, or send it as an archive",
@@ -142,15 +146,29 @@ fn list(given: &Path) -> Outcome<Listing> {
 
 /// Sends one file or folder, and prints the outcome. Sets `begun` to the job's id as soon as there is one.
 async fn send_one(client: &Client, args: &Send, listing: Listing, begun: &mut Option<u64>) -> Outcome {
-    if !listing.links.is_empty() {
-        let links = one_line(&some_of(&listing.links, LINKS_NAMED_MAX, ", "));
-        // The terminal may be gone.
-        let _ = writeln!(io::stderr(), "warning: symbolic links arrive as copies of what they lead to: {links}");
-    }
     let (place, format) = (listing.place.clone(), args.show.format);
     let Send { timeout, keep_offering, rate, detach, .. } = *args;
-    let order = Order { listing, to: args.to.clone(), timeout, keep_offering, rate, detach };
-    let (job, _reader) = dialogue::begin(client, order).await?;
+    let begin = async |listing: Listing, can_copy_links| {
+        if !listing.copied_links.is_empty() {
+            let links = one_line(&some_of(&listing.copied_links, LINKS_NAMED_MAX, ", "));
+            // The terminal may be gone.
+            let _ = writeln!(io::stderr(), "warning: symbolic links arrive as copies of what they lead to: {links}");
+        }
+        dialogue::begin(
+            client,
+            Order { listing, to: args.to.clone(), timeout, keep_offering, rate, detach, can_copy_links },
+        )
+        .await
+    };
+    let with_links = listing.has_links().then(|| listing.clone());
+    let (job, _reader) = match (begin(listing, true).await, with_links) {
+        // All get copies if some receiver cannot hold links. What cannot be copied goes only to the others.
+        (Err(failure), Some(listing)) if failure.view.code == LibraryError::NoLinks.code() => {
+            let copied = Listing::of(listing.source.clone(), listing.name.clone(), Links::Copied);
+            begin(copied.unwrap_or(listing), false).await?
+        }
+        (begun, _) => begun?,
+    };
     if detach {
         return print_view(format, job, |_, job| format!("job {0} has begun: see `banyan library jobs {0}`\n", job.id));
     }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use rustix::{
-    fs::{self, AtFlags, Dir, FileType, FlockOperation, Mode, OFlags, RawMode},
+    fs::{self, AtFlags, Dir, FileType, FlockOperation, Mode, OFlags, RawMode, Timespec, Timestamps, UTIME_OMIT},
     io::Errno,
 };
 
@@ -77,6 +77,13 @@ impl FsStore {
             dir = fs::openat(&dir, *part, DIR_FLAGS, Mode::empty()).map_err(to_store_error(path))?;
         }
         Ok(dir)
+    }
+
+    /// Opens a file or folder, to change its mode.
+    fn open_any(&self, path: &str) -> Result<OwnedFd, StoreError> {
+        let (dir, name) = self.open_parent(path)?;
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
+        fs::openat(&dir, name, flags, Mode::empty()).map_err(to_store_error(path))
     }
 
     /// Opens the parent folder of `path`, and returns it with the last component.
@@ -233,10 +240,7 @@ impl Store for FsStore {
     }
 
     fn restrict(&self, path: &str, allowed: u32) -> Result<(), StoreError> {
-        let (dir, name) = self.open_parent(path)?;
-        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
-        let file = fs::openat(&dir, name, flags, Mode::empty()).map_err(to_store_error(path))?;
-        change_mode(&file, path, |mode| mode & ((allowed & 0o077) as RawMode | !0o077))
+        change_mode(&self.open_any(path)?, path, |mode| mode & ((allowed & 0o077) as RawMode | !0o077))
     }
 
     fn set_modified(&self, file: &FsFile, modified_ns: i64) {
@@ -340,6 +344,38 @@ impl Store for FsStore {
     fn hard_link(&self, from: &str, to: &str) -> Result<(), StoreError> {
         let ((old_dir, old_name), (new_dir, new_name)) = (self.open_parent(from)?, self.open_parent(to)?);
         fs::linkat(&old_dir, old_name, &new_dir, new_name, AtFlags::empty()).map_err(to_store_error(to))
+    }
+
+    fn symbolic_link(&self, text: &str, path: &str) -> Result<(), StoreError> {
+        let (dir, name) = self.open_parent(path)?;
+        fs::symlinkat(text, &dir, name).map_err(to_store_error(path))
+    }
+
+    fn link_text(&self, path: &str) -> Result<Option<String>, StoreError> {
+        let (dir, name) = self.open_parent(path)?;
+        match fs::readlinkat(&dir, name, Vec::new()) {
+            Err(Errno::INVAL) => Ok(None),
+            text => Ok(text.map_err(to_store_error(path))?.into_string().ok()),
+        }
+    }
+
+    fn set_mode(&self, path: &str, mode: u32) -> Result<(), StoreError> {
+        // The set-group-id bit that a folder has inherited stays.
+        change_mode(&self.open_any(path)?, path, |before| (before & !0o777) | (mode & 0o777) as RawMode)
+    }
+
+    fn set_time(&self, path: &str, modified_ns: i64) {
+        let (tv_sec, tv_nsec) = (modified_ns.div_euclid(1_000_000_000), modified_ns.rem_euclid(1_000_000_000) as _);
+        let times = Timestamps {
+            last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+            last_modification: Timespec { tv_sec, tv_nsec },
+        };
+        let set = self.open_parent(path).and_then(|(dir, name)| {
+            fs::utimensat(&dir, name, &times, AtFlags::SYMLINK_NOFOLLOW).map_err(to_store_error(path))
+        });
+        if let Err(error) = set {
+            tracing::debug!(%error, "cannot set the date of a folder or link");
+        }
     }
 
     fn remove_file(&self, path: &str) -> Result<(), StoreError> {

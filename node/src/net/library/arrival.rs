@@ -17,8 +17,7 @@ impl Shared {
     /// Runs the program, if there is one and the job's package was pushed into `folder`. Its failure does not fail the
     /// job, since the package is in place. The pusher is told of it.
     pub(super) async fn run_on_arrival(&self, job: &Job, folder: PathBuf) {
-        let pusher = job.pushed.as_ref().map(|pushed| pushed.by).or(job.first_offer.get().copied());
-        let Some((program, pusher)) = self.on_arrival.as_deref().zip(pusher) else { return };
+        let Some((program, pusher)) = self.on_arrival.as_deref().zip(job.pusher()) else { return };
         job.set_phase("running", "running its program");
         let label = lock(&self.state).labels.get(&pusher.to_string()).cloned().unwrap_or_default();
         let variables =

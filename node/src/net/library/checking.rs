@@ -44,9 +44,7 @@ impl Shared {
         self.refresh();
         let title = format!("{} {}", job.name, job.version);
         let finding = match finding? {
-            Finding::Fine(edited) => {
-                self.sent_with_other_attributes(job).await?.map_or(Finding::Fine(edited), Finding::Damaged)
-            }
+            Finding::Fine(edited) => self.outdated_sending(job).await?.map_or(Finding::Fine(edited), Finding::Damaged),
             finding => finding,
         };
         match finding {
@@ -73,14 +71,23 @@ impl Shared {
         }
     }
 
-    /// The local copy of the job's package, if that is sent again with other dates or modes.
-    async fn sent_with_other_attributes(self: &Arc<Self>, job: &Job) -> Result<Option<Local>, LibraryError> {
+    /// The local copy of the job's package, if that is sent again and has to be made anew: it lacks a link, or has other
+    /// dates or private modes. Otherwise gives it the exact modes that it has at the sender now.
+    async fn outdated_sending(self: &Arc<Self>, job: &Job) -> Result<Option<Local>, LibraryError> {
         let Some(pushed) = job.pushed.as_ref().filter(|_| job.is_sending()) else { return Ok(None) };
-        let (_, _, local) = self.find_local(job.package)?;
+        let (root, folder, local) = self.find_local(job.package)?;
         let Some(receipt) = local.receipt().filter(|_| local.fetched) else { return Ok(None) };
         let (_, now) = self.fetch_metadata(job, &receipt.manifest, &[pushed.by]).await?;
-        let differ = now.is_some_and(|now| receipt.attributes.as_ref().is_none_or(|before| !before.is_alike(&now)));
-        Ok(differ.then_some(local))
+        let now = now.ok_or_else(|| LibraryError::NoSource(format!("the modes of {}", job.name)))?;
+        let (is_alike, manifest) =
+            (receipt.attributes.as_ref().is_some_and(|before| before.is_alike(&now)), Arc::clone(&receipt.manifest));
+        self.blocking(move || {
+            if !is_alike || !root.library.has_its_links(&folder)? {
+                return Ok(Some(local));
+            }
+            Ok(root.library.apply_exact(&folder, &manifest, &now).map(|()| None)?)
+        })
+        .await
     }
 }
 

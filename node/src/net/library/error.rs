@@ -65,6 +65,9 @@ pub enum LibraryError {
     /// No node is meant by a sending.
     #[error("{0}")]
     NoTarget(String),
+    /// A node that is meant by a sending cannot hold its links.
+    #[error("a receiver cannot hold links or such names: it has version 0.1.1 or older, or runs on Windows")]
+    NoLinks,
     /// A sending has not ended within its time.
     #[error("{0}")]
     TimedOut(String),
@@ -80,6 +83,7 @@ impl LibraryError {
         match self {
             Self::NotFound(_) | Self::NoTarget(_) => "not_found",
             Self::BadSource(_) => "invalid_argument",
+            Self::NoLinks => "conflict",
             Self::TimedOut(_) => "timeout",
             Self::Ambiguous { .. } => "ambiguous",
             Self::Busy(_) => "busy",
@@ -119,6 +123,7 @@ impl LibraryError {
             Self::PushFailed(_) => "banyan library jobs ID says what each of them said",
             Self::BadSource(_) => "change that, and send it again",
             Self::NoTarget(_) => "banyan peers shows who is there; --keep-offering waits for others",
+            Self::NoLinks => "send it with --copy-links",
             Self::TimedOut(_) => "send it again: what has arrived stays",
             Self::Unavailable => "start the node again with `banyan run`",
         }

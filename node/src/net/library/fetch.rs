@@ -30,7 +30,7 @@ use crate::library::{
     manifest::Manifest,
     sentinel::Title,
     store::StoreError,
-    transaction::{Report, TransactionError},
+    transaction::{Receipt, Report, TransactionError},
 };
 
 /// A pushed job that waits for permission to install fails if the pushing peer is disconnected for this long.
@@ -130,11 +130,12 @@ impl Shared {
         };
         let result = result.await;
         lock(&self.state).partials.remove(&job.package);
-        // Nobody at this machine has asked for what was sent, so it must not leave the disk full.
-        let is_too_large = job.is_sending() && matches!(result, Err(LibraryError::DiskFull(_)));
+        // Nobody at this machine has asked for what was sent, so what cannot arrive must not take up the disk.
+        let is_unfit =
+            job.is_sending() && matches!(result, Err(LibraryError::DiskFull(_) | LibraryError::BadPackage(_)));
         if job.is_withdrawn() && result.is_err() {
             self.shelve(&root, folder.clone(), job.package).await?;
-        } else if is_too_large || (job.cancelled.is_cancelled() && result.is_err()) {
+        } else if is_unfit || (job.cancelled.is_cancelled() && result.is_err()) {
             self.abandon(&root, folder.clone()).await?;
         }
         self.refresh();
@@ -270,7 +271,14 @@ impl Shared {
                 job.add_remark(remark);
             }
             job.note_outcome(before.and_then(|before| replacement_note(&job, &before)), &report);
-            root.record_arrival(&folder, job.package)
+            root.record_arrival(&folder, job.package)?;
+            let local = root.packages().get(&folder).cloned().filter(|_| job.is_sending() && job.pusher().is_some());
+            match local.as_ref().and_then(Local::receipt) {
+                Some(Receipt { manifest, attributes: Some(exact), .. }) => {
+                    Ok(root.library.apply_exact(&folder, manifest, exact)?)
+                }
+                _ => Ok(()),
+            }
         })
         .await
     }

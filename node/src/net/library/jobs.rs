@@ -228,6 +228,11 @@ impl Job {
         Sender::of_version(&self.version).is_some()
     }
 
+    /// The peer that has pushed the package, before the job began or while it ran.
+    pub(super) fn pusher(&self) -> Option<PeerId> {
+        self.pushed.as_ref().map(|pushed| pushed.by).or(self.first_offer.get().copied())
+    }
+
     pub(super) fn add_remark(&self, remark: String) {
         lock(&self.remarks).push(remark);
     }

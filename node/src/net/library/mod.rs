@@ -61,7 +61,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 pub use error::LibraryError;
 pub use selector::{ID_DIGITS_MIN, Selector};
 #[cfg(feature = "net")]
-pub(crate) use send::{Errand, Listing, Order, Unread};
+pub(crate) use send::{Errand, Links, Listing, Order, Unread};
 
 use super::{pace::SharedPace, system::lock, types::BuildError};
 use crate::{

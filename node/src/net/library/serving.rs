@@ -26,7 +26,7 @@ use super::{
     held::{Held, Opened},
     lock,
     port::Asking,
-    send::Parcel,
+    send::{LINKS_QUESTION, Parcel},
 };
 use crate::library::{
     download::RequestId,
@@ -295,6 +295,9 @@ impl Shared {
 
     /// The response to a catalog request. Requests for a package's authors, path or remark use the same message.
     fn catalog_response(&self, peer: &PeerId, digest: [u8; 32]) -> Option<Vec<u8>> {
+        if digest == LINKS_QUESTION {
+            return cfg!(unix).then(Vec::new);
+        }
         let about_package =
             || self.authors_blob(PackageId(digest)).or_else(|| self.place_blob(peer, PackageId(digest)));
         self.own_catalog(digest).or_else(about_package).or_else(|| self.remark_blob(peer, PackageId(digest)))

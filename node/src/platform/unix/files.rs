@@ -100,7 +100,13 @@ pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
 /// The parts of `metadata` that not every system has.
 pub(crate) fn identity(metadata: &fs::Metadata) -> Identity {
     let changed_ns = metadata.ctime().saturating_mul(1_000_000_000).saturating_add(metadata.ctime_nsec());
-    Identity { mode: metadata.mode() & 0o777, inode: metadata.ino(), changed_ns }
+    Identity {
+        mode: metadata.mode() & 0o777,
+        device: metadata.dev(),
+        inode: metadata.ino(),
+        names: metadata.nlink(),
+        changed_ns,
+    }
 }
 
 /// Opens a file for reading, without waiting if it turns out to be a named pipe.

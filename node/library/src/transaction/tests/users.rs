@@ -315,3 +315,43 @@ fn kept_file_that_the_user_changes_during_the_download_is_neither_cut_nor_taken(
         }
     }
 }
+
+#[test]
+fn links_of_a_sending_outlive_every_crash_and_never_pass_for_the_users() {
+    use crate::link_list::{LINK_LIST, Link, LinkList};
+
+    let sending = |links: &[(&str, Option<&str>)]| {
+        let link = |file: Option<&str>| file.map_or(Link::Folder, |file| Link::Hard(file.parse().expect("valid")));
+        let list = LinkList(links.iter().map(|(path, file)| ((*path).to_owned(), link(*file))).collect());
+        let files =
+            [("version.ini", b"version=sent-by-me".to_vec()), ("data", b"data".to_vec()), (LINK_LIST, list.encode())];
+        Origin::of(files.map(|(path, bytes)| (path.to_owned(), bytes)).into())
+    };
+    let names = |disk: &SimStore| -> Vec<String> {
+        disk.list("p").expect("lists").into_iter().map(|it| it.name).filter(|name| !name.starts_with('.')).collect()
+    };
+    let base = with_package(&sending(&[("aux", None), ("aux/a", Some("data")), ("nul", Some("data"))]), false);
+    let (second, third) = (sending(&[("con", None), ("nul", Some("data"))]), sending(&[("prn", Some("data"))]));
+    for at in 0.. {
+        let disk = base.fork();
+        let library = open(&disk);
+        disk.plan(Fault { at: disk.operations() + at, what: What::StopAfter });
+        let is_done = put(&library, &second, false).is_ok();
+        let disk = disk.lose_power(Keep::Random(at));
+        let library = open(&disk);
+        assert!(library.has_its_links("p").expect("looks"), "{at}");
+        library.rebase("p", &third.manifest).expect("rebases");
+        put(&library, &third, false).unwrap_or_else(|error| panic!("{at}: {error}"));
+        assert_eq!(names(&disk), ["data", "prn", "version.ini"], "{at}");
+        if is_done {
+            break;
+        }
+    }
+    // The simulated disk has no symbolic links, and a link replaces no file.
+    let mut unfit = LinkList(vec![("a".to_owned(), Link::Symbolic("b".to_owned())), ("data".to_owned(), Link::Folder)]);
+    unfit.0.push(("data/below".to_owned(), Link::Folder));
+    let mut files = third.files.clone();
+    files.insert(LINK_LIST.to_owned(), unfit.encode());
+    let error = put(&open(&base), &Origin::of(files), false).expect_err("it cannot hold them").to_string();
+    assert!(error.ends_with("a, data, data/below"), "{error}");
+}

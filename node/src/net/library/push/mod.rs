@@ -153,6 +153,11 @@ impl Push {
         self.end(result);
     }
 
+    /// The targets that are still expected to get the package.
+    fn pending(&self) -> impl Iterator<Item = PeerId> {
+        self.targets.iter().filter(|(_, target)| target.is_pending()).map(|(peer, _)| *peer)
+    }
+
     fn end(&self, result: Result<(), LibraryError>) {
         self.report_progress();
         self.note_outcome(result.is_ok());
@@ -161,10 +166,10 @@ impl Push {
 
     /// Offers the package to the targets that are expected to get it, and follows them until each has it or has dropped out.
     async fn round(&mut self) -> Result<(), LibraryError> {
-        let pending = || self.targets.iter().filter(|(_, target)| target.is_pending()).map(|(peer, _)| *peer);
         let (bytes, done) = (self.manifest.bytes(), self.targets.values().filter(|target| target.is_done()).count());
-        self.job.set_bytes(bytes * done as u64, bytes * (done + pending().count()) as u64);
-        let offers = Offers::new(self.manifest.piece_sizes(), ahead_bytes(bytes, pending().count()), pending());
+        self.job.set_bytes(bytes * done as u64, bytes * (done + self.pending().count()) as u64);
+        let offers =
+            Offers::new(self.manifest.piece_sizes(), ahead_bytes(bytes, self.pending().count()), self.pending());
         lock(&self.shared.state).pushes.insert(self.job.package, offers);
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
         self.attach(&events);

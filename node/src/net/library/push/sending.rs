@@ -14,6 +14,7 @@ use super::{
     Push, TARGETS_MAX,
     target::{State, Target},
 };
+use crate::library::wire::PushState;
 use crate::net::library::{
     Job, LibraryError, Shared, lock,
     send::{Known, Sending, Standing},
@@ -49,8 +50,15 @@ impl Push {
         loop {
             let known = self.shared.known_nodes().await?;
             self.update_targets(sending, &known)?;
-            let asked: Vec<PeerId> =
-                self.targets.iter().filter(|(_, it)| it.is_pending()).map(|(peer, _)| *peer).collect();
+            if sending.parcel.has_links() {
+                for peer in self.shared.without_links(self.pending().collect()).await {
+                    let reason = "it cannot hold links or such names: upgrade it, or use --copy-links".to_owned();
+                    self.targets
+                        .entry(peer)
+                        .and_modify(|target| target.state = State::Reported(PushState::Failed(reason)));
+                }
+            }
+            let asked: Vec<PeerId> = self.pending().collect();
             if !asked.is_empty() {
                 self.job.set_phase("running", "pushing");
                 let result = self.round().await;
@@ -95,7 +103,7 @@ impl Push {
             }
         }
         (self.targets, self.unknown) = (targets, sending.audience.unmatched(known));
-        match self.targets.values().filter(|target| target.is_pending()).count() {
+        match self.pending().count() {
             ..=TARGETS_MAX => Ok(()),
             count => Err(LibraryError::Busy(format!("{count} nodes are meant: at most {TARGETS_MAX} at a time"))),
         }

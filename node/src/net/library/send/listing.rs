@@ -3,33 +3,19 @@
 //! The command makes the listing with its user's rights. The node, which may run as another user, reads by it.
 
 use std::{
-    collections::BTreeMap,
-    fs::{self, File, Metadata},
+    fs::{File, Metadata},
     io,
-    path::{Path, PathBuf},
+    path::PathBuf,
     time::UNIX_EPOCH,
 };
 
-use banyan_library::unstable::fold;
+use banyan_library::unstable::LinkList;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    library::{
-        manifest::FILES_MAX,
-        path::PackagePath,
-        sentinel::{SENTINEL, is_called},
-        store::{TREE_DEPTH_MAX, path_of},
-    },
-    net::fs_store::keeps_inodes,
-    platform::{
-        Identity,
-        files::{canonical, identity, open_plain, read_exact_at},
-    },
-    text::some_of,
+use crate::platform::{
+    Identity,
+    files::{identity, open_plain, read_exact_at},
 };
-
-/// Maximum number of problems that a message names.
-const PROBLEMS_NAMED_MAX: usize = 100;
 
 /// A file or folder, with all that it holds.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -42,14 +28,20 @@ pub(crate) struct Listing {
     pub(crate) place: String,
     pub(super) files: Vec<ListedFile>,
     pub(super) folders: Vec<ListedFolder>,
-    /// The symbolic links, which are listed as their targets.
-    pub(crate) links: Vec<String>,
+    /// The links, and the names that no package may have.
+    pub(super) links: LinkList,
+    /// The path in the package and the modification time of each symbolic link in `links`.
+    pub(super) link_times: Vec<(String, i64)>,
+    /// The symbolic links that are listed as copies of their targets.
+    pub(crate) copied_links: Vec<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct ListedFile {
     /// The path from the source; empty for the source itself.
     pub(super) path: String,
+    /// The path in the manifest.
+    pub(super) in_package: String,
     pub(super) stamp: Stamp,
     /// The permission bits; 0 on systems without them.
     pub(super) mode: u32,
@@ -57,9 +49,13 @@ pub(super) struct ListedFile {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct ListedFolder {
-    /// The path from the source; empty for the source itself.
+    /// The path in the package; empty for the package's own folder.
     pub(super) path: String,
     pub(super) mode: u32,
+    pub(super) modified_ns: i64,
+    /// Whether the manifest has the folder. Otherwise the link list has it.
+    pub(super) is_plain: bool,
+    /// Whether the manifest has nothing in the folder.
     pub(super) is_empty: bool,
 }
 
@@ -84,7 +80,7 @@ pub(crate) enum Unread {
 }
 
 impl Stamp {
-    fn of(metadata: &Metadata, Identity { inode, changed_ns, .. }: Identity) -> Self {
+    pub(super) fn of(metadata: &Metadata, Identity { inode, changed_ns, .. }: Identity) -> Self {
         let since = |time: std::time::SystemTime| match time.duration_since(UNIX_EPOCH) {
             Ok(after) => i64::try_from(after.as_nanos()).ok(),
             Err(before) => i64::try_from(before.duration().as_nanos()).ok().map(|ns| -ns),
@@ -114,40 +110,9 @@ impl From<io::Error> for Unread {
 }
 
 impl Listing {
-    /// Lists the file or folder at the canonical path `source`, to be sent as `name`. A folder becomes the package's
-    /// folder, or a subfolder of it if it has a name that packages keep for themselves. Blocks.
-    ///
-    /// # Errors
-    /// A message that names everything that cannot be sent.
-    pub(crate) fn of(source: PathBuf, name: String) -> Result<Self, String> {
-        let mut walk = Walk {
-            keeps_inodes: keeps_inodes(&source),
-            listing: Self {
-                source: source.clone(),
-                name,
-                place: String::new(),
-                files: Vec::new(),
-                folders: Vec::new(),
-                links: Vec::new(),
-            },
-            within: Vec::new(),
-            problems: Vec::new(),
-        };
-        walk.visit(String::new(), &source, source.metadata());
-        let Walk { mut listing, mut problems, .. } = walk;
-        let is_taken =
-            |name: &str| is_called(name, SENTINEL) || PackagePath::new(name).is_ok_and(|it| it.is_reserved());
-        let mut paths = listing.files.iter().map(|it| &it.path).chain(listing.folders.iter().map(|it| &it.path));
-        if listing.folders.is_empty() || paths.any(|path| !path.contains('/') && is_taken(path)) {
-            listing.place = path_of(if is_taken(&listing.name) { "files" } else { "" }, &listing.name);
-            problems.extend(PackagePath::new(&listing.place).err().map(|error| error.to_string()));
-        }
-        if problems.is_empty() { Ok(listing) } else { Err(some_of(&problems, PROBLEMS_NAMED_MAX, "; ")) }
-    }
-
-    /// The path in the package of the entry whose path from the source is `path`.
-    pub(super) fn in_package(&self, path: &str) -> String {
-        if path.is_empty() { self.place.clone() } else { path_of(&self.place, path) }
+    /// Whether only receivers that carry out link lists can hold what is listed.
+    pub(crate) const fn has_links(&self) -> bool {
+        !self.links.0.is_empty()
     }
 
     /// The absolute path of the file with the index `file`.
@@ -171,90 +136,5 @@ impl Listing {
         let read = read_exact_at(opened, offset, buffer);
         self.files.get(file).ok_or(Unread::Changed)?.stamp.check(opened)?;
         Ok(read?)
-    }
-}
-
-/// A walk through the source.
-struct Walk {
-    listing: Listing,
-    keeps_inodes: bool,
-    /// The canonical paths of the folders that enclose the current entry.
-    within: Vec<PathBuf>,
-    problems: Vec<String>,
-}
-
-impl Walk {
-    fn problem(&mut self, path: &str, text: impl std::fmt::Display) {
-        self.problems.push(format!("{}: {text}", if path.is_empty() { &self.listing.name } else { path }));
-    }
-
-    /// Whether the walk has seen as many entries as a package may have.
-    const fn is_full(&self) -> bool {
-        self.listing.files.len() + self.problems.len() > FILES_MAX || self.listing.folders.len() > FILES_MAX
-    }
-
-    /// Lists the entry at `place`, whose path from the source is `path`.
-    fn visit(&mut self, path: String, place: &Path, metadata: io::Result<Metadata>) {
-        let metadata = match metadata {
-            Ok(metadata) => metadata,
-            Err(error) => return self.problem(&path, error),
-        };
-        let mut identity = identity(&metadata);
-        if metadata.is_file() {
-            identity.inode *= u64::from(self.keeps_inodes);
-            self.listing.files.push(ListedFile { path, stamp: Stamp::of(&metadata, identity), mode: identity.mode });
-        } else if metadata.is_symlink() {
-            match canonical(place) {
-                Ok(target) if target.starts_with(&self.listing.source) => {
-                    self.listing.links.push(path.clone());
-                    self.visit(path, &target, target.symlink_metadata());
-                }
-                Ok(_) => self.problem(&path, "a link that leads out of the folder"),
-                Err(_) => self.problem(&path, "a link that leads nowhere"),
-            }
-        } else if !metadata.is_dir() {
-            self.problem(&path, "neither a file nor a folder");
-        } else if self.within.iter().any(|above| above == place) {
-            self.problem(&path, "a link to a folder that it is in");
-        } else if self.within.len() >= TREE_DEPTH_MAX {
-            self.problem(&path, format!("more than {TREE_DEPTH_MAX} nested folders"));
-        } else {
-            self.within.push(place.to_owned());
-            match self.entries(&path, place) {
-                Ok(count) => {
-                    self.listing.folders.push(ListedFolder { path, mode: identity.mode, is_empty: count == 0 })
-                }
-                Err(error) => self.problem(&path, error),
-            }
-            self.within.pop();
-        }
-    }
-
-    /// Lists the entries of a folder, and returns their number.
-    fn entries(&mut self, path: &str, place: &Path) -> io::Result<usize> {
-        let mut entries = fs::read_dir(place)?.take(FILES_MAX + 1).collect::<io::Result<Vec<_>>>()?;
-        entries.sort_by_cached_key(fs::DirEntry::file_name);
-        let mut folded = BTreeMap::new();
-        for entry in &entries {
-            if self.is_full() {
-                return Err(io::Error::other(format!("more than {FILES_MAX} files or folders")));
-            }
-            let name = entry.file_name();
-            let below = path_of(path, &name.to_string_lossy());
-            let Some(name) = name.to_str() else {
-                self.problem(&below, "its name is not UTF-8");
-                continue;
-            };
-            if let Err(error) = PackagePath::new(name) {
-                self.problem(&below, format!("its path {}", error.rule));
-            } else if let Some(other) = folded.insert(fold(name), name.to_owned()) {
-                self.problem(
-                    &below,
-                    format!("its name differs from {other} only in case or in how accents are written"),
-                );
-            }
-            self.visit(below, &entry.path(), entry.metadata());
-        }
-        Ok(entries.len())
     }
 }

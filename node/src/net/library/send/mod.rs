@@ -4,6 +4,7 @@ mod audience;
 mod listing;
 mod parcel;
 mod roster;
+mod walk;
 
 use std::{
     collections::BTreeMap,
@@ -13,8 +14,12 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::unstable::Sender;
+use futures::future::join_all;
 use serde::{Deserialize, Serialize};
-use tokio::{sync::mpsc, time::sleep};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::{
@@ -22,11 +27,10 @@ pub(super) use self::{
     parcel::{Hashes, Parcel, ParcelFile},
     roster::Roster,
 };
-pub(crate) use self::{
-    listing::{Listing, Unread},
-    parcel::Errand,
-};
-use super::{Job, Kind, Library, LibraryError, Shared, lock, root::now_s};
+pub(crate) use self::{listing::Listing, parcel::Errand};
+#[cfg(feature = "net")]
+pub(crate) use self::{listing::Unread, walk::Links};
+use super::{Job, Kind, Library, LibraryError, Shared, lock, root::now_s, source::BlobKind};
 use crate::{
     library::catalog::{Entry, Holding},
     views::library::JobView,
@@ -36,6 +40,10 @@ use crate::{
 const MEETING_TIME: Duration = Duration::from_secs(2);
 /// The interval between checks while a sending waits to begin.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The digest in a catalog request that asks whether a node carries out link lists. If so, it answers with an empty blob.
+pub(super) const LINKS_QUESTION: [u8; 32] = *b"banyan: are link lists known? 1.";
+/// Timeout for that question.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum length of any time in an [`Order`].
 const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 
@@ -53,6 +61,8 @@ pub(crate) struct Order {
     pub(crate) rate: Option<u64>,
     /// Whether the command ends once the job has begun, and so cannot read for the node.
     pub(crate) detach: bool,
+    /// Whether the command can list the links as copies instead, if a receiver cannot hold them.
+    pub(crate) can_copy_links: bool,
 }
 
 /// A running sending.
@@ -78,6 +88,13 @@ impl Library {
         shared.activate();
         if order.keep_offering.is_none() {
             shared.meet(&audience).await?;
+        }
+        if order.can_copy_links && order.listing.has_links() {
+            let known = shared.known_nodes().await?;
+            let able = audience.select(&known).filter(|(.., standing)| *standing == Standing::Able);
+            if !shared.without_links(able.map(|(peer, ..)| peer).collect()).await.is_empty() {
+                return Err(LibraryError::NoLinks);
+            }
         }
         let files = parcel::Files { listing: order.listing, command: (!order.detach).then_some(command) };
         let parcel = shared.pack(files, (audience.is_everybody(), order.rate), deadline).await?;
@@ -189,6 +206,25 @@ impl Shared {
         }
         known.remove(&self.me);
         Ok(known)
+    }
+
+    /// Those of `peers` that carry out no link lists: nodes of version 0.1.1 or older, and those on Windows. They do not
+    /// know the question, but answer another one. A peer that does not answer at all is not among them.
+    pub(super) async fn without_links(self: &Arc<Self>, peers: Vec<PeerId>) -> Vec<PeerId> {
+        let rows = self.port.rows(None).await.map(|rows| rows.rows).unwrap_or_default();
+        let catalogs = rows
+            .into_iter()
+            .filter(|row| peers.contains(&row.peer))
+            .filter_map(|row| Some((row.peer, row.library?.digest)));
+        let ask = |(peer, catalog)| async move {
+            let is_unknown = async { self.question(peer, BlobKind::Catalog(LINKS_QUESTION)).await.is_none() };
+            let is_heard = async { self.question(peer, BlobKind::Catalog(catalog)).await.is_some() };
+            timeout(QUESTION_TIMEOUT, async { is_unknown.await && is_heard.await })
+                .await
+                .is_ok_and(|it| it)
+                .then_some(peer)
+        };
+        join_all(catalogs.map(ask)).await.into_iter().flatten().collect()
     }
 
     /// Adds nodes that have taken something to the roster.

@@ -8,7 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_library::unstable::Sender;
+use banyan_library::unstable::{LINK_LIST, LINKS_DIR, Sender};
+use bytes::Bytes;
 use tokio::{
     sync::{mpsc, oneshot},
     time::sleep_until,
@@ -52,7 +53,8 @@ pub(super) struct Files {
 /// An open file of a parcel.
 #[derive(Debug)]
 pub(in crate::net::library) enum ParcelFile {
-    Sentinel,
+    /// The content of the sentinel or of the link list.
+    Made(Bytes),
     /// A file's index in the listing, and the file if the node could open it.
     Listed(usize, Option<File>),
 }
@@ -69,9 +71,10 @@ pub(in crate::net::library) struct Parcel {
     pub(in crate::net::library) title: Title,
     pub(in crate::net::library) manifest: Arc<Manifest>,
     pub(in crate::net::library) attributes: Attributes,
-    sentinel: String,
+    /// The paths and contents of the files that lie on no disk: the sentinel, and the link list.
+    made: Vec<(&'static str, Bytes)>,
     files: Files,
-    /// For each file of the manifest, its index in the listing. `None` for the sentinel and for empty folders.
+    /// For each file of the manifest, its index in the listing. `None` for those in `made`, and for empty folders.
     listed: Vec<Option<usize>>,
     /// The first failure to read a file, which ends the sending.
     fault: OnceLock<LibraryError>,
@@ -185,62 +188,54 @@ impl Parcel {
         let sentinel = sender.sentinel(&listing.name);
         let title = Title::new(&listing.name, &sender.version()).and_then(|_| Title::read(sentinel.as_bytes(), ""));
         let title = title.map_err(|error| bad(&error))?;
-        // The listing comes from outside, so its paths are checked before any is opened.
-        let paths = listing.files.iter().map(|file| PackagePath::new(&listing.in_package(&file.path)));
+        let paths = listing.files.iter().map(|file| PackagePath::new(&file.in_package));
         let paths: Vec<PackagePath> = paths.collect::<Result<_, _>>().map_err(|error| bad(&error))?;
-        let mut entries = Vec::with_capacity(paths.len() + 1);
+        let mut entries = Vec::with_capacity(paths.len() + 2);
         for ((path, file), hashes) in paths.iter().zip(&listing.files).zip(hashes.of(&files, keep_going)?) {
+            let mode = if file.mode & 0o100 == 0 { MODE_FILE } else { MODE_PROGRAM };
+            entries.push(FileEntry::new(path.clone(), mode, hashes));
+        }
+        let mut made = vec![(SENTINEL, Bytes::from(sentinel))];
+        made.extend(listing.has_links().then(|| (LINK_LIST, listing.links.encode().into())));
+        for (path, bytes) in &made {
+            let mut hasher = FileHasher::new();
+            hasher.update(bytes);
             entries.push(FileEntry::new(
-                path.clone(),
-                if file.mode & 0o100 == 0 { MODE_FILE } else { MODE_PROGRAM },
-                hashes,
+                PackagePath::new(path).map_err(|error| bad(&error))?,
+                MODE_FILE,
+                hasher.finish(),
             ));
         }
-        let mut hasher = FileHasher::new();
-        hasher.update(sentinel.as_bytes());
-        entries.push(FileEntry::new(
-            PackagePath::new(SENTINEL).map_err(|error| bad(&error))?,
-            MODE_FILE,
-            hasher.finish(),
-        ));
-        let empty = listing.folders.iter().filter(|folder| folder.is_empty);
-        entries.extend(empty.filter_map(|folder| FileEntry::empty_folder(&listing.in_package(&folder.path))));
+        let empty = listing.folders.iter().filter(|folder| folder.is_plain && folder.is_empty);
+        entries.extend(empty.filter_map(|folder| FileEntry::empty_folder(&folder.path)));
         let manifest = Manifest::new(entries).map_err(|error| bad(&error))?;
         let index_of: HashMap<&PackagePath, usize> = paths.iter().zip(0..).collect();
         let listed: Vec<Option<usize>> =
             manifest.files().iter().map(|file| index_of.get(&file.path).copied()).collect();
-        let of_files = listed
-            .iter()
-            .map(|index| index.map(|index| &listing.files[index]).map(|it| (it.stamp.modified_ns, it.mode)));
-        let of_folders = listing.folders.iter().map(|folder| (listing.in_package(&folder.path), folder.mode));
-        let attributes = Attributes::of_sending(of_files, of_folders, is_for_all);
+        let attributes = attributes(listing, &manifest, &listed, is_for_all);
         let pace = rate.map(|rate| (rate.max(1), Mutex::new(Instant::now())));
-        Ok(Self {
-            title,
-            manifest: Arc::new(manifest),
-            attributes,
-            sentinel,
-            files,
-            listed,
-            fault: OnceLock::new(),
-            pace,
-        })
+        Ok(Self { title, manifest: Arc::new(manifest), attributes, made, files, listed, fault: OnceLock::new(), pace })
+    }
+
+    /// Whether only receivers that carry out link lists can hold the parcel.
+    pub(in crate::net::library) const fn has_links(&self) -> bool {
+        self.files.listing.has_links()
     }
 
     /// Opens the manifest's file with the index `file`. Blocks.
     pub(in crate::net::library) fn open(&self, file: usize) -> Option<ParcelFile> {
-        // Nothing is ever read of an empty folder.
-        let Some(index) = *self.listed.get(file)? else { return Some(ParcelFile::Sentinel) };
+        let Some(index) = *self.listed.get(file)? else {
+            let path = self.manifest.files().get(file)?.path.as_str();
+            return self.made.iter().find(|(made, _)| *made == path).map(|(_, bytes)| ParcelFile::Made(bytes.clone()));
+        };
         self.note(self.files.open(index)).map(|opened| ParcelFile::Listed(index, opened))
     }
 
     /// Fills `buffer` from `offset` of `file`. `None` if that fails. Blocks.
     pub(in crate::net::library) fn read(&self, file: &ParcelFile, offset: u64, buffer: &mut [u8]) -> Option<()> {
         match file {
-            ParcelFile::Sentinel => {
-                buffer.copy_from_slice(
-                    self.sentinel.as_bytes().get(usize::try_from(offset).ok()?..)?.get(..buffer.len())?,
-                );
+            ParcelFile::Made(bytes) => {
+                buffer.copy_from_slice(bytes.get(usize::try_from(offset).ok()?..)?.get(..buffer.len())?);
                 Some(())
             }
             ParcelFile::Listed(index, opened) => self.note(self.files.read((*index, opened.as_ref()), offset, buffer)),
@@ -268,19 +263,37 @@ impl Parcel {
     }
 }
 
+/// The dates and modes of what is listed. `listed` has the index in the listing of each file of `manifest`.
+fn attributes(listing: &Listing, manifest: &Manifest, listed: &[Option<usize>], is_for_all: bool) -> Attributes {
+    let files = || listed.iter().map(|index| index.and_then(|index| listing.files.get(index)));
+    let plain =
+        listing.folders.iter().filter(|folder| folder.is_plain).map(|folder| (folder.path.clone(), folder.mode));
+    // Files under substitute names may come from private folders.
+    let folders = plain.chain(listing.has_links().then(|| (LINKS_DIR.to_owned(), 0o700)));
+    let attributes =
+        Attributes::of_sending(files().map(|file| file.map(|it| (it.stamp.modified_ns, it.mode))), folders, is_for_all);
+    let folders = listing.folders.iter().filter(|it| it.mode != 0).map(|it| (it.path.clone(), it.mode, it.modified_ns));
+    let links = listing.link_times.iter().map(|(path, modified_ns)| (path.clone(), 0, *modified_ns));
+    attributes.with_exact(
+        manifest,
+        files().map(|file| file.map_or(0, |file| file.mode)),
+        folders.chain(links).collect(),
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use std::{fs, thread};
 
     use banyan_gossip::PeerId;
 
-    use super::*;
+    use super::{super::walk::Links, *};
 
     #[test]
     fn files_that_the_node_cannot_open_are_read_by_the_command() {
         let dir = tempfile::tempdir().expect("a folder");
         fs::write(dir.path().join("data"), "content").expect("writes");
-        let listing = Listing::of(dir.path().to_owned(), "work".to_owned()).expect("lists");
+        let listing = Listing::of(dir.path().to_owned(), "work".to_owned(), Links::Kept).expect("lists");
         let hidden = Listing { source: dir.path().join("elsewhere"), ..listing.clone() };
         let sender = Sender::of_peer(PeerId::from_key_bytes([1; 32]));
         let pack = |listing: &Listing, command| {

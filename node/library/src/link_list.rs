@@ -1,0 +1,124 @@
+//! The *link list* of a sending: what a Unix folder may hold, and a manifest cannot.
+//!
+//! A manifest has only plain files, under names that every system can hold. The link list is one of these files, so the
+//! package's id covers it. It names the symbolic links, and the further names of files, which become hard links. A file
+//! whose own name no package may have travels under a substitute in [`LINKS_DIR`], and gets its own name as a hard link.
+//! So the rest of the library only ever deals with plain files.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    manifest::{FILES_MAX, MANIFEST_BYTES_MAX, Manifest},
+    path::{PATH_BYTES_MAX, PackagePath, fold},
+    sentinel::SENTINEL,
+    store::{TREE_DEPTH_MAX, parts},
+};
+
+/// The folder at the top of a sending that holds its link list, and the files with substitute names.
+pub const LINKS_DIR: &str = ".sent-by-banyan";
+/// The path of the link list in a sending.
+pub const LINK_LIST: &str = ".sent-by-banyan/links";
+/// Largest link list, in bytes.
+pub(crate) const LINK_LIST_BYTES_MAX: usize = MANIFEST_BYTES_MAX;
+/// Levels of folders that the library puts above a package while it works on it.
+const WORK_DEPTH: usize = 4;
+
+/// What a path of a link list is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Link {
+    /// A folder whose name no package may have.
+    Folder,
+    /// A symbolic link with this text. It may lead anywhere, and the library never follows it.
+    Symbolic(String),
+    /// A further name of the manifest's file at this path.
+    Hard(PackagePath),
+}
+
+/// The paths that a receiver adds to the files of a manifest. A folder comes before what it holds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkList(pub Vec<(String, Link)>);
+
+/// Whether a package keeps the name `name` at its top for itself.
+#[must_use]
+pub fn is_taken(name: &str) -> bool {
+    let name = fold(name);
+    [SENTINEL, LINKS_DIR].contains(&&*name)
+        || crate::path::RESERVED_ROOTS.contains(&&*name)
+        || name.starts_with(crate::path::OWN_PREFIX)
+}
+
+/// The path under which the file at `path` travels if no package may have that name.
+#[must_use]
+pub fn substitute(path: &str) -> String {
+    format!("{LINKS_DIR}/{}", &blake3::hash(path.as_bytes()).to_hex()[..32])
+}
+
+impl LinkList {
+    /// Encodes the list as CBOR.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        ciborium::into_writer(self, &mut bytes).expect("writing to memory does not fail");
+        bytes
+    }
+
+    /// Decodes a list. `None` if it is malformed or too large, or a path leaves the package or is the library's own.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let bytes = Some(bytes).filter(|bytes| bytes.len() <= LINK_LIST_BYTES_MAX)?;
+        let list: Self = ciborium::de::from_reader_with_recursion_limit(bytes, 8).ok()?;
+        let is_valid = |(path, link): &(String, Link)| {
+            let is_inside = |parts: Vec<&str>| {
+                parts.first().is_some_and(|top| !is_taken(top)) && parts.len() + WORK_DEPTH < TREE_DEPTH_MAX
+            };
+            let is_text = |text: &str| (1..=PATH_BYTES_MAX).contains(&text.len()) && !text.contains('\0');
+            is_text(path) && parts(path).is_ok_and(is_inside) && !matches!(link, Link::Symbolic(text) if !is_text(text))
+        };
+        (list.0.len() <= FILES_MAX && list.0.iter().all(is_valid)).then_some(list)
+    }
+
+    /// Whether every hard link is to a file of `manifest`.
+    pub(crate) fn fits(&self, manifest: &Manifest) -> bool {
+        self.0.iter().all(|(_, link)| !matches!(link, Link::Hard(file) if manifest.file(file).is_none()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn paths_stay_inside_the_package_and_off_the_librarys_own() {
+        let decoded = |path: &str, text: &str| {
+            let list = LinkList(vec![(path.to_owned(), Link::Symbolic(text.to_owned()))]);
+            LinkList::decode(&list.encode()).is_some_and(|decoded| decoded == list)
+        };
+        assert!(["aux.c", "a\\b/c.", "line\nbreak", "a/local"].iter().all(|path| decoded(path, "/any/../where")));
+        let deep = "a/".repeat(TREE_DEPTH_MAX) + "b";
+        for path in [
+            "",
+            "/a",
+            "../a",
+            "a/../../b",
+            "a//b",
+            "local",
+            "LOCAL/a",
+            ".banyan-package",
+            "Version.ini",
+            LINK_LIST,
+            &deep,
+        ] {
+            assert!(!decoded(path, "b"), "{path}");
+        }
+        assert!(!decoded("a", "") && !decoded("a", "b\0") && !decoded("a", &"b".repeat(PATH_BYTES_MAX + 1)));
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_are_a_list_or_none(bytes in any::<Vec<u8>>()) {
+            let _ = LinkList::decode(&bytes);
+        }
+    }
+}

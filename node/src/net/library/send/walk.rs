@@ -1,0 +1,215 @@
+//! Makes the [`Listing`] of a file or folder.
+
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    fs::{self, Metadata},
+    io,
+    path::{Path, PathBuf},
+};
+
+use banyan_library::unstable::{Link, LinkList, fold, is_taken, substitute};
+
+use super::listing::{ListedFile, ListedFolder, Listing, Stamp};
+use crate::{
+    library::{
+        manifest::FILES_MAX,
+        path::{PATH_BYTES_MAX, PackagePath},
+        store::path_of,
+    },
+    net::fs_store::keeps_inodes,
+    platform::files::{canonical, identity},
+    text::some_of,
+};
+
+/// Maximum number of problems that a message names.
+const PROBLEMS_NAMED_MAX: usize = 100;
+/// Deepest nesting of folders. A receiver puts some levels above them, and walks 256.
+const DEPTH_MAX: usize = 240;
+
+/// What becomes of links, and of names that no package may have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Links {
+    /// They arrive as they are, by a link list.
+    Kept,
+    /// Links within the folder arrive as copies. Other links and such names are refused.
+    Copied,
+}
+
+/// A walk through the source.
+struct Walk {
+    listing: Listing,
+    links: Links,
+    keeps_inodes: bool,
+    /// The canonical paths of the folders that enclose the current entry.
+    within: Vec<PathBuf>,
+    /// The path in the manifest of each file that has several names, by its device and inode.
+    shared: BTreeMap<(u64, u64), PackagePath>,
+    problems: Vec<String>,
+}
+
+impl Listing {
+    /// Lists the file or folder at the canonical path `source`, to be sent as `name`. A folder becomes the package's
+    /// folder, or a subfolder of it if it has a name that packages keep for themselves. Blocks.
+    ///
+    /// # Errors
+    /// A message that names everything that cannot be sent.
+    pub(crate) fn of(source: PathBuf, name: String, links: Links) -> Result<Self, String> {
+        let holds_taken =
+            |entries: fs::ReadDir| entries.flatten().any(|it| is_taken(&it.file_name().to_string_lossy()));
+        let place = match fs::read_dir(&source).map_or(true, holds_taken) {
+            true => path_of(if is_taken(&name) { "files" } else { "" }, &name),
+            false => String::new(),
+        };
+        let listing = Self {
+            source: source.clone(),
+            name,
+            place,
+            files: Vec::new(),
+            folders: Vec::new(),
+            links: LinkList::default(),
+            link_times: Vec::new(),
+            copied_links: Vec::new(),
+        };
+        let keeps_inodes = keeps_inodes(&source);
+        let mut walk =
+            Walk { listing, links, keeps_inodes, within: Vec::new(), shared: BTreeMap::new(), problems: Vec::new() };
+        let is_plain =
+            walk.listing.place.is_empty() || walk.is_plain("", &walk.listing.name.clone(), &mut BTreeMap::new());
+        walk.visit(String::new(), &source, source.metadata(), is_plain);
+        if walk.problems.is_empty() { Ok(walk.listing) } else { Err(some_of(&walk.problems, PROBLEMS_NAMED_MAX, "; ")) }
+    }
+}
+
+impl Walk {
+    /// Notes what keeps the entry at `path` from being sent. Returns `false`, as the manifest gets nothing there.
+    fn problem(&mut self, path: &str, text: impl std::fmt::Display) -> bool {
+        self.problems.push(format!("{}: {text}", if path.is_empty() { &self.listing.name } else { path }));
+        false
+    }
+
+    /// Whether the walk has seen as many entries as a package may have.
+    const fn is_full(&self) -> bool {
+        let Listing { files, folders, links, .. } = &self.listing;
+        files.len() + folders.len() + links.0.len() + self.problems.len() > FILES_MAX
+    }
+
+    /// Whether a package may have the `name` of the entry at `path`, beside the earlier names of its folder in `folded`.
+    fn is_plain(&mut self, path: &str, name: &str, folded: &mut BTreeMap<String, String>) -> bool {
+        let fault = match (PackagePath::new(name), folded.entry(fold(name))) {
+            (Err(error), _) => format!("its path {}", error.rule),
+            (Ok(_), Entry::Occupied(other)) => {
+                format!("its name differs from {} only in case or in how accents are written", other.get())
+            }
+            (Ok(_), Entry::Vacant(free)) => {
+                free.insert(name.to_owned());
+                return true;
+            }
+        };
+        self.links == Links::Copied && self.problem(path, fault)
+    }
+
+    /// Lists the entry at `place`, whose path from the source is `path`. `is_plain` says whether a package may have that
+    /// path. Returns whether the manifest gets something at it.
+    fn visit(&mut self, path: String, place: &Path, metadata: io::Result<Metadata>, is_plain: bool) -> bool {
+        let metadata = match metadata {
+            Ok(metadata) => metadata,
+            Err(error) => return self.problem(&path, error),
+        };
+        let own = if path.is_empty() { self.listing.place.clone() } else { path_of(&self.listing.place, &path) };
+        if own.len() > PATH_BYTES_MAX {
+            self.problem(&path, format!("its path is longer than {PATH_BYTES_MAX} bytes"))
+        } else if metadata.is_file() {
+            self.file(path, own, &metadata, is_plain)
+        } else if metadata.is_dir() {
+            self.folder(&path, own, (place, &metadata), is_plain)
+        } else if !metadata.is_symlink() {
+            self.problem(&path, "neither a file nor a folder")
+        } else if self.links == Links::Kept {
+            match fs::read_link(place).map(|text| text.into_os_string().into_string()) {
+                Ok(Ok(text)) => {
+                    self.listing.link_times.push((own.clone(), Stamp::of(&metadata, identity(&metadata)).modified_ns));
+                    self.listing.links.0.push((own, Link::Symbolic(text)));
+                    false
+                }
+                Ok(Err(_)) => self.problem(&path, "a link whose text is not UTF-8"),
+                Err(error) => self.problem(&path, error),
+            }
+        } else {
+            match canonical(place) {
+                Ok(target) if target.starts_with(&self.listing.source) => {
+                    self.listing.copied_links.push(path.clone());
+                    self.visit(path, &target, target.symlink_metadata(), is_plain)
+                }
+                Ok(_) => self.problem(&path, "a link that leads out of the folder"),
+                Err(_) => self.problem(&path, "a link that leads nowhere"),
+            }
+        }
+    }
+
+    /// Lists a file, whose path in the package is `own`.
+    fn file(&mut self, path: String, own: String, metadata: &Metadata, is_plain: bool) -> bool {
+        let mut identity = identity(metadata);
+        identity.inode *= u64::from(self.keeps_inodes);
+        let is_shared = self.links == Links::Kept && identity.names > 1 && identity.inode != 0;
+        let key = (identity.device, identity.inode);
+        if let Some(first) = self.shared.get(&key).filter(|_| is_shared) {
+            self.listing.links.0.push((own, Link::Hard(first.clone())));
+            return false;
+        }
+        let in_package = match PackagePath::new(&if is_plain { own.clone() } else { substitute(&own) }) {
+            Ok(in_package) => in_package,
+            Err(error) => return self.problem(&path, error),
+        };
+        if !is_plain {
+            self.listing.links.0.push((own, Link::Hard(in_package.clone())));
+        }
+        let stamp = Stamp::of(metadata, identity);
+        self.listing.files.push(ListedFile { path, in_package: in_package.to_string(), stamp, mode: identity.mode });
+        if is_shared {
+            self.shared.insert(key, in_package);
+        }
+        is_plain
+    }
+
+    /// Lists a folder, whose path in the package is `own`.
+    fn folder(&mut self, path: &str, own: String, (place, metadata): (&Path, &Metadata), is_plain: bool) -> bool {
+        if self.within.iter().any(|above| above == place) {
+            return self.problem(path, "a link to a folder that it is in");
+        }
+        if self.within.len() >= DEPTH_MAX {
+            return self.problem(path, format!("more than {DEPTH_MAX} nested folders"));
+        }
+        if !is_plain {
+            self.listing.links.0.push((own.clone(), Link::Folder));
+        }
+        self.within.push(place.to_owned());
+        let has_plain = self.entries(path, place, is_plain).unwrap_or_else(|error| self.problem(path, error));
+        self.within.pop();
+        let identity = identity(metadata);
+        let (mode, modified_ns) = (identity.mode, Stamp::of(metadata, identity).modified_ns);
+        self.listing.folders.push(ListedFolder { path: own, mode, modified_ns, is_plain, is_empty: !has_plain });
+        is_plain
+    }
+
+    /// Lists the entries of a folder. Returns whether the manifest gets any of them there.
+    fn entries(&mut self, path: &str, place: &Path, is_plain: bool) -> io::Result<bool> {
+        let mut entries = fs::read_dir(place)?.take(FILES_MAX + 1).collect::<io::Result<Vec<_>>>()?;
+        entries.sort_by_cached_key(fs::DirEntry::file_name);
+        let (mut folded, mut has_plain) = (BTreeMap::new(), false);
+        for entry in &entries {
+            if self.is_full() {
+                return Err(io::Error::other(format!("more than {FILES_MAX} files and folders")));
+            }
+            let name = entry.file_name();
+            let below = path_of(path, &name.to_string_lossy());
+            has_plain |= match name.to_str() {
+                Some(name) => {
+                    let is_plain = self.is_plain(&below, name, &mut folded) && is_plain;
+                    self.visit(below, &entry.path(), entry.metadata(), is_plain)
+                }
+                None => self.problem(&below, "its name is not UTF-8"),
+            };
+        }
+        Ok(has_plain)
+    }
+}
