@@ -2,7 +2,8 @@
 //! invitation, and a library with packages in place, one installed, and a download that was killed.
 //!
 //! Each archive holds two nodes of one release, `a` and `b`, each with a library and `.state`, its data directory. In
-//! `second.tar.zst` a user has also saved a file in the installed package.
+//! `second.tar.zst` a user has also saved a file in the installed package. In `third.tar.zst` the user has moreover
+//! copied that package to `backup`, and `a` has sent a file.
 
 #[rustfmt::skip]
 mod api;
@@ -41,6 +42,15 @@ const SECOND: Release = Release {
     b: "12D3KooWFdgwrd1qGpHQhywnwoUf6AtcuChvCxaqgwf5EQSKNRmt",
     tools: "c4e40c5cd6808bcfdec87987550067ce388fd10ce43086f6183160323e3b74e5",
     big: "1f8d9ffa85c1f8b649606b0f065ef23c9d2f51ea7989d17f1ef613db72fa9532",
+};
+
+/// Commit 2d6abe2d.
+const THIRD: Release = Release {
+    packed: include_bytes!("third.tar.zst"),
+    a: "12D3KooWN2HrSD6bKDJvQiJM3E2T1oMDne4xGdgo9RLMM78t4nqx",
+    b: "12D3KooWBFJZn7N9FLBuJrAAR6nxaWV77NSFB1LgbZ3qWKdAZ7sZ",
+    tools: "8bc2bef8f77208e3b486363ccb55ad491587d0cd4be0be198a07c675307fe23f",
+    big: "f38efe2e54b95f1d6135edd6bc0e64852b8d6bbc2ec6557cc5931235fc0afe05",
 };
 
 fn unpack(packed: &[u8], into: &Path) {
@@ -97,6 +107,16 @@ async fn what_the_second_release_has_stored_opens_whole() {
     opens_whole(&SECOND, dir.path()).await;
     let saved = fs::read_to_string(dir.path().join("b/tools/local/saves/slot1.sav"));
     assert_eq!(saved.expect("the update has kept it"), "level 7\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_the_third_release_has_stored_opens_whole() {
+    let dir = tempfile::tempdir().expect("a folder");
+    opens_whole(&THIRD, dir.path()).await;
+    let read = |path: &str| fs::read_to_string(dir.path().join("b").join(path)).expect("is there");
+    assert_eq!(read("tools/local/saves/slot1.sav"), read("backup/local/saves/slot1.sav"));
+    assert!(read("tools/version.ini").contains("1.5") && read("backup/version.ini").contains("1.4"));
+    assert_eq!(read("notes.txt/notes.txt"), "hello\n");
 }
 
 async fn opens_whole(release: &Release, dir: &Path) {
