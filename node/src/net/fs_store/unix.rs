@@ -72,6 +72,14 @@ impl FsStore {
 
     /// Opens the folder with the path components `parts`. `path` is used in errors.
     fn dir(&self, path: &str, parts: &[&str]) -> Result<OwnedFd, StoreError> {
+        // One call in place of one for each part. If it fails, as on kernels before 5.6, the walk below decides.
+        #[cfg(target_os = "linux")]
+        if !parts.is_empty() {
+            let resolve = fs::ResolveFlags::BENEATH | fs::ResolveFlags::NO_SYMLINKS;
+            if let Ok(dir) = fs::openat2(&self.root, parts.join("/"), DIR_FLAGS, Mode::empty(), resolve) {
+                return Ok(dir);
+            }
+        }
         let mut dir = fs::openat(&self.root, ".", DIR_FLAGS, Mode::empty()).map_err(to_store_error(path))?;
         for part in parts {
             dir = fs::openat(&dir, *part, DIR_FLAGS, Mode::empty()).map_err(to_store_error(path))?;

@@ -15,7 +15,7 @@ use super::{
     Shared,
     root::{Fault, Root},
 };
-use crate::library::transaction::Cancel;
+use crate::library::transaction::{Cancel, OWN_DIR};
 
 /// All folders are scanned this often, even if no change was seen.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(300);
@@ -101,6 +101,8 @@ fn watch_folder(root: &Arc<Root>) -> notify::Result<notify::RecommendedWatcher> 
     };
     let mut watcher = notify::RecommendedWatcher::new(handler, config)?;
     watcher.watch(&root.path, RecursiveMode::Recursive)?;
+    // Linux would report every file that a download opens or writes. Systems that watch a tree as a whole refuse this.
+    let _ = watcher.unwatch(&root.path.join(OWN_DIR));
     Ok(watcher)
 }
 
@@ -112,12 +114,13 @@ mod tests {
     use crate::{library::store::Store, net::fs_store::FsStore, platform::files::tests::symlink};
 
     #[test]
-    fn folders_that_links_lead_to_are_not_watched() {
+    fn downloads_and_folders_that_links_lead_to_are_not_watched() {
         let (library, large) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir().expect("a folder"));
         fs::create_dir_all(library.path().join("game/data")).expect("makes");
         fs::create_dir(large.path().join("more")).expect("makes");
         symlink(large.path(), library.path().join("game/link")).expect("links");
         let (root, _) = Root::open(library.path()).expect("opens");
+        fs::create_dir(library.path().join(".banyan/get")).expect("makes");
         let _watcher = watch_folder(&root).expect("watches");
         let watched = fs::read_dir("/proc/self/fdinfo").expect("lists").filter_map(|entry| {
             let info = fs::read_to_string(entry.ok()?.path()).ok()?;
@@ -130,6 +133,7 @@ mod tests {
             watched.contains(&format!(" ino:{inode:x} "))
         };
         assert!(is_watched(&library.path().join("game/data")));
+        assert!(is_watched(library.path()) && !is_watched(&library.path().join(".banyan/get")));
         assert!(!is_watched(large.path()) && !is_watched(&large.path().join("more")));
     }
 }
