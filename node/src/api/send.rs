@@ -128,7 +128,7 @@ async fn converse(library: Library, order: Order, mut answers: Frames<Body>, say
                 let said = begun.map_or_else(|error| Said::Refused(error.view()), |job| Said::Begun(Box::new(job)));
                 say.send(said).await.ok()?;
             }
-            errand = errands.recv(), if !(errands.is_closed() && !has_begun) => match errand {
+            errand = errands.recv(), if has_begun || !errands.is_closed() => match errand {
                 Some(Errand { file, offset, bytes, answer }) => {
                     say.send(Said::Read { file, offset, bytes }).await.ok()?;
                     let frame = timeout(ANSWER_TIMEOUT, answers.next(FRAME_BYTES_MAX)).await.ok()??;

@@ -312,3 +312,17 @@ fn unix_folder_arrives_as_it_is_and_no_link_leads_a_write_out_of_it() {
     assert_eq!([read("net/mark.h"), read("net/mark.h.old"), read("bin/tool")], ["net/mark.h", "edited", "lib/main.sh"]);
     assert_eq!(fs::read_link(there.join("bin/tool.old")).expect("is a link"), Path::new("mine"));
 }
+
+#[test]
+fn work_in_a_folder_that_was_sent_and_a_renamed_package_can_be_sent_on() {
+    let lab = Lab::new();
+    let _pc = lab.taker("pc");
+    lab.write("pc.lib/hello/answer", "42");
+    for (path, text) in [(".banyan-package", "marker"), (".banyan-home", "game"), ("version.ini", "version=1")] {
+        ["game", "backup"].iter().for_each(|dir| lab.write(&format!("{dir}/{path}"), text));
+    }
+    fs::rename(lab.at("pc.lib/hello"), lab.at("work")).expect("renames");
+    fs::write(lab.at("work/.banyan-home"), "work").expect("writes");
+    assert_eq!(["work", "backup", "game"].map(|dir| lab.send(&[dir]).0), [Some(0), Some(0), Some(2)]);
+    assert!(lab.at("pc.lib/work/work/answer").is_file());
+}

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The file beside a marker that holds the name of the package's folder.
-pub(super) const HOME: &str = ".banyan-home";
+pub const HOME: &str = ".banyan-home";
 
 /// Where a folder with this library's marker is, compared with where it was put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

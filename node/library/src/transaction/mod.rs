@@ -71,7 +71,7 @@ pub use layout::{INSTALLED_DIR, LibraryId, OWN_DIR};
 pub use recovery::{Recovered, Recovery};
 #[doc(hidden)]
 pub use {
-    home::Whereabouts,
+    home::{HOME, Whereabouts},
     inventory::{Audit, Depth, modified_ns},
     layout::{INSTALLED_MARKER, OWNER, PACKAGE_MARKER},
     receipt::Receipt,

@@ -3,11 +3,13 @@
 //! The command lists what is to be sent, and the node reads it where it lies. The sending is a job of the node.
 
 use std::{
-    io::{self, Write},
+    fs::File,
+    io::{self, Read, Write},
     path::{Path, PathBuf},
     time::Duration,
 };
 
+use banyan_library::unstable::Sender;
 use clap::Args;
 use hyper::Method;
 
@@ -22,7 +24,10 @@ use crate::{
         show::{client, items, print, print_view},
         signals::Signals,
     },
-    library::transaction::PACKAGE_MARKER,
+    library::{
+        sentinel::{SENTINEL, Title},
+        transaction::{HOME, PACKAGE_MARKER},
+    },
     net::library::{LibraryError, Links, Listing, Order},
     platform::{Signal, files::canonical},
     text::{self, some_of},
@@ -31,6 +36,8 @@ use crate::{
 
 /// The lowest rate limit, in bytes a second. Below it, receivers would take the sender for stalled.
 const RATE_MIN: u64 = 64 * 1024;
+/// The bytes that are read of a package's home and of a sending's sentinel, which are shorter.
+const RECORD_BYTES_MAX: u64 = 1024;
 /// Maximum number of symbolic links that a warning names.
 const LINKS_NAMED_MAX: usize = 5;
 
@@ -129,7 +136,7 @@ fn list(given: &Path, links: Links) -> Outcome<Listing> {
         let exit = if error.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
         Failure::new(exit, format!("{}: {error}", given.display()), "name a file or folder that you can read")
     })?;
-    if source.join(PACKAGE_MARKER).exists() {
+    if is_fetched_package(&source) {
         let message = format!("{} is a fetched package, and may hold your own files too", given.display());
         return Err(Failure::usage(message, "send the package with `banyan library push`"));
     }
@@ -142,6 +149,20 @@ fn list(given: &Path, links: Links) -> Outcome<Listing> {
             "change that, or send it as an archive",
         )
     })
+}
+
+/// Whether `dir` is an author's package that a library has fetched. A copy under another name is the user's, and so is
+/// the work in a folder that was sent.
+fn is_fetched_package(dir: &Path) -> bool {
+    let start = |name| {
+        let mut text = String::new();
+        File::open(dir.join(name))
+            .and_then(|file| file.take(RECORD_BYTES_MAX).read_to_string(&mut text))
+            .ok()
+            .map(|_| text)
+    };
+    let was_sent = || Sender::of_version(&Title::read(start(SENTINEL)?.as_bytes(), SENTINEL).ok()?.version);
+    dir.join(PACKAGE_MARKER).exists() && start(HOME).is_none_or(|home| dir.ends_with(home)) && was_sent().is_none()
 }
 
 /// Sends one file or folder, and prints the outcome. Sets `begun` to the job's id as soon as there is one.
