@@ -326,3 +326,22 @@ fn work_in_a_folder_that_was_sent_and_a_renamed_package_can_be_sent_on() {
     assert_eq!(["work", "backup", "game"].map(|dir| lab.send(&[dir]).0), [Some(0), Some(0), Some(2)]);
     assert!(lab.at("pc.lib/work/work/answer").is_file());
 }
+
+#[test]
+fn what_is_sent_takes_the_place_of_a_sending_that_was_cut_off() {
+    let mut lab = Lab::new();
+    let pc = lab.taker("pc");
+    lab.write("image", "first");
+    assert_eq!(lab.send(&["image"]).0, Some(0));
+    lab.image();
+    let child = lab.begin(&pc);
+    lab.desk.signal("KILL");
+    lab.desk.ended();
+    ended(child);
+    lab.desk = Process::start(lab.folder.path(), "desk", &["--bootstrap", &pc.address()]);
+    lab.write("image", "first");
+    until("it has the first again", || lab.send(&["image"]).0 == Some(0));
+    let jobs = pc.json(&["library", "jobs"]).expect("it answers")["jobs"].take();
+    let is_over = |job: &Value| job["state"] == "done" || job["state"] == "cancelled";
+    assert!(jobs.as_array().expect("is a list").iter().all(is_over), "{jobs}");
+}

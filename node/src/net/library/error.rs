@@ -61,15 +61,19 @@ pub enum LibraryError {
     PushFailed(String),
     /// What is to be sent cannot be read, or cannot be a package.
     #[error("{0}")]
+    #[doc(hidden)]
     BadSource(String),
     /// No node is meant by a sending.
     #[error("{0}")]
+    #[doc(hidden)]
     NoTarget(String),
     /// A node that is meant by a sending cannot hold its links.
     #[error("a receiver cannot hold links or such names: it has version 0.1.1 or older, or runs on Windows")]
+    #[doc(hidden)]
     NoLinks,
     /// A sending has not ended within its time.
     #[error("{0}")]
+    #[doc(hidden)]
     TimedOut(String),
     /// The node has stopped.
     #[error("the library has stopped")]

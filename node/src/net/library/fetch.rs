@@ -44,9 +44,16 @@ impl Shared {
         install: bool,
         damaged: Option<Local>,
     ) -> Result<(), LibraryError> {
-        let result = self.try_fetch(job, install, damaged.clone()).await;
+        let mut result = self.try_fetch(job, install, damaged.clone()).await;
         if result.is_err() && !job.may_link() {
-            return self.try_fetch(job, install, damaged).await;
+            result = self.try_fetch(job, install, damaged).await;
+        }
+        // Nobody at this machine has asked for what was sent, so what cannot arrive must not take up the disk.
+        if job.is_sending()
+            && matches!(result, Err(LibraryError::DiskFull(_) | LibraryError::BadPackage(_)))
+            && let Some(Paused { root, folder, .. }) = self.paused_download(job, self.writable_roots()?).await?
+        {
+            self.abandon(&root, folder).await?;
         }
         result
     }
@@ -130,12 +137,9 @@ impl Shared {
         };
         let result = result.await;
         lock(&self.state).partials.remove(&job.package);
-        // Nobody at this machine has asked for what was sent, so what cannot arrive must not take up the disk.
-        let is_unfit =
-            job.is_sending() && matches!(result, Err(LibraryError::DiskFull(_) | LibraryError::BadPackage(_)));
         if job.is_withdrawn() && result.is_err() {
             self.shelve(&root, folder.clone(), job.package).await?;
-        } else if is_unfit || (job.cancelled.is_cancelled() && result.is_err()) {
+        } else if job.cancelled.is_cancelled() && result.is_err() {
             self.abandon(&root, folder.clone()).await?;
         }
         self.refresh();
@@ -191,8 +195,9 @@ impl Shared {
 
     async fn abandon(&self, root: &Arc<Root>, folder: String) -> Result<(), LibraryError> {
         let abandon = move |root: &Root| {
-            root.save_purpose(&folder, None)?;
-            Ok(root.library.abandon(&folder)?)
+            // The files go first: a full disk has no room to rewrite the record.
+            root.library.abandon(&folder)?;
+            root.save_purpose(&folder, None)
         };
         root.operate(self, abandon).await
     }

@@ -89,9 +89,10 @@ impl Held {
         }
     }
 
-    /// Whether the package's attributes say that it was sent to all nodes.
+    /// Whether the package was sent to all nodes, or the user shares it.
     pub(super) fn is_for_all(&self) -> bool {
         let attributes = match self {
+            Self::Complete { local: Local { content: Content::Made(..), .. }, .. } => return true,
             Self::Complete { local, .. } => local.receipt().and_then(|receipt| receipt.attributes.as_ref()),
             Self::Partial(partial) => partial.attributes.as_ref(),
             Self::Sent(parcel) => Some(&parcel.attributes),

@@ -65,9 +65,12 @@ impl Shared {
         }
         let title = Title::new(&offer.name, &offer.version).map_err(|error| error.to_string())?;
         // A fetched copy falls through to a new job that verifies it, unless another job is already working on that title.
+        // A job on another sending of that name would replace the copy, and has to make way.
+        let is_sending = Sender::of_version(&offer.version).is_some();
         if let Ok((_, _, local)) = self.find_local(offer.package)
             && local.intact_manifest().is_some()
-            && (!local.fetched || lock(&self.state).jobs.on_title(&offer.name, &offer.version).is_some())
+            && (!local.fetched
+                || (!is_sending && lock(&self.state).jobs.on_title(&offer.name, &offer.version).is_some()))
         {
             return Ok(Handling::AlreadyHere);
         }
