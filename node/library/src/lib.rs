@@ -31,6 +31,7 @@ pub mod scan;
 mod sending;
 pub mod sentinel;
 pub mod serve;
+mod shift;
 pub mod store;
 pub mod transaction;
 pub mod unpack;
@@ -44,5 +45,6 @@ pub mod unstable {
     pub use crate::link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, substitute};
     pub use crate::path::fold;
     pub use crate::sending::Sender;
+    pub use crate::shift::{ANCHOR_BYTES, Versions, anchor, search};
     pub use crate::store::{conformance::check as check_store, ops::is_zero};
 }

@@ -345,3 +345,15 @@ fn what_is_sent_takes_the_place_of_a_sending_that_was_cut_off() {
     let is_over = |job: &Value| job["state"] == "done" || job["state"] == "cancelled";
     assert!(jobs.as_array().expect("is a list").iter().all(is_over), "{jobs}");
 }
+
+#[test]
+fn inserted_bytes_cost_one_piece() {
+    let lab = Lab::new();
+    let (pc, mut image) = (lab.taker("pc"), lab.image());
+    assert_eq!(lab.send(&["image"]).0, Some(0));
+    image.splice(3_000_000..3_000_000, [7; 100]);
+    lab.write("image", &image);
+    assert_eq!(lab.send(&["image"]).0, Some(0));
+    assert_eq!(newest_job(&pc)["sources"][0]["bytes"], 1 << 20);
+    assert!(fs::read(lab.at("pc.lib/image/image")).expect("reads") == image);
+}

@@ -119,6 +119,7 @@ impl Shared {
             self.abandon(&root, folder).await?;
             return Err(no_source());
         }
+        let opened = self.reuse_shifted(job, (&root, &folder), opened, self.metadata_sources(job, &liars)).await?;
         let partial = Arc::new(Partial {
             root: Arc::clone(&root),
             folder: folder.clone(),

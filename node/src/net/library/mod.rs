@@ -31,6 +31,7 @@ mod selector;
 mod send;
 mod service;
 mod serving;
+mod shifted;
 mod source;
 mod targets;
 mod titles;

@@ -20,6 +20,7 @@ use super::{
     jobs::{Kind, Pushed},
     lock,
     root::{Content, Fault, Purpose, Root},
+    send::LINKS_QUESTION,
     source::BlobKind,
 };
 use crate::{
@@ -51,6 +52,20 @@ impl Shared {
         let is_served = state.announced.entry(package).is_some() || state.unlisted.contains(&package);
         let sent = || state.sendings.get(&package).map(|sending| Held::Sent(Arc::clone(&sending.parcel)));
         state.held.get(&package).filter(|_| is_served).cloned().or_else(sent)
+    }
+
+    /// The response to a catalog request of `peer`. Questions that older nodes do not know use the same message: for a
+    /// package's authors, path, remark or anchors, and whether link lists are carried out.
+    pub(super) async fn catalog_response(&self, peer: &PeerId, digest: [u8; 32]) -> Option<Vec<u8>> {
+        if digest == LINKS_QUESTION {
+            return cfg!(unix).then(Vec::new);
+        }
+        let request = PackageId(digest);
+        let known = self.own_catalog(digest).or_else(|| self.authors_blob(request));
+        match known.or_else(|| self.place_blob(peer, request)).or_else(|| self.remark_blob(peer, request)) {
+            None => self.anchors_blob(request).await,
+            known => known,
+        }
     }
 
     /// This node's advertised catalog, encoded, if its digest is `digest`.

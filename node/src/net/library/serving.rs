@@ -26,7 +26,7 @@ use super::{
     held::{Held, Opened},
     lock,
     port::Asking,
-    send::{LINKS_QUESTION, Parcel},
+    send::Parcel,
 };
 use crate::library::{
     download::RequestId,
@@ -226,7 +226,7 @@ impl Shared {
             activity.note();
             let mut out = Vec::new();
             match Ask::decode(&frame)? {
-                Ask::Catalog(id, digest) => match self.catalog_response(&session.peer, digest) {
+                Ask::Catalog(id, digest) => match self.catalog_response(&session.peer, digest).await {
                     Some(bytes) => send_blob(id, &bytes, answers).await,
                     None => Answer::Gone(id).put(&mut out),
                 },
@@ -291,16 +291,6 @@ impl Shared {
                 return Ok(());
             }
         }
-    }
-
-    /// The response to a catalog request. Requests for a package's authors, path or remark use the same message.
-    fn catalog_response(&self, peer: &PeerId, digest: [u8; 32]) -> Option<Vec<u8>> {
-        if digest == LINKS_QUESTION {
-            return cfg!(unix).then(Vec::new);
-        }
-        let about_package =
-            || self.authors_blob(PackageId(digest)).or_else(|| self.place_blob(peer, PackageId(digest)));
-        self.own_catalog(digest).or_else(about_package).or_else(|| self.remark_blob(peer, PackageId(digest)))
     }
 
     fn on_pieces(

@@ -88,6 +88,9 @@ pub(super) enum BlobKind {
     /// What the peer has to say of files that made way for a pushed package. Sent as a catalog request with the
     /// package's [`remark_id`](super::pushed::remark_id).
     Remark(PackageId),
+    /// The anchors of a package's pieces. Sent as a catalog request with the package's
+    /// [`anchors_id`](super::shifted::anchors_id).
+    Anchors(PackageId),
 }
 
 /// An event from a peer to a job.

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
-use super::{super::pushed::remark_id, Attachment, BlobKind, Question, SourceEvent};
+use super::{
+    super::{pushed::remark_id, shifted::anchors_id},
+    Attachment, BlobKind, Question, SourceEvent,
+};
 use crate::library::{
     attributes::request_id,
     bitfield::PieceSet,
@@ -71,6 +74,7 @@ impl Table {
             BlobKind::Authors(package) => Ask::Catalog(id, package.0),
             BlobKind::Place(package) => Ask::Catalog(id, request_id(package).0),
             BlobKind::Remark(package) => Ask::Catalog(id, remark_id(package).0),
+            BlobKind::Anchors(package) => Ask::Catalog(id, anchors_id(package).0),
             BlobKind::Manifest(package) => Ask::Manifest(id, package),
         }
         .put(out);
@@ -111,9 +115,11 @@ impl Table {
             Answer::Blob(id, bytes) => {
                 if let Some((question, blob)) = self.questions.get_mut(&id) {
                     let most = match question.what {
-                        BlobKind::Catalog(_) | BlobKind::Authors(_) | BlobKind::Place(_) | BlobKind::Remark(_) => {
-                            CATALOG_BYTES_MAX
-                        }
+                        BlobKind::Catalog(_)
+                        | BlobKind::Authors(_)
+                        | BlobKind::Place(_)
+                        | BlobKind::Remark(_)
+                        | BlobKind::Anchors(_) => CATALOG_BYTES_MAX,
                         BlobKind::Manifest(_) => MANIFEST_BYTES_MAX,
                     };
                     blob.expect(bytes, most)?;

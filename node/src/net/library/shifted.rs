@@ -1,0 +1,155 @@
+//! Fills a download with pieces that have moved within their file since the version in place. Asks a source for the
+//! pieces' anchors, which are rolling checksums of their first bytes, and answers such requests.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+use banyan_library::unstable::{ANCHOR_BYTES, Versions, anchor, search};
+use tokio::time::timeout;
+
+use super::{Job, LibraryError, Root, Shared, disk::DiskDownload, held::Opened, source::BlobKind};
+use crate::library::{
+    catalog::CATALOG_BYTES_MAX,
+    manifest::{Manifest, PackageId},
+    piece::{PIECE_BYTES, Piece},
+    store::{Access, Store, path_of},
+    transaction::TransactionError,
+};
+
+/// A source reads anchors for this long, and answers with those that it has by then. Other requests of the peer wait.
+const READ_TIME_MAX: Duration = Duration::from_secs(2);
+/// Timeout for a source to send the anchors.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of sources that are asked, one after the other.
+const ATTEMPTS_MAX: usize = 3;
+
+/// The id to put in a catalog request to get the anchors of `package`. The mapping is its own inverse.
+pub(super) fn anchors_id(package: PackageId) -> PackageId {
+    PackageId(package.0.map(|byte| byte ^ 0x33))
+}
+
+/// The pieces that have anchors, in the order in which these are sent: all of files with several pieces, unless too short.
+fn anchored(manifest: &Manifest) -> impl Iterator<Item = Piece> {
+    let of_large = (0..manifest.files().len()).map(|file| manifest.pieces_of(file)).filter(|pieces| pieces.len() > 1);
+    of_large
+        .flatten()
+        .map(Piece)
+        .filter(|piece| manifest.locate(*piece).is_some_and(|at| at.bytes as usize >= ANCHOR_BYTES))
+}
+
+impl Shared {
+    /// The response to a request for anchors: a u64 BE for each. `None` if `request` matches no complete package here.
+    pub(super) async fn anchors_blob(&self, request: PackageId) -> Option<Vec<u8>> {
+        let held = self.held(anchors_id(request)).filter(|held| held.pieces().is_full())?;
+        let read = move || {
+            let (until, mut open, mut start) =
+                (Instant::now() + READ_TIME_MAX, None::<(usize, Opened)>, [0; ANCHOR_BYTES]);
+            let anchor_of = |piece| {
+                let at = held.manifest().locate(piece).filter(|_| Instant::now() < until)?;
+                let opened = open
+                    .take()
+                    .filter(|(file, _)| *file == at.file)
+                    .or_else(|| Some((at.file, held.open(at.file)?)))?;
+                open.insert(opened).1.read(at.offset, &mut start)?;
+                Some(anchor(&start).to_be_bytes())
+            };
+            anchored(held.manifest()).take(CATALOG_BYTES_MAX / 8).map_while(anchor_of).flatten().collect()
+        };
+        self.spawn_blocking(read).await.ok()
+    }
+
+    /// Copies into `download` the missing pieces that lie elsewhere in the same file of the version in `folder`. `peers`
+    /// are asked for the anchors only if there is such a file.
+    pub(super) async fn reuse_shifted(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        (root, folder): (&Arc<Root>, &str),
+        mut download: DiskDownload,
+        peers: Vec<PeerId>,
+    ) -> Result<DiskDownload, LibraryError> {
+        let manifest = Arc::clone(download.manifest());
+        let Some(old) = root.packages().get(folder).and_then(|local| local.manifest().cloned()) else {
+            return Ok(download);
+        };
+        let may_have_moved = |file: &usize| {
+            let missing = manifest.pieces_of(*file).filter(|piece| !download.have().contains(Piece(*piece)));
+            missing.count() > 1
+                && old.file(&manifest.files()[*file].path).is_some_and(|it| it.size > PIECE_BYTES.into())
+        };
+        let files: Vec<usize> = (0..manifest.files().len()).filter(may_have_moved).collect();
+        if files.is_empty() {
+            return Ok(download);
+        }
+        let ask = async {
+            for peer in peers.into_iter().take(ATTEMPTS_MAX) {
+                if let Ok(Some(Ok(bytes))) = timeout(TIMEOUT, self.question(peer, BlobKind::Anchors(job.package))).await
+                {
+                    return Some(bytes);
+                }
+            }
+            None
+        };
+        let asked = self.stop.run_until_cancelled(job.cancelled.run_until_cancelled(ask)).await;
+        let Some(bytes) = asked.flatten().flatten() else { return Ok(download) };
+        let (root, folder, job, stop) = (Arc::clone(root), folder.to_owned(), Arc::clone(job), self.stop.clone());
+        self.blocking(move || {
+            let sums = bytes.as_chunks().0.iter().map(|bytes| u64::from_be_bytes(*bytes));
+            let anchors: BTreeMap<u32, u64> = anchored(&manifest).map(|piece| piece.0).zip(sums).collect();
+            let keep_going = || !job.cancel.is_cancelled() && !stop.is_cancelled();
+            for file in files {
+                let (store, path) = (root.library.store(), path_of(&folder, manifest.files()[file].path.as_str()));
+                let (Ok(old), Ok(Some(found))) = (store.open(&path, Access::Read), store.metadata(&path)) else {
+                    continue;
+                };
+                let (pieces, first) = (manifest.pieces_of(file), manifest.pieces_of(file).start);
+                let missing = pieces.clone().filter(|piece| !download.have().contains(Piece(*piece)));
+                let missing = missing.map(|piece| (piece - first, anchors.get(&piece).copied())).collect();
+                let old = Opened::Stored(Arc::clone(&root), old);
+                let mut versions =
+                    OnDisk { old, download: &mut download, first, buffer: Vec::new(), keep_going: &keep_going };
+                search(&mut versions, found.size, pieces.end - first, &missing)?;
+            }
+            Ok(download)
+        })
+        .await
+    }
+}
+
+/// A file of the version in place, and the download of its successor.
+struct OnDisk<'a> {
+    old: Opened,
+    download: &'a mut DiskDownload,
+    /// The number of the file's first piece in the package.
+    first: u32,
+    buffer: Vec<u8>,
+    keep_going: &'a dyn Fn() -> bool,
+}
+
+impl Versions for OnDisk<'_> {
+    type Error = TransactionError;
+
+    fn read(&mut self, offset: u64, buffer: &mut [u8]) -> bool {
+        (self.keep_going)() && self.old.read(offset, buffer).is_some()
+    }
+
+    fn take(&mut self, piece: u32, offset: u64) -> Result<bool, TransactionError> {
+        let piece = Piece(self.first + piece);
+        let Some(at) = self.download.manifest().locate(piece).filter(|_| (self.keep_going)()) else { return Ok(false) };
+        self.buffer.resize(at.bytes as usize, 0);
+        if self.old.read(offset, &mut self.buffer).is_none() {
+            return Ok(false);
+        }
+        match self.download.write_piece(Instant::now(), piece, &self.buffer) {
+            Err(TransactionError::Piece(_)) => return Ok(false),
+            written => written?,
+        };
+        if self.download.is_checkpoint_due(Instant::now()) {
+            self.download.checkpoint()?;
+        }
+        Ok(true)
+    }
+}
