@@ -176,7 +176,9 @@ impl Shared {
             } else {
                 Vec::new()
             };
-            let opened = begin(&root, &folder, &manifest, &unchanged);
+            // A sender repeats for the sake of other machines, and must not fill this disk by that.
+            let may_insist = !(job.is_sending() && job.pushed.is_some());
+            let opened = begin(&root, &folder, &manifest, (&unchanged, may_insist));
             if opened.is_err() && root.library.paused(&folder)?.is_none() {
                 // Forget the download, or it would fail again at each start of the node.
                 root.save_purpose(&folder, None)?;
@@ -313,10 +315,10 @@ fn begin(
     root: &Root,
     folder: &str,
     manifest: &Arc<Manifest>,
-    unchanged: &[usize],
+    (unchanged, may_insist): (&[usize], bool),
 ) -> Result<Option<DiskDownload>, LibraryError> {
     if root.library.paused(folder)?.is_none() {
-        room::check(root, manifest, unchanged)?;
+        room::check(root, manifest, unchanged, may_insist)?;
     }
     match root.library.download(folder, Arc::clone(manifest)) {
         // The paused download is of another version, which is no longer wanted.

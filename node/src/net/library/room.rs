@@ -3,18 +3,28 @@
 use super::{LibraryError, Root, lock};
 use crate::{
     library::{
-        manifest::Manifest,
+        manifest::{Manifest, PackageId},
         piece::{self, PIECE_BYTES, Piece},
     },
     platform::files::free_bytes,
 };
 
 /// Fails if the disk seems too small for the package, apart from its files with the indices `unchanged`. A disk that
-/// compresses may need less, so the user can override the check by requesting the same package again. Blocks.
-pub(super) fn check(root: &Root, manifest: &Manifest, unchanged: &[usize]) -> Result<(), LibraryError> {
+/// compresses may need less, so a user who `may_insist` can override the check by requesting the same package again. Blocks.
+pub(super) fn check(
+    root: &Root,
+    manifest: &Manifest,
+    unchanged: &[usize],
+    may_insist: bool,
+) -> Result<(), LibraryError> {
     let Some(free) = free_bytes(&root.path).ok().filter(|free| *free < manifest.bytes()) else { return Ok(()) };
     let needed = needed_bytes(manifest, unchanged);
-    if needed <= free || lock(&root.too_large).replace(manifest.id()) == Some(manifest.id()) {
+    if needed <= free { Ok(()) } else { refuse(root, manifest.id(), (needed, free), may_insist) }
+}
+
+/// Refuses `package` for lack of room, unless it was the last to be refused and the user `may_insist`.
+fn refuse(root: &Root, package: PackageId, (needed, free): (u64, u64), may_insist: bool) -> Result<(), LibraryError> {
+    if may_insist && lock(&root.too_large).replace(package) == Some(package) {
         return Ok(());
     }
     let [needed, free] = [needed, free].map(|bytes| bytes.div_ceil(1_000_000));
@@ -39,6 +49,15 @@ mod tests {
         manifest::{FileEntry, MODE_FILE},
         piece::FileHasher,
     };
+
+    #[test]
+    fn only_who_may_insist_gets_past_the_check_by_a_repeat() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let (root, _) = Root::open(dir.path()).expect("opens");
+        let package = PackageId([1; 32]);
+        let passes = [false, false, true, true].map(|may_insist| refuse(&root, package, (2, 1), may_insist).is_ok());
+        assert_eq!(passes, [false, false, false, true]);
+    }
 
     #[test]
     fn holes_and_unchanged_files_need_no_room() {
