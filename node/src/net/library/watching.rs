@@ -111,7 +111,7 @@ mod tests {
     use std::{fs, path::Path};
 
     use super::*;
-    use crate::{library::store::Store, net::fs_store::FsStore, platform::files::tests::symlink};
+    use crate::platform::files::{identity, tests::symlink};
 
     #[test]
     fn downloads_and_folders_that_links_lead_to_are_not_watched() {
@@ -128,8 +128,7 @@ mod tests {
         });
         let watched: String = watched.collect();
         let is_watched = |path: &Path| {
-            let store = FsStore::open(path).expect("opens");
-            let inode = store.metadata("").expect("looks").expect("is there").inode;
+            let inode = identity(&path.metadata().expect("looks")).inode;
             watched.contains(&format!(" ino:{inode:x} "))
         };
         assert!(is_watched(&library.path().join("game/data")));
