@@ -321,6 +321,7 @@ impl Builder {
         });
         let shared = Arc::new(SharedKeys::new(Ed25519Keys::from_seed(&identity.seed)));
         let mut mesh = Mesh::new(me, config, shared, fastrand::Rng::new(), Instant::now());
+        mesh.begin_trees_narrow();
         if let Some(rate) = self.uplink {
             mesh.set_uplink(Instant::now(), rate.get());
         }

@@ -38,6 +38,7 @@ impl World {
         let local = LocalPeer { peer: place.peer, incarnation };
         let keys = CountedKeys(SimKeys(place.peer), Arc::clone(&place.account.signatures));
         let mut mesh = Mesh::new(local, config, Arc::new(keys), rng, now);
+        mesh.begin_trees_narrow();
         mesh.handle_input(now, mesh::Input::Addresses(vec![address_of(host)]));
         place.life += 1;
         place.powered = true;

@@ -285,7 +285,7 @@ impl Mesh {
     pub(super) fn add_tree(&mut self, now: Instant, track: &TrackName) {
         let tree = Tree::new(self.me, track.clone(), self.config.tree.clone(), self.rng.fork(), now);
         self.trees.insert(track.clone(), tree);
-        self.with_tree(track, |tree, cx| tree.set_proven_children(now, cx, super::uplink::UNPROVEN_CHILDREN));
+        self.narrow_tree(now, track);
         self.note_demand(track);
     }
 }

@@ -47,7 +47,6 @@ use share::{Shares, Use};
 use warnings::Warnings;
 #[doc(hidden)]
 pub use widening::Card;
-pub(super) use widening::UNPROVEN_CHILDREN;
 use widening::Widening;
 
 use super::{CAPACITY_CEILING, Event, Link, Mesh, Output, trees::Trees};

@@ -19,7 +19,7 @@ const UNPLACED_FOR: Duration = Duration::from_secs(2);
 
 /// The children of a track of unknown weight that a node admits without evidence about its uplink. A third child saves one or two
 /// levels, but leaves no room to catch up where a link carries just three.
-pub(in crate::mesh) const UNPROVEN_CHILDREN: u16 = 2;
+const UNPROVEN_CHILDREN: u16 = 2;
 
 /// The network interface through which this node reaches its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -33,6 +33,8 @@ pub struct Card {
 /// The evidence for more children, apart from traffic.
 #[derive(Debug, Default)]
 pub(super) struct Widening {
+    /// See [`Mesh::begin_trees_narrow`].
+    is_on: bool,
     pub(super) card: Card,
     /// For each full tree with a follower that has no place: since when, and the number of this node's children then.
     unplaced: BTreeMap<TrackName, (Instant, u16)>,
@@ -54,6 +56,30 @@ impl Uplink {
 }
 
 impl Mesh {
+    /// Makes every later tree begin narrow. Only for a driver that reports [traffic](crate::mesh::Input::Traffic): no tree would
+    /// widen otherwise.
+    #[doc(hidden)]
+    pub const fn begin_trees_narrow(&mut self) {
+        self.uplink.widening.is_on = true;
+    }
+
+    /// Whether a follower of `track` has no place, while this node admits no more children for lack of evidence. The driver
+    /// must then report the track, also if it is idle.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_places(&self, track: &TrackName) -> bool {
+        let is_full = |tree: &&Tree| !tree.is_proved_light() && tree.staying() >= tree.proven_children();
+        self.trees.get(track).filter(is_full).is_some_and(|tree| self.has_unplaced(track, tree))
+            || self.uplink.widening.unplaced.contains_key(track)
+    }
+
+    /// Gives the new tree of `track` its first limit.
+    pub(in crate::mesh) fn narrow_tree(&mut self, now: Instant, track: &TrackName) {
+        if self.uplink.widening.is_on {
+            self.with_tree(track, |tree, cx| tree.set_proven_children(now, cx, UNPROVEN_CHILDREN));
+        }
+    }
+
     /// Describes the network interface through which this node reaches its peers.
     #[doc(hidden)]
     pub fn set_card(&mut self, now: Instant, card: Card) {
@@ -73,6 +99,9 @@ impl Mesh {
 
     /// Tells the trees of `tracks` how many children they may admit.
     pub(super) fn widen_trees(&mut self, now: Instant, tracks: &[TrackName], uses: &[Use]) {
+        if !self.uplink.widening.is_on {
+            return;
+        }
         let mut before = std::mem::take(&mut self.uplink.widening.unplaced);
         for (track, mut proven) in tracks.iter().zip(self.uplink.proven_children(uses)) {
             // The limit does not apply to a light track.

@@ -74,8 +74,9 @@ impl Core {
             all_slow &= need < Urgency::Soon && self.mesh.is_slow_in_crowd(&track);
             // A heavy track never counts as idle: even during a pause its traffic is sampled and its loans are kept.
             let is_light = self.mesh.tree(&track).is_none_or(|tree| tree.load().is_light());
+            let may_rest = need == Urgency::Quiet && is_light && !self.mesh.lacks_places(&track);
             if let Some(local) = self.tracks.get_mut(&track) {
-                local.rest = (need == Urgency::Quiet && is_light && local.unused_since.is_none()).then_some(rest);
+                local.rest = (may_rest && local.unused_since.is_none()).then_some(rest);
             }
         }
         self.sample_traffic(now, all_slow);
