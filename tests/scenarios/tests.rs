@@ -150,7 +150,7 @@ fn a_late_follower_does_not_stall_a_chain_by_fetching_the_beginning() {
 fn run_drawn(name: &str) {
     let mut tally = Tally::default();
     for seed in 1..=30 {
-        tally.add(run(name, Params::new(0, seed)).get("slowest_share").expect("it is measured"));
+        tally.add(run(name, Params::new(0, seed)).get("settled_share").expect("it is measured"));
     }
     assert!(tally.holds(), "{tally}");
 }
