@@ -89,7 +89,9 @@ impl Mesh {
             Extension::Vacate => self.on_vacate(now, from),
             Extension::History(_) => {}
             Extension::Echo(round, hops) => self.on_echo(now, from, round, hops),
-            Extension::Echoed(round, floor_us, idle_us, _) => self.on_echoed(now, from, round, [floor_us, idle_us]),
+            Extension::Echoed(round, floor_us, idle_us, _) => {
+                self.sites.on_echoed(now, from, round, [floor_us, idle_us])
+            }
             Extension::Narrow(track, ends, carries) => self.on_narrow_link(now, from, track, ends, carries),
         }
         self.settle(now);

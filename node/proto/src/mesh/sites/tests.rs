@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    survey::Survey,
+    survey::{Report, Survey},
     vote::{Ballot, choose},
     *,
 };
