@@ -133,7 +133,15 @@ impl Run<'_> {
             config.gossip.table_rows_max = rows.unwrap_or(config.gossip.table_rows_max);
         });
         let site = place.name.clone().unwrap_or_else(|| format!("10.78.{}.0/24", self.plan.subnet(host)));
-        self.world.with_mesh(host as u32, |mesh, now| mesh.set_site(now, Some(site)));
+        self.world.with_mesh(host as u32, |mesh, now| {
+            mesh.set_site(now, Some(site));
+            if self.plan.knows_uplinks {
+                mesh.set_uplink(now, bytes_per_s(place.mbit));
+            }
+            if !self.plan.learns_sites {
+                mesh.keep_declared_site();
+            }
+        });
     }
 
     fn play(&mut self) {

@@ -77,6 +77,8 @@ scenarios! {
     a_narrow_tree_becomes_a_chain: "half-a-link-30",
     a_pausing_publisher_makes_no_chain: "pausing-publisher",
     pausing_relays_make_no_chain: "pausing-relays",
+    a_known_uplink_admits_more_children: "known-uplinks",
+    the_learning_of_sites_can_be_turned_off: "no-site-learning",
     sixty_slow_hosts_are_in_time: "sixty-slow-hosts",
     a_live_track_fits_the_trunk_between_two_sites: "two-sites",
     a_reliable_track_fills_a_trunk: "two-sites-reliable",

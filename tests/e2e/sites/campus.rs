@@ -57,6 +57,12 @@ impl<'a> Campus<'a> {
             if let Some(capacity) = host.capacity {
                 spec.args(&["--capacity", &capacity.to_string()]);
             }
+            if plan.knows_uplinks {
+                spec.args(&["--uplink", &format!("{}mbit", host.mbit)]);
+            }
+            if !plan.learns_sites {
+                spec.args(&["--no-site-learning"]);
+            }
             Node::new(spec)
         });
         let nodes = nodes.collect();

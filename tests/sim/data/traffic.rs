@@ -66,7 +66,7 @@ impl World {
     pub(crate) fn weigh(&mut self, host: u32, track: &TrackName) -> Option<()> {
         self.mesh(host).filter(|mesh| mesh.weighs_before_join(track))?;
         let local = self.track(host, track)?;
-        let is_news = local.epochs.line()?.lock().counters().bytes != local.sampled.arrived.1;
+        let is_news = local.epochs.line()?.lock().weighed_bytes() != local.sampled.arrived.1;
         is_news.then(|| self.sample_now(host))
     }
 
@@ -105,7 +105,7 @@ impl World {
             let mut ours = line.lock();
             ours.set_way(!feeds.is_empty(), levels);
             ours.set_hurried(hurried);
-            let (epoch, bytes) = std::mem::replace(&mut sampled.arrived, (line.epoch, ours.counters().bytes));
+            let (epoch, bytes) = std::mem::replace(&mut sampled.arrived, (line.epoch, ours.weighed_bytes()));
             arrived = sampled.arrived.1 - if epoch == line.epoch { bytes } else { 0 };
         }
         let flows = feeds.values_mut().zip(peers).map(|(feeding, child)| {

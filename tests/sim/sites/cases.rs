@@ -54,6 +54,27 @@ pub const CASES: &[Case] = &[
     },
     Case { name: "pausing-relays", claim: "the same for three other hosts", plan: || pausing(&[2, 5, 8]) },
     Case {
+        name: "known-uplinks",
+        claim: "hosts that are told their uplinks take more than two of those who come late",
+        plan: || {
+            let must = Must { depth: Some(2), ..Must::LOSSLESS };
+            let mut plan = Plan { knows_uplinks: true, seconds: 12, must, ..waiting(16, 100.0, 2.0) };
+            (0..).zip(&mut plan.hosts[3..]).for_each(|(nth, host)| host.late = Some(2.0 + 0.2 * f64::from(nth)));
+            plan
+        },
+    },
+    Case {
+        name: "no-site-learning",
+        claim: "hosts that may not learn sites stay in one, although a trunk is full",
+        plan: || Plan {
+            tracks: vec![Track { mode: Mode::Reliable, mbit: None, ..live(0.0) }],
+            learns_sites: false,
+            seconds: 12,
+            must: Must { sites: Some(1), ..Must::default() },
+            ..Plan::new(&[4, 4], 100.0, 10.0)
+        },
+    },
+    Case {
         name: "two-sites",
         claim: "a live track that fits a trunk three times reaches six hosts beyond it in time, without settings",
         plan: two_sites,

@@ -93,6 +93,10 @@ pub struct Plan {
     pub trunks: Vec<Trunk>,
     /// Whether each site is a subnet of its own. Otherwise the trunks are bridged.
     pub routed: bool,
+    /// Whether the nodes may learn sites from delays.
+    pub learns_sites: bool,
+    /// Whether each node is told the rate of its link, by `--uplink`.
+    pub knows_uplinks: bool,
     /// The hosts. Host 0 is never late and never killed.
     pub hosts: Vec<Host>,
     /// The tracks.
@@ -128,6 +132,8 @@ impl Plan {
         Self {
             trunks: vec![Trunk { mbit: [trunk_mbit; 2], delay_ms: 0 }; sites.len().saturating_sub(1)],
             routed: false,
+            learns_sites: true,
+            knows_uplinks: false,
             hosts: places.map(|site| Host { site, mbit: host_mbit, name: None, capacity: None, late: None }).collect(),
             tracks: Vec::new(),
             object_bytes: 16 * 1024,

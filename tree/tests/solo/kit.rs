@@ -200,6 +200,12 @@ impl Solo {
         self.collect();
     }
 
+    /// Tells the machine how many children its uplink is known to carry.
+    pub(crate) fn prove(&mut self, children: u16) {
+        let mut cx = Context { peers: &self.table, slots: &mut self.slots, links: &self.links };
+        self.tree.set_proven_children(self.now, &mut cx, children);
+    }
+
     /// Tells the machine that the path to the far `child` is too slow. Returns whether the child is about to move.
     pub(crate) fn relieve(&mut self, child: PeerId, any_order: bool) -> bool {
         let mut cx = Context { peers: &self.table, slots: &mut self.slots, links: &self.links };

@@ -2,6 +2,7 @@
 
 mod admission;
 mod asking;
+mod caution;
 mod chains;
 mod hostile;
 mod kit;

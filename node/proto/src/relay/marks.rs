@@ -101,9 +101,7 @@ impl Marks {
     }
 
     /// Whether the publisher has sent a header, and no start point yet.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn awaits_first_start(&self) -> bool {
+    pub(super) fn awaits_first_start(&self) -> bool {
         self.pending_header.is_some() && self.starts.is_empty()
     }
 

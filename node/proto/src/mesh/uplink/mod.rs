@@ -7,9 +7,9 @@
 //!                     └─── prober ────┘
 //! ```
 //!
-//! A tree [begins narrow](widening), and most trees never fill an uplink. Ten times a second the driver reports how far behind each child is. The gauge
-//! finds the cause: a full uplink, a slow child, or a narrow link between sites. A full uplink sets the estimate. The children
-//! that fit then stay, and the others move below them ([`banyan_tree::Input::Fit`]). See
+//! A tree begins narrow, and most trees never fill an uplink. Ten times a second the driver reports how far behind each child
+//! is. The gauge finds the cause: a full uplink, a slow child, or a narrow link between sites. A full uplink sets the estimate.
+//! The children that fit then stay, and the others move below them ([`banyan_tree::Input::Fit`]). See
 //! `docs/decisions/0013-trees-fit-uplinks.md`.
 
 mod bottleneck;

@@ -243,3 +243,11 @@ fn a_pause_is_told_with_the_end() {
     }
     assert_eq!((relay.end(), relay.is_paused(), relay.is_interrupted()), (Some(15), true, false));
 }
+
+#[test]
+fn a_header_has_no_weight_before_its_first_picture() {
+    let mut camera = Camera::new(Mode::Live);
+    assert_eq!(camera.track.weighed_bytes(), 0);
+    camera.run(3);
+    assert_eq!(camera.track.weighed_bytes(), camera.track.counters().bytes);
+}

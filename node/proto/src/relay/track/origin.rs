@@ -85,6 +85,14 @@ impl Track {
         self.hurried
     }
 
+    /// The bytes so far, for the track's rate. A header that still waits for its first picture counts as nothing: it would make a
+    /// video look light.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn weighed_bytes(&self) -> u64 {
+        if self.marks.awaits_first_start() { 0 } else { self.counters.bytes }
+    }
+
     /// Ends the publication normally; nothing is published after this.
     pub fn finish(&mut self) {
         self.end = Some(self.ring.next().id);

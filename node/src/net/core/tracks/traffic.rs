@@ -6,13 +6,10 @@ use banyan_gossip::TrackName;
 use banyan_tree::Tree;
 
 use super::{Core, LocalTrack};
-use crate::{
-    mesh::{
-        self,
-        unstable::behind_if_blocked,
-        uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
-    },
-    relay::Track,
+use crate::mesh::{
+    self,
+    unstable::behind_if_blocked,
+    uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
 };
 
 /// A light track is omitted from the samples once it has been idle for this long.
@@ -35,7 +32,7 @@ impl Core {
     /// Before a peer's request for `track` is judged: samples the objects that the mesh has not been told of.
     pub(in crate::net::core) fn weigh(&mut self, track: &TrackName) {
         let Some(local) = self.tracks.get_mut(track).filter(|_| self.mesh.weighs_before_join(track)) else { return };
-        if local.published.as_ref().is_some_and(|line| weight(&line.lock()) != local.sampled.1) {
+        if local.published.as_ref().is_some_and(|line| line.lock().weighed_bytes() != local.sampled.1) {
             local.rest = None;
             self.sample_now(Instant::now());
         }
@@ -63,11 +60,6 @@ impl Core {
     }
 }
 
-/// The bytes of a track so far. A header that still waits for its first picture says nothing about the rate.
-fn weight(track: &Track) -> u64 {
-    if track.marks().awaits_first_start() { 0 } else { track.counters().bytes }
-}
-
 impl LocalTrack {
     /// Whether any child is on another machine.
     pub(super) fn has_remote_child(&self) -> bool {
@@ -82,7 +74,7 @@ impl LocalTrack {
             let mut state = line.lock();
             state.set_way(self.has_remote_child(), tree.map_or(0, Tree::delay_levels));
             state.set_hurried(tree.is_some_and(|tree| tree.load().takes_all()));
-            self.sampled = (line.epoch, weight(&state), line.held.total(now));
+            self.sampled = (line.epoch, state.weighed_bytes(), line.held.total(now));
             (arrived, held) = (self.sampled.1.saturating_sub(before), self.sampled.2.saturating_sub(waited_before));
             if state.waits_for_orphans() {
                 held = Duration::ZERO;
