@@ -32,6 +32,9 @@ pub struct Attributes {
     /// Whether a sending was for all nodes, so that those who have it may list it in their catalogs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) for_all: bool,
+    /// Whether a sending is a single file, and not a folder with one file in it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) single_file: bool,
     /// Of a sending from Unix: the mode of each file of the manifest as a u16 BE, or 0 if it has none.
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "serde_bytes")]
     pub(crate) exact_files: Vec<u8>,
@@ -47,9 +50,11 @@ pub(crate) const fn is_private(mode: u32) -> bool {
 
 /// The set of all ancestor folders of `paths`.
 pub(crate) fn folders_of<'a>(paths: impl IntoIterator<Item = &'a str>) -> BTreeSet<&'a str> {
-    let mut folders = BTreeSet::new();
-    for path in paths {
-        let mut folder = parent(path);
+    let (mut folders, mut last) = (BTreeSet::new(), "");
+    for mut folder in paths.into_iter().map(parent) {
+        if std::mem::replace(&mut last, folder) == folder {
+            continue;
+        }
         while !folder.is_empty() && folders.insert(folder) {
             folder = parent(folder);
         }
@@ -151,19 +156,30 @@ impl Attributes {
         self.for_all
     }
 
-    /// Whether `other` gives the files the same dates and private modes.
+    /// Says whether a sending is a single file.
+    #[must_use]
+    pub fn with_single_file(self, single_file: bool) -> Self {
+        Self { single_file, ..self }
+    }
+
+    /// Whether a sending is a single file.
+    #[must_use]
+    pub const fn is_single_file(&self) -> bool {
+        self.single_file
+    }
+
+    /// Whether `other` gives the files the same dates and private modes, and is the same kind of sending.
     #[must_use]
     pub fn is_alike(&self, other: &Self) -> bool {
         (&self.modified_ns, &self.private_files) == (&other.modified_ns, &other.private_files)
             && (&self.private_folders, self.top_mode) == (&other.private_folders, other.top_mode)
+            && self.single_file == other.single_file
     }
 
     /// Encodes the attributes as CBOR.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        ciborium::into_writer(self, &mut bytes).expect("writing to memory does not fail");
-        bytes
+        crate::cbor::encode(self)
     }
 
     /// Decodes attributes. `None` if they are malformed or do not match the files and folders of `manifest`.

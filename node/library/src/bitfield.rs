@@ -92,6 +92,13 @@ impl PieceSet {
         (0..).zip(&self.words).flat_map(|(at, word)| Ones(*word).map(move |bit| Piece(at * 64 + bit)))
     }
 
+    /// The pieces of this set that `other` lacks, in order.
+    #[doc(hidden)]
+    pub fn without(&self, other: &Self) -> impl Iterator<Item = Piece> {
+        let words = self.words.iter().zip(other.words.iter().chain(std::iter::repeat(&0)));
+        (0..).zip(words).flat_map(|(at, (own, other))| Ones(own & !other).map(move |bit| Piece(at * 64 + bit)))
+    }
+
     /// The pieces that are not in the set, in order.
     pub fn missing(&self) -> impl Iterator<Item = Piece> {
         let zeros = (0..).zip(&self.words).flat_map(|(at, word)| Ones(!word).map(move |bit| Piece(at * 64 + bit)));

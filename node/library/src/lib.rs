@@ -19,6 +19,7 @@ pub mod author;
 pub mod bitfield;
 pub mod cancel;
 pub mod catalog;
+mod cbor;
 pub mod download;
 pub mod journal;
 mod link_list;
@@ -44,7 +45,8 @@ pub mod unstable {
     pub use crate::download::surroundings::{Position, Surroundings};
     pub use crate::link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, substitute};
     pub use crate::path::fold;
+    pub use crate::piece::{hash_piece, hashes_of_pieces};
     pub use crate::sending::Sender;
     pub use crate::shift::{ANCHOR_BYTES, Versions, anchor, search};
-    pub use crate::store::{conformance::check as check_store, ops::is_zero};
+    pub use crate::store::{checked_path, conformance::check as check_store, ops::is_zero, raw_names};
 }

@@ -11,7 +11,7 @@ use crate::{
     manifest::{FILES_MAX, MANIFEST_BYTES_MAX, Manifest},
     path::{PATH_BYTES_MAX, PackagePath, fold},
     sentinel::SENTINEL,
-    store::{TREE_DEPTH_MAX, parts},
+    store::{TREE_DEPTH_MAX, parts, raw_names::is_canonical},
 };
 
 /// The folder at the top of a sending that holds its link list, and the files with substitute names.
@@ -23,7 +23,7 @@ pub(crate) const LINK_LIST_BYTES_MAX: usize = MANIFEST_BYTES_MAX;
 /// Levels of folders that the library puts above a package while it works on it.
 const WORK_DEPTH: usize = 4;
 
-/// What a path of a link list is.
+/// The kind of entry at a path of a link list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Link {
     /// A folder whose name no package may have.
@@ -34,7 +34,8 @@ pub enum Link {
     Hard(PackagePath),
 }
 
-/// The paths that a receiver adds to the files of a manifest. A folder comes before what it holds.
+/// The paths that a receiver adds to the files of a manifest. A folder comes before what it holds. Paths and the texts of
+/// links may have escaped bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkList(pub Vec<(String, Link)>);
 
@@ -57,9 +58,7 @@ impl LinkList {
     /// Encodes the list as CBOR.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        ciborium::into_writer(self, &mut bytes).expect("writing to memory does not fail");
-        bytes
+        crate::cbor::encode(self)
     }
 
     /// Decodes a list. `None` if it is malformed or too large, or a path leaves the package or is the library's own.
@@ -71,7 +70,7 @@ impl LinkList {
             let is_inside = |parts: Vec<&str>| {
                 parts.first().is_some_and(|top| !is_taken(top)) && parts.len() + WORK_DEPTH < TREE_DEPTH_MAX
             };
-            let is_text = |text: &str| (1..=PATH_BYTES_MAX).contains(&text.len()) && !text.contains('\0');
+            let is_text = |text: &str| (1..=PATH_BYTES_MAX).contains(&text.len()) && is_canonical(text);
             is_text(path) && parts(path).is_ok_and(is_inside) && !matches!(link, Link::Symbolic(text) if !is_text(text))
         };
         (list.0.len() <= FILES_MAX && list.0.iter().all(is_valid)).then_some(list)

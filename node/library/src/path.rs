@@ -114,7 +114,8 @@ fn check(path: &str) -> Result<(), PathRule> {
     if path.len() > PATH_BYTES_MAX {
         return Err(PathRule::Long);
     }
-    if path.contains(char::is_control) {
+    // Most paths are printable ASCII, which is quicker to see.
+    if !path.bytes().fold(true, |all, byte| all & matches!(byte, b' '..=b'~')) && path.contains(char::is_control) {
         return Err(PathRule::Control);
     }
     if path.contains('\\') {
@@ -146,6 +147,9 @@ fn is_reserved_short_name(name: &str) -> bool {
 }
 
 fn is_device(part: &str) -> bool {
+    if !part.bytes().next().is_some_and(|first| b"ACLNP".contains(&first.to_ascii_uppercase())) {
+        return false;
+    }
     let stem = part.split(['.', ':']).next().unwrap_or_default().trim_end_matches(' ');
     if DEVICES.iter().any(|device| stem.eq_ignore_ascii_case(device)) {
         return true;
@@ -192,7 +196,10 @@ pub fn check_collisions<'a>(paths: impl IntoIterator<Item = &'a PackagePath>) ->
 }
 
 fn by_parts(a: &str, b: &str) -> Ordering {
-    a.split('/').cmp(b.split('/'))
+    // A slash sorts before every other byte, and the end before a slash.
+    let common = a.bytes().zip(b.bytes()).take_while(|(a, b)| a == b).count();
+    let next = |path: &str| path.as_bytes().get(common).map(|byte| (*byte != b'/', *byte));
+    next(a).cmp(&next(b))
 }
 
 /// Folds case and Unicode composition, so that names which some file systems treat as equal compare equal.

@@ -71,16 +71,34 @@ pub fn verify(manifest: &Manifest, piece: Piece, bytes: &[u8]) -> Result<(), Pie
         return Err(PieceError::Length { piece: piece.0, expected: at.bytes, found: bytes.len() });
     }
     let file = &manifest.files()[at.file];
-    let matches = match file.pieces.as_ref() {
-        [] => blake3::hash(bytes) == file.root,
-        pieces => {
-            let mut hasher = Hasher::new();
-            hasher.set_input_offset(at.offset).update(bytes);
-            // `blake3::Hash` compares in constant time, so a peer learns nothing from the timing.
-            blake3::Hash::from(hasher.finalize_non_root()) == pieces[(at.offset / PIECE) as usize]
-        }
-    };
+    let expected = file.pieces.get((at.offset / PIECE) as usize).unwrap_or(&file.root);
+    // `blake3::Hash` compares in constant time, so a peer learns nothing from the timing.
+    let matches = blake3::Hash::from(hash_piece(file.size, at.offset, bytes)) == *expected;
     if matches { Ok(()) } else { Err(PieceError::Hash(piece.0)) }
+}
+
+/// The hash of the piece `bytes` at `offset` of a file of `file_bytes`. The only piece of a file has the file's hash.
+///
+/// # Panics
+/// If no piece begins at `offset`, or `bytes` is too long.
+#[doc(hidden)]
+#[must_use]
+pub fn hash_piece(file_bytes: u64, offset: u64, bytes: &[u8]) -> Hash {
+    if file_bytes <= PIECE {
+        return blake3::hash(bytes).into();
+    }
+    Hasher::new().set_input_offset(offset).update(bytes).finalize_non_root()
+}
+
+/// The hashes of a file of `size` bytes, from the [`hash_piece`] of each piece.
+#[doc(hidden)]
+#[must_use]
+pub fn hashes_of_pieces(size: u64, pieces: Vec<Hash>) -> FileHashes {
+    match pieces[..] {
+        [] => FileHasher::new().finish(),
+        [root] => FileHashes { size, root, pieces: Box::default() },
+        _ => FileHashes { size, root: merge(&pieces), pieces: pieces.into() },
+    }
 }
 
 /// The hashes of a file.

@@ -21,7 +21,7 @@ const FILTER_BITS: u32 = 18;
 
 /// The old version of a file, and the new one that is being put together. Pieces are counted from the file's start.
 pub trait Versions {
-    /// What ends the search.
+    /// The error that ends the search.
     type Error;
 
     /// Fills `buffer` from `offset` of the old file. Returns `false` if that fails, or the search is to stop.

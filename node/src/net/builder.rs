@@ -79,6 +79,7 @@ pub struct Builder {
     pub(crate) library_allow: AllowList,
     pub(crate) library_accept: Accept,
     pub(crate) library_on_arrival: Option<PathBuf>,
+    pub(crate) library_inbox: Option<PathBuf>,
     pub(crate) rules: Rules,
 }
 
@@ -340,7 +341,7 @@ impl Builder {
             port,
             (&self.library, self.data_dir.as_deref()),
             self.library_allow,
-            (self.library_accept, self.library_on_arrival),
+            (self.library_accept, self.library_on_arrival, self.library_inbox),
         )
         .await?;
         let (topics, topics_requests) = Hub::start(me, stored, mesh.config(), host.clone());
@@ -490,6 +491,7 @@ impl Default for Builder {
             library_allow: AllowList::default(),
             library_accept: Accept::default(),
             library_on_arrival: None,
+            library_inbox: None,
             rules: Rules::default(),
         }
     }

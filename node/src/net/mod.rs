@@ -31,6 +31,7 @@ pub mod publisher;
 mod pull;
 mod sealer;
 mod seeds;
+mod side_by_side;
 pub mod streams;
 pub mod subscriber;
 pub(crate) mod system;

@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use banyan_node::LibraryError;
 
-use crate::nodes::{Shared, copy_tree, folders, package, select, tree, until};
+use crate::nodes::{Shared, copy_tree, fetched_once, folders, package, select, tree, until};
 
 /// Waits until the node has taken `folder` for the user's.
 async fn notices(node: &Shared, folder: &str) {
@@ -67,12 +67,7 @@ async fn copies_from_before_homes_were_recorded_are_told_from_the_original() {
     let forget = |path: &Path| fs::remove_file(path).expect("removes");
     for has_sources in [true, false] {
         let [a, b] = folders();
-        package(a.path(), "game", "1", 1000);
-        let host = Shared::start(a.path(), None).await;
-        let guest = Shared::start(b.path(), Some(&host)).await;
-        guest.sees("game", "1", 1).await;
-        guest.done(guest.library().get(&select("game"), false).await).await;
-        guest.node.shutdown().await;
+        let host = fetched_once(a.path(), b.path()).await;
         forget(&b.path().join("game/.banyan-home"));
         if !has_sources {
             forget(&b.path().join(".banyan/sources"));

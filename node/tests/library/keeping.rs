@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use banyan_node::{LibraryError, Targets, views::library::JobView};
 
-use crate::nodes::{Mortal, Shared, content, folders, package, same, select, until};
+use crate::nodes::{Mortal, Shared, content, fetched_once, folders, package, same, select, until};
 
 fn text(path: impl AsRef<Path>) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.as_ref().display()))
@@ -126,12 +126,7 @@ async fn update_comes_from_the_author_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn changed_folder_without_a_receipt_learns_its_files_from_a_peer() {
     let [a, b] = folders();
-    package(a.path(), "game", "1", 1000);
-    let host = Shared::start(a.path(), None).await;
-    let guest = Shared::start(b.path(), Some(&host)).await;
-    guest.sees("game", "1", 1).await;
-    guest.done(guest.library().get(&select("game"), false).await).await;
-    guest.node.shutdown().await;
+    let host = fetched_once(a.path(), b.path()).await;
     for record in [".banyan-receipt", ".banyan-unpacked"] {
         fs::remove_file(b.path().join("game").join(record)).expect("removes");
     }

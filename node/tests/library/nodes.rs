@@ -142,6 +142,17 @@ impl Shared {
     }
 }
 
+/// Starts a node that shares `game` 1 in `a`, and returns it after another has fetched that into `b` and stopped.
+pub(crate) async fn fetched_once(a: &Path, b: &Path) -> Shared {
+    package(a, "game", "1", 1000);
+    let host = Shared::start(a, None).await;
+    let guest = Shared::start(b, Some(&host)).await;
+    guest.sees("game", "1", 1).await;
+    guest.done(guest.library().get(&select("game"), false).await).await;
+    guest.node.shutdown().await;
+    host
+}
+
 pub(crate) async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
     let wait = async {
         loop {

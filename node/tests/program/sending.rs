@@ -2,9 +2,13 @@
 
 use std::{
     collections::BTreeMap,
+    ffi::OsStr,
     fs,
     io::{Seek, SeekFrom, Write},
-    os::unix::fs::{MetadataExt, PermissionsExt, symlink},
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{MetadataExt, PermissionsExt, symlink},
+    },
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
@@ -278,6 +282,12 @@ fn unix_folder_arrives_as_it_is_and_no_link_leads_a_write_out_of_it() {
     {
         symlink::<PathBuf, _>(text, lab.at("app").join(path)).expect("links");
     }
+    // Some disks hold only names in UTF-8.
+    let latin = |path: &[u8]| lab.at("app").join(OsStr::from_bytes(path));
+    if fs::create_dir(latin(b"caf\xe9")).is_ok() {
+        fs::write(latin(b"caf\xe9/men\xfc"), "tea").expect("writes");
+        symlink(OsStr::from_bytes(b"caf\xe9/men\xfc"), latin(b"\xff")).expect("links");
+    }
     fs::hard_link(lab.at("app/lib/one"), lab.at("app/two")).expect("links");
     for (path, mode) in [("lib/main.sh", 0o775), ("aux.c", 0o444), ("Smith, J.", 0o700), ("net", 0o775)] {
         fs::set_permissions(lab.at("app").join(path), fs::Permissions::from_mode(mode)).expect("sets it");
@@ -304,7 +314,7 @@ fn unix_folder_arrives_as_it_is_and_no_link_leads_a_write_out_of_it() {
     arrives();
     assert_eq!(described(&lab.at("outside")), outside);
 
-    // What the receiver's user has changed is kept.
+    // Changes by the receiver's user are kept.
     fs::write(there.join("net/mark.h"), "edited").expect("writes");
     fs::remove_file(there.join("bin/tool")).and_then(|()| symlink("mine", there.join("bin/tool"))).expect("links");
     assert_eq!(lab.send(&["app"]).0, Some(0));
@@ -344,6 +354,56 @@ fn what_is_sent_takes_the_place_of_a_sending_that_was_cut_off() {
     let jobs = pc.json(&["library", "jobs"]).expect("it answers")["jobs"].take();
     let is_over = |job: &Value| job["state"] == "done" || job["state"] == "cancelled";
     assert!(jobs.as_array().expect("is a list").iter().all(is_over), "{jobs}");
+}
+
+#[test]
+fn single_files_land_in_the_inbox_and_replace_only_their_own_earlier_selves() {
+    // The second place is another disk, if there is one.
+    for above in [std::env::temp_dir(), "/dev/shm".into()] {
+        let (lab, Ok(inbox)) = (Lab::new(), tempfile::tempdir_in(above)) else { continue };
+        let _pc = lab.start_with("pc", &["--library-inbox", inbox.path().to_str().expect("it is text")]);
+        let at = |name: &str| inbox.path().join(name);
+        let read = |name| fs::read_to_string(at(name)).expect("reads");
+        let send = |name: &str, text: &str| {
+            lab.write(name, text);
+            let (code, said) = lab.send(&[name]);
+            assert_eq!(code, Some(0), "{said}");
+            said
+        };
+        lab.write("folder/folder", "no single file");
+        until("it takes something", || lab.send(&["folder"]).0 == Some(0));
+        fs::write(at("own.txt"), "mine").expect("writes");
+        assert!(send("own.txt", "first").trim_end().ends_with("/own (2).txt"));
+        send("own.txt", "second");
+        assert_eq!([read("own.txt"), read("own (2).txt")], ["mine", "second"]);
+
+        send("proxy.conf", "on");
+        fs::write(at("proxy.conf"), "edited").expect("writes");
+        assert!(lab.send(&["proxy.conf"]).1.contains("inbox is now proxy.conf.old"));
+        assert_eq!([read("proxy.conf"), read("proxy.conf.old")], ["on", "edited"]);
+        fs::remove_file(at("proxy.conf")).expect("removes");
+        fs::set_permissions(lab.at("proxy.conf"), fs::Permissions::from_mode(0o600)).expect("sets it");
+        assert_eq!((lab.send(&["proxy.conf"]).0, &*read("proxy.conf")), (Some(0), "on"));
+        assert_eq!(at("proxy.conf").metadata().expect("looks").mode() & 0o777, 0o600);
+        assert_eq!(fs::read_dir(inbox.path()).expect("lists").count(), 4);
+    }
+}
+
+#[test]
+fn detached_sending_goes_on_after_a_restart_for_those_who_lack_it() {
+    let mut lab = Lab::new();
+    let early = lab.taker("pc1");
+    lab.write("exam", "questions");
+    assert_eq!(lab.send(&["exam", "--to", "pc1,pc2", "--keep-offering", "1h", "--detach"]).0, Some(0));
+    until("it waits for the other", || newest_job(&lab.desk)["state"] == "waiting");
+    lab.write("pc1.lib/exam/exam", "answers");
+    lab.desk.signal("KILL");
+    lab.desk.ended();
+    lab.desk = Process::start(lab.folder.path(), "desk", &["--bootstrap", &early.address()]);
+    let _late = lab.start("pc2");
+    until("all have it", || newest_job(&lab.desk)["state"] == "done");
+    let read = |path| fs::read_to_string(lab.at(path)).expect("reads");
+    assert_eq!([read("pc1.lib/exam/exam"), read("pc2.lib/exam/exam")], ["answers", "questions"]);
 }
 
 #[test]

@@ -444,6 +444,9 @@ impl Download {
     #[cfg(test)]
     pub(crate) fn assert_invariants(&self) {
         let pending_pieces = || self.sources.values().flat_map(Source::pending_pieces);
+        let repeated = pending_pieces().filter(|(_, piece, _)| self.pieces.requests(*piece) > 1);
+        let repeated: u64 = repeated.map(|(_, piece, _)| u64::from(self.pieces.size(piece))).sum();
+        assert_eq!(repeated, self.pieces.repeated_bytes());
         let asked: u64 = pending_pieces().map(|(_, piece, _)| u64::from(self.pieces.size(piece))).sum();
         assert_eq!(self.requested_bytes, asked, "bytes asked for are those of the pieces waited for");
         assert!(self.in_flight_bytes() <= self.config.window_bytes, "what is asked for fits the window");

@@ -48,6 +48,8 @@ pub(super) struct Pieces {
     bytes: u64,
     stored_bytes: u64,
     arrived_bytes: u64,
+    /// The bytes of all requests for pieces that have more than one.
+    repeated_bytes: u64,
 }
 
 impl Pieces {
@@ -73,6 +75,7 @@ impl Pieces {
             bytes,
             stored_bytes,
             arrived_bytes: 0,
+            repeated_bytes: 0,
         }
     }
 
@@ -128,14 +131,26 @@ impl Pieces {
         self.holders[piece as usize] <= 1
     }
 
+    /// The bytes of all requests for pieces that have more than one.
+    pub(super) const fn repeated_bytes(&self) -> u64 {
+        self.repeated_bytes
+    }
+
+    fn set_requests(&mut self, piece: u32, requests: u8) {
+        let size = u64::from(self.size(piece));
+        let repeated = |requests: u8| if requests > 1 { u64::from(requests) * size } else { 0 };
+        let before = std::mem::replace(&mut self.requests[piece as usize], requests);
+        self.repeated_bytes = self.repeated_bytes + repeated(requests) - repeated(before);
+    }
+
     pub(super) fn on_requested(&mut self, piece: u32) {
-        self.requests[piece as usize] += 1;
+        self.set_requests(piece, self.requests(piece) + 1);
         self.pool.remove(Piece(piece));
     }
 
     /// Records that a request for the piece was cancelled or fulfilled.
     pub(super) fn on_request_over(&mut self, piece: u32) {
-        self.requests[piece as usize] -= 1;
+        self.set_requests(piece, self.requests(piece) - 1);
         self.pool_if_wanted(piece);
     }
 

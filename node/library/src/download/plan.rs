@@ -200,9 +200,7 @@ impl Download {
 
     /// Whether the duplicate budget has room for `bytes` more, counting the pieces that are now requested twice.
     fn affords_duplicate(&self, bytes: u64) -> bool {
-        let slots = self.sources.values().flat_map(|source| source.pending_pieces());
-        let repeated = slots.filter(|(_, piece, _)| self.pieces.requests(*piece) > 1);
-        let open: u64 = repeated.map(|(_, piece, _)| u64::from(self.pieces.size(piece))).sum::<u64>() / 2;
+        let open = self.pieces.repeated_bytes() / 2;
         let budget = (self.pieces.bytes() / self.config.duplicates).max(bytes);
         self.duplicate_bytes + open + bytes <= budget
     }

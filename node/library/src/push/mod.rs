@@ -91,7 +91,7 @@ impl Peer {
 
     /// The offered pieces that the peer still lacks.
     fn open(&self) -> impl Iterator<Item = Piece> {
-        self.known.iter().filter(|piece| !self.have.contains(*piece))
+        self.known.without(&self.have)
     }
 }
 

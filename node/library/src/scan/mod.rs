@@ -153,7 +153,7 @@ impl<S: Store> Walk<'_, S> {
         for entry in entries {
             let at = path_of(&place, &entry.name);
             if !entry.nameable {
-                return Err(ScanError::Name(at));
+                return Err(ScanError::Name(crate::store::raw_names::shown(&at)));
             }
             let name = if Some(&entry.name) == sentinel.as_ref() { SENTINEL } else { &entry.name };
             let path = PackagePath::new(&path_of(below, name))?;

@@ -13,6 +13,8 @@
 
 pub(crate) mod conformance;
 pub(crate) mod ops;
+#[doc(hidden)]
+pub mod raw_names;
 
 #[cfg(test)]
 pub(crate) mod sim;
@@ -23,7 +25,7 @@ pub use ops::{
     ReadAt, TREE_DEPTH_MAX, create_dirs, keeps_modes, path_of, read_all, remove_tree, replace_file, sync_dirs,
     sync_tree, write_new,
 };
-pub(crate) use ops::{SYNC_BATCH, is_zero, parent, walk};
+pub(crate) use ops::{SYNC_BATCH, glance, is_zero, parent, walk};
 
 /// Longest path, in bytes.
 pub const PATH_BYTES_MAX: usize = 8192;
@@ -59,10 +61,17 @@ pub struct Metadata {
 /// One name in a folder.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DirEntry {
-    /// The name. If the real name is not UTF-8, this is a lossy conversion and `nameable` is false.
+    /// The name. If the real name is not UTF-8, `nameable` is false, and this has escapes or is a lossy conversion.
     pub name: String,
-    /// Whether `name` can be used in a path.
+    /// Whether `name` is the real name.
     pub nameable: bool,
+}
+
+impl DirEntry {
+    /// Whether `name` can be used in a path: it is the real name, or that name with [escapes](raw_names).
+    pub(crate) fn is_reachable(&self) -> bool {
+        self.nameable || self.name.contains('\0')
+    }
 }
 
 /// How a file is opened.
@@ -235,6 +244,18 @@ pub trait Store {
         let _ = (file, modified_ns);
     }
 
+    /// Lets the disk begin to write `bytes` bytes from `offset`, so that a later sync waits less. Makes nothing durable.
+    #[doc(hidden)]
+    fn begin_sync(&self, file: &Self::File, offset: u64, bytes: u64) {
+        let _ = (file, offset, bytes);
+    }
+
+    /// Lets the system drop the synced content of a file from its cache.
+    #[doc(hidden)]
+    fn uncache(&self, file: &Self::File) {
+        let _ = file;
+    }
+
     /// Makes the file's content, length and mode durable, but not its name.
     ///
     /// # Errors
@@ -246,6 +267,14 @@ pub trait Store {
     /// # Errors
     /// The path leads through something that is no folder, or the disk fails.
     fn metadata(&self, path: &str) -> Result<Option<Metadata>, StoreError>;
+
+    /// The metadata and permission bits of many `paths` below `dir`, faster than one by one if they are sorted. This is only
+    /// a shortcut: the result may be short, and the caller has to look at each path itself that it has nothing for.
+    #[doc(hidden)]
+    fn glance(&self, dir: &str, paths: &[&str]) -> Vec<Option<(Metadata, u32)>> {
+        let _ = (dir, paths);
+        Vec::new()
+    }
 
     /// The target of a symbolic link: relative to the link's folder, or to the store's root if it begins with `/`.
     /// `None` if it lies outside of the store.
@@ -312,7 +341,7 @@ pub trait Store {
         Err(StoreError::from_io(path, io::ErrorKind::Unsupported.into()))
     }
 
-    /// The text of the symbolic link at `path`, as it was written. `None` if that is no link, or the text is not UTF-8.
+    /// The text of the symbolic link at `path`, as it was written. `None` if that is no link.
     ///
     /// # Errors
     /// The disk fails.
@@ -351,17 +380,24 @@ pub trait Store {
     fn remove_dir(&self, path: &str) -> Result<(), StoreError>;
 }
 
-/// Splits `path` into its parts. No part may be empty, `.` or `..`, or contain a NUL.
+/// Splits `path` into its parts. No part may be empty, `.` or `..`, or contain a NUL, except in the escape of a
+/// byte that is not UTF-8.
 ///
 /// # Errors
 /// [`StoreError::BadPath`].
 pub fn parts(path: &str) -> Result<Vec<&str>, StoreError> {
-    if path.is_empty() {
-        return Ok(Vec::new());
-    }
-    let bad = |part: &&str| matches!(*part, "" | "." | "..") || part.contains('\0');
-    if path.len() > PATH_BYTES_MAX || path.split('/').any(|part| bad(&part)) {
+    Ok(checked_path(path)?.split_terminator('/').collect())
+}
+
+/// `path`, if its [`parts`] are valid.
+///
+/// # Errors
+/// [`StoreError::BadPath`].
+#[doc(hidden)]
+pub fn checked_path(path: &str) -> Result<&str, StoreError> {
+    let has_bad_part = || path.as_bytes().split(|byte| *byte == b'/').any(|part| matches!(part, b"" | b"." | b".."));
+    if !path.is_empty() && (path.len() > PATH_BYTES_MAX || has_bad_part() || !raw_names::is_canonical(path)) {
         return Err(StoreError::BadPath(path.chars().take(256).collect()));
     }
-    Ok(path.split('/').collect())
+    Ok(path)
 }

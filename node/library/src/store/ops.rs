@@ -5,7 +5,7 @@ use std::{
     io::{self, Read, Seek, SeekFrom},
 };
 
-use super::{Access, Kind, Store, StoreError};
+use super::{Access, Kind, Metadata, Store, StoreError};
 
 /// Number of paths synced in one batch.
 pub(crate) const SYNC_BATCH: usize = 4096;
@@ -27,6 +27,18 @@ pub fn is_zero(bytes: &[u8]) -> bool {
 pub(crate) fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(dir, _)| dir)
 }
+
+/// The result of [`Store::glance`] for each of `paths`, followed by `None` without end.
+pub(crate) fn glance<'a, S: Store>(
+    store: &S,
+    dir: &str,
+    paths: impl IntoIterator<Item = &'a str>,
+) -> std::iter::Chain<std::vec::IntoIter<Glance>, std::iter::Repeat<Glance>> {
+    store.glance(dir, &paths.into_iter().collect::<Vec<_>>()).into_iter().chain(std::iter::repeat(None))
+}
+
+/// The metadata and permission bits of a path, if a glance has found them.
+type Glance = Option<(Metadata, u32)>;
 
 /// Creates a folder and any missing parents. The new folders are not durable until [`sync_dirs`] is called.
 ///
@@ -110,7 +122,7 @@ pub(crate) fn walk<S: Store>(
     }
     for entry in store.list(dir)? {
         let path = path_of(dir, &entry.name);
-        if !entry.nameable {
+        if !entry.is_reachable() {
             return Err(StoreError::BadPath(path));
         }
         match store.metadata(&path)?.map(|metadata| metadata.kind) {

@@ -115,7 +115,7 @@ fn is_record(path: &str) -> bool {
     name == PROBE || RECORDS.contains(&path.strip_suffix(".tmp").unwrap_or(path))
 }
 
-/// Removes from `old` the links of its sending that are as the library made them. What is left of them is the user's.
+/// Removes from `old` the links of its sending that are as the library made them. The others are the user's.
 pub(super) fn remove_links<S: Store>(store: &S, old: &str) -> Result<(), StoreError> {
     let LinkList(list) = links::read(store, old)?.unwrap_or_default();
     if list.is_empty() {
@@ -180,7 +180,7 @@ impl<S: Store> Carrier<'_, S> {
         }
         for entry in self.store.list(&dir)? {
             let (path, place) = (path_of(below, &entry.name), path_of(&dir, &entry.name));
-            if !entry.nameable {
+            if !entry.is_reachable() {
                 return Err(StoreError::BadPath(place));
             }
             if is_record(&path) || (self.what.skips_local && path == INSTALLED_DIR) {
@@ -274,7 +274,10 @@ impl<S: Store> Carrier<'_, S> {
             return Ok(path);
         }
         let name = path.rsplit('/').next().unwrap_or(&path);
-        let kept = (0..=name.len().min(NAME_BYTES_MAX)).rev().find(|at| name.is_char_boundary(*at)).unwrap_or(0);
+        let kept = (0..=name.len().min(NAME_BYTES_MAX))
+            .rev()
+            .find(|at| name.is_char_boundary(*at) && !name[..*at].ends_with('\0'))
+            .unwrap_or(0);
         let stem = &path[..path.len() - name.len() + kept];
         for count in 1u32.. {
             let other = if count == 1 { format!("{stem}.old") } else { format!("{stem}.old{count}") };
@@ -322,7 +325,7 @@ pub(super) fn list_users_files<S: Store>(
 }
 
 /// Checks that everything in `dir` can be moved, by renaming a test file from each subfolder to `probe`. This fails for
-/// folders of another user, other disks, and names that are not UTF-8. Leaves no file in `dir` unless interrupted.
+/// folders of another user, other disks, and names that the store cannot reach. Leaves no file in `dir` unless interrupted.
 pub(super) fn check_movable<S: Store>(store: &S, dir: &str, probe: &str) -> Result<(), StoreError> {
     walk(store, dir, &mut |path, kind| {
         if kind != Kind::Dir {

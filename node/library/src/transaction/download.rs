@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use super::{
-    Area, Cancel, Claim, Depth, Intent, Library, PACKAGE_MARKER, Receipt, Report, TransactionError, Work, home,
-    intent::Target, inventory, layout, receipt::RECEIPT,
+    Area, Cancel, Claim, Depth, Intent, Library, Listing, PACKAGE_MARKER, Receipt, Report, TransactionError, Work,
+    home, intent::Target, inventory, layout, receipt::RECEIPT,
 };
 use crate::{
     attributes::{Attributes, is_private},
@@ -16,11 +16,14 @@ use crate::{
     scan::KEPT_MANIFEST,
     sentinel::{SENTINEL_BYTES_MAX, Title},
     store::{
-        Access, Kind, SYNC_BATCH, Store, create_dirs, is_zero, keeps_modes, parent, path_of, read_all, remove_tree,
-        replace_file, sync_dirs, write_new,
+        Access, Kind, SYNC_BATCH, Store, StoreError, create_dirs, is_zero, keeps_modes, parent, path_of, read_all,
+        remove_tree, replace_file, sync_dirs, write_new,
     },
     unpack::{Limits, StoreSource, Unpacker},
 };
+
+/// Files up to this size are always left in the system's cache.
+const CACHED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// A running download. Dropping it pauses it; [`Library::download`] then resumes it from the journal.
 ///
@@ -41,6 +44,10 @@ pub struct Download<S: Store> {
     unsynced: BTreeSet<usize>,
     /// The files that are hard links to those of the version in place. Nothing may be written to them.
     linked: BTreeSet<usize>,
+    /// The files that are created only when their piece comes. See [`is_made_late`].
+    unmade: BTreeSet<usize>,
+    /// The files that were created since the last checkpoint, and whose names are not durable.
+    unnamed: Vec<usize>,
     journal: Option<(S::File, u64)>,
     /// The file that was written last.
     open: Option<(usize, S::File)>,
@@ -48,6 +55,12 @@ pub struct Download<S: Store> {
     /// Whether the disk stores the executable bit.
     keeps_modes: bool,
     broken: bool,
+}
+
+/// Whether `file` is created only when its piece comes. That saves opening it twice, and the disk works while the network
+/// does. Names that a disk may refuse are tried at the start.
+fn is_made_late(file: &FileEntry) -> bool {
+    piece::count(file.size) == 1 && file.path.as_str().is_ascii() && !file.path.is_foreign_to_windows()
 }
 
 impl<S: Store> Library<S> {
@@ -88,6 +101,8 @@ impl<S: Store> Library<S> {
             written: BTreeSet::new(),
             unsynced: BTreeSet::new(),
             linked: BTreeSet::new(),
+            unmade: BTreeSet::new(),
+            unnamed: Vec::new(),
             journal: None,
             open: None,
             checkpoint: Checkpoint::new(),
@@ -179,15 +194,16 @@ impl<S: Store> Download<S> {
     #[doc(hidden)]
     pub fn set_attributes(&self, attributes: &Attributes) -> Result<(), TransactionError> {
         replace_file(self.store(), &self.work.attributes(), &attributes.encode())?;
-        if let Some(mode) = attributes.top_mode {
-            // The manifest there has the names of the private folder's files.
-            self.store().restrict(&self.work.dir, mode)?;
+        if attributes.top_mode.is_some() || !attributes.private_files.is_empty() {
+            // The manifest there names a private folder's files, and files that are made late get their modes at the commit.
+            self.store().restrict(&self.work.dir, 0o700)?;
         }
         self.restrict(attributes)
     }
 
     fn restrict(&self, attributes: &Attributes) -> Result<(), TransactionError> {
-        let place = |file| self.manifest.empty_folder(file).is_none().then(|| self.staged(file));
+        let is_there = |file| self.manifest.empty_folder(file).is_none() && !self.unmade.contains(&file);
+        let place = |file| is_there(file).then(|| self.staged(file));
         Ok(attributes.restrict(self.store(), &self.work.fresh(), place)?)
     }
 
@@ -220,9 +236,14 @@ impl<S: Store> Download<S> {
             if manifest.pieces_of(index).any(|piece| self.have.contains(Piece(piece))) || hash() != Some(file.root) {
                 continue;
             }
-            if !library.link_over(&self.work, &from, &self.staged(index))? {
+            let is_linked = match self.unmade.contains(&index) {
+                true => library.store.hard_link(&from, &self.staged(index)).is_ok(),
+                false => library.link_over(&self.work, &from, &self.staged(index))?,
+            };
+            if !is_linked {
                 break;
             }
+            self.unmade.remove(&index);
             for piece in manifest.pieces_of(index) {
                 self.have.insert(Piece(piece));
             }
@@ -245,21 +266,47 @@ impl<S: Store> Download<S> {
             return Ok(false);
         }
         let at = self.manifest.locate(piece).expect("a piece that was verified has a place");
-        if self.open.as_ref().is_none_or(|(file, _)| *file != at.file) {
+        let is_hole = is_zero(bytes);
+        if self.unmade.contains(&at.file) {
+            self.make(at.file, is_hole)?;
+        } else if self.open.as_ref().is_none_or(|(file, _)| *file != at.file) {
             self.open = Some((at.file, self.store().open(&self.staged(at.file), Access::Write)?));
         }
         // Mark the file before writing, since a failed write may be partial.
         self.unsynced.insert(at.file);
         let (_, file) = self.open.as_ref().expect("it was opened");
         // Files start out sparse and only this piece is written to this range, so zeros need not be written.
-        if !is_zero(bytes) {
+        if !is_hole {
             self.claim.library.store.write_at(file, at.offset, bytes)?;
+            if at.bytes == piece::PIECE_BYTES {
+                self.claim.library.store.begin_sync(file, at.offset, at.bytes.into());
+            }
         }
         self.written.insert(at.file);
         self.unsaved.insert(piece);
         self.have.insert(piece);
         self.checkpoint.on_written(now, bytes.len() as u64);
         Ok(true)
+    }
+
+    /// Creates and opens the file with the index `file`. Writing its piece gives it its length, unless that `is_hole`.
+    fn make(&mut self, file: usize, is_hole: bool) -> Result<(), TransactionError> {
+        let (store, path, entry) = (self.store(), self.staged(file), &self.manifest.files()[file]);
+        let made = match store.open(&path, Access::Create) {
+            // An earlier attempt has failed half way.
+            Err(StoreError::Exists(_)) => store.remove_file(&path).and_then(|()| store.open(&path, Access::Create)),
+            made => made,
+        }?;
+        if is_hole {
+            store.set_len(&made, entry.size)?;
+        }
+        if entry.mode == MODE_PROGRAM {
+            store.set_executable(&made, true)?;
+        }
+        self.unmade.remove(&file);
+        self.unnamed.push(file);
+        self.open = Some((file, made));
+        Ok(())
     }
 
     /// Reads a stored piece, to serve it to a peer.
@@ -307,6 +354,9 @@ impl<S: Store> Download<S> {
         self.broken = true;
         let written = std::mem::take(&mut self.written);
         self.sync_files(&written)?;
+        let made: Vec<String> = std::mem::take(&mut self.unnamed).into_iter().map(|file| self.staged(file)).collect();
+        let dirs: BTreeSet<&str> = made.iter().map(|path| parent(path)).collect();
+        self.store().sync_all(&dirs.into_iter().map(|dir| (dir.to_owned(), Kind::Dir)).collect::<Vec<_>>())?;
         let package = self.manifest.id();
         let (file, end) = self.journal.as_mut().expect("an open download has its journal");
         let record = journal::record(package, *end, self.unsaved.iter().copied());
@@ -320,6 +370,16 @@ impl<S: Store> Download<S> {
         self.checkpoint.on_durable();
         self.broken = false;
         Ok(())
+    }
+
+    /// Drops the file that was written last from the system's cache, if it is large. A disk image would otherwise push
+    /// everything else out. Call it after a checkpoint, unless peers are about to read the pieces.
+    #[doc(hidden)]
+    pub fn uncache(&self) {
+        if let Some((_, file)) = self.open.as_ref().filter(|(at, _)| self.manifest.files()[*at].size > CACHED_BYTES_MAX)
+        {
+            self.store().uncache(file);
+        }
     }
 
     /// Puts the complete package in place, replacing any existing version. With `install` the package is unpacked
@@ -426,13 +486,14 @@ impl<S: Store> Download<S> {
         self.claim.library.staged(&self.work.name, &self.manifest.files()[file])
     }
 
-    /// Creates the missing files and reads the journal.
+    /// Creates the folders and the missing files, except those that are made late, and reads the journal.
     fn open(&mut self) -> Result<(), TransactionError> {
         let (package, pieces) = (self.manifest.id(), self.manifest.piece_count());
         let (store, journal) = (&self.claim.library.store, self.work.journal());
         let text = read_all(store, &journal, journal::bytes_max(pieces))?.unwrap_or_default();
         let mut have = journal::read(package, pieces, &text);
         let (new, sentinel) = (self.work.fresh(), &self.claim.library.sentinel);
+        let is_fresh = store.metadata(&new)?.is_none();
         create_dirs(store, &new)?;
         let (staged, in_place) = (path_of(&new, layout::SENTINEL_STAGED), path_of(&new, sentinel));
         if store.metadata(&in_place)?.is_some() {
@@ -441,18 +502,25 @@ impl<S: Store> Download<S> {
         }
         let files = (0..self.manifest.files().len()).map(|file| self.staged(file));
         self.claim.library.remove_stale_links(&self.work, files)?;
-        let mut last_dir = String::new();
+        let (mut last_dir, mut unheld) = (String::new(), Listing::default());
         for (index, entry) in self.manifest.files().iter().enumerate() {
             let path = self.staged(index);
             if parent(&path) != last_dir {
                 last_dir = parent(&path).to_owned();
-                create_dirs(store, &last_dir)?;
+                match create_dirs(store, &last_dir) {
+                    Err(StoreError::Name(_)) => {
+                        last_dir.clear();
+                        unheld.push(entry.path.to_string());
+                        continue;
+                    }
+                    made => made?,
+                }
             }
             if self.manifest.empty_folder(index).is_some() {
                 continue;
             }
-            self.unsynced.insert(index);
-            let mut metadata = store.metadata(&path)?.filter(|metadata| metadata.kind == Kind::File);
+            let found = if is_fresh { None } else { store.metadata(&path)? };
+            let mut metadata = found.filter(|metadata| metadata.kind == Kind::File);
             if metadata.is_some() && !self.manifest.pieces_of(index).any(|piece| have.contains(Piece(piece))) {
                 // The file may be a link to one of the user's, and holds nothing that counts.
                 store.remove_file(&path)?;
@@ -463,13 +531,28 @@ impl<S: Store> Download<S> {
                     have.remove(Piece(piece));
                 }
             }
-            let file = store.open(&path, if metadata.is_some() { Access::Write } else { Access::Create })?;
+            let is_sentinel = self.claim.library.is_sentinel(entry);
+            if metadata.is_none() && is_made_late(entry) && !is_sentinel {
+                self.unmade.insert(index);
+                continue;
+            }
+            self.unsynced.insert(index);
+            let file = match store.open(&path, if metadata.is_some() { Access::Write } else { Access::Create }) {
+                Err(StoreError::Name(_)) => {
+                    unheld.push(entry.path.to_string());
+                    continue;
+                }
+                file => file?,
+            };
             // Set the length even if it is already right: an earlier sync of it may have failed.
             store.set_len(&file, entry.size)?;
-            if self.claim.library.is_sentinel(entry) {
+            if is_sentinel {
                 self.keeps_modes = keeps_modes(store, &path)?;
             }
             store.set_executable(&file, entry.mode == MODE_PROGRAM)?;
+        }
+        if unheld != Listing::default() {
+            return Err(StoreError::Name(unheld.to_string()).into());
         }
         self.sync_dirs()?;
         // Compact the journal into one record. This also drops a partly written last record.

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::{Library, Receipt, TransactionError, layout};
 use crate::{
     scan::index::TICK_NS,
-    store::{Access, Kind, Metadata, Store, StoreError, path_of, read_all, remove_tree, replace_file, write_new},
+    store::{
+        Access, Kind, Metadata, Store, StoreError, glance, path_of, read_all, remove_tree, replace_file, write_new,
+    },
     unpack::Unpacked,
 };
 
@@ -140,11 +142,16 @@ pub(super) fn create<S: Store>(
     dir: &str,
     files: impl IntoIterator<Item = Unpacked>,
 ) -> Result<(), StoreError> {
-    let written = |file: Unpacked| {
-        let metadata = store.metadata(&path_of(dir, file.path.as_str()))?;
+    let files: Vec<Unpacked> = files.into_iter().collect();
+    let seen = glance(store, dir, files.iter().map(|file| file.path.as_str()));
+    let written = |(file, seen): (Unpacked, Option<(Metadata, u32)>)| {
+        let metadata = match seen {
+            Some((metadata, _)) => Some(metadata),
+            None => store.metadata(&path_of(dir, file.path.as_str()))?,
+        };
         Ok(Written { file, modified_ns: metadata.as_ref().map_or(UNKNOWN_NS, modified_ns), differed_ns: None })
     };
-    let files = files.into_iter().map(written).collect::<Result<Vec<_>, StoreError>>()?;
+    let files = files.into_iter().zip(seen).map(written).collect::<Result<Vec<_>, StoreError>>()?;
     let path = path_of(dir, INVENTORY);
     remove_tree(store, &path)?;
     write_new(store, &path, &encode(&files))
@@ -266,12 +273,17 @@ impl<S: Store> Library<S> {
         progress: &mut dyn FnMut(u64) -> bool,
     ) -> Result<Audit, TransactionError> {
         let (mut audit, mut learned) = (Audit::default(), Vec::new());
-        for (index, written) in files.iter().enumerate() {
+        let by_times = files.iter().filter(|_| depth == Depth::Times).map(|written| written.file.path.as_str());
+        for ((index, written), seen) in files.iter().enumerate().zip(glance(&self.store, dir, by_times)) {
             let name = written.file.path.as_str();
-            let path = path_of(dir, name);
             if !progress(0) {
                 return Err(TransactionError::Cancelled);
             }
+            if seen.is_some_and(|(found, _)| written.matches(&found) == Some(true)) {
+                audit.modified_ns.push(written.modified_ns);
+                continue;
+            }
+            let path = path_of(dir, name);
             // Empty folders are not checked, since programs remove and fill them freely.
             let is_folder = written.file.size == 0 && written.file.path.folder().is_some();
             let found = if is_folder { None } else { look(&self.store, &path)? };

@@ -11,7 +11,10 @@ use crate::{
     manifest::Manifest,
     sending,
     sentinel::{SENTINEL, SENTINEL_BYTES_MAX},
-    store::{Kind, Store, StoreError, create_dirs, parent, path_of, read_all, remove_tree, sync_dirs, walk, write_new},
+    store::{
+        Kind, Metadata, Store, StoreError, create_dirs, glance, parent, path_of, read_all, remove_tree, sync_dirs,
+        walk, write_new,
+    },
     unpack::UnpackError,
 };
 
@@ -144,19 +147,26 @@ impl<S: Store> Library<S> {
             Some(found) if found != mode & 0o777 => store.set_mode(place, mode & 0o777),
             _ => Ok(()),
         };
-        for (file, mode) in manifest.files().iter().zip(attributes.exact_modes()) {
-            if let Some(mode) = mode.filter(|mode| mode & 0o100 == file.mode & 0o100) {
+        let seen = glance(store, name, manifest.files().iter().map(|file| file.path.as_str()));
+        for ((file, mode), seen) in manifest.files().iter().zip(attributes.exact_modes()).zip(seen) {
+            if let Some(mode) = mode.filter(|mode| mode & 0o100 == file.mode & 0o100)
+                && seen.is_none_or(|(_, found)| found != mode | 0o400)
+            {
                 set_mode(&path_of(name, file.path.as_str()), mode | 0o400)?;
             }
         }
         let LinkList(links) = read(store, name)?.unwrap_or_default();
         let mut own = folders_of(manifest.files().iter().map(|file| file.path.as_str()));
         own.extend(links.iter().map(|(path, _)| &**path));
-        for (path, mode, modified_ns) in &attributes.exact_entries {
+        let seen = glance(store, name, attributes.exact_entries.iter().map(|(path, ..)| &**path));
+        for ((path, mode, modified_ns), seen) in attributes.exact_entries.iter().zip(seen) {
+            let is_right = |(found, bits): (Metadata, u32)| {
+                found.modified_ns == i128::from(*modified_ns) && (found.kind != Kind::Dir || bits == mode | 0o700)
+            };
             // The mode of the package's own folder is only ever restricted.
             if path.is_empty() {
                 store.set_time(name, *modified_ns);
-            } else if own.contains(&**path) {
+            } else if own.contains(&**path) && !seen.is_some_and(is_right) {
                 let place = path_of(name, path);
                 match look(store, &place)?.map(|found| found.kind) {
                     Some(Kind::Dir) => set_mode(&place, mode | 0o700)?,

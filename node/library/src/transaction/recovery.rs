@@ -122,7 +122,7 @@ impl<S: Store> Library<S> {
     }
 
     /// Moves users' files from `old/` to `new/`. If both folders hold the same package, the operation is a repair. A
-    /// repair resets more modified files than an update does. What was sent arrives exactly as it is, like a repair.
+    /// repair resets more modified files than an update does. A sending arrives exactly as it is, like a repair.
     fn keep_users_files(
         &self,
         work: &Work,

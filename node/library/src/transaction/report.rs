@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::store::raw_names::shown;
+
 /// Maximum paths named in a listing. Further ones are only counted.
 const NAMED_MAX: usize = 20;
 
@@ -16,7 +18,7 @@ impl Listing {
     /// Adds a path.
     pub fn push(&mut self, path: String) {
         if self.first.len() < NAMED_MAX {
-            self.first.push(path);
+            self.first.push(shown(&path));
         }
         self.count += 1;
     }

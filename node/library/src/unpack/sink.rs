@@ -20,6 +20,9 @@ use crate::{
 
 const CHUNK_BYTES: usize = 256 * 1024;
 
+/// The files in which macOS keeps the icon of a folder. No package may have such names, so they are left out.
+const FOLDER_ICONS: [&str; 2] = ["Icon\r", "._Icon\r"];
+
 /// The destination of an unpacker's output. It enforces the limits and checks all paths.
 pub struct Sink<'a> {
     target: &'a mut dyn Target,
@@ -194,6 +197,9 @@ impl<'a> Sink<'a> {
         archive: &str,
         content: &mut dyn Read,
     ) -> Result<u64, UnpackError> {
+        if FOLDER_ICONS.contains(&path.rsplit('/').next().unwrap_or(path)) {
+            return self.leave_out(path, archive, content);
+        }
         let path = self.admit(path)?;
         let made = FileRecord::new(stamp, self.archive(path.as_str(), archive));
         self.create(path.clone(), made)?;
@@ -205,6 +211,15 @@ impl<'a> Sink<'a> {
                 }
             }
         })
+    }
+
+    /// Reads a file without creating it. It counts towards the limits like any other. Returns its size in bytes.
+    fn leave_out(&mut self, path: &str, archive: &str, content: &mut dyn Read) -> Result<u64, UnpackError> {
+        self.count(path)?;
+        let read = io::copy(&mut content.take(self.room.saturating_add(1)), &mut io::sink());
+        let bytes = read.map_err(|error| UnpackError::reading(archive, error))?;
+        self.room = self.room.checked_sub(bytes).ok_or(UnpackError::TooMuch(self.bytes_max, "bytes"))?;
+        Ok(bytes)
     }
 
     /// Records a link at `path` whose target `to` is relative to the folder `dir`.

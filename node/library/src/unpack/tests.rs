@@ -127,6 +127,18 @@ fn tar_zst_is_unpacked() {
 }
 
 #[test]
+fn folder_icons_of_macos_are_left_out() {
+    let archive = zipped(|zip| {
+        for name in ["game/Icon\r", "__MACOSX/game/._Icon\r", "game/run"] {
+            zip.start_file(name, options()).expect("writes");
+            zip.write_all(b"data").expect("writes");
+        }
+    });
+    let disk = unpacked("a.zip", &archive).expect("unpacks");
+    assert_eq!([read(&disk, "game/Icon\r"), read(&disk, "game/run")], [None, Some(b"data".to_vec())]);
+}
+
+#[test]
 fn no_path_leads_out() {
     for name in ["../x", "a/../../x", "/etc/x", "a\\..\\x", "C:/x", "a/./b", "nul", ".banyan-installed", ".BANYAN/x"] {
         let zip = unpacked("x.zip", &one_in_zip(name, b"x"));

@@ -44,7 +44,7 @@ const LINKS_NAMED_MAX: usize = 5;
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Send {
-    /// What to send; several are sent one after the other
+    /// Files or folders to send; several are sent one after the other
     #[arg(value_name = "FILE|DIR", required = true)]
     paths: Vec<PathBuf>,
     /// To whom: all, a label or a pattern like 'pc-*', tag:KEY, tag:KEY=VALUE, site=NAME or a peer id; several with commas
@@ -183,7 +183,7 @@ async fn send_one(client: &Client, args: &Send, listing: Listing, begun: &mut Op
     };
     let with_links = listing.has_links().then(|| listing.clone());
     let (job, _reader) = match (begin(listing, true).await, with_links) {
-        // All get copies if some receiver cannot hold links. What cannot be copied goes only to the others.
+        // All get copies if some receiver cannot hold links. A folder that cannot be copied goes only to the others.
         (Err(failure), Some(listing)) if failure.view.code == LibraryError::NoLinks.code() => {
             let copied = Listing::of(listing.source.clone(), listing.name.clone(), Links::Copied);
             begin(copied.unwrap_or(listing), false).await?

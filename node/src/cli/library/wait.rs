@@ -23,8 +23,10 @@ use crate::{
     views::{View, library::JobView},
 };
 
-/// The first interval between polls of a job. It doubles after each poll.
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// The shortest interval between polls of a job.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// The interval is the time waited so far divided by this. So the end of a job is seen at most 3 % late.
+const POLL_DIVISOR: u32 = 32;
 /// The maximum interval between polls of a job.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// Interval between progress lines when the output is not a terminal.
@@ -44,11 +46,10 @@ pub(super) async fn wait(client: &Client, job: JobView, format: Format) -> Outco
 /// Shows the progress of a job, and returns the job when it has ended.
 pub(super) async fn follow(client: &Client, mut job: JobView, format: Format) -> Outcome<JobView> {
     let mut report = Report::new(format);
-    let mut pause = POLL_INTERVAL_MIN;
+    let begun = Instant::now();
     while is_running(&job) {
         report.show(&job)?;
-        sleep(pause).await;
-        pause = (pause * 2).min(POLL_INTERVAL_MAX);
+        sleep((begun.elapsed() / POLL_DIVISOR).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
         job = client.view(&format!("/v1/library/jobs/{}", job.id)).await?;
     }
     Ok(job)

@@ -100,6 +100,9 @@ pub(crate) struct Run {
     /// From whom packages are taken that others push: all, none, or the id of a peer; may be repeated [default: none]
     #[arg(long, value_name = "PEER", value_delimiter = ',')]
     pub(crate) library_accept: Vec<Accept>,
+    /// A folder in which single files that are sent appear under their own names; needs --library
+    #[arg(long, value_name = "DIR", value_parser = path())]
+    pub(crate) library_inbox: Option<PathBuf>,
     /// A program to run when something that was sent or pushed is in place; it gets that folder as its argument
     #[arg(long, value_name = "PROGRAM", value_parser = path())]
     pub(crate) library_on_arrival: Option<PathBuf>,

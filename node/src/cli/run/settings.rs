@@ -28,6 +28,19 @@ pub(in crate::cli) fn check(args: &Run) -> Outcome {
     Ok(builder(args)?.check()?)
 }
 
+/// The absolute path of the inbox `folder`. In a library, its files would take the names of their own packages.
+fn inbox(folder: &std::path::Path, libraries: &[std::path::PathBuf]) -> Outcome<std::path::PathBuf> {
+    use crate::platform::files::canonical;
+    let bad = |reason: &dyn std::fmt::Display| {
+        Failure::usage(format!("library-inbox {}: {reason}", folder.display()), "make a folder for it, and name that")
+    };
+    let found = folder.read_dir().and_then(|_| canonical(folder)).map_err(|error| bad(&error))?;
+    match libraries.iter().any(|library| canonical(library).is_ok_and(|library| library == found)) {
+        true => Err(bad(&"it is the library's own folder")),
+        false => Ok(found),
+    }
+}
+
 pub(super) fn builder(args: &Run) -> Outcome<Builder> {
     let relay = match args.relay {
         Relay::Never => RelayPolicy::Never,
@@ -41,6 +54,7 @@ pub(super) fn builder(args: &Run) -> Outcome<Builder> {
         builder = builder.label(label);
     }
     builder.library_on_arrival.clone_from(&args.library_on_arrival);
+    builder.library_inbox = args.library_inbox.as_deref().map(|folder| inbox(folder, &args.library)).transpose()?;
     builder = args.site.iter().fold(builder, |builder, name| builder.site(name));
     builder = args.uplink.into_iter().fold(builder.learn_sites(!args.no_site_learning), Builder::uplink);
     builder = args.listen.iter().fold(builder, |builder, address| builder.listen(address));

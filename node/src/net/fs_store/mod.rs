@@ -4,6 +4,8 @@
 //! write into the library cannot redirect an operation out of it.
 
 #[cfg(unix)]
+mod disk_sync;
+#[cfg(unix)]
 mod unix;
 #[cfg(windows)]
 mod windows;

@@ -23,6 +23,22 @@ fn real_disk_keeps_the_contract() {
     banyan_library::unstable::check_store(&store(&dir));
 }
 
+#[cfg(unix)]
+#[test]
+fn glance_agrees_with_single_looks_and_follows_no_link() {
+    let dir = tempfile::tempdir().expect("temporary directory");
+    for folder in ["p/a", "p/b"] {
+        fs::create_dir_all(dir.path().join(folder)).expect("makes");
+        fs::write(dir.path().join(folder).join("f"), folder.repeat(folder.len())).expect("writes");
+    }
+    set_mode(&dir.path().join("p/b/f"), 0o600);
+    symlink("a", dir.path().join("p/link")).expect("links");
+    let (store, paths) = (store(&dir), ["a/f", "link/f", "a/f", "a/none", "a/..", "../p/a/f", "b/f", "link", "a"]);
+    let look = |path| store.metadata(&format!("p/{path}")).ok()?.zip(store.mode(&format!("p/{path}")).ok()?);
+    assert_eq!(store.glance("p", &paths), paths.map(look));
+    assert_eq!(paths.into_iter().filter_map(look).count(), 5);
+}
+
 #[test]
 fn one_process_at_a_time_holds_a_library() {
     let dir = tempfile::tempdir().expect("temporary directory");

@@ -1,23 +1,32 @@
 //! The store for Unix, built on `openat` and related calls.
 
 use std::{
+    borrow::Cow,
+    ffi::{OsStr, OsString},
     fs::File,
     io,
     os::{
         fd::{AsFd, OwnedFd},
-        unix::fs::FileExt,
+        unix::{ffi::OsStringExt, fs::FileExt},
     },
     path::{Path, PathBuf},
     sync::OnceLock,
 };
 
+use banyan_library::unstable::{
+    checked_path as checked,
+    raw_names::{escape, unescape},
+};
 use rustix::{
     fs::{self, AtFlags, Dir, FileType, FlockOperation, Mode, OFlags, RawMode, Timespec, Timestamps, UTIME_OMIT},
     io::Errno,
 };
 
-use super::sync_together;
-use crate::library::store::{Access, DIR_ENTRIES_MAX, DirEntry, Kind, Metadata, Store, StoreError, parts};
+use super::{disk_sync::DiskSync, sync_together};
+use crate::{
+    library::store::{Access, DIR_ENTRIES_MAX, DirEntry, Kind, Metadata, Store, StoreError, path_of},
+    net::side_by_side::in_parts,
+};
 
 /// A store in a folder on disk. A writable folder is locked exclusively by this process.
 #[derive(Debug)]
@@ -28,6 +37,7 @@ pub struct FsStore {
     /// The lock file.
     lock: OnceLock<OwnedFd>,
     has_lasting_inodes: bool,
+    disk_sync: DiskSync,
 }
 
 /// An open file of the store.
@@ -37,7 +47,14 @@ pub struct FsFile {
     path: String,
 }
 
+/// Fewer paths than this get no thread of their own in a glance.
+const GLANCES_MIN: usize = 1024;
 const DIR_FLAGS: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+/// The flags for a folder that is only passed through. On Linux, watchers of the folder then hear nothing.
+#[cfg(target_os = "linux")]
+const PARENT_FLAGS: OFlags = DIR_FLAGS.union(OFlags::PATH);
+#[cfg(not(target_os = "linux"))]
+const PARENT_FLAGS: OFlags = DIR_FLAGS;
 
 impl FsStore {
     /// Opens an existing folder. A writable folder is locked until the store is dropped.
@@ -53,8 +70,8 @@ impl FsStore {
         {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let has_lasting_inodes = has_lasting_inodes(&root);
-        Ok(Self { root, path: path.to_owned(), read_only, lock: OnceLock::new(), has_lasting_inodes })
+        let (has_lasting_inodes, disk_sync) = (has_lasting_inodes(&root), DiskSync::new(&root));
+        Ok(Self { root, path: path.to_owned(), read_only, lock: OnceLock::new(), has_lasting_inodes, disk_sync })
     }
 
     /// The store's root folder.
@@ -70,21 +87,38 @@ impl FsStore {
         (own.st_dev, own.st_ino) != (there.st_dev, there.st_ino)
     }
 
-    /// Opens the folder with the path components `parts`. `path` is used in errors.
-    fn dir(&self, path: &str, parts: &[&str]) -> Result<OwnedFd, StoreError> {
-        // One call in place of one for each part. If it fails, as on kernels before 5.6, the walk below decides.
-        #[cfg(target_os = "linux")]
-        if !parts.is_empty() {
-            let resolve = fs::ResolveFlags::BENEATH | fs::ResolveFlags::NO_SYMLINKS;
-            if let Ok(dir) = fs::openat2(&self.root, parts.join("/"), DIR_FLAGS, Mode::empty(), resolve) {
-                return Ok(dir);
-            }
+    /// Opens the valid `path` in one call that follows no link. `None` if that fails, as it does before Linux 5.6.
+    #[cfg(target_os = "linux")]
+    fn open_at_once(&self, path: &str, flags: OFlags, mode: Mode) -> Option<OwnedFd> {
+        let resolve = fs::ResolveFlags::BENEATH | fs::ResolveFlags::NO_SYMLINKS;
+        fs::openat2(&self.root, on_disk(path), flags, mode, resolve).ok()
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    const fn open_at_once(&self, _: &str, _: OFlags, _: Mode) -> Option<OwnedFd> {
+        None
+    }
+
+    /// Opens the folder at the valid path `dir`. `path` is used in errors.
+    fn dir(&self, path: &str, dir: &str, flags: OFlags) -> Result<OwnedFd, StoreError> {
+        if let Some(dir) = self.open_at_once(if dir.is_empty() { "." } else { dir }, flags, Mode::empty()) {
+            return Ok(dir);
         }
-        let mut dir = fs::openat(&self.root, ".", DIR_FLAGS, Mode::empty()).map_err(to_store_error(path))?;
-        for part in parts {
-            dir = fs::openat(&dir, *part, DIR_FLAGS, Mode::empty()).map_err(to_store_error(path))?;
+        let mut open = fs::openat(&self.root, ".", flags, Mode::empty()).map_err(to_store_error(path))?;
+        for part in dir.split_terminator('/') {
+            open = fs::openat(&open, on_disk(part), flags, Mode::empty()).map_err(to_store_error(path))?;
         }
-        Ok(dir)
+        Ok(open)
+    }
+
+    fn described(&self, stat: &fs::Stat) -> Metadata {
+        Metadata {
+            kind: kind(stat.st_mode),
+            size: u64::try_from(stat.st_size).unwrap_or(0),
+            executable: stat.st_mode & 0o100 != 0,
+            modified_ns: i128::from(stat.st_mtime) * 1_000_000_000 + i128::from(stat.st_mtime_nsec),
+            inode: if self.has_lasting_inodes { stat.st_ino } else { 0 },
+        }
     }
 
     /// Opens a file or folder, to change its mode.
@@ -95,10 +129,20 @@ impl FsStore {
     }
 
     /// Opens the parent folder of `path`, and returns it with the last component.
-    fn open_parent<'a>(&self, path: &'a str) -> Result<(OwnedFd, &'a str), StoreError> {
-        let parts = parts(path)?;
-        let (name, above) = parts.split_last().ok_or_else(|| StoreError::BadPath(path.to_owned()))?;
-        Ok((self.dir(path, above)?, name))
+    fn open_parent<'a>(&self, path: &'a str) -> Result<(OwnedFd, Cow<'a, OsStr>), StoreError> {
+        if path.is_empty() {
+            return Err(StoreError::BadPath(String::new()));
+        }
+        let (above, name) = checked(path)?.rsplit_once('/').unwrap_or(("", path));
+        Ok((self.dir(path, above, PARENT_FLAGS)?, on_disk(name)))
+    }
+}
+
+/// The name or path that `text` stands for, which may have [escaped](escape) bytes.
+fn on_disk(text: &str) -> Cow<'_, OsStr> {
+    match unescape(text) {
+        Cow::Borrowed(_) => OsStr::new(text).into(),
+        Cow::Owned(bytes) => OsString::from_vec(bytes).into(),
     }
 }
 
@@ -153,6 +197,12 @@ fn change_mode(file: &impl AsFd, path: &str, change: impl FnOnce(RawMode) -> Raw
     }
 }
 
+// Modes have only 16 bits on macOS and the BSDs.
+#[cfg_attr(target_os = "linux", expect(clippy::useless_conversion, reason = "other systems need it"))]
+fn permissions(stat: &fs::Stat) -> u32 {
+    u32::from(stat.st_mode & 0o777)
+}
+
 fn kind(mode: RawMode) -> Kind {
     match FileType::from_raw_mode(mode) {
         FileType::RegularFile => Kind::File,
@@ -187,7 +237,6 @@ impl Store for FsStore {
     }
 
     fn open(&self, path: &str, access: Access) -> Result<FsFile, StoreError> {
-        let (dir, name) = self.open_parent(path)?;
         // Without NONBLOCK a named pipe would wait for its other end.
         let flags = OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let flags = flags
@@ -197,15 +246,19 @@ impl Store for FsStore {
                 Access::Create => OFlags::RDWR | OFlags::CREATE | OFlags::EXCL,
             };
         let not_a_file = || StoreError::WrongKind(path.to_owned(), "file");
-        let file = match fs::openat(&dir, name, flags, Mode::from_raw_mode(0o644)) {
+        let mode = if access == Access::Create { Mode::from_raw_mode(0o644) } else { Mode::empty() };
+        let file = match self.open_at_once(checked(path)?, flags, mode) {
+            Some(file) => Ok(file),
+            None => self.open_parent(path).map(|(dir, name)| fs::openat(&dir, name, flags, mode))?,
+        };
+        let file = match file {
             Err(error) if access == Access::Create && is_refused_name(error) => {
                 return Err(StoreError::Name(path.to_owned()));
             }
             Err(Errno::LOOP | Errno::ISDIR | Errno::NXIO) => return Err(not_a_file()),
             file => file.map_err(to_store_error(path))?,
         };
-        let mode = fs::fstat(&file).map_err(to_store_error(path))?.st_mode;
-        if kind(mode) != Kind::File {
+        if access != Access::Create && kind(fs::fstat(&file).map_err(to_store_error(path))?.st_mode) != Kind::File {
             return Err(not_a_file());
         }
         Ok(FsFile { file: file.into(), path: path.to_owned() })
@@ -241,9 +294,7 @@ impl Store for FsStore {
             .and_then(|(dir, name)| fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW).map_err(to_store_error(path)));
         match stat {
             Err(error) if error.is_not_found() => Ok(None),
-            // Modes have only 16 bits on macOS and the BSDs.
-            #[cfg_attr(target_os = "linux", expect(clippy::useless_conversion, reason = "other systems need it"))]
-            stat => Ok(Some(u32::from(stat?.st_mode & 0o777))),
+            stat => Ok(Some(permissions(&stat?))),
         }
     }
 
@@ -253,6 +304,17 @@ impl Store for FsStore {
 
     fn set_modified(&self, file: &FsFile, modified_ns: i64) {
         super::set_modified(&file.file, modified_ns);
+    }
+
+    #[cfg(target_os = "linux")]
+    fn begin_sync(&self, file: &FsFile, offset: u64, bytes: u64) {
+        // Linux begins to write the range, and drops only clean pages. So what was just written stays cached for peers.
+        let _ = fs::fadvise(&file.file, offset, std::num::NonZero::new(bytes), fs::Advice::DontNeed);
+    }
+
+    #[cfg(target_os = "linux")]
+    fn uncache(&self, file: &FsFile) {
+        let _ = fs::fadvise(&file.file, 0, None, fs::Advice::DontNeed);
     }
 
     fn sync(&self, file: &FsFile) -> Result<(), StoreError> {
@@ -273,13 +335,22 @@ impl Store for FsStore {
             Err(Errno::NOENT) => return Ok(None),
             stat => stat.map_err(to_store_error(path))?,
         };
-        Ok(Some(Metadata {
-            kind: kind(stat.st_mode),
-            size: u64::try_from(stat.st_size).unwrap_or(0),
-            executable: stat.st_mode & 0o100 != 0,
-            modified_ns: i128::from(stat.st_mtime) * 1_000_000_000 + i128::from(stat.st_mtime_nsec),
-            inode: if self.has_lasting_inodes { stat.st_ino } else { 0 },
-        }))
+        Ok(Some(self.described(&stat)))
+    }
+
+    fn glance(&self, dir: &str, paths: &[&str]) -> Vec<Option<(Metadata, u32)>> {
+        in_parts(paths, GLANCES_MIN, |paths| {
+            let mut last: Option<(&str, OwnedFd)> = None;
+            let look = |&path| {
+                let (above, name) = checked(path).ok()?.rsplit_once('/').unwrap_or(("", path));
+                if last.as_ref().is_none_or(|(last, _)| *last != above) {
+                    last = Some((above, self.open_parent(&path_of(dir, path)).ok()?.0));
+                }
+                let stat = fs::statat(&last.as_ref()?.1, on_disk(name), AtFlags::SYMLINK_NOFOLLOW).ok()?;
+                Some((self.described(&stat), permissions(&stat)))
+            };
+            paths.iter().map(look).collect()
+        })
     }
 
     fn read_link(&self, path: &str) -> Result<Option<String>, StoreError> {
@@ -297,7 +368,7 @@ impl Store for FsStore {
     }
 
     fn list(&self, dir: &str) -> Result<Vec<DirEntry>, StoreError> {
-        let open = self.dir(dir, &parts(dir)?)?;
+        let open = self.dir(dir, checked(dir)?, DIR_FLAGS)?;
         let mut entries = Vec::new();
         for entry in Dir::read_from(&open).map_err(to_store_error(dir))? {
             let entry = entry.map_err(to_store_error(dir))?;
@@ -308,7 +379,7 @@ impl Store for FsStore {
             if entries.len() == DIR_ENTRIES_MAX {
                 return Err(StoreError::TooMuch(dir.to_owned(), DIR_ENTRIES_MAX as u64, "entries"));
             }
-            entries.push(DirEntry { nameable: name.to_str().is_ok(), name: name.to_string_lossy().into_owned() });
+            entries.push(DirEntry { nameable: name.to_str().is_ok(), name: escape(name.to_bytes()) });
         }
         entries.sort_unstable();
         Ok(entries)
@@ -323,7 +394,7 @@ impl Store for FsStore {
     }
 
     fn sync_dir(&self, path: &str) -> Result<(), StoreError> {
-        match fs::fsync(self.dir(path, &parts(path)?)?) {
+        match fs::fsync(self.dir(path, checked(path)?, DIR_FLAGS)?) {
             // This file system cannot sync folders; it writes their entries on its own schedule.
             Err(error) if is_unsupported(error) => Ok(()),
             synced => synced.map_err(to_store_error(path)),
@@ -331,6 +402,9 @@ impl Store for FsStore {
     }
 
     fn sync_all(&self, paths: &[(String, Kind)]) -> Result<(), StoreError> {
+        if self.disk_sync.try_sync(&self.root, paths.len()) {
+            return Ok(());
+        }
         let each = |path: &str, kind| match kind {
             Kind::Dir => self.sync_dir(path),
             Kind::File | Kind::Other => self.sync(&self.open(path, Access::Read)?),
@@ -356,14 +430,14 @@ impl Store for FsStore {
 
     fn symbolic_link(&self, text: &str, path: &str) -> Result<(), StoreError> {
         let (dir, name) = self.open_parent(path)?;
-        fs::symlinkat(text, &dir, name).map_err(to_store_error(path))
+        fs::symlinkat(on_disk(text), &dir, name).map_err(to_store_error(path))
     }
 
     fn link_text(&self, path: &str) -> Result<Option<String>, StoreError> {
         let (dir, name) = self.open_parent(path)?;
         match fs::readlinkat(&dir, name, Vec::new()) {
             Err(Errno::INVAL) => Ok(None),
-            text => Ok(text.map_err(to_store_error(path))?.into_string().ok()),
+            text => Ok(Some(escape(text.map_err(to_store_error(path))?.as_bytes()))),
         }
     }
 

@@ -20,8 +20,13 @@ impl Shared {
         let Some((program, pusher)) = self.on_arrival.as_deref().zip(job.pusher()) else { return };
         job.set_phase("running", "running its program");
         let label = lock(&self.state).labels.get(&pusher.to_string()).cloned().unwrap_or_default();
-        let variables =
-            [("BANYAN_NAME", job.name.clone()), ("BANYAN_SENDER", pusher.to_string()), ("BANYAN_SENDER_LABEL", label)];
+        let file = job.delivered.get().map(|file| file.display().to_string()).unwrap_or_default();
+        let variables = [
+            ("BANYAN_NAME", job.name.clone()),
+            ("BANYAN_FILE", file),
+            ("BANYAN_SENDER", pusher.to_string()),
+            ("BANYAN_SENDER_LABEL", label),
+        ];
         let ran =
             self.stop.run_until_cancelled(job.cancelled.run_until_cancelled(run(program, &folder, variables))).await;
         if let Some(Err(reason)) = ran.flatten() {
@@ -32,7 +37,7 @@ impl Shared {
 }
 
 /// Runs `program` with `folder` as its argument. Its errors go to the node's standard error. The error says how it failed.
-async fn run(program: &Path, folder: &Path, variables: [(&str, String); 3]) -> Result<(), String> {
+async fn run(program: &Path, folder: &Path, variables: [(&str, String); 4]) -> Result<(), String> {
     let mut command = Command::new(program);
     command.arg(folder).envs(variables).stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
     match timeout(RUN_TIMEOUT, command.status()).await {

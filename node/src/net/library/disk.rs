@@ -43,15 +43,17 @@ pub(super) struct Disk {
 }
 
 impl Disk {
+    /// Starts the thread. `is_alone` says that no peer is expected to fetch the pieces from this node.
     pub(super) fn start(
         shared: &Arc<Shared>,
         download: DiskDownload,
         partial: Arc<Partial>,
+        is_alone: bool,
     ) -> (Self, mpsc::Receiver<Written>) {
         let (writes, queue) = blocking::channel();
         let (written, done) = mpsc::channel(WRITTEN_MAX);
         let running = Arc::clone(shared);
-        let thread = shared.spawn_blocking(move || run(&running, download, &partial, &queue, &written));
+        let thread = shared.spawn_blocking(move || run(&running, download, (&partial, is_alone), &queue, &written));
         (Self { writes, thread }, done)
     }
 
@@ -71,7 +73,7 @@ impl Disk {
 fn run(
     shared: &Shared,
     mut download: DiskDownload,
-    partial: &Partial,
+    (partial, is_alone): (&Partial, bool),
     queue: &blocking::Receiver<Write>,
     written: &mpsc::Sender<Written>,
 ) -> Result<DiskDownload, LibraryError> {
@@ -100,10 +102,13 @@ fn run(
             shared.buffers.give(bytes);
             let _ = written.blocking_send(Written::Input(input));
         }
-        if download.is_checkpoint_due(Instant::now())
-            && let Err(error) = download.checkpoint()
-        {
-            return fail(error.into(), written);
+        if download.is_checkpoint_due(Instant::now()) {
+            if let Err(error) = download.checkpoint() {
+                return fail(error.into(), written);
+            }
+            if is_alone {
+                download.uncache();
+            }
         }
     }
 }

@@ -59,7 +59,7 @@ pub enum LibraryError {
     /// Too few targets of a push have received the package.
     #[error("{0}")]
     PushFailed(String),
-    /// What is to be sent cannot be read, or cannot be a package.
+    /// The source of a sending cannot be read, or cannot be a package.
     #[error("{0}")]
     #[doc(hidden)]
     BadSource(String),

@@ -80,7 +80,7 @@ impl Shared {
         };
         let title = Title::new(&job.name, &job.version).map_err(|error| LibraryError::BadPackage(error.to_string()))?;
         let receipt = damaged.as_ref().and_then(Local::receipt).filter(|receipt| !receipt.authors.is_empty());
-        // What is sent again may have other dates or modes.
+        // A repeated sending may have other dates or modes.
         let is_sent_now = job.is_sending() && job.pushed.is_some();
         let (authors, attributes) = match receipt.filter(|_| !is_sent_now) {
             Some(receipt) => (receipt.authors.clone(), receipt.attributes.clone()),
@@ -112,7 +112,8 @@ impl Shared {
         let Some((opened, attributes)) = opened else {
             let result = self.put_in_place(job, &root, &folder, None, authors, install).await;
             self.refresh();
-            return result;
+            result?;
+            return self.deliver(job).await;
         };
         if needs_holder && !opened.have().is_full() && self.holders(job).is_empty() {
             drop(opened);
@@ -144,10 +145,10 @@ impl Shared {
             self.abandon(&root, folder.clone()).await?;
         }
         self.refresh();
-        if result.is_ok() {
-            self.run_on_arrival(job, root.path.join(folder)).await;
-        }
-        result
+        result?;
+        self.deliver(job).await?;
+        self.run_on_arrival(job, root.path.join(folder)).await;
+        Ok(())
     }
 
     /// The peers to ask for the authors of the job's package: the pushing peer, or else all holders that are not in `liars`.
@@ -327,11 +328,10 @@ fn begin(
             Ok(Some(root.library.download(folder, Arc::clone(manifest))?))
         }
         Err(TransactionError::InPlace(_)) => Ok(None),
-        Err(TransactionError::Store(StoreError::Name(path))) => {
+        Err(TransactionError::Store(StoreError::Name(names))) => {
             root.library.abandon(folder)?;
-            let name = path.rsplit_once("/new/").map_or(&*path, |(_, name)| name);
             let disk = root.path.display();
-            Err(LibraryError::BadPackage(format!("the disk of {disk} cannot hold the name of {name}")))
+            Err(LibraryError::BadPackage(format!("the disk of {disk} cannot hold the name of {names}")))
         }
         opened => Ok(Some(opened?)),
     }

@@ -35,8 +35,12 @@ impl Shared {
     ) -> () {
         let mut tick = interval(NOTIFY_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut news = self.news.subscribe();
         loop {
-            tick.tick().await;
+            tokio::select! {
+                _ = tick.tick() => {}
+                Ok(()) = news.changed() => {}
+            }
             let mut out = Vec::new();
             {
                 let mut following = lock(follows);
@@ -89,7 +93,7 @@ pub(super) fn put_new_pieces(id: u64, announced: &mut PieceSet, have: PieceSet, 
         return;
     }
     let mut ranges: Vec<(u32, u32)> = Vec::new();
-    for Piece(piece) in have.iter().filter(|piece| !announced.contains(*piece)) {
+    for Piece(piece) in have.without(announced) {
         match ranges.last_mut() {
             Some((_, end)) if *end == piece => *end += 1,
             _ => ranges.push((piece, piece + 1)),

@@ -115,7 +115,9 @@ pub(super) struct Job {
     pub(super) offered_by: Mutex<BTreeSet<PeerId>>,
     /// The first peer that has pushed the package while the job ran.
     pub(super) first_offer: OnceLock<PeerId>,
-    /// What the pushing peer is told beside the outcome, such as users' files that had to make way.
+    /// The place in the inbox at which the job has put a file that was sent.
+    pub(super) delivered: OnceLock<std::path::PathBuf>,
+    /// Remarks for the pushing peer beside the outcome, such as users' files that had to make way.
     remarks: Mutex<Vec<String>>,
     is_withdrawn: AtomicBool,
     may_link: AtomicBool,
@@ -419,6 +421,7 @@ impl Jobs {
             past_holders: Mutex::default(),
             offered_by: Mutex::default(),
             first_offer: OnceLock::new(),
+            delivered: OnceLock::new(),
             remarks: Mutex::default(),
             is_withdrawn: AtomicBool::new(false),
             may_link: AtomicBool::new(true),

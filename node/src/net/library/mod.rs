@@ -15,6 +15,7 @@ mod fetch;
 mod folders;
 mod follows;
 mod held;
+mod inbox;
 mod jobs;
 #[cfg(test)]
 mod liars;
@@ -54,7 +55,7 @@ use banyan_gossip::PeerId;
 use banyan_library::unstable::Sender;
 use tokio::{
     runtime::Handle,
-    sync::{Notify, mpsc},
+    sync::{Notify, mpsc, watch},
     task::JoinHandle,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -77,6 +78,7 @@ use buffers::Buffers;
 use folders::Folder;
 pub(super) use folders::Memory;
 use held::{Held, Partial};
+use inbox::Inbox;
 pub(crate) use jobs::Kind;
 use jobs::{Job, Jobs};
 use port::{LibraryHandle, Port};
@@ -97,11 +99,13 @@ struct Shared {
     accept: Accept,
     /// The program to run when something that was pushed is in place.
     on_arrival: Option<PathBuf>,
+    inbox: Option<Inbox>,
     stop: CancellationToken,
     tasks: TaskTracker,
     runtime: Handle,
     state: Mutex<State>,
     memory: tokio::sync::Mutex<Memory>,
+    data_dir: Option<PathBuf>,
     sent_hashes: Hashes,
     roster: Mutex<Roster>,
     started: Instant,
@@ -114,6 +118,8 @@ struct Shared {
     liar: liars::Liar,
     /// Notified when this node's catalog has changed.
     catalog_changed: Notify,
+    /// Signals that peers have news which should not wait for the next periodic notification.
+    news: watch::Sender<()>,
     /// Whether any folder has been shared, or anything sent, since the start. Once this is set, the catalogs of peers are fetched.
     used: AtomicBool,
 }
@@ -129,7 +135,9 @@ struct State {
     announced: Catalog,
     /// The packages in `own` whose files no longer match what was fetched.
     damaged: BTreeSet<PackageId>,
-    /// What this node is sending.
+    /// The files of the saved sendings that have yet to go on.
+    resumable: BTreeSet<PathBuf>,
+    /// The sendings of this node.
     sendings: BTreeMap<PackageId, Arc<Sending>>,
     /// The packages that were sent to some nodes only. They are in no catalog, and are served to those who know their ids.
     unlisted: BTreeSet<PackageId>,
@@ -193,7 +201,7 @@ impl Library {
         port: Port,
         (folders, data_dir): (&[PathBuf], Option<&Path>),
         allow: AllowList,
-        (accept, on_arrival): (Accept, Option<PathBuf>),
+        (accept, on_arrival, inbox): (Accept, Option<PathBuf>, Option<PathBuf>),
     ) -> Result<(Self, LibraryHandle), BuildError> {
         let empty = Catalog::new(0, Vec::new()).expect("no packages are not too many");
         let state = State {
@@ -202,6 +210,7 @@ impl Library {
             own: empty.clone(),
             announced: empty,
             damaged: BTreeSet::new(),
+            resumable: BTreeSet::new(),
             sendings: BTreeMap::new(),
             unlisted: BTreeSet::new(),
             senders: BTreeMap::new(),
@@ -217,18 +226,20 @@ impl Library {
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let (asking, mut asked) = mpsc::channel(INCOMING_STREAMS_MAX);
         let pace = SharedPace::new(Instant::now());
-        let inbox = LibraryHandle::new(asking, stop.clone(), tasks.clone(), pace.clone());
+        let handle = LibraryHandle::new(asking, stop.clone(), tasks.clone(), pace.clone());
         let shared = Arc::new(Shared {
             me,
             port,
             allow,
             accept,
             on_arrival,
+            inbox: inbox.map(Inbox::new),
             stop,
             tasks,
             runtime: Handle::current(),
             state: Mutex::new(state),
             memory: Memory::load(data_dir).into(),
+            data_dir: data_dir.map(Path::to_owned),
             sent_hashes: Hashes::default(),
             roster: Roster::load(data_dir).into(),
             started: Instant::now(),
@@ -239,12 +250,14 @@ impl Library {
             #[cfg(test)]
             liar: liars::Liar::default(),
             catalog_changed: Notify::new(),
+            news: watch::Sender::new(()),
             used: AtomicBool::new(false),
         });
         if let Err((path, error)) = shared.share_at_start(folders).await {
-            inbox.stop().await;
+            handle.stop().await;
             return Err(BuildError::Library { path, reason: error.to_string() });
         }
+        shared.resume_sendings();
         let serving = Arc::clone(&shared);
         shared.spawn(async move {
             loop {
@@ -257,7 +270,7 @@ impl Library {
             let mut state = lock(&serving.state);
             (state.folders, state.partials, state.held) = Default::default();
         });
-        Ok((Self { shared }, inbox))
+        Ok((Self { shared }, handle))
     }
 
     /// Whether any folder has been shared since the node started.

@@ -92,6 +92,7 @@ impl Shared {
                 tracing::debug!(job = running.id, %error, "a job has failed");
             }
             running.end(result);
+            shared.news.send_replace(());
         });
         Ok(job)
     }

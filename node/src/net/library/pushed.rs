@@ -15,6 +15,8 @@ use crate::library::{
     wire::{Answer, Offer, PushState},
 };
 
+/// The first character of a path in an answer, if that is a file in the inbox and not the package's folder.
+pub(super) const IN_INBOX: char = '\0';
 /// Maximum length of a reason sent to the pushing peer, in bytes.
 const REASON_BYTES_MAX: usize = 300;
 /// Maximum number of peers that a job learns of from further offers of its package.
@@ -84,7 +86,7 @@ impl Shared {
                 offered_by.extend([peer].into_iter().chain(offer.peers.iter().copied()).take(room));
                 return Ok(Handling::By(Arc::clone(job)));
             }
-            // What a sender sends now takes the place of what it was sending under that name.
+            // A new sending takes the place of the sender's earlier one of that name.
             if let Some(earlier) = state.jobs.on_title(&offer.name, &offer.version)
                 && earlier.kind == Kind::Get
                 && !earlier.cancelled.is_cancelled()
@@ -107,7 +109,12 @@ impl Shared {
     /// or `peer` may not push.
     pub(super) fn place_blob(&self, peer: &PeerId, request: PackageId) -> Option<Vec<u8>> {
         let (root, folder, _) = self.accept.permits(peer).then(|| self.find_local(request_id(request)).ok())??;
-        Some(root.path.join(folder).display().to_string().into_bytes())
+        let state = lock(&self.state);
+        let place = match state.jobs.last_on_package(request_id(request)).and_then(|job| job.delivered.get()) {
+            Some(file) => format!("{IN_INBOX}{}", file.display()),
+            None => root.path.join(folder).display().to_string(),
+        };
+        Some(place.into_bytes())
     }
 
     /// The response to a request for the remark on a pushed package. It is empty if there is nothing to say.

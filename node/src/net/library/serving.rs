@@ -260,6 +260,7 @@ impl Shared {
                     } else {
                         let incoming = self.accept_push(session.peer, offer);
                         lock(follows).pushed.insert(id, incoming);
+                        self.news.send_replace(());
                     }
                 }
                 Ask::Install(id) => {

@@ -50,7 +50,8 @@ impl Shared {
         let mut planner = Download::new(manifest.piece_sizes(), have, Config::default(), fastrand::Rng::new(), now);
         planner.set_own_id(self.me);
         liars.into_iter().for_each(|source| planner.handle_input(now, Input::Misbehaved { source }));
-        let (disk, mut written) = Disk::start(self, download, Arc::clone(partial));
+        let is_alone = job.pushed.as_ref().is_some_and(|pushed| pushed.peers.is_empty());
+        let (disk, mut written) = Disk::start(self, download, Arc::clone(partial), is_alone);
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
         let mut transfer = Transfer {
             shared: Arc::clone(self),
@@ -104,7 +105,7 @@ impl Transfer {
     ) -> Result<(), LibraryError> {
         let mut look = interval(TICK_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut now = Instant::now();
+        let (mut now, mut is_first_look) = (Instant::now(), true);
         loop {
             self.carry_out(now);
             if self.planner.is_complete() {
@@ -142,7 +143,10 @@ impl Transfer {
                     now = Instant::now();
                     self.look_for_sources(now, &swarm, around.as_ref());
                     self.planner.set_surroundings(now, around);
-                    self.report_progress();
+                    // Sources that were asked a moment ago are no reason to say that the job waits.
+                    if !std::mem::take(&mut is_first_look) || self.sources.is_empty() {
+                        self.report_progress();
+                    }
                     if self.planner.explain() == Why::NoSource {
                         self.shared.check_unchanged(&self.job)?;
                         self.check_sender()?;
@@ -220,6 +224,8 @@ impl Transfer {
                 Output::Complete => {}
             }
         }
+        // Drop the complete pieces that the planner neither stores nor discards.
+        self.pieces.clear();
     }
 
     /// Queues `command` for `source`. Returns whether it was queued.
@@ -254,19 +260,15 @@ impl Transfer {
             // It is attached again if it still advertises the package.
             SourceEvent::Down => {
                 self.planner.handle_input(now, Input::SourceDown { source });
+                // Its complete pieces go to the disk first.
+                self.carry_out(now);
                 self.detach(&source, Command::Detach(self.job.id));
             }
             SourceEvent::Block { request, piece, bytes, whole } => {
-                let is_whole = whole.is_some();
                 if let Some(whole) = whole {
                     self.pieces.insert((source, request, piece), whole);
                 }
                 self.planner.handle_input(now, Input::Received { source, request, piece, bytes });
-                // Drop a complete piece that the planner neither stores nor discards.
-                if is_whole {
-                    self.carry_out(now);
-                    self.pieces.remove(&(source, request, piece));
-                }
             }
             SourceEvent::Ended(request, end) => self.planner.handle_input(now, Input::Ended { source, request, end }),
             // A fetch pushes nothing, so it ignores push states.

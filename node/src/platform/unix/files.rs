@@ -1,12 +1,17 @@
 //! Owner-only files and folders, and free disk space.
 
 use std::{
+    ffi::{OsStr, OsString},
     fs::{self, File, OpenOptions},
     io::{self, Write},
-    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt},
+    os::unix::{
+        ffi::{OsStrExt, OsStringExt},
+        fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt},
+    },
     path::{Path, PathBuf},
 };
 
+use banyan_library::unstable::raw_names::{escape, unescape};
 use rustix::{
     fs::{Access, OFlags, access, statvfs},
     process::geteuid,
@@ -107,6 +112,16 @@ pub(crate) fn identity(metadata: &fs::Metadata) -> Identity {
         names: metadata.nlink(),
         changed_ns,
     }
+}
+
+/// The text for a name or a link's target, with escapes for bytes that are not UTF-8. Never `None` on Unix.
+pub(crate) fn text_of(name: &OsStr) -> Option<String> {
+    Some(escape(name.as_bytes()))
+}
+
+/// The name that [`text_of`] has written as `text`.
+pub(crate) fn name_of(text: &str) -> OsString {
+    OsString::from_vec(unescape(text).into_owned())
 }
 
 /// Opens a file for reading, without waiting if it turns out to be a named pipe.

@@ -5,6 +5,7 @@
 
 use std::{
     env,
+    ffi::{OsStr, OsString},
     fs::{self, File, OpenOptions},
     io::{self, Read, Seek, SeekFrom, Write},
     path::{Path, PathBuf},
@@ -101,6 +102,16 @@ pub(crate) fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String
 /// The bytes available to this user on the disk that holds `path`.
 pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
     fs4::available_space(path)
+}
+
+/// The text of a name or a link's target. `None` if it is not valid Unicode.
+pub(crate) fn text_of(name: &OsStr) -> Option<String> {
+    name.to_str().map(str::to_owned)
+}
+
+/// The name that [`text_of`] has written as `text`.
+pub(crate) fn name_of(text: &str) -> OsString {
+    text.into()
 }
 
 /// A path with links resolved, and without the `\\?\` prefix where possible.

@@ -174,6 +174,7 @@ pub(crate) fn deliveries(style: Style, job: &JobView, place: impl Fn(&str) -> St
         let outcome = match target.state.split_once(": ").unwrap_or((&target.state, "")) {
             ("done", "") => "has it".to_owned(),
             ("done", folder) => format!("has it: {}", place(folder)),
+            ("done, in its inbox", file) => format!("has it: {file}"),
             ("refused", "it has no library") => "has no library".to_owned(),
             ("refused", reason) => format!("refuses: {reason}"),
             ("lost", _) if target.peer_id.is_empty() => "is not known: off for long, or mistyped".to_owned(),

@@ -168,8 +168,12 @@ impl Push {
     async fn round(&mut self) -> Result<(), LibraryError> {
         let (bytes, done) = (self.manifest.bytes(), self.targets.values().filter(|target| target.is_done()).count());
         self.job.set_bytes(bytes * done as u64, bytes * (done + self.pending().count()) as u64);
-        let offers =
-            Offers::new(self.manifest.piece_sizes(), ahead_bytes(bytes, self.pending().count()), self.pending());
+        let ahead_bytes = match self.pending().count() {
+            // A single target has nobody to divide the pieces with.
+            1 => u64::MAX,
+            targets => ahead_bytes(bytes, targets),
+        };
+        let offers = Offers::new(self.manifest.piece_sizes(), ahead_bytes, self.pending());
         lock(&self.shared.state).pushes.insert(self.job.package, offers);
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
         self.attach(&events);
@@ -250,6 +254,7 @@ impl Push {
                 }
                 _ = look.tick() => {
                     self.check_sending()?;
+                    self.save_done().await;
                     self.give_up_lost();
                     self.exempt_far().await;
                     self.offer_pieces();
@@ -286,11 +291,13 @@ impl Push {
         }
     }
 
-    /// Offers more pieces to the targets. The next periodic notification announces them.
+    /// Offers more pieces to the targets.
     fn offer_pieces(&self) {
         let mut state = lock(&self.shared.state);
-        if let Some(offers) = state.pushes.get_mut(&self.job.package) {
-            while offers.poll_offer(Instant::now()).is_some() {}
+        if let Some(offers) = state.pushes.get_mut(&self.job.package)
+            && std::iter::from_fn(|| offers.poll_offer(Instant::now())).count() > 0
+        {
+            self.shared.news.send_replace(());
         }
     }
 

@@ -2,7 +2,6 @@
 //! rounds only while the sending is kept on offer.
 
 use std::{
-    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -26,12 +25,13 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 impl Shared {
     /// Carries out the job of a sending, and ends it.
     pub(in crate::net::library) async fn run_sending(self: Arc<Self>, job: Arc<Job>, sending: Arc<Sending>) {
+        let had_it = |peer| (peer, Target::new(State::Reported(PushState::Done), None));
         let mut push = Push {
             shared: Arc::clone(&self),
             job,
             manifest: Arc::clone(&sending.parcel.manifest),
             activate_when: None,
-            targets: BTreeMap::new(),
+            targets: sending.done().into_iter().map(had_it).collect(),
             excused: Vec::new(),
             unknown: Vec::new(),
             asks_for_paths: true,
@@ -39,6 +39,9 @@ impl Shared {
             sending: Some(Arc::clone(&sending)),
         };
         let result = push.rounds(&sending).await;
+        if result != Err(LibraryError::Unavailable) {
+            self.forget(sending.saved.clone()).await;
+        }
         lock(&self.state).sendings.remove(&push.job.package);
         self.refresh();
         push.end(result);
@@ -62,6 +65,7 @@ impl Push {
             if !asked.is_empty() {
                 self.job.set_phase("running", "pushing");
                 let result = self.round().await;
+                self.save_done().await;
                 let took = asked.into_iter().filter(|peer| self.targets.get(peer).is_some_and(Target::is_done));
                 let took = took.filter_map(|peer| Some((peer, known.get(&peer)?.0.clone()))).collect();
                 self.shared.remember_receivers(took).await;
@@ -106,6 +110,14 @@ impl Push {
         match self.pending().count() {
             ..=TARGETS_MAX => Ok(()),
             count => Err(LibraryError::Busy(format!("{count} nodes are meant: at most {TARGETS_MAX} at a time"))),
+        }
+    }
+
+    /// Saves which targets have the package, if this is the push of a sending that goes on after a restart.
+    pub(super) async fn save_done(&self) {
+        if let Some(sending) = &self.sending {
+            let done = self.targets.iter().filter(|(_, target)| target.is_done()).map(|(peer, _)| *peer);
+            self.shared.save_done(sending, done.collect()).await;
         }
     }
 

@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 use crate::{
     library::wire::PushState,
     net::library::{
+        pushed::IN_INBOX,
         source::Command,
         targets::{Absence, Absent},
     },
@@ -25,7 +26,7 @@ pub(super) struct Target {
     pub(super) bytes: u64,
     /// The path at which the target stored the package.
     pub(super) place: Option<String>,
-    /// What the target says of files that had to make way.
+    /// The target's remark on files that had to make way.
     pub(super) remark: Option<String>,
 }
 
@@ -80,9 +81,13 @@ impl Target {
             State::Offered => "asked".to_owned(),
             State::Reported(PushState::Fetching) => "fetching".to_owned(),
             State::Reported(PushState::Ready) => "ready".to_owned(),
-            State::Reported(PushState::Done) => {
-                self.place.as_ref().map_or("done".to_owned(), |place| format!("done: {place}"))
-            }
+            State::Reported(PushState::Done) => match self.place.as_deref() {
+                None => "done".to_owned(),
+                Some(place) => match place.strip_prefix(IN_INBOX) {
+                    Some(file) => format!("done, in its inbox: {file}"),
+                    None => format!("done: {place}"),
+                },
+            },
             State::Reported(PushState::Refused(reason)) => format!("refused: {reason}"),
             State::Reported(PushState::Failed(reason)) => format!("failed: {reason}"),
             State::Lost => "lost".to_owned(),

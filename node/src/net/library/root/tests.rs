@@ -69,11 +69,11 @@ fn own_folder_that_is_called_local_is_named() {
 
 #[cfg(unix)]
 #[test]
-fn name_that_is_no_text_is_said_before_anything_is_removed() {
+fn users_file_whose_name_is_no_text_is_kept() {
     use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
     use crate::library::{
-        transaction::{Cancel, TransactionError},
+        transaction::Cancel,
         unpack::{Archives, Limits},
     };
     let dir = tempfile::tempdir().expect("a folder");
@@ -86,11 +86,8 @@ fn name_that_is_no_text_is_said_before_anything_is_removed() {
     if fs::write(&odd, "x").is_err() {
         return;
     }
-    assert!(matches!(root.library.uninstall("p"), Err(TransactionError::Unreadable(_))));
-    assert!(matches!(install(), Err(TransactionError::Unreadable(_))));
-    fs::rename(&odd, dir.path().join("p/local/cafe")).expect("renames");
     install().expect("installs");
-    assert!(dir.path().join("p/local/cafe").is_file());
+    assert!(odd.is_file());
     root.library.uninstall("p").expect("uninstalls");
 }
 

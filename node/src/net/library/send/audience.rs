@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::net::topics::Target;
 
-/// What selects a node, apart from its id.
+/// The names that select a node, apart from its id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::net::library) struct Names {

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::platform::{
     Identity,
-    files::{identity, open_plain, read_exact_at},
+    files::{identity, name_of, open_plain, read_exact_at},
 };
 
 /// A file or folder, with all that it holds.
@@ -38,7 +38,7 @@ pub(crate) struct Listing {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct ListedFile {
-    /// The path from the source; empty for the source itself.
+    /// The path from the source, with escapes where it is not UTF-8; empty for the source itself.
     pub(super) path: String,
     /// The path in the manifest.
     pub(super) in_package: String,
@@ -61,6 +61,7 @@ pub(super) struct ListedFolder {
 
 /// The metadata by which a change of a file is noticed. Times are in nanoseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StampFields", into = "StampFields")]
 pub(super) struct Stamp {
     pub(super) size: u64,
     pub(super) modified_ns: i64,
@@ -68,6 +69,21 @@ pub(super) struct Stamp {
     pub(super) changed_ns: i64,
     /// 0 if the disk has no stable inode numbers.
     inode: u64,
+}
+
+/// A [`Stamp`] as it is encoded. The names of its fields would be a third of a listing.
+type StampFields = (u64, i64, i64, u64);
+
+impl From<StampFields> for Stamp {
+    fn from((size, modified_ns, changed_ns, inode): StampFields) -> Self {
+        Self { size, modified_ns, changed_ns, inode }
+    }
+}
+
+impl From<Stamp> for StampFields {
+    fn from(Stamp { size, modified_ns, changed_ns, inode }: Stamp) -> Self {
+        (size, modified_ns, changed_ns, inode)
+    }
 }
 
 /// Why a listed file was not read.
@@ -91,6 +107,13 @@ impl Stamp {
             changed_ns,
             inode,
         }
+    }
+
+    /// Whether any change after `now_ns` gives the file another stamp. Disks whose times have fractions of a second count
+    /// in 10 ms or less, the others in up to 2 s.
+    pub(super) fn is_settled(&self, now_ns: i128) -> bool {
+        let tick_ns = if self.changed_ns % 1_000_000_000 == 0 { 2_000_000_000 } else { 100_000_000 };
+        i128::from(self.modified_ns.max(self.changed_ns)) + tick_ns <= now_ns
     }
 
     /// Checks that the open `file` is the listed one. A new hard link or mode is no change of the content.
@@ -118,7 +141,7 @@ impl Listing {
     /// The absolute path of the file with the index `file`.
     pub(super) fn path_of(&self, file: usize) -> PathBuf {
         let parts = self.files.get(file).into_iter().flat_map(|file| file.path.split_terminator('/'));
-        parts.fold(self.source.clone(), |path, part| path.join(part))
+        parts.fold(self.source.clone(), |path, part| path.join(name_of(part)))
     }
 
     /// Opens the file with the index `file`, if it still is as it was listed. Blocks.

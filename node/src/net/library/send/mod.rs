@@ -1,9 +1,12 @@
 //! The sender's side of `banyan send`: makes a package of a file or folder where it lies, and begins to push it.
 
 mod audience;
+mod hashing;
 mod listing;
 mod parcel;
 mod roster;
+mod saved;
+mod survey;
 mod walk;
 
 use std::{
@@ -22,9 +25,11 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use self::saved::{Saved, SavedOrder};
 pub(super) use self::{
     audience::{Audience, Known, Names, Standing},
-    parcel::{Hashes, Parcel, ParcelFile},
+    hashing::Hashes,
+    parcel::{Parcel, ParcelFile},
     roster::Roster,
 };
 pub(crate) use self::{listing::Listing, parcel::Errand};
@@ -47,7 +52,7 @@ const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum length of any time in an [`Order`].
 const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 
-/// What is to be sent, to whom, and how.
+/// An order to send something: what, to whom, and how.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Order {
     pub(crate) listing: Listing,
@@ -72,6 +77,8 @@ pub(super) struct Sending {
     pub(super) audience: Audience,
     pub(super) deadline: Option<Instant>,
     pub(super) offered_until: Option<Instant>,
+    /// Set if the sending goes on after a restart.
+    pub(super) saved: Option<Arc<Saved>>,
 }
 
 impl Library {
@@ -83,31 +90,60 @@ impl Library {
     pub(crate) async fn send(&self, order: Order, command: mpsc::Sender<Errand>) -> Result<JobView, LibraryError> {
         drop(self.state()?);
         let shared = &self.shared;
-        let after = |time: Duration| Instant::now() + time.min(TIME_MAX);
-        let (audience, deadline) = (Audience::new(&order.to), order.timeout.map(after));
+        let audience = Audience::new(&order.to);
         shared.activate();
         if order.keep_offering.is_none() {
             shared.meet(&audience).await?;
         }
-        if order.can_copy_links && order.listing.has_links() {
-            let known = shared.known_nodes().await?;
-            let able = audience.select(&known).filter(|(.., standing)| *standing == Standing::Able);
-            if !shared.without_links(able.map(|(peer, ..)| peer).collect()).await.is_empty() {
-                return Err(LibraryError::NoLinks);
-            }
+        let known = shared.known_nodes().await?;
+        let able = audience.select(&known).filter(|(.., standing)| *standing == Standing::Able);
+        let able: Vec<PeerId> = able.map(|(peer, ..)| peer).collect();
+        if order.can_copy_links && order.listing.has_links() && !shared.without_links(able.clone()).await.is_empty() {
+            return Err(LibraryError::NoLinks);
         }
-        let files = parcel::Files { listing: order.listing, command: (!order.detach).then_some(command) };
-        let parcel = shared.pack(files, (audience.is_everybody(), order.rate), deadline).await?;
-        let offered_until = order.keep_offering.map(after);
-        let sending = Arc::new(Sending { parcel: Arc::new(parcel), audience, deadline, offered_until });
-        let job = shared.begin_sending(&sending).await?;
-        shared.refresh();
-        shared.spawn(Arc::clone(shared).run_sending(Arc::clone(&job), sending));
+        let is_lasting = order.detach || order.keep_offering.is_some();
+        let saved = shared.data_dir.as_deref().filter(|_| is_lasting).map(|dir| Saved::new(dir, &order.listing.name));
+        let (saved, copy) = (saved.map(Arc::new), is_lasting.then(|| order.clone()));
+        let command = (!order.detach).then_some(command);
+        let sending = Arc::new(shared.prepare(order, command, saved.clone()).await?);
+        let job = shared.begin_sending(&sending, false).await?;
+        // From here on the job has to run, also if the caller goes away.
+        let (starting, running) = (Arc::clone(shared), Arc::clone(&job));
+        let start = move || {
+            if let Some((saved, order)) = saved.zip(copy)
+                && let Err(error) = saved.write(&SavedOrder { order, begun_s: now_s(), awaited: able })
+            {
+                tracing::warn!(%error, "a sending will not go on after a restart");
+            }
+            starting.launch(running, sending);
+            Ok(())
+        };
+        shared.blocking(start).await?;
         Ok(job.view())
     }
 }
 
 impl Shared {
+    /// Hashes what `order` lists.
+    async fn prepare(
+        self: &Arc<Self>,
+        order: Order,
+        command: Option<mpsc::Sender<Errand>>,
+        saved: Option<Arc<Saved>>,
+    ) -> Result<Sending, LibraryError> {
+        let after = |time: Duration| Instant::now() + time.min(TIME_MAX);
+        let (audience, deadline) = (Audience::new(&order.to), order.timeout.map(after));
+        let files = parcel::Files { listing: order.listing, command };
+        let parcel = Arc::new(self.pack(files, (audience.is_everybody(), order.rate), deadline).await?);
+        Ok(Sending { parcel, audience, deadline, offered_until: order.keep_offering.map(after), saved })
+    }
+
+    /// Starts the task of a sending that is registered.
+    fn launch(self: &Arc<Self>, job: Arc<Job>, sending: Arc<Sending>) {
+        self.refresh();
+        self.spawn(Arc::clone(self).run_sending(job, sending));
+    }
+
     /// Fails if `audience` selects no node. Waits briefly for one that can take something.
     async fn meet(&self, audience: &Audience) -> Result<(), LibraryError> {
         loop {
@@ -149,8 +185,9 @@ impl Shared {
         .await
     }
 
-    /// Registers a sending and its job. An earlier sending of that name to the same nodes makes way.
-    async fn begin_sending(&self, sending: &Arc<Sending>) -> Result<Arc<Job>, LibraryError> {
+    /// Registers a sending and its job. An earlier sending of that name to the same nodes makes way. One that `is_resumed`
+    /// is refused if a newer one has begun since the restart.
+    async fn begin_sending(&self, sending: &Arc<Sending>, is_resumed: bool) -> Result<Arc<Job>, LibraryError> {
         let Parcel { title, manifest, .. } = &*sending.parcel;
         if !self.allow.permits(&Entry::new(manifest, title.clone(), Holding::Complete)) {
             return Err(LibraryError::NotFound(format!(
@@ -158,9 +195,14 @@ impl Shared {
                 title.name
             )));
         }
+        let files = self.data_dir.as_deref().map(|dir| Saved::new(dir, &sending.parcel.listing().name));
         loop {
             {
                 let mut state = lock(&self.state);
+                let waiting = files.as_ref().filter(|files| state.resumable.contains(files.file()));
+                if is_resumed && waiting.is_none() {
+                    return Err(LibraryError::Busy(format!("{} was sent anew", title.name)));
+                }
                 let is_repeated = |job: &&Arc<Job>| {
                     job.kind == Kind::Push
                         && state.sendings.get(&job.package).is_none_or(|it| it.audience == sending.audience)
@@ -176,6 +218,12 @@ impl Shared {
                             None,
                         )?;
                         state.sendings.insert(manifest.id(), Arc::clone(sending));
+                        if let Some(waiting) = waiting {
+                            state.resumable.remove(waiting.file());
+                            if !is_resumed {
+                                waiting.remove();
+                            }
+                        }
                         return Ok(job);
                     }
                 }

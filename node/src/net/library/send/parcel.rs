@@ -1,9 +1,8 @@
 //! A *parcel*: something that this node sends, as a package whose files are read where they lie.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::HashMap,
     fs::File,
-    path::PathBuf,
     sync::{Arc, Mutex, OnceLock},
     time::{Duration, Instant},
 };
@@ -15,22 +14,20 @@ use tokio::{
     time::sleep_until,
 };
 
-use super::listing::{Listing, Stamp, Unread};
+use super::{
+    hashing::{Hashes, KeepGoing},
+    listing::{Listing, Unread},
+};
 use crate::{
     library::{
         attributes::Attributes,
         manifest::{FileEntry, MODE_FILE, MODE_PROGRAM, Manifest},
         path::PackagePath,
-        piece::{FileHasher, FileHashes, PIECE_BYTES},
+        piece::FileHasher,
         sentinel::{SENTINEL, Title},
     },
-    net::library::{LibraryError, lock, root::now_ns},
+    net::library::{LibraryError, lock},
 };
-
-/// Number of sources whose hashes are remembered. Each file takes about 200 bytes, plus 32 bytes per MiB of its size.
-const REMEMBERED_MAX: usize = 4;
-/// A file that has changed within this time may change again without getting a new timestamp.
-const TICK_NS: i128 = 2_000_000_000;
 
 /// A request to the command, to read for the node.
 #[derive(Debug)]
@@ -59,12 +56,6 @@ pub(in crate::net::library) enum ParcelFile {
     Listed(usize, Option<File>),
 }
 
-/// The hashes of the files that were sent last, by source and path. The newest source is last.
-#[derive(Debug, Default)]
-pub(in crate::net::library) struct Hashes(Mutex<VecDeque<(PathBuf, Arc<SourceHashes>)>>);
-
-type SourceHashes = HashMap<String, (Stamp, FileHashes)>;
-
 /// Something that this node is sending.
 #[derive(Debug)]
 pub(in crate::net::library) struct Parcel {
@@ -84,7 +75,7 @@ pub(in crate::net::library) struct Parcel {
 
 impl Files {
     /// Opens the file with the index `file`. `None` if the command has to read it.
-    fn open(&self, file: usize) -> Result<Option<File>, LibraryError> {
+    pub(super) fn open(&self, file: usize) -> Result<Option<File>, LibraryError> {
         match self.listing.open(file) {
             Ok(opened) => Ok(Some(opened)),
             // A service may not see the file, or see another one at its path. The command can tell.
@@ -102,7 +93,12 @@ impl Files {
     }
 
     /// Fills `buffer` from `offset` of a file. Blocks.
-    fn read(&self, (file, opened): (usize, Option<&File>), offset: u64, buffer: &mut [u8]) -> Result<(), LibraryError> {
+    pub(super) fn read(
+        &self,
+        (file, opened): (usize, Option<&File>),
+        offset: u64,
+        buffer: &mut [u8],
+    ) -> Result<(), LibraryError> {
         let read = match opened {
             Some(opened) => self.listing.read((file, opened), offset, buffer),
             None => {
@@ -125,53 +121,6 @@ impl Files {
             Unread::Failed(reason) => LibraryError::BadSource(format!("{}: {reason}", path())),
         })
     }
-
-    fn hash(&self, file: usize, buffer: &mut [u8], keep_going: &dyn Fn() -> bool) -> Result<FileHashes, LibraryError> {
-        let (opened, size) = (self.open(file)?, self.listing.files[file].stamp.size);
-        let (mut hasher, mut offset) = (FileHasher::new(), 0);
-        while offset < size {
-            if !keep_going() {
-                return Err(LibraryError::Cancelled);
-            }
-            let bytes = (size - offset).min(buffer.len() as u64) as usize;
-            self.read((file, opened.as_ref()), offset, &mut buffer[..bytes])?;
-            hasher.update(&buffer[..bytes]);
-            offset += bytes as u64;
-        }
-        Ok(hasher.finish())
-    }
-}
-
-impl Hashes {
-    /// The hashes of all `files`, in order. Only those that have changed since they were last sent are read. Blocks.
-    fn of(&self, files: &Files, keep_going: &dyn Fn() -> bool) -> Result<Vec<FileHashes>, LibraryError> {
-        let Listing { source, files: listed, .. } = &files.listing;
-        let known = lock(&self.0).iter().find(|(path, _)| path == source).map(|(_, known)| Arc::clone(known));
-        let (settled_ns, mut buffer) = (now_ns() - TICK_NS, vec![0; PIECE_BYTES as usize]);
-        let (mut all, mut settled) = (Vec::with_capacity(listed.len()), HashMap::new());
-        for (index, file) in listed.iter().enumerate() {
-            let hashes = match known.as_ref().and_then(|known| known.get(&file.path)) {
-                // Without a command, a file that the node cannot read is to be reported now.
-                Some((stamp, hashes))
-                    if *stamp == file.stamp && (files.command.is_some() || files.open(index).is_ok()) =>
-                {
-                    hashes.clone()
-                }
-                _ => files.hash(index, &mut buffer, keep_going)?,
-            };
-            if i128::from(file.stamp.modified_ns.max(file.stamp.changed_ns)) <= settled_ns {
-                settled.insert(file.path.clone(), (file.stamp, hashes.clone()));
-            }
-            all.push(hashes);
-        }
-        let mut sources = lock(&self.0);
-        sources.retain(|(path, _)| path != source);
-        if sources.len() == REMEMBERED_MAX {
-            sources.pop_front();
-        }
-        sources.push_back((source.clone(), Arc::new(settled)));
-        Ok(all)
-    }
 }
 
 impl Parcel {
@@ -181,7 +130,7 @@ impl Parcel {
         files: Files,
         (sender, hashes): (&Sender, &Hashes),
         (is_for_all, rate): (bool, Option<u64>),
-        keep_going: &dyn Fn() -> bool,
+        keep_going: KeepGoing<'_>,
     ) -> Result<Self, LibraryError> {
         let bad = |error: &dyn std::error::Error| LibraryError::BadSource(format!("it cannot be sent: {error}"));
         let listing = &files.listing;
@@ -215,6 +164,10 @@ impl Parcel {
         let attributes = attributes(listing, &manifest, &listed, is_for_all);
         let pace = rate.map(|rate| (rate.max(1), Mutex::new(Instant::now())));
         Ok(Self { title, manifest: Arc::new(manifest), attributes, made, files, listed, fault: OnceLock::new(), pace })
+    }
+
+    pub(super) const fn listing(&self) -> &Listing {
+        &self.files.listing
     }
 
     /// Whether only receivers that carry out link lists can hold the parcel.
@@ -274,7 +227,7 @@ fn attributes(listing: &Listing, manifest: &Manifest, listed: &[Option<usize>], 
         Attributes::of_sending(files().map(|file| file.map(|it| (it.stamp.modified_ns, it.mode))), folders, is_for_all);
     let folders = listing.folders.iter().filter(|it| it.mode != 0).map(|it| (it.path.clone(), it.mode, it.modified_ns));
     let links = listing.link_times.iter().map(|(path, modified_ns)| (path.clone(), 0, *modified_ns));
-    attributes.with_exact(
+    attributes.with_single_file(listing.folders.is_empty()).with_exact(
         manifest,
         files().map(|file| file.map_or(0, |file| file.mode)),
         folders.chain(links).collect(),

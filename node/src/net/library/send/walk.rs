@@ -7,9 +7,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use banyan_library::unstable::{Link, LinkList, fold, is_taken, substitute};
+use banyan_library::unstable::{Link, LinkList, fold, is_taken, raw_names::shown, substitute};
 
-use super::listing::{ListedFile, ListedFolder, Listing, Stamp};
+use super::{
+    listing::{ListedFile, ListedFolder, Listing, Stamp},
+    survey::Survey,
+};
 use crate::{
     library::{
         manifest::FILES_MAX,
@@ -17,7 +20,7 @@ use crate::{
         store::path_of,
     },
     net::fs_store::keeps_inodes,
-    platform::files::{canonical, identity},
+    platform::files::{canonical, identity, text_of},
     text::some_of,
 };
 
@@ -26,7 +29,7 @@ const PROBLEMS_NAMED_MAX: usize = 100;
 /// Deepest nesting of folders. A receiver puts some levels above them, and walks 256.
 const DEPTH_MAX: usize = 240;
 
-/// What becomes of links, and of names that no package may have.
+/// The treatment of links, and of names that no package may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Links {
     /// They arrive as they are, by a link list.
@@ -39,6 +42,7 @@ pub(crate) enum Links {
 struct Walk {
     listing: Listing,
     links: Links,
+    survey: Survey,
     keeps_inodes: bool,
     /// The canonical paths of the folders that enclose the current entry.
     within: Vec<PathBuf>,
@@ -70,9 +74,16 @@ impl Listing {
             link_times: Vec::new(),
             copied_links: Vec::new(),
         };
-        let keeps_inodes = keeps_inodes(&source);
-        let mut walk =
-            Walk { listing, links, keeps_inodes, within: Vec::new(), shared: BTreeMap::new(), problems: Vec::new() };
+        let (survey, keeps_inodes) = (Survey::of(&source), keeps_inodes(&source));
+        let mut walk = Walk {
+            listing,
+            links,
+            survey,
+            keeps_inodes,
+            within: Vec::new(),
+            shared: BTreeMap::new(),
+            problems: Vec::new(),
+        };
         let is_plain =
             walk.listing.place.is_empty() || walk.is_plain("", &walk.listing.name.clone(), &mut BTreeMap::new());
         walk.visit(String::new(), &source, source.metadata(), is_plain);
@@ -83,7 +94,7 @@ impl Listing {
 impl Walk {
     /// Notes what keeps the entry at `path` from being sent. Returns `false`, as the manifest gets nothing there.
     fn problem(&mut self, path: &str, text: impl std::fmt::Display) -> bool {
-        self.problems.push(format!("{}: {text}", if path.is_empty() { &self.listing.name } else { path }));
+        self.problems.push(format!("{}: {text}", shown(if path.is_empty() { &self.listing.name } else { path })));
         false
     }
 
@@ -125,13 +136,13 @@ impl Walk {
         } else if !metadata.is_symlink() {
             self.problem(&path, "neither a file nor a folder")
         } else if self.links == Links::Kept {
-            match fs::read_link(place).map(|text| text.into_os_string().into_string()) {
-                Ok(Ok(text)) => {
+            match fs::read_link(place).map(|text| text_of(text.as_os_str())) {
+                Ok(Some(text)) => {
                     self.listing.link_times.push((own.clone(), Stamp::of(&metadata, identity(&metadata)).modified_ns));
                     self.listing.links.0.push((own, Link::Symbolic(text)));
                     false
                 }
-                Ok(Err(_)) => self.problem(&path, "a link whose text is not UTF-8"),
+                Ok(None) => self.problem(&path, "a link whose text is not UTF-8"),
                 Err(error) => self.problem(&path, error),
             }
         } else {
@@ -193,21 +204,18 @@ impl Walk {
 
     /// Lists the entries of a folder. Returns whether the manifest gets any of them there.
     fn entries(&mut self, path: &str, place: &Path, is_plain: bool) -> io::Result<bool> {
-        let mut entries = fs::read_dir(place)?.take(FILES_MAX + 1).collect::<io::Result<Vec<_>>>()?;
-        entries.sort_by_cached_key(fs::DirEntry::file_name);
         let (mut folded, mut has_plain) = (BTreeMap::new(), false);
-        for entry in &entries {
+        for (name, metadata) in self.survey.take(place)? {
             if self.is_full() {
                 return Err(io::Error::other(format!("more than {FILES_MAX} files and folders")));
             }
-            let name = entry.file_name();
-            let below = path_of(path, &name.to_string_lossy());
-            has_plain |= match name.to_str() {
-                Some(name) => {
-                    let is_plain = self.is_plain(&below, name, &mut folded) && is_plain;
-                    self.visit(below, &entry.path(), entry.metadata(), is_plain)
+            has_plain |= match text_of(&name).filter(|_| self.links == Links::Kept || name.to_str().is_some()) {
+                Some(text) => {
+                    let below = path_of(path, &text);
+                    let is_plain = self.is_plain(&below, &text, &mut folded) && is_plain;
+                    self.visit(below, &place.join(name), metadata, is_plain)
                 }
-                None => self.problem(&below, "its name is not UTF-8"),
+                None => self.problem(&path_of(path, &name.to_string_lossy()), "its name is not UTF-8"),
             };
         }
         Ok(has_plain)

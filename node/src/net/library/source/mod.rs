@@ -85,7 +85,7 @@ pub(super) enum BlobKind {
     /// The path at which the peer stored a pushed package.
     /// Sent as a catalog request with the bitwise inverse of the package id.
     Place(PackageId),
-    /// What the peer has to say of files that made way for a pushed package. Sent as a catalog request with the
+    /// The peer's remark on files that made way for a pushed package. Sent as a catalog request with the
     /// package's [`remark_id`](super::pushed::remark_id).
     Remark(PackageId),
     /// The anchors of a package's pieces. Sent as a catalog request with the package's

@@ -1,0 +1,238 @@
+//! The *inbox*: the folder in which this node's user wants single files that were sent, under their own names.
+//!
+//! The package stays in the library, so that a repeat costs nothing. The inbox gets a hard link to its file, or a copy if
+//! it is on another disk. A file there is replaced only if the same sender has sent it, and it has not changed since.
+
+use std::{
+    fs::{self, File, Metadata},
+    io::{self, Seek, SeekFrom, Write},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+};
+
+use banyan_library::unstable::{LINK_LIST, is_zero};
+use serde::{Deserialize, Serialize};
+
+use super::{Job, LibraryError, Root, Shared, held::Opened, lock};
+use crate::{
+    library::{
+        attributes::Attributes,
+        manifest::FileEntry,
+        path::{PART_BYTES_MAX, PackagePath},
+        piece::{Hash, PIECE_BYTES},
+        sentinel::{SENTINEL, Title},
+        store::{Access, Store, StoreError, path_of, read_all, replace_file},
+    },
+    platform::files::{open_plain, private},
+};
+
+/// The file in a library that lists what it has put into an inbox.
+const RECORD_FILE: &str = ".banyan/delivered";
+/// Maximum number of deliveries in it. The file of one that is forgotten counts as the user's.
+const DELIVERIES_MAX: usize = 4096;
+const RECORD_BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// The name of a file in the inbox until it is complete.
+const UNFINISHED: &str = ".banyan-arriving";
+/// An ending of more bytes counts as a part of the name when a number is added.
+const ENDING_BYTES_MAX: usize = 16;
+
+/// The inbox. Its lock is held during a delivery.
+#[derive(Debug)]
+pub(super) struct Inbox(Mutex<PathBuf>);
+
+/// A file that was put into an inbox.
+#[derive(Debug, Serialize, Deserialize)]
+struct Delivery {
+    /// The name and the version of the sending. The version names its sender.
+    title: (String, String),
+    place: PathBuf,
+    hash: Hash,
+}
+
+/// The file of a sending in the library.
+struct Sent<'a> {
+    root: &'a Arc<Root>,
+    /// The path in the root's store.
+    path: String,
+    entry: &'a FileEntry,
+}
+
+impl Shared {
+    /// Puts the job's package into the inbox, if there is one and the package is a single file that was sent.
+    pub(super) async fn deliver(self: &Arc<Self>, job: &Arc<Job>) -> Result<(), LibraryError> {
+        if self.inbox.is_none() || !job.is_sending() {
+            return Ok(());
+        }
+        let (root, folder, local) = self.find_local(job.package)?;
+        let (shared, job) = (Arc::clone(self), Arc::clone(job));
+        self.blocking(move || {
+            let receipt = local.receipt().filter(|it| it.attributes.as_ref().is_some_and(Attributes::is_single_file));
+            let is_content = |file: &&FileEntry| ![SENTINEL, LINK_LIST].contains(&file.path.as_str());
+            let entry = receipt.and_then(|receipt| receipt.manifest.files().iter().find(is_content));
+            let Some((inbox, entry)) = shared.inbox.as_ref().zip(entry) else { return Ok(()) };
+            let sent = Sent { root: &root, path: path_of(&folder, entry.path.as_str()), entry };
+            let keep_going = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
+            let (place, set_aside) = inbox.deliver(&sent, &local.title, &keep_going)?;
+            if let Some(name) = set_aside.as_deref().and_then(Path::file_name) {
+                job.add_remark(format!("what was changed in its inbox is now {}", name.display()));
+            }
+            job.delivered.get_or_init(|| place);
+            Ok(())
+        })
+        .await
+    }
+}
+
+impl Inbox {
+    pub(super) const fn new(folder: PathBuf) -> Self {
+        Self(Mutex::new(folder))
+    }
+
+    /// Returns the file's place in the inbox, and the new place of a changed file that had to make way. Blocks.
+    fn deliver(
+        &self,
+        sent: &Sent<'_>,
+        Title { name, version }: &Title,
+        keep_going: &dyn Fn() -> bool,
+    ) -> Result<(PathBuf, Option<PathBuf>), LibraryError> {
+        let (inbox, store) = (lock(&self.0), sent.root.library.store());
+        if !is_file_name(name) {
+            return Err(LibraryError::BadPackage(format!("its inbox cannot hold the name {name}")));
+        }
+        let failed = |error: io::Error| match keep_going() {
+            true => StoreError::from_io(&inbox.join(name).display().to_string(), error).into(),
+            false => LibraryError::Cancelled,
+        };
+        let bytes = read_all(store, RECORD_FILE, RECORD_BYTES_MAX)?.unwrap_or_default();
+        let mut deliveries: Vec<Delivery> = ciborium::from_reader(&bytes[..]).unwrap_or_default();
+        deliveries.retain(|it| it.place.parent() == Some(inbox.as_path()) && it.place.symlink_metadata().is_ok());
+        let title = (name.clone(), version.clone());
+        let earlier = deliveries.iter().position(|it| it.title == title).map(|at| deliveries.remove(at));
+        if let Some(earlier) = earlier.as_ref().filter(|it| it.hash == sent.entry.root && sent.is_like(&it.place)) {
+            return Ok((earlier.place.clone(), None));
+        }
+        let unfinished = inbox.join(UNFINISHED);
+        let put = || {
+            sent.put_at(&unfinished, keep_going)?;
+            let (place, set_aside) = match earlier {
+                Some(earlier) if has_content(&earlier.place, &earlier.hash) => (earlier.place, None),
+                Some(Delivery { place, .. }) => {
+                    let taken = place.file_name().unwrap_or_default().to_string_lossy();
+                    let aside = free_place(&inbox, |number| match number {
+                        1 => fitted(&taken, ".old"),
+                        _ => fitted(&taken, &format!(".old{number}")),
+                    });
+                    fs::rename(&place, &aside)?;
+                    (place, Some(aside))
+                }
+                None => (free_place(&inbox, |number| numbered(name, number)), None),
+            };
+            fs::rename(&unfinished, &place).map(|()| (place, set_aside))
+        };
+        let put = put();
+        // It is still there after a failure, and after a rename onto another name of the same file.
+        let _ = fs::remove_file(&unfinished);
+        let (place, set_aside) = put.map_err(failed)?;
+        // Not every system can sync a folder. A repeat restores a name that was lost.
+        let _ = File::open(&*inbox).and_then(|folder| folder.sync_all());
+        deliveries.push(Delivery { title, place: place.clone(), hash: sent.entry.root });
+        let mut bytes = Vec::new();
+        ciborium::into_writer(&deliveries[deliveries.len().saturating_sub(DELIVERIES_MAX)..], &mut bytes)
+            .map_err(|_| LibraryError::BadRoot(format!("{}: its path is not UTF-8", inbox.display())))?;
+        replace_file(store, RECORD_FILE, &bytes)?;
+        Ok((place, set_aside))
+    }
+}
+
+impl Sent<'_> {
+    fn place(&self) -> PathBuf {
+        self.root.path.join(&self.path)
+    }
+
+    /// Whether the file at `other` has this one's size, date and mode.
+    fn is_like(&self, other: &Path) -> bool {
+        let outline = |found: Metadata| (found.is_file(), found.len(), found.modified().ok(), found.permissions());
+        let [own, other] = [&self.place(), other].map(|place| place.symlink_metadata().ok().map(outline));
+        own.is_some() && own == other
+    }
+
+    /// Makes `to` a hard link to the file, or else a durable copy with its holes, date and mode.
+    fn put_at(&self, to: &Path, keep_going: &dyn Fn() -> bool) -> io::Result<()> {
+        // A crash may have left it.
+        let _ = fs::remove_file(to);
+        // The store follows no link on the way to the file.
+        let opened = self.root.library.store().open(&self.path, Access::Read)?;
+        if fs::hard_link(self.place(), to).is_ok() {
+            return Ok(());
+        }
+        let (from, mut copy) = (Opened::Stored(Arc::clone(self.root), opened), private().create_new(true).open(to)?);
+        let mut buffer = vec![0; PIECE_BYTES as usize];
+        for offset in (0..self.entry.size).step_by(buffer.len()) {
+            let piece = &mut buffer[..(self.entry.size - offset).min(PIECE_BYTES.into()) as usize];
+            from.read(offset, piece).filter(|()| keep_going()).ok_or(io::ErrorKind::UnexpectedEof)?;
+            if !is_zero(piece) {
+                copy.seek(SeekFrom::Start(offset))?;
+                copy.write_all(piece)?;
+            }
+        }
+        copy.set_len(self.entry.size)?;
+        let original = self.place().symlink_metadata()?;
+        // Disks of Windows have no modes.
+        let _ = copy.set_permissions(original.permissions());
+        copy.set_modified(original.modified()?)?;
+        copy.sync_all()
+    }
+}
+
+/// Whether `name` is that of a file in a folder, and nothing else, on this system.
+fn is_file_name(name: &str) -> bool {
+    let suits_windows = PackagePath::new(name).is_ok_and(|path| !path.is_foreign_to_windows());
+    Path::new(name).file_name() == Some(name.as_ref())
+        && !name.eq_ignore_ascii_case(UNFINISHED)
+        && (cfg!(unix) || suits_windows)
+}
+
+/// Whether a plain file with the content `hash` is at `place`.
+fn has_content(place: &Path, hash: &Hash) -> bool {
+    let mut hasher = blake3::Hasher::new();
+    place.symlink_metadata().is_ok_and(|found| found.is_file())
+        && open_plain(place).and_then(|file| hasher.update_reader(file).map(drop)).is_ok()
+        && hasher.finalize() == *hash
+}
+
+/// The first place in `inbox` at which nothing is, among the names for the numbers from 1.
+fn free_place(inbox: &Path, name: impl Fn(u64) -> String) -> PathBuf {
+    let mut places = (1..).map(|number| inbox.join(name(number)));
+    places.find(|place| place.symlink_metadata().is_err()).expect("there is always another one")
+}
+
+/// `name` for 1, and otherwise with the `number` before its ending: `notes (2).pdf`.
+fn numbered(name: &str, number: u64) -> String {
+    let dot = name.rfind('.').filter(|at| *at > 0 && name.len() - at <= ENDING_BYTES_MAX);
+    let (stem, ending) = name.split_at(dot.unwrap_or(name.len()));
+    if number == 1 { name.to_owned() } else { fitted(stem, &format!(" ({number}){ending}")) }
+}
+
+/// `ending` after as much of `stem` as a name has room for.
+fn fitted(stem: &str, ending: &str) -> String {
+    let mut stem = stem.to_owned();
+    while stem.len() + ending.len() > PART_BYTES_MAX && stem.pop().is_some() {}
+    stem + ending
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_stay_in_the_inbox_and_keep_their_endings() {
+        assert!(["", ".", "..", "../a", "a/b", "/a", "a/", "a/.", UNFINISHED].iter().all(|name| !is_file_name(name)));
+        assert!(is_file_name("notes.pdf"));
+        assert_eq!(
+            ["notes.pdf", ".profile", "a"].map(|name| numbered(name, 2)),
+            ["notes (2).pdf", ".profile (2)", "a (2)"]
+        );
+        let long = numbered(&("é".repeat(125) + ".txt"), 10);
+        assert!(long.len() <= PART_BYTES_MAX && long.ends_with("é (10).txt"), "{long}");
+    }
+}

@@ -1,0 +1,194 @@
+//! Sendings that nobody waits for are *saved* in the data directory, and go on after a restart of the node.
+//!
+//! Each has two files, named by a hash of its name: the order, and the nodes that have it by now.
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io::{self, BufReader, Read},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::time::sleep;
+
+use super::{Order, POLL_INTERVAL, Sending, Standing};
+use crate::{
+    net::library::{LibraryError, Shared, lock, root::now_s},
+    platform::files::{make_private_dir, write_private},
+};
+
+const FOLDER: &str = "sendings";
+/// The ending of the file with the nodes that have a sending.
+const DONE: &str = "done";
+/// Size limit of either file; enough for the largest order.
+const FILE_BYTES_MAX: u64 = 257 * 1024 * 1024;
+/// Maximum number of sendings that go on; no more jobs can run.
+const RESUMED_MAX: usize = 64;
+/// A sending without `keep_offering` does not go on if it is older than this. Receivers keep its pieces as long.
+const AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+/// After a restart, the nodes that were on get this long to turn up.
+const RETURN_TIME: Duration = Duration::from_secs(60);
+
+/// The content of a sending's first file.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct SavedOrder {
+    pub(super) order: Order,
+    /// The Unix time in seconds from which the order's times count.
+    pub(super) begun_s: u64,
+    /// The nodes that were meant and on.
+    pub(super) awaited: Vec<PeerId>,
+}
+
+/// The files of one sending.
+#[derive(Debug)]
+pub(in crate::net::library) struct Saved {
+    file: PathBuf,
+    /// The nodes in the second file.
+    done: Mutex<BTreeSet<PeerId>>,
+}
+
+impl SavedOrder {
+    /// The order with the times that are left at the Unix time `now_s`. `None` if one of them is up.
+    fn remainder(self, now_s: u64) -> Option<Order> {
+        let age = Duration::from_secs(now_s.saturating_sub(self.begun_s));
+        let left = |time: Option<Duration>| time.map_or(Some(None), |time| time.checked_sub(age).map(Some));
+        let (timeout, keep_offering) = (left(self.order.timeout)?, left(self.order.keep_offering)?);
+        (keep_offering.is_some() || age <= AGE_MAX).then_some(Order { timeout, keep_offering, ..self.order })
+    }
+}
+
+fn read<T: DeserializeOwned>(file: &Path) -> Option<T> {
+    ciborium::from_reader(BufReader::new(File::open(file).ok()?.take(FILE_BYTES_MAX))).ok()
+}
+
+fn write(file: &Path, record: &impl Serialize) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    ciborium::into_writer(record, &mut bytes).map_err(io::Error::other)?;
+    write_private(file, &bytes)
+}
+
+impl Saved {
+    /// The files for a sending called `name`, which need not exist.
+    pub(super) fn new(data_dir: &Path, name: &str) -> Self {
+        Self { file: data_dir.join(FOLDER).join(&*blake3::hash(name.as_bytes()).to_hex()), done: Mutex::default() }
+    }
+
+    pub(super) fn file(&self) -> &Path {
+        &self.file
+    }
+
+    /// Saves `order` in place of an earlier one. Blocks.
+    pub(super) fn write(&self, order: &SavedOrder) -> io::Result<()> {
+        self.file.parent().map_or(Ok(()), make_private_dir)?;
+        self.remove();
+        write(&self.file, order)
+    }
+
+    /// Blocks.
+    pub(super) fn remove(&self) {
+        for file in [self.file.clone(), self.file.with_extension(DONE)] {
+            if let Some(error) = fs::remove_file(&file).err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+                tracing::warn!(file = %file.display(), %error, "cannot forget a sending");
+            }
+        }
+    }
+}
+
+impl Sending {
+    /// The nodes that are saved as having the sending. They are not asked again, which would undo their users' changes.
+    pub(in crate::net::library) fn done(&self) -> BTreeSet<PeerId> {
+        self.saved.as_ref().map(|saved| lock(&saved.done).clone()).unwrap_or_default()
+    }
+}
+
+impl Shared {
+    /// Saves which nodes have `sending`, if it is saved and that is news.
+    pub(in crate::net::library) async fn save_done(&self, sending: &Sending, done: BTreeSet<PeerId>) {
+        let Some(saved) = sending.saved.as_ref().filter(|saved| *lock(&saved.done) != done) else { return };
+        lock(&saved.done).clone_from(&done);
+        let file = saved.file.with_extension(DONE);
+        if let Ok(Err(error)) = self.spawn_blocking(move || write(&file, &done)).await {
+            tracing::warn!(%error, "cannot note who has what is being sent");
+        }
+    }
+
+    /// Removes the files of a sending that has ended.
+    pub(in crate::net::library) async fn forget(&self, saved: Option<Arc<Saved>>) {
+        if let Some(saved) = saved {
+            // A panic shows in the log.
+            let _ = self.spawn_blocking(move || saved.remove()).await;
+        }
+    }
+
+    /// Lets the saved sendings go on. Blocks briefly.
+    pub(in crate::net::library) fn resume_sendings(self: &Arc<Self>) {
+        let entries = self.data_dir.iter().filter_map(|dir| fs::read_dir(dir.join(FOLDER)).ok()).flatten();
+        let files = entries.flatten().map(|entry| entry.path()).filter(|file| file.extension().is_none());
+        for file in files.take(RESUMED_MAX) {
+            lock(&self.state).resumable.insert(file.clone());
+            let shared = Arc::clone(self);
+            self.spawn(async move {
+                let saved = Arc::new(Saved { file, done: Mutex::default() });
+                let resumed = shared.stop.run_until_cancelled(shared.resume_sending(Arc::clone(&saved))).await;
+                if let Some(Err(error)) = resumed.filter(|_| !shared.stop.is_cancelled()) {
+                    tracing::warn!(%error, "cannot go on with a sending");
+                    // A newer sending of that name may have taken over the files.
+                    let is_ours = lock(&shared.state).resumable.remove(&saved.file);
+                    shared.forget(is_ours.then_some(saved)).await;
+                }
+            });
+        }
+    }
+
+    async fn resume_sending(self: &Arc<Self>, saved: Arc<Saved>) -> Result<(), LibraryError> {
+        let loading = Arc::clone(&saved);
+        let load = move || {
+            *lock(&loading.done) = read(&loading.file.with_extension(DONE)).unwrap_or_default();
+            read(&loading.file).ok_or_else(|| LibraryError::BadSource(format!("{} is damaged", loading.file.display())))
+        };
+        let mut order: SavedOrder = self.blocking(load).await?;
+        self.activate();
+        let until = Instant::now() + RETURN_TIME;
+        order.awaited.retain(|peer| !lock(&saved.done).contains(peer) && order.order.keep_offering.is_none());
+        while !order.awaited.is_empty() && Instant::now() < until {
+            sleep(POLL_INTERVAL).await;
+            let known = self.known_nodes().await?;
+            order.awaited.retain(|peer| known.get(peer).is_none_or(|(_, standing)| *standing != Standing::Able));
+        }
+        let late = LibraryError::TimedOut(format!("the time for {} is up", order.order.listing.name));
+        let sending = Arc::new(self.prepare(order.remainder(now_s()).ok_or(late)?, None, Some(saved)).await?);
+        let job = self.begin_sending(&sending, true).await?;
+        tracing::info!(job = job.id, name = job.name, "goes on with a sending");
+        self.launch(job, sending);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{Listing, walk::Links},
+        *,
+    };
+
+    #[test]
+    fn times_go_on_while_the_node_is_off() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let listing = Listing::of(dir.path().to_owned(), "work".to_owned(), Links::Kept).expect("lists");
+        let left = |timeout: Option<u64>, offered: Option<u64>, age_s: u64| {
+            let [timeout, keep_offering] = [timeout, offered].map(|time| time.map(Duration::from_secs));
+            let (listing, to) = (listing.clone(), Vec::new());
+            let order = Order { listing, to, timeout, keep_offering, rate: None, detach: true, can_copy_links: false };
+            let order = SavedOrder { order, begun_s: 7, awaited: Vec::new() }.remainder(7 + age_s)?;
+            Some([order.timeout, order.keep_offering].map(|time| time.map(|time| time.as_secs())))
+        };
+        let old = AGE_MAX.as_secs() + 1;
+        assert_eq!(left(Some(30), Some(20), 5), Some([Some(25), Some(15)]));
+        assert_eq!(left(None, Some(old + 1), old), Some([None, Some(1)]));
+        assert_eq!([left(Some(4), None, 5), left(None, Some(4), 5), left(None, None, old)], [None; 3]);
+    }
+}

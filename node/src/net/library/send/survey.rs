@@ -1,0 +1,56 @@
+//! Reads the folders of a source ahead of its [walk](super::walk), on several threads.
+
+use std::{
+    collections::HashMap,
+    ffi::OsString,
+    fs::{self, Metadata},
+    io,
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicUsize, Ordering},
+};
+
+use crate::{library::manifest::FILES_MAX, net::side_by_side::in_parts};
+
+/// Fewer folders than this get no thread of their own.
+const FOLDERS_MIN: usize = 8;
+
+/// The names in a folder, sorted, each with its metadata. Links are not followed.
+pub(super) type Entries = Vec<(OsString, io::Result<Metadata>)>;
+
+/// The entries of the folders that were read ahead.
+pub(super) struct Survey(HashMap<PathBuf, Entries>);
+
+impl Survey {
+    /// Reads `source` and the folders below it, level by level, as far as a package could hold them. Blocks.
+    pub(super) fn of(source: &Path) -> Self {
+        let (mut all, mut level, seen) = (HashMap::new(), vec![source.to_owned()], AtomicUsize::new(0));
+        let read_ahead = |folder: &PathBuf| {
+            let entries = (seen.load(Ordering::Relaxed) <= FILES_MAX).then(|| read(folder).ok())??;
+            seen.fetch_add(entries.len(), Ordering::Relaxed);
+            Some((folder.clone(), entries))
+        };
+        while !level.is_empty() {
+            let read = in_parts(&level, FOLDERS_MIN, |folders| folders.iter().filter_map(read_ahead).collect());
+            level.clear();
+            for (folder, entries) in read {
+                let below = entries.iter().filter(|(_, found)| found.as_ref().is_ok_and(Metadata::is_dir));
+                level.extend(below.map(|(name, _)| folder.join(name)));
+                all.insert(folder, entries);
+            }
+        }
+        Self(all)
+    }
+
+    /// The entries of `folder`. It is read now if it was not read ahead, or was taken before.
+    pub(super) fn take(&mut self, folder: &Path) -> io::Result<Entries> {
+        self.0.remove(folder).map_or_else(|| read(folder), Ok)
+    }
+}
+
+fn read(folder: &Path) -> io::Result<Entries> {
+    let entries =
+        fs::read_dir(folder)?.take(FILES_MAX + 1).map(|entry| entry.map(|it| (it.file_name(), it.metadata())));
+    let mut entries: Entries = entries.collect::<io::Result<_>>()?;
+    entries.sort_by_cached_key(|(name, _)| name.clone());
+    Ok(entries)
+}

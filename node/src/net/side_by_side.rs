@@ -1,0 +1,42 @@
+//! Spreads blocking work on many small things, such as looking at files, over a few threads.
+
+use std::{num::NonZero, panic::resume_unwind, thread};
+
+/// Maximum number of threads.
+const THREADS_MAX: usize = 4;
+
+/// The number of threads to use, the caller's included.
+pub(crate) fn threads() -> usize {
+    thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX)
+}
+
+/// The results of `work` for consecutive parts of `items`, in order. A part has at least `part_min` items. Blocks.
+pub(crate) fn in_parts<T: Sync, R: Send>(items: &[T], part_min: usize, work: impl Fn(&[T]) -> Vec<R> + Sync) -> Vec<R> {
+    if items.len() <= part_min {
+        return work(items);
+    }
+    let (mut parts, work) = (items.chunks(items.len().div_ceil(threads()).max(part_min)), &work);
+    thread::scope(|scope| {
+        let own = parts.next().unwrap_or_default();
+        let helpers: Vec<_> =
+            parts.map(|part| (part, thread::Builder::new().spawn_scoped(scope, move || work(part)))).collect();
+        let mut all = work(own);
+        for (part, helper) in helpers {
+            all.extend(helper.map_or_else(|_| work(part), |it| it.join().unwrap_or_else(|panic| resume_unwind(panic))));
+        }
+        all
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_keep_their_order() {
+        for count in [0, 1, 3, 4, 1001] {
+            let items: Vec<u32> = (0..count).collect();
+            assert_eq!(in_parts(&items, 3, <[u32]>::to_vec), items);
+        }
+    }
+}
