@@ -35,6 +35,8 @@ mod side_by_side;
 pub mod streams;
 pub mod subscriber;
 pub(crate) mod system;
+#[cfg(feature = "mqtt")]
+pub(crate) mod tls;
 pub(crate) mod topics;
 pub mod types;
 mod verified;
