@@ -8,6 +8,7 @@ pub(crate) struct Levels([u64; 4]);
 
 impl Levels {
     pub(crate) const NONE: Self = Self([0; 4]);
+    pub(crate) const ALL: Self = Self([u64::MAX; 4]);
 
     pub(crate) fn of(topic: &Topic) -> Self {
         Self::hashed(first_level(topic.as_str()))
@@ -16,7 +17,7 @@ impl Levels {
     /// The first levels of all topics that a filter matches.
     pub(crate) fn matching(filter: &Filter) -> Self {
         match first_level(filter.as_str()) {
-            "+" | "#" => Self([u64::MAX; 4]),
+            "+" | "#" => Self::ALL,
             level => Self::hashed(level),
         }
     }
@@ -78,6 +79,8 @@ pub(crate) struct Advert {
     pub(crate) holds: Levels,
     /// First levels of the questions that the node answers.
     pub(crate) answers: Levels,
+    /// Whether the node stores all last values of the mesh, and serves MQTT clients.
+    pub(crate) is_keeper: bool,
 }
 
 impl Advert {
@@ -86,18 +89,27 @@ impl Advert {
         self.writes.with(self.keeps).with(self.holds)
     }
 
-    /// Encodes the advert in at most 142 bytes.
+    /// Encodes the advert in at most 143 bytes.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.epoch.put(&mut out, 0);
         [self.writes, self.keeps, self.holds, self.answers].iter().for_each(|levels| levels.put(&mut out, 0));
+        out.extend(self.is_keeper.then_some(1));
         out
     }
 
     pub(crate) fn decode(mut input: &[u8]) -> Option<Self> {
         let epoch = u64::take(&mut input, 0)?;
         let mut levels = || Levels::take(&mut input, 0);
-        Some(Self { epoch, writes: levels()?, keeps: levels()?, holds: levels()?, answers: levels()? })
+        let (writes, keeps, holds, answers) = (levels()?, levels()?, levels()?, levels()?);
+        Some(Self {
+            epoch,
+            writes,
+            keeps,
+            holds,
+            answers,
+            is_keeper: input.first().is_some_and(|flags| flags & 1 != 0),
+        })
     }
 }
 
@@ -109,7 +121,14 @@ mod tests {
     fn an_advert_reads_as_it_was_written_and_fits_a_row() {
         let mut levels = Levels::NONE;
         for number in 0..400 {
-            let advert = Advert { epoch: u64::MAX, writes: levels, keeps: levels, holds: levels, answers: levels };
+            let advert = Advert {
+                epoch: u64::MAX,
+                writes: levels,
+                keeps: levels,
+                holds: levels,
+                answers: levels,
+                is_keeper: number % 2 == 0,
+            };
             assert!(advert.encode().len() <= banyan_gossip::unstable::TOPICS_BYTES_MAX);
             assert_eq!(Advert::decode(&advert.encode()), Some(advert));
             levels = levels.with(Levels::hashed(&format!("level{number}")));

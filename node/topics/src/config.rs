@@ -6,8 +6,10 @@ use std::time::Duration;
 pub const TOPIC_BYTES_MAX: usize = 1024;
 /// Most levels of a filter with wildcards.
 pub const WILDCARD_LEVELS_MAX: usize = 32;
-/// Largest payload of a message, question or answer, in bytes.
+/// Largest payload of a question or answer, and of a message that nodes of all versions can read, in bytes.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
+/// Largest payload of a message, in bytes.
+pub const LARGE_PAYLOAD_BYTES_MAX: usize = 16 << 20;
 /// Largest block of MQTT 5 properties of a message, in bytes.
 pub const PROPERTIES_BYTES_MAX: usize = 64 * 1024;
 /// Most filters of one subscription.
@@ -15,9 +17,15 @@ pub const SUBSCRIPTION_FILTERS_MAX: usize = 256;
 /// Longest wait for the answers to a question.
 pub const ASK_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
+/// The beginning of the topics of records; see [`Topics::keep_all`](crate::Topics::keep_all).
+pub const RECORDS: &str = "$banyan/";
+/// The least amount by which the stamp of a last value exceeds that of the value that it replaces, in microseconds. The stamps
+/// in between are for wills, which must beat the old value and lose to the next.
+pub const STAMP_STEP: u64 = 8;
+
 pub(crate) const MIB: usize = 1 << 20;
 
-/// The limits of a node. Sizes include the overhead of each entry. Only tests change the defaults.
+/// The limits of a node. Sizes include the overhead of each entry.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// Age at which a message is evicted from the writer's log and from the readers' copies.
@@ -29,14 +37,18 @@ pub struct Config {
     /// Maximum size of an index of evicted messages, which is kept to count lost messages exactly.
     /// The limit applies separately to this node's own log and to the copies.
     pub index_bytes: usize,
-    /// Maximum number of last values of topics that were written on this node.
+    /// Maximum number of stored last values: those of topics that were written on this node, or all on a keeper.
     pub values: usize,
-    /// Maximum size of the last values of topics that were written on this node.
+    /// Maximum size of the stored last values.
     pub values_bytes: usize,
-    /// Maximum number of cached last values. A value is only cached if its topic was never written on this node.
+    /// Maximum number of cached last values. They are in memory only.
     pub cached_values: usize,
     /// Maximum size of the cached last values.
     pub cached_values_bytes: usize,
+    /// Maximum number of records, which do not count as last values.
+    pub records: usize,
+    /// Maximum size of the records.
+    pub records_bytes: usize,
     /// How long the removal of a last value is remembered.
     pub removal_age: Duration,
     /// Maximum total size of the listeners' queues. Above it, the longest queue drops its oldest entries.
@@ -61,10 +73,12 @@ impl Default for Config {
             log_bytes: 32 * MIB,
             copies_bytes: 64 * MIB,
             index_bytes: 8 * MIB,
-            values: 100_000,
-            values_bytes: 64 * MIB,
+            values: 400_000,
+            values_bytes: 256 * MIB,
             cached_values: 300_000,
             cached_values_bytes: 192 * MIB,
+            records: 65_536,
+            records_bytes: 64 * MIB,
             removal_age: Duration::from_secs(7 * 24 * 3600),
             queue_bytes: 128 * MIB,
             filters: 16_384,

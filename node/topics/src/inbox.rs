@@ -79,7 +79,12 @@ pub(crate) enum Entry {
     #[expect(clippy::redundant_allocation, reason = "the two counts mean different things")]
     Message(Arc<Arc<Message>>, bool),
     /// The last value of a topic, with its (timestamp, message number). Skipped on dequeue if the value has changed since.
-    Value(Topic, (u64, u64)),
+    /// `is_first` says that it begins a subscription; otherwise it is a correction.
+    Value {
+        topic: Topic,
+        version: (u64, u64),
+        is_first: bool,
+    },
     Gap(Box<Gap>),
     Note(Box<Item>),
 }
@@ -170,12 +175,20 @@ impl Inbox {
         }
     }
 
-    /// Drops the oldest entries of the longest queues until all fit into `bytes_max`.
+    /// Drops the oldest entries of the longest queues until all fit into `bytes_max`. Reliable messages go last.
     pub(crate) fn trim(&mut self, bytes_max: usize) {
         while self.bytes > bytes_max {
-            let Some(queue) = self.queues.values_mut().max_by_key(|queue| queue.bytes) else { return };
+            let Some(queue) = self.queues.values_mut().max_by_key(|queue| queue.bytes).filter(|queue| queue.bytes > 0)
+            else {
+                return;
+            };
             // An eighth at a time, so that the search for the longest queue is rare.
-            let goal = queue.bytes - queue.bytes.div_ceil(8);
+            let (goal, least) = (queue.bytes - queue.bytes.div_ceil(8), queue.bytes - queue.bytes.div_ceil(64));
+            queue.drop_unreliable(goal, &mut self.bytes);
+            // A queue that is nearly all reliable would otherwise be searched again for each new message.
+            if queue.bytes <= least {
+                continue;
+            }
             while queue.bytes > goal {
                 let Some(entry) = queue.pop(&mut self.bytes) else { return };
                 queue.drop_entry(entry);
@@ -198,6 +211,19 @@ impl Queue {
         Some(entry)
     }
 
+    /// Drops the oldest entries other than reliable messages, until the queue has `goal` bytes.
+    fn drop_unreliable(&mut self, goal: usize, total_bytes: &mut usize) {
+        let mut spared = Vec::new();
+        while let Some(front) = self.entries.front().filter(|_| self.bytes > goal) {
+            if matches!(front, Entry::Message(_, true)) {
+                spared.extend(self.entries.pop_front());
+            } else if let Some(entry) = self.pop(total_bytes) {
+                self.drop_entry(entry);
+            }
+        }
+        spared.into_iter().rev().for_each(|entry| self.entries.push_front(entry));
+    }
+
     fn drop_entry(&mut self, entry: Entry) {
         let gap = match entry {
             Entry::Message(message, reliable) => {
@@ -206,7 +232,7 @@ impl Queue {
                 Gap { writer: message.id.writer, count: Some(1), reason: GapReason::Slow }
             }
             Entry::Gap(gap) => *gap,
-            Entry::Value(..) => {
+            Entry::Value { .. } => {
                 self.stale = true;
                 return;
             }
@@ -223,8 +249,8 @@ impl Queue {
 }
 
 impl Entry {
-    pub(crate) fn value(message: &Message) -> Self {
-        Self::Value(message.topic().clone(), (message.stamp, message.id.number))
+    pub(crate) fn value(message: &Message, is_first: bool) -> Self {
+        Self::Value { topic: message.topic().clone(), version: (message.stamp, message.id.number), is_first }
     }
 
     fn weight(&self) -> usize {

@@ -5,13 +5,18 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use crate::{Message, wire::Field};
+use crate::{
+    Message,
+    wire::{Field, Parts, put_message},
+};
 
 /// The beginning of a file of this version.
 pub const HEADER: &[u8] = b"banyan-values 1\n";
+/// The beginning of a file of any version.
+const NAME: &[u8] = b"banyan-values ";
 const CHECKSUM_BYTES: usize = 8;
 
-/// The error for an unknown header: a newer version wrote the file, or it is not a file of last values.
+/// The error for a file whose header names another version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("it is not a file of last values in version 1; a newer version of Banyan may have written it")]
 pub struct UnknownFormat;
@@ -30,7 +35,8 @@ pub fn append(message: &Arc<Message>, out: &mut Vec<u8>) {
     let at = out.len();
     out.extend([0; 4]);
     // Store an age of 0: the real age is computed from the wall clock when the file is read.
-    message.put(out, message.born);
+    // What marks a will is left out, so that the record stays one of version 1.
+    put_message(message, Parts { source: true, will: false }, out, message.born);
     let length = (out.len() - at - 4) as u32;
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
     let hash = blake3::hash(&out[at..]);
@@ -42,10 +48,16 @@ pub fn append(message: &Arc<Message>, out: &mut Vec<u8>) {
 /// # Errors
 /// [`UnknownFormat`].
 pub fn load(file: &[u8]) -> Result<Loaded, UnknownFormat> {
-    let Some(mut rest) = file.strip_prefix(HEADER) else {
-        return if HEADER.starts_with(file) { Ok(Loaded::default()) } else { Err(UnknownFormat) };
-    };
-    let (mut values, mut damaged, mut skipping) = (BTreeMap::new(), false, false);
+    if HEADER.starts_with(file) {
+        return Ok(Loaded::default());
+    }
+    let records = file.strip_prefix(HEADER);
+    if records.is_none() && file.strip_prefix(NAME).and_then(<[u8]>::first).is_some_and(u8::is_ascii_digit) {
+        return Err(UnknownFormat);
+    }
+    // Without a header the file is damaged. Its records are still found by their checksums.
+    let (mut rest, mut skipping) = (records.unwrap_or(file), records.is_none());
+    let (mut values, mut damaged) = (BTreeMap::new(), false);
     while !rest.is_empty() {
         if let Some((message, after)) = record(rest) {
             values.insert(message.topic().clone(), message);
@@ -74,7 +86,7 @@ fn record(bytes: &[u8]) -> Option<(Arc<Message>, &[u8])> {
 fn is_cut_off(bytes: &[u8]) -> bool {
     let Some((length, body)) = bytes.split_first_chunk() else { return true };
     let (length, mut rest) = (u32::from_be_bytes(*length) as usize, body);
-    length <= crate::wire::FRAME_BYTES_MAX
+    length <= crate::wire::LARGE_FRAME_BYTES_MAX
         && body.len() < length + CHECKSUM_BYTES
         && (Arc::<Message>::take(&mut rest, 0).is_none() || body.len() - rest.len() == length)
 }
@@ -117,6 +129,14 @@ mod tests {
             let loaded = load(&changed).expect("it has the header");
             assert_eq!((loaded.values.len(), loaded.damaged), (9, true), "byte {at}");
         }
+    }
+
+    #[test]
+    fn a_zeroed_beginning_costs_only_the_records_in_it() {
+        let (mut file, ends) = file();
+        file[..ends[1] + 3].fill(0);
+        let loaded = load(&file).expect("it names no other version");
+        assert_eq!((loaded.values.len(), loaded.damaged), (7, true));
     }
 
     #[test]

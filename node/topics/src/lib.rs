@@ -23,9 +23,10 @@ pub use config::*;
 pub use error::TopicError;
 pub use inbox::{Gap, GapReason, Item};
 pub use machine::{
-    Answer, Handle, Now, Outcome, Output, PeerRow, Presence, Question, Stats, StreamId, Subscription, Tags, Topics,
+    Answer, Handle, Now, Outcome, Output, Packer, PeerRow, Presence, Question, Stats, StreamId, Subscription, Tags,
+    Topics, Unpacker,
 };
-pub use message::{Draft, Message, MessageId};
+pub use message::{Draft, Message, MessageId, Will};
 pub use name::{Filter, Topic, is_plain_text};
 
 /// Microseconds on the monotonic clock of one node, since its start. Earlier times are negative.

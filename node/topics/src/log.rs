@@ -1,6 +1,9 @@
 //! The recent messages of one epoch (process run) of one writer. The writer has all of them; a reader has those it received.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    sync::Arc,
+};
 
 use crate::{Message, Micros, TIME_MAX, Topic, advert::Levels, wire::Start};
 
@@ -17,6 +20,12 @@ pub(crate) struct Log {
     forgotten: u64,
     /// When the newest message that was dropped from the index was written.
     forgotten_born: Micros,
+    /// The forgotten messages from this number on had QoS 0.
+    forgotten_reliable: u64,
+    /// No message of QoS 0 before this number is held.
+    spared: u64,
+    /// Memory of the held messages of QoS 0.
+    lossy_bytes: usize,
     pub(crate) bytes: usize,
     pub(crate) index_bytes: usize,
     pub(crate) levels: Levels,
@@ -24,11 +33,12 @@ pub(crate) struct Log {
     pub(crate) newest: Micros,
 }
 
-/// A *run*: evicted messages that have consecutive numbers and the same topic.
+/// A *run*: evicted messages that have consecutive numbers and the same topic, and of which all or none had QoS 0.
 #[derive(Debug)]
 struct Run {
     end: u64,
     topic: Topic,
+    is_lossy: bool,
     first_born: Micros,
     last_born: Micros,
 }
@@ -37,8 +47,17 @@ struct Run {
 #[derive(Debug)]
 pub(crate) enum Step<'a> {
     Message(&'a Arc<Message>),
-    Lost { first: u64, end: u64, topic: &'a Topic },
-    Forgotten { end: u64 },
+    Lost {
+        first: u64,
+        end: u64,
+        topic: &'a Topic,
+        is_lossy: bool,
+    },
+    /// The last `lossy` messages before `end` had QoS 0.
+    Forgotten {
+        end: u64,
+        lossy: u64,
+    },
 }
 
 impl Default for Log {
@@ -48,6 +67,9 @@ impl Default for Log {
             index: BTreeMap::new(),
             forgotten: 0,
             forgotten_born: -TIME_MAX,
+            forgotten_reliable: 0,
+            spared: 0,
+            lossy_bytes: 0,
             bytes: 0,
             index_bytes: 0,
             levels: Levels::NONE,
@@ -67,17 +89,23 @@ impl Log {
     }
 
     pub(crate) fn insert(&mut self, message: &Arc<Message>) {
-        if message.id.number >= self.forgotten && !self.held.contains_key(&message.id.number) {
+        if message.id.number >= self.forgotten
+            && let Entry::Vacant(vacant) = self.held.entry(message.id.number)
+        {
+            vacant.insert(Arc::clone(message));
             self.bytes += message.weight();
+            self.lossy_bytes += if message.draft.qos == 0 { message.weight() } else { 0 };
             self.note(message.topic(), message.born);
-            self.held.insert(message.id.number, Arc::clone(message));
         }
     }
 
-    /// Records that the messages `first..end` were lost before they reached this node.
-    pub(crate) fn insert_lost(&mut self, first: u64, end: u64, topic: &Topic, now: Micros) {
+    /// Records that the messages `numbers` were lost before they reached this node.
+    pub(crate) fn insert_lost(&mut self, numbers: &std::ops::Range<u64>, topic: &Topic, is_lossy: bool, now: Micros) {
         self.note(topic, now);
-        self.index_run(first, Run { end, topic: topic.clone(), first_born: -TIME_MAX, last_born: now });
+        self.index_run(
+            numbers.start,
+            Run { end: numbers.end, topic: topic.clone(), is_lossy, first_born: -TIME_MAX, last_born: now },
+        );
     }
 
     fn note(&mut self, topic: &Topic, born: Micros) {
@@ -86,20 +114,24 @@ impl Log {
     }
 
     fn index_run(&mut self, mut first: u64, mut run: Run) {
+        if first < self.forgotten && !run.is_lossy {
+            self.forgotten_reliable = self.forgotten_reliable.max(run.end.min(self.forgotten));
+        }
         first = first.max(self.forgotten);
         if first >= run.end {
             return;
         }
         // Merge with every overlapping run, and with a directly preceding run of the same topic.
         let joins = |at: u64, other: &Run, first: u64, run: &Run| {
-            (other.end > first && at < run.end) || (other.end == first && other.topic == run.topic)
+            (other.end > first && at < run.end)
+                || (other.end == first && other.topic == run.topic && other.is_lossy == run.is_lossy)
         };
         while let Some((&at, _)) =
             self.index.range(..run.end).next_back().filter(|(at, other)| joins(**at, other, first, &run))
         {
             let other = self.index.remove(&at).expect("it was just found");
             self.index_bytes -= RUN_BYTES + other.topic.as_str().len();
-            (first, run.end) = (first.min(at), run.end.max(other.end));
+            (first, run.end, run.is_lossy) = (first.min(at), run.end.max(other.end), run.is_lossy && other.is_lossy);
             (run.first_born, run.last_born) =
                 (run.first_born.min(other.first_born), run.last_born.max(other.last_born));
         }
@@ -114,10 +146,36 @@ impl Log {
 
     /// Moves the message with the lowest number into the index.
     pub(crate) fn evict(&mut self) {
-        let Some((number, message)) = self.held.pop_first() else { return };
+        if let Some((_, message)) = self.held.pop_first() {
+            self.index_message(&message);
+        }
+    }
+
+    /// Evicts messages until `bytes_max` hold. Those of QoS 0 go first while they take more than half of that.
+    pub(crate) fn shrink_to(&mut self, bytes_max: usize) {
+        while self.bytes > bytes_max {
+            let lossy = (self.lossy_bytes > bytes_max / 2)
+                .then(|| self.held.range(self.spared..).find(|(_, message)| message.draft.qos == 0))
+                .flatten()
+                // The only one may be large, and is still to be sent.
+                .filter(|(_, message)| message.weight() < self.lossy_bytes)
+                .map(|(number, _)| *number);
+            match lossy.and_then(|number| self.held.remove(&number)) {
+                Some(message) => {
+                    self.spared = message.id.number;
+                    self.index_message(&message);
+                }
+                None => self.evict(),
+            }
+        }
+    }
+
+    fn index_message(&mut self, message: &Message) {
+        let (number, born, is_lossy) = (message.id.number, message.born, message.draft.qos == 0);
         self.bytes -= message.weight();
-        let (topic, born) = (message.topic().clone(), message.born);
-        self.index_run(number, Run { end: number + 1, topic, first_born: born, last_born: born });
+        self.lossy_bytes -= if is_lossy { message.weight() } else { 0 };
+        let topic = message.topic().clone();
+        self.index_run(number, Run { end: number + 1, topic, is_lossy, first_born: born, last_born: born });
     }
 
     /// Drops the first run of the index.
@@ -125,19 +183,27 @@ impl Log {
         let Some((_, run)) = self.index.pop_first() else { return };
         self.index_bytes -= RUN_BYTES + run.topic.as_str().len();
         self.forgotten = run.end;
+        if !run.is_lossy {
+            self.forgotten_reliable = run.end;
+        }
         self.forgotten_born = self.forgotten_born.max(run.last_born);
     }
 
     pub(crate) fn step(&self, at: u64) -> Option<Step<'_>> {
-        if at < self.forgotten {
-            return Some(Step::Forgotten { end: self.forgotten });
-        }
         let message = self.held.range(at..).next();
         let number = message.map_or(u64::MAX, |(number, _)| *number);
+        if number == at {
+            return message.map(|(_, message)| Step::Message(message));
+        }
+        if at < self.forgotten {
+            // Messages that `shrink_to` has spared may lie among the forgotten ones.
+            let end = self.forgotten.min(number);
+            return Some(Step::Forgotten { end, lossy: end.saturating_sub(self.forgotten_reliable) });
+        }
         let around = self.index.range(..at).next_back().filter(|(_, run)| run.end > at);
         match around.or_else(|| self.index.range(at..).next()).map(|(first, run)| (at.max(*first), run)) {
             Some((first, run)) if first < number => {
-                Some(Step::Lost { first, end: run.end.min(number), topic: &run.topic })
+                Some(Step::Lost { first, end: run.end.min(number), topic: &run.topic, is_lossy: run.is_lossy })
             }
             _ => message.map(|(_, message)| Step::Message(message)),
         }

@@ -60,6 +60,17 @@ pub struct Draft {
     pub properties: Bytes,
     /// The listener of the writing client, for MQTT's No Local option. Not sent to other nodes.
     pub client: Option<Handle>,
+    /// The connection whose end the message announces, if it is a will.
+    pub will: Option<Box<Will>>,
+}
+
+/// The MQTT connection to which a will belongs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Will {
+    /// The topic of the client's record.
+    pub record: Topic,
+    /// The stamp that the record had during the connection.
+    pub stamp: u64,
 }
 
 impl Draft {
@@ -67,7 +78,17 @@ impl Draft {
     #[must_use]
     pub const fn new(topic: Topic, payload: Bytes) -> Self {
         let properties = Bytes::new();
-        Self { topic, payload, retain: false, receipt: false, qos: 2, expiry_s: None, properties, client: None }
+        Self {
+            topic,
+            payload,
+            retain: false,
+            receipt: false,
+            qos: 2,
+            expiry_s: None,
+            properties,
+            client: None,
+            will: None,
+        }
     }
 }
 
@@ -84,6 +105,14 @@ pub struct Message {
 }
 
 impl Message {
+    /// Wraps a draft that is handed to one client, and is in no log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unlogged(draft: Draft) -> Self {
+        let id = MessageId { writer: PeerId::from_key_bytes([0; 32]), epoch: 0, number: 0 };
+        Self { id, draft, stamp: 0, born: crate::TIME_MAX }
+    }
+
     /// The id.
     #[must_use]
     pub const fn id(&self) -> MessageId {
@@ -126,7 +155,8 @@ impl Message {
     }
 
     pub(crate) fn is_expired(&self, now: Micros) -> bool {
-        self.draft.expiry_s.is_some_and(|seconds| now - self.born > Micros::from(seconds) * SECOND)
+        // An interval of 0 means "now or never", which needs some time too.
+        self.draft.expiry_s.is_some_and(|seconds| now - self.born > Micros::from(seconds.max(1)) * SECOND)
     }
 
     /// Whether this last value is a removal or has expired, so that its topic has no value.

@@ -2,7 +2,7 @@
 
 use std::{borrow::Borrow, fmt, str::FromStr, sync::Arc};
 
-use crate::{TOPIC_BYTES_MAX, TopicError, WILDCARD_LEVELS_MAX};
+use crate::{RECORDS, TOPIC_BYTES_MAX, TopicError, WILDCARD_LEVELS_MAX};
 
 /// The name of a topic or of a question: levels separated by `/`, without `+`, `#` and control characters, 1 to 1,024 bytes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -27,6 +27,13 @@ impl Topic {
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// Whether the topic is one that nodes use among themselves.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_record(&self) -> bool {
+        self.0.starts_with(RECORDS)
     }
 }
 
@@ -101,7 +108,10 @@ fn broken_rule(name: &str) -> Option<&'static str> {
 /// Whether a text is free of control characters and Unicode non-characters. MQTT clients disconnect when they receive one.
 #[must_use]
 pub fn is_plain_text(text: &str) -> bool {
-    !text.contains(|c: char| c.is_control() || matches!(c, '\u{fdd0}'..='\u{fdef}') || u32::from(c) & 0xfffe == 0xfffe)
+    text.bytes().all(|byte| (b' '..=b'~').contains(&byte))
+        || !text.contains(|c: char| {
+            c.is_control() || matches!(c, '\u{fdd0}'..='\u{fdef}') || u32::from(c) & 0xfffe == 0xfffe
+        })
 }
 
 fn checked(kind: &'static str, name: &str, broken: Option<&'static str>) -> Result<Arc<str>, TopicError> {

@@ -6,7 +6,10 @@ use std::{
     sync::Arc,
 };
 
-use crate::{Config, Message, Micros, SECOND, Topic};
+use crate::{Config, Message, MessageId, Micros, SECOND, Topic};
+
+/// Largest value that is remembered when a will replaces it, in bytes.
+const BEFORE_WILL_BYTES_MAX: usize = 1024;
 
 /// Last values, and the order in which they changed.
 #[derive(Debug, Default)]
@@ -17,11 +20,16 @@ pub(crate) struct Values {
     pub(crate) changes: u64,
     pub(crate) durable: Usage,
     pub(crate) cached: Usage,
+    records: Usage,
+    /// Whether the values of all topics are durable.
+    keeps_all: bool,
     /// The topics whose values are stored on disk and have changed since the last save.
     pub(crate) unsaved: BTreeSet<Topic>,
     /// Whether the file must be rewritten, because it contains an entry that was dropped.
     pub(crate) needs_rewrite: bool,
     next_sweep: Micros,
+    /// The number of removals stored since the last sweep.
+    removals: usize,
 }
 
 #[derive(Debug)]
@@ -29,12 +37,22 @@ pub(crate) struct Entry {
     pub(crate) message: Arc<Message>,
     /// The sequence number of the entry's latest change; changes are sent to peers in this order.
     pub(crate) change: u64,
-    /// Whether the topic was ever written on this node. If so, its value is saved to disk, even if another node wrote it last.
+    /// Whether the value is saved to disk: on a keeper, or if the topic was ever written on this node.
     pub(crate) durable: bool,
     /// The epoch in which the writer itself last sent this value; 0 if it never did.
     pub(crate) vouched: u64,
     /// Whether the writer may be unable to serve this value, in which case this node serves it.
     pub(crate) orphan: bool,
+    pub(crate) past: Option<Box<Past>>,
+}
+
+/// What is remembered of a topic beyond its last value. Only topics that have to do with wills have it.
+#[derive(Debug, Default)]
+pub(crate) struct Past {
+    /// If the last value is a will: the last one that was none.
+    pub(crate) before_will: Option<Arc<Message>>,
+    /// For a client's record: the stamp of the connection whose will was delivered last, and that message.
+    pub(crate) delivered_will: Option<(u64, MessageId)>,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
@@ -55,6 +73,28 @@ pub(crate) enum Merged {
 }
 
 impl Values {
+    /// Makes all values durable from now on, as far as there is room.
+    pub(crate) fn keep_all(&mut self, config: &Config) {
+        self.keeps_all = true;
+        let cached = self.entries.values().filter(|entry| !entry.durable).map(|entry| Arc::clone(&entry.message));
+        for message in cached.collect::<Vec<_>>() {
+            self.remove(message.topic());
+            self.merge(&message, false, config);
+        }
+    }
+
+    fn usage(&mut self, topic: &Topic, durable: bool) -> &mut Usage {
+        match durable {
+            true if topic.is_record() => &mut self.records,
+            true => &mut self.durable,
+            false => &mut self.cached,
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
     pub(crate) fn get(&self, topic: &Topic) -> Option<&Entry> {
         self.entries.get(topic)
     }
@@ -81,7 +121,9 @@ impl Values {
 
     /// Whether `message` fits the limits for durable or cached values when it replaces the topic's current value.
     pub(crate) fn has_room(&self, message: &Message, durable: bool, config: &Config) -> bool {
-        let (usage, count_max, bytes_max) = if durable {
+        let (usage, count_max, bytes_max) = if durable && message.topic().is_record() {
+            (self.records, config.records, config.records_bytes)
+        } else if durable {
             (self.durable, config.values, config.values_bytes)
         } else {
             (self.cached, config.cached_values, config.cached_values_bytes)
@@ -100,16 +142,28 @@ impl Values {
             return Merged::Known;
         }
         let was_durable = old.is_some_and(|old| old.durable);
-        let durable = (own || was_durable) && self.has_room(message, true, config);
+        let is_kept = own || was_durable || self.keeps_all;
+        if is_kept && !self.has_room(message, true, config) {
+            self.sweep_void(message.topic(), message.born);
+        }
+        let durable = is_kept && self.has_room(message, true, config);
         let fits = durable || self.has_room(message, false, config);
         self.needs_rewrite |= was_durable && !durable;
+        let mut past = self.get_mut(message.topic()).and_then(|entry| entry.past.take());
         let old = self.remove(message.topic());
         if !fits {
             return Merged::Dropped;
         }
-        self.insert(Arc::clone(message), durable);
+        if message.draft.will.is_none() {
+            past.iter_mut().for_each(|past| past.before_will = None);
+        } else if let Some(old) =
+            old.as_ref().filter(|old| old.draft.will.is_none() && old.weight() <= BEFORE_WILL_BYTES_MAX)
+        {
+            past.get_or_insert_default().before_will = Some(Arc::clone(old));
+        }
+        self.insert(Arc::clone(message), durable).past = past;
         if durable && message.payload().is_empty() {
-            self.next_sweep = 0;
+            self.removals += 1;
         }
         if durable {
             self.unsaved.insert(message.topic().clone());
@@ -118,13 +172,13 @@ impl Values {
     }
 
     /// Inserts the value of a topic that has none, ignoring the limits.
-    pub(crate) fn insert(&mut self, message: Arc<Message>, durable: bool) {
-        let usage = if durable { &mut self.durable } else { &mut self.cached };
+    pub(crate) fn insert(&mut self, message: Arc<Message>, durable: bool) -> &mut Entry {
+        let usage = self.usage(message.topic(), durable);
         (usage.count, usage.bytes) = (usage.count + 1, usage.bytes + message.weight());
         let (topic, change) = (message.topic().clone(), self.changes);
         self.changes += 1;
         self.by_change.insert(change, topic.clone());
-        self.entries.insert(topic, Entry { message, change, durable, vouched: 0, orphan: false });
+        self.entries.entry(topic).or_insert(Entry { message, change, durable, vouched: 0, orphan: false, past: None })
     }
 
     /// Marks the value of `topic` as changed, so that it is sent to peers again.
@@ -140,17 +194,19 @@ impl Values {
         let entry = self.entries.remove(topic)?;
         self.by_change.remove(&entry.change);
         self.unsaved.remove(topic);
-        let usage = if entry.durable { &mut self.durable } else { &mut self.cached };
+        let usage = self.usage(topic, entry.durable);
         (usage.count, usage.bytes) = (usage.count - 1, usage.bytes - entry.message.weight());
         Some(entry.message)
     }
 
-    /// Drops the removals and expired values among the entries stored on disk.
-    /// Runs at most once a second, unless a new removal was stored.
-    pub(crate) fn sweep_void(&mut self, now: Micros) {
-        if self.next_sweep <= now {
-            self.next_sweep = now + SECOND;
-            self.sweep(|entry| entry.durable && entry.message.is_void(now));
+    /// Drops the removals and expired values among the entries stored on disk that share a limit with `beside`.
+    /// Runs at most once a second, unless new removals are a thousandth of the entries.
+    pub(crate) fn sweep_void(&mut self, beside: &Topic, now: Micros) {
+        if self.next_sweep <= now || self.removals > self.entries.len() / 1000 {
+            (self.next_sweep, self.removals) = (now + SECOND, 0);
+            self.sweep(|entry| {
+                entry.durable && entry.message.topic().is_record() == beside.is_record() && entry.message.is_void(now)
+            });
         }
     }
 

@@ -7,12 +7,14 @@ use banyan_gossip::PeerId;
 use bytes::{Buf, Bytes, BytesMut};
 
 use crate::{
-    Draft, Filter, MIB, Message, MessageId, Micros, PAYLOAD_BYTES_MAX, PROPERTIES_BYTES_MAX, SUBSCRIPTION_FILTERS_MAX,
-    TIME_MAX, Topic, advert::Levels, message::Source,
+    Draft, Filter, LARGE_PAYLOAD_BYTES_MAX, MIB, Message, MessageId, Micros, PAYLOAD_BYTES_MAX, PROPERTIES_BYTES_MAX,
+    SUBSCRIPTION_FILTERS_MAX, TIME_MAX, Topic, Will, advert::Levels, message::Source,
 };
 
-/// Largest frame, in bytes.
+/// Largest request, and largest frame for a client that has not sent [`Frame::Hello`], in bytes.
 pub(crate) const FRAME_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + PROPERTIES_BYTES_MAX + 4096;
+/// Largest frame, in bytes.
+pub(crate) const LARGE_FRAME_BYTES_MAX: usize = LARGE_PAYLOAD_BYTES_MAX + PROPERTIES_BYTES_MAX + 4096;
 /// Maximum size of the frames queued for one stream; above it the stream is closed. Messages and values are never queued.
 const OUTBOX_BYTES_MAX: usize = 160 * MIB;
 
@@ -73,6 +75,8 @@ frames! {
     /// Confirms [`Frame::End`].
     9 EndSeen {}
     10 Ask { id: u64, name: Topic, payload: Bytes, timeout: Micros }
+    /// Says that the client reads [`Frame::Own`], and messages of any size.
+    11 Hello {}
 
     /// The first frame of the serving side, and its answer to [`Frame::Ping`].
     32 Clock { epoch: u64, clock: Micros }
@@ -83,10 +87,10 @@ frames! {
     /// A subscription follows the log from `from`. With `unsure`, earlier messages that it asked for may be missing.
     35 Started { id: u64, from: u64, unsure: bool }
     36 Message { message: Arc<Message> }
-    /// The messages `first..end` had this topic, and have been evicted from the log.
-    37 Lost { first: u64, end: u64, topic: Topic }
-    /// The messages before `end` have been evicted, and their topics are no longer known.
-    38 Forgotten { end: u64 }
+    /// The messages `first..end` had this topic, and have been evicted from the log. `lossy` is 1 if all had QoS 0.
+    37 Lost { first: u64, end: u64, topic: Topic, lossy: Added }
+    /// The messages before `end` have been evicted, and their topics are no longer known. The last `lossy` of them had QoS 0.
+    38 Forgotten { end: u64, lossy: Added }
     /// The log has no further messages for this reader before message number `end`.
     39 Progress { end: u64 }
     /// The subscription has received all messages that were in the log when it started.
@@ -104,11 +108,29 @@ frames! {
     /// Copies follow, beginning at message `from`. `unsure` has the same meaning as in [`Frame::Started`].
     46 Resumed { id: u64, source: Source, from: u64, unsure: bool }
     47 Copy { id: u64, message: Arc<Message> }
-    48 CopyLost { id: u64, source: Source, first: u64, end: u64, topic: Topic }
+    48 CopyLost { id: u64, source: Source, first: u64, end: u64, topic: Topic, lossy: Added }
     /// All copies before `end` have been sent. `last` means that the writer's epoch ends there.
     49 Recalled { id: u64, source: Source, end: u64, last: bool }
     /// `outcome` is 0 for an answer, 1 if there is no responder, 2 for a failure with its reason as the payload.
     50 Answer { id: u64, outcome: u64, payload: Bytes }
+    /// The same as [`Frame::Message`] in fewer bytes.
+    51 Own { message: Sourceless }
+}
+
+/// A number at the end of a frame that older nodes do not send; it is 0 then.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Added(pub(crate) u64);
+
+/// A message whose writer and epoch are those of the stream's server, and are not sent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Sourceless(pub(crate) Arc<Message>);
+
+impl Sourceless {
+    pub(crate) fn of(mut self, source: Source) -> Arc<Message> {
+        let id = &mut Arc::make_mut(&mut self.0).id;
+        (id.writer, id.epoch) = (source.writer, source.epoch);
+        self.0
+    }
 }
 
 /// Where a subscription begins in a log.
@@ -132,9 +154,9 @@ impl Decoder {
         self.0.extend_from_slice(bytes);
     }
 
-    pub(crate) fn next(&mut self, now: Micros) -> Result<Option<Frame>, Malformed> {
+    pub(crate) fn next(&mut self, bytes_max: usize, now: Micros) -> Result<Option<Frame>, Malformed> {
         while let Some(length) = self.0.first_chunk().map(|length| u32::from_be_bytes(*length) as usize) {
-            if length > FRAME_BYTES_MAX {
+            if length > bytes_max {
                 return Err(Malformed);
             }
             let Some(body) = self.0.get(4..4 + length) else { return Ok(None) };
@@ -232,12 +254,12 @@ impl Field for bool {
     }
 }
 
-fn put_slice(bytes: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn put_slice(bytes: &[u8], out: &mut Vec<u8>) {
     (bytes.len() as u64).put(out, 0);
     out.extend_from_slice(bytes);
 }
 
-fn take_slice<'a>(input: &mut &'a [u8], bytes_max: usize) -> Option<&'a [u8]> {
+pub(crate) fn take_slice<'a>(input: &mut &'a [u8], bytes_max: usize) -> Option<&'a [u8]> {
     let length = usize::try_from(u64::take(input, 0)?).ok().filter(|length| *length <= bytes_max)?;
     input.split_off(..length)
 }
@@ -309,36 +331,81 @@ impl Field for Start {
     }
 }
 
-impl Field for Arc<Message> {
+impl Field for Added {
     fn put(&self, out: &mut Vec<u8>, now: Micros) {
-        let Message { id, draft, stamp, born } = &**self;
-        id.source().put(out, now);
-        id.number.put(out, now);
-        stamp.put(out, now);
-        (now - born).put(out, now);
-        out.push(draft.qos | u8::from(draft.retain) << 2 | u8::from(draft.receipt) << 3);
-        draft.expiry_s.map_or(0, |seconds| u64::from(seconds) + 1).put(out, now);
-        draft.topic.put(out, now);
-        draft.properties.put(out, now);
-        draft.payload.put(out, now);
+        self.0.put(out, now);
     }
 
     fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
-        let Source { writer, epoch } = Source::take(input, now)?;
-        let number = u64::take(input, now).filter(|number| *number < u64::MAX)?;
-        let (stamp, age, flags) = (u64::take(input, now)?, Micros::take(input, now)?, *input.split_off_first()?);
-        let draft = Draft {
-            qos: (flags & 3).min(2),
-            retain: flags & 4 != 0,
-            receipt: flags & 8 != 0,
-            expiry_s: u64::take(input, now)?.checked_sub(1).map(u32::try_from).transpose().ok()?,
-            topic: Topic::take(input, now)?,
-            properties: Bytes::copy_from_slice(take_slice(input, PROPERTIES_BYTES_MAX)?),
-            payload: Field::take(input, now)?,
-            client: None,
-        };
-        Some(Self::new(Message { id: MessageId { writer, epoch, number }, draft, stamp, born: now - age.max(0) }))
+        if input.is_empty() { Some(Self(0)) } else { u64::take(input, now).map(Self) }
     }
+}
+
+impl Field for Arc<Message> {
+    fn put(&self, out: &mut Vec<u8>, now: Micros) {
+        put_message(self, Parts { source: true, will: true }, out, now);
+    }
+
+    fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
+        take_message(Source::take(input, now)?, input, now)
+    }
+}
+
+impl Field for Sourceless {
+    fn put(&self, out: &mut Vec<u8>, now: Micros) {
+        put_message(&self.0, Parts { source: false, will: true }, out, now);
+    }
+
+    fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
+        take_message(Source { writer: PeerId::from_key_bytes([0; 32]), epoch: 0 }, input, now).map(Self)
+    }
+}
+
+/// The optional parts of a message that are to be written.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Parts {
+    pub(crate) source: bool,
+    pub(crate) will: bool,
+}
+
+pub(crate) fn put_message(message: &Message, parts: Parts, out: &mut Vec<u8>, now: Micros) {
+    let Message { id, draft, stamp, born } = message;
+    let will = draft.will.as_ref().filter(|_| parts.will);
+    if parts.source {
+        id.source().put(out, now);
+    }
+    id.number.put(out, now);
+    stamp.put(out, now);
+    (now - born).put(out, now);
+    out.push(draft.qos | u8::from(draft.retain) << 2 | u8::from(draft.receipt) << 3 | u8::from(will.is_some()) << 4);
+    draft.expiry_s.map_or(0, |seconds| u64::from(seconds) + 1).put(out, now);
+    draft.topic.put(out, now);
+    draft.properties.put(out, now);
+    draft.payload.put(out, now);
+    if let Some(will) = will {
+        will.record.put(out, now);
+        will.stamp.put(out, now);
+    }
+}
+
+fn take_message(Source { writer, epoch }: Source, input: &mut &[u8], now: Micros) -> Option<Arc<Message>> {
+    let number = u64::take(input, now).filter(|number| *number < u64::MAX)?;
+    let (stamp, age, flags) = (u64::take(input, now)?, Micros::take(input, now)?, *input.split_off_first()?);
+    let mut draft = Draft {
+        qos: (flags & 3).min(2),
+        retain: flags & 4 != 0,
+        receipt: flags & 8 != 0,
+        expiry_s: u64::take(input, now)?.checked_sub(1).map(u32::try_from).transpose().ok()?,
+        topic: Topic::take(input, now)?,
+        properties: Bytes::copy_from_slice(take_slice(input, PROPERTIES_BYTES_MAX)?),
+        payload: Bytes::copy_from_slice(take_slice(input, LARGE_PAYLOAD_BYTES_MAX)?),
+        client: None,
+        will: None,
+    };
+    if flags & 16 != 0 {
+        draft.will = Some(Box::new(Will { record: Topic::take(input, now)?, stamp: u64::take(input, now)? }));
+    }
+    Some(Arc::new(Message { id: MessageId { writer, epoch, number }, draft, stamp, born: now - age.max(0) }))
 }
 
 #[cfg(test)]
@@ -363,10 +430,10 @@ mod tests {
         let (mut decoder, mut read) = (Decoder::default(), Vec::new());
         for piece in bytes.chunks(999) {
             decoder.push(piece);
-            read.extend(std::iter::from_fn(|| decoder.next(9).expect("well formed")));
+            read.extend(std::iter::from_fn(|| decoder.next(FRAME_BYTES_MAX, 9).expect("well formed")));
         }
         assert!(read == frames);
         decoder.push(&(FRAME_BYTES_MAX as u32 + 1).to_be_bytes());
-        assert_eq!(decoder.next(9), Err(Malformed));
+        assert_eq!(decoder.next(FRAME_BYTES_MAX, 9), Err(Malformed));
     }
 }

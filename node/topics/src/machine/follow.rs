@@ -9,6 +9,7 @@ use banyan_gossip::PeerId;
 use super::{
     Presence, Topics,
     listeners::{Interest, Phase},
+    peers::Peer,
 };
 use crate::{
     Gap, GapReason, Item, Micros, SECOND, TIME_MAX,
@@ -21,6 +22,8 @@ use crate::{
 const VALUES_WAIT_MAX: Micros = SECOND;
 /// Time for other nodes to notice that an epoch has ended, and to offer their copies.
 const OFFER_GRACE: Micros = 3 * SECOND;
+/// The same if there is no third node, so that only this one can have copies.
+const OWN_OFFER_GRACE: Micros = SECOND / 2;
 /// How long to wait before accepting copies that would leave a gap. Meanwhile the writer may return with all messages.
 const GAP_WAIT_MAX: Micros = 30 * SECOND;
 /// A measured clock offset is used for this long.
@@ -39,6 +42,8 @@ pub(super) struct Place {
     over: Option<Micros>,
     /// Whether the listener has been notified that the messages after this position may be lost.
     pub(super) gap_reported: bool,
+    /// The messages before this number were delivered before the listener was moved here.
+    pub(super) inherited: u64,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -77,6 +82,12 @@ pub(super) struct Offer {
 }
 
 impl Place {
+    /// The position of a subscription that comes from a parcel.
+    pub(super) fn inherited(span: Option<Span>, is_closed: bool) -> Self {
+        let state = if is_closed { State::Closed } else { State::Idle };
+        Self { state, span, inherited: span.map_or(0, |span| span.next), ..Self::default() }
+    }
+
     /// The number of the next message to deliver, if known. `cursor` is the log cursor of the stream to the writer.
     pub(super) fn position(&self, cursor: u64) -> Option<u64> {
         let is_attached = matches!(self.state, State::Attached { .. });
@@ -280,7 +291,10 @@ impl Topics {
             interest.close(source);
             return true;
         }
-        let is_settled = over.is_some_and(|since| self.now - since >= OFFER_GRACE) && !review.offering;
+        let writers =
+            usize::from(source.writer != self.me.writer && self.peers.get(&source.writer).is_some_and(Peer::is_live));
+        let grace = if self.first_met.is_some() && self.live_rows <= writers { OWN_OFFER_GRACE } else { OFFER_GRACE };
+        let is_settled = over.is_some_and(|since| self.now - since >= grace) && !review.offering;
         let has_history = span.is_none() && interest.since < interest.created && !review.offering;
         let offers = interest.offers.iter().filter(|((of, _), offer)| {
             *of == source && span.map_or(offer.newest >= interest.since, |span| offer.end > span.next)

@@ -21,9 +21,9 @@ use crate::{
     values::Merged,
 };
 
-/// Delay before changed last values are sent to nodes that do not get them from the log.
-/// Changes of one topic during the delay are sent as one.
-const PUSH_DELAY: Micros = 250 * MILLISECOND;
+/// Least interval at which changed last values are sent to nodes that do not get them from the log.
+/// Changes of one topic within it are sent as one.
+pub(super) const PUSH_INTERVAL: Micros = 250 * MILLISECOND;
 /// A listener that got an outdated message gets the current value after this delay. More outdated messages often follow,
 /// and one correction then covers them all.
 const CORRECTION_DELAY: Micros = 250 * MILLISECOND;
@@ -69,7 +69,7 @@ impl Topics {
     pub(super) fn store_own(&mut self, message: &Arc<Message>) -> Result<(), TopicError> {
         if !self.values.has_room(message, true, &self.config) {
             // Make room by dropping the records of removals, which matter less than a new value.
-            self.values.sweep_void(self.now);
+            self.values.sweep_void(message.topic(), self.now);
         }
         if !self.values.has_room(message, true, &self.config) {
             return Err(TopicError::Full("last values"));
@@ -81,7 +81,7 @@ impl Topics {
     /// Handles a last value that `sender` has sent in a separate frame, outside the log.
     pub(super) fn on_value(&mut self, sender: Source, message: &Arc<Message>) {
         let (topic, writer) = (message.topic(), message.id.writer);
-        let is_wanted = self.advert.keeps.overlaps(Levels::of(topic)) || !self.trie.covering(topic.as_str()).is_empty();
+        let is_wanted = self.kept().overlaps(Levels::of(topic)) || !self.trie.covering(topic.as_str()).is_empty();
         // Values are not signed: the sender itself must have the right to write the topic.
         let is_trusted =
             self.allows(Right::Publish, topic, &sender.writer) && self.allows(Right::Publish, topic, &writer);
@@ -91,7 +91,7 @@ impl Topics {
         if self.merge_value(message, if writer == sender.writer { sender.epoch } else { 0 }) {
             return self.acknowledge(message);
         }
-        for listener in self.value_listeners(topic, Phase::Holding) {
+        for listener in self.value_listeners(message, Phase::Holding) {
             self.queue_gap(listener, false, Gap { writer, count: Some(1), reason: GapReason::Full });
         }
     }
@@ -115,28 +115,37 @@ impl Topics {
             self.schedule_tick();
         }
         let Merged::Won(old) = merged else { return true };
-        if durable {
+        self.on_value_kept(message);
+        if durable && (self.keeper.is_none() || writer == self.me.writer) {
             self.advertise(Advert { keeps: self.advert.keeps.with(Levels::of(topic)), ..self.advert });
         }
-        if writer == self.me.writer || orphan {
-            self.due.push_values.get_or_insert(self.now + PUSH_DELAY);
+        if message.draft.will.is_some() && message.id.source() == self.me {
+            // At once, so that it is ahead of the record which says that the will has been published.
+            self.push_values();
+        } else if writer == self.me.writer || orphan {
+            self.due.push_values.get_or_insert(self.now.max(self.due.next_push));
         }
         if !message.is_void(self.now) || old.is_some_and(|old| !old.is_void(self.now)) {
-            self.value_listeners(topic, Phase::Released).into_iter().for_each(|to| self.mark_owed(to, topic, self.now));
+            self.value_listeners(message, Phase::Released)
+                .into_iter()
+                .for_each(|to| self.mark_owed(to, topic, self.now));
         }
         true
     }
 
-    /// The listeners with a matching subscription that wants values and has reached `phase`.
-    fn value_listeners(&self, topic: &Topic, phase: Phase) -> Vec<Handle> {
-        let interests = self.trie.covering(topic.as_str()).into_iter().filter_map(|id| self.interests.get(&id));
+    /// The listeners with a matching subscription that wants values, has reached `phase`, and has not got `value` on another node.
+    fn value_listeners(&self, value: &Message, phase: Phase) -> Vec<Handle> {
+        let interests = self.trie.covering(value.topic().as_str()).into_iter().filter_map(|id| self.interests.get(&id));
         interests
             .filter(|interest| interest.asked.values && interest.phase >= phase)
+            .filter(|interest| {
+                interest.places.get(&value.id.source()).is_none_or(|place| value.id.number >= place.inherited)
+            })
             .map(|interest| interest.listener)
             .collect()
     }
 
-    fn mark_owed(&mut self, listener: Handle, topic: &Topic, due: Micros) {
+    pub(super) fn mark_owed(&mut self, listener: Handle, topic: &Topic, due: Micros) {
         if let Some(queue) = self.inbox.queues.get_mut(&listener) {
             queue.owed.insert(topic.clone(), due);
             self.due.owed.insert(listener);
@@ -177,7 +186,7 @@ impl Topics {
             if *at > due || own.any(|interest| self.expects(interest, value)) {
                 return true;
             }
-            self.inbox.push(listener, Entry::value(value), false);
+            self.inbox.push(listener, Entry::value(value, false), false);
             self.woken.insert(listener);
             false
         });
@@ -218,7 +227,7 @@ impl Topics {
                     Some(_) => later.push(value.topic().clone()),
                     None if value.is_void(self.now) && !with_removals => {}
                     None if self.expects(interest, value) => later.push(value.topic().clone()),
-                    None => drop(now.insert(value.topic(), Entry::value(value))),
+                    None => drop(now.insert(value.topic(), Entry::value(value, !with_removals))),
                 }
             }
         }
@@ -255,15 +264,17 @@ impl Topics {
     /// Drops old removals, and cached values for which this node no longer receives updates.
     pub(super) fn sweep_values(&mut self) {
         let removal_us = u64::try_from(self.config.removal_age.as_micros()).unwrap_or(u64::MAX);
-        let before = self.values.cached.count + self.values.durable.count;
+        let (before, kept) = (self.values.len(), self.kept());
         self.values.sweep(|entry| {
             let topic = entry.message.topic();
-            let is_old =
-                entry.message.is_void(self.now) && self.unix_us.saturating_sub(entry.message.stamp) > removal_us;
+            // The stamp alone is no age: a will has about that of the value before it.
+            let age_us =
+                self.unix_us.saturating_sub(entry.message.stamp).min((self.now - entry.message.born).unsigned_abs());
+            let is_old = entry.message.is_void(self.now) && age_us > removal_us;
             let is_read =
                 || [&self.trie, &self.retired_trie].iter().any(|trie| !trie.covering(topic.as_str()).is_empty());
-            is_old || !(entry.durable || self.advert.keeps.overlaps(Levels::of(topic)) || is_read())
+            is_old || !(entry.durable || kept.overlaps(Levels::of(topic)) || is_read())
         });
-        self.due.orphans |= self.values.cached.count + self.values.durable.count < before;
+        self.due.orphans |= self.values.len() < before;
     }
 }

@@ -94,6 +94,12 @@ impl Topics {
     /// [`TopicError`]: the access rules forbid a filter without wildcards, or a limit is reached.
     pub fn subscribe(&mut self, now: Now, listener: Handle, asked: Subscription) -> Result<Handle, TopicError> {
         self.advance(now);
+        let id = self.add_interest(listener, asked)?;
+        self.settle();
+        Ok(id)
+    }
+
+    pub(super) fn add_interest(&mut self, listener: Handle, asked: Subscription) -> Result<Handle, TopicError> {
         if asked.filters.is_empty() {
             return Filter::new("").map(|_| listener);
         }
@@ -132,7 +138,6 @@ impl Topics {
         };
         self.interests.insert(id, interest);
         self.due.interests.insert(id);
-        self.settle();
         Ok(id)
     }
 
@@ -219,6 +224,12 @@ impl Topics {
         self.inbox.queues.get(&listener).is_some_and(|queue| queue.broken)
     }
 
+    /// The number of items that wait for a listener.
+    #[must_use]
+    pub fn queued(&self, listener: Handle) -> usize {
+        self.inbox.queues.get(&listener).map_or(0, |queue| queue.entries.len())
+    }
+
     /// Sets whether the client of a listener is disconnected; see [`Subscription::reliable`].
     pub fn set_away(&mut self, listener: Handle, away: bool) {
         if let Some(queue) = self.inbox.queues.get_mut(&listener) {
@@ -228,11 +239,17 @@ impl Topics {
 
     /// The next item for `listener`. The listener's handle is woken when there may be more items.
     pub fn poll_item(&mut self, now: Now, listener: Handle) -> Option<Item> {
+        self.poll_delivery(now, listener).map(|(item, _)| item)
+    }
+
+    /// Like [`Topics::poll_item`], but also says whether the item is one of the last values with which a subscription begins.
+    /// Any other [`Item::Value`] is a correction.
+    pub fn poll_delivery(&mut self, now: Now, listener: Handle) -> Option<(Item, bool)> {
         self.advance(now);
         let mut has_listed = false;
         while !self.is_holding(listener) {
             let queue = self.inbox.queues.get_mut(&listener)?;
-            if !queue.unlisted.is_empty() && !matches!(queue.entries.front(), Some(Entry::Value(..))) {
+            if !queue.unlisted.is_empty() && !matches!(queue.entries.front(), Some(Entry::Value { .. })) {
                 // A scan of all values takes milliseconds, so yield to other tasks between two scans.
                 if std::mem::replace(&mut has_listed, true) {
                     self.woken.insert(listener);
@@ -242,9 +259,11 @@ impl Topics {
                 self.queue_values(id, with_removals);
                 continue;
             }
-            let item = match self.inbox.pop(listener) {
+            let entry = self.inbox.pop(listener);
+            let is_first = matches!(entry, Some(Entry::Value { is_first: true, .. }));
+            let item = match entry {
                 Some(Entry::Message(message, _)) => Item::Message(Arc::unwrap_or_clone(message)),
-                Some(Entry::Value(topic, version)) => {
+                Some(Entry::Value { topic, version, .. }) => {
                     let value = self.values.get(&topic).map(|entry| &entry.message);
                     let is_wanted = |value: &&Arc<Message>| {
                         (value.stamp, value.id.number) == version
@@ -265,16 +284,16 @@ impl Topics {
                 }
             };
             if !matches!(&item, Item::Message(message) | Item::Value(message) if message.is_expired(self.now)) {
-                return Some(item);
+                return Some((item, is_first));
             }
         }
         None
     }
 
-    /// Whole seconds since a message was written.
+    /// The time since a message was written.
     #[must_use]
-    pub fn age_s(&self, message: &Message) -> u32 {
-        u32::try_from((self.now - message.born) / crate::SECOND).unwrap_or(u32::MAX)
+    pub fn age(&self, message: &Message) -> Duration {
+        Duration::from_micros((self.now - message.born).max(0).unsigned_abs())
     }
 
     pub(super) fn note(&mut self, listener: Handle, item: Item) {

@@ -6,9 +6,11 @@
 
 mod follow;
 mod io;
+mod keeper;
 mod last_values;
 mod listeners;
 mod offers;
+mod parcel;
 mod peers;
 mod questions;
 mod receive;
@@ -27,9 +29,11 @@ use banyan_tree::{Right, Rules};
 pub use self::{
     io::{Handle, Now, Output, PeerRow, Presence, Stats, StreamId, Tags},
     listeners::Subscription,
+    parcel::{Packer, Unpacker},
     questions::{Answer, Outcome, Question},
 };
 use self::{
+    keeper::Keeper,
     listeners::Interest,
     offers::Copies,
     peers::{Client, Peer},
@@ -37,8 +41,8 @@ use self::{
     serve::Served,
 };
 use crate::{
-    Config, Draft, MILLISECOND, Message, MessageId, Micros, PAYLOAD_BYTES_MAX, PROPERTIES_BYTES_MAX, SECOND, TIME_MAX,
-    Topic, TopicError,
+    Config, Draft, LARGE_PAYLOAD_BYTES_MAX, MILLISECOND, Message, MessageId, Micros, PROPERTIES_BYTES_MAX, SECOND,
+    STAMP_STEP, TIME_MAX, Topic, TopicError,
     advert::{Advert, Levels},
     inbox::Inbox,
     log::Log,
@@ -46,7 +50,7 @@ use crate::{
     micros,
     trie::Trie,
     values::Values,
-    wire::{Frame, Malformed},
+    wire::{FRAME_BYTES_MAX, Frame, LARGE_FRAME_BYTES_MAX, Malformed},
 };
 
 /// Interval of the timer while work is pending.
@@ -85,11 +89,16 @@ pub struct Topics {
     /// When a first level was last added to `advert.writes`.
     advert_grew: Micros,
     leaving: bool,
+    keeper: Option<Keeper>,
 
     /// The known nodes. This node itself has an entry here, and in `clients` and `served`.
     peers: BTreeMap<PeerId, Peer>,
     clients: BTreeMap<PeerId, Client>,
     served: BTreeMap<PeerId, Served>,
+    /// The number of live rows of other nodes, and when there first was one.
+    live_rows: usize,
+    first_met: Option<Micros>,
+    membership: u64,
 
     inbox: Inbox,
     interests: BTreeMap<u64, Interest>,
@@ -121,6 +130,8 @@ struct Due {
     orphans: bool,
     tick: Option<Micros>,
     push_values: Option<Micros>,
+    /// The earliest time for the next `push_values`.
+    next_push: Micros,
     sweep: Option<Micros>,
     sweeps: u64,
 }
@@ -150,6 +161,10 @@ impl Topics {
             advert: Advert { epoch, ..Advert::default() },
             advert_grew: -TIME_MAX,
             leaving: false,
+            keeper: None,
+            live_rows: 0,
+            first_met: None,
+            membership: 0,
             peers: BTreeMap::new(),
             clients: BTreeMap::new(),
             served: BTreeMap::new(),
@@ -181,17 +196,25 @@ impl Topics {
     /// # Errors
     /// [`TopicError`]: nothing was written.
     pub fn put(&mut self, now: Now, draft: Draft) -> Result<MessageId, TopicError> {
+        let replaced = draft.retain.then(|| self.values.get(&draft.topic)).flatten();
+        let stamp = now.unix_us.max(replaced.map_or(0, |entry| entry.message.stamp.saturating_add(2 * STAMP_STEP)));
+        self.put_at(now, draft, stamp)
+    }
+
+    /// Like [`Topics::put`], but with `stamp` for the time of day. A last value loses to one with a later stamp.
+    ///
+    /// # Errors
+    /// [`TopicError`]: nothing was written.
+    pub fn put_at(&mut self, now: Now, draft: Draft, stamp: u64) -> Result<MessageId, TopicError> {
         self.advance(now);
         self.check(Right::Publish, "write", &draft.topic)?;
-        if draft.payload.len() > PAYLOAD_BYTES_MAX || draft.properties.len() > PROPERTIES_BYTES_MAX {
+        if draft.payload.len() > LARGE_PAYLOAD_BYTES_MAX || draft.properties.len() > PROPERTIES_BYTES_MAX {
             return Err(TopicError::TooLarge);
         }
         if draft.receipt && self.receipts.len() >= self.config.questions {
             return Err(TopicError::Full("writers that wait for receipts"));
         }
         let id = MessageId { writer: self.me.writer, epoch: self.me.epoch, number: self.head };
-        let replaced = self.values.get(&draft.topic).filter(|_| draft.retain);
-        let stamp = self.unix_us.max(replaced.map_or(0, |entry| entry.message.stamp.saturating_add(1)));
         let message = Arc::new(Message { id, draft, stamp, born: self.now });
         if message.is_retained() {
             self.store_own(&message)?;
@@ -202,8 +225,10 @@ impl Topics {
         }
         self.head += 1;
         self.log.insert(&message);
-        self.stats.written += 1;
-        self.stats.written_bytes += message.payload().len() as u64;
+        if !message.topic().is_record() {
+            self.stats.written += 1;
+            self.stats.written_bytes += message.payload().len() as u64;
+        }
         self.advertise(Advert { writes: self.log.levels, ..self.advert });
         self.wake_readers(&message);
         self.settle();
@@ -234,6 +259,7 @@ impl Topics {
     }
 
     fn read_frames(&mut self, stream: StreamId, mut bytes: &[u8]) -> Result<(), Malformed> {
+        let bytes_max = if stream.serving { FRAME_BYTES_MAX } else { LARGE_FRAME_BYTES_MAX };
         while self.is_open(stream) {
             let decoder = if stream.serving {
                 self.served.get_mut(&stream.peer).map(|served| &mut served.decoder)
@@ -242,7 +268,7 @@ impl Topics {
             };
             let Some(decoder) = decoder else { break };
             decoder.push(std::mem::take(&mut bytes));
-            let Some(frame) = decoder.next(self.now)? else { break };
+            let Some(frame) = decoder.next(bytes_max, self.now)? else { break };
             if stream.serving { self.on_request(stream.peer, frame)? } else { self.on_reply(stream.peer, frame)? }
         }
         Ok(())
@@ -331,11 +357,12 @@ impl Topics {
         let followed = self.served.values().filter(|served| served.has_subscriptions());
         let read = self.clients.values().filter(|client| !client.wants.is_empty());
         let me = self.me.writer;
+        let own = usize::from(self.keeper.is_some());
         Stats {
             gaps: self.inbox.gaps,
             missed: self.inbox.missed,
-            listeners: self.inbox.queues.len(),
-            filters: self.filters,
+            listeners: self.inbox.queues.len() - own,
+            filters: self.filters.saturating_sub(own),
             queued_bytes: self.inbox.bytes,
             readers: followed.filter(|served| served.stream.peer != me).count(),
             writers: read.filter(|client| client.stream.peer != me).count(),
@@ -344,7 +371,7 @@ impl Topics {
             copies_bytes: self.copies.bytes,
             stored_values: self.values.durable.count,
             cached_values: self.values.cached.count,
-            responders: self.questions.responders.len(),
+            responders: self.questions.responders.values().filter(|responder| !responder.name.is_record()).count(),
             ..self.stats
         }
     }

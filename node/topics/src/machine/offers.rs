@@ -1,7 +1,7 @@
 //! Copies of other writers' messages, and serving them while their writer is lost.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
@@ -19,7 +19,7 @@ use crate::{
     log::{Log, Step},
     message::Source,
     micros,
-    wire::{Frame, Malformed, Start},
+    wire::{Added, Frame, Malformed, Start},
 };
 
 /// Limit per stream on remembered offers of copies. The same limit applies to queued recalls (requests for copies).
@@ -99,15 +99,9 @@ pub(super) struct Lending {
     due: BTreeSet<u64>,
     /// By (subscription id, writer and epoch): the message number at which the last offer ended.
     offered: BTreeMap<(u64, Source), u64>,
-    recalls: VecDeque<Recall>,
-}
-
-#[derive(Debug)]
-struct Recall {
-    id: u64,
-    source: Source,
-    next: u64,
-    end: u64,
+    /// By (writer and epoch, next message number, subscription id): where the recall ends. The first is served first, so a
+    /// listener with several subscriptions gets the copies of one writer in order.
+    recalls: BTreeMap<(Source, u64, u64), u64>,
 }
 
 impl Lending {
@@ -118,7 +112,7 @@ impl Lending {
     pub(super) fn forget(&mut self, id: u64) {
         self.due.remove(&id);
         self.offered.retain(|(of, _), _| *of != id);
-        self.recalls.retain(|recall| recall.id != id);
+        self.recalls.retain(|(_, _, of), _| *of != id);
     }
 }
 
@@ -214,40 +208,41 @@ impl Topics {
         let is_cut = from < covered.start && !matches!(start, Start::Time(time) if covered.since <= time);
         let next = from.max(covered.start);
         served.out.push(Frame::Resumed { id, source, from: next, unsure: unsure || is_cut });
-        served.lending.recalls.push_back(Recall { id, source, next, end: covered.next });
+        served.lending.recalls.insert((source, next, id), covered.next);
         Ok(())
     }
 
     pub(super) fn next_copy(&self, served: &mut Served) -> Option<Frame> {
-        let recall = served.lending.recalls.front_mut()?;
-        let (id, source) = (recall.id, recall.source);
-        let filters = served.wants.get(&id).map_or(&[][..], |want| &want.filters);
-        let log = self.copies.all.get(&source).map(|copied| &copied.log);
-        while let Some(log) = log.filter(|_| recall.next < recall.end) {
-            let (end, topic, frame) = match log.step(recall.next) {
-                Some(Step::Message(message)) if message.id.number < recall.end => {
-                    (message.id.number + 1, message.topic(), Frame::Copy { id, message: Arc::clone(message) })
+        loop {
+            let ((source, next, id), until) = served.lending.recalls.pop_first()?;
+            let log = self.copies.all.get(&source).map(|copied| &copied.log).filter(|_| next < until);
+            let (end, topic, frame) = match log.map(|log| log.step(next)) {
+                Some(Some(Step::Message(message))) if message.id.number < until => {
+                    let (first, topic) = (message.id.number, message.topic());
+                    let frame = match served.can_read(message) {
+                        true => Frame::Copy { id, message: Arc::clone(message) },
+                        false => {
+                            Frame::CopyLost { id, source, first, end: first + 1, topic: topic.clone(), lossy: Added(0) }
+                        }
+                    };
+                    (first + 1, topic, frame)
                 }
-                Some(Step::Lost { first, end, topic }) if first < recall.end => {
-                    let end = end.min(recall.end);
-                    (end, topic, Frame::CopyLost { id, source, first, end, topic: topic.clone() })
+                Some(Some(Step::Lost { first, end, topic, is_lossy })) if first < until => {
+                    let (end, lossy) = (end.min(until), Added(is_lossy.into()));
+                    (end, topic, Frame::CopyLost { id, source, first, end, topic: topic.clone(), lossy })
                 }
-                Some(Step::Forgotten { .. }) => break,
-                _ => {
-                    recall.next = recall.end;
-                    break;
+                step => {
+                    let end = if matches!(step, None | Some(Some(Step::Forgotten { .. }))) { next } else { until };
+                    let last = self.peers.get(&source.writer).is_some_and(|peer| peer.end == Some((source.epoch, end)));
+                    return Some(Frame::Recalled { id, source, end, last });
                 }
             };
-            recall.next = end;
-            if filters.iter().any(|filter| filter.matches(topic)) {
+            served.lending.recalls.insert((source, end, id), until);
+            if served.wants.get(&id).is_some_and(|want| want.filters.iter().any(|filter| filter.matches(topic))) {
                 let is_allowed = self.allows(Right::Subscribe, topic, &served.stream.peer);
                 return Some(if is_allowed { frame } else { Frame::Withheld { source } });
             }
         }
-        let end = recall.next;
-        served.lending.recalls.pop_front();
-        let last = self.peers.get(&source.writer).is_some_and(|peer| peer.end == Some((source.epoch, end)));
-        Some(Frame::Recalled { id, source, end, last })
     }
 
     /// Evicts old copies, and drops all copies of writers that have been lost for a long time.

@@ -50,7 +50,7 @@ pub(super) struct Client {
     pub(super) stream: StreamId,
     decoder: Decoder,
     pub(super) out: Outbox,
-    opened: Micros,
+    pub(super) opened: Micros,
     heard: Micros,
     /// When the stream was last needed.
     pub(super) needed: Micros,
@@ -66,6 +66,8 @@ pub(super) struct Client {
     /// The value is the request's time, or `None` once all last values have arrived.
     pub(super) wants: BTreeMap<u64, Option<Micros>>,
     keep: Levels,
+    /// Whether the peer has sent a keeper all its last values.
+    pub(super) has_listed: bool,
     /// Whether a [`Frame::Follow`] waits for its [`Frame::Go`].
     pub(super) needs_go: bool,
 }
@@ -121,7 +123,12 @@ impl Topics {
         let me = self.me.writer;
         self.peers.entry(me).or_default().tags.clone_from(tags);
         let (mut listed, mut changed) = (BTreeSet::from([me]), false);
+        self.live_rows = 0;
         for row in rows.filter(|row| row.peer != me) {
+            if row.presence == Presence::Live {
+                self.live_rows += 1;
+                self.first_met.get_or_insert(self.now);
+            }
             // A dead or departed node has no advert.
             // Keep it anyway: the access rules need its tags to check its messages and values.
             let matters = row.advert.is_some() || row.presence != Presence::Live && !row.tags.is_empty();
@@ -141,6 +148,7 @@ impl Topics {
 
     pub(super) fn on_peers_changed(&mut self) {
         (self.due.streams, self.due.losses) = (true, true);
+        self.on_membership_changed();
         self.review_interests();
     }
 
@@ -164,7 +172,7 @@ impl Topics {
     /// The live peers that write or store topics under `levels`.
     /// Also includes peers that store last values under the same first levels as this node.
     pub(super) fn writers_of(&self, levels: Levels) -> impl Iterator<Item = PeerId> {
-        let (me, keeps) = (self.me.writer, self.advert.keeps);
+        let (me, keeps) = (self.me.writer, self.kept());
         let is_writer =
             move |advert: &Advert| advert.writes.overlaps(levels) || advert.keeps.overlaps(levels.with(keeps));
         let writers =
@@ -181,7 +189,7 @@ impl Topics {
         let mut selected: BTreeSet<PeerId> = writers.into_iter().take(self.config.peers).chain([me]).collect();
         // Each node searches the holders from its own id onwards, which spreads the readers over the holders.
         let ring = self.peers.range(me..).chain(self.peers.range(..me));
-        let levels = self.wanted.with(self.advert.keeps);
+        let levels = self.wanted.with(self.kept());
         let holders =
             ring.filter(|(id, peer)| peer.is_live() && peer.advert.holds.overlaps(levels) && !selected.contains(id));
         let holders: Vec<PeerId> = holders.map(|(id, _)| *id).take(self.config.holders).collect();
@@ -192,6 +200,7 @@ impl Topics {
     /// Opens and closes streams.
     pub(super) fn review_streams(&mut self) {
         let (selected, me, now) = (self.select(), self.me.writer, self.now);
+        let kept = self.kept();
         let (mut open, mut close, mut changed) = (Vec::new(), Vec::new(), false);
         for (id, peer) in self.peers.iter_mut().filter(|(id, _)| **id != me) {
             let was_selected = std::mem::replace(&mut peer.selected, selected.contains(id));
@@ -205,11 +214,12 @@ impl Topics {
             }
             if !peer.is_live() || client.epoch.is_some_and(|epoch| epoch < peer.epoch) || now - client.needed > LINGER {
                 close.push(client.stream);
-            } else if client.keep != self.advert.keeps
-                && peer.advert.keeps.with(peer.advert.holds).overlaps(self.advert.keeps)
-            {
-                client.keep = self.advert.keeps;
+            } else if client.keep != kept && peer.advert.keeps.with(peer.advert.holds).overlaps(kept) {
+                client.keep = kept;
                 client.out.push(Frame::Keep { levels: client.keep });
+                if self.keeper.is_some() {
+                    client.out.push(Self::end_mark());
+                }
                 self.woken.insert(client.stream.handle);
             }
         }
@@ -237,11 +247,13 @@ impl Topics {
             cursor: 0,
             wants: BTreeMap::new(),
             keep: Levels::NONE,
+            has_listed: false,
             needs_go: false,
         };
         self.clients.insert(peer, client);
         if peer != self.me.writer {
             self.outputs.push_back(Output::Open(stream));
+            self.request(peer, Frame::Hello {});
             self.due.streams = true;
         }
     }
@@ -286,6 +298,7 @@ impl Topics {
         acks.into_iter().for_each(|number| self.request(id, Frame::Ack { number }));
         self.send_questions(id);
         self.on_peers_changed();
+        self.review_keeper();
     }
 
     pub(super) fn on_client_closed(&mut self, id: PeerId) {

@@ -116,7 +116,7 @@ enum Pending {
 
 #[derive(Debug)]
 pub(super) struct Responder {
-    name: Topic,
+    pub(super) name: Topic,
     /// The questions that the responder has not polled yet. `load` counts all its unanswered questions.
     waiting: BTreeSet<Handle>,
     load: usize,
@@ -192,7 +192,7 @@ impl Topics {
             return Err(TopicError::TooManyNodes { nodes, limit: self.config.peers });
         }
         let (handle, deadline) = (self.handle(), self.now + micros(timeout.min(ASK_TIMEOUT_MAX)));
-        self.stats.asked += 1;
+        self.stats.asked += u64::from(!name.is_record());
         self.questions.asks_bytes += payload.len();
         self.questions.deadlines.insert((deadline, handle));
         self.questions.asks.insert(handle, Ask { name, payload, deadline, pending, answers });
@@ -369,7 +369,9 @@ impl Topics {
             Ok(payload) => (ANSWERED, payload),
             Err(reason) => (FAILED, Bytes::copy_from_slice(&reason.as_bytes()[..reason.len().min(REASON_BYTES_MAX)])),
         };
-        self.stats.answered += u64::from(outcome == ANSWERED);
+        let is_inner =
+            self.questions.responders.get(&open.responder).is_some_and(|responder| responder.name.is_record());
+        self.stats.answered += u64::from(outcome == ANSWERED && !is_inner);
         self.send_answer(open.from, open.id, outcome, payload);
         self.settle();
         if is_too_large { Err(TopicError::TooLarge) } else { Ok(()) }

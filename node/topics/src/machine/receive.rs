@@ -8,13 +8,14 @@ use banyan_tree::Right;
 use super::{
     Handle, Topics,
     follow::{Offer, Place, Span, State},
+    keeper::END_MARK,
     listeners::Phase,
     peers::PEERS_MAX,
 };
 use crate::{
     Gap, GapReason, Message, Micros, TIME_MAX, Topic,
     message::Source,
-    wire::{Frame, Malformed},
+    wire::{Added, Frame, Malformed},
 };
 
 /// Most offers that one subscription keeps.
@@ -46,11 +47,13 @@ impl Topics {
             (_, None) => return Err(Malformed),
         };
         let cursor = client.cursor;
+        let frame =
+            if let Frame::Own { message } = frame { Frame::Message { message: message.of(source) } } else { frame };
         let end = match &frame {
             Frame::Message { message } if message.id.source() != source => return Err(Malformed),
             Frame::Message { message } => Some((message.id.number, message.id.number + 1)),
             Frame::Lost { first, end, .. } => Some((*first, *end)),
-            Frame::Forgotten { end } | Frame::Progress { end } | Frame::End { end } => Some((*end, *end)),
+            Frame::Forgotten { end, .. } | Frame::Progress { end } | Frame::End { end } => Some((*end, *end)),
             Frame::Seek { was, to } => Some((*was, *to)),
             _ => None,
         };
@@ -62,8 +65,8 @@ impl Topics {
             Frame::Seek { was, to } if to < was => self.on_rewind(source, was),
             Frame::Started { id, from, unsure } => self.on_started(id, source, State::Asked, from, unsure),
             Frame::Message { message } => self.on_message(peer, &message, Via::Log),
-            Frame::Lost { first, end, topic } => self.on_lost(source, first..end, &topic, Via::Log),
-            Frame::Forgotten { end } => self.on_forgotten(source, cursor, end),
+            Frame::Lost { first, end, topic, lossy } => self.on_lost(source, first..end, &topic, lossy, Via::Log),
+            Frame::Forgotten { end, lossy } => self.on_forgotten(source, cursor, end, lossy),
             Frame::CaughtUp { id } => {
                 if let Some(place) =
                     self.place(id, source).filter(|place| matches!(place.state, State::Attached { .. }))
@@ -77,6 +80,11 @@ impl Topics {
                 self.request(peer, Frame::EndSeen {});
             }
             Frame::Value { message } => self.on_value(source, &message),
+            Frame::Listed { id: END_MARK } => {
+                client.has_listed = true;
+                self.request(peer, Frame::Unwant { id: END_MARK });
+                self.review_keeper();
+            }
             Frame::Listed { id } => {
                 client.wants.entry(id).and_modify(|asked| *asked = None);
                 self.due.interests.insert(id);
@@ -124,11 +132,11 @@ impl Topics {
                     self.recalled_to(id, message.id.source(), message.id.number + 1);
                 }
             }
-            Frame::CopyLost { id, source, first, end, topic }
+            Frame::CopyLost { id, source, first, end, topic, lossy }
                 if self.place(id, source).is_some_and(|place| place.state == recalling) =>
             {
                 if first < end && self.trusts(&holder, &topic) {
-                    self.on_lost(source, first..end, &topic, Via::Recall(id));
+                    self.on_lost(source, first..end, &topic, lossy, Via::Recall(id));
                     self.recalled_to(id, source, end);
                 } else if let Some(place) = self.place(id, source) {
                     place.state = State::Recalling { holder, untrusted: true };
@@ -156,7 +164,7 @@ impl Topics {
     }
 
     /// Whether to accept copies of `topic` from `holder`. Copies are unsigned, so the holder needs the right to write the topic.
-    fn trusts(&self, holder: &PeerId, topic: &Topic) -> bool {
+    pub(super) fn trusts(&self, holder: &PeerId, topic: &Topic) -> bool {
         *holder == self.me.writer || self.allows(Right::Publish, topic, holder)
     }
 
@@ -261,13 +269,18 @@ impl Topics {
             return self.copies.mark_incomplete(source);
         }
         if from != self.me.writer {
-            self.stats.received += 1;
-            self.stats.received_bytes += message.payload().len() as u64;
-            self.stats.recovered += u64::from(matches!(via, Via::Recall(_)));
+            if !message.topic().is_record() {
+                self.stats.received += 1;
+                self.stats.received_bytes += message.payload().len() as u64;
+                self.stats.recovered += u64::from(matches!(via, Via::Recall(_)));
+            }
             self.copies.change(source, &self.config, |log| log.insert(message));
             if message.is_retained() {
                 self.merge_value(message, if matches!(via, Via::Log) { source.epoch } else { 0 });
             }
+        }
+        if !self.admit(message) {
+            return;
         }
         let routes = self.route(source, &(number..number + 1), message.topic(), via);
         let listeners: Vec<_> =
@@ -299,24 +312,26 @@ impl Topics {
         }
     }
 
-    fn on_lost(&mut self, source: Source, numbers: std::ops::Range<u64>, topic: &Topic, via: Via) {
+    fn on_lost(&mut self, source: Source, numbers: std::ops::Range<u64>, topic: &Topic, lossy: Added, via: Via) {
+        let is_lossy = lossy.0 != 0;
         if source != self.me {
-            self.copies
-                .change(source, &self.config, |log| log.insert_lost(numbers.start, numbers.end, topic, self.now));
+            self.copies.change(source, &self.config, |log| log.insert_lost(&numbers, topic, is_lossy, self.now));
         }
         for route in self.route(source, &numbers, topic, via) {
             let gap = Gap { writer: source.writer, count: Some(route.count), reason: GapReason::Expired };
-            self.queue_gap(route.listener, route.reliable, gap);
+            self.queue_gap(route.listener, route.reliable && !is_lossy, gap);
         }
     }
 
-    fn on_forgotten(&mut self, source: Source, cursor: u64, end: u64) {
+    fn on_forgotten(&mut self, source: Source, cursor: u64, end: u64, lossy: Added) {
         let mut listeners = Vec::new();
         for interest in self.interests.values_mut() {
             let Some(place) = interest.places.get_mut(&source) else { continue };
-            if matches!(place.state, State::Attached { .. }) && place.position(cursor).is_some_and(|at| at < end) {
+            if matches!(place.state, State::Attached { .. })
+                && let Some(at) = place.position(cursor).filter(|at| *at < end)
+            {
                 place.span = Some(Span { start: end, next: end, since: self.now });
-                listeners.push((interest.listener, interest.asked.reliable));
+                listeners.push((interest.listener, interest.asked.reliable && end - at > lossy.0));
             }
         }
         for (listener, reliable) in listeners {

@@ -12,15 +12,15 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_tree::Right;
 
-use super::{Now, Presence, StreamId, Tags, Topics, offers::Lending, peers::PEERS_MAX};
+use super::{Now, Presence, StreamId, Tags, Topics, last_values::PUSH_INTERVAL, offers::Lending, peers::PEERS_MAX};
 use crate::{
-    Filter, Message, Topic,
+    Filter, Message, PAYLOAD_BYTES_MAX, Topic,
     advert::Levels,
     log::Step,
     message::Source,
     trie::Trie,
     values::Entry,
-    wire::{Decoder, Frame, Malformed, Outbox, Start},
+    wire::{Added, Decoder, Frame, Malformed, Outbox, Sourceless, Start},
 };
 
 /// Maximum number of values scanned for one frame. The stream then yields to other tasks and is woken again.
@@ -33,6 +33,8 @@ pub(super) struct Served {
     pub(super) decoder: Decoder,
     pub(super) out: Outbox,
     refused: bool,
+    /// Whether the peer has sent [`Frame::Hello`].
+    has_greeted: bool,
     pub(super) wants: BTreeMap<u64, Want>,
     trie: Trie,
     filters: usize,
@@ -90,6 +92,11 @@ impl Served {
         !self.wants.is_empty()
     }
 
+    /// Whether the peer can read `message`. An older node would close the stream on a large one, and ask for it again.
+    pub(super) fn can_read(&self, message: &Message) -> bool {
+        self.has_greeted || message.payload().len() <= PAYLOAD_BYTES_MAX
+    }
+
     pub(super) fn has_ended(&self) -> bool {
         self.refused || self.ended == Some(true)
     }
@@ -144,6 +151,7 @@ impl Topics {
             decoder: Decoder::default(),
             out,
             refused,
+            has_greeted: peer == self.me.writer,
             wants: BTreeMap::new(),
             trie: Trie::default(),
             filters: 0,
@@ -174,6 +182,7 @@ impl Topics {
         }
         self.woken.insert(served.stream.handle);
         match frame {
+            Frame::Hello {} => served.has_greeted = true,
             Frame::Ping {} => served.out.push(Frame::Clock { epoch: self.me.epoch, clock: self.now }),
             Frame::Want { id, filters, values } => return self.on_want(peer, id, filters, values),
             Frame::Unwant { id } => served.unwant(id),
@@ -206,7 +215,8 @@ impl Topics {
         let Some(served) = self.served.get_mut(&peer) else { return Ok(()) };
         if !served.wants.contains_key(&id) {
             served.filters += filters.len();
-            if served.filters > self.config.filters {
+            // A keeper has two filters of its own beyond its limit.
+            if served.filters > self.config.filters + 2 {
                 return Err(Malformed);
             }
             filters.iter().for_each(|filter| served.trie.insert(filter, id));
@@ -265,6 +275,7 @@ impl Topics {
 
     /// Schedules the sending of changed last values on every stream.
     pub(super) fn push_values(&mut self) {
+        self.due.next_push = self.now + PUSH_INTERVAL;
         for served in self.served.values_mut().filter(|served| served.changes.start < self.values.changes) {
             served.changes.end = self.values.changes;
             self.woken.insert(served.stream.handle);
@@ -291,9 +302,10 @@ impl Topics {
     }
 
     fn next_value(&self, served: &mut Served) -> Option<Frame> {
-        let peer = served.stream.peer;
+        let (peer, has_greeted) = (served.stream.peer, served.has_greeted);
         let is_served = |entry: &Entry| {
             (entry.orphan || entry.message.id.writer == self.me.writer)
+                && (has_greeted || entry.message.payload().len() <= PAYLOAD_BYTES_MAX)
                 && self.allows(Right::Subscribe, entry.message.topic(), &peer)
         };
         while let Some(scan) = served.scans.front_mut() {
@@ -346,18 +358,26 @@ impl Topics {
                 served.catching_up.pop_front();
                 return Some(Frame::CaughtUp { id });
             }
-            let Some(step) = self.log.step(served.cursor) else { break };
+            let Some(step) = (served.cursor < self.head).then(|| self.log.step(served.cursor)).flatten() else { break };
             let (end, topic, frame) = match step {
                 Step::Message(message) => {
-                    (message.id.number + 1, Some(message.topic()), Frame::Message { message: Arc::clone(message) })
+                    let (first, topic) = (message.id.number, message.topic());
+                    let frame = if !served.can_read(message) {
+                        Frame::Lost { first, end: first + 1, topic: topic.clone(), lossy: Added(0) }
+                    } else if served.has_greeted && served.stream.peer != self.me.writer {
+                        Frame::Own { message: Sourceless(Arc::clone(message)) }
+                    } else {
+                        Frame::Message { message: Arc::clone(message) }
+                    };
+                    (first + 1, Some(topic), frame)
                 }
-                Step::Lost { first, end, topic } => {
-                    (end, Some(topic), Frame::Lost { first, end, topic: topic.clone() })
+                Step::Lost { first, end, topic, is_lossy } => {
+                    (end, Some(topic), Frame::Lost { first, end, topic: topic.clone(), lossy: Added(is_lossy.into()) })
                 }
-                Step::Forgotten { end } => (end, None, Frame::Forgotten { end }),
+                Step::Forgotten { end, lossy } => (end, None, Frame::Forgotten { end, lossy: Added(lossy) }),
             };
             served.cursor = end;
-            if !matches!(frame, Frame::Message { .. }) {
+            if !matches!(frame, Frame::Message { .. } | Frame::Own { .. }) {
                 served.lost_before = served.lost_before.max(end);
             }
             if topic.is_some_and(|topic| !served.follows(topic, |_, from| from < end)) {

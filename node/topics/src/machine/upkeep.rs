@@ -27,6 +27,7 @@ impl Topics {
             self.push_values();
         }
         self.settle();
+        self.review_keeper();
     }
 
     fn tick(&mut self) {
@@ -48,7 +49,8 @@ impl Topics {
 
     pub(super) fn trim_log(&mut self) {
         let age = micros(self.config.log_age);
-        while self.log.bytes > self.config.log_bytes || self.log.oldest().is_some_and(|born| self.now - born > age) {
+        self.log.shrink_to(self.config.log_bytes);
+        while self.log.oldest().is_some_and(|born| self.now - born > age) {
             self.log.evict();
         }
         while self.log.index_bytes > self.config.index_bytes {

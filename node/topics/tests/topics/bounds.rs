@@ -1,6 +1,6 @@
 //! What happens at each bound.
 
-use banyan_topics::{Config, GapReason, Item, PAYLOAD_BYTES_MAX, TopicError};
+use banyan_topics::{Config, GapReason, Item, LARGE_PAYLOAD_BYTES_MAX, TopicError};
 
 use crate::world::{MS, S, World, draft, filters, peer};
 
@@ -8,8 +8,8 @@ use crate::world::{MS, S, World, draft, filters, peer};
 fn payloads_filters_and_last_values_are_refused_beyond_their_bounds() {
     let mut world = World::new(1, 1, Config { values: 2, values_bytes: 3000, filters: 2, ..Config::default() });
     let mut put = |topic, bytes, retain| world.put(0, draft(topic, &"x".repeat(bytes), retain)).map(drop);
-    assert_eq!(put("a", PAYLOAD_BYTES_MAX, false), Ok(()));
-    assert_eq!(put("a", PAYLOAD_BYTES_MAX + 1, false), Err(TopicError::TooLarge));
+    assert_eq!(put("a", LARGE_PAYLOAD_BYTES_MAX, false), Ok(()));
+    assert_eq!(put("a", LARGE_PAYLOAD_BYTES_MAX + 1, false), Err(TopicError::TooLarge));
     let full = Err(TopicError::Full("last values"));
     assert_eq!([put("a", 1, true), put("b", 3000, true), put("b", 1, true)], [Ok(()), full.clone(), Ok(())]);
     assert_eq!(

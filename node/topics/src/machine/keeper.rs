@@ -1,0 +1,220 @@
+//! The *keeper*: the role of a node that stores every last value of the mesh, so that it can stand in for any other node.
+//!
+//! Keepers also share *records*: last values below [`RECORDS`], in which MQTT servers tell each other where their clients are.
+//! This module only carries records and reports their changes. `banyan-mqtt` says what they mean.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use banyan_gossip::PeerId;
+use banyan_tree::Right;
+
+use super::{Handle, Now, Subscription, Topics, peers::Peer};
+use crate::{
+    Filter, MILLISECOND, Message, Micros, RECORDS, SECOND, STAMP_STEP, Topic,
+    advert::{Advert, Levels},
+    wire::Frame,
+};
+
+/// How long a starting keeper waits for the first of the peers that it knows from earlier runs.
+const MEETING_WAIT: Micros = 3 * SECOND;
+/// Time for the other rows to arrive after the first.
+const ROWS_WAIT: Micros = 300 * MILLISECOND;
+/// Longest wait for the values of peers that keep sending: at the start, and on a later stream.
+const LISTING_WAIT_MAX: [Micros; 2] = [30 * SECOND, 2 * SECOND];
+/// The id of a subscription that matches nothing. Its [`Frame::Listed`] marks the end of the values asked for by [`Frame::Keep`].
+pub(super) const END_MARK: u64 = 0;
+
+#[derive(Debug)]
+pub(super) struct Keeper {
+    /// The listener to all records.
+    listener: Handle,
+    since: Micros,
+    expects_peers: bool,
+    is_starting: bool,
+    is_informed: bool,
+    /// The records that other nodes have changed or contradicted.
+    changed: BTreeSet<Topic>,
+    /// The records of the clients that are connected to this node.
+    present: BTreeSet<Topic>,
+}
+
+impl Topics {
+    /// Makes this node a keeper. `expects_peers` says whether it has had peers before.
+    ///
+    /// Returns a listener that gets every record as it is written. The listener is also woken when [`Topics::is_informed`],
+    /// [`Topics::membership`] or [`Topics::poll_changed`] have news. Returns `None` if the node is a keeper already.
+    pub fn keep_all(&mut self, now: Now, expects_peers: bool) -> Option<Handle> {
+        if self.keeper.is_some() {
+            return None;
+        }
+        self.advance(now);
+        let listener = self.add_listener();
+        let expects_peers =
+            expects_peers || self.values.below("", None).any(|entry| entry.message.id.writer != self.me.writer);
+        let (changed, present) = Default::default();
+        let (since, is_starting, is_informed) = (self.now, true, false);
+        self.keeper = Some(Keeper { listener, since, expects_peers, is_starting, is_informed, changed, present });
+        self.values.keep_all(&self.config);
+        self.config.filters += 1;
+        let filter = Filter::new(&format!("{RECORDS}#")).expect("it is a filter");
+        // Beyond the limit of writers the records come only as last values, which is a little later.
+        let _ = self.subscribe(
+            now,
+            listener,
+            Subscription { values: false, synced: false, ..Subscription::new(vec![filter]) },
+        );
+        // The values of other writers are served only as orphans, so they are no reason to ask this node, or to miss it.
+        let own = self.values.below("", None).filter(|entry| entry.message.id.writer == self.me.writer);
+        let keeps = own.fold(Levels::NONE, |levels, entry| levels.with(Levels::of(entry.message.topic())));
+        self.advertise(Advert { keeps, is_keeper: true, ..self.advert });
+        self.settle();
+        self.review_keeper();
+        Some(listener)
+    }
+
+    /// The first levels of which this node wants all last values.
+    pub(super) const fn kept(&self) -> Levels {
+        if self.keeper.is_some() { Levels::ALL } else { self.advert.keeps }
+    }
+
+    /// The request that marks the end of a peer's values.
+    pub(super) fn end_mark() -> Frame {
+        Frame::Want { id: END_MARK, filters: vec![Filter::new(RECORDS).expect("it is a filter")], values: false }
+    }
+
+    /// Whether this node has the last values of all peers that it can reach. Always `true` unless it is a keeper.
+    #[must_use]
+    pub fn is_informed(&self) -> bool {
+        self.keeper.as_ref().is_none_or(|keeper| keeper.is_informed)
+    }
+
+    pub(super) fn review_keeper(&mut self) {
+        let Some(keeper) = &self.keeper else { return };
+        let awaits_rows = match self.first_met {
+            Some(met) => self.now - met < ROWS_WAIT,
+            None => self.now - keeper.since < MEETING_WAIT,
+        };
+        let is_listing = |(id, peer): (&PeerId, &Peer)| {
+            let client = self.clients.get(id);
+            let since = if keeper.is_starting {
+                Some(keeper.since.max(self.first_met.unwrap_or(0)))
+            } else {
+                // A peer that does not answer at all may be dead, and its clients are about to come here.
+                client.filter(|client| client.epoch.is_some()).map(|client| client.opened)
+            };
+            let limit = LISTING_WAIT_MAX[usize::from(!keeper.is_starting)];
+            (*id != self.me.writer && peer.selected && peer.advert.keeps.with(peer.advert.holds) != Levels::NONE)
+                && !client.is_some_and(|client| client.has_listed)
+                && since.is_some_and(|since| self.now - since < limit && !self.is_silent(id, since))
+        };
+        let waits = (keeper.is_starting && keeper.expects_peers && awaits_rows) || self.peers.iter().any(is_listing);
+        let Some(keeper) = &mut self.keeper else { return };
+        keeper.is_starting &= waits;
+        if std::mem::replace(&mut keeper.is_informed, !waits) == waits {
+            self.woken.insert(keeper.listener);
+        }
+        if waits {
+            self.schedule_tick();
+        }
+    }
+
+    /// A number that changes whenever a peer appears, disappears or restarts.
+    #[must_use]
+    pub const fn membership(&self) -> u64 {
+        self.membership
+    }
+
+    pub(super) fn on_membership_changed(&mut self) {
+        self.membership += 1;
+        self.woken.extend(self.keeper.as_ref().map(|keeper| keeper.listener));
+    }
+
+    /// This node, and its epoch.
+    #[must_use]
+    pub const fn me(&self) -> (PeerId, u64) {
+        (self.me.writer, self.me.epoch)
+    }
+
+    /// Whether `node` can be reached, and has not been started again since `epoch`.
+    #[must_use]
+    pub fn is_running(&self, node: PeerId, epoch: u64) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.is_live() && peer.over < epoch)
+    }
+
+    /// The keepers that can be reached, in the order of their ids. This node is among them if it is one.
+    pub fn keepers(&self) -> impl Iterator<Item = PeerId> {
+        let is_keeper = |peer: &Peer| peer.is_live() && peer.advert.is_keeper && peer.over < peer.advert.epoch;
+        self.peers.iter().filter(move |(_, peer)| is_keeper(peer)).map(|(id, _)| *id)
+    }
+
+    /// Whether the rules allow `node` to write `topic`.
+    #[must_use]
+    pub fn may_write(&self, node: PeerId, topic: &Topic) -> bool {
+        self.allows(Right::Publish, topic, &node)
+    }
+
+    /// The last value of `topic`, which may be a removal.
+    #[must_use]
+    pub fn value(&self, topic: &Topic) -> Option<&Arc<Message>> {
+        self.values.get(topic).map(|entry| &entry.message)
+    }
+
+    /// The last values of the topics that begin with `prefix`, with removals.
+    pub fn values_below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<Message>> {
+        self.values.below(prefix, None).map(|entry| &entry.message)
+    }
+
+    /// The last value of `topic`; if that is a will, the value that it has replaced.
+    #[must_use]
+    pub fn value_before_will(&self, topic: &Topic) -> Option<&Arc<Message>> {
+        let entry = self.values.get(topic)?;
+        if entry.message.draft.will.is_some() {
+            entry.past.as_ref()?.before_will.as_ref()
+        } else {
+            Some(&entry.message)
+        }
+    }
+
+    /// The next record that another node has changed, or contradicted by a will.
+    pub fn poll_changed(&mut self) -> Option<Topic> {
+        self.keeper.as_mut()?.changed.pop_first()
+    }
+
+    /// Sets whether the client of `record` is connected to this node. If so, wills from other nodes are not delivered for it.
+    pub fn set_present(&mut self, record: &Topic, is_present: bool) {
+        match &mut self.keeper {
+            Some(keeper) if is_present => drop(keeper.present.insert(record.clone())),
+            Some(keeper) => drop(keeper.present.remove(record)),
+            None => {}
+        }
+    }
+
+    /// Handles a message that has become the last value of its topic.
+    pub(super) fn on_value_kept(&mut self, message: &Message) {
+        let Some(keeper) = self.keeper.as_mut().filter(|_| message.id.source() != self.me) else { return };
+        let contradicted =
+            message.draft.will.as_ref().map(|will| &will.record).filter(|of| keeper.present.contains(*of));
+        if let Some(record) = contradicted.or(Some(message.topic()).filter(|topic| topic.is_record())) {
+            keeper.changed.insert(record.clone());
+            self.woken.insert(keeper.listener);
+        }
+    }
+
+    /// Whether to deliver `message`. Not so a will whose client has connected again, or that another node has published too.
+    pub(super) fn admit(&mut self, message: &Message) -> bool {
+        let Some(will) = &message.draft.will else { return true };
+        let source = message.id.source();
+        let is_present = self.keeper.as_ref().is_some_and(|keeper| keeper.present.contains(&will.record));
+        let Some(entry) = self.values.get_mut(&will.record) else { return true };
+        // A record may overtake the log. If the will's own writer knows of a later connection, that began after the will.
+        let is_outlived =
+            entry.message.stamp / STAMP_STEP > will.stamp / STAMP_STEP && entry.message.id.source() != source;
+        let delivered = &mut entry.past.get_or_insert_default().delivered_will;
+        let is_repeated = delivered.is_some_and(|(stamp, id)| stamp == will.stamp && id != message.id);
+        if source != self.me && (is_present || is_outlived || is_repeated) {
+            return false;
+        }
+        *delivered = Some((will.stamp, message.id));
+        true
+    }
+}

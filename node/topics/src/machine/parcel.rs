@@ -1,0 +1,255 @@
+//! A *parcel*: listeners as bytes, to be continued on another node or after a restart.
+//!
+//! A listener is its queue, and for each subscription its position in each writer's log. The node that unpacks it asks the
+//! writers for what follows these positions, so no message is lost or repeated on the way.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use banyan_gossip::PeerId;
+use banyan_tree::Right;
+
+use super::{
+    Handle, Now, Subscription, Topics,
+    follow::{Place, Span, State},
+    listeners::Phase,
+};
+use crate::{
+    Filter, Message, MessageId, Micros, Topic,
+    inbox::Entry,
+    micros,
+    wire::{Field, put_slice, take_slice},
+};
+
+/// The kinds of queue entries in a parcel.
+const END: u64 = 0;
+const MESSAGE: u64 = 1;
+const RELIABLE_MESSAGE: u64 = 2;
+const CORRECTION: u64 = 3;
+const FIRST_VALUE: u64 = 4;
+
+/// Writes a parcel, or any other sequence of numbers and byte strings.
+#[derive(Debug, Default)]
+pub struct Packer {
+    out: Vec<u8>,
+    /// The messages written so far, each with its index. A message that waits for many listeners is written once.
+    written: BTreeMap<MessageId, u64>,
+}
+
+impl Packer {
+    /// Appends a number.
+    pub fn number(&mut self, number: impl Into<u64>) -> &mut Self {
+        number.into().put(&mut self.out, 0);
+        self
+    }
+
+    /// Appends a byte string.
+    pub fn bytes(&mut self, bytes: impl AsRef<[u8]>) -> &mut Self {
+        put_slice(bytes.as_ref(), &mut self.out);
+        self
+    }
+
+    /// All that was appended.
+    #[must_use]
+    pub fn finish(self) -> Vec<u8> {
+        self.out
+    }
+}
+
+/// Reads what a [`Packer`] has written. Every method returns `None` for bytes that are malformed.
+#[derive(Debug)]
+pub struct Unpacker<'a> {
+    input: &'a [u8],
+    age: Micros,
+    /// The messages read so far, each with the reference that queues share.
+    read: Vec<(Arc<Message>, Weak<Arc<Message>>)>,
+}
+
+impl<'a> Unpacker<'a> {
+    /// Reads `input`, which was packed `age` ago.
+    #[must_use]
+    pub fn new(input: &'a [u8], age: Duration) -> Self {
+        Self { input, age: micros(age), read: Vec::new() }
+    }
+
+    /// The next number.
+    pub fn number<T: TryFrom<u64>>(&mut self) -> Option<T> {
+        u64::take(&mut self.input, 0)?.try_into().ok()
+    }
+
+    /// The next number, as a flag.
+    pub fn flag(&mut self) -> Option<bool> {
+        Some(self.number::<u64>()? != 0)
+    }
+
+    /// The next byte string.
+    pub fn bytes(&mut self) -> Option<&'a [u8]> {
+        take_slice(&mut self.input, usize::MAX)
+    }
+
+    /// The next byte string, as UTF-8.
+    pub fn text(&mut self) -> Option<&'a str> {
+        str::from_utf8(self.bytes()?).ok()
+    }
+
+    /// Whether everything has been read.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.input.is_empty()
+    }
+
+    fn field<T: Field>(&mut self) -> Option<T> {
+        T::take(&mut self.input, 0)
+    }
+
+    /// Reads a message, and returns its index in `read`.
+    fn message(&mut self, now: Micros) -> Option<usize> {
+        let index = self.number()?;
+        if index == self.read.len() {
+            self.read.push((Field::take(&mut self.input, now - self.age)?, Weak::new()));
+        }
+        (index < self.read.len()).then_some(index)
+    }
+}
+
+impl Topics {
+    /// Whether the rules allow `node` to read `topic`.
+    #[must_use]
+    pub fn may_read(&self, node: PeerId, topic: &Topic) -> bool {
+        self.allows(Right::Subscribe, topic, &node)
+    }
+
+    /// Appends a message to a parcel.
+    pub fn pack_message(&self, message: &Arc<Message>, packer: &mut Packer) {
+        let next = packer.written.len() as u64;
+        let index = *packer.written.entry(message.id).or_insert(next);
+        packer.number(index);
+        if index == next {
+            message.put(&mut packer.out, self.now);
+        }
+    }
+
+    /// Reads what [`Topics::pack_message`] has written.
+    pub fn unpack_message(&self, parcel: &mut Unpacker<'_>) -> Option<Arc<Message>> {
+        parcel.message(self.now).map(|index| Arc::clone(&parcel.read[index].0))
+    }
+
+    /// Appends `listener` to a parcel for the node `to`. That is this node itself if it is about to restart.
+    pub fn pack_listener(&mut self, now: Now, listener: Handle, to: PeerId, packer: &mut Packer) {
+        self.advance(now);
+        let unlisted = self.inbox.queues.get_mut(&listener).map(|queue| std::mem::take(&mut queue.unlisted));
+        unlisted.into_iter().flatten().for_each(|(id, with_removals)| self.queue_values(id, with_removals));
+        let empty = Default::default();
+        let queue = self.inbox.queues.get(&listener).unwrap_or(&empty);
+        packer.number(queue.broken).number(queue.stale);
+        for entry in &queue.entries {
+            match entry {
+                Entry::Message(message, reliable) if self.may_read(to, message.topic()) => {
+                    packer.number(if *reliable { RELIABLE_MESSAGE } else { MESSAGE });
+                    self.pack_message(message, packer);
+                }
+                Entry::Value { topic, version, is_first } if self.may_read(to, topic) => {
+                    packer.number(if *is_first { FIRST_VALUE } else { CORRECTION }).bytes(topic.as_str());
+                    packer.number(version.0).number(version.1);
+                }
+                _ => {}
+            }
+        }
+        packer.number(END).number(queue.owed.len() as u64);
+        queue.owed.keys().for_each(|topic| topic.put(&mut packer.out, 0));
+        packer.number(queue.subscriptions.len() as u64);
+        for (id, interest) in queue.subscriptions.iter().map(|id| (id, &self.interests[id])) {
+            let asked = &interest.asked;
+            packer.number(*id).number(asked.values).number(asked.reliable).number(interest.phase == Phase::Holding);
+            asked.filters.put(&mut packer.out, 0);
+            (self.now - interest.since).put(&mut packer.out, 0);
+            packer.number(interest.places.len() as u64);
+            for (source, place) in &interest.places {
+                source.put(&mut packer.out, 0);
+                // The listener has all that this node has written, and after a restart that epoch is over.
+                packer.number(place.state == State::Closed || (*source == self.me && to == self.me.writer));
+                packer.number(place.position(self.cursor(*source)).map_or(0, |next| next.saturating_add(1)));
+            }
+        }
+    }
+
+    /// Continues a listener that the node `from` has packed. Returns its handle, and for the handle of each subscription at
+    /// `from` the new one. Returns `None`, with nothing changed, if the parcel is malformed or a limit is reached.
+    pub fn unpack_listener(
+        &mut self,
+        now: Now,
+        from: PeerId,
+        parcel: &mut Unpacker<'_>,
+    ) -> Option<(Handle, BTreeMap<Handle, Handle>)> {
+        self.advance(now);
+        let listener = self.add_listener();
+        let handles = self.unpack_queue(listener, from, parcel).and_then(|()| {
+            let count: usize = parcel.number()?;
+            (0..count).map(|_| self.unpack_subscription(listener, parcel)).collect::<Option<BTreeMap<_, _>>>()
+        });
+        if handles.is_none() {
+            self.remove_listener(now, listener);
+        }
+        self.settle();
+        Some((listener, handles?))
+    }
+
+    fn unpack_queue(&mut self, listener: Handle, from: PeerId, parcel: &mut Unpacker<'_>) -> Option<()> {
+        let (mut broken, stale) = (parcel.flag()?, parcel.flag()?);
+        loop {
+            let entry = match parcel.number()? {
+                END => break,
+                kind @ (MESSAGE | RELIABLE_MESSAGE) => {
+                    let index = parcel.message(self.now)?;
+                    let (message, shared) = &mut parcel.read[index];
+                    // Messages are not signed, so the same holds as for copies.
+                    if !self.trusts(&from, message.topic()) {
+                        broken |= kind == RELIABLE_MESSAGE;
+                        continue;
+                    }
+                    let queued = shared.upgrade().unwrap_or_else(|| {
+                        self.inbox.bytes += message.weight();
+                        Arc::new(Arc::clone(message))
+                    });
+                    *shared = Arc::downgrade(&queued);
+                    Entry::Message(queued, kind == RELIABLE_MESSAGE)
+                }
+                kind @ (CORRECTION | FIRST_VALUE) => Entry::Value {
+                    topic: parcel.field()?,
+                    version: (parcel.number()?, parcel.number()?),
+                    is_first: kind == FIRST_VALUE,
+                },
+                _ => return None,
+            };
+            self.inbox.push(listener, entry, false);
+        }
+        for _ in 0..parcel.number::<usize>()? {
+            self.mark_owed(listener, &parcel.field()?, self.now);
+        }
+        let queue = self.inbox.queues.get_mut(&listener)?;
+        (queue.broken, queue.stale, queue.away) = (broken, stale, true);
+        Some(())
+    }
+
+    /// Returns the old and the new handle.
+    fn unpack_subscription(&mut self, listener: Handle, parcel: &mut Unpacker<'_>) -> Option<(Handle, Handle)> {
+        let (old, values, reliable, is_holding) = (parcel.number()?, parcel.flag()?, parcel.flag()?, parcel.flag()?);
+        let filters: Vec<Filter> = parcel.field()?;
+        let since = Duration::from_micros((parcel.field::<Micros>()?.max(0) + parcel.age).unsigned_abs());
+        let id = self.add_interest(listener, Subscription { filters, since, values, synced: false, reliable }).ok()?;
+        let interest = self.interests.get_mut(&id)?;
+        if !is_holding {
+            interest.phase = Phase::Released;
+            self.inbox.queues.get_mut(&listener)?.holding -= 1;
+        }
+        for _ in 0..parcel.number::<usize>()? {
+            let (source, is_closed, next) = (parcel.field()?, parcel.flag()?, parcel.number::<u64>()?.checked_sub(1));
+            let span = next.map(|next| Span { start: next, next, since: self.now });
+            interest.places.insert(source, Place::inherited(span, is_closed));
+        }
+        Some((old, id))
+    }
+}
