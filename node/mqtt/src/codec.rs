@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 use mqtt_proto::{
-    Encodable, Error, Protocol, QoS, v3,
+    Encodable, Error, Pid, Protocol, QoS, QosPid, v3,
     v5::{self, ConnectReasonCode, DisconnectReasonCode as Reason, ErrorV5, Packet, PublishProperties},
 };
 
@@ -14,12 +14,26 @@ const SUBACK: u8 = 0x90;
 /// The id of the property Subscription Identifier.
 const SUBSCRIPTION_ID: u8 = 0x0b;
 
+/// The bit of the protocol level by which a bridge of mosquitto names itself.
+const BRIDGE: u8 = 0x80;
+/// The DUP flag in the first byte of a packet.
+const DUP: u8 = 0x08;
+
+/// What the input of a connection begins with.
+#[derive(Debug)]
+pub(crate) enum Input {
+    Packet(Packet),
+    /// A CONNECT packet of a bridge.
+    Bridge(v5::Connect),
+    /// A PUBLISH of version 3 that is too large. Its `length` bytes are still to be taken off the input.
+    Oversized {
+        message: QosPid,
+        length: usize,
+    },
+}
+
 /// Takes the next whole packet off `input`. While `version` is `None`, the packet must be a CONNECT.
-pub(crate) fn next(
-    input: &mut BytesMut,
-    version: Option<Protocol>,
-    bytes_max: usize,
-) -> Result<Option<Packet>, Reason> {
+pub(crate) fn next(input: &mut BytesMut, version: Option<Protocol>, bytes_max: usize) -> Result<Option<Input>, Reason> {
     if version.is_none() && input.first().is_some_and(|first| *first != CONNECT) {
         return Err(Reason::ProtocolError);
     }
@@ -28,9 +42,23 @@ pub(crate) fn next(
     };
     let length = 1 + digits + input[1..=digits].iter().rev().fold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f));
     if length > bytes_max {
-        return Err(Reason::PacketTooLarge);
+        let is_old_publish = input[0] >> 4 == 3 && version.is_some_and(|version| version != Protocol::V500);
+        let message = if is_old_publish {
+            message_of(input[0], &input[1 + digits..])?
+        } else {
+            return Err(Reason::PacketTooLarge);
+        };
+        return Ok(message.map(|message| Input::Oversized { message, length }));
     }
-    let Some(bytes) = input.get(..length) else { return Ok(None) };
+    let Some(bytes) = input.get_mut(..length) else { return Ok(None) };
+    let level = bytes.get(2 + digits).filter(|_| version.is_none()).map(|name| 3 + digits + usize::from(*name));
+    let level = level.and_then(|at| bytes.get_mut(at)).filter(|level| matches!(**level ^ BRIDGE, 3 | 4));
+    let is_bridge = level.map(|level| *level ^= BRIDGE).is_some();
+    // Version 3.1 marks a repeated PUBREL, SUBSCRIBE or UNSUBSCRIBE.
+    if version == Some(Protocol::V310) && matches!(bytes[0] >> 4, 6 | 8 | 10) {
+        bytes[0] &= !DUP;
+    }
+    let bytes = &*bytes;
     let version = match version {
         Some(version) => version,
         None => Protocol::decode(bytes, &mut (1 + digits)).map_err(|_| Reason::ImplementationSpecificError)?,
@@ -46,7 +74,23 @@ pub(crate) fn next(
         v3::Packet::decode(bytes).map_err(|_| Reason::MalformedPacket)?.and_then(upgrade)
     };
     input.advance(length);
-    packet.map(Some).ok_or(Reason::MalformedPacket)
+    Ok(Some(match packet.ok_or(Reason::MalformedPacket)? {
+        Packet::Connect(connect) if is_bridge => Input::Bridge(connect),
+        packet => Input::Packet(packet),
+    }))
+}
+
+/// The QoS and packet id of a PUBLISH, from its first byte and the beginning of its `body`; `None` until they have arrived.
+fn message_of(first: u8, body: &[u8]) -> Result<Option<QosPid>, Reason> {
+    let after_topic =
+        body.split_first_chunk().and_then(|(length, rest)| rest.get(u16::from_be_bytes(*length).into()..));
+    let Some(id) = after_topic.and_then(<[u8]>::first_chunk) else { return Ok(None) };
+    match (first >> 1 & 3, Pid::try_from(u16::from_be_bytes(*id))) {
+        (0, _) => Ok(Some(QosPid::Level0)),
+        (1, Ok(id)) => Ok(Some(QosPid::Level1(id))),
+        (2, Ok(id)) => Ok(Some(QosPid::Level2(id))),
+        _ => Err(Reason::MalformedPacket),
+    }
 }
 
 /// Converts a version 3 packet to version 5. Returns `None` for packets that only servers send.

@@ -12,100 +12,209 @@ use mqtt_proto::{
 };
 
 use crate::{
-    ALIASES_MAX, CLIENT_ID_BYTES_MAX, ConnectionId, IN_FLIGHT_MAX, PACKET_BYTES_MAX, Server, codec,
+    ALIASES_MAX, CLIENT_ID_BYTES_MAX, ConnectionId, IN_FLIGHT_MAX, Server,
+    access::{Access, Login},
+    codec, record,
     session::{Session, State},
 };
 
 /// Delay of the answer to a wrong password.
 const WRONG_PASSWORD_DELAY: Duration = Duration::from_secs(1);
 
+/// A CONNECT packet that is accepted, and not answered yet.
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    client: Arc<str>,
+    connect: Connect,
+    will: Option<(Draft, u32)>,
+    /// Whether the session has been looked for on other nodes.
+    is_fetched: bool,
+}
+
 impl Server {
-    pub(crate) fn on_connect(&mut self, topics: &mut Topics, now: Now, id: ConnectionId, connect: Connect) {
+    pub(crate) fn on_connect(&mut self, topics: &mut Topics, now: Now, id: ConnectionId, mut connect: Connect) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         connection.version = Some(connect.protocol);
-        let is_local = connection.is_local;
-        let admitted = self.authenticate(&connect, is_local).and_then(|()| check(&connect));
+        connection.login = Login { user: connect.username.take(), password: connect.password.take() };
         let client: Arc<str> = match &*connect.client_id {
-            // Generate an unused id: another client may have chosen one of this form.
-            "" => (id..)
-                .map(|n| format!("banyan-{n}"))
-                .find(|name| !self.sessions.contains_key(&**name))
-                .unwrap_or_default()
-                .into(),
+            // Unique in the mesh, since all nodes share the ids.
+            "" => format!("banyan-{}", &record::level(&format!("{:?} {id}", topics.me()))[..16]).into(),
             name => name.into(),
         };
-        let admitted =
-            admitted.and_then(|will| Ok((will, self.open_session(topics, now, &client, connect.clean_start)?)));
-        let Some(connection) = self.connections.get_mut(&id) else { return };
-        let (will, session_present) = match admitted {
-            Ok(admitted) => admitted,
-            Err(code) => {
-                connection.send(Connack::new(false, code));
-                let is_guess = code == Code::BadUserNameOrPassword;
-                connection.state = if is_guess { State::Refused } else { State::Closing };
-                connection.deadline = is_guess.then(|| now.at + WRONG_PASSWORD_DELAY);
-                let why = match code {
-                    Code::NotAuthorized => "it is on another machine, and no --mqtt-password is set".to_owned(),
-                    Code::BadUserNameOrPassword => "its password is wrong or missing".to_owned(),
-                    other => format!("{other:?}"),
-                };
-                let name: String = connect.client_id.chars().take(64).collect();
-                return self.notice(format!("client {name:?} is refused: {why}"));
+        let admitted = self.access.admit(&client, &connection.login, connection.origin.is_local);
+        let will = match admitted.and_then(|_| check(&connect).map_err(|code| (code, ""))) {
+            Ok(_) if self.waiting.len() >= self.limits.sessions => {
+                return self.refuse(now, id, &client, (Code::ServerBusy, ""));
             }
+            Ok(will) => will,
+            Err(refusal) => return self.refuse(now, id, &connect.client_id, refusal),
+        };
+        (connection.state, connection.deadline) = (State::Waiting, None);
+        self.strangers.remove(&id);
+        self.waiting.insert(id, Waiting { client, connect, will, is_fetched: false });
+        self.try_admit(topics, now, id);
+    }
+
+    fn refuse(&mut self, now: Now, id: ConnectionId, client: &str, (code, why): (Code, &str)) {
+        let Some(connection) = self.connections.get_mut(&id) else { return };
+        connection.send(Connack::new(false, code));
+        let is_guess = code == Code::BadUserNameOrPassword;
+        connection.state = if is_guess { State::Refused } else { State::Closing };
+        connection.deadline = is_guess.then(|| now.at + WRONG_PASSWORD_DELAY);
+        let why = if why.is_empty() { format!("{code:?}") } else { why.to_owned() };
+        let text = format!("{} is refused: {why}", connection.describe(client));
+        self.strangers.insert(id);
+        self.warn(text);
+    }
+
+    /// Admits the waiting connections that need wait no longer, and reads what they have sent meanwhile.
+    pub(crate) fn review_waiting(&mut self, topics: &mut Topics, now: Now) {
+        for id in self.waiting.keys().copied().filter(|_| topics.is_informed()).collect::<Vec<_>>() {
+            if self.try_admit(topics, now, id) {
+                self.woken.insert(id);
+                self.handle_bytes(topics, now, id, &[]);
+            }
+        }
+    }
+
+    /// Answers the CONNECT of a waiting connection, unless it must wait longer. Returns whether it is answered.
+    fn try_admit(&mut self, topics: &mut Topics, now: Now, id: ConnectionId) -> bool {
+        let Some(waiting) = self.waiting.get_mut(&id).filter(|_| topics.is_informed()) else { return false };
+        let client = Arc::clone(&waiting.client);
+        let is_here = self.sessions.contains_key(&client) || self.moves.fetched.contains_key(&client);
+        if !std::mem::replace(&mut waiting.is_fetched, true) && !waiting.connect.clean_start && !is_here {
+            self.fetch(topics, now, &client);
+        }
+        if self.moves.fetched.contains_key(&client) {
+            return false;
+        }
+        let Some((waiting, connection)) = self.waiting.remove(&id).zip(self.connections.get(&id)) else { return false };
+        // The passwords may have changed while it waited.
+        let admitted = self.access.admit(&client, &connection.login, connection.origin.is_local);
+        let resumes = |rights| {
+            Ok((
+                rights,
+                self.open_session(topics, now, &client, waiting.connect.clean_start).map_err(|code| (code, ""))?,
+            ))
+        };
+        match admitted.and_then(resumes) {
+            Ok((rights, is_resumed)) => {
+                self.sessions.entry(client).and_modify(|session| session.rights = rights);
+                self.admit(topics, now, id, waiting, is_resumed);
+            }
+            Err(refusal) => self.refuse(now, id, &client, refusal),
+        }
+        true
+    }
+
+    /// Binds a connection to its session, and claims the client id.
+    fn admit(&mut self, topics: &mut Topics, now: Now, id: ConnectionId, waiting: Waiting, is_resumed: bool) {
+        let Waiting { client, connect, mut will, .. } = waiting;
+        let (Some(connection), Some(session)) = (self.connections.get_mut(&id), self.sessions.get_mut(&client)) else {
+            return;
         };
         let asked = &connect.properties;
         connection.state = State::Connected(Arc::clone(&client));
         connection.keep_alive =
             (connect.keep_alive > 0).then(|| Duration::from_millis(u64::from(connect.keep_alive) * 1500));
+        connection.deadline = connection.keep_alive.map(|silence| now.at + silence);
         connection.in_flight_max = asked.receive_max.unwrap_or(u16::MAX).min(IN_FLIGHT_MAX).into();
         connection.packet_bytes_max = asked.max_packet_size.map_or(usize::MAX, |bytes| bytes as usize);
         connection.aliases_max = asked.topic_alias_max.unwrap_or(0).min(ALIASES_MAX).into();
+        connection.status_due = session.reads_status().then_some((now.at, false));
+        let expiry_s = asked.session_expiry_interval.unwrap_or(0);
         let properties = ConnackProperties {
             receive_max: Some(IN_FLIGHT_MAX),
-            max_packet_size: Some(PACKET_BYTES_MAX as u32),
+            max_packet_size: Some(self.limits.packet_bytes() as u32),
             topic_alias_max: Some(ALIASES_MAX),
-            shared_subscription_available: Some(false),
+            session_expiry_interval: (expiry_s > self.limits.expiry_s).then_some(self.limits.expiry_s),
             assigned_client_id: connect.client_id.is_empty().then(|| Arc::clone(&client)),
             ..ConnackProperties::default()
         };
-        let session_present = session_present && connect.protocol != Protocol::V310;
+        let session_present = is_resumed && connect.protocol != Protocol::V310;
         connection.send(Connack { session_present, reason_code: Code::Success, properties });
-        self.strangers.remove(&id);
-        let session = self.sessions.entry(client).or_insert_with(|| Session::new(topics.add_listener()));
-        (session.connection, session.away, session.will) = (Some(id), None, will);
-        session.expiry_s = asked.session_expiry_interval.unwrap_or(0);
+        let forbidden = will.take_if(|(will, _)| !session.may_write(&will.topic));
+        (session.connection, session.since, session.will, session.birth) = (Some(id), now.at, will, None);
+        (session.expiry_s, session.was_resumed) = (expiry_s.min(self.limits.expiry_s), is_resumed);
+        // Another user may have taken the session over.
+        session.in_flight.retain(|delivery| {
+            delivery.message.as_ref().is_none_or(|message| session.rights.may_read(message.topic()))
+        });
         session.in_flight.iter_mut().for_each(|delivery| delivery.sent = false);
         topics.set_away(session.listener, false);
-    }
-
-    fn authenticate(&self, connect: &Connect, is_local: bool) -> Result<(), Code> {
-        match self.password {
-            _ if is_local => Ok(()),
-            None => Err(Code::NotAuthorized),
-            // Hashes are compared in constant time.
-            Some(known) if connect.password.as_ref().is_some_and(|given| blake3::hash(given) == known) => Ok(()),
-            Some(_) => Err(Code::BadUserNameOrPassword),
+        session.record.iter().for_each(|record| topics.set_present(record, true));
+        let (claimed, who) = (session.claim(topics, now, now.unix_us), connection.describe(&client));
+        let transport = connection.origin.transport;
+        self.inform(format!(
+            "{who} has connected by {transport}{}",
+            if is_resumed { ", and resumes its session" } else { "" }
+        ));
+        if let Some((will, _)) = forbidden {
+            self.warn(format!("{who} may not write {:?}, so it has no will", will.topic.as_str()));
         }
+        if let Err(error) = claimed {
+            self.warn(format!("other nodes are not told of {who}, so it has no failover: {error}"));
+        }
+        self.counters.clients_max = self.counters.clients_max.max(self.clients());
+        self.review_groups_of(topics, now, &client);
     }
 
-    /// Disconnects any earlier connection of `client`, and makes room for its session. Returns whether the old session resumes.
-    fn open_session(&mut self, topics: &mut Topics, now: Now, client: &str, clean: bool) -> Result<bool, Code> {
-        self.handle_timeout(topics, now);
+    /// Disconnects any earlier connection of `client`, and sees that it has a session. Returns whether the old session resumes.
+    fn open_session(&mut self, topics: &mut Topics, now: Now, client: &Arc<str>, clean: bool) -> Result<bool, Code> {
         if let Some(old) = self.sessions.get(client).and_then(|session| session.connection) {
             self.disconnect(topics, now, old, Some(Reason::SessionTakenOver));
         }
+        self.expire(topics, now, client);
         match self.sessions.get(client) {
-            // Do not resume a session that has lost messages: MQTT has no other way to report the loss.
-            Some(session) if !clean && !topics.is_broken(session.listener) => return Ok(true),
+            // A session that has lost messages is resumed only to deliver the rest. MQTT has no other way to report the loss.
+            Some(session) if !clean && !session.is_spent(topics) => return Ok(true),
             Some(_) => self.end_session(topics, now, client, Reason::SessionTakenOver),
             None => {}
         }
+        self.make_room(topics, now)?;
+        self.insert_session(client, Session::new(topics.add_listener(), now.at));
+        Ok(false)
+    }
+
+    /// At the limit of sessions, ends the one that has been away longest.
+    pub(crate) fn make_room(&mut self, topics: &mut Topics, now: Now) -> Result<(), Code> {
         if self.sessions.len() >= self.limits.sessions {
-            let away = self.sessions.iter().filter_map(|(client, session)| Some((session.away?, client)));
-            let oldest = Arc::clone(away.min().ok_or(Code::QuotaExceeded)?.1);
+            let away = self.sessions.iter().filter(|(_, session)| session.connection.is_none());
+            let (oldest, session) = away.min_by_key(|(_, session)| session.since).ok_or(Code::QuotaExceeded)?;
+            let (oldest, queued) = (Arc::clone(oldest), topics.queued(session.listener) + session.in_flight.len());
+            self.warn(format!(
+                "the limit of sessions is reached: that of client {oldest:?} is ended, with {queued} messages"
+            ));
             self.end_session(topics, now, &oldest, Reason::QuotaExceeded);
         }
-        Ok(false)
+        Ok(())
+    }
+
+    pub(crate) fn insert_session(&mut self, client: &Arc<str>, mut session: Session) {
+        if let Some(failover) = &mut self.failover {
+            failover.clients.insert(session.record.insert(record::topic(client)).clone(), Arc::clone(client));
+        }
+        self.sessions.insert(Arc::clone(client), session);
+    }
+
+    /// Replaces the settings of access. Connected clients get their new rights, or are disconnected.
+    pub fn set_access(&mut self, topics: &mut Topics, now: Now, access: Access) {
+        self.access = access;
+        let mut refused = Vec::new();
+        for (client, session) in &mut self.sessions {
+            let Some((id, connection)) = session.connection.and_then(|id| self.connections.get_key_value(&id)) else {
+                continue;
+            };
+            match self.access.admit(client, &connection.login, connection.origin.is_local) {
+                Ok(rights) => session.rights = rights,
+                Err(_) => refused.push(*id),
+            }
+            if session.will.as_ref().is_some_and(|(will, _)| !session.may_write(&will.topic)) {
+                session.will = None;
+                let _ = session.claim(topics, now, 0);
+            }
+        }
+        refused.into_iter().for_each(|id| self.disconnect(topics, now, id, Some(Reason::NotAuthorized)));
     }
 }
 

@@ -7,7 +7,7 @@ use mqtt_proto::{Pid, Protocol, v5};
 
 use crate::{
     ConnectionId, Server, codec,
-    session::{Connection, Delivery, Session, State},
+    session::{Connection, Delivery, Session, State, Subscription},
 };
 
 /// No further QoS 1 or 2 message is sent while this many bytes are unacknowledged.
@@ -26,28 +26,52 @@ impl Server {
         let Some(connection) = self.connections.get_mut(&id).filter(|_| out.len() < enough) else { return Ok(()) };
         let State::Connected(client) = connection.state.clone() else { return Ok(()) };
         let Some(session) = self.sessions.get_mut(&client) else { return Ok(()) };
+        connection.acknowledge(session, self.disk);
+        if connection.acks.len() > 0 {
+            self.unsaved.insert(id);
+        }
         out.extend(std::mem::take(&mut connection.output));
-        if !topics.is_holding(session.listener) {
+        if !connection.subacks.is_empty() {
+            if Self::is_joining(&self.groups, topics, session) {
+                self.joining.insert(id);
+                return Ok(());
+            }
+            if topics.is_holding(session.listener) {
+                return Ok(());
+            }
             out.extend(std::mem::take(&mut connection.subacks));
+        }
+        let has_lost = session.ending.is_none() && topics.is_broken(session.listener);
+        if has_lost {
+            session.ending = Some(topics.queued(session.listener));
         }
         // Deliveries are sent in order, so the sent ones are at the front of the queue.
         let mut sent = session.in_flight.iter().take_while(|delivery| delivery.sent).count();
         let mut bytes: usize = session.in_flight.iter().take(sent).map(Delivery::bytes).sum();
         while out.len() < enough {
             if sent == session.in_flight.len() {
-                match topics.poll_item(now, session.listener) {
-                    Some(Item::Message(message)) => session.enqueue(message, false),
-                    Some(Item::Value(message)) => session.enqueue(message, true),
-                    Some(Item::Gap(_)) if topics.is_broken(session.listener) => return Err(client),
-                    Some(_) => {}
-                    None => break,
+                if session.ending == Some(0) {
+                    break;
                 }
+                let Some((item, is_first)) = topics.poll_delivery(now, session.listener) else {
+                    session.ending = session.ending.map(|_| 0);
+                    break;
+                };
+                let (message, kind) = match item {
+                    Item::Message(message) if self.limits.is_late(topics, &message) => (message, Kind::Late),
+                    Item::Message(message) => (message, Kind::Live),
+                    Item::Value(message) => (message, if is_first { Kind::First } else { Kind::Correction }),
+                    _ => continue,
+                };
+                session.ending = session.ending.map(|left| left - 1);
+                self.counters.dropped += u64::from(!session.enqueue(message, kind) && kind == Kind::Late);
                 continue;
             }
             let delivery = &mut session.in_flight[sent];
             if delivery.qos > 0 && (sent >= connection.in_flight_max || bytes >= IN_FLIGHT_BYTES_MAX) {
                 break;
             }
+            self.counters.sent += 1;
             if delivery.write(connection, topics, out) && delivery.qos > 0 {
                 (delivery.sent, delivery.dup) = (true, true);
                 (sent, bytes) = (sent + 1, bytes + delivery.bytes());
@@ -55,34 +79,58 @@ impl Server {
                 session.in_flight.remove(sent);
             }
         }
-        Ok(())
+        let is_spent = session.ending == Some(0) && session.in_flight.is_empty();
+        if has_lost {
+            let who = connection.describe(&client);
+            self.warn(format!("{who} has lost messages of QoS 1 or 2; its session ends when the others are delivered"));
+        }
+        if is_spent { Err(client) } else { Ok(()) }
     }
 }
 
+/// Why a message is sent to a client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Live,
+    /// Live, but too old for QoS 0.
+    Late,
+    /// A last value that answers a SUBSCRIBE. Only these have the RETAIN flag of their own accord.
+    First,
+    /// A last value that the messages so far would not leave the client with. It may have been sent before, so not with QoS 2.
+    Correction,
+}
+
 impl Session {
-    /// Queues `message` for the client once, however many of its subscriptions match.
-    fn enqueue(&mut self, message: Arc<Message>, is_value: bool) {
-        let is_own = !is_value && message.draft().client == Some(self.listener);
-        let (mut qos, mut retain, mut subscription_ids) = (None, is_value && !message.payload().is_empty(), Vec::new());
-        for subscription in self.matching(message.topic()).filter(|subscription| !(is_own && subscription.no_local)) {
-            qos = qos.max(Some(subscription.qos.min(message.draft().qos)));
-            retain |= subscription.retain_as_published && message.is_retained();
-            subscription_ids.extend(subscription.id);
+    /// Whether the session has lost messages, and has none left to deliver.
+    pub(crate) fn is_spent(&self, topics: &Topics) -> bool {
+        topics.is_broken(self.listener)
+            && self.in_flight.is_empty()
+            && self.ending.unwrap_or_else(|| topics.queued(self.listener)) == 0
+    }
+
+    /// Queues `message` for the client once, however many of its subscriptions match. Returns whether it is queued.
+    fn enqueue(&mut self, message: Arc<Message>, kind: Kind) -> bool {
+        let is_own = matches!(kind, Kind::Live | Kind::Late) && message.draft().client == Some(self.listener);
+        let matching = self.matching(message.topic()).filter(|subscription| !(is_own && subscription.no_local));
+        let delivery = Delivery::new(&message, kind, matching).filter(|_| self.rights.may_read(message.topic()));
+        delivery.map(|delivery| self.push(Delivery { message: Some(message), ..delivery })).is_some()
+    }
+
+    pub(crate) fn enqueue_status(&mut self, message: Arc<Message>, is_first: bool) {
+        self.enqueue(message, if is_first { Kind::First } else { Kind::Live });
+    }
+
+    /// Queues a message that has fallen to this member of the group `name`.
+    pub(crate) fn enqueue_shared(&mut self, message: Arc<Message>, name: &Arc<str>, is_late: bool) {
+        let kind = if is_late { Kind::Late } else { Kind::Live };
+        if let Some(delivery) = Delivery::new(&message, kind, self.shared.get(name).into_iter()) {
+            self.push(Delivery { message: Some(message), group: Some(Arc::clone(name)), ..delivery });
         }
-        let Some(qos) = qos else { return };
-        subscription_ids.sort_unstable();
-        subscription_ids.dedup();
-        let packet_id = if qos > 0 { self.next_packet_id() } else { 0 };
-        let message = Some(message);
-        self.in_flight.push_back(Delivery {
-            message,
-            packet_id,
-            qos,
-            retain,
-            subscription_ids,
-            sent: false,
-            dup: false,
-        });
+    }
+
+    fn push(&mut self, delivery: Delivery) {
+        let packet_id = if delivery.qos > 0 { self.next_packet_id() } else { 0 };
+        self.in_flight.push_back(Delivery { packet_id, ..delivery });
     }
 
     fn next_packet_id(&mut self) -> u16 {
@@ -96,6 +144,21 @@ impl Session {
 }
 
 impl Delivery {
+    /// The terms on which `subscriptions` get `message`, without the message and its packet id; `None` if they do not get it.
+    fn new<'a>(message: &Message, kind: Kind, subscriptions: impl Iterator<Item = &'a Subscription>) -> Option<Self> {
+        let qos_max = message.draft().qos.min(if kind == Kind::Correction { 1 } else { 2 });
+        let (mut qos, mut retain, mut subscription_ids) = (None, kind == Kind::First, Vec::new());
+        for subscription in subscriptions {
+            qos = qos.max(Some(subscription.qos.min(qos_max)));
+            retain |= subscription.retain_as_published && message.is_retained();
+            subscription_ids.extend(subscription.id);
+        }
+        let qos = qos.filter(|qos| *qos > 0 || kind != Kind::Late)?;
+        subscription_ids.sort_unstable();
+        subscription_ids.dedup();
+        Some(Self { message: None, packet_id: 0, qos, retain, subscription_ids, group: None, sent: false, dup: false })
+    }
+
     fn bytes(&self) -> usize {
         self.message.as_ref().map_or(0, |message| message.payload().len() + message.draft().properties.len())
     }
@@ -115,7 +178,7 @@ impl Delivery {
             message_expiry_interval: message
                 .draft()
                 .expiry_s
-                .map(|seconds| seconds.saturating_sub(topics.age_s(message))),
+                .map(|seconds| seconds.saturating_sub(topics.age(message).as_secs().try_into().unwrap_or(u32::MAX))),
             topic_alias: known.or(new),
             ..codec::unpack(&message.draft().properties)
         });

@@ -1,21 +1,34 @@
 //! The server side of MQTT 3.1, 3.1.1 and 5 without IO, on top of a node's [`Topics`](banyan_topics::Topics).
 //!
 //! A session is a listener with a subscription for each filter; a PUBLISH is a message. `mqtt-proto` reads the packets. Those of
-//! version 3 are converted to version 5 and back, so that the logic exists once.
+//! version 3 are converted to version 5 and back, so that the logic exists once. `failover.rs` makes the servers of a mesh act
+//! as one.
 //!
 //! This crate is an inner part of `banyan-node`. Its items may change.
 
+mod access;
+mod acks;
 mod codec;
 mod connect;
 mod deliver;
+mod ending;
+mod failover;
+mod limits;
+mod moving;
+mod record;
 mod requests;
 mod server;
 mod session;
+mod shared;
+mod status;
 
-pub use server::{ConnectionId, Limits, Server};
+pub use access::{Access, Acl, LineError, Passwords};
+pub use acks::Disk;
+pub use limits::Limits;
+pub use moving::UnreadableSessions;
+pub use server::{ConnectionId, Notice, Origin, Server};
+pub use status::ClientStatus;
 
-/// Largest packet, in bytes: a message with the maximum payload, properties and topic.
-const PACKET_BYTES_MAX: usize = banyan_topics::PAYLOAD_BYTES_MAX + banyan_topics::PROPERTIES_BYTES_MAX + 2048;
 /// Largest CONNECT packet, in bytes.
 const CONNECT_BYTES_MAX: usize = 128 * 1024;
 /// Longest client id, in bytes.

@@ -1,75 +1,214 @@
 //! The packets of a connected client.
 
-use banyan_topics::{Draft, Filter, Now, Topic, TopicError, Topics};
+use std::sync::Arc;
+
+use banyan_topics::{Draft, Filter, Now, RECORDS, Topic, TopicError, Topics};
 use mqtt_proto::{
     Protocol, QosPid,
     v5::{
-        self, DisconnectReasonCode as Reason, Packet, PubackReasonCode, PubcompReasonCode, PublishProperties,
-        PubrecReasonCode, PubrelReasonCode, RetainHandling, SubscribeReasonCode as Granted, UnsubscribeReasonCode,
+        self, DisconnectReasonCode as Reason, Packet, PubcompReasonCode, PublishProperties, PubrelReasonCode,
+        RetainHandling, SubscribeReasonCode as Granted, UnsubscribeReasonCode,
     },
 };
 
 use crate::{
-    ALIASES_MAX, ConnectionId, IN_FLIGHT_MAX, Server, codec,
+    ALIASES_MAX, ConnectionId, IN_FLIGHT_MAX, Limits, Server,
+    acks::Verdict,
+    codec,
     session::{Connection, Session, Subscription},
+    shared,
 };
+
+/// Largest birth that is kept to be published again, in bytes.
+const BIRTH_BYTES_MAX: usize = 16 * 1024;
 
 /// The server state needed to handle one packet.
 struct Request<'a> {
     topics: &'a mut Topics,
     now: Now,
+    limits: &'a Limits,
     connection: &'a mut Connection,
     session: &'a mut Session,
-    /// The reason if the request was refused, for the node's log.
+    /// The reason if a message was refused, for the node's log.
     refusal: Option<String>,
 }
 
 impl Server {
+    fn request<'a>(
+        &'a mut self,
+        topics: &'a mut Topics,
+        now: Now,
+        id: ConnectionId,
+        client: &str,
+    ) -> Result<Request<'a>, Reason> {
+        let (connection, session) =
+            self.connections.get_mut(&id).zip(self.sessions.get_mut(client)).ok_or(Reason::UnspecifiedError)?;
+        Ok(Request { topics, now, limits: &self.limits, connection, session, refusal: None })
+    }
+
     /// Handles a packet from a connected client. An error closes the connection.
     pub(crate) fn on_packet(
         &mut self,
         topics: &mut Topics,
         now: Now,
         id: ConnectionId,
-        client: &str,
+        client: &Arc<str>,
         packet: Packet,
     ) -> Result<(), Reason> {
-        let (Some(connection), Some(session)) = (self.connections.get_mut(&id), self.sessions.get_mut(client)) else {
-            return Err(Reason::UnspecifiedError);
-        };
-        let mut request = Request { topics, now, connection, session, refusal: None };
-        let handled = match packet {
-            Packet::Publish(publish) => request.publish(publish),
-            Packet::Subscribe(subscribe) => request.subscribe(&subscribe, self.limits.subscriptions),
+        self.counters.packets_received += 1;
+        self.counters.received += u64::from(matches!(packet, Packet::Publish(_)));
+        let mut request = self.request(topics, now, id, client)?;
+        match packet {
+            Packet::Publish(publish) => request.publish(publish)?,
+            Packet::Subscribe(subscribe) => return self.subscribe(topics, now, id, client, &subscribe),
+            Packet::Unsubscribe(unsubscribe) => return self.unsubscribe(topics, now, id, client, &unsubscribe),
             Packet::Disconnect(disconnect) => {
                 request.leave(&disconnect)?;
                 self.disconnect(topics, now, id, None);
                 return Ok(());
             }
-            other => request.answer(other),
-        };
-        if let Some(refusal) = request.refusal {
-            self.notice(format!("client {client:?} is refused: {refusal}"));
+            other => request.answer(other)?,
         }
-        handled
+        if let Some(refusal) = request.refusal {
+            self.on_refused(id, client, &refusal);
+        }
+        Ok(())
+    }
+
+    /// Handles a message of version 3 that is too large to be read. Closing the connection would only bring it again.
+    pub(crate) fn on_oversized(&mut self, id: ConnectionId, client: &str, message: QosPid) {
+        self.connections.entry(id).and_modify(|connection| connection.acks.push(message, Verdict::NoRoom));
+        self.on_refused(id, client, &too_large(&self.limits));
+    }
+
+    fn on_refused(&mut self, id: ConnectionId, client: &str, why: &str) {
+        self.counters.dropped += 1;
+        if let Some(who) = self.connections.get(&id).map(|connection| connection.describe(client)) {
+            self.warn(format!("a message of {who} is refused: {why}"));
+        }
+    }
+
+    fn subscribe(
+        &mut self,
+        topics: &mut Topics,
+        now: Now,
+        id: ConnectionId,
+        client: &Arc<str>,
+        subscribe: &v5::Subscribe,
+    ) -> Result<(), Reason> {
+        let identifier = subscribe.properties.subscription_id.map(|id| id.value());
+        if identifier == Some(0) {
+            return Err(Reason::ProtocolError);
+        }
+        let mut codes = Vec::new();
+        for (filter, options) in &subscribe.topics {
+            let mut request = self.request(topics, now, id, client)?;
+            let (is_bridge, who) = (request.connection.is_bridge, request.connection.describe(client));
+            let (no_local, retain_as_published) =
+                (options.no_local || is_bridge, options.retain_as_published || is_bridge);
+            let asked =
+                Subscription { handle: 0, qos: options.max_qos as u8, no_local, retain_as_published, id: identifier };
+            let added = match shared::split(filter) {
+                Some(_) if options.no_local => return Err(Reason::ProtocolError),
+                Some(_) if !request.session.shared.contains_key(&**filter) && request.is_full() => Err(FULL),
+                Some(_) => self.join_group(topics, now, client, filter, asked),
+                None => request.add(filter, asked, options.retain_handling),
+            };
+            codes.push(match &added {
+                Ok(()) => [Granted::GrantedQoS0, Granted::GrantedQoS1, Granted::GrantedQoS2][options.max_qos as usize],
+                Err(TopicError::InvalidName { .. }) => Granted::TopicFilterInvalid,
+                Err(TopicError::Forbidden { .. }) => Granted::NotAuthorized,
+                Err(_) => Granted::QuotaExceeded,
+            });
+            added.unwrap_or_else(|error| self.warn(format!("a filter of {who} is refused: {error}")));
+        }
+        let connection = self.request(topics, now, id, client)?.connection;
+        let suback = v5::Suback::new(subscribe.pid, codes).into();
+        codec::write(&suback, connection.version.unwrap_or(Protocol::V311), &mut connection.subacks);
+        Ok(())
+    }
+
+    fn unsubscribe(
+        &mut self,
+        topics: &mut Topics,
+        now: Now,
+        id: ConnectionId,
+        client: &str,
+        unsubscribe: &v5::Unsubscribe,
+    ) -> Result<(), Reason> {
+        let mut codes = Vec::new();
+        for filter in &unsubscribe.topics {
+            let session = self.request(topics, now, id, client)?.session;
+            let (own, shared) = (session.subscriptions(filter).remove(&**filter), session.shared.remove(&**filter));
+            own.iter().for_each(|old| topics.unsubscribe(now, old.handle));
+            shared.iter().for_each(|_| self.leave_group(topics, now, client, filter));
+            codes.push(
+                own.or(shared).map_or(UnsubscribeReasonCode::NoSubscriptionExisted, |_| UnsubscribeReasonCode::Success),
+            );
+        }
+        self.request(topics, now, id, client)?.connection.send_in_turn(v5::Unsuback::new(unsubscribe.pid, codes));
+        Ok(())
+    }
+}
+
+const FULL: TopicError = TopicError::Full("filters of one client");
+
+fn too_large(limits: &Limits) -> String {
+    format!("it has more than the {} bytes of --mqtt-max-message", limits.payload_bytes)
+}
+
+impl Session {
+    /// Whether the client may write `topic`. Below `$SYS` only bridges write, to say whether they are connected.
+    pub(crate) fn may_write(&self, topic: &Topic) -> bool {
+        self.rights.may_write(topic)
+            && topic.as_str().strip_prefix("$SYS/").is_none_or(|rest| rest.starts_with("broker/connection/"))
     }
 }
 
 impl Request<'_> {
     fn publish(&mut self, publish: v5::Publish) -> Result<(), Reason> {
-        let topic = self.resolve_alias(&publish)?;
+        let (topic, message, retain) = (self.resolve_alias(&publish)?, publish.qos_pid, publish.retain);
         if publish.properties.subscription_id.is_some() || !codec::is_plain(&publish.properties) {
             return Err(Reason::ProtocolError);
         }
-        if let QosPid::Level2(pid) = publish.qos_pid {
-            if self.session.unreleased.contains(&pid.value()) {
-                self.connection.send(v5::Pubrec::new_success(pid));
-                return Ok(());
-            }
-            if self.connection.is_v5() && self.session.unreleased.len() >= IN_FLIGHT_MAX.into() {
-                return Err(Reason::ReceiveMaximumExceeded);
-            }
+        let is_repeated = matches!(message, QosPid::Level2(pid) if !self.session.unreleased.insert(pid.value()));
+        if self.connection.is_v5() && self.session.unreleased.len() > IN_FLIGHT_MAX.into() {
+            message.pid().map(|pid| self.session.unreleased.remove(&pid.value()));
+            return Err(Reason::ReceiveMaximumExceeded);
         }
+        let written = match topic {
+            _ if is_repeated => Ok(()),
+            Ok(topic) if !self.session.may_write(&topic) => {
+                Err((Verdict::Forbidden, format!("it may not write {:?}", topic.as_str())))
+            }
+            Ok(_) if publish.payload.len() > self.limits.payload_bytes => {
+                Err((Verdict::NoRoom, too_large(self.limits)))
+            }
+            topic => match topic.and_then(|topic| self.write(topic, publish)) {
+                Ok(()) => Ok(()),
+                Err(TopicError::Shutdown) => {
+                    message.pid().map(|pid| self.session.unreleased.remove(&pid.value()));
+                    return Err(Reason::ServerShuttingDown);
+                }
+                Err(error @ TopicError::Forbidden { .. }) => Err((Verdict::Forbidden, error.to_string())),
+                Err(error @ TopicError::InvalidName { .. }) => Err((Verdict::Invalid, error.to_string())),
+                Err(error) => Err((Verdict::NoRoom, error.to_string())),
+            },
+        };
+        // Version 3 has no negative acknowledgement. It gets a plain one: otherwise the message would come again for ever, and
+        // block all that follow it.
+        let verdict = match written {
+            Ok(()) => Verdict::Accepted(if retain { self.topics.value_mark() } else { 0 }),
+            Err((verdict, why)) => {
+                self.refusal = Some(why);
+                verdict
+            }
+        };
+        self.connection.acks.push(message, verdict);
+        Ok(())
+    }
+
+    fn write(&mut self, topic: Topic, publish: v5::Publish) -> Result<(), TopicError> {
         let expiry_s = publish.properties.message_expiry_interval;
         let properties = PublishProperties { topic_alias: None, message_expiry_interval: None, ..publish.properties };
         let draft = Draft {
@@ -80,105 +219,78 @@ impl Request<'_> {
             client: Some(self.session.listener),
             ..Draft::new(topic, publish.payload)
         };
-        let error = self.topics.put(self.now, draft).err();
-        self.refusal = error.as_ref().map(ToString::to_string);
-        let (puback, pubrec) = match error {
-            None => (PubackReasonCode::Success, PubrecReasonCode::Success),
-            Some(TopicError::Forbidden { .. }) => (PubackReasonCode::NotAuthorized, PubrecReasonCode::NotAuthorized),
-            Some(TopicError::TooLarge) => return Err(Reason::PacketTooLarge),
-            Some(TopicError::Shutdown) => return Err(Reason::ServerShuttingDown),
-            Some(_) => (PubackReasonCode::QuotaExceeded, PubrecReasonCode::QuotaExceeded),
+        let unretained = draft.retain.then(|| Draft { retain: false, ..draft.clone() });
+        let written = if self.session.will.as_ref().is_some_and(|(will, _)| will.topic == draft.topic) {
+            // An event of QoS 2 must not come twice; a last value may.
+            let is_kept =
+                (draft.retain || draft.qos < 2) && draft.payload.len() + draft.properties.len() <= BIRTH_BYTES_MAX;
+            self.session.birth = is_kept.then(|| draft.clone());
+            self.session.publish_birth(self.topics, self.now, draft, self.now.unix_us)
+        } else {
+            self.topics.put(self.now, draft).map(drop)
         };
-        match publish.qos_pid {
-            QosPid::Level0 => {}
-            // Version 3 has no negative acknowledgement, so disconnect rather than acknowledge a refused message.
-            _ if self.refusal.is_some() && !self.connection.is_v5() => return Err(Reason::QuotaExceeded),
-            QosPid::Level1(pid) => self.connection.send(v5::Puback::new(pid, puback)),
-            QosPid::Level2(pid) => {
-                self.session.unreleased.extend(self.refusal.is_none().then_some(pid.value()));
-                self.connection.send(v5::Pubrec::new(pid, pubrec));
-            }
+        // A value for which there is no room still reaches those who listen now.
+        if let (Err(TopicError::Full(_)), Some(draft)) = (&written, unretained) {
+            self.topics.put(self.now, draft)?;
         }
-        Ok(())
+        written
     }
 
-    fn resolve_alias(&mut self, publish: &v5::Publish) -> Result<Topic, Reason> {
-        let aliases = &mut self.connection.aliases_in;
+    /// The topic of a message. The inner error refuses only the message; the outer one closes the connection.
+    fn resolve_alias(&mut self, publish: &v5::Publish) -> Result<Result<Topic, TopicError>, Reason> {
+        let (is_v5, aliases) = (self.connection.is_v5(), &mut self.connection.aliases_in);
         match publish.properties.topic_alias {
             Some(alias) if !(1..=ALIASES_MAX).contains(&alias) => Err(Reason::TopicAliasInvalid),
-            Some(alias) if publish.topic_name.is_empty() => aliases.get(&alias).cloned().ok_or(Reason::ProtocolError),
-            alias => {
-                let topic = Topic::new(&publish.topic_name).map_err(|_| Reason::TopicNameInvalid)?;
-                aliases.extend(alias.map(|alias| (alias, topic.clone())));
-                Ok(topic)
+            Some(alias) if publish.topic_name.is_empty() => {
+                aliases.get(&alias).cloned().map(Ok).ok_or(Reason::ProtocolError)
             }
-        }
-    }
-
-    fn subscribe(&mut self, subscribe: &v5::Subscribe, subscriptions_max: usize) -> Result<(), Reason> {
-        let id = subscribe.properties.subscription_id.map(|id| id.value());
-        if id == Some(0) {
-            return Err(Reason::ProtocolError);
-        }
-        let mut codes = Vec::new();
-        for (filter, options) in &subscribe.topics {
-            let added = if filter.is_shared() {
-                Err((Granted::SharedSubscriptionNotSupported, "shared subscriptions are not supported".to_owned()))
-            } else {
-                self.add(filter, *options, id, subscriptions_max).map_err(|error| match error {
-                    TopicError::InvalidName { .. } => (Granted::TopicFilterInvalid, error.to_string()),
-                    TopicError::Forbidden { .. } => (Granted::NotAuthorized, error.to_string()),
-                    _ => (Granted::QuotaExceeded, error.to_string()),
-                })
-            };
-            codes.push(match added {
-                Ok(()) => [Granted::GrantedQoS0, Granted::GrantedQoS1, Granted::GrantedQoS2][options.max_qos as usize],
-                Err((code, why)) => {
-                    self.refusal = Some(why);
-                    code
+            alias => match Topic::new(&publish.topic_name) {
+                Ok(topic) => {
+                    aliases.extend(alias.map(|alias| (alias, topic.clone())));
+                    Ok(Ok(topic))
                 }
-            });
+                Err(_) if alias.is_some() || (is_v5 && publish.topic_name.is_empty()) => Err(Reason::TopicNameInvalid),
+                Err(error) => Ok(Err(error)),
+            },
         }
-        let suback = v5::Suback::new(subscribe.pid, codes).into();
-        codec::write(&suback, self.connection.version.unwrap_or(Protocol::V311), &mut self.connection.subacks);
-        Ok(())
     }
 
-    fn add(
-        &mut self,
-        filter: &str,
-        options: v5::SubscriptionOptions,
-        id: Option<u32>,
-        max: usize,
-    ) -> Result<(), TopicError> {
-        let (filter, qos) = (Filter::new(filter)?, options.max_qos as u8);
+    fn is_full(&self) -> bool {
+        self.session.subscription_count() >= self.limits.subscriptions
+    }
+
+    fn add(&mut self, filter: &str, asked: Subscription, values: RetainHandling) -> Result<(), TopicError> {
+        let (filter, reliable) = (Filter::new(filter)?, asked.qos > 0);
+        if filter.as_str().starts_with(RECORDS) {
+            return Err(TopicError::Forbidden { action: "read", name: filter.to_string() });
+        }
         let handle = match self.session.subscriptions(filter.as_str()).get(&filter).map(|old| old.handle) {
             Some(handle) => {
-                let values = options.retain_handling == RetainHandling::SendAtSubscribe;
-                self.topics.resubscribe(self.now, handle, qos > 0, values);
+                self.topics.resubscribe(self.now, handle, reliable, values == RetainHandling::SendAtSubscribe);
                 handle
             }
-            None if self.session.subscription_count() >= max => return Err(TopicError::Full("filters of one client")),
+            None if self.is_full() => return Err(FULL),
             None => {
                 let asked = banyan_topics::Subscription {
-                    values: options.retain_handling != RetainHandling::DoNotSend,
+                    values: values != RetainHandling::DoNotSend,
                     synced: false,
-                    reliable: qos > 0,
+                    reliable,
                     ..banyan_topics::Subscription::new(vec![filter.clone()])
                 };
                 self.topics.subscribe(self.now, self.session.listener, asked)?
             }
         };
-        let (no_local, retain_as_published) = (options.no_local, options.retain_as_published);
-        let subscription = Subscription { handle, qos, no_local, retain_as_published, id };
-        self.session.subscriptions(filter.as_str()).insert(filter, subscription);
+        if filter.as_str().starts_with("$SYS/") {
+            self.connection.status_due = Some((self.now.at, true));
+        }
+        self.session.subscriptions(filter.as_str()).insert(filter, Subscription { handle, ..asked });
         Ok(())
     }
 
     fn leave(&mut self, disconnect: &v5::Disconnect) -> Result<(), Reason> {
         match disconnect.properties.session_expiry_interval {
             Some(1..) if self.session.expiry_s == 0 => return Err(Reason::ProtocolError),
-            Some(seconds) => self.session.expiry_s = seconds,
+            Some(seconds) => self.session.expiry_s = seconds.min(self.limits.expiry_s),
             None => {}
         }
         if disconnect.reason_code == Reason::NormalDisconnect {
@@ -213,18 +325,7 @@ impl Request<'_> {
                     if is_known { PubcompReasonCode::Success } else { PubcompReasonCode::PacketIdentifierNotFound };
                 self.connection.send(v5::Pubcomp::new(release.pid, code));
             }
-            Packet::Unsubscribe(unsubscribe) => {
-                let codes = unsubscribe.topics.iter().map(|filter| {
-                    let old = self.session.subscriptions(filter).remove(&**filter);
-                    old.map_or(UnsubscribeReasonCode::NoSubscriptionExisted, |old| {
-                        self.topics.unsubscribe(self.now, old.handle);
-                        UnsubscribeReasonCode::Success
-                    })
-                });
-                let codes = codes.collect();
-                self.connection.send(v5::Unsuback::new(unsubscribe.pid, codes));
-            }
-            Packet::Pingreq => self.connection.send(Packet::Pingresp),
+            Packet::Pingreq => self.connection.send_in_turn(Packet::Pingresp),
             _ => return Err(Reason::ProtocolError),
         }
         Ok(())

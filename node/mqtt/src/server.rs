@@ -1,17 +1,25 @@
-//! The connections and sessions of one port.
+//! The inputs and outputs of a server, and its connections.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use banyan_topics::{Handle, Now, Topics};
-use mqtt_proto::v5::{Connack, ConnectReasonCode, Disconnect, DisconnectReasonCode as Reason, Packet};
+use bytes::Buf;
+use mqtt_proto::v5::{Connack, ConnectReasonCode, DisconnectReasonCode as Reason, Packet};
 
 use crate::{
-    CONNECT_BYTES_MAX, PACKET_BYTES_MAX, codec,
+    Access, CONNECT_BYTES_MAX, Disk, Limits,
+    codec::{self, Input},
+    connect::Waiting,
+    failover::Failover,
+    moving::Moves,
     session::{Connection, Session, State},
+    shared::Groups,
+    status::Counters,
 };
 
 /// Time that a new connection has to send CONNECT.
@@ -19,54 +27,79 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size of unsent responses at which the server stops reading from a connection, in bytes.
 const BACKLOG_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of queued log notices.
-const NOTICES_MAX: usize = 16;
+const NOTICES_MAX: usize = 1024;
 
 /// Identifies a connection. Ids are not reused.
 pub type ConnectionId = u64;
 
-/// The limits of one MQTT port. Only tests change the defaults.
-#[derive(Debug, Clone, Copy)]
-pub struct Limits {
-    /// Maximum number of sessions, connected or not. At the limit, the session that has been disconnected longest is evicted.
-    pub sessions: usize,
-    /// Maximum number of connections without a session. At the limit, the oldest is closed.
-    pub strangers: usize,
-    /// Maximum number of subscriptions per session.
-    pub subscriptions: usize,
+/// Where a connection comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Origin {
+    /// The client's address.
+    pub address: SocketAddr,
+    /// The name of the transport, for people.
+    pub transport: &'static str,
+    /// Whether the client is a program on this machine. While no password is set, only those are admitted.
+    pub is_local: bool,
 }
 
-impl Default for Limits {
-    fn default() -> Self {
-        Self { sessions: 4096, strangers: 512, subscriptions: 8192 }
-    }
+/// A line for the node's log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Notice {
+    /// Whether it tells of a refusal or a loss, rather than of a client that comes or goes.
+    pub is_warning: bool,
+    /// The text.
+    pub text: String,
 }
 
 /// The MQTT server of one node.
 ///
-/// After any call, call [`Server::poll_woken`] and [`Server::poll_notice`] until they return `None`. Call
+/// After any call, call [`Server::poll_woken`], [`Server::poll_watched`] and [`Server::poll_notice`] until they return `None`. Call
 /// [`Server::poll_bytes`] for a connection in three cases: after it has received input, when it or its
 /// [listener](Server::listener) is woken, and at its [deadline](Server::deadline).
 #[derive(Debug)]
 pub struct Server {
     pub(crate) limits: Limits,
-    pub(crate) password: Option<blake3::Hash>,
+    pub(crate) access: Access,
+    pub(crate) disk: Disk,
     pub(crate) connections: BTreeMap<ConnectionId, Connection>,
+    /// The connections that have no session and wait for none.
     pub(crate) strangers: BTreeSet<ConnectionId>,
+    pub(crate) waiting: BTreeMap<ConnectionId, Waiting>,
+    /// The connections whose acknowledgements wait for the disk, and those whose SUBACK waits for a group.
+    pub(crate) unsaved: BTreeSet<ConnectionId>,
+    pub(crate) joining: BTreeSet<ConnectionId>,
+    pub(crate) groups: Groups,
+    pub(crate) failover: Option<Failover>,
+    pub(crate) moves: Moves,
+    pub(crate) counters: Counters,
+    pub(crate) started: Instant,
+    pub(crate) watched: VecDeque<(Handle, bool)>,
     pub(crate) sessions: BTreeMap<Arc<str>, Session>,
     /// The earliest time at which a will message may be due or a session may expire.
     timeout: Option<Instant>,
     last_id: ConnectionId,
-    woken: BTreeSet<ConnectionId>,
-    notices: VecDeque<String>,
+    pub(crate) woken: BTreeSet<ConnectionId>,
+    notices: VecDeque<Notice>,
 }
 
 impl Server {
-    /// Creates a server. Clients on other machines need the `password`; if it is `None`, they are refused.
+    /// Creates a server that stands alone until it [joins](Server::join) the others.
     #[must_use]
-    pub fn new(password: Option<&str>, limits: Limits) -> Self {
+    pub fn new(access: Access, limits: Limits, now: Now) -> Self {
         Self {
             limits,
-            password: password.map(|password| blake3::hash(password.as_bytes())),
+            access,
+            disk: Disk { saved: u64::MAX, is_failing: false },
+            waiting: BTreeMap::new(),
+            unsaved: BTreeSet::new(),
+            joining: BTreeSet::new(),
+            groups: Groups::new(),
+            failover: None,
+            moves: Moves::default(),
+            counters: Counters::default(),
+            started: now.at,
+            watched: VecDeque::new(),
             connections: BTreeMap::new(),
             strangers: BTreeSet::new(),
             sessions: BTreeMap::new(),
@@ -77,8 +110,8 @@ impl Server {
         }
     }
 
-    /// Registers a new connection, and returns its id. `is_local` says whether the client runs on this machine.
-    pub fn accept(&mut self, now: Now, is_local: bool) -> ConnectionId {
+    /// Registers a new connection, and returns its id.
+    pub fn accept(&mut self, now: Now, origin: Origin) -> ConnectionId {
         if self.strangers.len() >= self.limits.strangers
             && let Some(oldest) = self.strangers.pop_first()
         {
@@ -86,24 +119,35 @@ impl Server {
             self.woken.insert(oldest);
         }
         self.last_id += 1;
-        self.connections.insert(self.last_id, Connection::new(is_local, now.at + CONNECT_TIMEOUT));
+        self.connections.insert(self.last_id, Connection::new(origin, now.at + CONNECT_TIMEOUT));
         self.strangers.insert(self.last_id);
         self.last_id
     }
 
+    /// Replaces the origin of a connection, once its handshakes have shown the transport.
+    pub fn set_origin(&mut self, id: ConnectionId, origin: Origin) {
+        self.connections.entry(id).and_modify(|connection| connection.origin = origin);
+    }
+
     /// Handles bytes received from a client.
     pub fn handle_bytes(&mut self, topics: &mut Topics, now: Now, id: ConnectionId, mut bytes: &[u8]) {
+        self.review_records(topics, now);
+        self.counters.bytes_received += bytes.len() as u64;
         while let Some(connection) = self.connections.get_mut(&id) {
             let (client, bytes_max) = match &connection.state {
                 State::New => (None, CONNECT_BYTES_MAX),
-                State::Connected(client) => (Some(Arc::clone(client)), PACKET_BYTES_MAX),
+                State::Waiting => return connection.input.extend_from_slice(bytes),
+                State::Connected(client) => (Some(Arc::clone(client)), self.limits.packet_bytes()),
                 State::Refused | State::Closing => return,
             };
             // Any bytes reset the keep-alive timer, because a large packet on a slow link takes long to arrive.
-            if client.is_some() {
+            if client.is_some() && !bytes.is_empty() {
                 connection.deadline = connection.keep_alive.map(|silence| now.at + silence);
             }
             connection.input.extend_from_slice(std::mem::take(&mut bytes));
+            let skipped = connection.skipping.min(connection.input.len());
+            connection.input.advance(skipped);
+            connection.skipping -= skipped;
             let handled = match (codec::next(&mut connection.input, connection.version, bytes_max), client) {
                 (Ok(None), _) => {
                     if connection.input.is_empty() {
@@ -111,16 +155,26 @@ impl Server {
                     }
                     return;
                 }
-                (Ok(Some(Packet::Connect(connect))), None) => {
+                (Ok(Some(Input::Packet(Packet::Connect(connect)))), None) => {
                     self.on_connect(topics, now, id, connect);
                     Ok(())
                 }
-                (Ok(Some(packet)), Some(client)) => self.on_packet(topics, now, id, &client, packet),
+                (Ok(Some(Input::Bridge(connect))), None) => {
+                    connection.is_bridge = true;
+                    self.on_connect(topics, now, id, connect);
+                    Ok(())
+                }
+                (Ok(Some(Input::Packet(packet))), Some(client)) => self.on_packet(topics, now, id, &client, packet),
+                (Ok(Some(Input::Oversized { message, length })), Some(client)) => {
+                    connection.skipping = length;
+                    self.on_oversized(id, &client, message);
+                    Ok(())
+                }
                 (Err(Reason::ImplementationSpecificError), None) => {
                     connection.send(Connack::new(false, ConnectReasonCode::UnsupportedProtocolVersion));
                     Err(Reason::ProtocolError)
                 }
-                (Ok(Some(_)), None) => Err(Reason::ProtocolError),
+                (Ok(Some(_)), _) => Err(Reason::ProtocolError),
                 (Err(reason), _) => Err(reason),
             };
             if let Err(reason) = handled {
@@ -132,7 +186,10 @@ impl Server {
     /// Whether to read from a connection; `false` while too many responses to its client are unsent.
     #[must_use]
     pub fn wants_bytes(&self, id: ConnectionId) -> bool {
-        let has_room = |connection: &Connection| connection.output.len() + connection.subacks.len() < BACKLOG_BYTES_MAX;
+        let has_room = |connection: &Connection| {
+            let unread = if connection.state == State::Waiting { connection.input.len() } else { 0 };
+            connection.output.len() + connection.subacks.len() + 4 * connection.acks.len() + unread < BACKLOG_BYTES_MAX
+        };
         self.connections.get(&id).is_some_and(has_room)
     }
 
@@ -146,14 +203,21 @@ impl Server {
         out: &mut Vec<u8>,
         enough: usize,
     ) -> bool {
+        self.review_records(topics, now);
+        self.report_status(topics, now, id);
         let Some(connection) = self.connections.get_mut(&id) else { return false };
+        let before = out.len();
         if connection.deadline.is_some_and(|deadline| deadline <= now.at) {
             self.disconnect(topics, now, id, Some(Reason::KeepAliveTimeout));
         } else if connection.state == State::Refused {
             return true;
         } else if let Err(client) = self.deliver(topics, now, id, out, enough) {
-            self.notice(format!("client {client:?} has lost messages of QoS 1 or 2, so its session is ended"));
             self.end_session(topics, now, &client, Reason::QuotaExceeded);
+        }
+        self.counters.bytes_sent += (out.len() - before) as u64;
+        // The client may have room for more messages of its groups now.
+        for name in self.session(id).iter().flat_map(|session| session.shared.keys().cloned()).collect::<Vec<_>>() {
+            self.share_out(topics, now, &name);
         }
         let Some(connection) = self.connections.get_mut(&id) else { return false };
         if connection.state == State::Closing {
@@ -165,72 +229,49 @@ impl Server {
     /// The listener of a connection's session.
     #[must_use]
     pub fn listener(&self, id: ConnectionId) -> Option<Handle> {
+        Some(self.session(id)?.listener)
+    }
+
+    fn session(&self, id: ConnectionId) -> Option<&Session> {
         let State::Connected(client) = &self.connections.get(&id)?.state else { return None };
-        Some(self.sessions.get(client)?.listener)
+        self.sessions.get(client)
     }
 
     /// When a connection must be polled at the latest.
     #[must_use]
     pub fn deadline(&self, id: ConnectionId) -> Option<Instant> {
-        self.connections.get(&id)?.deadline
+        let connection = self.connections.get(&id)?;
+        connection.deadline.into_iter().chain(connection.status_due.map(|(at, _)| at)).min()
     }
 
     /// Handles a connection that either end has closed.
     pub fn handle_closed(&mut self, topics: &mut Topics, now: Now, id: ConnectionId) {
+        self.review_records(topics, now);
         self.disconnect(topics, now, id, None);
         self.connections.remove(&id);
+        self.unsaved.remove(&id);
+        self.joining.remove(&id);
         self.strangers.remove(&id);
     }
 
-    /// Ends a connection, and tells a client of version 5 the reason.
-    pub(crate) fn disconnect(&mut self, topics: &mut Topics, now: Now, id: ConnectionId, reason: Option<Reason>) {
-        let Some(connection) = self.connections.get_mut(&id) else { return };
-        self.woken.insert(id);
-        (connection.deadline, connection.input) = (None, bytes::BytesMut::new());
-        let State::Connected(client) = std::mem::replace(&mut connection.state, State::Closing) else { return };
-        self.strangers.insert(id);
-        if let Some(reason) = reason {
-            connection.send(Disconnect::new(reason));
-            if !matches!(reason, Reason::ServerShuttingDown | Reason::QuotaExceeded) {
-                self.notice(format!("client {client:?} is disconnected: {reason:?}"));
-            }
-        }
-        let Some(session) = self.sessions.get_mut(&client) else { return };
-        (session.connection, session.away) = (None, Some(now.at));
-        topics.set_away(session.listener, true);
-        self.expire(topics, now, &client);
+    /// Handles a wake-up of a handle from [`Server::poll_watched`].
+    pub fn handle_woken(&mut self, topics: &mut Topics, now: Now) {
+        self.review_records(topics, now);
+        self.review_moves(topics, now);
+        self.review_waiting(topics, now);
+        self.review_groups(topics, now);
     }
 
-    /// For a disconnected `client`: publishes its will if that is due, and removes its session if that has expired.
-    fn expire(&mut self, topics: &mut Topics, now: Now, client: &str) {
-        let Some(session) = self.sessions.get_mut(client) else { return };
-        let [will, expiry] = session.deadlines();
-        if expiry.is_some_and(|at| at <= now.at) {
-            return self.end_session(topics, now, client, Reason::AdministrativeAction);
-        }
-        if will.is_some_and(|at| at <= now.at) {
-            self.publish_will(topics, now, client);
-        }
-        let later = [will, expiry].into_iter().flatten().filter(|at| *at > now.at);
-        self.timeout = later.chain(self.timeout).min();
+    /// Whether an acknowledgement waits for [`Server::handle_saved`].
+    #[must_use]
+    pub fn awaits_disk(&self) -> bool {
+        !self.unsaved.is_empty()
     }
 
-    fn publish_will(&mut self, topics: &mut Topics, now: Now, client: &str) {
-        let will = self.sessions.get_mut(client).and_then(|session| session.will.take());
-        if let Some(Err(error)) = will.map(|(draft, _)| topics.put(now, draft)) {
-            self.notice(format!("the will of client {client:?} is not published: {error}"));
-        }
-    }
-
-    /// Removes the session of `client`, closes its connection with `reason`, and publishes its will message.
-    pub(crate) fn end_session(&mut self, topics: &mut Topics, now: Now, client: &str, reason: Reason) {
-        if let Some(id) = self.sessions.get(client).and_then(|session| session.connection) {
-            self.disconnect(topics, now, id, Some(reason));
-        }
-        self.publish_will(topics, now, client);
-        if let Some(session) = self.sessions.remove(client) {
-            topics.remove_listener(now, session.listener);
-        }
+    /// Handles the outcome of a save of last values.
+    pub fn handle_saved(&mut self, disk: Disk) {
+        self.disk = disk;
+        self.woken.append(&mut self.unsaved);
     }
 
     /// When [`Server::handle_timeout`] is due.
@@ -239,28 +280,26 @@ impl Server {
         self.timeout
     }
 
-    /// Publishes delayed wills, and removes expired sessions.
+    pub(crate) fn set_timeout(&mut self, at: Instant) {
+        self.timeout = Some(self.timeout.map_or(at, |set| set.min(at)));
+    }
+
+    /// Publishes the wills that are due, and removes expired sessions.
     pub fn handle_timeout(&mut self, topics: &mut Topics, now: Now) {
         if self.timeout.take_if(|at| *at <= now.at).is_some() {
-            let away = self.sessions.iter().filter(|(_, session)| session.away.is_some());
+            self.handle_woken(topics, now);
+            let away = self.sessions.iter().filter(|(_, session)| session.deadlines() != [None; 2]);
             for client in away.map(|(client, _)| Arc::clone(client)).collect::<Vec<_>>() {
                 self.expire(topics, now, &client);
             }
+            self.close_orphans(topics, now);
         }
-    }
-
-    /// Ends all sessions and connections.
-    pub fn shut_down(&mut self, topics: &mut Topics, now: Now) {
-        for client in self.sessions.keys().cloned().collect::<Vec<_>>() {
-            self.end_session(topics, now, &client, Reason::ServerShuttingDown);
-        }
-        self.strangers.clone().into_iter().for_each(|id| self.disconnect(topics, now, id, None));
     }
 
     /// Connected clients.
     #[must_use]
     pub fn clients(&self) -> usize {
-        self.connections.len() - self.strangers.len()
+        self.connections.len() - self.strangers.len() - self.waiting.len()
     }
 
     /// The next connection that must be polled although it has received no input.
@@ -268,14 +307,22 @@ impl Server {
         self.woken.pop_first()
     }
 
+    /// The next handle of the topics to watch (`true`), or to watch no longer. Call [`Server::handle_woken`] when a watched handle
+    /// is woken, and once after beginning to watch it.
+    pub fn poll_watched(&mut self) -> Option<(Handle, bool)> {
+        self.watched.pop_front()
+    }
+
     /// The next line for the node's log, such as a refusal that MQTT may be unable to report to the client.
-    pub fn poll_notice(&mut self) -> Option<String> {
+    pub fn poll_notice(&mut self) -> Option<Notice> {
         self.notices.pop_front()
     }
 
-    pub(crate) fn notice(&mut self, text: String) {
-        if self.notices.len() < NOTICES_MAX {
-            self.notices.push_back(text);
-        }
+    pub(crate) fn warn(&mut self, text: String) {
+        self.notices.extend((self.notices.len() < NOTICES_MAX).then_some(Notice { is_warning: true, text }));
+    }
+
+    pub(crate) fn inform(&mut self, text: String) {
+        self.notices.extend((self.notices.len() < NOTICES_MAX / 2).then_some(Notice { is_warning: false, text }));
     }
 }

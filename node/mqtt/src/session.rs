@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Bound,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -10,13 +11,26 @@ use banyan_topics::{Draft, Filter, Handle, Message, Topic};
 use bytes::BytesMut;
 use mqtt_proto::{Protocol, v5::Packet};
 
-use crate::{ConnectionId, codec};
+use crate::{
+    ConnectionId, Origin,
+    access::{Login, Rights},
+    acks::Acks,
+    codec,
+};
 
 #[derive(Debug)]
 pub(crate) struct Connection {
-    /// Whether the client runs on this machine, and so needs no password.
-    pub(crate) is_local: bool,
+    pub(crate) origin: Origin,
+    /// Kept so that the client can be checked again when the passwords change.
+    pub(crate) login: Login,
+    /// Whether the client is a bridge: it is not sent its own messages, and is sent the RETAIN flag as it was published.
+    pub(crate) is_bridge: bool,
     pub(crate) input: BytesMut,
+    /// The number of bytes still to come of a packet that is too large, and is discarded.
+    pub(crate) skipping: usize,
+    pub(crate) acks: Acks,
+    /// When the topics of `$SYS` are due, and whether they answer a SUBSCRIBE.
+    pub(crate) status_due: Option<(Instant, bool)>,
     /// Unsent responses. Unsent messages are queued in the session instead.
     pub(crate) output: Vec<u8>,
     pub(crate) version: Option<Protocol>,
@@ -31,7 +45,7 @@ pub(crate) struct Connection {
     pub(crate) aliases_max: usize,
     pub(crate) aliases_in: BTreeMap<u16, Topic>,
     pub(crate) aliases_out: BTreeMap<Topic, u16>,
-    /// Encoded SUBACK packets, held back until the subscriptions have reached their writers.
+    /// Encoded SUBACK packets, held back until the subscriptions have reached their writers, and the answers that follow them.
     pub(crate) subacks: Vec<u8>,
 }
 
@@ -39,6 +53,8 @@ pub(crate) struct Connection {
 pub(crate) enum State {
     /// The server waits for CONNECT.
     New,
+    /// CONNECT is accepted, and waits for the last values of peers or for the session to come from another node.
+    Waiting,
     /// The connection is bound to the session with this client id.
     Connected(Arc<str>),
     /// The password was wrong. The answer is delayed, which slows guessing.
@@ -48,9 +64,14 @@ pub(crate) enum State {
 }
 
 impl Connection {
-    pub(crate) fn new(is_local: bool, deadline: Instant) -> Self {
+    pub(crate) fn new(origin: Origin, deadline: Instant) -> Self {
         Self {
-            is_local,
+            origin,
+            login: Login::default(),
+            is_bridge: false,
+            skipping: 0,
+            acks: Acks::default(),
+            status_due: None,
             input: BytesMut::new(),
             output: Vec::new(),
             version: None,
@@ -73,6 +94,19 @@ impl Connection {
     pub(crate) fn send(&mut self, packet: impl Into<Packet>) {
         codec::write(&packet.into(), self.version.unwrap_or(Protocol::V311), &mut self.output);
     }
+
+    /// Sends a packet that must not overtake a SUBACK.
+    pub(crate) fn send_in_turn(&mut self, packet: impl Into<Packet>) {
+        let out = if self.subacks.is_empty() { &mut self.output } else { &mut self.subacks };
+        codec::write(&packet.into(), self.version.unwrap_or(Protocol::V311), out);
+    }
+
+    /// Names the client for the log, with its address and user.
+    pub(crate) fn describe(&self, client: &str) -> String {
+        let short = |name: &str| name.chars().take(64).collect::<String>();
+        let user = self.login.user.as_ref().map(|user| format!(", user {:?}", short(user))).unwrap_or_default();
+        format!("client {:?} ({}{user})", short(client), self.origin.address)
+    }
 }
 
 #[derive(Debug)]
@@ -81,13 +115,29 @@ pub(crate) struct Session {
     pub(crate) connection: Option<ConnectionId>,
     /// Seconds for which the session outlives its connection; `u32::MAX` means forever.
     pub(crate) expiry_s: u32,
-    /// When the client disconnected; `None` while it is connected.
-    pub(crate) away: Option<Instant>,
+    /// When the client last connected or disconnected.
+    pub(crate) since: Instant,
+    pub(crate) rights: Rights,
+    /// The topic of the client's record; `None` without failover.
+    pub(crate) record: Option<Topic>,
+    /// The stamps of the session's last claim and of its first.
+    pub(crate) claimed: u64,
+    pub(crate) began: u64,
+    /// Whether the record says that the connection is open.
+    pub(crate) is_open: bool,
+    /// Whether the session has had more than one connection.
+    pub(crate) was_resumed: bool,
+    /// The last message of this connection on the topic of its will.
+    pub(crate) birth: Option<Draft>,
+    /// If messages were lost: how many items of the queue are still to be delivered before the session ends.
+    pub(crate) ending: Option<usize>,
     /// The will message, and its delay in seconds.
     pub(crate) will: Option<(Draft, u32)>,
     /// The subscriptions without wildcards. Those with wildcards are in `wild`.
     exact: BTreeMap<Filter, Subscription>,
     wild: BTreeMap<Filter, Subscription>,
+    /// The shared subscriptions, by their whole names. Their handles are unused.
+    pub(crate) shared: BTreeMap<Arc<str>, Subscription>,
     /// Packet ids of the client's QoS 2 messages that have been published and still await PUBREL.
     pub(crate) unreleased: BTreeSet<u16>,
     /// Messages to the client that are not acknowledged yet, oldest first; the last ones may be unsent.
@@ -113,18 +163,29 @@ pub(crate) struct Delivery {
     pub(crate) qos: u8,
     pub(crate) retain: bool,
     pub(crate) subscription_ids: Vec<u32>,
+    /// The shared subscription through which the message came.
+    pub(crate) group: Option<Arc<str>>,
     /// Whether the packet was sent on the current connection. `dup` is whether it was ever sent.
     pub(crate) sent: bool,
     pub(crate) dup: bool,
 }
 
 impl Session {
-    pub(crate) const fn new(listener: Handle) -> Self {
+    pub(crate) const fn new(listener: Handle, since: Instant) -> Self {
         Self {
             listener,
             connection: None,
             expiry_s: 0,
-            away: None,
+            since,
+            rights: Rights::ALL,
+            record: None,
+            claimed: 0,
+            began: 0,
+            is_open: false,
+            was_resumed: false,
+            birth: None,
+            ending: None,
+            shared: BTreeMap::new(),
             will: None,
             exact: BTreeMap::new(),
             wild: BTreeMap::new(),
@@ -140,7 +201,18 @@ impl Session {
     }
 
     pub(crate) fn subscription_count(&self) -> usize {
-        self.exact.len() + self.wild.len()
+        self.exact.len() + self.wild.len() + self.shared.len()
+    }
+
+    pub(crate) fn all_subscriptions(&self) -> impl Iterator<Item = (&str, &Subscription)> {
+        let own = self.exact.iter().chain(&self.wild).map(|(filter, options)| (filter.as_str(), options));
+        own.chain(self.shared.iter().map(|(name, options)| (&**name, options)))
+    }
+
+    /// Whether the session has a subscription below `$SYS`.
+    pub(crate) fn reads_status(&self) -> bool {
+        let from = (Bound::Included("$SYS/"), Bound::Excluded("$SYS0"));
+        [&self.exact, &self.wild].iter().any(|filters| filters.range::<str, _>(from).next().is_some())
     }
 
     pub(crate) fn matching<'a>(&'a self, topic: &'a Topic) -> impl Iterator<Item = &'a Subscription> {
@@ -150,7 +222,9 @@ impl Session {
 
     /// Returns `[when the will message is due, when the session expires]`.
     pub(crate) fn deadlines(&self) -> [Option<Instant>; 2] {
-        let after = |seconds: u32| self.away?.checked_add(Duration::from_secs(seconds.into()));
+        let after = |seconds: u32| {
+            self.since.checked_add(Duration::from_secs(seconds.into())).filter(|_| self.connection.is_none())
+        };
         [
             self.will.as_ref().and_then(|(_, delay_s)| after(*delay_s)),
             after(self.expiry_s).filter(|_| self.expiry_s < u32::MAX),

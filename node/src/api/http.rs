@@ -206,7 +206,7 @@ fn is_open(path: &str) -> bool {
         None => matches!(path, "status" | "peers" | "tracks" | "events" | "repairs" | "sites" | "library"),
         // Allow a peer's details, but not `/ping`, which sends traffic to the peer.
         Some(("peers", peer)) => !peer.contains('/'),
-        Some(("status", part)) => part == "topics",
+        Some(("status", part)) => part == "topics" || part == "clients",
         Some((first, _)) => matches!(first, "tracks" | "why" | "library"),
     }
 }

@@ -33,6 +33,7 @@
 //! | `POST /v1/questions/{name}?to=&timeout=` | sends a question to nodes; returns one JSON line per node |
 //! | `GET /v1/questions/{name}`, `POST /v1/answers/{id}?failed=` | the questions to this node as JSON lines; the answer to one |
 //! | `GET /v1/status/topics` | counters of topics and questions |
+//! | `GET /v1/status/clients` | the MQTT clients of this node |
 //! | `GET /v1/library` | the [library](crate::views::library): what the mesh has |
 //! | `GET /v1/library/packages/{package}` | one package: name, name@version, or the first digits of its id |
 //! | `GET /v1/library/jobs`, `/v1/library/jobs/{id}`, `/v1/library/jobs/{id}/explain` | the library's jobs |
@@ -50,6 +51,7 @@
 //! metrics and streams.
 
 mod body;
+pub(crate) mod clients;
 pub mod control;
 mod cut;
 mod error;

@@ -39,6 +39,7 @@ pub(super) fn routes() -> Router<Shared> {
     let writes = post(write).put(write).delete(write).fallback(async || not_allowed("POST, PUT, DELETE"));
     Router::new()
         .route("/v1/status/topics", get(status))
+        .route("/v1/status/clients", get(super::clients::list))
         .route("/v1/topics", get(listen))
         .route("/v1/topics/{*topic}", writes)
 }

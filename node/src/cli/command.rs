@@ -42,6 +42,9 @@ pub(crate) enum Command {
     /// Show this node's counters of topics, questions and MQTT.
     #[command(after_help = topics::EXAMPLES)]
     Topics(Read),
+    /// List the MQTT clients of this node.
+    #[command(after_help = topics::clients::EXAMPLES)]
+    Clients(Read),
     /// Draw the relay tree of a track.
     Tree(show::Tree),
     /// Watch the mesh live: the tree, peers, tracks, rates, repairs.

@@ -1,42 +1,33 @@
-//! A node's MQTT server, for versions 3.1, 3.1.1 and 5 over TCP. Clients can read and write topics, and access nothing else.
+//! A node's MQTT server, for versions 3.1, 3.1.1 and 5 over TCP and WebSocket. Clients can read and write topics, and access
+//! nothing else.
+
+mod client;
+pub(crate) mod files;
+pub(crate) mod port;
+mod saved;
+mod transport;
+mod websocket;
 
 use std::{
-    collections::BTreeMap,
+    future::poll_fn,
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex, atomic::Ordering},
+    task::Poll,
     time::{Duration, Instant},
 };
 
-use banyan_mqtt::{ConnectionId, Limits, Server};
-use banyan_topics::{Handle, Now, Topics};
+use banyan_mqtt::{Access, Limits, Server};
 use futures::{StreamExt, stream::FuturesUnordered};
-use socket2::{SockRef, TcpKeepalive};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    sync::Notify,
-    time::{sleep_until, timeout},
+    time::sleep_until,
 };
 
-use crate::{
-    Node,
-    net::{system::lock, topics::Hub},
-};
+use self::{client::Client, files::Files, port::Port};
+use crate::Node;
 
-/// The maximum size of one read, and the approximate size of one write, in bytes.
-const CHUNK_BYTES: usize = 32 * 1024;
-/// Maximum number of connections in a graceful close. Each waits for its client to read the last packets and disconnect.
-const CLOSING_MAX: usize = 256;
-/// How long a closing connection waits for its client.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Minimum interval between two warnings about clients. Notices in between are logged at debug level.
-const WARNING_PAUSE: Duration = Duration::from_secs(1);
-/// TCP keep-alive, to detect vanished clients that have disabled the MQTT keep-alive.
-const KEEPALIVE: TcpKeepalive =
-    TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(15));
 
 /// The error for a TCP address that could not be bound. The failed call has no side effects.
 #[derive(Debug, thiserror::Error)]
@@ -52,26 +43,60 @@ pub struct MqttListenError {
 /// A TCP port for MQTT clients.
 #[derive(Debug)]
 pub struct Mqtt {
-    listener: TcpListener,
+    /// The sockets, each with whether its clients speak TLS.
+    listeners: Vec<(TcpListener, bool)>,
     address: SocketAddr,
-    server: Server,
+    settings: Settings,
+}
+
+/// The settings of a server, other than its addresses.
+#[derive(Debug, Default)]
+pub(crate) struct Settings {
+    pub(crate) access: Access,
+    /// The files from which `access` was read, and the certificate.
+    pub(crate) files: Files,
+    pub(crate) limits: Limits,
+    /// Whether the server shares no client ids with other nodes, and stores only the values that are written here.
+    pub(crate) is_alone: bool,
 }
 
 impl Mqtt {
-    /// Listens on `address`. Clients from a non-loopback address need `password`, with any user name. If `password` is `None`
-    /// or empty, such clients are refused.
+    /// Listens on `address`. All clients need `password`, with any user name. If `password` is `None` or empty, only programs
+    /// that connect from a loopback address are admitted.
     ///
     /// # Errors
     /// [`MqttListenError`].
     pub async fn bind(address: SocketAddr, password: Option<&str>) -> Result<Self, MqttListenError> {
-        let failed = |source| MqttListenError { address, source };
-        let listener = TcpListener::bind(address).await.map_err(failed)?;
-        let address = listener.local_addr().map_err(failed)?;
-        let password = password.filter(|password| !password.is_empty());
-        if !address.ip().is_loopback() && password.is_none() {
-            tracing::warn!(%address, "without --mqtt-password only clients that connect to 127.0.0.1 or ::1 are admitted");
+        let password =
+            password.filter(|password| !password.is_empty()).map(|password| blake3::hash(password.as_bytes()));
+        let settings = Settings { access: Access { password, ..Access::default() }, ..Settings::default() };
+        Self::bind_all((address, false), &[], settings).await
+    }
+
+    /// Listens on several addresses, each given with whether its clients speak TLS.
+    pub(crate) async fn bind_all(
+        first: (SocketAddr, bool),
+        others: &[(SocketAddr, bool)],
+        settings: Settings,
+    ) -> Result<Self, MqttListenError> {
+        let (mut listeners, mut first_bound) = (Vec::new(), None);
+        for &(address, is_tls) in [first].iter().chain(others) {
+            let failed = |source| MqttListenError { address, source };
+            let listener = TcpListener::bind(address).await.map_err(failed)?;
+            let address = listener.local_addr().map_err(failed)?;
+            if !(address.ip().is_loopback() || settings.access.has_passwords() || settings.access.anonymous) {
+                tracing::warn!(
+                    %address,
+                    "without --mqtt-password, --mqtt-password-file or --mqtt-anonymous only clients that connect to 127.0.0.1 or ::1 are admitted"
+                );
+            }
+            if first_bound.is_some() || is_tls {
+                tracing::info!(%address, "MQTT: listening{}", if is_tls { " for TLS" } else { "" });
+            }
+            first_bound.get_or_insert(address);
+            listeners.push((listener, is_tls));
         }
-        Ok(Self { listener, address, server: Server::new(password, Limits::default()) })
+        Ok(Self { listeners, address: first_bound.unwrap_or(first.0), settings })
     }
 
     /// The address that the server listens on.
@@ -82,26 +107,46 @@ impl Mqtt {
 
     /// Serves clients until `stop` completes or the node has left the mesh. Stop the server before the node, so that the
     /// clients' last-will messages can still be published.
+    ///
+    /// From this call on the node stores all last values of the mesh. Lasting sessions are saved in its data directory at the
+    /// end. If a node has several servers, only the first shares its clients with other nodes and saves its sessions.
     pub async fn serve(self, node: Node, stop: impl Future<Output = ()>) {
-        let state = Mutex::new(State { server: self.server, wakers: BTreeMap::new(), clients: 0, last_warning: None });
-        let close_permits = tokio::sync::Semaphore::new(CLOSING_MAX);
-        let port = Arc::new(Port { hub: Arc::clone(&node.topics), state, timer: Notify::new(), close_permits });
+        let Self { listeners, settings: Settings { access, files, limits, is_alone }, .. } = self;
+        if (access.has_passwords() || access.acl.is_some()) && node.admission().view().keys.is_empty() {
+            tracing::warn!(
+                "MQTT has passwords or rights, but the mesh has no key: any node on the network may join, and read and write all topics; see `banyan key new`"
+            );
+        }
+        let (port, is_first) = Port::open(&node.topics, access.clone(), limits);
+        let file = node.topics.data_dir.as_deref().filter(|_| is_first).map(saved::path);
+        if is_first && !is_alone {
+            port.with(|server, topics, now| server.join(topics, now, node.topics.has_had_peers));
+        }
+        if let Some(file) = &file {
+            saved::restore(&port, file).await;
+        }
         // One task serves all connections, so packets are handled in order of arrival. With a task per connection, a PUBLISH
         // would often overtake another client's SUBSCRIBE.
-        let (mut clients, mut stop, mut pause) = (FuturesUnordered::new(), std::pin::pin!(stop), None);
+        let (mut clients, mut stop, mut pause, mut turn) = (FuturesUnordered::new(), std::pin::pin!(stop), None, 0);
+        let certificate = files.certificate.clone();
+        let mut upkeep = std::pin::pin!(async { tokio::join!(files.watch(&port, access), port.watch_disk()) });
         loop {
-            let due = lock(&port.state).server.poll_timeout().into_iter().chain(pause).min();
+            let due = port.poll_timeout().into_iter().chain(pause).min();
             tokio::select! {
                 () = &mut stop => break,
                 () = node.closed() => break,
+                _ = &mut upkeep => break,
                 Some(()) = clients.next() => {}
-                () = port.timer.notified() => {}
+                () = port.woken.notified() => port.with(Server::handle_woken),
                 () = sleep_until(due.unwrap_or_else(Instant::now).into()), if due.is_some() => {
                     pause = None;
                     port.with(Server::handle_timeout);
                 }
-                accepted = self.listener.accept(), if pause.is_none() => match accepted {
-                    Ok((stream, from)) => clients.push(Client::accept(&port, from).serve(stream)),
+                (accepted, is_tls) = accept(&listeners, &mut turn), if pause.is_none() => match accepted {
+                    Ok((stream, from)) => {
+                        let tls = certificate.as_ref().filter(|_| is_tls).map(|certificate| certificate.acceptor());
+                        clients.push(Client::accept(&port, from).serve(stream, tls));
+                    }
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept an MQTT client");
                         pause = Some(Instant::now() + ACCEPT_PAUSE);
@@ -109,152 +154,23 @@ impl Mqtt {
                 },
             }
         }
-        drop(self.listener);
-        port.with(Server::shut_down);
-        while clients.next().await.is_some() {}
+        drop(listeners);
+        let (sessions, count) = port.with(Server::shut_down);
+        let farewells = async { while clients.next().await.is_some() {} };
+        tokio::join!(farewells, saved::save(&node.topics, file, sessions, count));
     }
 }
 
-/// The state shared by the connections of one port. Lock order: `state` first, then the topics in `hub`.
-#[derive(Debug)]
-struct Port {
-    hub: Arc<Hub>,
-    state: Mutex<State>,
-    timer: Notify,
-    close_permits: tokio::sync::Semaphore,
-}
-
-#[derive(Debug)]
-struct State {
-    server: Server,
-    wakers: BTreeMap<ConnectionId, Arc<Notify>>,
-    /// The number of this port's clients that are counted in [`Hub::mqtt_clients`].
-    clients: usize,
-    last_warning: Option<Instant>,
-}
-
-impl Port {
-    /// Runs `call` on the server, then wakes the affected connections, logs notices and updates the timer and client count.
-    fn with<T>(&self, call: impl FnOnce(&mut Server, &mut Topics, Now) -> T) -> T {
-        let state = &mut *lock(&self.state);
-        let due = state.server.poll_timeout();
-        let result = self.hub.with(|topics, now| call(&mut state.server, topics, now));
-        while let Some(id) = state.server.poll_woken() {
-            state.wakers.get(&id).into_iter().for_each(|waker| waker.notify_one());
-        }
-        while let Some(notice) = state.server.poll_notice() {
-            if state.last_warning.is_some_and(|at| at.elapsed() < WARNING_PAUSE) {
-                tracing::debug!("MQTT: {notice}");
-            } else {
-                state.last_warning = Some(Instant::now());
-                tracing::warn!("MQTT: {notice}");
+/// The next connection on any of `listeners`, and whether it speaks TLS. `turn` rotates the first to be asked.
+async fn accept(listeners: &[(TcpListener, bool)], turn: &mut usize) -> (io::Result<(TcpStream, SocketAddr)>, bool) {
+    *turn = (*turn + 1) % listeners.len();
+    poll_fn(|context| {
+        for (listener, is_tls) in listeners[*turn..].iter().chain(&listeners[..*turn]) {
+            if let Poll::Ready(accepted) = listener.poll_accept(context) {
+                return Poll::Ready((accepted, *is_tls));
             }
         }
-        if state.server.poll_timeout() != due {
-            self.timer.notify_one();
-        }
-        let before = std::mem::replace(&mut state.clients, state.server.clients());
-        self.hub.mqtt_clients.fetch_add(state.clients.wrapping_sub(before), Ordering::Relaxed);
-        result
-    }
-}
-
-/// One connection.
-struct Client {
-    port: Arc<Port>,
-    id: ConnectionId,
-    wake: Arc<Notify>,
-    listener: Option<Handle>,
-    /// Outgoing packets. The first `written` bytes have been sent.
-    out: Vec<u8>,
-    written: usize,
-}
-
-impl Client {
-    fn accept(port: &Arc<Port>, from: SocketAddr) -> Self {
-        let id = port.with(|server, _, now| server.accept(now, from.ip().to_canonical().is_loopback()));
-        let wake = Arc::<Notify>::default();
-        lock(&port.state).wakers.insert(id, Arc::clone(&wake));
-        Self { port: Arc::clone(port), id, wake, listener: None, out: Vec::new(), written: 0 }
-    }
-
-    async fn serve(mut self, mut stream: TcpStream) {
-        let _ = stream.set_nodelay(true);
-        let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
-        let ended = self.read_and_write(&mut stream).await;
-        self.port.with(|server, topics, now| server.handle_closed(topics, now, self.id));
-        lock(&self.port.state).wakers.remove(&self.id);
-        self.listener.into_iter().for_each(|listener| self.port.hub.unset_waker(listener, &self.wake));
-        let rest = &self.out[self.written..];
-        if ended.is_err() || rest.is_empty() {
-            return;
-        }
-        let Ok(_permit) = self.port.close_permits.try_acquire() else { return drop(stream.try_write(rest)) };
-        // Drain the input: closing with unread bytes resets the connection, and the client could miss the disconnect reason.
-        let farewell = async {
-            stream.write_all(rest).await?;
-            stream.shutdown().await?;
-            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
-        };
-        let _ = timeout(CLOSE_TIMEOUT, farewell).await;
-    }
-
-    async fn read_and_write(&mut self, stream: &mut TcpStream) -> io::Result<()> {
-        let (mut reader, mut writer) = stream.split();
-        // The buffer grows with the traffic: most clients are nearly idle.
-        let mut buffer = vec![0; 1024];
-        // Keep reading after a write error: the client may have sent more packets before it closed the connection.
-        let mut is_writable = true;
-        loop {
-            tokio::task::coop::consume_budget().await;
-            if self.written == self.out.len() || !is_writable {
-                (self.out, self.written) = (Vec::new(), 0);
-            }
-            let enough = if self.out.is_empty() { CHUNK_BYTES } else { 0 };
-            let (is_open, reads, deadline, listener) = self.port.with(|server, topics, now| {
-                let is_open = server.poll_bytes(topics, now, self.id, &mut self.out, enough);
-                (is_open, server.wants_bytes(self.id), server.deadline(self.id), server.listener(self.id))
-            });
-            if !is_open {
-                return Ok(());
-            }
-            if let Some(listener) = listener.filter(|_| self.listener.is_none()) {
-                self.listener = Some(listener);
-                self.port.hub.set_waker(listener, Some(&self.wake));
-                continue;
-            }
-            tokio::select! {
-                written = writer.write(&self.out[self.written..]), if self.written < self.out.len() => match written {
-                    Ok(length) => self.written += length,
-                    Err(_) => is_writable = false,
-                },
-                read = reader.read(&mut buffer), if reads => {
-                    let length = read?;
-                    if length == 0 {
-                        return Ok(());
-                    }
-                    self.handle_input(&buffer[..length]).await;
-                    if length == buffer.len() {
-                        buffer.resize(CHUNK_BYTES, 0);
-                        tokio::task::yield_now().await;
-                    }
-                }
-                () = self.wake.notified() => {}
-                () = sleep_until(deadline.unwrap_or_else(Instant::now).into()), if deadline.is_some() => {}
-            }
-        }
-    }
-
-    /// Passes received `bytes` to the server. Waits until new retained values are on disk, to delay their acknowledgement.
-    async fn handle_input(&self, bytes: &[u8]) {
-        let mark = self.port.with(|server, topics, now| {
-            let before = topics.value_mark();
-            server.handle_bytes(topics, now, self.id, bytes);
-            Some(topics.value_mark()).filter(|mark| *mark != before)
-        });
-        if let Some(mark) = mark {
-            // Ignore a failed save, which is logged elsewhere. MQTT has no response for "published, but not stored".
-            let _ = self.port.hub.saved(mark).await;
-        }
-    }
+        Poll::Pending
+    })
+    .await
 }

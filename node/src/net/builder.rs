@@ -28,7 +28,7 @@ use super::{
     node::Node,
     seeds,
     streams::session::Incoming,
-    topics::{Hub, Stored},
+    topics::{self, Hub, Stored},
     types::{BuildError, KeyFileError},
     verified::SharedKeys,
 };
@@ -67,6 +67,7 @@ pub struct Builder {
     pub(crate) advertise: Vec<String>,
     pub(crate) bootstrap: Vec<String>,
     pub(crate) mdns: bool,
+    pub(crate) topics: topics::Settings,
     pub(crate) capacity: Option<u16>,
     pub(crate) relay: RelayPolicy,
     pub(crate) root_slots: u16,
@@ -344,7 +345,7 @@ impl Builder {
             (self.library_accept, self.library_on_arrival, self.library_inbox),
         )
         .await?;
-        let (topics, topics_requests) = Hub::start(me, stored, mesh.config(), host.clone());
+        let (topics, topics_requests) = Hub::start(me, (stored, self.topics), mesh.config(), host.clone());
         let meters = Arc::new(Meters::new(host.metrics()));
         let node = Node::new(
             mesh.me(),
@@ -478,6 +479,7 @@ impl Default for Builder {
             advertise: Vec::new(),
             bootstrap: Vec::new(),
             mdns: true,
+            topics: topics::Settings::default(),
             capacity: None,
             relay: RelayPolicy::default(),
             root_slots: mesh.tree.root_slots,

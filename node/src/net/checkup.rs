@@ -168,7 +168,7 @@ fn clock(answers: &[Answer]) -> Finding {
         display_name(&worst.peer),
         worst.clock_ahead_ms.abs() / 1e3
     );
-    let next = "set the clocks by NTP: timedatectl set-ntp true. Banyan orders nothing by them, but people and logs do";
+    let next = "set the clocks by NTP: timedatectl set-ntp true. They decide between last values that are written at once, and people read logs by them";
     match off {
         off if off > CLOCK_FAIL_MS => Finding::new("clock", Level::Fail, seen, next),
         off if off > CLOCK_WARN_MS => Finding::new("clock", Level::Warn, seen, next),

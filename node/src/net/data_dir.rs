@@ -77,7 +77,15 @@ impl DataDir {
 
     /// Stores the incarnation durably.
     pub(crate) fn store_incarnation(&self, incarnation: u64) -> io::Result<()> {
-        write_private(&self.incarnation_path(), format!("{incarnation}\n").as_bytes())
+        let (path, text) = (self.incarnation_path(), format!("{incarnation}\n"));
+        write_private(&path, text.as_bytes()).or_else(|error| {
+            if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+                return Err(error);
+            }
+            // A full disk has no room for a second file, but the old one can be overwritten. The number never gets shorter.
+            let mut file = private().open(&path).map_err(|_| error)?;
+            io::Write::write_all(&mut file, text.as_bytes()).and_then(|()| file.sync_all())
+        })
     }
 
     /// The path of the address book.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
-use banyan_mqtt::{Limits, Server};
+use banyan_mqtt::{Access, Acl, Limits, Origin, Passwords, Server};
 use banyan_topics::{Config, Draft, Now, Output, PeerRow, Presence, Subscription, Tags, Topics, journal};
 
 /// The input in pieces, each with a byte that says what to do with it.
@@ -67,12 +67,15 @@ pub fn topics(data: &[u8]) {
 pub fn mqtt(data: &[u8]) {
     const CONNECT: [&[u8]; 2] = [b"\x10\x0d\0\x04MQTT\x04\0\0\x09\0\x01a", b"\x10\x0e\0\x04MQTT\x05\0\0\x09\0\0\x01b"];
     let mut now = Now { at: Instant::now(), unix_us: 1 };
-    let (mut node, mut server) = (node(now), Server::new(Some("p"), Limits { sessions: 3, strangers: 2, subscriptions: 8 }));
+    let _ = (Passwords::parse(&String::from_utf8_lossy(data)), Acl::parse(&String::from_utf8_lossy(data)));
+    let limits = Limits { sessions: 3, strangers: 2, subscriptions: 8, ..Limits::default() };
+    let (mut node, mut server) = (node(now), Server::new(Access::default(), limits, now));
+    server.join(&mut node, now, false);
     let mut clients = [None; 2];
     for (choice, piece) in pieces(data) {
         let which = usize::from(choice & 1);
         let id = *clients[which].get_or_insert_with(|| {
-            let id = server.accept(now, choice & 2 == 0);
+            let id = server.accept(now, Origin { address: ([127, 0, 0, 1], 1).into(), transport: "TCP", is_local: choice & 2 == 0 });
             server.handle_bytes(&mut node, now, id, if choice & 6 == 0 { CONNECT[which] } else { &[] });
             id
         });
@@ -90,5 +93,5 @@ pub fn mqtt(data: &[u8]) {
         assert!(server.clients() <= 2);
     }
     server.shut_down(&mut node, now);
-    assert_eq!((node.stats().listeners, node.stats().queued_bytes), (0, 0));
+    assert_eq!((node.stats().listeners, node.stats().filters), (0, 0));
 }

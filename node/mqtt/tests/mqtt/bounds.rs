@@ -2,30 +2,34 @@
 
 use std::sync::Arc;
 
-use banyan_mqtt::Limits;
-use banyan_topics::{Config, PAYLOAD_BYTES_MAX};
+use banyan_mqtt::{Disk, Limits};
+use banyan_topics::{Config, LARGE_PAYLOAD_BYTES_MAX};
 use banyan_tree::Rules;
 use mqtt_proto::{
     QoS,
     v5::{self, ConnectReasonCode as Code, DisconnectReasonCode as Reason, Packet, SubscribeReasonCode as Granted},
 };
 
-use crate::kit::{Bench, connect, payloads, publish};
+use crate::kit::{Bench, LOCAL, REMOTE, connect, payloads, publish};
 
 fn code(packets: &[Packet]) -> Option<Code> {
     if let [Packet::Connack(connack)] = packets { Some(connack.reason_code) } else { None }
 }
 
 #[test]
-fn other_machines_need_the_password_and_a_guess_takes_a_second() {
-    for (known, given, expected) in [
-        (None, Some("p"), Code::NotAuthorized),
-        (Some("p"), Some("p"), Code::Success),
-        (Some("p"), Some("q"), Code::BadUserNameOrPassword),
-        (Some("p"), None, Code::BadUserNameOrPassword),
+fn a_password_holds_on_this_machine_too_and_a_guess_takes_a_second() {
+    for (origin, known, given, expected) in [
+        (LOCAL, Some("p"), Some("q"), Code::BadUserNameOrPassword),
+        (REMOTE, None, Some("p"), Code::NotAuthorized),
+        (REMOTE, Some("p"), Some("p"), Code::Success),
+        (REMOTE, Some("p"), Some("q"), Code::BadUserNameOrPassword),
+        (REMOTE, Some("p"), None, Code::BadUserNameOrPassword),
     ] {
         let mut bench = Bench::new(known, Limits::default(), Config::default());
-        let (owner, id) = (bench.client("a"), bench.server.accept(bench.now, false));
+        let (owner, id) = (
+            bench.open(v5::Connect { password: Some("p".into()), ..connect("a", 0) }).0,
+            bench.server.accept(bench.now, origin),
+        );
         bench.send(id, v5::Connect { password: given.map(Into::into), ..connect("a", 0) });
         bench.send(id, publish("a", "x", 0, 0));
         if expected == Code::BadUserNameOrPassword {
@@ -40,13 +44,17 @@ fn other_machines_need_the_password_and_a_guess_takes_a_second() {
 
 #[test]
 fn sessions_strangers_and_subscriptions_are_bounded() {
-    let mut bench = Bench::new(None, Limits { sessions: 2, strangers: 2, subscriptions: 1 }, Config::default());
-    let strangers = [(); 3].map(|()| bench.server.accept(bench.now, true));
+    let mut bench = Bench::new(
+        None,
+        Limits { sessions: 2, strangers: 2, subscriptions: 1, ..Limits::default() },
+        Config::default(),
+    );
+    let strangers = [(); 3].map(|()| bench.server.accept(bench.now, LOCAL));
     assert_eq!(strangers.map(|id| bench.bytes(id).1), [false, true, true]);
     bench.wait(10.0);
     assert_eq!(strangers.map(|id| bench.bytes(id).1), [false; 3]);
     let [a, b] = ["a", "b"].map(|name| bench.open(connect(name, 1000)).0);
-    let third = bench.server.accept(bench.now, true);
+    let third = bench.server.accept(bench.now, LOCAL);
     bench.send(third, connect("c", 0));
     assert_eq!(code(&bench.read(third)), Some(Code::QuotaExceeded));
     bench.drop_connection(a);
@@ -56,10 +64,7 @@ fn sessions_strangers_and_subscriptions_are_bounded() {
         [Packet::Suback(suback)] => suback.topics[0],
         other => panic!("{other:?}"),
     });
-    assert_eq!(
-        granted,
-        [Granted::GrantedQoS1, Granted::GrantedQoS1, Granted::QuotaExceeded, Granted::SharedSubscriptionNotSupported]
-    );
+    assert_eq!(granted, [Granted::GrantedQoS1, Granted::GrantedQoS1, Granted::QuotaExceeded, Granted::QuotaExceeded]);
 }
 
 #[test]
@@ -68,10 +73,6 @@ fn packets_beyond_their_bounds_end_the_connection_with_a_reason() {
     let mut aliased = publish("a", "", 0, 0);
     aliased.properties.topic_alias = Some(65);
     for (packets, expected) in [
-        (vec![publish(&"t".repeat(1024), &"x".repeat(PAYLOAD_BYTES_MAX), 0, 0)], None),
-        (vec![publish("a", &"x".repeat(PAYLOAD_BYTES_MAX + 1), 0, 0)], Some(Reason::PacketTooLarge)),
-        (vec![publish(&"t".repeat(1025), "", 0, 0)], Some(Reason::TopicNameInvalid)),
-        (vec![publish("a\nb", "", 0, 0)], Some(Reason::TopicNameInvalid)),
         (vec![aliased], Some(Reason::TopicAliasInvalid)),
         ((1..=256).map(|id| publish("a", "", 2, id)).collect(), None),
         ((1..=257).map(|id| publish("a", "", 2, id)).collect(), Some(Reason::ReceiveMaximumExceeded)),
@@ -88,7 +89,7 @@ fn packets_beyond_their_bounds_end_the_connection_with_a_reason() {
         (b"\x10\xff\xff\x09", b""),
         (b"\x10\x07\0\x04MQTT\x06", b"\x20\x02\0\x01"),
     ] {
-        let stranger = bench.server.accept(bench.now, true);
+        let stranger = bench.server.accept(bench.now, LOCAL);
         bench.raw(stranger, first);
         assert_eq!(bench.bytes(stranger), (answer.to_vec(), false));
     }
@@ -113,13 +114,93 @@ fn rules_refuse_in_the_way_of_each_version() {
     let mut bench = Bench::plain();
     let rule = "a: publish=none subscribe=none".parse().expect("a rule");
     bench.topics.set_rules(Arc::new(Rules::new(vec![rule]).expect("one is few")));
-    let (new, old) = (bench.client("new"), bench.server.accept(bench.now, true));
+    let (new, old) = (bench.client("new"), bench.server.accept(bench.now, LOCAL));
     bench.send(new, publish("a", "x", 1, 1));
     let packets = bench.subscribe(new, "a", QoS::Level0);
     let [Packet::Puback(puback), Packet::Suback(suback)] = &packets[..] else { panic!("{packets:?}") };
     assert_eq!((puback.reason_code, suback.topics[0]), (v5::PubackReasonCode::NotAuthorized, Granted::NotAuthorized));
     bench.raw(old, b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01o\x32\x06\0\x01a\0\x01x");
-    assert_eq!(bench.bytes(old), (b"\x20\x02\0\0".to_vec(), false));
+    assert_eq!((bench.bytes(old), bench.topics.stats().written), ((b"\x20\x02\0\0\x40\x02\0\x01".to_vec(), true), 0));
+}
+
+const CONNECT_3: &[u8] = b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01o";
+
+#[test]
+fn a_message_beyond_a_bound_is_refused_and_its_client_goes_on() {
+    for payload_bytes in [1000, LARGE_PAYLOAD_BYTES_MAX] {
+        let mut bench =
+            Bench::new(None, Limits { payload_bytes, ..Limits::default() }, Config { values: 1, ..Config::default() });
+        let (client, reader) = (bench.client("a"), bench.client("reader"));
+        bench.subscribe(reader, "#", QoS::Level0);
+        let retained = |topic| v5::Publish { retain: true, ..publish(topic, "x", 1, 1) };
+        for (message, code, is_delivered) in [
+            (publish(&"t".repeat(1024), &"x".repeat(payload_bytes), 1, 1), 0, true),
+            (publish("a", &"x".repeat(payload_bytes + 1), 1, 1), 0x97, false),
+            (publish(&"t".repeat(1025), "", 1, 1), 0x90, false),
+            (publish("a\nb", "", 1, 1), 0x90, false),
+            (publish("$SYS/broker/uptime", "", 1, 1), 0x87, false),
+            (publish("$banyan/clients/a", "", 1, 1), 0x87, false),
+            (retained("a"), 0, true),
+            (retained("b"), 0x97, true),
+        ] {
+            bench.send(client, message);
+            let [Packet::Puback(ack)] = &bench.read(client)[..] else { panic!("PUBACK comes") };
+            assert_eq!((ack.reason_code as u8, bench.bytes(reader).0.is_empty()), (code, !is_delivered));
+        }
+    }
+    let mut bench = Bench::new(None, Limits { payload_bytes: 1000, ..Limits::default() }, Config::default());
+    let old = bench.server.accept(bench.now, LOCAL);
+    let talk = [CONNECT_3, b"\x32\x85\x80\x08\0\x01a\0\x07", &[0; 1 << 17], b"\x32\x06\0\x01a\0\x08x"].concat();
+    talk.chunks(7).for_each(|piece| bench.raw(old, piece));
+    assert_eq!((&bench.bytes(old).0[4..], bench.topics.stats().written), (&b"\x40\x02\0\x07\x40\x02\0\x08"[..], 1));
+}
+
+#[test]
+fn fifty_thousand_filters_work_when_set_and_one_more_is_refused() {
+    let mut bench = Bench::new(
+        None,
+        Limits { subscriptions: 60_000, ..Limits::default() },
+        Config { filters: 50_000, ..Config::default() },
+    );
+    bench.server.join(&mut bench.topics, bench.now, false);
+    let client = bench.client("a");
+    for number in 0..=50_000 {
+        let [Packet::Suback(suback)] = &bench.subscribe(client, &format!("a/{number}"), QoS::Level0)[..] else {
+            panic!("SUBACK comes")
+        };
+        assert_eq!(suback.topics[0] == Granted::GrantedQoS0, number < 50_000);
+    }
+    bench.send(client, publish("a/49999", "x", 0, 0));
+    assert_eq!(payloads(&bench.read(client)), ["x"]);
+}
+
+#[test]
+fn only_the_acknowledgement_of_a_value_waits_for_the_disk_and_a_full_disk_is_no_success() {
+    let mut bench = Bench::plain();
+    bench.server.handle_saved(Disk { saved: 0, is_failing: false });
+    let (new, old) = (bench.client("new"), bench.server.accept(bench.now, LOCAL));
+    bench.send(new, v5::Publish { retain: true, ..publish("a", "x", 1, 1) });
+    bench.send(new, Packet::Pingreq);
+    bench.raw(old, &[CONNECT_3, b"\x33\x06\0\x01b\0\x01x\x32\x06\0\x01b\0\x02x"].concat());
+    assert_eq!((bench.read(new), bench.bytes(old).0.len()), (vec![Packet::Pingresp], 4));
+    bench.server.handle_saved(Disk { saved: 0, is_failing: true });
+    assert_eq!(bench.read(new), [v5::Puback::new(Default::default(), v5::PubackReasonCode::QuotaExceeded).into()]);
+    assert_eq!(bench.bytes(old).0, b"\x40\x02\0\x02");
+    bench.server.handle_saved(Disk { saved: bench.topics.value_mark(), is_failing: false });
+    assert_eq!(bench.bytes(old).0, b"\x40\x02\0\x01");
+}
+
+#[test]
+fn a_session_ends_at_the_expiry_that_the_node_allows() {
+    let mut bench = Bench::new(None, Limits { expiry_s: 60, ..Limits::default() }, Config::default());
+    let mut id = bench.open(connect("a", u32::MAX)).0;
+    for (seconds, is_resumed) in [(59.0, true), (61.0, false)] {
+        bench.drop_connection(id);
+        bench.wait(seconds);
+        let opened = bench.open(connect("a", u32::MAX));
+        assert_eq!(opened.1, is_resumed);
+        id = opened.0;
+    }
 }
 
 #[test]
@@ -145,7 +226,7 @@ fn changed_packets_cause_no_panic_and_leave_nothing_behind() {
         packets.iter().flat_map(|packet| packet.encode().expect("it is small").as_ref().to_vec()).collect();
     let (mut rng, mut bench) = (fastrand::Rng::with_seed(1), Bench::plain());
     for _ in 0..6000 {
-        let (id, mut bytes) = (bench.server.accept(bench.now, true), talk.clone());
+        let (id, mut bytes) = (bench.server.accept(bench.now, LOCAL), talk.clone());
         (0..rng.u8(..4)).for_each(|_| bytes[rng.usize(..talk.len())] = [rng.u8(..), rng.u8(..6)][rng.usize(..2)]);
         for piece in bytes.chunks(rng.usize(1..60)) {
             bench.raw(id, piece);

@@ -1,14 +1,22 @@
 //! A server with its topics and a clock, and packets of version 5.
 
-use std::time::{Duration, Instant};
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    time::{Duration, Instant},
+};
 
 use banyan_gossip::PeerId;
-use banyan_mqtt::{ConnectionId, Limits, Server};
+use banyan_mqtt::{Access, ConnectionId, Limits, Origin, Server};
 use banyan_topics::{Config, Now, Topics};
 use mqtt_proto::{
     Pid, QoS, QosPid,
     v5::{self, Packet},
 };
+
+pub(crate) const LOCAL: Origin =
+    Origin { address: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9), transport: "TCP", is_local: true };
+pub(crate) const REMOTE: Origin =
+    Origin { address: SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 7)), 9), transport: "TCP", is_local: false };
 
 pub(crate) struct Bench {
     pub(crate) server: Server,
@@ -20,7 +28,9 @@ impl Bench {
     pub(crate) fn new(password: Option<&str>, limits: Limits, config: Config) -> Self {
         let now = Now { at: Instant::now(), unix_us: 1 };
         let topics = Topics::new(PeerId::from_key_bytes([1; 32]), 1, config, Vec::new(), now);
-        Self { server: Server::new(password, limits), topics, now }
+        let access =
+            Access { password: password.map(|password| blake3::hash(password.as_bytes())), ..Access::default() };
+        Self { server: Server::new(access, limits, now), topics, now }
     }
 
     pub(crate) fn plain() -> Self {
@@ -49,20 +59,12 @@ impl Bench {
     }
 
     pub(crate) fn read(&mut self, id: ConnectionId) -> Vec<Packet> {
-        let (bytes, _) = self.bytes(id);
-        let (mut rest, mut packets) = (&bytes[..], Vec::new());
-        while !rest.is_empty() {
-            packets.push(Packet::decode(rest).expect("it is well formed").expect("it is whole"));
-            let digits = rest[1..].iter().position(|byte| *byte < 0x80).expect("the length ends") + 1;
-            rest = &rest
-                [1 + digits + rest[1..=digits].iter().rev().fold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f))..];
-        }
-        packets
+        packets(&self.bytes(id).0)
     }
 
     /// Connects from this machine; returns also whether the session was there, and the packets after CONNACK.
     pub(crate) fn open(&mut self, connect: v5::Connect) -> (ConnectionId, bool, Vec<Packet>) {
-        let id = self.server.accept(self.now, true);
+        let id = self.server.accept(self.now, LOCAL);
         self.send(id, connect);
         let mut packets = self.read(id);
         let Packet::Connack(connack) = packets.remove(0) else { panic!("CONNACK comes first") };
@@ -111,4 +113,15 @@ pub(crate) fn payloads(packets: &[Packet]) -> Vec<String> {
         _ => None,
     };
     packets.iter().filter_map(text).collect()
+}
+
+pub(crate) fn packets(bytes: &[u8]) -> Vec<Packet> {
+    let (mut rest, mut packets) = (bytes, Vec::new());
+    while !rest.is_empty() {
+        packets.push(Packet::decode(rest).expect("it is well formed").expect("it is whole"));
+        let digits = rest[1..].iter().position(|byte| *byte < 0x80).expect("the length ends") + 1;
+        rest = &rest
+            [1 + digits + rest[1..=digits].iter().rev().fold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f))..];
+    }
+    packets
 }

@@ -1,5 +1,10 @@
-//! The MQTT server of one node, driven by hand.
+//! The MQTT server of one node, driven by hand, and meshes of them in virtual time.
 
+mod access;
 mod bounds;
+mod device;
+mod failover;
 mod kit;
+mod mesh;
+mod random;
 mod sessions;

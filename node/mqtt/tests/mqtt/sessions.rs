@@ -9,7 +9,7 @@ use mqtt_proto::{
     v5::{self, DisconnectReasonCode as Reason, Packet},
 };
 
-use crate::kit::{Bench, connect, payloads, publish};
+use crate::kit::{Bench, LOCAL, connect, payloads, publish};
 
 /// The subscriber's connection breaks at random, and with it the packets in either direction. The publisher repeats at random.
 #[test]
@@ -59,7 +59,7 @@ fn qos_2_delivers_each_message_once_and_in_order_over_breaking_connections() {
 }
 
 #[test]
-fn a_session_that_has_lost_messages_of_qos_1_is_ended_and_one_of_qos_0_goes_on() {
+fn a_session_that_has_lost_messages_of_qos_1_delivers_the_rest_and_ends_and_one_of_qos_0_goes_on() {
     let mut bench = Bench::new(None, Limits::default(), Config { queue_bytes: 20_000, ..Config::default() });
     let [away, stalled, lossy] =
         [("away", QoS::Level1), ("stalled", QoS::Level1), ("lossy", QoS::Level0)].map(|(name, qos)| {
@@ -70,7 +70,12 @@ fn a_session_that_has_lost_messages_of_qos_1_is_ended_and_one_of_qos_0_goes_on()
     bench.drop_connection(away);
     let writer = bench.client("writer");
     (0..200).for_each(|number| bench.send(writer, publish("a", &number.to_string(), 1, 1)));
-    assert_eq!(bench.reason(stalled), Some(Reason::QuotaExceeded));
+    let back = bench.open(connect("away", 1000));
+    for (id, rest) in [(stalled, bench.read(stalled)), (back.0, back.2)] {
+        assert_eq!(payloads(&rest).last().map(String::as_str), Some("199"));
+        (1..=rest.len() as u16).for_each(|pid| bench.send(id, v5::Puback::new_success(pid.try_into().expect("not 0"))));
+        assert_eq!(bench.reason(id), Some(Reason::QuotaExceeded));
+    }
     assert_eq!(payloads(&bench.read(lossy)).last().map(String::as_str), Some("199"));
     assert_eq!(["away", "stalled", "lossy"].map(|name| bench.open(connect(name, 1000)).1), [false, false, true]);
 }
@@ -119,11 +124,64 @@ fn a_retained_message_keeps_its_properties_ages_and_expires() {
 #[test]
 fn version_3_reads_what_version_5_writes_one_byte_at_a_time() {
     let mut bench = Bench::plain();
-    let (new, old) = (bench.client("new"), bench.server.accept(bench.now, true));
-    let packets = b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01o\x82\x13\0\x07\0\x01a\x01\0\x0a$share/g/a\x01";
+    let (new, old) = (bench.client("new"), bench.server.accept(bench.now, LOCAL));
+    let packets = b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01o\x82\x13\0\x07\0\x01a\x01\0\x0a$banyan/+/\x01";
     packets.iter().for_each(|byte| bench.raw(old, &[*byte]));
     let mut message = publish("a", "hi", 2, 1);
     message.properties.content_type = Some("text/plain".into());
     bench.send(new, message);
     assert_eq!(bench.bytes(old), (b"\x20\x02\0\0\x90\x04\0\x07\x01\x80\x32\x07\0\x01a\0\x01hi".to_vec(), true));
+}
+
+#[test]
+fn a_queue_that_overflows_with_qos_0_keeps_its_other_messages() {
+    let mut bench = Bench::new(None, Limits::default(), Config { queue_bytes: 20_000, ..Config::default() });
+    let (reader, writer) = (bench.client("reader"), bench.client("writer"));
+    bench.subscribe(reader, "a", QoS::Level1);
+    bench.send(writer, publish("a", "kept", 1, 1));
+    (0..500).for_each(|_| bench.send(writer, publish("a", "x", 0, 0)));
+    let got = payloads(&bench.read(reader));
+    assert!(got[0] == "kept" && got.len() < 100 && bench.bytes(reader).1);
+}
+
+#[test]
+fn a_bridge_gets_the_retain_flag_and_not_its_own_messages() {
+    let mut bench = Bench::plain();
+    let (client, bridge) = (bench.client("a"), bench.server.accept(bench.now, LOCAL));
+    bench.raw(bridge, b"\x10\x0d\0\x04MQTT\x84\x02\0\0\0\x01o\x82\x06\0\x07\0\x01#\0");
+    assert_eq!(bench.bytes(bridge).0, b"\x20\x02\0\0\x90\x03\0\x07\0");
+    bench.raw(bridge, b"\x30\x04\0\x01ax");
+    bench.send(client, v5::Publish { retain: true, ..publish("b", "y", 0, 0) });
+    assert_eq!(bench.bytes(bridge).0, b"\x31\x04\0\x01by");
+}
+
+#[test]
+fn sys_topics_come_at_once_and_again_and_not_for_a_leading_wildcard() {
+    let mut bench = Bench::plain();
+    let (client, other) = (bench.client("a"), bench.client("b"));
+    assert_eq!(payloads(&bench.subscribe(client, "$SYS/broker/clients/connected", QoS::Level1)), ["2"]);
+    assert!(payloads(&bench.subscribe(other, "#", QoS::Level0)).is_empty());
+    bench.drop_connection(other);
+    bench.wait(10.0);
+    assert_eq!(payloads(&bench.read(client)), ["1"]);
+}
+
+#[test]
+fn saved_sessions_are_restored_whole_or_not_at_all() {
+    let mut bench = Bench::plain();
+    let client = bench.open(connect("a", 1000)).0;
+    bench.subscribe(client, "a", QoS::Level1);
+    bench.send(client, publish("a", "unacknowledged", 1, 1));
+    bench.read(client);
+    bench.send(client, publish("a", "queued", 1, 2));
+    let (saved, count) = bench.server.shut_down(&mut bench.topics, bench.now);
+    let mut next = Bench::plain();
+    for at in 0..saved.len() {
+        let mut changed = saved.clone();
+        changed[at] ^= 1;
+        assert!(next.server.restore(&mut next.topics, next.now, &changed).is_err());
+    }
+    next.server.restore(&mut next.topics, next.now, &saved).expect("it is whole");
+    let (_, is_resumed, packets) = next.open(connect("a", 1000));
+    assert_eq!((count, is_resumed, payloads(&packets)), (1, true, vec!["unacknowledged".into(), "queued".into()]));
 }

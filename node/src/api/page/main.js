@@ -101,7 +101,13 @@ async function read() {
   panes.peers(peers);
   panes.tracks(tracks, rates.take(tracks, performance.now()));
   offer(tracks);
-  await Promise.all([readTree(status.peer_id), readLibrary(), view('/v1/status/topics').then((topics) => panes.topics(topics))]);
+  await Promise.all([readTree(status.peer_id), readLibrary(), readTopics()]);
+}
+
+async function readTopics() {
+  const topics = await view('/v1/status/topics');
+  panes.topics(topics);
+  panes.clients(topics.listeners ? (await view('/v1/status/clients')).clients : []);
 }
 
 async function turn() {

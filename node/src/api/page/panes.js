@@ -5,6 +5,7 @@ import { siteMap, trunks } from './sites.js';
 
 const EVENTS_MAX = 300;
 const TITLES_MAX = 500;
+const CLIENTS_MAX = 500;
 
 /** Keeps the rows of a table in step with items, touching only what has changed. */
 class Table {
@@ -72,6 +73,8 @@ export class Panes {
       ]);
     this.siteOf = new Map();
     this.topicsTable = new Table(at('topics'), ([name]) => name, ([name, value, kind = '']) => [[name, 'dim'], [value, `n ${kind}`]]);
+    this.clientsTable = new Table(at('clients'), (client) => client.id, (client) =>
+      [[client.id], [client.user ?? '', 'dim'], [client.address ?? 'away', client.connected ? 'mono' : 'dim'], [`${client.queued}`, 'n']]);
     this.titlesTable = new Table(at('titles'), (title) => `${title.name} ${title.version}`,
       (title) => [[title.name], [title.version], [bytes(title.bytes), 'n'], [`${title.peers}`, 'n'], [title.here ?? '', 'good']]);
     this.filter = at('peers-filter');
@@ -141,6 +144,11 @@ export class Panes {
       ['Last values', `${view.stored_values} stored, ${view.cached_values} cached`],
       ['Questions', `${view.asked} asked, ${view.answered} answered`],
     ]);
+  }
+
+  clients(clients) {
+    this.at('clients-table').hidden = !clients.length;
+    this.clientsTable.show(clients.slice(0, CLIENTS_MAX));
   }
 
   library(library, jobs) {

@@ -119,15 +119,20 @@ pub(crate) struct Run {
     /// the environment or a file, since others can read a command line [default: none]
     #[arg(long, value_name = "PASSWORD", value_parser = secret)]
     pub(crate) http_password: Option<Secret>,
-    /// Serve MQTT clients on this address; they read and write the topics of the whole mesh: 127.0.0.1:1883
+    /// Serve MQTT clients on this address, by TCP and WebSocket; they read and write the topics of the whole mesh: 127.0.0.1:1883
     #[cfg(feature = "mqtt")]
     #[arg(long, value_name = "IP:PORT", value_parser = parse_mqtt)]
     pub(crate) mqtt: Option<SocketAddr>,
-    /// The password for MQTT clients on other machines; any user name works. Set it in the environment or a file, since other
-    /// users can read a command line [default: none, and such clients are refused]
+    /// A password for all MQTT clients; any user name works. Set it in the environment or a file, since other
+    /// users can read a command line [default: none, and only programs on this machine are admitted]
     #[cfg(feature = "mqtt")]
     #[arg(long, value_name = "PASSWORD", value_parser = secret)]
     pub(crate) mqtt_password: Option<Secret>,
+    #[cfg(feature = "mqtt")]
+    #[command(flatten)]
+    pub(crate) mqtt_more: super::topics::MqttArgs,
+    #[command(flatten)]
+    pub(crate) topics: super::topics::TopicArgs,
     /// Take streams that OBS, ffmpeg and cameras push by RTMP on this address: 127.0.0.1:1935
     #[cfg(feature = "video")]
     #[arg(long, value_name = "IP:PORT", value_parser = parse_http)]
@@ -188,7 +193,7 @@ fn parse_site(text: &str) -> Result<String, String> {
 }
 
 #[cfg(feature = "mqtt")]
-fn parse_mqtt(text: &str) -> Result<SocketAddr, &'static str> {
+pub(super) fn parse_mqtt(text: &str) -> Result<SocketAddr, &'static str> {
     parse_http(text).map_err(|_| "write 127.0.0.1:1883, or 0.0.0.0:1883 for other machines too")
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod args;
 mod greeting;
 mod reload;
 pub(crate) mod settings;
+mod topics;
 
 use std::{
     io::{self, IsTerminal, Read},
@@ -73,12 +74,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
         None => None,
     };
     #[cfg(feature = "mqtt")]
-    let mqtt = match args.mqtt {
-        Some(address) => {
-            Some(Mqtt::bind(address, args.mqtt_password.as_ref().map(|password| password.0.as_str())).await?)
-        }
-        None => None,
-    };
+    let mqtt = topics::bind_mqtt(&args).await?;
     #[cfg(feature = "mqtt")]
     let broker = mqtt.as_ref().map(Mqtt::address);
     #[cfg(not(feature = "mqtt"))]
@@ -141,7 +137,10 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
                 let _ = rtmp.await;
             }
             left
-        } => left.map_err(|error| Failure::new(Exit::Partial, error.to_string(), "publish it again")),
+        } => left.map_err(|error| Failure::new(Exit::Partial, error.to_string(), "publish it again")).and_then(|()| {
+            let lost = node.topics.lost_at_stop.get();
+            lost.map_or(Ok(()), |lost| Err(Failure::new(Exit::Partial, lost.clone(), "make room in the data directory")))
+        }),
         // Exit at once on a second signal. This leaves the socket file behind, and the next node replaces it.
         () = async { while signals.next_kind().await == Signal::Hangup {} } => process::exit(Exit::Internal as i32),
     }

@@ -25,6 +25,8 @@ pub(in crate::cli) fn check(args: &Run) -> Outcome {
     socket::check_length(&args.at.own_path())?;
     #[cfg(feature = "video")]
     cameras::parse_feeds(&args.source)?;
+    #[cfg(feature = "mqtt")]
+    super::topics::mqtt_settings(args)?;
     Ok(builder(args)?.check()?)
 }
 
@@ -62,6 +64,7 @@ pub(super) fn builder(args: &Run) -> Outcome<Builder> {
     builder = args.library.iter().fold(builder, |builder, path| builder.library(path));
     builder = builder.library_allow(allow_list(&args.library_allow));
     builder = builder.library_accept(args.library_accept.iter().cloned().fold(Accept::None, Accept::and));
+    builder.topics = args.topics.settings();
     builder = args.bootstrap.iter().fold(builder, |builder, address| builder.bootstrap(address));
     if let Some(secret) = &args.key {
         builder = builder.keys(keys(secret)?);

@@ -2,6 +2,7 @@
 
 pub(super) mod answer;
 pub(super) mod ask;
+pub(super) mod clients;
 pub(super) mod listen;
 pub(super) mod put;
 
@@ -35,7 +36,7 @@ use crate::{
 };
 
 /// The maximum length of a JSON line, in bytes. JSON escapes a control character as six bytes.
-const LINE_BYTES_MAX: usize = 8 * PAYLOAD_BYTES_MAX;
+const LINE_BYTES_MAX: usize = 8 * banyan_topics::LARGE_PAYLOAD_BYTES_MAX;
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
   banyan topics

@@ -82,6 +82,9 @@ impl Node {
         options: PutOptions,
         receipt: bool,
     ) -> Result<(MessageId, Option<u64>), TopicError> {
+        if payload.len() > banyan_topics::PAYLOAD_BYTES_MAX {
+            return Err(TopicError::TooLarge);
+        }
         // Copy a small payload. If it is a slice of a large buffer, the log would otherwise keep the whole buffer alive.
         let payload = if payload.len() < 64 * 1024 { Bytes::copy_from_slice(&payload) } else { payload };
         let draft = Draft { retain: options.retain, receipt, ..Draft::new(Topic::new(topic)?, payload) };

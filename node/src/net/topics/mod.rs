@@ -11,7 +11,7 @@ mod streams;
 use std::{
     collections::BTreeMap,
     path::Path,
-    sync::{Arc, Mutex, atomic::AtomicUsize},
+    sync::{Arc, Mutex, OnceLock, atomic::AtomicUsize},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -68,7 +68,16 @@ pub(crate) struct Hub {
     tasks: TaskTracker,
     /// Cancelled when the node has left.
     pub(crate) stopped: CancellationToken,
+    /// What could not be written when the node stopped, for people.
+    pub(crate) lost_at_stop: OnceLock<String>,
     pub(crate) mqtt_clients: AtomicUsize,
+    #[cfg(feature = "mqtt")]
+    pub(crate) mqtt_ports: Mutex<Vec<std::sync::Weak<crate::mqtt::port::Port>>>,
+    #[cfg(feature = "mqtt")]
+    pub(crate) data_dir: Option<std::path::PathBuf>,
+    /// Whether the node remembers peers from an earlier run.
+    #[cfg(feature = "mqtt")]
+    pub(crate) has_had_peers: bool,
 }
 
 #[derive(Debug)]
@@ -86,6 +95,14 @@ fn now() -> Now {
     Now { at: Instant::now(), unix_us: u64::try_from(since.as_micros()).unwrap_or(u64::MAX) }
 }
 
+/// The settings of a node's topics.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Settings {
+    pub(crate) config: Config,
+    /// How often last values are written; `None` for each before it is acknowledged.
+    pub(crate) save_interval: Option<Duration>,
+}
+
 /// The file of last values, read before the node starts.
 #[derive(Debug, Default)]
 pub(crate) struct Stored(Option<(Store, Vec<Arc<banyan_topics::Message>>)>);
@@ -99,15 +116,18 @@ impl Stored {
 impl Hub {
     pub(crate) fn start(
         me: LocalPeer,
-        stored: Stored,
+        (stored, Settings { config, save_interval }): (Stored, Settings),
         mesh: &mesh::Config,
         host: Host,
     ) -> (Arc<Self>, mpsc::Receiver<TopicsRequest>) {
         let (store, values) = stored.0.unzip();
-        let mut topics = Topics::new(me.peer, me.incarnation, Config::default(), values.unwrap_or_default(), now());
+        let mut topics = Topics::new(me.peer, me.incarnation, config, values.unwrap_or_default(), now());
         topics.set_rules(Arc::clone(&mesh.tree.rules));
         topics.set_peers(now(), &mesh.tags, std::iter::empty());
-        let ((requests, received), (save, saved)) = (mpsc::channel(REQUESTS_MAX), watch::channel(Saved::default()));
+        let ((requests, received), (save, saved)) = (
+            mpsc::channel(REQUESTS_MAX),
+            watch::channel(Saved { mark: if save_interval.is_some() { u64::MAX } else { 0 }, error: None }),
+        );
         let state = State { topics, wakers: BTreeMap::new(), streams: BTreeMap::new(), advert: None, timer: None };
         let hub = Arc::new(Self {
             state: Mutex::new(state),
@@ -119,11 +139,18 @@ impl Hub {
             runtime: tokio::runtime::Handle::current(),
             tasks: TaskTracker::new(),
             stopped: CancellationToken::new(),
+            lost_at_stop: OnceLock::new(),
             mqtt_clients: AtomicUsize::new(0),
+            #[cfg(feature = "mqtt")]
+            mqtt_ports: Mutex::default(),
+            #[cfg(feature = "mqtt")]
+            data_dir: store.as_ref().and_then(|store| store.path.parent()).map(Path::to_owned),
+            #[cfg(feature = "mqtt")]
+            has_had_peers: mesh.address_book.contacts().next().is_some(),
         });
         hub.spawn(Arc::clone(&hub).run_timer());
         if let Some(store) = store {
-            hub.tasks.spawn(store.run(Arc::clone(&hub), save));
+            hub.tasks.spawn(store.run(Arc::clone(&hub), save, save_interval));
         }
         (hub, received)
     }

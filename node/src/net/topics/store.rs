@@ -1,7 +1,8 @@
 //! The file of last values in the data directory; [`journal`] has its format.
 //!
 //! A value is written to the file before its `put` returns, so it survives a crash of the process. The file is synced
-//! within a second, to survive power cuts. When most of the file is outdated, a new one replaces it atomically.
+//! within a second, to survive power cuts; writing goes on meanwhile. With a save interval nobody waits, and the file is
+//! written and synced once in each interval. When most of the file is outdated, a new one replaces it atomically.
 
 use std::{
     fs::{self, File},
@@ -14,7 +15,7 @@ use std::{
 use banyan_topics::{Message, TopicError, journal};
 use tokio::{
     sync::watch,
-    task::spawn_blocking,
+    task::{JoinSet, spawn_blocking},
     time::{Instant, sleep_until},
 };
 
@@ -26,22 +27,22 @@ use crate::{
 
 /// The file is rewritten when its size exceeds twice the size after the last rewrite, plus this many bytes.
 const SLACK_BYTES: u64 = 1 << 20;
-/// Maximum size of the file, in bytes. A valid file stays below 200 MiB even with every limit reached.
-const FILE_BYTES_MAX: u64 = 512 << 20;
+/// Maximum size of the file, in bytes. A valid file stays below 7 GiB even with the greatest limits reached.
+const FILE_BYTES_MAX: u64 = 8 << 30;
 /// Maximum delay before a written value is synced; also the delay before a retry after a failure.
 const SYNC_DELAY: Duration = Duration::from_secs(1);
 
 /// The outcome of the last save.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Saved {
-    /// The number of changes of last values that the save covers; see [`banyan_topics::Topics::value_mark`].
-    mark: u64,
-    error: Option<String>,
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Saved {
+    /// The number of changes of last values that need not be waited for; see [`banyan_topics::Topics::value_mark`].
+    pub(crate) mark: u64,
+    pub(crate) error: Option<String>,
 }
 
 #[derive(Debug)]
 pub(super) struct Store {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     /// The open file. `None` until the first rewrite. Also `None` after a failure, since the file may then end within a
     /// record.
     file: Option<File>,
@@ -57,20 +58,25 @@ impl Store {
     }
 
     fn read(path: &Path) -> io::Result<Vec<Arc<Message>>> {
-        let mut bytes = Vec::new();
-        match File::open(path) {
+        let file = match File::open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            file => file?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?,
+            file => file?,
         };
-        if bytes.len() as u64 > FILE_BYTES_MAX {
-            return Err(io::Error::other("it has more than 512 MiB, so it is no file of last values"));
+        let metadata = file.metadata()?;
+        if metadata.len() > FILE_BYTES_MAX || !metadata.is_file() {
+            return Err(io::Error::other("it has more than 8 GiB or is no file, so it is no file of last values"));
         }
+        // A worn card may fail in the middle. What was read until then is used.
+        let mut bytes = Vec::new();
+        let is_whole = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).is_ok();
         let loaded = journal::load(&bytes).map_err(io::Error::other)?;
-        if loaded.damaged {
-            let copy = path.with_extension("damaged");
-            fs::copy(path, &copy)?;
-            let values = loaded.values.len();
-            tracing::warn!(copy = %copy.display(), values, "the file of last values is damaged; its readable values are used");
+        if loaded.damaged || !is_whole {
+            let (copy, values) = (path.with_extension("damaged"), loaded.values.len());
+            // A link needs no room on a full disk. The file is never appended to before a new one has replaced it.
+            let _ = fs::remove_file(&copy);
+            let kept = fs::hard_link(path, &copy).or_else(|_| fs::write(&copy, &bytes));
+            let copy = kept.map_or_else(|error| format!("none: {error}"), |()| copy.display().to_string());
+            tracing::warn!(%copy, values, "the file of last values is damaged; its readable values are used");
         }
         Ok(loaded.values)
     }
@@ -84,48 +90,78 @@ impl Store {
             (self.file, self.bytes) = (Some(file), self.bytes + bytes.len() as u64);
             return Ok(());
         }
-        write_private(&self.path, &bytes)?;
+        // What a failed attempt leaves would take the last room on the disk.
+        write_private(&self.path, &bytes).inspect_err(|_| drop(fs::remove_file(self.path.with_extension("tmp"))))?;
         self.file = Some(private().append(true).open(&self.path)?);
         (self.bytes, self.rewrite_at) = (bytes.len() as u64, 2 * bytes.len() as u64 + SLACK_BYTES);
         Ok(())
     }
 
-    fn sync(&mut self) -> io::Result<()> {
-        self.file = self.file.take().map(|file| file.sync_data().map(|()| file)).transpose()?;
-        Ok(())
+    /// Begins to sync the file, on a thread of its own.
+    fn sync(&self, syncs: &mut JoinSet<io::Result<()>>) {
+        if let Some(file) = self.file.as_ref().map(File::try_clone) {
+            syncs.spawn_blocking(move || file?.sync_data());
+        }
     }
 
-    /// Saves changed values until the node has left.
-    pub(super) async fn run(mut self, hub: Arc<Hub>, saved: watch::Sender<Saved>) {
-        let mut sync_at: Option<Instant> = None;
+    /// Saves changed values until the node has left: at once, or at most once in each `interval`.
+    pub(super) async fn run(mut self, hub: Arc<Hub>, saved: watch::Sender<Saved>, interval: Option<Duration>) {
+        let (mut syncs, mut sync_at, mut save_at) = (JoinSet::new(), None, None);
+        let at = |time: Option<Instant>| sleep_until(time.unwrap_or_else(Instant::now));
         loop {
             let has_failed = saved.borrow().error.is_some();
+            let mut result = Ok(());
             tokio::select! {
-                () = hub.unsaved.notified(), if !has_failed => {}
-                () = sleep_until(sync_at.unwrap_or_else(Instant::now)), if sync_at.is_some() => {}
+                () = hub.unsaved.notified(), if save_at.is_none() => if let Some(interval) = interval {
+                    save_at = Some(Instant::now() + interval);
+                    continue;
+                },
+                () = at(save_at), if save_at.is_some() => {}
+                () = at(sync_at), if sync_at.is_some() && syncs.is_empty() => {
+                    sync_at = None;
+                    self.sync(&mut syncs);
+                    continue;
+                }
+                Some(synced) = syncs.join_next() => match synced {
+                    Ok(Err(error)) => (self.file, result) = (None, Err(error)),
+                    _ => continue,
+                },
                 () = hub.stopped.cancelled() => {}
             }
             let is_last = hub.stopped.is_cancelled();
-            let syncs = sync_at.take_if(|at| is_last || *at <= Instant::now()).is_some() || is_last;
             let rewrites = self.file.is_none() || self.bytes > self.rewrite_at;
             let (batch, mark) = hub.with(|topics, _| {
-                ((has_failed || topics.has_unsaved()).then(|| topics.take_unsaved(rewrites)), topics.value_mark())
+                let is_due = result.is_ok() && (has_failed || topics.has_unsaved());
+                (is_due.then(|| topics.take_unsaved(rewrites)), topics.value_mark())
             });
-            let writes = batch.is_some();
-            let work = spawn_blocking(move || {
-                let written = batch.map_or(Ok(()), |(values, is_all)| self.save(&values, is_all));
-                let result = written.and_then(|()| if syncs { self.sync() } else { Ok(()) });
-                (self, result)
-            });
-            let Ok((store, result)) = work.await else { return };
-            self = store;
+            if let Some((values, is_all)) = batch {
+                let work = spawn_blocking(move || (self.save(&values, is_all), self));
+                let Ok(done) = work.await else { return };
+                (result, self) = done;
+                if !is_all {
+                    sync_at
+                        .get_or_insert(Instant::now() + if interval.is_some() { Duration::ZERO } else { SYNC_DELAY });
+                }
+            }
+            if is_last {
+                sync_at.iter().for_each(|_| self.sync(&mut syncs));
+                result = std::mem::take(&mut syncs).join_all().await.into_iter().fold(result, Result::and);
+            }
             let error = result.err().map(|error| format!("{}: {error}", self.path.display()));
-            if let Some(error) = error.as_ref().filter(|_| !has_failed) {
-                tracing::warn!(error, "cannot store last values; they are kept in memory, and it is tried again");
+            match &error {
+                Some(error) if is_last => drop(hub.lost_at_stop.set(format!("last values are not stored: {error}"))),
+                Some(error) if !has_failed => {
+                    tracing::warn!(error, "cannot store last values; they are kept in memory, and it is tried again");
+                }
+                _ => {}
             }
-            if (writes && !syncs) || error.is_some() {
-                sync_at.get_or_insert(Instant::now() + SYNC_DELAY);
-            }
+            save_at = error.is_some().then(|| Instant::now() + SYNC_DELAY);
+            let mark = match (&error, interval) {
+                (None, None) => mark,
+                (None, Some(_)) => u64::MAX,
+                (Some(_), None) => saved.borrow().mark,
+                (Some(_), Some(_)) => 0,
+            };
             saved.send_replace(Saved { mark, error });
             if is_last {
                 return;
@@ -135,10 +171,20 @@ impl Store {
 }
 
 impl Hub {
+    /// The outcomes of saves; `None` without a data directory.
+    pub(crate) fn saves(&self) -> Option<watch::Receiver<Saved>> {
+        self.saved.clone()
+    }
+
+    /// Asks for an outcome that covers all changes so far.
+    pub(crate) fn request_save(&self) {
+        self.unsaved.notify_one();
+    }
+
     /// Waits until the last values up to `mark` are in the file. Returns at once without a data directory.
     pub(crate) async fn saved(&self, mark: u64) -> Result<(), TopicError> {
-        let Some(mut saved) = self.saved.clone() else { return Ok(()) };
-        self.unsaved.notify_one();
+        let Some(mut saved) = self.saves() else { return Ok(()) };
+        self.request_save();
         let saved = saved.wait_for(|saved| saved.mark >= mark || saved.error.is_some()).await;
         saved.map_err(|_| TopicError::Shutdown)?.error.clone().map_or(Ok(()), |error| Err(TopicError::NotSaved(error)))
     }

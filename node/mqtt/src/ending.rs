@@ -1,0 +1,105 @@
+//! The ends of connections and sessions, and the wills that follow from them.
+
+use std::sync::Arc;
+
+use banyan_topics::{Now, Topics};
+use mqtt_proto::v5::{Disconnect, DisconnectReasonCode as Reason};
+
+use crate::{
+    ConnectionId, Server,
+    record::{self, ENDED},
+    session::State,
+};
+
+impl Server {
+    /// Ends a connection, and tells a client of version 5 the reason.
+    pub(crate) fn disconnect(&mut self, topics: &mut Topics, now: Now, id: ConnectionId, reason: Option<Reason>) {
+        let Some(connection) = self.connections.get_mut(&id) else { return };
+        self.woken.insert(id);
+        self.waiting.remove(&id);
+        self.strangers.insert(id);
+        (connection.deadline, connection.status_due, connection.input) = (None, None, bytes::BytesMut::new());
+        let client = match (std::mem::replace(&mut connection.state, State::Closing), reason) {
+            (State::Connected(client), _) => client,
+            (State::New, Some(reason)) => {
+                let address = connection.origin.address;
+                return self.warn(format!("{address} has sent no valid CONNECT, and is disconnected: {reason:?}"));
+            }
+            _ => return,
+        };
+        let Some(session) = self.sessions.get_mut(&client) else { return };
+        connection.acknowledge(session, self.disk);
+        (session.connection, session.since, session.birth) = (None, now.at, None);
+        topics.set_away(session.listener, true);
+        session.record.iter().for_each(|record| topics.set_present(record, false));
+        reason.into_iter().for_each(|reason| connection.send(Disconnect::new(reason)));
+        let who = connection.describe(&client);
+        match reason {
+            None => self.inform(format!("{who} has disconnected")),
+            Some(Reason::ServerShuttingDown) => {}
+            Some(reason) => self.warn(format!("{who} is disconnected: {reason:?}")),
+        }
+        self.review_groups_of(topics, now, &client);
+        self.expire(topics, now, &client);
+    }
+
+    /// For a disconnected `client`: publishes its will if that is due, and removes its session if that has expired.
+    pub(crate) fn expire(&mut self, topics: &mut Topics, now: Now, client: &str) {
+        let Some(session) = self.sessions.get(client).filter(|session| session.connection.is_none()) else { return };
+        let [will, expiry] = session.deadlines();
+        if expiry.is_some_and(|at| at <= now.at) {
+            return self.end_session(topics, now, client, Reason::AdministrativeAction);
+        }
+        if session.will.is_none() || will.is_some_and(|at| at <= now.at) {
+            self.publish_will(topics, now, client);
+            self.sessions.get_mut(client).into_iter().for_each(|session| session.close_record(topics, now));
+        }
+        [will, expiry].into_iter().flatten().filter(|at| *at > now.at).for_each(|at| self.set_timeout(at));
+    }
+
+    fn publish_will(&mut self, topics: &mut Topics, now: Now, client: &str) {
+        let Some(session) = self.sessions.get_mut(client) else { return };
+        let published = match (session.will.take(), &session.record) {
+            (Some((will, _)), Some(record)) => record::publish_will(topics, now, will, record, session.claimed),
+            (Some((will, _)), None) => topics.put(now, will).map(drop),
+            (None, _) => Ok(()),
+        };
+        published.unwrap_or_else(|error| self.warn(format!("the will of client {client:?} is not published: {error}")));
+    }
+
+    /// Removes the session of `client`, closes its connection with `reason`, and publishes its will message.
+    pub(crate) fn end_session(&mut self, topics: &mut Topics, now: Now, client: &str, reason: Reason) {
+        if let Some(id) = self.sessions.get(client).and_then(|session| session.connection) {
+            self.disconnect(topics, now, id, Some(reason));
+        }
+        self.publish_will(topics, now, client);
+        let Some(session) = self.sessions.remove(client) else { return };
+        topics.remove_listener(now, session.listener);
+        self.leave_groups(topics, now, client, &session);
+        if let Some((failover, topic)) = self.failover.as_mut().zip(session.record) {
+            failover.clients.remove(&topic);
+            // A record that cannot be written was reported when it was claimed.
+            let _ = record::write(topics, now, &topic, None, session.claimed + ENDED);
+        }
+    }
+
+    /// Ends all connections, and publishes all wills. Returns the lasting sessions for [`Server::restore`], and their number.
+    pub fn shut_down(&mut self, topics: &mut Topics, now: Now) -> (Vec<u8>, usize) {
+        self.review_records(topics, now);
+        // All wills come first, so that they are in the queues that are packed.
+        for id in self.connections.keys().copied().collect::<Vec<_>>() {
+            let is_connected = self.listener(id).is_some();
+            self.disconnect(topics, now, id, is_connected.then_some(Reason::ServerShuttingDown));
+        }
+        let clients: Vec<Arc<str>> = self.sessions.keys().cloned().collect();
+        for client in &clients {
+            self.publish_will(topics, now, client);
+            self.sessions.get_mut(client).into_iter().for_each(|session| session.close_record(topics, now));
+        }
+        let saved = self.pack(topics, now, &clients, topics.me().0);
+        clients.iter().for_each(|client| self.abandon(topics, now, client));
+        self.stop_offering(topics, now);
+        self.failover = None;
+        (saved, clients.len())
+    }
+}

@@ -1,0 +1,119 @@
+//! The record of a client: where its session is, and which will it has. All MQTT servers of a mesh have all records.
+//!
+//! Records are last values, so the one with the greatest stamp wins. A connection *claims* its client id with a stamp that is a
+//! multiple of [`STAMP_STEP`]. What later happens to that connection is written just above this stamp, and so never beats the
+//! claim of a later connection, whichever node writes it and when.
+
+use banyan_gossip::PeerId;
+use banyan_topics::{Draft, Message, Now, Packer, RECORDS, STAMP_STEP, Topic, TopicError, Topics, Unpacker, Will};
+use bytes::Bytes;
+
+/// The version of the format, and its first number. Fields may be added at the end.
+const VERSION: u64 = 1;
+/// Offsets from the stamp of a claim: the connection has ended and its will is dealt with; the session has ended too.
+pub(crate) const DISCONNECTED: u64 = 1;
+pub(crate) const ENDED: u64 = 2;
+
+/// The contents of a record. The record of a session that has ended is empty.
+#[derive(Debug, Clone)]
+pub(crate) struct Record {
+    /// The node that has the session, and its epoch.
+    pub(crate) holder: (PeerId, u64),
+    /// The stamp of the claim that began the session.
+    pub(crate) began: u64,
+    /// Whether the client is connected, or its will is still to be published.
+    pub(crate) is_open: bool,
+    /// Whether the session outlives its connection.
+    pub(crate) lasts: bool,
+    /// The will, and its delay in seconds.
+    pub(crate) will: Option<(Draft, u32)>,
+}
+
+/// The beginning of the topics of all records of clients.
+pub(crate) fn prefix() -> String {
+    format!("{RECORDS}clients/")
+}
+
+/// A level of a topic that stands for `name`, which may be too long for a topic or have any characters.
+pub(crate) fn level(name: &str) -> String {
+    blake3::hash(name.as_bytes()).to_hex()[..32].to_owned()
+}
+
+pub(crate) fn topic(client: &str) -> Topic {
+    Topic::new(&(prefix() + &level(client))).expect("it has letters and digits")
+}
+
+/// The stamp of the claim to which `stamp` belongs.
+pub(crate) const fn claim_of(stamp: u64) -> u64 {
+    stamp - stamp % STAMP_STEP
+}
+
+/// The stamp of the last value of `topic`; 0 if there is none.
+pub(crate) fn stamp(topics: &Topics, topic: &Topic) -> u64 {
+    topics.value(topic).map_or(0, |value| value.unix_us())
+}
+
+/// Writes a record, or with `None` its removal.
+pub(crate) fn write(
+    topics: &mut Topics,
+    now: Now,
+    topic: &Topic,
+    record: Option<&Record>,
+    stamp: u64,
+) -> Result<(), TopicError> {
+    let payload = record.map(Record::encode).unwrap_or_default();
+    topics.put_at(now, Draft { retain: true, qos: 0, ..Draft::new(topic.clone(), payload) }, stamp).map(drop)
+}
+
+/// Publishes the will of the connection that has claimed `record` at `claim`. A retained will ranks just above that
+/// connection's last word, not at the present time: the client may have come back since, on a node that is cut off.
+pub(crate) fn publish_will(
+    topics: &mut Topics,
+    now: Now,
+    will: Draft,
+    record: &Topic,
+    claim: u64,
+) -> Result<(), TopicError> {
+    let rank =
+        if will.retain { claim.max(stamp(topics, &will.topic)).saturating_add(DISCONNECTED) } else { now.unix_us };
+    let will = Draft { will: Some(Box::new(Will { record: record.clone(), stamp: claim })), ..will };
+    topics.put_at(now, will, rank).map(drop)
+}
+
+impl Record {
+    fn encode(&self) -> Bytes {
+        let mut out = Packer::default();
+        out.number(VERSION).bytes(self.holder.0.key_bytes()).number(self.holder.1).number(self.began);
+        out.number(self.is_open).number(self.lasts).number(self.will.is_some());
+        if let Some((will, delay_s)) = &self.will {
+            out.bytes(will.topic.as_str())
+                .bytes(&will.payload)
+                .bytes(&will.properties)
+                .number(will.retain)
+                .number(will.qos);
+            out.number(will.expiry_s.map_or(0, |seconds| u64::from(seconds) + 1)).number(*delay_s);
+        }
+        out.finish().into()
+    }
+
+    /// Reads a record. Returns `None` for a removal, and for anything that this version cannot read.
+    pub(crate) fn decode(message: &Message) -> Option<Self> {
+        let mut input = Unpacker::new(message.payload(), Default::default());
+        input.number().filter(|version: &u64| *version == VERSION)?;
+        let holder = (PeerId::from_key_bytes(input.bytes()?.try_into().ok()?), input.number()?);
+        let mut record =
+            Self { holder, began: input.number()?, is_open: input.flag()?, lasts: input.flag()?, will: None };
+        if input.flag()? {
+            let plain = Draft::new(input.text()?.parse().ok()?, Bytes::copy_from_slice(input.bytes()?));
+            let will = Draft {
+                properties: Bytes::copy_from_slice(input.bytes()?),
+                retain: input.flag()?,
+                qos: input.number::<u8>()?.min(2),
+                expiry_s: input.number::<u64>()?.checked_sub(1).map(u32::try_from).transpose().ok()?,
+                ..plain
+            };
+            record.will = Some((will, input.number()?));
+        }
+        Some(record)
+    }
+}

@@ -1,0 +1,118 @@
+//! Passwords and rights, in the files of mosquitto.
+
+use banyan_mqtt::{Access, Acl, Passwords};
+use mqtt_proto::{
+    QoS,
+    v5::{self, ConnectReasonCode as Code, DisconnectReasonCode as Reason, Packet},
+};
+
+use crate::kit::{Bench, REMOTE, connect, payloads, publish};
+
+/// Written by `mosquitto_passwd`, with `-H sha512` for the second. Each password is its user's name and `-pw`.
+const USERS: &str = "\
+anna:$7$101$EnmvbSlu+OfkPGN2$91Um8KBMADLVvVn0lOnqvwsTd0VoHsR/chopWjHQoweXFR2iajQzdEmITxt8vG9chmcBXRXY7TxO9ipMQbQ8+g==
+ben:$6$GgZ9Sb2up1+lgOP+$GXMAOdOy/uKxHHsUXixH2n/tGFyxSTj/gg9iJbUNsvR6t3qOjPuXJXNo24GXahc0RLiNogZLWJizjL+bH4MUJw==
+";
+const ACL: &str = "# For clients without a user.\r\ntopic read public/#\n\nuser anna\ntopic home/#\ntopic deny home/safe\n\
+                   user ben\ntopic read home/with space\npattern write dev/%u/%c\n";
+
+fn bench(anonymous: bool) -> Bench {
+    let (mut bench, password) = (Bench::plain(), Some(blake3::hash(b"common")));
+    let (users, acl) = (Passwords::parse(USERS).expect("it is valid"), Acl::parse(ACL).expect("it is valid"));
+    bench.server.set_access(
+        &mut bench.topics,
+        bench.now,
+        Access { password, users: Some(users), anonymous, acl: Some(acl) },
+    );
+    bench
+}
+
+fn login(client: &str, user: &str, password: &str) -> v5::Connect {
+    let (username, password) = (Some(user.into()), Some(password.as_bytes().to_vec().into()));
+    if user.is_empty() { connect(client, 0) } else { v5::Connect { username, password, ..connect(client, 0) } }
+}
+
+#[test]
+fn users_need_their_own_passwords_and_each_refusal_names_the_address() {
+    for (anonymous, user, password, is_admitted) in [
+        (false, "anna", "anna-pw", true),
+        (false, "ben", "ben-pw", true),
+        (false, "anna", "ben-pw", false),
+        (false, "ben", "anna-pw", false),
+        (false, "anna", "common", false),
+        (false, "carl", "common", true),
+        (true, "carl", "other", false),
+        (false, "", "", false),
+        (true, "", "", true),
+    ] {
+        let mut bench = bench(anonymous);
+        let id = bench.server.accept(bench.now, REMOTE);
+        bench.send(id, login("a", user, password));
+        bench.wait(1.0);
+        let [Packet::Connack(connack)] = &bench.read(id)[..] else { panic!("CONNACK comes") };
+        assert_eq!(connack.reason_code == Code::Success, is_admitted, "{user} {password}");
+        let notice = bench.server.poll_notice().expect("there is a line");
+        assert!(
+            notice.is_warning != is_admitted && notice.text.contains("10.0.0.7") && notice.text.contains(user),
+            "{notice:?}"
+        );
+    }
+}
+
+#[test]
+fn rights_decide_what_each_client_writes_and_reads() {
+    for (client, user, topic, rights) in [
+        ("c", "anna", "home/lamp", (true, true)),
+        ("c", "anna", "home/safe", (false, false)),
+        ("c", "anna", "public/a", (false, false)),
+        ("c", "", "public/a", (false, true)),
+        ("c", "ben", "home/with space", (false, true)),
+        ("c", "ben", "dev/ben/c", (true, false)),
+        ("c", "ben", "dev/anna/c", (false, false)),
+        ("#", "ben", "dev/ben/c", (false, false)),
+        ("c", "", "dev//c", (false, false)),
+    ] {
+        let mut bench = bench(true);
+        let id = bench.open(login(client, user, &format!("{user}-pw"))).0;
+        bench.send(id, publish(topic, "", 0, 0));
+        let has_written = bench.topics.stats().written == 1;
+        bench.subscribe(id, "#", QoS::Level0);
+        bench
+            .topics
+            .put(bench.now, banyan_topics::Draft::new(topic.parse().expect("a topic"), "x".into()))
+            .expect("it is written");
+        assert_eq!((has_written, payloads(&bench.read(id)) == ["x"]), rights, "{client} {user} {topic}");
+    }
+}
+
+#[test]
+fn a_will_needs_the_right_too_and_a_removed_user_is_disconnected() {
+    let mut bench = bench(false);
+    let will = v5::LastWill::new(QoS::Level0, "home/lamp".try_into().expect("a topic"), "x".into());
+    let [anna, ben] = ["anna", "ben"].map(|user| {
+        bench.open(v5::Connect { last_will: Some(will.clone()), ..login(user, user, &format!("{user}-pw")) }).0
+    });
+    let users = Passwords::parse(USERS.lines().next().expect("it has two")).ok();
+    bench.server.set_access(&mut bench.topics, bench.now, Access { users, ..Access::default() });
+    assert_eq!(
+        ([anna, ben].map(|id| bench.reason(id)), bench.topics.stats().written),
+        ([None, Some(Reason::NotAuthorized)], 0)
+    );
+}
+
+#[test]
+fn a_bad_line_is_named() {
+    for bad in [
+        "anna",
+        "anna:plain",
+        "anna:$7$0$AA==$AA==",
+        "anna:$7$20001$AA==$AA==",
+        "anna:$6$AA==$AA==",
+        "anna:$argon2id$v=19$x$y$z",
+    ] {
+        assert_eq!(Passwords::parse(&format!("# users\n{bad}")).map_err(|error| error.line), Err(2), "{bad}");
+    }
+    for bad in ["topic", "user", "topic reed a", "topic a/#/b", "topics a"] {
+        assert_eq!(Acl::parse(&format!("\n{bad}")).map_err(|error| error.line), Err(2), "{bad}");
+    }
+}

@@ -1,0 +1,231 @@
+//! A client as devices are: it has the will `offline`, says `online` when it has connected, and connects again when it is
+//! thrown out. It keeps the state of QoS 2 as the standard asks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use banyan_mqtt::ConnectionId;
+use mqtt_proto::{
+    Pid, QoS, QosPid,
+    v5::{self, Packet},
+};
+
+use crate::{
+    kit::{LOCAL, connect, packets, publish},
+    mesh::{Mesh, S, Time},
+};
+
+pub(crate) const KEEP_ALIVE: Time = 6 * S;
+
+pub(crate) struct Device {
+    pub(crate) hello: v5::Connect,
+    pub(crate) filters: Vec<(&'static str, QoS)>,
+    /// The node that it wants to be connected to; `None` while it is switched off.
+    pub(crate) home: Option<usize>,
+    /// The node, its epoch, and the connection there.
+    link: Option<(usize, u64, ConnectionId)>,
+    pub(crate) is_connected: bool,
+    /// When it next sends a ping, or tries to connect.
+    next: Time,
+    /// For each CONNACK, whether the session was there.
+    pub(crate) resumed: Vec<bool>,
+    /// What it has received: topic, payload, and the RETAIN flag.
+    pub(crate) got: Vec<(String, String, bool)>,
+    /// Its messages of QoS 2 that are not complete; `None` after PUBREC.
+    sending: BTreeMap<u16, Option<v5::Publish>>,
+    unreleased: BTreeSet<Pid>,
+    last_id: u16,
+    last_home: usize,
+    /// The nodes that have an older session of it, and have not heard of the present one.
+    stale: BTreeSet<usize>,
+    /// Whether it has resumed such a session. Neither it nor that node can know, so what is in flight may come twice.
+    pub(crate) has_forked: bool,
+}
+
+impl Device {
+    /// The payloads that it has received below `prefix`.
+    pub(crate) fn payloads(&self, prefix: &str) -> Vec<&str> {
+        self.got.iter().filter(|(topic, ..)| topic.starts_with(prefix)).map(|(_, payload, _)| &**payload).collect()
+    }
+}
+
+impl Mesh {
+    /// Adds a device that is switched off. Its will is retained on `up/NUMBER`.
+    pub(crate) fn add(&mut self, lasts: bool, filters: &[(&'static str, QoS)]) -> usize {
+        let number = self.devices.len();
+        let will = v5::LastWill::new(
+            QoS::Level1,
+            format!("up/{number}").as_str().try_into().expect("a topic"),
+            "offline".into(),
+        );
+        let plain = connect(&format!("d{number}"), if lasts { 100_000 } else { 0 });
+        let hello = v5::Connect {
+            keep_alive: (KEEP_ALIVE / S) as u16,
+            last_will: Some(v5::LastWill { retain: true, ..will }),
+            ..plain
+        };
+        let (resumed, got, sending, unreleased) = Default::default();
+        let filters = filters.to_vec();
+        self.devices.push(Device {
+            hello,
+            filters,
+            home: None,
+            link: None,
+            is_connected: false,
+            next: 0,
+            resumed,
+            got,
+            sending,
+            unreleased,
+            last_id: 0,
+            last_home: 0,
+            stale: BTreeSet::new(),
+            has_forked: false,
+        });
+        number
+    }
+
+    /// Sends a device to another node, or switches it off. Unless `is_noticed`, its old connection just falls silent.
+    pub(crate) fn send_to(&mut self, device: usize, home: Option<usize>, is_noticed: bool) {
+        let link = self.link(device).filter(|_| is_noticed);
+        let own = &mut self.devices[device];
+        (own.home, own.link, own.is_connected, own.next) = (home, None, false, 0);
+        if let Some((node, id)) = link {
+            self.with(node, |own, now| {
+                own.connections.remove(&id);
+                own.server.handle_closed(&mut own.topics, now, id);
+            });
+        }
+    }
+
+    /// Adds a device, and waits until it is connected to `node`.
+    pub(crate) fn plug(&mut self, node: usize, lasts: bool, filters: &[(&'static str, QoS)]) -> usize {
+        let device = self.add(lasts, filters);
+        self.send_to(device, Some(node), true);
+        self.run(S);
+        assert!(self.devices[device].is_connected);
+        device
+    }
+
+    fn link(&self, device: usize) -> Option<(usize, ConnectionId)> {
+        let (node, epoch, id) = self.devices[device].link?;
+        (self.nodes[node].running.is_some() && self.nodes[node].epoch == epoch).then_some((node, id))
+    }
+
+    pub(crate) fn say(&mut self, device: usize, packet: impl Into<Packet>) {
+        let Some((node, id)) = self.link(device) else { return };
+        let bytes = packet.into().encode().expect("it is small");
+        self.with(node, |own, now| {
+            own.server.handle_bytes(&mut own.topics, now, id, bytes.as_ref());
+            own.due.insert(id);
+        });
+    }
+
+    /// Publishes a message, if the device is connected. Returns whether it is.
+    pub(crate) fn publish(&mut self, device: usize, topic: &str, payload: &str, qos: u8, retain: bool) -> bool {
+        let own = &mut self.devices[device];
+        if own.is_connected {
+            own.last_id += 1;
+            let message = v5::Publish { retain, ..publish(topic, payload, qos, own.last_id) };
+            own.sending.extend((qos == 2).then(|| (own.last_id, Some(message.clone()))));
+            self.say(device, message);
+        }
+        self.devices[device].is_connected
+    }
+
+    pub(crate) fn step(&mut self, device: usize) {
+        let own = &self.devices[device];
+        let stale = own.stale.iter().copied().filter(|node| self.has_session(*node, &own.hello.client_id)).collect();
+        self.devices[device].stale = stale;
+        let read = self.link(device).and_then(|(node, id)| {
+            let own = self.nodes[node].running.as_mut()?;
+            own.connections
+                .get_mut(&id)
+                .map(|open| (std::mem::take(open), true))
+                .or_else(|| Some((own.closed.remove(&id)?, false)))
+        });
+        let (bytes, is_open) = read.unwrap_or_default();
+        packets(&bytes).into_iter().for_each(|packet| self.answer(device, packet));
+        let (now, own) = (self.now, &mut self.devices[device]);
+        if !is_open && own.link.take().is_some() {
+            (own.is_connected, own.next) = (false, now + self.rng.u64(..S));
+        }
+        let Some(home) = own.home.filter(|_| own.next <= now) else { return };
+        own.next = now + KEEP_ALIVE / 3;
+        if own.is_connected {
+            self.say(device, Packet::Pingreq);
+        } else if own.link.is_none() && self.serves(home) {
+            let id = self.with(home, |own, now| {
+                let id = own.server.accept(now, LOCAL);
+                own.connections.insert(id, Vec::new());
+                id
+            });
+            self.devices[device].link = id.map(|id| (home, self.nodes[home].epoch, id));
+            self.say(device, self.devices[device].hello.clone());
+        }
+    }
+
+    fn answer(&mut self, device: usize, packet: Packet) {
+        let own = &mut self.devices[device];
+        match packet {
+            Packet::Connack(connack) => self.greet(device, connack.session_present),
+            Packet::Publish(message) => {
+                if !matches!(message.qos_pid, QosPid::Level2(pid) if !own.unreleased.insert(pid)) {
+                    own.got.push((
+                        message.topic_name.to_string(),
+                        String::from_utf8_lossy(&message.payload).into_owned(),
+                        message.retain,
+                    ));
+                }
+                match message.qos_pid {
+                    QosPid::Level0 => {}
+                    QosPid::Level1(pid) => self.say(device, v5::Puback::new_success(pid)),
+                    QosPid::Level2(pid) => self.say(device, v5::Pubrec::new_success(pid)),
+                }
+            }
+            Packet::Pubrel(release) => {
+                own.unreleased.remove(&release.pid);
+                self.say(device, v5::Pubcomp::new_success(release.pid));
+            }
+            Packet::Pubrec(received) => {
+                own.sending.insert(received.pid.value(), None);
+                self.say(device, v5::Pubrel::new_success(received.pid));
+            }
+            Packet::Pubcomp(complete) => drop(own.sending.remove(&complete.pid.value())),
+            _ => {}
+        }
+    }
+
+    fn greet(&mut self, device: usize, is_resumed: bool) {
+        let name = &self.devices[device].hello.client_id;
+        let mut holders: BTreeSet<usize> = (0..self.nodes.len()).filter(|node| self.has_session(*node, name)).collect();
+        let own = &mut self.devices[device];
+        let home = own.home.unwrap_or_default();
+        own.has_forked |= is_resumed && !own.stale.is_empty() && (own.stale.contains(&home) || own.last_home != home);
+        holders.remove(&home);
+        (own.stale, own.last_home) = (holders, home);
+        own.is_connected = true;
+        own.resumed.push(is_resumed);
+        if !is_resumed {
+            (own.sending, own.unreleased) = Default::default();
+        }
+        let options = |qos| v5::SubscriptionOptions {
+            retain_as_published: false,
+            retain_handling: v5::RetainHandling::SendAtSubscribeIfNotExist,
+            ..v5::SubscriptionOptions::new(qos)
+        };
+        let filters: Vec<_> =
+            own.filters.iter().map(|(filter, qos)| ((*filter).try_into().expect("a filter"), options(*qos))).collect();
+        let will = own.hello.last_will.clone();
+        for (id, message) in own.sending.clone() {
+            let release = || v5::Pubrel::new_success(id.try_into().expect("not 0")).into();
+            self.say(
+                device,
+                message.map_or_else(release, |message| Packet::from(v5::Publish { dup: true, ..message })),
+            );
+        }
+        if !filters.is_empty() {
+            self.say(device, v5::Subscribe::new(Pid::default(), filters));
+        }
+        will.into_iter().for_each(|will| _ = self.publish(device, &will.topic_name, "online", 1, will.retain));
+    }
+}

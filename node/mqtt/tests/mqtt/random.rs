@@ -1,0 +1,160 @@
+//! Devices that move at random among nodes that crash, restart and are cut off.
+//!
+//! `BANYAN_SEEDS=0..10000 cargo test -p banyan-mqtt --test mqtt random::` runs other seeds than the first 150.
+
+use std::{collections::BTreeSet, ops::Range};
+
+use banyan_topics::Config;
+use mqtt_proto::QoS;
+
+use crate::{
+    device::KEEP_ALIVE,
+    mesh::{Mesh, S},
+};
+
+fn seeds() -> Range<u64> {
+    let Ok(text) = std::env::var("BANYAN_SEEDS") else { return 0..150 };
+    let (from, to) = text.split_once("..").expect("BANYAN_SEEDS is FROM..TO");
+    from.parse().expect("a number")..to.parse().expect("a number")
+}
+
+/// A mesh after random activity, with all partitions healed.
+struct Stirred {
+    mesh: Mesh,
+    /// The messages of QoS 2 that were published.
+    written: Vec<String>,
+    /// The devices that have resumed an older session than their last, on a node that could not know.
+    forked: BTreeSet<usize>,
+}
+
+fn stir(seed: u64, has_faults: bool) -> Stirred {
+    let mut rng = fastrand::Rng::with_seed(seed ^ 0x5eed);
+    let (nodes, devices) = (rng.usize(2..=4), rng.usize(2..=6));
+    let (mut mesh, mut written) = (Mesh::new(seed, nodes, Config::default()), Vec::new());
+    // Some machines have no battery for their clock.
+    let skew = [1, 20_000, 3_600_000_000][rng.usize(..3)];
+    mesh.nodes.iter_mut().for_each(|node| node.skew = rng.u64(..skew));
+    for _ in 0..devices {
+        mesh.plug(rng.usize(..nodes), !has_faults || rng.bool(), &[("data/#", QoS::Level2), ("up/#", QoS::Level1)]);
+    }
+    let faults = if has_faults { rng.u8(4..30) } else { 0 };
+    for step in 0..rng.usize(20..90) {
+        let (node, device) = (rng.usize(..nodes), rng.usize(..devices));
+        let is_settled = has_faults || mesh.devices[device].is_connected || mesh.devices[device].home.is_none();
+        match rng.u8(..100) {
+            kind if kind < faults => fault(&mut mesh, node, &mut rng),
+            30..38 if mesh.nodes[node].running.is_none() => mesh.start(node),
+            38..42 => mesh.isolate(node, 0),
+            42..58 if is_settled => mesh.send_to(device, Some(node), rng.bool()),
+            58..62 if is_settled => mesh.send_to(device, None, rng.bool()),
+            62..66 => _ = mesh.publish(device, &format!("up/{device}"), "online", 1, true),
+            66..74 => _ = mesh.publish(device, &format!("state/{}", step % 3), &"x".repeat(step % 5), 1, true),
+            _ => {
+                for payload in (0..rng.u8(1..4)).map(|burst| format!("{device}:{step}.{burst}")) {
+                    written.extend(mesh.publish(device, "data/a", &payload, 2, false).then_some(payload));
+                }
+            }
+        }
+        let longest = [40, 40, 400, 400, 3 * S, 10 * S][rng.usize(..6)];
+        mesh.run(rng.u64(1..longest));
+    }
+    for node in 0..nodes {
+        mesh.isolate(node, 0);
+        if mesh.nodes[node].running.is_none() && (node == 0 || rng.bool()) {
+            mesh.start(node);
+        }
+    }
+    for device in 0..devices {
+        if mesh.devices[device].home.map_or(!has_faults, |home| !mesh.serves(home)) {
+            mesh.send_to(device, Some(0), true);
+        }
+    }
+    mesh.run(2 * KEEP_ALIVE + 15 * S);
+    let forked = (0..devices).filter(|device| mesh.devices[*device].has_forked).collect();
+    Stirred { mesh, written, forked }
+}
+
+fn fault(mesh: &mut Mesh, node: usize, rng: &mut fastrand::Rng) {
+    match rng.u8(..6) {
+        0..2 => mesh.isolate(node, rng.usize(1..3)),
+        _ if mesh.nodes[node].running.is_none() => mesh.start(node),
+        kind => {
+            if kind < 4 {
+                mesh.leave(node)
+            } else {
+                mesh.kill(node)
+            }
+            if kind % 2 == 0 {
+                mesh.start(node);
+            }
+        }
+    }
+}
+
+/// Returns the number of messages that came twice because of a fork.
+fn check(Stirred { mesh, forked, .. }: &Stirred) -> Result<usize, String> {
+    let values = mesh.values(0);
+    if let Some(node) = (1..mesh.nodes.len()).find(|node| mesh.serves(*node) && mesh.values(*node) != values) {
+        return Err(format!("node 0 has {values:?}, and node {node} {:?}", mesh.values(node)));
+    }
+    let mut repeated = 0;
+    for (number, device) in mesh.devices.iter().enumerate() {
+        let (topic, truth) = (format!("up/{number}"), if device.home.is_some() { "online" } else { "offline" });
+        if device.is_connected != device.home.is_some() || values.get(&topic).is_none_or(|value| value != truth) {
+            return Err(format!(
+                "device {number} is {truth} ({}), and its value is {:?}",
+                device.is_connected,
+                values.get(&topic)
+            ));
+        }
+        let sees_wrong =
+            |other: &&crate::device::Device| other.is_connected && other.payloads(&topic).last() != Some(&truth);
+        if let Some(other) = mesh.devices.iter().find(sees_wrong) {
+            return Err(format!(
+                "device {number} is {truth}, and {} has seen {:?}",
+                other.hello.client_id,
+                other.payloads(&topic)
+            ));
+        }
+        let mut seen = BTreeSet::new();
+        for payload in device.payloads("data/").into_iter().filter(|payload| !seen.insert(*payload)) {
+            let writer = payload[..1].parse().expect("it begins with its writer");
+            if !(forked.contains(&number) || forked.contains(&writer)) {
+                return Err(format!("device {number} got {payload} twice"));
+            }
+            repeated += 1;
+        }
+    }
+    Ok(repeated)
+}
+
+#[test]
+fn availability_is_true_nodes_agree_on_values_and_nothing_of_qos_2_comes_twice() {
+    let (mut failed, mut totals) = (Vec::new(), [0; 4]);
+    for seed in seeds() {
+        let stirred = stir(seed, true);
+        match check(&stirred) {
+            Ok(repeated) => totals[3] += repeated,
+            Err(why) => failed.push(format!("BANYAN_SEEDS={seed}..{}: {why}", seed + 1)),
+        }
+        totals[0] += stirred.mesh.devices.len();
+        totals[1] += stirred.forked.len();
+        totals[2] += stirred.mesh.devices.iter().map(|device| device.payloads("data/").len()).sum::<usize>();
+    }
+    println!("devices, those with a forked session, deliveries of QoS 2, repeats after a fork: {totals:?}");
+    assert!(failed.is_empty(), "{} seeds fail:\n{}", failed.len(), failed[..failed.len().min(20)].join("\n"));
+}
+
+#[test]
+fn devices_that_move_among_healthy_nodes_keep_their_sessions_and_get_every_message_once() {
+    for seed in seeds().step_by(3) {
+        let stirred = stir(seed, false);
+        let replay = format!("BANYAN_SEEDS={seed}..{}", seed + 1);
+        assert_eq!(check(&stirred), Ok(0), "{replay}");
+        let written: BTreeSet<&str> = stirred.written.iter().map(String::as_str).collect();
+        for device in &stirred.mesh.devices {
+            assert!(device.resumed[1..].iter().all(|is_resumed| *is_resumed), "{replay}");
+            assert_eq!(BTreeSet::from_iter(device.payloads("data/")), written, "{replay}");
+        }
+    }
+}

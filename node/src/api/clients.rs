@@ -1,0 +1,70 @@
+//! The list of this node's MQTT clients.
+
+use axum::{extract::State, http::Uri, response::Response};
+use serde::{Deserialize, Serialize};
+
+use super::{Shared, error::ApiError, json_view, query};
+use crate::{Node, views::View};
+
+/// `GET /v1/status/clients`: the MQTT sessions on this node, in the order of their ids.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClientsView {
+    pub(crate) clients: Vec<ClientView>,
+}
+
+/// One MQTT session. The optional fields are `null` while its client is away.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClientView {
+    pub(crate) id: String,
+    pub(crate) connected: bool,
+    /// Seconds since the client connected or disconnected.
+    pub(crate) since_s: u64,
+    pub(crate) user: Option<String>,
+    pub(crate) address: Option<String>,
+    pub(crate) transport: Option<String>,
+    pub(crate) version: Option<String>,
+    /// Whether the session outlives its connection.
+    pub(crate) lasting: bool,
+    pub(crate) subscriptions: usize,
+    /// Messages that wait, or are not acknowledged yet.
+    pub(crate) queued: usize,
+}
+
+impl View for ClientsView {
+    const SCHEMA: &'static str = "banyan.clients/v1";
+}
+
+impl View for ClientView {
+    const SCHEMA: &'static str = "banyan.client/v1";
+}
+
+pub(super) async fn list(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
+    query::expect_none(&uri)?;
+    Ok(json_view(ClientsView { clients: sessions(&shared.node) }))
+}
+
+#[cfg(feature = "mqtt")]
+fn sessions(node: &Node) -> Vec<ClientView> {
+    let ports: Vec<_> =
+        crate::net::system::lock(&node.topics.mqtt_ports).iter().filter_map(std::sync::Weak::upgrade).collect();
+    let all =
+        ports.iter().flat_map(|port| port.with(|server, topics, now| server.sessions(topics, now).collect::<Vec<_>>()));
+    all.map(|session| ClientView {
+        id: session.id.to_string(),
+        connected: session.connection.is_some(),
+        since_s: session.since.as_secs(),
+        user: session.user.map(|user| user.chars().take(256).collect()),
+        address: session.connection.map(|(address, ..)| address.to_string()),
+        transport: session.connection.map(|(_, transport, _)| transport.to_owned()),
+        version: session.connection.map(|(.., version)| version.to_owned()),
+        lasting: session.lasts,
+        subscriptions: session.subscriptions,
+        queued: session.queued,
+    })
+    .collect()
+}
+
+#[cfg(not(feature = "mqtt"))]
+const fn sessions(_: &Node) -> Vec<ClientView> {
+    Vec::new()
+}

@@ -1,0 +1,140 @@
+//! The state machine of a server behind its lock, and what it asks for after each call: wake-ups and lines in the log.
+
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    sync::{Arc, Mutex, atomic::Ordering},
+    time::{Duration, Instant},
+};
+
+use banyan_mqtt::{Access, ConnectionId, Disk, Limits, Notice, Server};
+use banyan_topics::{Now, Topics};
+use tokio::sync::{Notify, Semaphore};
+
+use crate::net::{system::lock, topics::Hub};
+
+/// Maximum number of connections in a graceful close. Each waits for its client to read the last packets and disconnect.
+const CLOSING_MAX: usize = 256;
+/// Lines of one level that may be logged at once, and the interval of those that follow. Others are logged at debug level.
+const LOG_BURST: u32 = 200;
+const LOG_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The state shared by the connections of one server. Lock order: `state` first, then the topics in `hub`.
+#[derive(Debug)]
+pub(crate) struct Port {
+    pub(super) hub: Arc<Hub>,
+    pub(super) limits: Limits,
+    state: Mutex<State>,
+    /// Notified when the server has work of its own, or another timeout.
+    pub(super) woken: Arc<Notify>,
+    pub(super) close_permits: Semaphore,
+}
+
+#[derive(Debug)]
+struct State {
+    server: Server,
+    wakers: BTreeMap<ConnectionId, Arc<Notify>>,
+    /// The number of this port's clients that are counted in [`Hub::mqtt_clients`].
+    clients: usize,
+    /// For other lines and for warnings.
+    budgets: [LogBudget; 2],
+}
+
+/// A token bucket for lines in the log.
+#[derive(Debug, Clone, Copy)]
+struct LogBudget {
+    /// When the bucket is full again.
+    full_at: Instant,
+    left_out: u64,
+}
+
+impl Port {
+    /// Creates a server. Also returns whether it is the first of its node.
+    pub(super) fn open(hub: &Arc<Hub>, access: Access, limits: Limits) -> (Arc<Self>, bool) {
+        let server = hub.with(|_, now| Server::new(access, limits, now));
+        let budgets = [LogBudget { full_at: Instant::now(), left_out: 0 }; 2];
+        let state = Mutex::new(State { server, wakers: BTreeMap::new(), clients: 0, budgets });
+        let close_permits = Semaphore::new(CLOSING_MAX);
+        let port = Arc::new(Self { hub: Arc::clone(hub), limits, state, woken: Arc::default(), close_permits });
+        port.read_disk();
+        let mut ports = lock(&hub.mqtt_ports);
+        ports.retain(|other| other.strong_count() > 0);
+        ports.push(Arc::downgrade(&port));
+        (port, ports.len() == 1)
+    }
+
+    /// Runs `call` on the server, then wakes the affected connections, logs notices and updates the timer and client count.
+    pub(crate) fn with<T>(&self, call: impl FnOnce(&mut Server, &mut Topics, Now) -> T) -> T {
+        let state = &mut *lock(&self.state);
+        let due = state.server.poll_timeout();
+        let result = self.hub.with(|topics, now| call(&mut state.server, topics, now));
+        while let Some(id) = state.server.poll_woken() {
+            state.wakers.get(&id).into_iter().for_each(|waker| waker.notify_one());
+        }
+        while let Some((handle, is_watched)) = state.server.poll_watched() {
+            self.hub.set_waker(handle, is_watched.then_some(&self.woken));
+            self.woken.notify_one();
+        }
+        while let Some(notice) = state.server.poll_notice() {
+            state.log(&notice);
+        }
+        if state.server.poll_timeout() != due {
+            self.woken.notify_one();
+        }
+        if state.server.awaits_disk() {
+            self.hub.request_save();
+        }
+        let before = std::mem::replace(&mut state.clients, state.server.clients());
+        self.hub.mqtt_clients.fetch_add(state.clients.wrapping_sub(before), Ordering::Relaxed);
+        result
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        lock(&self.state).server.poll_timeout()
+    }
+
+    /// Registers `waker` to be notified when the connection `id` must be polled; `None` unregisters it.
+    pub(super) fn set_waker(&self, id: ConnectionId, waker: Option<&Arc<Notify>>) {
+        let wakers = &mut lock(&self.state).wakers;
+        match waker {
+            Some(waker) => drop(wakers.insert(id, Arc::clone(waker))),
+            None => drop(wakers.remove(&id)),
+        }
+    }
+
+    /// Logs a warning about a client, within the same budget as those of the server.
+    pub(super) fn warn(&self, text: String) {
+        lock(&self.state).log(&Notice { is_warning: true, text });
+    }
+
+    /// Tells the server of each save of last values.
+    pub(super) async fn watch_disk(&self) -> Infallible {
+        if let Some(mut saves) = self.hub.saves() {
+            loop {
+                self.read_disk();
+                if saves.changed().await.is_err() {
+                    break;
+                }
+            }
+        }
+        std::future::pending().await
+    }
+
+    fn read_disk(&self) {
+        let Some(saved) = self.hub.saves().map(|saves| saves.borrow().clone()) else { return };
+        self.with(|server, _, _| server.handle_saved(Disk { saved: saved.mark, is_failing: saved.error.is_some() }));
+    }
+}
+
+impl State {
+    fn log(&mut self, Notice { is_warning, text }: &Notice) {
+        let (budget, now) = (&mut self.budgets[usize::from(*is_warning)], Instant::now());
+        if budget.full_at > now + LOG_INTERVAL * LOG_BURST {
+            budget.left_out += 1;
+            return tracing::debug!("MQTT: {text}");
+        }
+        budget.full_at = budget.full_at.max(now) + LOG_INTERVAL;
+        let left_out = Some(std::mem::take(&mut budget.left_out)).filter(|lines| *lines > 0);
+        if *is_warning { tracing::warn!(left_out, "MQTT: {text}") } else { tracing::info!(left_out, "MQTT: {text}") }
+    }
+}

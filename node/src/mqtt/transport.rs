@@ -1,0 +1,54 @@
+//! The layers below MQTT. A port has TLS or has not; on either, a client's first byte says whether it speaks WebSocket.
+
+use std::io;
+
+use futures_rustls::TlsAcceptor;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader},
+    net::TcpStream,
+};
+use tokio_util::compat::{FuturesAsyncReadCompatExt, TokioAsyncReadCompatExt};
+
+use super::websocket;
+
+/// The first byte of a TLS handshake.
+const TLS: u8 = 0x16;
+/// The size of the buffer for the first bytes. Larger reads bypass it.
+const PEEK_BYTES: usize = 512;
+
+pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
+
+/// The bytes of MQTT, whatever carries them.
+pub(super) type Stream = Box<dyn Duplex>;
+
+/// A connection after its handshakes.
+pub(super) struct Opened {
+    pub(super) stream: Stream,
+    pub(super) transport: &'static str,
+    pub(super) is_browser: bool,
+}
+
+/// Does the handshakes of a new connection. The error says what is wrong with the client.
+pub(super) async fn open(stream: TcpStream, tls: Option<TlsAcceptor>, packet_bytes_max: usize) -> io::Result<Opened> {
+    let mut first = [0];
+    if stream.peek(&mut first).await? == 0 {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    let (stream, names): (Stream, _) = match (tls, first == [TLS]) {
+        (None, false) => (Box::new(stream), ["TCP", "WebSocket"]),
+        (None, true) => return Err(io::Error::other("it speaks TLS, and this port does not; see --mqtt-tls")),
+        (Some(_), false) => return Err(io::Error::other("this port is for TLS, and it speaks none")),
+        (Some(tls), true) => {
+            let failed = |error| io::Error::other(format!("its TLS handshake has failed: {error}"));
+            (Box::new(tls.accept(stream.compat()).await.map_err(failed)?.compat()), ["TLS", "WebSocket with TLS"])
+        }
+    };
+    let mut stream = BufReader::with_capacity(PEEK_BYTES, stream);
+    if stream.fill_buf().await?.first() != Some(&b'G') {
+        return Ok(Opened { stream: Box::new(stream), transport: names[0], is_browser: false });
+    }
+    let (stream, is_browser) = websocket::accept(stream, packet_bytes_max).await?;
+    Ok(Opened { stream: Box::new(stream), transport: names[1], is_browser })
+}

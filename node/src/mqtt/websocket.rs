@@ -1,0 +1,113 @@
+//! MQTT over WebSocket (RFC 6455): binary messages carry the stream of packets, cut anywhere. The path is ignored.
+//!
+//! `tokio-websockets` reads and writes the frames. The opening handshake is here, because its answer must name the
+//! subprotocol that the client has asked for.
+
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use data_encoding::BASE64;
+use futures::{SinkExt, StreamExt};
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio_websockets::{Limits, Message, ServerBuilder, WebSocketStream};
+
+use super::transport::Duplex;
+
+/// Largest opening request, in bytes, and most headers in it.
+const REQUEST_BYTES_MAX: usize = 16 * 1024;
+const HEADERS_MAX: usize = 64;
+/// Largest message that is sent, and that is read from a client which has not been answered yet, in bytes.
+const MESSAGE_BYTES: usize = 128 * 1024;
+/// The constant that RFC 6455 appends to the client's key.
+const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+
+/// A WebSocket as a stream of bytes.
+pub(super) struct WebSocket<S> {
+    socket: WebSocketStream<S>,
+    /// The rest of the last message.
+    unread: Bytes,
+    packet_bytes_max: usize,
+}
+
+/// Answers the opening request on the buffered `stream`. Also returns whether the client is a page in a browser.
+pub(super) async fn accept<S: Duplex>(mut stream: S, packet_bytes_max: usize) -> io::Result<(WebSocket<S>, bool)> {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") && head.len() < REQUEST_BYTES_MAX {
+        head.push(stream.read_u8().await?);
+    }
+    let answer = answer(&head);
+    let refusal =
+        "HTTP/1.1 426 Upgrade Required\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nContent-Length: 0\r\n\r\n";
+    stream.write_all(answer.as_ref().map_or(refusal, |(text, _)| text).as_bytes()).await?;
+    stream.flush().await?;
+    let (_, is_browser) = answer.ok_or_else(|| io::Error::other("it speaks HTTP, and asks for no WebSocket"))?;
+    let socket = ServerBuilder::new().limits(Limits::default().max_payload_len(Some(MESSAGE_BYTES))).serve(stream);
+    Ok((WebSocket { socket, unread: Bytes::new(), packet_bytes_max }, is_browser))
+}
+
+/// The answer to an opening request, and whether a browser has sent it; `None` for any other request.
+fn answer(head: &[u8]) -> Option<(String, bool)> {
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut request = httparse::Request::new(&mut headers);
+    request.parse(head).ok().filter(httparse::Status::is_complete)?;
+    let values = |name: &'static str| {
+        let named = request.headers.iter().filter(move |header| header.name.eq_ignore_ascii_case(name));
+        named.flat_map(|header| str::from_utf8(header.value).unwrap_or_default().split(',')).map(str::trim)
+    };
+    values("upgrade").find(|to| to.eq_ignore_ascii_case("websocket"))?;
+    values("sec-websocket-version").find(|version| *version == "13")?;
+    let proof =
+        digest(&SHA1_FOR_LEGACY_USE_ONLY, format!("{}{KEY_SUFFIX}", values("sec-websocket-key").next()?).as_bytes());
+    let protocol = values("sec-websocket-protocol").find(|name| ["mqtt", "mqttv3.1"].contains(name));
+    let protocol = protocol.map(|name| format!("Sec-WebSocket-Protocol: {name}\r\n")).unwrap_or_default();
+    let text = format!(
+        "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: {}\r\n{protocol}\r\n",
+        BASE64.encode(proof.as_ref())
+    );
+    Some((text, values("origin").next().is_some()))
+}
+
+impl<S: Duplex> AsyncRead for WebSocket<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        while self.unread.is_empty() {
+            match ready!(self.socket.poll_next_unpin(context)).transpose().map_err(io::Error::other)? {
+                Some(message) if message.is_binary() => self.unread = message.into_payload().into(),
+                Some(message) if message.is_text() => return Poll::Ready(Err(io::Error::other("MQTT is not text"))),
+                Some(_) => {}
+                None => return Poll::Ready(Ok(())),
+            }
+        }
+        let length = self.unread.len().min(buffer.remaining());
+        buffer.put_slice(&self.unread.split_to(length));
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: Duplex> AsyncWrite for WebSocket<S> {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        // The first packet is CONNACK, and a client that it refuses is disconnected.
+        let bytes_max = self.packet_bytes_max.max(MESSAGE_BYTES);
+        self.socket.limits_mut().set_max_payload_len(Some(bytes_max));
+        ready!(self.socket.poll_ready_unpin(context)).map_err(io::Error::other)?;
+        let bytes = &bytes[..bytes.len().min(MESSAGE_BYTES)];
+        self.socket.start_send_unpin(Message::binary(Bytes::copy_from_slice(bytes))).map_err(io::Error::other)?;
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.socket.poll_flush_unpin(context).map_err(io::Error::other)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.socket.poll_close_unpin(context).map_err(io::Error::other)
+    }
+}
