@@ -68,6 +68,7 @@ pub mod unstable {
             follower::{Follower, Unplayable},
             playback::{Playback, PlaybackError},
             push::Pushed,
+            reel::{Cut, Reel},
             survey::{Shortfall, Survey},
         },
         segments::Segments,

@@ -42,6 +42,15 @@ impl RtspAddress {
         Ok(Self { url: Box::new(url), login: Some(Box::new(login)).filter(|login| **login != Default::default()) })
     }
 
+    /// The address that a redirect names. The login goes along only to the same host. `None` if it is no camera's address.
+    pub(super) fn redirected(&self, location: &str) -> Option<Self> {
+        let mut next = Self::new(self.url.join(location).ok()?.as_str()).ok()?;
+        if next.login.is_none() && next.target().0.eq_ignore_ascii_case(&self.target().0) {
+            next.login.clone_from(&self.login);
+        }
+        Some(next)
+    }
+
     pub(super) fn url(&self) -> &Url {
         &self.url
     }
@@ -83,6 +92,15 @@ mod tests {
         assert_eq!(format!("{address} {address:?}"), "rtsp://camera:8554 rtsp://camera:8554");
         let plain = RtspAddress::new("rtsp://[fd00::7]/1").expect("it is one");
         assert_eq!((plain.login(), plain.target()), (None, ("fd00::7".to_owned(), 554)));
+    }
+
+    #[test]
+    fn login_follows_a_redirect_only_to_the_same_host() {
+        let address = RtspAddress::new("rtsp://a:b@camera/1").expect("it is one");
+        let user =
+            |location| address.redirected(location).map(|next| next.login().map(|(user, _)| user).unwrap_or_default());
+        let users = ["/2", "rtsp://camera:8554/2", "rtsp://other/1", "rtsp://c:d@other/1", "http://camera/1"].map(user);
+        assert_eq!(users, [Some("a"), Some("a"), Some(""), Some("c"), None].map(|user| user.map(str::to_owned)));
     }
 
     #[test]

@@ -5,32 +5,36 @@
 
 mod address;
 mod connection;
+mod digest;
 mod ports;
 
-use std::{io, net::IpAddr, time::Duration};
+use std::{io, time::Duration};
 
 use banyan_media::unstable::rtsp::{Description, Message, Receiver, Response, parameter};
 use bytes::Bytes;
-use tokio::{
-    net::TcpStream,
-    time::{Instant, sleep_until, timeout},
-};
+use tokio::time::{Instant, sleep_until, timeout};
 use url::Url;
 
 use self::{connection::Connection, ports::Ports};
 
 pub use address::{InvalidRtspAddress, RtspAddress};
 
-/// The connect timeout. It is short, so that a camera that is switched on again is found soon.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The timeout for setting up the session: from the established connection to the response to `PLAY`.
-const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// A camera counts as gone if it sends no video or audio for this long, even if it sends other messages.
+/// The timeout for setting up the session, and then for its first second of video or audio. A camera may have to wake up, or
+/// wait for its next key frame.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// A camera counts as gone if it sends no video or audio for this long, even if it sends other messages. A camera that has
+/// paused before gets twice its longest pause, up to [`START_TIMEOUT`].
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval between receiver reports over UDP.
+const REPORT_INTERVAL: Duration = Duration::from_secs(3);
+/// Maximum number of redirects for one session.
+const REDIRECTS_MAX: usize = 5;
 /// The session timeout in seconds, unless the camera names a shorter one (RFC 2326, 12.37).
 const SESSION_TIMEOUT_S: u64 = 60;
 /// Maximum number of packets buffered before the response to `PLAY`.
 const EARLY_PACKETS_MAX: usize = 256;
+/// The entry for packet loss in [`Camera::left_out`].
+const LOSS: &str = "a frame with lost packets";
 
 /// Why a camera's stream could not be opened, or has ended.
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +66,6 @@ pub enum RtspError {
 /// A playing RTSP session with a camera.
 pub struct Camera {
     connection: Connection,
-    ip: IpAddr,
     ports: Ports,
     /// The RTP channel of each stream. The stream's RTCP uses the next higher channel.
     channels: Vec<u8>,
@@ -71,10 +74,25 @@ pub struct Camera {
     receiver: Receiver,
     left_out: Vec<String>,
     play_started: Instant,
-    /// The deadline for the next video or audio packet.
-    deadline: Instant,
+    /// When the first and the latest packet of video or audio came, and the longest pause between two.
+    arrivals: Option<(Instant, Instant, Duration)>,
+    report_due: Instant,
     /// The keep-alive request: its method, its interval, and the time at which it is next due.
     keep_alive: (&'static str, Duration, Instant),
+    /// Whether a keep-alive that the camera refuses is repeated at once. That happens once in each interval.
+    may_repeat: bool,
+}
+
+/// Why a session has not begun.
+enum Refusal {
+    Moved(RtspAddress),
+    Failed(RtspError),
+}
+
+impl From<RtspError> for Refusal {
+    fn from(error: RtspError) -> Self {
+        Self::Failed(error)
+    }
 }
 
 impl std::fmt::Debug for Camera {
@@ -89,16 +107,27 @@ impl Camera {
     /// # Errors
     /// [`RtspError`].
     pub async fn open(address: &RtspAddress) -> Result<Self, RtspError> {
-        let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.target())).await;
-        let unreachable = |error| RtspError::Unreachable(address.clone(), error);
-        let stream = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(unreachable)?;
-        let ip = stream.peer_addr().map_err(unreachable)?.ip();
-        let begun = timeout(SETUP_TIMEOUT, Self::begin(Connection::new(address.clone(), stream), ip)).await;
-        begun.unwrap_or_else(|_| Err(RtspError::Silent(address.clone())))
+        let mut target = address.clone();
+        for _ in 0..=REDIRECTS_MAX {
+            let begun = timeout(START_TIMEOUT, Self::begin(Connection::open(target.clone()).await?)).await;
+            match begun.map_err(|_| RtspError::Silent(target))? {
+                Ok(camera) => return Ok(camera),
+                Err(Refusal::Moved(next)) => target = next,
+                Err(Refusal::Failed(error)) => return Err(error),
+            }
+        }
+        Err(RtspError::Protocol(address.clone(), "it redirects without end".to_owned()))
     }
 
-    async fn begin(mut connection: Connection, ip: IpAddr) -> Result<Self, RtspError> {
+    async fn begin(mut connection: Connection) -> Result<Self, Refusal> {
         let address = connection.address.clone();
+        // Only `OPTIONS` is sure to be understood (RFC 2326, 10), but many cameras count only `GET_PARAMETER` as a sign of life.
+        let mut options = connection.send_request("OPTIONS", address.url().as_str(), "", drop).await?;
+        if matches!(options.status, 300..=399 | 401) {
+            options = require_success(&address, options)?;
+        }
+        let is_listed = options.headers("public").any(|methods| methods.contains("GET_PARAMETER"));
+        let keep_alive = if is_listed { "GET_PARAMETER" } else { "OPTIONS" };
         let described =
             connection.send_request("DESCRIBE", address.url().as_str(), "Accept: application/sdp\r\n", drop).await?;
         let described = require_success(&address, described)?;
@@ -109,15 +138,16 @@ impl Camera {
         let now = Instant::now();
         let mut camera = Self {
             connection,
-            ip,
             ports: Ports::default(),
             channels: Vec::new(),
             url: control_url(&base, description.control.as_deref()),
             receiver: Receiver::new(&description),
             left_out: description.left_out,
             play_started: now,
-            deadline: now,
-            keep_alive: ("GET_PARAMETER", Duration::from_secs(SESSION_TIMEOUT_S / 2), now),
+            arrivals: None,
+            report_due: now,
+            may_repeat: false,
+            keep_alive: (keep_alive, Duration::from_secs(SESSION_TIMEOUT_S / 2), now),
         };
         for medium in &description.media {
             camera.set_up(&control_url(&base, medium.control.as_deref())).await?;
@@ -127,12 +157,12 @@ impl Camera {
     }
 
     /// Sets up a stream: interleaved over TCP, or over UDP if the camera refuses TCP for its first stream.
-    async fn set_up(&mut self, url: &str) -> Result<(), RtspError> {
+    async fn set_up(&mut self, url: &str) -> Result<(), Refusal> {
         let (mut channel, mut answer) = (2 * self.channels.len() as u8, None);
         if self.ports.is_empty() {
             let transport = format!("Transport: RTP/AVP/TCP;unicast;interleaved={channel}-{}\r\n", channel + 1);
             let response = self.connection.send_request("SETUP", url, &transport, drop).await?;
-            answer = Some(response).filter(|response| channel > 0 || matches!(response.status, 200..300 | 401 | 403));
+            answer = Some(response).filter(|response| channel > 0 || matches!(response.status, 200..=399 | 401));
         }
         let response = match answer {
             Some(response) => {
@@ -146,12 +176,16 @@ impl Camera {
                 let port =
                     self.ports.open_pair(local.ip()).await.map_err(|error| self.connection.protocol_error(&error))?;
                 let transport = format!("Transport: RTP/AVP;unicast;client_port={port}-{}\r\n", port + 1);
-                self.connection.send_request("SETUP", url, &transport, drop).await?
+                let response = self.connection.send_request("SETUP", url, &transport, drop).await?;
+                let camera =
+                    self.connection.stream.peer_addr().map_err(|error| self.connection.protocol_error(&error))?;
+                self.ports.connect(camera.ip(), response.header("transport").unwrap_or_default());
+                response
             }
         };
         if response.status == 461 {
             let text = "it sends neither over TCP nor by UDP to one receiver".to_owned();
-            return Err(RtspError::Protocol(self.connection.address.clone(), text));
+            return Err(RtspError::Protocol(self.connection.address.clone(), text).into());
         }
         let response = require_success(&self.connection.address, response)?;
         if let (Some(session), None) = (response.header("session"), &self.connection.session) {
@@ -164,15 +198,15 @@ impl Camera {
         Ok(())
     }
 
-    async fn play(&mut self) -> Result<(), RtspError> {
+    async fn play(&mut self) -> Result<(), Refusal> {
+        self.ports.knock(true);
         let mut early = Vec::new();
         let keep = |packet| early.extend((early.len() < EARLY_PACKETS_MAX).then_some(packet));
         let response = self.connection.send_request("PLAY", &self.url, "Range: npt=0.000-\r\n", keep).await?;
         let response = require_success(&self.connection.address, response)?;
         self.receiver.announce(response.header("rtp-info").unwrap_or_default());
         self.play_started = Instant::now();
-        (self.deadline, self.keep_alive.2) =
-            (self.play_started + SILENCE_TIMEOUT, self.play_started + self.keep_alive.1);
+        (self.report_due, self.keep_alive.2) = (self.play_started, self.play_started + self.keep_alive.1);
         early.into_iter().for_each(|packet| self.handle_message(packet));
         Ok(())
     }
@@ -193,20 +227,41 @@ impl Camera {
             if !out.is_empty() {
                 return Ok(out.into());
             }
-            let (method, every, due) = self.keep_alive;
+            let ((method, every, due), deadline) = (self.keep_alive, self.deadline());
+            let release = self.receiver.deadline().map(|after| self.play_started + after);
             let message = tokio::select! {
-                // Pending packets take priority over the deadline, however long the caller has paused.
+                // Pending packets take priority over the deadlines, however long the caller has paused.
                 biased;
+                () = sleep_until(self.report_due), if !self.ports.is_empty() => {
+                    self.ports.knock(self.arrivals.is_none());
+                    self.report_due = Instant::now() + REPORT_INTERVAL;
+                    continue;
+                }
                 () = sleep_until(due) => {
                     self.connection.queue(method, &self.url, "");
-                    self.keep_alive.2 = Instant::now() + every;
+                    (self.keep_alive.2, self.may_repeat) = (Instant::now() + every, true);
                     continue;
                 }
                 message = self.connection.next() => message?,
-                (channel, packet) = self.ports.next(self.ip) => Message::Packet(channel, packet.into()),
-                () = sleep_until(self.deadline) => return Err(RtspError::Silent(self.connection.address.clone())),
+                (channel, packet) = self.ports.next() => Message::Packet(channel, packet.into()),
+                () = sleep_until(release.unwrap_or(deadline)), if release.is_some() => {
+                    self.receiver.release(self.play_started.elapsed());
+                    continue;
+                }
+                () = sleep_until(deadline) => return Err(RtspError::Silent(self.connection.address.clone())),
             };
             self.handle_message(message);
+        }
+    }
+
+    /// The time by which the next video or audio packet has to come.
+    fn deadline(&self) -> Instant {
+        match self.arrivals {
+            Some((first, last, pause)) if last - first >= Duration::from_secs(1) => {
+                last + (2 * pause).clamp(SILENCE_TIMEOUT, START_TIMEOUT)
+            }
+            Some((_, last, _)) => last + START_TIMEOUT,
+            None => self.play_started + START_TIMEOUT,
         }
     }
 
@@ -214,24 +269,30 @@ impl Camera {
         match message {
             // The response to a keep-alive. Store any new authentication challenge; on other errors, switch to `OPTIONS`.
             Message::Response(response) => {
-                if !self.connection.store_challenge(&response) && response.status >= 400 {
+                if !self.connection.renew_challenge(&response) && response.status >= 400 {
                     self.keep_alive.0 = "OPTIONS";
+                }
+                if response.status >= 400 && std::mem::take(&mut self.may_repeat) {
+                    self.connection.queue(self.keep_alive.0, &self.url, "");
                 }
             }
             Message::Packet(channel, packet) => {
                 let index = |channel| self.channels.iter().position(|known| *known == channel);
-                let had_lost = self.receiver.has_lost();
                 if let Some(index) = index(channel) {
-                    if self.receiver.packet(index, &packet, self.play_started.elapsed()) {
-                        self.deadline = Instant::now() + SILENCE_TIMEOUT;
+                    let take = if self.ports.is_empty() { Receiver::packet } else { Receiver::datagram };
+                    if take(&mut self.receiver, index, &packet, self.play_started.elapsed()) {
+                        let now = Instant::now();
+                        let (first, last, pause) = self.arrivals.unwrap_or((now, now, Duration::ZERO));
+                        self.arrivals = Some((first, now, pause.max(now - last)));
                     }
                 } else if let Some(index) = index(channel.wrapping_sub(1)) {
                     self.receiver.report(index, &packet);
                 }
-                if self.receiver.has_lost() && !had_lost {
-                    self.left_out.push("a frame with lost packets".to_owned());
+                if self.receiver.has_lost() && self.left_out.last().is_none_or(|last| last != LOSS) {
+                    self.left_out.push(LOSS.to_owned());
                 }
             }
+            Message::Request(_) => {}
         }
     }
 }
@@ -253,12 +314,14 @@ fn control_url(base: &Url, control: Option<&str>) -> String {
     }
 }
 
-/// Returns `response` if its status is 2xx, and otherwise the matching error.
-fn require_success(address: &RtspAddress, response: Response) -> Result<Response, RtspError> {
-    match response.status {
-        200..300 => Ok(response),
-        401 | 403 => Err(RtspError::Denied(address.clone())),
-        404 => Err(RtspError::NotFound(address.clone())),
-        status => Err(RtspError::Protocol(address.clone(), format!("status {status}"))),
-    }
+/// Returns `response` if its status is 2xx, and otherwise the matching redirect or error.
+fn require_success(address: &RtspAddress, response: Response) -> Result<Response, Refusal> {
+    let moved = response.header("location").and_then(|location| address.redirected(location));
+    Err(match (response.status, moved) {
+        (200..300, _) => return Ok(response),
+        (300..=399, Some(next)) => Refusal::Moved(next),
+        (401 | 403, _) => RtspError::Denied(address.clone()).into(),
+        (404, _) => RtspError::NotFound(address.clone()).into(),
+        (status, _) => RtspError::Protocol(address.clone(), format!("status {status}")).into(),
+    })
 }

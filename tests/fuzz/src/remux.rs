@@ -86,14 +86,16 @@ pub fn rtsp(data: &[u8]) {
                 }
                 (Message::Packet(channel, packet), Some(receiver)) => {
                     assert!(without_rtp(&packet).len() <= packet.len());
-                    if channel % 2 == 0 {
+                    if channel & 0x81 == 0x80 {
+                        receiver.datagram(usize::from(channel / 2 % 2), &packet, Duration::from_millis(at));
+                    } else if channel % 2 == 0 {
                         receiver.packet(usize::from(channel / 2), &packet, Duration::from_millis(at));
                     } else {
                         receiver.report(usize::from(channel / 2), &packet);
                     }
                     let _ = receiver.output();
                 }
-                (Message::Packet(..), None) => {}
+                (Message::Packet(..), None) | (Message::Request(_), _) => {}
             }
         }
     }

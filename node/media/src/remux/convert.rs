@@ -43,6 +43,9 @@ pub(super) struct Fragmenter {
     held_bytes: usize,
     /// Whether the audio of a source with video is dropped.
     drops_audio: bool,
+    /// The end of the last picture, if that was released before its successor gave its true duration.
+    released_until: Option<i64>,
+    video_end: Option<i64>,
 }
 
 impl Converter {
@@ -106,6 +109,16 @@ impl Converter {
             fragmenter.flush(out);
         }
         Ok(())
+    }
+
+    /// Writes the newest picture of a source that has fallen silent, such as a still screen. Unlike [`Self::flush`] this expects
+    /// the source to go on: the next picture is stretched back to the end of this one, since browsers drop pictures after a gap.
+    pub fn release(&mut self, out: &mut Vec<u8>) {
+        // Too few bytes to know the container are no error yet.
+        let _ = self.flush(out);
+        if let Writer::Mp4(fragmenter) = &mut self.writer {
+            fragmenter.released_until = fragmenter.video_end;
+        }
     }
 
     /// Flushes to `out`, and treats the next bytes as the beginning of a new stream.
@@ -191,7 +204,14 @@ impl Fragmenter {
                 writer.geometry = geometry;
                 out.extend(writer.header());
             }
-            Event::Sample(sample) => {
+            Event::Sample(mut sample) => {
+                if sample.kind == Kind::Video {
+                    self.video_end = Some(sample.end());
+                    if let Some(end) = self.released_until.take().filter(|end| !sample.key && *end < sample.time) {
+                        let duration = u32::try_from(sample.end().saturating_sub(end)).unwrap_or(u32::MAX);
+                        (sample.time, sample.duration) = (end, duration);
+                    }
+                }
                 if sample.kind == Kind::Video && sample.key {
                     self.flush(out);
                 }

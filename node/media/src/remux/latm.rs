@@ -24,7 +24,12 @@ pub(super) fn frame_bytes(head: &[u8; HEAD_BYTES]) -> Option<usize> {
 impl Latm {
     /// Parses a whole frame. `None` if it is malformed, or comes before the first configuration.
     pub(super) fn frame(&mut self, queue: &mut EventQueue, bytes: &[u8]) -> Option<Frame<'static>> {
-        let mut bits = Bits::new(bytes.get(3..)?);
+        self.element(queue, bytes.get(3..)?)
+    }
+
+    /// Parses an `AudioMuxElement`, which is a frame without its sync word and length.
+    pub(super) fn element(&mut self, queue: &mut EventQueue, bytes: &[u8]) -> Option<Frame<'static>> {
+        let mut bits = Bits::new(bytes);
         if !bits.bit()? {
             self.stream = read_mux_config(&mut bits);
             if self.stream.is_none() {
@@ -43,6 +48,11 @@ impl Latm {
         let data: Vec<u8> = (0..length).map(|_| bits.number(8).map(|byte| byte as u8)).collect::<Option<_>>()?;
         Some(Frame { stream, samples: aac::FRAME_SAMPLES, data: data.into() })
     }
+}
+
+/// The stream that a `StreamMuxConfig` from SDP describes. GStreamer omits the fields after the codec's configuration.
+pub(super) fn from_config(config: &[u8]) -> Option<Stream> {
+    read_mux_config(&mut Bits::new(&[config, &[0; 4]].concat()))
 }
 
 /// Reads a `StreamMuxConfig`. `None` unless it has one program with one layer, and one AAC frame in each LATM frame.

@@ -1,15 +1,14 @@
-//! Depacketizing H.264 (RFC 6184), H.265 (RFC 7798), AAC (RFC 3640) and Opus (RFC 7587) from RTP.
+//! Depacketizing H.264 (RFC 6184), H.265 (RFC 7798) and sound from RTP.
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 
 use super::{
     super::nal::{self, Unit},
-    Event, Kind, Stream, aac,
+    Event, Kind,
     access::Stamp,
     gather::EventQueue,
-    opus,
     pictures::Pictures,
-    rescale, sound_sample,
+    rtp_sound::{FieldBits, Sound, SoundFormat},
 };
 
 const START_CODE: [u8; 4] = [0, 0, 0, 1];
@@ -25,6 +24,14 @@ pub enum RtpFormat {
     Aac(Bytes),
     /// Opus, with its number of channels.
     Opus(u8),
+}
+
+/// The successor of [`RtpFormat`], with more formats of sound.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Format {
+    H264(Vec<Bytes>),
+    H265(Vec<Bytes>),
+    Sound(SoundFormat),
 }
 
 /// One packet of a stream.
@@ -50,14 +57,7 @@ pub struct RtpReader {
 #[derive(Debug)]
 enum Payload {
     Video(Box<Video>),
-    /// AAC, with the duration of a frame in ticks, and the frame being reassembled.
-    Aac {
-        frame_ticks: i64,
-        partial: Vec<u8>,
-        length: usize,
-    },
-    Opus,
-    Unreadable,
+    Sound(Sound),
 }
 
 #[derive(Debug)]
@@ -76,11 +76,18 @@ impl RtpReader {
     /// A reader of these streams, at most one with video and one with sound.
     #[must_use]
     pub fn new(formats: Vec<RtpFormat>) -> Self {
-        let mut queue = EventQueue::default();
-        let kind = |format: &RtpFormat| match format {
-            RtpFormat::H264(_) | RtpFormat::H265(_) => Kind::Video,
-            RtpFormat::Aac(_) | RtpFormat::Opus(_) => Kind::Sound,
+        let successor = |format| match format {
+            RtpFormat::H264(sets) => Format::H264(sets),
+            RtpFormat::H265(sets) => Format::H265(sets),
+            RtpFormat::Aac(config) => Format::Sound(SoundFormat::Aac(Some(config), FieldBits::HIGH_RATE)),
+            RtpFormat::Opus(channels) => Format::Sound(SoundFormat::Opus(channels)),
         };
+        Self::of(formats.into_iter().map(successor).collect())
+    }
+
+    pub(crate) fn of(formats: Vec<Format>) -> Self {
+        let mut queue = EventQueue::default();
+        let kind = |format: &Format| if matches!(format, Format::Sound(_)) { Kind::Sound } else { Kind::Video };
         queue.expect_kinds(formats.iter().map(kind).collect());
         let streams = formats.into_iter().map(|format| Payload::new(format, &mut queue)).collect();
         Self { streams, queue }
@@ -90,17 +97,8 @@ impl RtpReader {
     pub fn push(&mut self, index: usize, packet: RtpPacket<'_>) {
         match self.streams.get_mut(index) {
             Some(Payload::Video(video)) => video.push(&mut self.queue, packet),
-            Some(Payload::Aac { frame_ticks, partial, length }) => {
-                if packet.lost {
-                    partial.clear();
-                }
-                read_aac_frames(&mut self.queue, *frame_ticks, (partial, length), packet);
-            }
-            Some(Payload::Opus) => {
-                let duration = rescale(opus::samples(packet.payload).into(), opus::RATE, 90_000);
-                self.queue.push_sample(sound_sample(packet.time, duration, packet.payload));
-            }
-            Some(Payload::Unreadable) | None => {}
+            Some(Payload::Sound(sound)) => sound.push(&mut self.queue, packet),
+            None => {}
         }
     }
 
@@ -112,21 +110,11 @@ impl RtpReader {
 }
 
 impl Payload {
-    fn new(format: RtpFormat, queue: &mut EventQueue) -> Self {
-        let mut sound = |stream: Stream| queue.set_stream(Kind::Sound, stream);
+    fn new(format: Format, queue: &mut EventQueue) -> Self {
         match format {
-            RtpFormat::H264(sets) => Self::Video(Box::new(Video::new(nal::Codec::H264, &sets))),
-            RtpFormat::H265(sets) => Self::Video(Box::new(Video::new(nal::Codec::H265, &sets))),
-            RtpFormat::Aac(config) => {
-                let Some(stream) = aac::from_config(config) else { return Self::Unreadable };
-                let frame_ticks = rescale(aac::FRAME_SAMPLES.into(), stream.rate, 90_000);
-                sound(stream);
-                Self::Aac { frame_ticks, partial: Vec::new(), length: 0 }
-            }
-            RtpFormat::Opus(channels) => {
-                sound(opus::stream(channels.clamp(1, 2)));
-                Self::Opus
-            }
+            Format::H264(sets) => Self::Video(Box::new(Video::new(nal::Codec::H264, &sets))),
+            Format::H265(sets) => Self::Video(Box::new(Video::new(nal::Codec::H265, &sets))),
+            Format::Sound(format) => Self::Sound(Sound::new(format, queue)),
         }
     }
 }
@@ -208,44 +196,13 @@ impl Video {
     }
 }
 
-/// Reads the AAC frames in a packet. They follow a list of headers, each a 13-bit size and a 3-bit index.
-fn read_aac_frames(
-    queue: &mut EventQueue,
-    frame_ticks: i64,
-    (partial, length): (&mut Vec<u8>, &mut usize),
-    packet: RtpPacket<'_>,
-) {
-    let Some((bits, rest)) = packet.payload.split_first_chunk::<2>() else { return };
-    let Some((heads, mut data)) = rest.split_at_checked(usize::from(u16::from_be_bytes(*bits)).div_ceil(8)) else {
-        return;
-    };
-    let mut time = packet.time;
-    for head in heads.as_chunks::<2>().0 {
-        let frame_bytes = usize::from(u16::from_be_bytes(*head) >> 3);
-        if !partial.is_empty() && *length == frame_bytes {
-            partial.put_slice(data);
-            if partial.len() >= frame_bytes {
-                queue.push_sample(sound_sample(time, frame_ticks, &std::mem::take(partial)[..frame_bytes]));
-            }
-            return;
-        }
-        let Some((frame, behind)) = data.split_at_checked(frame_bytes) else {
-            (*partial, *length) = (data.to_vec(), frame_bytes);
-            return;
-        };
-        if !frame.is_empty() {
-            queue.push_sample(sound_sample(time, frame_ticks, frame));
-        }
-        (data, time) = (behind, time.saturating_add(frame_ticks));
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use bytes::BufMut;
     use proptest::{collection::vec, prelude::*};
 
     use super::{
-        super::{Reader, Sample},
+        super::{Reader, Sample, Stream},
         *,
     };
 

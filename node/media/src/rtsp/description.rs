@@ -3,7 +3,10 @@
 use bytes::Bytes;
 
 use super::parameter;
-use crate::remux::RtpFormat;
+use crate::remux::{
+    rtp::Format,
+    rtp_sound::{FieldBits, SoundFormat},
+};
 
 /// Maximum length of a codec name in messages, in characters, and maximum number of streams examined.
 const NAME_MAX: usize = 24;
@@ -29,7 +32,7 @@ pub struct Medium {
     /// The RTP clock rate, in Hz.
     pub(super) rate: u32,
     /// The payload format. `None` for MPEG-TS.
-    pub(super) format: Option<RtpFormat>,
+    pub(super) format: Option<Format>,
 }
 
 impl Description {
@@ -93,13 +96,27 @@ impl Medium {
                 .collect()
         };
         let unknown = || name.chars().filter(|letter| (' '..='~').contains(letter)).take(NAME_MAX).collect::<String>();
+        let config = parameter(parameters, "config").and_then(hexadecimal);
+        let number = |name| parameter(parameters, name).and_then(|number| number.parse::<u32>().ok());
+        let sound = |format| Some(Format::Sound(format));
         let format = match name.to_ascii_uppercase().as_str() {
-            "H264" => Some(RtpFormat::H264(sets(&["sprop-parameter-sets"]))),
-            "H265" | "HEVC" => Some(RtpFormat::H265(sets(&["sprop-vps", "sprop-sps", "sprop-pps"]))),
-            "MPEG4-GENERIC" if parameter(parameters, "sizelength").is_none_or(|bits| bits == "13") => {
-                Some(RtpFormat::Aac(parameter(parameters, "config").and_then(hexadecimal).ok_or_else(unknown)?))
+            "H264" => Some(Format::H264(sets(&["sprop-parameter-sets"]))),
+            "H265" | "HEVC" => Some(Format::H265(sets(&["sprop-vps", "sprop-sps", "sprop-pps"]))),
+            "MPEG4-GENERIC" if section[0].starts_with("m=audio") => {
+                let widths = match number("sizelength") {
+                    None | Some(13) if number("indexlength").is_none() => FieldBits::HIGH_RATE,
+                    Some(size @ 1..=16) => {
+                        let index = number("indexlength").unwrap_or(0);
+                        FieldBits { size, index, index_delta: number("indexdeltalength").unwrap_or(index) }
+                    }
+                    _ => return Err(unknown()),
+                };
+                sound(SoundFormat::Aac(config, widths))
             }
-            "OPUS" => Some(RtpFormat::Opus(map.next().and_then(|channels| channels.parse().ok()).unwrap_or(2))),
+            "MP4A-LATM" => sound(SoundFormat::Latm(config.filter(|_| number("cpresent") != Some(1)))),
+            "OPUS" => sound(SoundFormat::Opus(map.next().and_then(|channels| channels.parse().ok()).unwrap_or(2))),
+            "MPA" => sound(SoundFormat::Mpeg),
+            "AC3" | "EAC3" => sound(SoundFormat::Ac3),
             "MP2T" => None,
             _ => return Err(unknown()),
         };

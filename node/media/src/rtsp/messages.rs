@@ -1,22 +1,49 @@
-//! The messages on an RTSP connection: responses, and interleaved packets.
+//! The messages on an RTSP connection: requests, responses, and interleaved packets.
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// Maximum size of a response's header section or body, in bytes.
+/// Maximum size of a message's header section or body, in bytes.
 const PART_BYTES_MAX: usize = 64 * 1024;
+/// What a response or a request begins with.
+const BEGINNINGS: [&str; 12] = [
+    "RTSP/1.0 ",
+    "ANNOUNCE ",
+    "DESCRIBE ",
+    "GET_PARAMETER ",
+    "OPTIONS ",
+    "PAUSE ",
+    "PLAY ",
+    "RECORD ",
+    "REDIRECT ",
+    "SETUP ",
+    "SET_PARAMETER ",
+    "TEARDOWN ",
+];
 
 /// The peer does not speak RTSP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this is no RTSP, or a message has more than 64 KiB")]
 pub struct Malformed;
 
-/// A message of a camera.
+/// A message on a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
+    /// A request. Cameras send some too.
+    Request(Request),
     /// The response to a request.
     Response(Response),
     /// A packet of RTP or RTCP, and its channel.
     Packet(u8, Bytes),
+}
+
+/// An RTSP request, without its body.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Request {
+    /// The method, such as `PLAY`.
+    pub method: String,
+    /// The URL, or `*`.
+    pub url: String,
+    head: String,
 }
 
 /// An RTSP response.
@@ -40,8 +67,7 @@ pub struct Messages {
 impl Response {
     /// The values of all headers called `name`, ignoring case.
     pub fn headers(&self, name: &str) -> impl Iterator<Item = &str> {
-        let fields = self.head.lines().filter_map(|line| line.split_once(':'));
-        fields.filter(move |(found, _)| found.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
+        headers(&self.head, name)
     }
 
     /// The value of the first header called `name`, ignoring case.
@@ -49,6 +75,27 @@ impl Response {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers(name).next()
     }
+}
+
+impl Request {
+    /// The value of the first header called `name`, ignoring case.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&str> {
+        headers(&self.head, name).next()
+    }
+
+    /// The response to this request. `status` is a code with its reason, and each line of `headers` ends with CRLF.
+    #[must_use]
+    pub fn response(&self, status: &str, headers: &str, body: &str) -> String {
+        let sequence = self.header("cseq").and_then(|number| number.parse::<u64>().ok()).unwrap_or(0);
+        let length = if body.is_empty() { String::new() } else { format!("Content-Length: {}\r\n", body.len()) };
+        format!("RTSP/1.0 {status}\r\nCSeq: {sequence}\r\n{headers}{length}\r\n{body}")
+    }
+}
+
+fn headers<'a>(head: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
+    let fields = head.lines().filter_map(|line| line.split_once(':'));
+    fields.filter(move |(found, _)| found.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
 }
 
 /// The value of a parameter in a list like `a=1; b=2`.
@@ -59,17 +106,19 @@ pub fn parameter<'a>(list: &'a str, name: &str) -> Option<&'a str> {
 }
 
 impl Messages {
-    /// Adds the next bytes received from the camera.
+    /// Adds the next bytes.
     pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next message, or `None` until more bytes arrive. Other bytes are skipped, including requests from the camera.
+    /// The next message, or `None` until more bytes arrive. Other bytes are skipped.
     ///
     /// # Errors
     /// [`Malformed`].
     pub fn next_message(&mut self) -> Result<Option<Message>, Malformed> {
-        let begins = |rest: &[u8]| rest[0] == b'$' || b"RTSP/1.0 ".starts_with(&rest[..rest.len().min(9)]);
+        let begins = |rest: &[u8]| {
+            rest[0] == b'$' || BEGINNINGS.iter().any(|word| word.bytes().zip(rest).all(|(known, byte)| known == *byte))
+        };
         let at = (0..self.buffer.len()).find(|at| begins(&self.buffer[*at..])).unwrap_or(self.buffer.len());
         self.buffer.advance(at);
         self.skipped += at;
@@ -82,8 +131,8 @@ impl Messages {
                 (self.buffer.len() >= end)
                     .then(|| Message::Packet(channel, self.buffer.split_to(end).freeze().slice(4..)))
             }
-            [b'R', ..] => self.parse_response()?.map(Message::Response),
-            _ => None,
+            [] | [b'$', ..] => None,
+            _ => self.parse_text()?,
         };
         if message.is_some() {
             self.skipped = 0;
@@ -91,19 +140,22 @@ impl Messages {
         Ok(message)
     }
 
-    fn parse_response(&mut self) -> Result<Option<Response>, Malformed> {
+    fn parse_text(&mut self) -> Result<Option<Message>, Malformed> {
         let is_end = |end: &usize| self.buffer[..*end].ends_with(b"\n\r\n") || self.buffer[..*end].ends_with(b"\n\n");
         let Some(end) = (0..=self.buffer.len().min(PART_BYTES_MAX)).find(is_end) else {
             return if self.buffer.len() < PART_BYTES_MAX { Ok(None) } else { Err(Malformed) };
         };
         let head = String::from_utf8_lossy(&self.buffer[..end]).into_owned();
-        let status = head.split_whitespace().nth(1).and_then(|status| status.parse().ok()).ok_or(Malformed)?;
-        let mut response = Response { status, body: String::new(), head };
-        let length = response.header("content-length").map_or(Some(0), |length| length.parse().ok());
+        let length = headers(&head, "content-length").next().map_or(Some(0), |length| length.parse().ok());
         let length: usize = length.filter(|length| *length <= PART_BYTES_MAX).ok_or(Malformed)?;
         let Some(body) = self.buffer.get(end..end + length) else { return Ok(None) };
-        response.body = String::from_utf8_lossy(body).into_owned();
+        let body = String::from_utf8_lossy(body).into_owned();
         self.buffer.advance(end + length);
-        Ok(Some(response))
+        let mut words = head.split_whitespace().map(|word| word.replace(char::is_control, ""));
+        let (first, second) = words.next().zip(words.next()).ok_or(Malformed)?;
+        Ok(Some(match &*first {
+            "RTSP/1.0" => Message::Response(Response { status: second.parse().map_err(|_| Malformed)?, body, head }),
+            _ => Message::Request(Request { method: first, url: second, head }),
+        }))
     }
 }

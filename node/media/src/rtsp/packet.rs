@@ -41,6 +41,21 @@ pub(super) fn sender_report(bytes: &[u8]) -> Option<(i64, u32)> {
     Some((((u128::from(wall) * 90_000) >> 32) as i64, u32_at(bytes, 16)?))
 }
 
+/// An RTCP packet that says only that the receiver `source` is there (RFC 3550, 6.4.2).
+#[must_use]
+pub fn receiver_report(source: u32) -> Vec<u8> {
+    let mut report = [[0x80, 201, 0, 1], source.to_be_bytes()].concat();
+    put_name(&mut report, source);
+    report
+}
+
+/// Appends the source description with a canonical name, which every report must be followed by (RFC 3550, 6.1).
+pub(super) fn put_name(report: &mut Vec<u8>, source: u32) {
+    report.extend([0x81, 202, 0, 4]);
+    report.extend(source.to_be_bytes());
+    report.extend(b"\x01\x06banyan\0\0\0\0");
+}
+
 /// Strips the RTP header from a datagram that carries whole MPEG-TS packets (RFC 2250). Returns other datagrams unchanged.
 #[must_use]
 pub fn without_rtp(datagram: &[u8]) -> &[u8] {

@@ -1,7 +1,8 @@
 //! Converts the RTP packets of a camera's streams to one MPEG-TS.
 //!
 //! Each stream's clock has its own offset. The offsets come from `RTP-Info` if that header is plausible, else from the
-//! arrival times of the first packets. The first sender reports of both streams then correct the offsets once.
+//! arrival times of the first packets. The first sender reports of both streams then correct the offsets in one step.
+//! Later reports show how the clocks drift apart. The video is then moved in small steps, so that the sound has no gaps.
 
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use super::{
     Description,
     packet::{Packet, sender_report},
     parameter,
+    reorder::Reorder,
 };
 use crate::remux::{RtpPacket, RtpReader, TICKS_PER_S, TsMuxer};
 
@@ -16,6 +18,8 @@ use crate::remux::{RtpPacket, RtpReader, TICKS_PER_S, TsMuxer};
 const SKEW_MAX: u64 = 5 * TICKS_PER_S as u64;
 /// Minimum clock correction, in ticks: 20 ms. A smaller one is not worth the gap that it causes.
 const CORRECTION_MIN: u64 = 1_800;
+/// Maximum correction of drift from one picture to the next, in ticks: 4 ms.
+const SLEW_MAX: i64 = 360;
 /// A packet at most this many sequence numbers behind the newest one is late or a duplicate.
 const LATE_MAX: u16 = 64;
 
@@ -27,7 +31,8 @@ pub struct Receiver {
     reader: Option<RtpReader>,
     muxer: TsMuxer,
     out: Vec<u8>,
-    is_corrected: bool,
+    /// By how many ticks the last pair of reports found the first stream early. `None` before the first pair.
+    last_skew: Option<i64>,
     has_lost: bool,
 }
 
@@ -44,6 +49,9 @@ struct Stream {
     last: Option<(u16, u32, i64)>,
     /// The time of the first packet, in ticks.
     origin: i64,
+    /// The ticks that are still to be added to `origin`.
+    drift: i64,
+    datagrams: Reorder,
 }
 
 impl Receiver {
@@ -57,11 +65,11 @@ impl Receiver {
             ..Stream::default()
         });
         let formats: Option<Vec<_>> = description.media.iter().map(|medium| medium.format.clone()).collect();
-        let (streams, reader) = (streams.collect(), formats.map(RtpReader::new));
+        let (streams, reader) = (streams.collect(), formats.map(RtpReader::of));
         let names: Vec<String> = description.left_out.iter().map(|codec| format!("{codec} sound")).collect();
         let mut muxer = TsMuxer::default();
         muxer.name_left_out(&names.iter().map(String::as_str).collect::<Vec<_>>());
-        Self { streams, reader, muxer, out: Vec::new(), is_corrected: false, has_lost: false }
+        Self { streams, reader, muxer, out: Vec::new(), last_skew: None, has_lost: false }
     }
 
     /// Applies the `RTP-Info` header of the `PLAY` response. The header is ignored unless it lists all streams.
@@ -109,6 +117,30 @@ impl Receiver {
         true
     }
 
+    /// As [`Self::packet`], for packets that may come out of order. One that is early waits for [`Self::release`].
+    pub fn datagram(&mut self, index: usize, bytes: &[u8], arrived: Duration) -> bool {
+        let (Some(stream), Some(packet)) = (self.streams.get_mut(index), Packet::read(bytes)) else { return false };
+        let is_own = packet.payload_type == stream.payload_type;
+        stream.datagrams.push(packet.sequence, bytes, arrived);
+        self.release(arrived);
+        is_own
+    }
+
+    /// The time since `PLAY` at which [`Self::release`] is due.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Duration> {
+        self.streams.iter().filter_map(|stream| stream.datagrams.deadline()).min()
+    }
+
+    /// Passes on the datagrams that are in order, or have waited long enough for an earlier one.
+    pub fn release(&mut self, now: Duration) {
+        for index in 0..self.streams.len() {
+            while let Some((arrived, bytes)) = self.streams[index].datagrams.pop(now) {
+                self.packet(index, &bytes, arrived);
+            }
+        }
+    }
+
     /// Returns the MPEG-TS produced since the last call.
     pub fn output(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.out)
@@ -120,19 +152,23 @@ impl Receiver {
         self.has_lost
     }
 
-    /// Compares the sender reports of both streams, and delays the stream that is early. Moving the other stream back would
-    /// overlap earlier output.
+    /// Compares a new pair of sender reports. The first pair delays the stream that is early; moving the other stream back
+    /// would overlap earlier output. Later pairs count only if two in a row agree: the camera's wall clock may have been set
+    /// between the reports of one pair.
     fn correct_skew(&mut self) {
         let [first, second] = &mut self.streams[..] else { return };
         let wall_at_zero =
             |stream: &Stream| stream.report.and_then(|(wall, stamp)| wall.checked_sub(stream.time(stamp)?));
-        let (false, Some(one), Some(other)) = (self.is_corrected, wall_at_zero(first), wall_at_zero(second)) else {
-            return;
-        };
-        self.is_corrected = true;
-        if (CORRECTION_MIN..SKEW_MAX).contains(&one.abs_diff(other)) {
-            let early = if one > other { first } else { second };
-            early.origin = early.origin.saturating_add_unsigned(one.abs_diff(other));
+        let (Some(one), Some(other)) = (wall_at_zero(first), wall_at_zero(second)) else { return };
+        (first.report, second.report) = (None, None);
+        let is_plausible = (CORRECTION_MIN..SKEW_MAX).contains(&one.abs_diff(other));
+        let skew = if is_plausible { one - other } else { 0 };
+        match self.last_skew.replace(skew) {
+            None => {
+                let early = if skew > 0 { first } else { second };
+                (early.origin, self.last_skew) = (early.origin.saturating_add(skew.abs()), Some(0));
+            }
+            Some(last) => first.drift = skew.clamp(last.min(0), last.max(0)),
         }
     }
 }
@@ -151,6 +187,10 @@ impl Stream {
         if sequence.wrapping_sub(packet.sequence) <= LATE_MAX {
             return None;
         }
+        // All packets of a picture must get the same time.
+        let step_max = (self.ticks(stamp_difference(stamp, packet.stamp)) / 8).clamp(0, SLEW_MAX);
+        let step = self.drift.clamp(-step_max, step_max);
+        (self.origin, self.drift) = (self.origin.saturating_add(step), self.drift - step);
         self.last = Some((packet.sequence, packet.stamp, units.saturating_add(stamp_difference(stamp, packet.stamp))));
         Some(packet.sequence != sequence.wrapping_add(1))
     }

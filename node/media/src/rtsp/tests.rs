@@ -3,7 +3,7 @@ use std::time::Duration;
 use proptest::{collection::vec, prelude::*};
 
 use super::*;
-use crate::remux::{Event, Kind, Reader};
+use crate::remux::{Event, Kind, Reader, Sample, follower::Follower};
 
 /// A description with a truncated origin line, an unsupported codec, and lines without a carriage return.
 const SDP: &str = "v=0\no=- 1 1 IN\na=control:*\nm=video 0 RTP/AVP 96\na=rtpmap:96 h264/90000\na=control:v\n\
@@ -55,6 +55,104 @@ fn sound_is_in_step_by_whatever_the_camera_says_right() {
     }
 }
 
+fn samples(stream: &[u8], kind: Kind) -> Vec<Sample> {
+    let mut follower = Follower::default();
+    follower.push(stream).and_then(|()| follower.flush()).expect("it is known");
+    let wanted = |(event, _)| match event {
+        Event::Sample(sample) if sample.kind == kind => Some(sample),
+        _ => None,
+    };
+    std::iter::from_fn(|| follower.next()).filter_map(wanted).collect()
+}
+
+#[test]
+fn clocks_that_drift_stay_in_step_and_the_sound_has_no_gap() {
+    for (sound_units, wall_step_ms) in [(1_900, 0), (1_940, 0), (1_920, 3_000)] {
+        let mut receiver = Receiver::new(&Description::read(SDP).expect("it is known"));
+        for at in 0..1500u32 {
+            let (stamps, arrived) = ([3_600 * at, sound_units * at], Duration::from_millis(40 * u64::from(at)));
+            for (index, stamp) in stamps.into_iter().enumerate().filter(|_| at % 25 == 0) {
+                // The camera's wall clock is set between the two reports of a pair.
+                let ms = 1_000 + 40 * u64::from(at) + if at + index as u32 > 1400 { wall_step_ms } else { 0 };
+                let wall = ((ms << 32) / 1000).to_be_bytes();
+                receiver.report(index, &[&[0x80, 200, 0, 6][..], &[9; 4], &wall, &stamp.to_be_bytes()].concat());
+            }
+            receiver.packet(0, &packet(96, at as u16, stamps[0], &[0x65, 0x88, 1, 1]), arrived);
+            receiver.packet(1, &packet(97, at as u16, stamps[1], &[0, 16, 0, 8, 1]), arrived);
+        }
+        let output = receiver.output();
+        let [video, sound] = [Kind::Video, Kind::Sound].map(|kind| samples(&output, kind));
+        assert!(
+            video.iter().zip(&sound).all(|(video, sound)| video.time.abs_diff(sound.time) < 4_500),
+            "{sound_units}"
+        );
+        let step = i64::from(sound_units) * 90 / 48;
+        assert!(video.len() == 1500 && sound.windows(2).all(|pair| (pair[1].time - pair[0].time).abs_diff(step) <= 1));
+    }
+}
+
+#[test]
+fn aac_comes_out_of_every_packing() {
+    let frame: Vec<u8> = (0..300).map(|at| at as u8).collect();
+    let generic = |frame: &[u8]| [&[0, 16][..], &((frame.len() as u16) << 3).to_be_bytes(), frame].concat();
+    let adts = [&(0xFF_F14C_4000_1FFCu64 | 307 << 13).to_be_bytes()[1..], &frame].concat();
+    let latm = [&[255, 45][..], &frame].concat();
+    // A flag, the configuration of 44 bits, a length of 1 and the frame.
+    let in_band = (0x400_0231_03FCu64 << 19 | 1 << 11 | 0xA5 << 3).to_be_bytes().to_vec();
+    let short = [&[0, 16, 2 << 2, 1 << 2][..], &[7, 8, 9]].concat();
+    let cases: [(_, _, Vec<&[u8]>); 7] = [
+        ("MPEG4-GENERIC/48000\na=fmtp:97 config=1188", vec![generic(&adts)], vec![&frame]),
+        ("MPEG4-GENERIC/48000\na=fmtp:97 sizelength=13", vec![generic(&adts)], vec![&frame]),
+        ("MPEG4-GENERIC/48000\na=fmtp:97 sizelength=6;indexlength=2;config=1188", vec![short], vec![&[7, 8], &[9]]),
+        ("MP4A-LATM/48000\na=fmtp:97 cpresent=0;config=400023103fc0", vec![latm.clone()], vec![&frame]),
+        ("MP4A-LATM/48000\na=fmtp:97 config=40002310", vec![latm.repeat(2)], vec![&frame, &frame]),
+        ("MP4A-LATM/48000\na=fmtp:97 config=40002310", latm.chunks(200).map(<[u8]>::to_vec).collect(), vec![&frame]),
+        ("MP4A-LATM/48000\na=fmtp:97 cpresent=1", vec![in_band], vec![&[0xA5]]),
+    ];
+    for (format, payloads, frames) in cases {
+        let description =
+            Description::read(&format!("m=audio 0 RTP/AVP 97\na=rtpmap:97 {format}")).expect("it is known");
+        let mut receiver = Receiver::new(&description);
+        for (sequence, payload) in (0..).zip(&payloads) {
+            receiver.packet(0, &packet(97, sequence, 0, payload), Duration::ZERO);
+        }
+        assert!(samples(&receiver.output(), Kind::Sound).iter().map(|sample| &sample.data).eq(&frames), "{format}");
+    }
+}
+
+#[test]
+fn what_the_sender_describes_and_writes_is_received_as_it_was() {
+    let recorded: [&[u8]; 5] = [
+        include_bytes!("../../../tests/media/h264-aac.ts"),
+        include_bytes!("../../../tests/media/h265.ts"),
+        include_bytes!("../../../tests/media/h264-mp3.flv"),
+        include_bytes!("../../../tests/media/ac3.ts"),
+        include_bytes!("../../../tests/media/latm.ts"),
+    ];
+    for (case, stream) in recorded.into_iter().enumerate() {
+        let (mut follower, mut out, mut messages) = (Follower::default(), Vec::new(), Messages::default());
+        follower.push(stream).and_then(|()| follower.flush()).expect("it is known");
+        let mut sender = Sender::begin(&mut follower, 7).expect("RTP carries it").expect("the streams are known");
+        let first = usize::from(!sender.set_up(0, 0));
+        sender.set_up(1, 2);
+        sender.write(&mut follower, Duration::from_secs(1), &mut out).expect("nothing changes");
+        let mut receiver = Receiver::new(&Description::read(&sender.describe()).expect("it is known"));
+        receiver.announce("url=stream=0;rtptime=0,url=stream=1;rtptime=0");
+        messages.push(&out);
+        while let Some(Message::Packet(channel, packet)) = messages.next_message().expect("it is RTSP") {
+            match (usize::from(channel / 2) - first, channel % 2) {
+                (index, 0) => assert!(packet.len() < 1450 && receiver.packet(index, &packet, Duration::ZERO)),
+                (index, _) => receiver.report(index, &packet),
+            }
+        }
+        let output = receiver.output();
+        for kind in [Kind::Video, Kind::Sound] {
+            let data = |stream| samples(stream, kind).into_iter().map(|sample| sample.data).collect::<Vec<_>>();
+            assert!(data(&output) == data(stream), "{case}, {kind:?}");
+        }
+    }
+}
+
 #[test]
 fn unknown_sound_is_left_out_and_unknown_video_refused() {
     let read = |from, to| Description::read(&SDP.replace(from, to)).map(|found| (found.media.len(), found.left_out));
@@ -83,7 +181,7 @@ proptest! {
             messages.push(read);
             found.extend(std::iter::from_fn(|| messages.next_message().expect("it is RTSP")));
         }
-        let [Message::Response(first), Message::Packet(1, packet), Message::Response(last)] = &found[..] else {
+        let [Message::Response(first), Message::Packet(1, packet), Message::Request(_), Message::Response(last)] = &found[..] else {
             panic!("{found:?}")
         };
         prop_assert_eq!((first.header("cseq"), &first.body[..], &packet[..], last.status), (Some("1"), "v=0", &b"ab"[..], 461));
@@ -95,6 +193,7 @@ proptest! {
         for (index, payload_type, (sequence, stamp), bytes) in packets {
             receiver.report(index, &bytes);
             receiver.packet(index, &bytes, Duration::ZERO);
+            receiver.datagram(index, &bytes, Duration::from_millis(sequence.into()));
             receiver.packet(index, &packet(payload_type, sequence, stamp, &bytes), Duration::ZERO);
         }
     }

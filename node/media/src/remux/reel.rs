@@ -1,0 +1,157 @@
+//! Cutting a track into files of fragmented MP4, each of which plays by itself.
+
+use std::time::Duration;
+
+use super::{Event, Kind, Sample, Streams, TICKS_PER_S, convert::Fragmenter, follower::Follower, geometry::Geometry};
+
+/// A file's time line begins at most this many ticks before its key frame, to take sound that the source sends late.
+const SOUND_LAG_MAX: i64 = TICKS_PER_S;
+
+/// What to do with the files of a recording.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Cut {
+    /// Begin a file.
+    Begin,
+    /// Append these bytes. The file is complete after each such write.
+    Write(Vec<u8>),
+    /// Close the file.
+    End,
+}
+
+/// Cuts the samples of a [`Follower`] into files. A file begins with a key frame, and has its own times from 0.
+#[derive(Debug)]
+pub struct Reel {
+    length_ticks: i64,
+    bytes_max: u64,
+    streams: Streams,
+    file: Option<File>,
+    /// The end of the newest sound, in ticks.
+    sound_end: Option<i64>,
+}
+
+#[derive(Debug)]
+struct File {
+    fragmenter: Fragmenter,
+    /// The track's time at the file's time 0, and at its first sample.
+    zero: i64,
+    begun: i64,
+    bytes: u64,
+}
+
+impl Reel {
+    /// A reel whose files end at the first key frame after `length`, or after `bytes_max` bytes.
+    #[must_use]
+    pub fn new(length: Duration, bytes_max: u64) -> Self {
+        let length_ticks = i64::try_from(length.as_millis() * 90).unwrap_or(i64::MAX);
+        Self { length_ticks, bytes_max, streams: Streams::default(), file: None, sound_end: None }
+    }
+
+    /// Takes all samples that `follower` has ready, and appends to `cuts` what is to be done.
+    pub fn take_from(&mut self, follower: &mut Follower, cuts: &mut Vec<Cut>) {
+        while let Some((event, geometry)) = follower.next() {
+            match event {
+                // Most players stop at a second header.
+                Event::Streams(streams) => {
+                    self.end(cuts);
+                    self.streams = streams;
+                }
+                Event::Sample(sample) => self.add(sample, geometry, cuts),
+            }
+        }
+    }
+
+    /// Ends the current file, if there is one. The next key frame begins another.
+    pub fn end(&mut self, cuts: &mut Vec<Cut>) {
+        let Some(mut file) = self.file.take() else { return };
+        let mut out = Vec::new();
+        file.fragmenter.flush(&mut out);
+        write(cuts, out);
+        cuts.push(Cut::End);
+    }
+
+    fn add(&mut self, sample: Sample, geometry: Geometry, cuts: &mut Vec<Cut>) {
+        let is_full =
+            |file: &File| sample.time.saturating_sub(file.begun) >= self.length_ticks || file.bytes >= self.bytes_max;
+        let mut out = Vec::new();
+        let can_begin = sample.key && (sample.kind == Kind::Video || self.streams.video.is_none());
+        if can_begin && self.file.as_ref().is_none_or(is_full) {
+            self.end(cuts);
+            cuts.push(Cut::Begin);
+            let lagging = self.sound_end.filter(|end| (0..SOUND_LAG_MAX).contains(&sample.time.saturating_sub(*end)));
+            // A millisecond allows for rounded times.
+            let zero = lagging.map_or(sample.time, |end| end.saturating_sub(90));
+            let mut fragmenter = Fragmenter::default();
+            fragmenter.write(&mut out, Event::Streams(self.streams.clone()), geometry);
+            self.file = Some(File { fragmenter, zero, begun: sample.time, bytes: 0 });
+        }
+        if sample.kind == Kind::Sound {
+            self.sound_end = Some(sample.end());
+        }
+        let Some(file) = &mut self.file else { return };
+        let sample = Sample { time: sample.time.saturating_sub(file.zero), ..sample };
+        file.fragmenter.write(&mut out, Event::Sample(sample), geometry);
+        file.bytes += out.len() as u64;
+        write(cuts, out);
+    }
+}
+
+fn write(cuts: &mut Vec<Cut>, bytes: Vec<u8>) {
+    match cuts.last_mut() {
+        Some(Cut::Write(earlier)) => earlier.extend(bytes),
+        _ => cuts.extend((!bytes.is_empty()).then_some(Cut::Write(bytes))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::Reader, *};
+
+    const RECORDED: &[u8] = include_bytes!("../../../tests/media/h264-aac.ts");
+
+    fn samples(stream: &[u8]) -> Vec<Sample> {
+        let mut reader = Reader::default();
+        reader.push(stream).expect("it is known");
+        reader.flush();
+        let events = std::iter::from_fn(|| reader.next());
+        events.filter_map(|event| if let Event::Sample(sample) = event { Some(sample) } else { None }).collect()
+    }
+
+    fn files(mut reel: Reel) -> Vec<Vec<Sample>> {
+        let (mut follower, mut cuts) = (Follower::default(), Vec::new());
+        follower.push(RECORDED).and_then(|()| follower.flush()).expect("it is known");
+        reel.take_from(&mut follower, &mut cuts);
+        reel.end(&mut cuts);
+        let file = |cuts: &[Cut]| match cuts {
+            [Cut::Begin, Cut::Write(bytes), Cut::End] => samples(bytes),
+            other => panic!("{} cuts", other.len()),
+        };
+        cuts.chunks(3).map(file).collect()
+    }
+
+    #[test]
+    fn files_end_by_time_or_size_and_together_hold_every_sample() {
+        let (second, hour) = (Duration::from_secs(1), Duration::from_secs(3600));
+        for (length, bytes_max, count) in
+            [(second, u64::MAX, 3), (2 * second, u64::MAX, 2), (hour, 1, 3), (hour, u64::MAX, 1)]
+        {
+            let files = files(Reel::new(length, bytes_max));
+            assert_eq!(files.len(), count);
+            for file in &files {
+                let first = file.iter().find(|sample| sample.kind == Kind::Video).expect("it has video");
+                assert!(first.key && first.time < TICKS_PER_S);
+            }
+            for kind in [Kind::Video, Kind::Sound] {
+                let data =
+                    |all: Vec<Sample>| all.into_iter().filter(|one| one.kind == kind).map(|one| one.data).collect();
+                let (sent, kept): (Vec<_>, Vec<_>) = (data(samples(RECORDED)), data(files.concat()));
+                // Sound from before the first picture is not recorded.
+                assert!(
+                    sent.ends_with(&kept) && kept.len() + 2 > sent.len(),
+                    "{kind:?}: {} of {}",
+                    kept.len(),
+                    sent.len()
+                );
+            }
+        }
+    }
+}

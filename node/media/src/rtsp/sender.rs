@@ -1,0 +1,136 @@
+//! Sending a track as RTP, interleaved in an RTSP connection (RFC 2326, 10.12).
+
+use std::time::Duration;
+
+use bytes::BufMut;
+
+use crate::remux::{Event, Kind, RemuxError, Sample, Streams, TICKS_PER_S, follower::Follower, rtp_out::Packer};
+
+/// The interval between the sender reports of a stream, in ticks.
+const REPORT_TICKS: i64 = 2 * TICKS_PER_S;
+/// The seconds from 1900, where NTP times begin, to 1970.
+const NTP_OFFSET: Duration = Duration::from_secs(2_208_988_800);
+
+/// The track's codecs are no longer those of the description. The client has to ask again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the codecs of the track have changed")]
+pub struct Changed;
+
+/// Writes the samples of a [`Follower`] as packets. Stream 0 is the video, stream 1 the sound.
+#[derive(Debug)]
+pub struct Sender {
+    lanes: [Option<Lane>; 2],
+}
+
+#[derive(Debug)]
+struct Lane {
+    packer: Packer,
+    /// The channel of the RTP packets, once the client has set the stream up. RTCP takes the next one.
+    channel: Option<u8>,
+    source: u32,
+    packets: u32,
+    bytes: u32,
+    reported_at: Option<i64>,
+}
+
+impl Sender {
+    /// A sender of the streams that `follower` begins with; `None` until they are known. `source` is a random number.
+    ///
+    /// # Errors
+    /// [`RemuxError::Codecs`]: RTP carries none of the streams.
+    pub fn begin(follower: &mut Follower, source: u32) -> Result<Option<Self>, RemuxError> {
+        let Some((Event::Streams(streams), _)) = follower.next() else { return Ok(None) };
+        let lanes = [Kind::Video, Kind::Sound].map(|kind| {
+            let (packer, source) = (Packer::new(streams.of(kind)?)?, source ^ kind as u32);
+            Some(Lane { packer, channel: None, source, packets: 0, bytes: 0, reported_at: None })
+        });
+        if lanes.iter().all(Option::is_none) { Err(RemuxError::Codecs) } else { Ok(Some(Self { lanes })) }
+    }
+
+    /// The session description. A stream's control URL is `stream=N`.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let session = "v=0\r\no=- 0 0 IN IP4 0.0.0.0\r\ns=Banyan\r\nc=IN IP4 0.0.0.0\r\nt=0 0\r\na=control:*\r\na=range:npt=now-\r\n";
+        let media = self.lanes.iter().enumerate().filter_map(|(index, lane)| {
+            Some(format!("{}a=control:stream={index}\r\n", lane.as_ref()?.packer.describe()))
+        });
+        std::iter::once(session.to_owned()).chain(media).collect()
+    }
+
+    /// Sends stream `index` on `channel` from now on. Returns `false` if there is no such stream.
+    pub fn set_up(&mut self, index: usize, channel: u8) -> bool {
+        self.lanes.get_mut(index).and_then(Option::as_mut).map(|lane| lane.channel = Some(channel)).is_some()
+    }
+
+    /// The indexes of the streams that are set up. Their sequence numbers and timestamps count from 0.
+    pub fn streams(&self) -> impl Iterator<Item = usize> {
+        (0..2).filter(|index| self.lanes[*index].as_ref().is_some_and(|lane| lane.channel.is_some()))
+    }
+
+    /// Writes all samples that `follower` has ready. `began` is the wall time of the first sample, since 1970.
+    ///
+    /// # Errors
+    /// [`Changed`].
+    pub fn write(&mut self, follower: &mut Follower, began: Duration, out: &mut Vec<u8>) -> Result<(), Changed> {
+        while let Some((event, _)) = follower.next() {
+            match event {
+                Event::Streams(streams) => self.change(&streams)?,
+                Event::Sample(sample) => {
+                    self.lanes[sample.kind as usize].iter_mut().for_each(|lane| lane.write(&sample, began, out));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn change(&mut self, streams: &Streams) -> Result<(), Changed> {
+        for (lane, stream) in self.lanes.iter_mut().zip([&streams.video, &streams.sound]) {
+            match (lane, stream.as_ref().and_then(Packer::new)) {
+                (Some(lane), Some(packer)) if packer.can_follow(&lane.packer) => lane.packer = packer,
+                (None, None) => {}
+                _ => return Err(Changed),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Lane {
+    fn write(&mut self, sample: &Sample, began: Duration, out: &mut Vec<u8>) {
+        let Some(channel) = self.channel else { return };
+        if self.reported_at.is_none_or(|last| sample.time.saturating_sub(last) >= REPORT_TICKS) {
+            self.reported_at = Some(sample.time);
+            put_interleaved(out, channel.wrapping_add(1), &self.report(sample.time, began));
+        }
+        let stamp = self.packer.stamp(sample.time.saturating_add(sample.delay.into()));
+        let payloads = self.packer.payloads(sample);
+        for (at, payload) in payloads.iter().enumerate() {
+            let mut packet = vec![0x80, u8::from(at + 1 == payloads.len()) << 7 | self.packer.payload_type()];
+            packet.put_u16(self.packets as u16);
+            packet.put_u32(stamp);
+            packet.put_u32(self.source);
+            packet.put_slice(payload);
+            put_interleaved(out, channel, &packet);
+            (self.packets, self.bytes) = (self.packets.wrapping_add(1), self.bytes.wrapping_add(payload.len() as u32));
+        }
+    }
+
+    /// A sender report for `time` (RFC 3550, 6.4.1), from which receivers put sound and picture in step.
+    fn report(&self, time: i64, began: Duration) -> Vec<u8> {
+        let ticks = (NTP_OFFSET + began).as_micros() * 9 / 100 + u128::from(time.unsigned_abs());
+        let mut report = vec![0x80, 200, 0, 6];
+        report.put_u32(self.source);
+        report.put_u64(((ticks << 32) / 90_000) as u64);
+        [self.packer.stamp(time), self.packets, self.bytes].into_iter().for_each(|field| report.put_u32(field));
+        super::packet::put_name(&mut report, self.source);
+        report
+    }
+}
+
+/// Writes a packet with its channel and length. One that is too long for the length field is dropped.
+fn put_interleaved(out: &mut Vec<u8>, channel: u8, packet: &[u8]) {
+    let Ok(length) = u16::try_from(packet.len()) else { return };
+    out.extend([b'$', channel]);
+    out.put_u16(length);
+    out.put_slice(packet);
+}
