@@ -45,6 +45,8 @@ pub mod media {
     pub use banyan_media::{Container, Cutter, Piece, remux};
 }
 
+#[cfg(feature = "video")]
+mod record;
 pub mod rtmp;
 #[cfg(feature = "video")]
 pub mod rtsp;

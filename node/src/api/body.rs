@@ -33,7 +33,8 @@ pub(super) async fn payload(body: Body) -> Result<Bytes, ApiError> {
     collect(body, banyan_topics::PAYLOAD_BYTES_MAX, || TopicError::TooLarge.into()).await
 }
 
-async fn collect(body: Body, bytes_max: usize, too_large: fn() -> ApiError) -> Result<Bytes, ApiError> {
+/// Reads a body of at most `bytes_max` bytes.
+pub(super) async fn collect(body: Body, bytes_max: usize, too_large: fn() -> ApiError) -> Result<Bytes, ApiError> {
     let body = timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await.map_err(|_| {
         let message = "the body of the request did not come within 10 s";
         ApiError::new(StatusCode::REQUEST_TIMEOUT, "timeout", message, "send it at once")

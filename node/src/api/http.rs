@@ -22,6 +22,8 @@ use axum::{
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 
+#[cfg(feature = "video")]
+use super::live::Audience;
 use super::{
     error::ApiError,
     listener::Listener,
@@ -55,6 +57,8 @@ pub struct Http {
     hosts: Vec<String>,
     sites: Sites,
     password: Option<Password>,
+    #[cfg(feature = "video")]
+    audience: Audience,
 }
 
 impl Http {
@@ -67,7 +71,15 @@ impl Http {
         let failed = |source| HttpError { address, source };
         let listener = TcpListener::bind(address).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        Ok(Self { listener, address, hosts: Vec::new(), sites: Sites::default(), password: None })
+        Ok(Self {
+            listener,
+            address,
+            hosts: Vec::new(),
+            sites: Sites::default(),
+            password: None,
+            #[cfg(feature = "video")]
+            audience: Audience::new(address, 0, ""),
+        })
     }
 
     /// Sets extra host names that clients may use, such as a proxy's name. The machine's own names are always accepted.
@@ -94,6 +106,12 @@ impl Http {
         self
     }
 
+    /// Counts the port's viewers in `audience`, and admits its passes.
+    #[cfg(feature = "video")]
+    pub(crate) fn audience(self, audience: Audience) -> Self {
+        Self { audience, ..self }
+    }
+
     /// The address that the server listens on.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
@@ -113,6 +131,10 @@ impl Listener for Http {
         Ok(stream)
     }
 
+    fn client(stream: &TcpStream) -> Option<IpAddr> {
+        stream.peer_addr().ok().map(|client| client.ip().to_canonical())
+    }
+
     fn routes(&mut self, routes: Router) -> Router {
         let address = self.address;
         let (hosts, sites) = (std::mem::take(&mut self.hosts), std::mem::take(&mut self.sites));
@@ -121,7 +143,11 @@ impl Listener for Http {
             tracing::warn!(%address, "everyone who reaches this address can see this node and receive its tracks");
         }
         let guard = Arc::new(guard);
-        routes.layer(middleware::from_fn(move |request, next| guard_request(Arc::clone(&guard), request, next)))
+        let routes =
+            routes.layer(middleware::from_fn(move |request, next| guard_request(Arc::clone(&guard), request, next)));
+        #[cfg(feature = "video")]
+        let routes = routes.layer(axum::Extension(self.audience.clone()));
+        routes
     }
 }
 
@@ -135,9 +161,13 @@ struct Guard {
 }
 
 async fn guard_request(guard: Arc<Guard>, request: Request<Body>, next: Next) -> Response {
-    let site = guard.sites.admit(&request);
+    #[cfg(feature = "video")]
+    let has_pass = request.extensions().get().is_some_and(|audience: &Audience| audience.admits(request.uri()));
+    #[cfg(not(feature = "video"))]
+    let has_pass = false;
+    let site = if has_pass { Some(HeaderValue::from_static("*")) } else { guard.sites.admit(&request) };
     let mut response = match check_request(guard.bound, &guard.hosts, site.is_some(), &request) {
-        Ok(()) => match &guard.password {
+        Ok(()) => match guard.password.as_ref().filter(|_| !has_pass) {
             Some(password) => require_password(password, request, next).await,
             None => next.run(request).await,
         },
@@ -145,6 +175,9 @@ async fn guard_request(guard: Arc<Guard>, request: Request<Body>, next: Next) ->
     };
     let headers = response.headers_mut();
     let policy = if site.is_some() { "cross-origin" } else { "same-origin" };
+    if has_pass {
+        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("banyan-left-out"));
+    }
     headers.extend(site.map(|site| (header::ACCESS_CONTROL_ALLOW_ORIGIN, site)));
     for (name, value) in [
         (HeaderName::from_static("cross-origin-resource-policy"), policy),

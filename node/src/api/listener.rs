@@ -1,6 +1,6 @@
 //! Where connections come from: the local socket, or a TCP port.
 
-use std::io;
+use std::{io, net::IpAddr};
 
 use axum::Router;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -17,6 +17,11 @@ pub(super) trait Listener {
     /// The next connection. Cancel-safe.
     fn accept(&self) -> impl Future<Output = io::Result<Self::Stream>> + Send;
 
+    /// The address that a connection comes from, where that matters to the routes.
+    fn client(_: &Self::Stream) -> Option<IpAddr> {
+        None
+    }
+
     /// Wraps `routes` in this listener's middleware.
     fn routes(&mut self, routes: Router) -> Router;
 }
@@ -32,5 +37,23 @@ impl Listener for Socket {
 
     fn routes(&mut self, routes: Router) -> Router {
         routes
+    }
+}
+
+/// The socket of a node whose HTTP port has this audience.
+#[cfg(feature = "video")]
+pub(super) struct Beside(pub(super) Socket, pub(super) super::live::Audience);
+
+#[cfg(feature = "video")]
+impl Listener for Beside {
+    type Stream = local::Stream;
+    const CONNECTIONS_MAX: usize = Socket::CONNECTIONS_MAX;
+
+    async fn accept(&self) -> io::Result<local::Stream> {
+        self.0.accept().await
+    }
+
+    fn routes(&mut self, routes: Router) -> Router {
+        routes.layer(axum::Extension(self.1.clone()))
     }
 }

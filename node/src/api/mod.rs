@@ -43,6 +43,7 @@
 //! | `POST /v1/library/make` | turns a subfolder of a shared folder into a package: `{"path":…}` |
 //! | `POST /v1/send` | the dialogue of `banyan send` with its node |
 //! | `POST /v1/open` | the URL of the library's page, for a local user: `{"uid":…}` |
+//! | `POST /v1/share` | the URL of the page for sharing a screen, for a local user: `{"uid":…}` |
 //! | `GET` or `POST /v1/keys` | lists the fingerprints of the mesh keys; adds a key: `{"key":…}` |
 //! | `POST /v1/keys/{fingerprint}/use`, `DELETE /v1/keys/{fingerprint}` | switches to a key; removes a key |
 //! | `POST /v1/invitations` | an invitation: `{"expires_s":…,"uses":…}` |
@@ -64,7 +65,7 @@ mod keys;
 pub(crate) mod library;
 mod listener;
 #[cfg(feature = "video")]
-mod live;
+pub(crate) mod live;
 mod metrics;
 mod names;
 mod open;
@@ -77,6 +78,8 @@ mod questions;
 pub(crate) mod receivers;
 pub(crate) mod send;
 mod server;
+#[cfg(feature = "video")]
+pub(crate) mod share;
 pub(crate) mod sites;
 pub mod socket;
 pub mod subscribe;
@@ -98,6 +101,8 @@ use tokio_util::sync::CancellationToken;
 use self::{control::Controls, error::ApiError, track_path::Action};
 use crate::{Node, views::View};
 
+#[cfg(feature = "video")]
+pub(crate) use server::serve_beside;
 pub use server::{serve, serve_http, serve_with};
 
 /// The state that all routes share.

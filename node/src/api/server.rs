@@ -1,13 +1,17 @@
 //! Accepts connections and serves the routes on them.
 
-use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::Future, net::IpAddr, sync::Arc, time::Duration};
 
 use axum::{
     Router,
     extract::Request,
     response::{IntoResponse, Response},
 };
-use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper::{
+    body::Incoming,
+    server::conn::http1,
+    service::{Service, service_fn},
+};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
@@ -48,6 +52,18 @@ pub async fn serve_with(node: Node, socket: Socket, controls: Controls, stop: im
     accept_all(node, socket, controls, stop).await;
 }
 
+/// As [`serve_with`], for a node whose HTTP port has `audience`. The page for sharing names that port to viewers.
+#[cfg(feature = "video")]
+pub(crate) async fn serve_beside(
+    node: Node,
+    socket: Socket,
+    audience: super::live::Audience,
+    controls: Controls,
+    stop: impl Future<Output = ()>,
+) {
+    accept_all(node, super::listener::Beside(socket, audience), controls, stop).await;
+}
+
 /// Serves the read-only API until `stop` completes. Open connections then have 2 s to end.
 pub async fn serve_http(node: Node, http: Http, stop: impl Future<Output = ()>) {
     accept_all(node, http, Controls::default(), stop).await;
@@ -81,7 +97,8 @@ pub(super) async fn accept_all<L: Listener>(
         match accepted {
             Ok(stream) => match Arc::clone(&connections).try_acquire_owned() {
                 Ok(permit) => {
-                    let connection = serve_connection(stream, router.clone(), permit, stopping.clone());
+                    let client = L::client(&stream);
+                    let connection = serve_connection(stream, client, router.clone(), permit, stopping.clone());
                     tasks.spawn(cut.clone().run_until_cancelled_owned(connection));
                 }
                 Err(_) => {
@@ -117,11 +134,18 @@ fn http_builder() -> http1::Builder {
 
 async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
+    client: Option<IpAddr>,
     router: Router,
     permit: OwnedSemaphorePermit,
     stopping: CancellationToken,
 ) {
-    let service = TowerToHyperService::new(router);
+    let routes = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        if let Some(client) = client {
+            request.extensions_mut().insert(client);
+        }
+        routes.call(request)
+    });
     let mut serving = std::pin::pin!(http_builder().serve_connection(TokioIo::new(stream), service));
     let served = tokio::select! {
         served = &mut serving => served,

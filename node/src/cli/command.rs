@@ -23,6 +23,9 @@ pub(crate) enum Command {
     Publish(Publish),
     /// Write a track to standard output.
     Subscribe(Subscribe),
+    /// Share a screen, a window or a camera from a browser.
+    #[cfg(feature = "video")]
+    Share(super::share::ShareArgs),
     /// Write a small message to a topic.
     Put(topics::put::Args),
     /// Print the last values and messages of topics.

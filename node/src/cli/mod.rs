@@ -31,6 +31,8 @@ mod receivers;
 mod render;
 mod repairs;
 mod run;
+#[cfg(feature = "video")]
+mod share;
 mod show;
 mod signals;
 mod source;
@@ -133,6 +135,8 @@ async fn execute(asked: Invocation) -> Outcome {
         Command::Run(_) => unreachable!("it is told apart above"),
         Command::Publish(args) => publish::publish(args).await,
         Command::Subscribe(args) => subscribe::subscribe(args).await,
+        #[cfg(feature = "video")]
+        Command::Share(args) => share::share(args).await,
         Command::Put(args) => topics::put::put(args).await,
         Command::Listen(args) => topics::listen::listen(args).await,
         Command::Ask(args) => topics::ask::ask(args).await,

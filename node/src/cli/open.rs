@@ -36,10 +36,16 @@ pub(crate) struct OpenArgs {
 }
 
 /// Prints the URL of the page, and opens it in a browser.
-pub(crate) async fn open(OpenArgs { at, print: only_print }: OpenArgs) -> Outcome {
+pub(crate) async fn open(OpenArgs { at, print }: OpenArgs) -> Outcome {
+    open_page(&at, "/v1/open", "", print).await
+}
+
+/// Asks the node at `route` for a page, prints its URL with `query`, and opens it in a browser.
+pub(super) async fn open_page(at: &NodeSelector, route: &str, query: &str, only_print: bool) -> Outcome {
     let request = OpenRequest { uid: Some(users::own()) };
-    let opened: Outcome<Opened> = Client::new(at.path())?.send(Method::POST, "/v1/open", Some(&request)).await;
+    let opened: Outcome<Opened> = Client::new(at.path())?.send(Method::POST, route, Some(&request)).await;
     let Opened { url, expires_s } = opened.map_err(with_hint)?;
+    let url = url.replacen('#', &format!("{query}#"), 1);
     print(&format!("{url}\n"))?;
     if only_print || start_browser(&url).await {
         return Ok(());

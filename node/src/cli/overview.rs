@@ -8,7 +8,7 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Begin", &["run", "demo"]),
     ("Files", &["send", "library", "open"]),
-    ("Live streams", &["publish", "subscribe", "tracks", "tree"]),
+    ("Live streams", &["publish", "subscribe", "share", "tracks", "tree"]),
     ("Small messages", &["put", "listen", "ask", "answer", "event", "topics"]),
     (
         "Watch, and find faults",

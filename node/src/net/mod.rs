@@ -35,7 +35,7 @@ mod side_by_side;
 pub mod streams;
 pub mod subscriber;
 pub(crate) mod system;
-#[cfg(feature = "mqtt")]
+#[cfg(any(feature = "mqtt", feature = "video"))]
 pub(crate) mod tls;
 pub(crate) mod topics;
 pub mod types;

@@ -3,6 +3,8 @@
 //! [`Session`] is the protocol of one connection without IO. The server publishes each pushed stream as a track of MPEG-TS.
 
 #[cfg(feature = "video")]
+pub(crate) mod publication;
+#[cfg(feature = "video")]
 mod server;
 
 pub use banyan_media::rtmp::{Ask, Refusal, RtmpError, Session};

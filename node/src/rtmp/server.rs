@@ -8,7 +8,6 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_media::unstable::Pushed;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -17,13 +16,10 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Ask, Refusal, RtmpError, Session};
+use super::{Ask, Refusal, RtmpError, Session, publication::Publication};
 use crate::{
-    Node, NodeError, PublishOptions, Publisher,
-    media::{
-        Cutter,
-        remux::{FlvError, Kind},
-    },
+    Node, NodeError,
+    media::remux::{FlvError, Kind},
 };
 
 /// Maximum number of concurrent encoders; each holds at most about 40 MiB.
@@ -41,8 +37,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before a wrong key is rejected.
 const WRONG_KEY_DELAY: Duration = Duration::from_secs(1);
-/// Largest object of a pushed track, in bytes.
-const OBJECT_BYTES: usize = 64 * 1024;
 
 /// The error for a TCP address that could not be bound. The failed call has no side effects.
 #[derive(Debug, thiserror::Error)]
@@ -195,11 +189,8 @@ impl Encoder {
     }
 
     async fn unpublish(&mut self) {
-        if let Some(mut publication) = self.publication.take() {
-            // The last frames may have arrived together with the end of the stream.
-            let _ = publication.finish().await;
-            // Pause rather than finish: the encoder may restart or reconnect.
-            let _ = publication.publisher.pause().await;
+        if let Some(publication) = self.publication.take() {
+            publication.end().await;
         }
     }
 
@@ -226,12 +217,12 @@ impl Encoder {
                     Ask::Publish(path) => self.publish(&path).await?,
                     Ask::Sound { time_ms, body } => {
                         if let Some(publication) = &mut self.publication {
-                            publication.pushed.take(Kind::Sound, time_ms, &body)?;
+                            publication.take(Kind::Sound, time_ms, &body)?;
                         }
                     }
                     Ask::Video { time_ms, body } => {
                         if let Some(publication) = &mut self.publication {
-                            publication.pushed.take(Kind::Video, time_ms, &body)?;
+                            publication.take(Kind::Video, time_ms, &body)?;
                         }
                     }
                     Ask::End if self.publication.is_some() => {
@@ -261,9 +252,8 @@ impl Encoder {
         let track = TrackName::new(track).map_err(|error| {
             SessionError::Refused(Refusal::BadName, format!("the stream key {:?} is no name of a track", error.name))
         })?;
-        let publisher = self.node.publish(track.clone(), PublishOptions::default()).await?.interrupt_on_drop();
+        self.publication = Some(Publication::begin(&self.node, track.clone()).await?);
         tracing::info!(from = %self.from, %track, "an encoder publishes");
-        self.publication = Some(Publication::new(track, publisher));
         self.session.accept();
         Ok(())
     }
@@ -280,48 +270,6 @@ fn split_path(path: &str) -> (&str, Option<&str>) {
 /// Whether an encoder at `from` may push with `key`. Keys are compared by hash, in constant time.
 fn may_push(from: IpAddr, known: Option<blake3::Hash>, key: Option<&str>) -> bool {
     from.is_loopback() || known.zip(key).is_some_and(|(known, key)| blake3::hash(key.as_bytes()) == known)
-}
-
-/// A pushed stream and its track.
-struct Publication {
-    track: TrackName,
-    publisher: Publisher,
-    pushed: Pushed,
-    /// How many entries of `pushed.left_out()` have already been logged.
-    left_out_logged: usize,
-    cutter: Cutter,
-}
-
-impl Publication {
-    fn new(track: TrackName, publisher: Publisher) -> Self {
-        Self { track, publisher, pushed: Pushed::default(), left_out_logged: 0, cutter: Cutter::new(OBJECT_BYTES) }
-    }
-
-    /// Publishes the pending output.
-    async fn forward(&mut self) -> Result<(), NodeError> {
-        for name in &self.pushed.left_out()[self.left_out_logged..] {
-            tracing::warn!(track = %self.track, "left out of a pushed stream: {name}");
-            self.left_out_logged += 1;
-        }
-        let out = self.pushed.output();
-        if !out.is_empty() {
-            self.cutter.push(out.into());
-            while let Some(piece) = self.cutter.next_piece() {
-                self.publisher.send_marked(piece.payload, piece.mark).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Flushes the remuxer and publishes the remaining output.
-    async fn finish(&mut self) -> Result<(), NodeError> {
-        self.pushed.flush();
-        self.forward().await?;
-        while let Some(piece) = self.cutter.finish() {
-            self.publisher.send_marked(piece.payload, piece.mark).await?;
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]

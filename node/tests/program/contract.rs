@@ -112,6 +112,7 @@ const COMMANDS: &[(&str, Case)] = &[
     ("banyan-library-list", Shows(&["library", "list"], "banyan.library/v1", "banyan.title/v1")),
     ("banyan-library-jobs", Shows(&["library", "jobs"], "banyan.jobs/v1", "banyan.job/v1")),
     ("banyan-send", Not("send.rs has files")),
+    ("banyan-share", Not("its output is an address; share.rs uses it")),
     ("banyan-open", Not("its output is an address; open.rs uses it")),
     ("banyan-library-show", Not("library_cli.rs has packages")),
     ("banyan-library-add", Not("library_cli.rs has packages")),

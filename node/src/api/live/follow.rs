@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use banyan_gossip::TrackName;
-use banyan_media::unstable::Unplayable;
+use banyan_media::unstable::{Follower, Unplayable};
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -11,28 +11,28 @@ use super::super::{
     error::ApiError,
     subscribe::{end_name, end_without_publisher, republish_deadline, sleep_until_deadline},
 };
-use crate::{Item, Node, Start, SubscribeOptions, Subscriber};
+use crate::{Item, Node, NodeError, Start, SubscribeOptions, Subscriber};
 
 /// The timeout for the first picture, after which the player gets an error.
-pub(super) const FIRST_PICTURE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const FIRST_PICTURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Once the publisher is gone, a track counts as paused after this long without an object. The delay is needed because the
 /// track's last objects may arrive after the notice that the publisher is gone.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The objects of a track, with notices of gaps, pauses and new publications.
 #[derive(Debug)]
-pub(super) struct Source {
+pub(crate) struct Source {
     subscriber: Subscriber,
     /// When the publisher was lost; reset by each later object or gap. `None` while the track has a publisher.
     publisher_lost_at: Option<Instant>,
     /// Whether objects have come since the last pause.
     has_new_objects: bool,
     /// The reason why the subscription ended, as in the `banyan-end` trailer.
-    pub(super) end: &'static str,
+    pub(crate) end: &'static str,
 }
 
 #[derive(Debug)]
-pub(super) enum SourceEvent {
+pub(crate) enum SourceEvent {
     Object(Bytes),
     /// Objects were lost before the next object.
     Gap,
@@ -43,14 +43,27 @@ pub(super) enum SourceEvent {
     End,
 }
 
+impl SourceEvent {
+    /// Passes the event on to a demuxer.
+    pub(crate) fn feed(&self, follower: &mut Follower) -> Result<(), Unplayable> {
+        match self {
+            Self::Object(payload) => return follower.push(payload),
+            Self::Pause | Self::End => return follower.flush(),
+            Self::Gap => follower.lose(),
+            Self::Restart => follower.restart(),
+        }
+        Ok(())
+    }
+}
+
 impl Source {
-    pub(super) async fn open(node: &Node, track: TrackName, from: Start) -> Result<Self, ApiError> {
+    pub(crate) async fn open(node: &Node, track: TrackName, from: Start) -> Result<Self, NodeError> {
         let subscriber = node.subscribe(track, SubscribeOptions { from }).await?;
         Ok(Self { subscriber, publisher_lost_at: None, has_new_objects: false, end: "shutdown" })
     }
 
     /// The next object or notice. Cancel-safe.
-    pub(super) async fn next(&mut self) -> SourceEvent {
+    pub(crate) async fn next(&mut self) -> SourceEvent {
         loop {
             let deadline = republish_deadline(&self.subscriber, self.publisher_lost_at);
             let pause = self.publisher_lost_at.filter(|_| self.has_new_objects).map(|lost| lost + PAUSE_TIMEOUT);

@@ -93,13 +93,7 @@ impl Playlist {
                     continue;
                 }
             };
-            let mut taken = Ok(());
-            match &event {
-                SourceEvent::Object(payload) => taken = follower.push(payload),
-                SourceEvent::Gap => follower.lose(),
-                SourceEvent::Restart => follower.restart(),
-                SourceEvent::Pause | SourceEvent::End => taken = follower.flush(),
-            }
+            let taken = event.feed(&mut follower);
             let mut state = self.lock();
             if let Err(error) = taken {
                 state.failed = Some(error);

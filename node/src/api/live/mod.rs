@@ -6,6 +6,7 @@
 //! | `GET /live/{track}.ts` | MPEG-TS without an end |
 //! | `GET /live/{track}.webm` | a track that is WebM or Matroska, as it is |
 //! | `GET /live/{track}.m3u8` | an HLS playlist |
+//! | `GET /live/{track}.seats` | for the page: the nodes that serve the track, the best first |
 //! | `GET /segments/{track}/{number}.ts`, `.m4s`, `.mp4` | a segment that the playlist lists |
 //! | `GET /watch`, `/watch/{track}` | pages for viewers |
 //!
@@ -13,12 +14,14 @@
 //! key frame (HLS a few seconds earlier) and continues when the source restarts. Other query parameters are ignored, since
 //! players and portals add their own. URLs in playlists and pages are relative, so that a proxy can add a path prefix.
 
-mod follow;
+pub(crate) mod audience;
+pub(crate) mod follow;
 mod hls;
 mod pages;
 mod pour;
+mod usher;
 
-use std::convert::Infallible;
+use std::{convert::Infallible, net::Ipv4Addr};
 
 use axum::{
     Router,
@@ -38,7 +41,9 @@ use self::pour::{Form, Progressive};
 use super::{Shared, error::ApiError, password::Key, subscribe::TRAILERS};
 use crate::text::percent_decode;
 
+pub(crate) use audience::Audience;
 pub(super) use hls::Playlists;
+pub(super) use usher::public_origin;
 
 pub(super) fn routes() -> Router<Shared> {
     pages::routes().route("/live/{*rest}", get(live)).route("/segments/{*rest}", get(segment))
@@ -50,8 +55,8 @@ async fn live(
     uri: Uri,
     extensions: Extensions,
 ) -> Result<Response, ApiError> {
-    let unknown = || ApiError::unknown_route(uri.path());
-    let (track, form) = uri.path().strip_prefix("/live/").and_then(|rest| rest.rsplit_once('.')).ok_or_else(unknown)?;
+    let (track, form) = split_live_path(&uri)?;
+    let audience: Audience = extensions.get().cloned().unwrap_or_default();
     let form = match form {
         "mp4" if uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "sound=none")) => Form::MuteMp4,
         "mp4" => Form::Mp4,
@@ -59,11 +64,14 @@ async fn live(
         "webm" => Form::WebM,
         "m3u8" => {
             let query = extensions.get().map(|Key(key)| format!("?{key}")).unwrap_or_default();
-            return hls::playlist(&shared, parse_track(track)?, &path_to_root(&uri), &query).await;
+            return hls::playlist(&shared, track, &path_to_root(&uri), &query).await;
         }
-        _ => return Err(unknown()),
+        "seats" => {
+            let client = extensions.get().copied().unwrap_or(Ipv4Addr::LOCALHOST.into());
+            return usher::seats(&shared.node, &audience, &track, &uri, client).await;
+        }
+        _ => return Err(ApiError::unknown_route(uri.path())),
     };
-    let track = parse_track(track)?;
     // Players probe the content type with HEAD. Leave the length unknown: length 0 would mean an empty stream.
     if method == Method::HEAD {
         return Ok(media_response(
@@ -71,7 +79,9 @@ async fn live(
             Body::new(StreamBody::new(stream::empty::<Result<Frame<Bytes>, Infallible>>())),
         ));
     }
-    let pour = Progressive::begin(&shared, track, form).await?;
+    let viewer = query_value(&uri, "viewer");
+    let seated = audience.seat(viewer.as_ref().and_then(|id| id.parse().ok()));
+    let pour = Progressive::begin(&shared, track, form, seated, viewer.is_some()).await?;
     let left_out = pour.left_out();
     let mut response = with_left_out_header(media_response(pour.content_type(), pour.into_body()), &left_out);
     response.headers_mut().insert(header::TRAILER, HeaderValue::from_static(TRAILERS));
@@ -86,7 +96,20 @@ async fn segment(State(shared): State<Shared>, uri: Uri) -> Result<Response, Api
     hls::segment(&shared, &parse_track(track)?, name)
 }
 
-fn parse_track(track: &str) -> Result<TrackName, ApiError> {
+/// The track and the file extension of a path below `/live/`.
+fn split_live_path(uri: &Uri) -> Result<(TrackName, &str), ApiError> {
+    let parts = uri.path().strip_prefix("/live/").and_then(|rest| rest.rsplit_once('.'));
+    let parts = parts.filter(|(_, form)| matches!(*form, "mp4" | "ts" | "webm" | "m3u8" | "seats"));
+    let (track, form) = parts.ok_or_else(|| ApiError::unknown_route(uri.path()))?;
+    Ok((parse_track(track)?, form))
+}
+
+/// The value of a query parameter.
+pub(super) fn query_value(uri: &Uri, name: &str) -> Option<String> {
+    percent_decode(uri.query()?.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?)
+}
+
+pub(super) fn parse_track(track: &str) -> Result<TrackName, ApiError> {
     let track = percent_decode(track).ok_or_else(|| ApiError::bad_encoding(track))?;
     Ok(TrackName::new(&track)?)
 }

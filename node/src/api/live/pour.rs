@@ -1,6 +1,6 @@
 //! A track as a progressive stream: one response body for as long as the track is published.
 
-use std::convert::Infallible;
+use std::{convert::Infallible, time::Duration};
 
 use axum::body::Body;
 use banyan_gossip::TrackName;
@@ -14,9 +14,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     super::{Shared, error::ApiError, subscribe::END_TRAILER},
+    audience::Seated,
     follow::{FIRST_PICTURE_TIMEOUT, Source, SourceEvent, unplayable},
 };
 use crate::{Start, media::Container};
+
+/// A page gets the newest picture after the source has been silent for this long.
+const STILL_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// The container that a player asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +51,11 @@ pub(super) struct Progressive {
     ready: Vec<u8>,
     has_ended: bool,
     stopping: CancellationToken,
+    /// Whether the viewer is a page of Banyan. It wants a still picture at once, and takes the second header that this may cost.
+    is_page: bool,
+    /// Whether objects have come since the newest picture was last released.
+    may_hold_picture: bool,
+    _seated: Seated,
 }
 
 #[derive(Debug)]
@@ -58,7 +67,13 @@ enum Writer {
 
 impl Progressive {
     /// Subscribes, and waits until there is something to play.
-    pub(super) async fn begin(shared: &Shared, track: TrackName, form: Form) -> Result<Self, ApiError> {
+    pub(super) async fn begin(
+        shared: &Shared,
+        track: TrackName,
+        form: Form,
+        seated: Seated,
+        is_page: bool,
+    ) -> Result<Self, ApiError> {
         let mut pour = Self {
             source: Source::open(&shared.node, track.clone(), Start::Newest).await?,
             writer: match form {
@@ -70,6 +85,9 @@ impl Progressive {
             ready: Vec::new(),
             has_ended: false,
             stopping: shared.stopping.clone(),
+            is_page,
+            may_hold_picture: false,
+            _seated: seated,
         };
         match timeout(FIRST_PICTURE_TIMEOUT, pour.wait_for_output()).await {
             Ok(Ok(true)) => Ok(pour),
@@ -116,7 +134,19 @@ impl Progressive {
     /// Waits until output is ready. Returns `false` at the end of the stream.
     async fn wait_for_output(&mut self) -> Result<bool, Unplayable> {
         while self.ready.is_empty() && !self.has_ended {
-            let (event, out) = (self.source.next().await, &mut self.ready);
+            let out = &mut self.ready;
+            let event = match &mut self.writer {
+                Writer::Converted(_, converter) if self.is_page && self.may_hold_picture => {
+                    let Ok(event) = timeout(STILL_TIMEOUT, self.source.next()).await else {
+                        converter.release(out);
+                        self.may_hold_picture = false;
+                        continue;
+                    };
+                    event
+                }
+                _ => self.source.next().await,
+            };
+            self.may_hold_picture |= matches!(event, SourceEvent::Object(_));
             self.has_ended = matches!(event, SourceEvent::End);
             match (&mut self.writer, event) {
                 (Writer::Converted(_, converter), SourceEvent::Object(payload)) => converter.push(out, &payload)?,

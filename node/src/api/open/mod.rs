@@ -4,6 +4,8 @@
 //! `POST /v1/open` on the unix socket opens the page, and an idle timeout closes it. Every API request must carry a token
 //! issued by the [gate] and must come from the page itself ([guard]).
 //!
+//! `POST /v1/share` opens the page for sharing a screen in the same way, on a port and with tokens of its own.
+//!
 //! | route | answer |
 //! |---|---|
 //! | `GET /`, `/library/…` | the page, the same for everybody |
@@ -14,6 +16,7 @@ mod gate;
 mod guard;
 
 use std::{
+    collections::BTreeMap,
     env, io,
     net::{Ipv4Addr, SocketAddr},
     sync::{Arc, Mutex},
@@ -69,9 +72,27 @@ const REFUSAL: &[u8] =
     b"HTTP/1.1 403 Forbidden\r\ncontent-type: text/plain\r\ncontent-length: 53\r\nconnection: close\r\n\r\n\
     this page is for the user who ran `banyan open` alone";
 
-/// The shared state of the library's page. Holds `None` until the page is first opened.
+/// The pages that have been opened, by name.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Pages(Arc<tokio::sync::Mutex<Option<Arc<Page>>>>);
+pub(super) struct Pages(Arc<tokio::sync::Mutex<BTreeMap<&'static str, Arc<Page>>>>);
+
+/// What a page is for.
+#[derive(Debug)]
+enum Purpose {
+    Library,
+    #[cfg(feature = "video")]
+    Sharing(crate::Node, super::live::Audience),
+}
+
+impl Purpose {
+    const fn name(&self) -> &'static str {
+        match self {
+            Self::Library => "of the library",
+            #[cfg(feature = "video")]
+            Self::Sharing(..) => "for sharing",
+        }
+    }
+}
 
 #[derive(Debug)]
 struct Page {
@@ -79,23 +100,40 @@ struct Page {
     gate: Mutex<Gate>,
 }
 
-/// The route `POST /v1/open`, which is served only on the unix socket.
+/// The routes `POST /v1/open` and `POST /v1/share`, which are served only on the unix socket.
 pub(super) fn routes() -> Router<Shared> {
-    Router::new().route("/v1/open", post(open).fallback(async || not_allowed("POST")))
+    let library =
+        async |State(shared): State<Shared>, uri: Uri, body: Body| open(shared, Purpose::Library, uri, body).await;
+    let routes = Router::new().route("/v1/open", post(library).fallback(async || not_allowed("POST")));
+    #[cfg(feature = "video")]
+    let routes = routes.route("/v1/share", post(open_sharing).fallback(async || not_allowed("POST")));
+    routes
 }
 
-async fn open(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Response, ApiError> {
+#[cfg(feature = "video")]
+async fn open_sharing(
+    State(shared): State<Shared>,
+    uri: Uri,
+    extensions: axum::http::Extensions,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let purpose = Purpose::Sharing(shared.node.clone(), extensions.get().cloned().unwrap_or_default());
+    open(shared, purpose, uri, body).await
+}
+
+async fn open(shared: Shared, purpose: Purpose, uri: Uri, body: Body) -> Result<Response, ApiError> {
     query::expect_none(&uri)?;
     let OpenRequest { uid } = read(body, "{}").await?;
     let uid = uid.unwrap_or_else(users::own);
     let ticket = new_secret().map_err(|error| open_failed(&error))?;
     let mut opened = shared.pages.0.lock().await;
-    let page = match &*opened {
+    let name = purpose.name();
+    let page = match opened.get(name) {
         Some(page) if lock(&page.gate).add_ticket(&ticket, uid, Instant::now()) => Arc::clone(page),
         _ => {
-            let page = start(&shared).await.map_err(|error| open_failed(&error))?;
+            let page = start(&shared, purpose).await.map_err(|error| open_failed(&error))?;
             lock(&page.gate).add_ticket(&ticket, uid, Instant::now());
-            *opened = Some(Arc::clone(&page));
+            opened.insert(name, Arc::clone(&page));
             page
         }
     };
@@ -104,16 +142,17 @@ async fn open(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Resp
 }
 
 /// Listens on a free port until the page is idle or the node's API stops.
-async fn start(shared: &Shared) -> io::Result<Arc<Page>> {
+async fn start(shared: &Shared, purpose: Purpose) -> io::Result<Arc<Page>> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let page = Arc::new(Page { address: listener.local_addr()?, gate: Mutex::new(Gate::new(Instant::now())) });
     let (node, stopping) = (shared.node.clone(), shared.stopping.clone());
-    let port = Port { listener, page: Arc::clone(&page) };
+    let name = purpose.name();
+    let port = Port { listener, page: Arc::clone(&page), purpose };
     let idle = Arc::clone(&page);
-    tracing::info!(address = %page.address, "the page of the library is open for this machine's user");
+    tracing::info!(address = %page.address, "the page {name} is open for this machine's user");
     tokio::spawn(async move {
         accept_all(node, port, Controls::default(), until_idle(&idle, &stopping)).await;
-        tracing::info!(address = %idle.address, "the page of the library is closed");
+        tracing::info!(address = %idle.address, "the page {name} is closed");
     });
     Ok(page)
 }
@@ -130,10 +169,11 @@ async fn until_idle(page: &Page, stopping: &CancellationToken) {
     }
 }
 
-/// The TCP listener of the library's page.
+/// The TCP listener of a page.
 struct Port {
     listener: TcpListener,
     page: Arc<Page>,
+    purpose: Purpose,
 }
 
 impl Listener for Port {
@@ -156,12 +196,20 @@ impl Listener for Port {
     }
 
     fn routes(&mut self, api: Router) -> Router {
-        let pages = FILES
-            .into_iter()
-            .fold(Router::new(), |router, (path, kind, text)| router.route(path, get(async move || file(kind, text))));
         let (page, guarded) = (Arc::clone(&self.page), Arc::clone(&self.page));
-        pages
-            .route("/session", post(move |body: Body| create_session(page, body)))
+        let session = post(move |body: Body| create_session(page, body));
+        match &self.purpose {
+            Purpose::Library => {}
+            #[cfg(feature = "video")]
+            Purpose::Sharing(node, audience) => {
+                let allows = Arc::new(move |token: &str| lock(&guarded.gate).allows(token, Instant::now()));
+                return super::share::routes(api, node.clone(), audience.clone(), allows).route("/session", session);
+            }
+        }
+        FILES
+            .into_iter()
+            .fold(Router::new(), |router, (path, kind, text)| router.route(path, get(async move || file(kind, text))))
+            .route("/session", session)
             .method_not_allowed_fallback(async || not_allowed("GET"))
             .fallback_service(api)
             .layer(middleware::from_fn(move |request, next| guard::guard_request(Arc::clone(&guarded), request, next)))

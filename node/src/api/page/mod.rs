@@ -11,10 +11,10 @@ use super::Shared;
 
 /// The content security policy: only the page's own script and style, and connections only to the node. `blob:` is
 /// needed for video.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     img-src 'self' blob:; media-src 'self' blob:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-const FILES: [(&str, &str, &str); 11] = [
+const FILES: [(&str, &str, &str); 14] = [
     ("/", "text/html; charset=utf-8", include_str!("index.html")),
     ("/page/style.css", "text/css; charset=utf-8", include_str!("style.css")),
     ("/page/icon.svg", "image/svg+xml", include_str!("icon.svg")),
@@ -25,6 +25,9 @@ const FILES: [(&str, &str, &str); 11] = [
     ("/page/direct.js", SCRIPT, include_str!("direct.js")),
     ("/page/panes.js", SCRIPT, include_str!("panes.js")),
     ("/page/sites.js", SCRIPT, include_str!("sites.js")),
+    ("/page/mp4.js", SCRIPT, include_str!("mp4.js")),
+    ("/page/player.js", SCRIPT, include_str!("player.js")),
+    ("/page/reserve.js", SCRIPT, include_str!("reserve.js")),
     ("/page/watch.js", SCRIPT, include_str!("watch.js")),
 ];
 /// The content type of JavaScript files.

@@ -17,6 +17,9 @@ export const trackPath = (track, action) => `/v1/tracks/${encodeURIComponent(tra
 /** The path of a track as players get it: mp4, ts or m3u8. */
 export const livePath = (track, form) => `${PREFIX}/live/${encodeURIComponent(track)}.${form}`;
 
+/** The path of a track's page. Browsers would remove a `.` between slashes. */
+export const watchPath = (track) => `/watch/${track.split('/').includes('.') ? encodeURIComponent(track) : track}`;
+
 const KINDS = ['peer_joined', 'peer_suspected', 'peer_refuted', 'peer_lost', 'peer_left', 'misbehaved', 'link_up', 'link_down',
   'parent_changed', 'parent_lost', 'peer_lied', 'repaired', 'stuck', 'child_shed', 'uplink_full', 'slow_child', 'too_much',
   'child_joined', 'child_left', 'origin_changed', 'gap',

@@ -1,7 +1,7 @@
 // What is on, each with a small silent picture. Few play at a time, in turns: a browser has six connections to a node, and
 // what is not looked at costs the mesh nothing.
 
-import { PREFIX, element } from './node.js';
+import { PREFIX, element, watchPath } from './node.js';
 import { Watch } from './watch.js';
 
 const PLAYING_MAX = 2;
@@ -14,10 +14,10 @@ class Preview extends Watch {
     super({ root: element('div'), title: element('span'), sum: element('span'), screen });
   }
 
-  media(kind) {
-    const take = super.media(kind);
-    this.player.video.controls = false;
-    return take;
+  media() {
+    const player = super.media();
+    player.video.controls = false;
+    return player;
   }
 
   direct(...how) {
@@ -75,7 +75,7 @@ export class Previews {
 
   add(name) {
     const screen = element('div', { class: 'small', 'aria-hidden': 'true' });
-    const item = element('li', {}, element('a', { href: `${PREFIX}/watch/${name.split('/').includes('.') ? encodeURIComponent(name) : name}` }, screen, element('span', { dir: 'auto' }, name)));
+    const item = element('li', {}, element('a', { href: PREFIX + watchPath(name) }, screen, element('span', { dir: 'auto' }, name)));
     const card = { name, item, preview: new Preview(screen), since: 0, plays: false };
     this.cards.set(name, card);
     this.sight.observe(item);

@@ -1,25 +1,43 @@
 // The pages for viewers: a list of what is on, or one track, as large as the screen.
 
+import { invite } from './invite.js';
 import { PREFIX, element, livePath, view } from './node.js';
+import { Source } from './player.js';
 import { Previews } from './previews.js';
-import { Watch } from './watch.js';
+import { Seats } from './seats.js';
+import { Watch, canShow } from './watch.js';
 
 const LIST_MS = 3000;
 const AGAIN_MS = 2000;
+/** After this long without data the page asks whether its node is still there. */
+const PROBE_MS = 700;
+/** After this long without data of a live track the connection counts as dead, even if the node answers on another. */
+const DEAD_MS = 8000;
+/** The interval at which the page renews its list of other nodes. */
+const RENEW_MS = 30000;
 
 const at = (id) => document.getElementById(id);
 const pause = (ms) => new Promise((done) => setTimeout(done, ms));
 const track = decodeURIComponent(location.pathname.slice(PREFIX.length).replace(/^\/watch\/?/, ''));
 
+/** Lists the live tracks that a browser can show. Others, such as backups, are nothing to watch. */
 async function list() {
   at('list').hidden = false;
   const previews = new Previews(at('tracks'));
-  for (;;) {
+  const keyOf = ({ track: name, epoch }) => `${name} ${epoch}`;
+  for (let verdicts = new Map(); ;) {
     try {
-      const { tracks } = await view('/v1/tracks');
-      const on = tracks.filter(({ state }) => state === 'live').map((one) => one.track);
-      previews.show(on);
-      at('none').hidden = on.length > 0;
+      const live = (await view('/v1/tracks')).tracks.filter(({ state }) => state === 'live');
+      verdicts = new Map(live.map((one) => [keyOf(one), verdicts.get(keyOf(one))]));
+      const show = () => previews.show(live.filter((one) => verdicts.get(keyOf(one))).map((one) => one.track));
+      // New tracks go first, and few of those that were silent (`null`) are tried again.
+      const silent = live.filter((one) => verdicts.get(keyOf(one)) === null).sort(() => Math.random() - 0.5).slice(0, 2);
+      for (const one of [...live.filter((any) => verdicts.get(keyOf(any)) === undefined), ...silent]) {
+        verdicts.set(keyOf(one), await canShow(one.track, AbortSignal.timeout(AGAIN_MS)).catch(() => null));
+        show();
+      }
+      show();
+      at('none').hidden = at('tracks').children.length > 0;
     } catch {
       // The next look may succeed.
     }
@@ -27,17 +45,67 @@ async function list() {
   }
 }
 
-/** Says only what matters to viewers. */
+/** Plays on whatever happens to its node, and says only what matters to viewers. */
 class Viewer extends Watch {
-  count(length) {
-    super.count(length);
-    this.sum.textContent = this.leftOut;
-    const video = this.screen.querySelector('video');
-    at('sound').hidden = !video?.muted;
+  constructor(parts) {
+    super(parts);
+    this.seats = new Seats(track);
   }
 
-  notice() {
-    if (this.isQuietFor(AGAIN_MS)) this.sum.textContent = 'No picture at the moment';
+  async live(_, kind, signal) {
+    for (let wait = 0, hasShown = false; !signal.aborted; await pause(wait)) {
+      const { state, seat } = await this.seats.choose();
+      const begun = performance.now();
+      this.isOver = state === 'ended';
+      try {
+        if (!this.isOver || !hasShown) await this.sit(seat, kind, signal);
+        hasShown = true;
+      } catch (error) {
+        // The source may have restarted with another container.
+        if (error.code === 'unplayable') throw error;
+        if (error.code !== 'unknown_track' || state === 'live') this.seats.fail(seat);
+      }
+      wait = performance.now() - begun > AGAIN_MS ? 0 : Math.min(wait + 100, AGAIN_MS / 2);
+    }
+  }
+
+  /** Plays from one node until its stream ends or fails. A node without power closes no connection, so silence is probed. */
+  async sit(seat, kind, signal) {
+    const stop = new AbortController();
+    const begun = performance.now();
+    const probe = async () => {
+      for (let renewed = begun; !stop.signal.aborted && !signal.aborted; await pause(PROBE_MS / 4)) {
+        const silence = () => performance.now() - Math.max(begun, this.lastData);
+        if (silence() < PROBE_MS && performance.now() - renewed < RENEW_MS) continue;
+        const answer = await this.seats.ask(seat).catch(() => null);
+        if (silence() > (answer ? DEAD_MS : PROBE_MS) && (!answer || answer.state === 'live')) break;
+        renewed = performance.now();
+        await pause(PROBE_MS);
+      }
+      stop.abort();
+    };
+    probe();
+    try {
+      await this.playMp4(this.seats.url(seat, 'mp4', { viewer: this.seats.viewer }), kind, stop.signal);
+    } finally {
+      stop.abort();
+    }
+  }
+
+  report() {
+    const { player } = this;
+    let words = '';
+    if (this.isUnplayable || player?.refuses?.('video')) words = 'This cannot be shown here';
+    else if (player?.isPaused) words = 'Paused';
+    else if (!this.lastData) words = 'Waiting for the picture';
+    else if (player && this.isQuietFor(AGAIN_MS)) words = this.isOver ? 'This has ended' : 'No picture at the moment';
+    else if (player?.refuses?.('sound') || this.leftOut.includes('sound')) words = 'Without sound';
+    if (this.sum.textContent !== words) this.sum.textContent = words;
+    at('sound').hidden = !player?.video.muted || player.hasSound?.() === false;
+  }
+
+  complain(error) {
+    this.isUnplayable = error.code === 'unplayable';
   }
 }
 
@@ -64,7 +132,11 @@ async function play() {
     else if (screen.requestFullscreen) screen.requestFullscreen();
     else video?.webkitEnterFullscreen?.();
   });
-  if (!('MediaSource' in window)) {
+  at('invite').addEventListener('click', async () => {
+    await invite(at('invitation'), track);
+    at('dialog').showModal();
+  });
+  if (!Source) {
     at('sound').hidden = false;
     playByItself(screen);
     return;

@@ -28,7 +28,7 @@ const RELOADABLE: [&str; 6] = ["bootstrap", "capacity", "log", "rule", "site", "
 /// Arguments that may be set in the environment but not in the configuration file: that file's own path, and secrets.
 const NOT_IN_FILES: [&str; 4] = ["config", "join", "key", "rtmp-key"];
 /// Settings that are allowed in a file, but whose values are never displayed.
-const SECRETS: [&str; 2] = ["http-password", "mqtt-password"];
+const SECRETS: [&str; 3] = ["http-password", "mqtt-password", "share-key"];
 /// Arguments that exist only as flags.
 const FLAGS_ONLY: [&str; 2] = ["exit-with-stdin", "help"];
 /// The prefix of the environment variables.

@@ -147,6 +147,9 @@ pub(crate) struct Run {
     #[cfg(feature = "video")]
     #[arg(long, value_name = "TRACK = URL", value_parser = secret)]
     pub(crate) source: Vec<Secret>,
+    #[cfg(feature = "video")]
+    #[command(flatten)]
+    pub(crate) video: super::video::VideoArgs,
     /// What to log: error, warn, info, debug, trace, or target=level,… [default: info of banyan, else warn]
     #[arg(long, value_name = "FILTER", value_parser = log::normalise_filter)]
     pub(crate) log: Option<String>,

@@ -5,6 +5,8 @@ mod greeting;
 mod reload;
 pub(crate) mod settings;
 mod topics;
+#[cfg(feature = "video")]
+mod video;
 
 use std::{
     io::{self, IsTerminal, Read},
@@ -69,6 +71,13 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     };
     let page = http.as_ref().map(Http::address);
     #[cfg(feature = "video")]
+    let audience = page.map_or_else(Default::default, |address| {
+        let password = args.http_password.as_ref().map_or("", |password| &password.0);
+        api::live::Audience::new(address, args.video.http_seats.unwrap_or(0), password)
+    });
+    #[cfg(feature = "video")]
+    let http = http.map(|http| http.audience(audience.clone()));
+    #[cfg(feature = "video")]
     let rtmp = match args.rtmp {
         Some(address) => Some(Rtmp::bind(address, args.rtmp_key.as_ref().map(|key| key.0.as_str())).await?),
         None => None,
@@ -86,9 +95,20 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     }
     raise_open_files_max();
     let node = builder.start().await?;
+    #[cfg(feature = "video")]
+    let (video_tasks, video_stop) = (tokio_util::task::TaskTracker::new(), CancellationToken::new());
+    #[cfg(feature = "video")]
+    if let Err(failure) = video::start(&args, &node, &audience, &video_tasks, &video_stop).await {
+        node.shutdown().await;
+        return Err(failure);
+    }
     let stop = CancellationToken::new();
     let config = Arc::new(RwLock::new(config));
     let controls = Controls { log: Some(Arc::clone(&log)), config: Some(Arc::clone(&config)) };
+    #[cfg(feature = "video")]
+    let server =
+        tokio::spawn(api::serve_beside(node.clone(), socket, audience, controls, stop.clone().cancelled_owned()));
+    #[cfg(not(feature = "video"))]
     let server = tokio::spawn(api::serve_with(node.clone(), socket, controls, stop.clone().cancelled_owned()));
     let http = http.map(|http| tokio::spawn(api::serve_http(node.clone(), http, stop.clone().cancelled_owned())));
     #[cfg(feature = "video")]
@@ -122,6 +142,12 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
             feeding.cancel();
             #[cfg(feature = "video")]
             let _ = feeds.await;
+            #[cfg(feature = "video")]
+            {
+                video_stop.cancel();
+                video_tasks.close();
+                video_tasks.wait().await;
+            }
             #[cfg(feature = "mqtt")]
             if let Some(mqtt) = mqtt {
                 let _ = mqtt.await;

@@ -49,6 +49,8 @@ impl Secrets {
             ("mqtt-password", hash(&mut run.mqtt_password.iter())),
             #[cfg(feature = "video")]
             ("source", hash(&mut run.source.iter())),
+            #[cfg(feature = "video")]
+            ("share-key", hash(&mut run.video.share_key.iter())),
         ]))
     }
 }
@@ -108,7 +110,7 @@ impl Reload {
         let applied = match key {
             "capacity" => self.node.set_capacity(run.capacity.unwrap_or(CAPACITY_CEILING)).await,
             "site" => self.node.set_site(run.site.clone()).await,
-            "tag" => self.node.set_tags(run.tag.iter().cloned().collect::<BTreeMap<_, _>>()).await,
+            "tag" => self.node.set_tags(super::settings::tags(run)).await,
             "rule" => match rules(run) {
                 Ok(rules) => self.node.set_rules(rules).await,
                 Err(failure) => return Err(failure.view.message),

@@ -44,6 +44,8 @@ fn inbox(folder: &std::path::Path, libraries: &[std::path::PathBuf]) -> Outcome<
 }
 
 pub(super) fn builder(args: &Run) -> Outcome<Builder> {
+    #[cfg(feature = "video")]
+    super::video::check(args)?;
     let relay = match args.relay {
         Relay::Never => RelayPolicy::Never,
         Relay::WhenAsked => RelayPolicy::WhenAsked,
@@ -51,7 +53,7 @@ pub(super) fn builder(args: &Run) -> Outcome<Builder> {
     };
     let mut builder =
         Node::builder().mesh(args.at.mesh.clone()).data_dir(data_dir(args)?).mdns(!args.no_mdns).relay(relay);
-    builder = builder.tags(args.tag.iter().cloned().collect()).rules(rules(args)?);
+    builder = builder.tags(tags(args)).rules(rules(args)?);
     if let Some(label) = args.label.clone().or_else(|| label_of_host(&host_name()?)) {
         builder = builder.label(label);
     }
@@ -98,6 +100,15 @@ fn label_of_host(host: &str) -> Option<Label> {
 pub(super) fn rules(args: &Run) -> Outcome<Rules> {
     Rules::new(args.rule.clone())
         .map_err(|error| Failure::usage(error.to_string(), "a * at the end stands for many tracks"))
+}
+
+/// The node's tags: the user's, and the one by which nodes with seats find each other.
+pub(super) fn tags(args: &Run) -> std::collections::BTreeMap<String, String> {
+    let tags = args.tag.iter().cloned();
+    #[cfg(feature = "video")]
+    let tags =
+        tags.chain(args.video.http_seats.map(|seats| (crate::api::live::audience::TAG.to_owned(), seats.to_string())));
+    tags.collect()
 }
 
 pub(super) fn data_dir(args: &Run) -> Outcome<PathBuf> {

@@ -1,0 +1,130 @@
+//! The viewers of one HTTP port, and the seats that it offers to the viewers of other nodes.
+//!
+//! A node with seats has the tag [`TAG`], and answers the question [`QUESTION`] with an [`Offer`]. The [usher](super::usher) of
+//! another node gives its viewers a *pass* for the offer. A request with a pass may read one track, from a page of any origin.
+//! The pass is a keyed hash of the offer's nonce and the track. Its key comes from the port's password, so the passes of a node
+//! with another password are worthless, and the password never travels between nodes.
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::{Arc, Mutex},
+};
+
+use axum::http::Uri;
+use banyan_gossip::TrackName;
+use serde::{Deserialize, Serialize};
+
+use super::{query_value, split_live_path, usher::Usher};
+use crate::{
+    Node,
+    net::system::{lock, random},
+};
+
+/// The tag of nodes with seats. Its value is their number.
+pub(crate) const TAG: &str = "http-seats";
+pub(super) const QUESTION: &str = "banyan/seats";
+/// Maximum number of addresses in an offer.
+pub(super) const ADDRESSES_MAX: usize = 8;
+/// The key derivation context of passes.
+const PASS_CONTEXT: &str = "banyan 2026 pass of a viewer";
+
+/// A handle on the viewers of a port. The default is that of a node without an HTTP port.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Audience(Arc<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    address: Option<SocketAddr>,
+    /// 0 if the node takes no part in spreading viewers.
+    seats: u16,
+    key: [u8; 32],
+    nonce: String,
+    /// One entry for each running response: the id that a page has given, or `None` for another player.
+    viewers: Mutex<Vec<Option<u32>>>,
+    usher: tokio::sync::Mutex<Usher>,
+}
+
+/// What a node tells others about its port.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct Offer {
+    pub(super) addresses: Vec<SocketAddr>,
+    pub(super) seats: u16,
+    pub(super) viewers: Vec<Option<u32>>,
+    pub(super) nonce: String,
+}
+
+/// Counts a viewer until it is dropped.
+#[derive(Debug)]
+pub(super) struct Seated(Audience, Option<u32>);
+
+impl Audience {
+    pub(crate) fn new(address: SocketAddr, seats: u16, password: &str) -> Self {
+        // Without a secret nonce no pass can be trusted.
+        let (seats, nonce) = random().map_or((0, String::new()), |nonce| (seats, bs58::encode(nonce).into_string()));
+        let key = blake3::derive_key(PASS_CONTEXT, password.as_bytes());
+        Self(Arc::new(Inner { address: Some(address), seats, key, nonce, ..Inner::default() }))
+    }
+
+    pub(super) fn has_seats(&self) -> bool {
+        self.0.seats > 0
+    }
+
+    pub(super) fn usher(&self) -> &tokio::sync::Mutex<Usher> {
+        &self.0.usher
+    }
+
+    pub(super) fn seat(&self, viewer: Option<u32>) -> Seated {
+        lock(&self.0.viewers).push(viewer);
+        Seated(self.clone(), viewer)
+    }
+
+    pub(super) fn pass(&self, nonce: &str, track: &TrackName) -> blake3::Hash {
+        blake3::keyed_hash(&self.0.key, format!("{nonce} {track}").as_bytes())
+    }
+
+    /// Whether `uri` names a track below `/live/`, and has a pass for it.
+    pub(crate) fn admits(&self, uri: &Uri) -> bool {
+        let pass =
+            query_value(uri, "pass").and_then(|pass| blake3::Hash::from_hex(pass).ok()).filter(|_| self.has_seats());
+        pass.is_some_and(|pass| split_live_path(uri).is_ok_and(|(track, _)| pass == self.pass(&self.0.nonce, &track)))
+    }
+
+    /// This node's offer. A port on all interfaces is offered at the addresses on which the node meets its peers.
+    pub(super) async fn offer(&self, node: &Node) -> Offer {
+        let mut addresses = Vec::from_iter(self.0.address);
+        if let Some(bound) = addresses.pop_if(|bound| bound.ip().is_unspecified()) {
+            let known = node.status().await.map(|status| status.addresses).unwrap_or_default();
+            let ips = ips_of(&known).filter(|ip| ip.is_ipv4() || bound.is_ipv6());
+            addresses.extend(ips.map(|ip| SocketAddr::new(ip, bound.port())));
+            addresses.sort_by_key(|address| (address.ip().is_loopback(), *address));
+            addresses.dedup();
+            addresses.truncate(ADDRESSES_MAX);
+        }
+        Offer { addresses, seats: self.0.seats, viewers: lock(&self.0.viewers).clone(), nonce: self.0.nonce.clone() }
+    }
+
+    /// Answers the ushers of other nodes until the node has left. Returns at once if the port has no seats.
+    pub(crate) async fn answer_ushers(self, node: Node) {
+        let Some(Ok(mut responder)) = self.has_seats().then(|| node.answer(QUESTION)) else { return };
+        while let Some(question) = responder.next().await {
+            let offer = serde_json::to_vec(&self.offer(&node).await).expect("an offer has no maps");
+            // The asker may have given up.
+            let _ = responder.reply(&question, offer);
+        }
+    }
+}
+
+impl Drop for Seated {
+    fn drop(&mut self) {
+        let mut viewers = lock(&self.0.0.viewers);
+        if let Some(at) = viewers.iter().position(|viewer| *viewer == self.1) {
+            viewers.swap_remove(at);
+        }
+    }
+}
+
+/// The IP addresses in multiaddrs, except those that a browser cannot use.
+pub(super) fn ips_of(addresses: &[String]) -> impl Iterator<Item = IpAddr> {
+    let ips = addresses.iter().filter_map(|address| address.split('/').nth(2)?.parse().ok());
+    ips.filter(|ip| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()))
+}

@@ -1,0 +1,118 @@
+//! The HTTPS port on which browsers of other machines share. It is off by default, and always needs a key.
+
+use std::{
+    io,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use axum::Router;
+use futures_rustls::server::TlsStream;
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::Mutex,
+    task::{JoinSet, spawn_blocking},
+    time::{sleep, timeout},
+};
+use tokio_util::{
+    compat::{Compat, FuturesAsyncReadCompatExt, TokioAsyncReadCompatExt},
+    sync::CancellationToken,
+};
+
+use super::super::{control::Controls, listener::Listener, live::Audience, server::accept_all};
+use crate::{
+    Node,
+    net::tls::Certificate,
+    platform::{files::write_private, network::host_name},
+};
+
+/// Maximum number of handshakes in progress, and the time for each. Further connections are closed.
+const HANDSHAKES_MAX: usize = 64;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval at which the files of the certificate are read again.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+
+type Stream = Compat<TlsStream<Compat<TcpStream>>>;
+
+/// The listener of the port.
+pub(crate) struct Https {
+    pub(crate) listener: TcpListener,
+    pub(crate) certificate: Arc<Certificate>,
+    /// The hash of the key that browsers must give.
+    pub(crate) key: blake3::Hash,
+}
+
+struct Port {
+    https: Https,
+    handshakes: Mutex<JoinSet<Option<Stream>>>,
+    node: Node,
+    audience: Audience,
+}
+
+/// The file in `data_dir` with a self-signed certificate and its key. It is made once, so that a browser warns only once.
+pub(crate) fn self_signed(data_dir: &Path, address: SocketAddr) -> io::Result<PathBuf> {
+    let path = data_dir.join("share.pem");
+    if !path.exists() {
+        let ip = Some(address.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
+        let names = host_name().filter(|name| name.is_ascii()).into_iter().chain(ip).chain(["localhost".to_owned()]);
+        let made = rcgen::generate_simple_self_signed(names.collect::<Vec<_>>()).map_err(io::Error::other)?;
+        write_private(&path, (made.cert.pem() + &made.key_pair.serialize_pem()).as_bytes())?;
+    }
+    Ok(path)
+}
+
+impl Https {
+    /// Serves the page until `stop` is cancelled.
+    pub(crate) async fn serve(self, node: Node, audience: Audience, stop: CancellationToken) {
+        let certificate = Arc::clone(&self.certificate);
+        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+            loop {
+                sleep(RELOAD_INTERVAL).await;
+                let certificate = Arc::clone(&certificate);
+                if let Ok(Err(error)) = spawn_blocking(move || certificate.reload()).await {
+                    tracing::warn!("the certificate stays as it is: {error}");
+                }
+            }
+        }));
+        let port = Port { https: self, handshakes: Mutex::default(), node: node.clone(), audience };
+        accept_all(node, port, Controls::default(), stop.cancelled_owned()).await;
+    }
+}
+
+impl Listener for Port {
+    type Stream = Stream;
+    const CONNECTIONS_MAX: usize = 64;
+
+    async fn accept(&self) -> io::Result<Stream> {
+        let mut handshakes = self.handshakes.lock().await;
+        loop {
+            tokio::select! {
+                accepted = self.https.listener.accept() => {
+                    let (stream, _) = accepted?;
+                    if handshakes.len() < HANDSHAKES_MAX && stream.set_nodelay(true).is_ok() {
+                        let handshake = timeout(HANDSHAKE_TIMEOUT, self.https.certificate.acceptor().accept(stream.compat()));
+                        handshakes.spawn(async { Some(handshake.await.ok()?.ok()?.compat()) });
+                    }
+                }
+                Some(ended) = handshakes.join_next() => {
+                    if let Ok(Some(stream)) = ended {
+                        return Ok(stream);
+                    }
+                }
+            }
+        }
+    }
+
+    fn routes(&mut self, api: Router) -> Router {
+        // Hashes are compared in constant time.
+        let key = self.https.key;
+        super::routes(
+            api,
+            self.node.clone(),
+            self.audience.clone(),
+            Arc::new(move |given| blake3::hash(given.as_bytes()) == key),
+        )
+    }
+}

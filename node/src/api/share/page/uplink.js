@@ -1,0 +1,74 @@
+// Carries one session's FLV tags to the node. One request is under way at a time, with all tags that have piled up.
+
+import { joined } from '../page/mp4.js';
+
+const REQUEST_MS = 4000;
+const AGAIN_MS = 200;
+/** The node forgets a session after this long without a request, so older tags are of no use. */
+const GIVE_UP_MS = 5000;
+const BODY_BYTES_MAX = 4 * 1024 * 1024;
+
+/** Sends a request with the secret; throws what the node says is wrong. */
+export async function ask(secret, path, options = {}) {
+  const headers = { authorization: `Bearer ${encodeURIComponent(secret)}` };
+  const response = await fetch(path, { headers, signal: AbortSignal.timeout(REQUEST_MS), ...options });
+  const { data } = response.status === 204 ? {} : await response.json();
+  if (!response.ok) throw Object.assign(new Error(data.message), { refusal: data.code });
+  return data;
+}
+
+export class Uplink {
+  /** `failed` gets the error that has ended the session. */
+  constructor(secret, track, failed) {
+    Object.assign(this, { secret, failed, queue: [], number: 0, isBusy: false, isClosed: false });
+    this.path = `sharing/${encodeURIComponent(track)}?session=${crypto.getRandomValues(new Uint32Array(1))[0]}`;
+  }
+
+  /** The age of the oldest tag that the node has not confirmed, in milliseconds. */
+  backlog() {
+    return this.queue.length ? performance.now() - this.queue[0].at : 0;
+  }
+
+  /** Queues a tag of `type` 8 (sound) or 9 (video), whose body is `parts`. */
+  send(type, ms, ...parts) {
+    const length = parts.reduce((sum, part) => sum + part.length, 0);
+    const head = [type, length >> 16, length >> 8, length, ms >> 16, ms >> 8, ms, ms >> 24, 0, 0, 0];
+    this.queue.push({ at: performance.now(), tag: joined([head, ...parts, [24, 16, 8, 0].map((shift) => (length + head.length) >> shift)]) });
+    if (!this.isBusy) this.drain();
+  }
+
+  async drain() {
+    this.isBusy = true;
+    while (this.queue.length && !this.isClosed) {
+      let bytes = 0;
+      const tags = this.queue.map(({ tag }) => tag).filter((tag, at) => (bytes += tag.length) <= BODY_BYTES_MAX || at === 0);
+      try {
+        await this.post(joined(tags));
+      } catch (error) {
+        if (!this.isClosed) this.failed(error);
+        return;
+      }
+      this.queue.splice(0, tags.length);
+      this.number += 1;
+    }
+    this.isBusy = false;
+  }
+
+  /** Repeats a request until the node answers. The node knows a repeat by its number. */
+  async post(body) {
+    for (;;) {
+      try {
+        return await ask(this.secret, `${this.path}&number=${this.number}`, { method: 'POST', body });
+      } catch (error) {
+        if (error.refusal || this.isClosed || this.backlog() > GIVE_UP_MS) throw error;
+        await new Promise((done) => setTimeout(done, AGAIN_MS));
+      }
+    }
+  }
+
+  close() {
+    this.isClosed = true;
+    // If this is lost, the session times out.
+    ask(this.secret, this.path, { method: 'DELETE', keepalive: true }).catch(() => {});
+  }
+}

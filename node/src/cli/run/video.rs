@@ -1,0 +1,154 @@
+//! The parts of `banyan run` that give video out and take it from browsers: RTSP, recording, and the HTTPS port for sharing.
+
+use std::{collections::BTreeSet, fmt::Display, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+
+use banyan_gossip::TrackName;
+use clap::Args;
+use tokio::net::TcpListener;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use super::{Run, args::parse_http, settings::data_dir};
+use crate::{
+    Node,
+    api::{
+        live::Audience,
+        share::https::{Https, self_signed},
+    },
+    cli::{
+        args::{Secret, path, secret},
+        exit::{Exit, Failure, Outcome},
+    },
+    net::tls::Certificate,
+    record::{Shelf, record},
+    rtsp::server::Server,
+    text,
+};
+
+/// Maximum number of recorded tracks.
+const RECORDED_MAX: usize = 64;
+const RECORD_LENGTH: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Args)]
+pub(crate) struct VideoArgs {
+    /// Spread the viewers of /watch over all nodes that set this, and take up to N of them before farther nodes do; these nodes
+    /// need the same --http-password [default: every viewer stays at the node that it asks]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=200))]
+    pub(crate) http_seats: Option<u16>,
+    /// Play tracks to recorders and televisions at `rtsp://IP:PORT/TRACK`; --http-password applies here too: 0.0.0.0:8554
+    #[arg(long, value_name = "IP:PORT", value_parser = parse_http)]
+    rtsp: Option<SocketAddr>,
+    /// Let browsers on other machines share a screen or a camera, by HTTPS on this address; needs --share-key: 0.0.0.0:7443
+    #[arg(long, value_name = "IP:PORT", value_parser = parse_http)]
+    share: Option<SocketAddr>,
+    /// The secret that those browsers must give; best from the environment or a file, since others can read a command line
+    #[arg(long, value_name = "SECRET", value_parser = secret)]
+    pub(crate) share_key: Option<Secret>,
+    /// A PEM file with the certificates of that address [default: a self-signed one, of which browsers warn]
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    share_certificate: Option<PathBuf>,
+    /// A PEM file with the private key of that certificate [default: the same file]
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    share_certificate_key: Option<PathBuf>,
+    /// Record this track whenever it is on; needs --record-quota; may be repeated
+    #[arg(long, value_name = "TRACK", value_delimiter = ',')]
+    record: Vec<TrackName>,
+    /// The room for all recordings; beyond it the oldest are deleted: 500MiB, 20GiB
+    #[arg(long, value_name = "SIZE", value_parser = parse_quota)]
+    record_quota: Option<u64>,
+    /// The length of a recording's file: 30s, 10m, 1h [default: 10m]
+    #[arg(long, value_name = "TIME", value_parser = parse_length)]
+    record_length: Option<Duration>,
+    /// The folder of the recordings; in a shared folder each is a package [default: the first --library]
+    #[arg(long, value_name = "DIR", value_parser = path())]
+    record_dir: Option<PathBuf>,
+}
+
+/// Checks that each setting has the others that it needs.
+pub(super) fn check(args: &Run) -> Outcome {
+    let video = &args.video;
+    let (records, has_key) = (!video.record.is_empty(), video.share_key.as_ref().is_some_and(|key| !key.0.is_empty()));
+    let faults = [
+        (video.http_seats.is_some() && args.http.is_none(), "http-seats needs http", "add --http 0.0.0.0:7070"),
+        (video.share.is_some() && !has_key, "share needs a key", "set BANYAN_SHARE_KEY, or share-key in the settings"),
+        (
+            video.share_certificate_key.is_some() && video.share_certificate.is_none(),
+            "share-certificate-key needs share-certificate",
+            "name the file with the certificate too",
+        ),
+        (
+            records && video.record_quota.is_none(),
+            "record needs a quota",
+            "add --record-quota 20GiB; beyond it the oldest are deleted",
+        ),
+        (records && record_dir(args).is_none(), "record needs a folder", "add --library DIR, or --record-dir DIR"),
+        (video.record.len() > RECORDED_MAX, "a node records at most 64 tracks", "record the others at another node"),
+    ];
+    faults
+        .into_iter()
+        .find(|(is_so, ..)| *is_so)
+        .map_or(Ok(()), |(_, message, hint)| Err(Failure::usage(message, hint)))
+}
+
+/// Starts what the settings ask for, as `tasks` that end when `stop` is cancelled. The node must hold its data directory.
+pub(super) async fn start(
+    args: &Run,
+    node: &Node,
+    audience: &Audience,
+    tasks: &TaskTracker,
+    stop: &CancellationToken,
+) -> Outcome {
+    let (video, data_dir) = (&args.video, data_dir(args)?);
+    tasks.spawn(stop.clone().run_until_cancelled_owned(audience.clone().answer_ushers(node.clone())));
+    if let Some(address) = video.rtsp {
+        let password = args.http_password.as_ref().map(|password| password.0.as_str());
+        let server = Server::bind(address, password).await.map_err(|error| cannot_listen("rtsp", address, &error))?;
+        tasks.spawn(server.serve(node.clone(), stop.clone()));
+    }
+    if let (Some(address), Some(key)) = (video.share, &video.share_key) {
+        let unusable =
+            |error: &dyn Display| Failure::usage(error.to_string(), "share-certificate takes a readable PEM file");
+        let chain = video.share_certificate.clone().map_or_else(|| self_signed(&data_dir, address), Ok);
+        let chain = chain.map_err(|error| unusable(&format!("cannot make a certificate: {error}")))?;
+        let certificate = Certificate::load(&chain, video.share_certificate_key.as_ref().unwrap_or(&chain));
+        let certificate = Arc::new(certificate.map_err(|error| unusable(&error))?);
+        let listener = TcpListener::bind(address).await.map_err(|error| cannot_listen("https", address, &error))?;
+        tracing::info!("browsers can share at https://{}/", listener.local_addr().unwrap_or(address));
+        let https = Https { listener, certificate, key: blake3::hash(key.0.as_bytes()) };
+        tasks.spawn(https.serve(node.clone(), audience.clone(), stop.clone()));
+    }
+    if let (Some(folder), Some(quota), false) = (record_dir(args), video.record_quota, video.record.is_empty()) {
+        let shelf = Shelf::open(folder, &data_dir, quota).map_err(|error| {
+            Failure::usage(format!("cannot record into {}: {error}", folder.display()), "name a writable --record-dir")
+        })?;
+        let tracks = BTreeSet::from_iter(video.record.clone()).into_iter().collect();
+        tasks.spawn(record(node.clone(), tracks, video.record_length.unwrap_or(RECORD_LENGTH), shelf, stop.clone()));
+    }
+    Ok(())
+}
+
+fn record_dir(args: &Run) -> Option<&PathBuf> {
+    args.video.record_dir.as_ref().or(args.library.first())
+}
+
+fn cannot_listen(scheme: &str, address: SocketAddr, error: &std::io::Error) -> Failure {
+    let exit = match error.kind() {
+        std::io::ErrorKind::AddrInUse => Exit::Conflict,
+        std::io::ErrorKind::PermissionDenied => Exit::Denied,
+        _ => Exit::Usage,
+    };
+    Failure::new(
+        exit,
+        format!("cannot listen on {scheme}://{address}: {error}"),
+        "choose a free port on an address of this machine",
+    )
+}
+
+fn parse_quota(text: &str) -> Result<u64, &'static str> {
+    text::bytes(text).filter(|bytes| *bytes >= 1 << 20).ok_or("write a size of at least 1MiB, in MiB or GiB: 20GiB")
+}
+
+fn parse_length(text: &str) -> Result<Duration, &'static str> {
+    text::duration(text)
+        .filter(|length| (1..=86_400).contains(&length.as_secs()))
+        .ok_or("write a time from 1s to 24h: 10m")
+}

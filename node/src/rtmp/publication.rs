@@ -1,0 +1,71 @@
+//! The track of a stream that is pushed as FLV tags, by an encoder or a browser. It is published as MPEG-TS.
+
+use banyan_gossip::TrackName;
+use banyan_media::unstable::Pushed;
+use bytes::Bytes;
+
+use crate::{
+    Node, NodeError, PublishOptions, Publisher,
+    media::{
+        Cutter,
+        remux::{FlvError, Kind},
+    },
+};
+
+/// Largest object of a pushed track, in bytes.
+const OBJECT_BYTES: usize = 64 * 1024;
+
+/// A pushed stream and its track.
+pub(crate) struct Publication {
+    pub(super) track: TrackName,
+    publisher: Publisher,
+    pushed: Pushed,
+    /// How many entries of `pushed.left_out()` have already been logged.
+    left_out_logged: usize,
+    cutter: Cutter,
+}
+
+impl Publication {
+    pub(crate) async fn begin(node: &Node, track: TrackName) -> Result<Self, NodeError> {
+        let publisher = node.publish(track.clone(), PublishOptions::default()).await?.interrupt_on_drop();
+        Ok(Self { track, publisher, pushed: Pushed::default(), left_out_logged: 0, cutter: Cutter::new(OBJECT_BYTES) })
+    }
+
+    /// Adds the body of a tag.
+    pub(crate) fn take(&mut self, kind: Kind, time_ms: u32, body: &Bytes) -> Result<(), FlvError> {
+        self.pushed.take(kind, time_ms, body)
+    }
+
+    /// Publishes the pending output.
+    pub(crate) async fn forward(&mut self) -> Result<(), NodeError> {
+        for name in &self.pushed.left_out()[self.left_out_logged..] {
+            tracing::warn!(track = %self.track, "left out of a pushed stream: {name}");
+            self.left_out_logged += 1;
+        }
+        let out = self.pushed.output();
+        if !out.is_empty() {
+            self.cutter.push(out.into());
+            while let Some(piece) = self.cutter.next_piece() {
+                self.publisher.send_marked(piece.payload, piece.mark).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Publishes the rest, and pauses the track rather than finishing it: the source may restart or reconnect.
+    pub(crate) async fn end(mut self) {
+        // The last frames may have arrived together with the end of the stream.
+        let _ = self.finish().await;
+        let _ = self.publisher.pause().await;
+    }
+
+    /// Flushes the remuxer and publishes the remaining output.
+    async fn finish(&mut self) -> Result<(), NodeError> {
+        self.pushed.flush();
+        self.forward().await?;
+        while let Some(piece) = self.cutter.finish() {
+            self.publisher.send_marked(piece.payload, piece.mark).await?;
+        }
+        Ok(())
+    }
+}
