@@ -60,7 +60,8 @@ impl Camera {
 
 /// Serves one client. `None` when the client is gone.
 fn serve(stream: &TcpStream, encoding: &str, takes_tcp: bool) -> Option<()> {
-    let mut port: Option<u16> = None;
+    let (mut port, socket) = (None::<u16>, UdpSocket::bind("127.0.0.1:0").ok()?);
+    let by_udp = format!("Transport: RTP/AVP;unicast;server_port={0}-{0}\r\nSession: 1\r\n", socket.local_addr().ok()?.port());
     let (mut requests, mut answers) = (BufReader::new(stream).lines().map_while(Result::ok), stream);
     loop {
         let head: Vec<String> = requests.by_ref().take_while(|line| !line.is_empty()).collect();
@@ -74,10 +75,13 @@ fn serve(stream: &TcpStream, encoding: &str, takes_tcp: bool) -> Option<()> {
         port =
             port.or(of("Transport: RTP/AVP;unicast;client_port=").split('-').next().and_then(|port| port.parse().ok()));
         let (status, more, body) = match method {
+            // Like many cameras it has no `GET_PARAMETER`, and closes the connection after a challenge.
+            "GET_PARAMETER" => return None,
             _ if !is_in => ("401 Unauthorized", "WWW-Authenticate: Basic realm=\"x\"\r\n", ""),
+            "DESCRIBE" if head[0].contains("/path ") => ("302 Moved Temporarily", "Location: /hidden/moved\r\n", ""),
             "DESCRIBE" => ("200 OK", "Content-Type: application/sdp\r\n", &*body),
             "SETUP" if !takes_tcp && port.is_none() => ("461 Unsupported Transport", "", ""),
-            "SETUP" if !takes_tcp => ("200 OK", "Session: 1\r\n", ""),
+            "SETUP" if !takes_tcp => ("200 OK", &*by_udp, ""),
             "SETUP" => ("200 OK", "Transport: RTP/AVP/TCP;unicast;interleaved=0-1;ssrc=12345678\r\nSession: 1\r\n", ""),
             _ => ("200 OK", "Session: 1\r\n", ""),
         };
@@ -85,15 +89,21 @@ fn serve(stream: &TcpStream, encoding: &str, takes_tcp: bool) -> Option<()> {
         let answer =
             format!("RTSP/1.0 {status}\r\nCSeq: {}\r\n{more}Content-Length: {length}\r\n\r\n{body}", of("CSeq: "));
         answers.write_all(answer.as_bytes()).ok()?;
-        if method == "PLAY" && is_in {
-            return play(answers, port);
+        if !is_in {
+            return None;
+        }
+        if method == "PLAY" {
+            return play(answers, &socket, port);
         }
     }
 }
 
-/// Sends each NAL unit in a packet, and the parameter sets before key frames.
-fn play(mut stream: &TcpStream, port: Option<u16>) -> Option<()> {
-    let socket = UdpSocket::bind("127.0.0.1:0").ok()?;
+/// Sends each NAL unit in a packet, and the parameter sets before key frames. Datagrams go only to a port that has sent one,
+/// as through a firewall, and every two change places.
+fn play(mut stream: &TcpStream, socket: &UdpSocket, port: Option<u16>) -> Option<()> {
+    socket.set_read_timeout(Some(LIMIT)).ok()?;
+    while port.is_some() && port != Some(socket.recv_from(&mut [0; 99]).ok()?.1.port()) {}
+    let mut held = Vec::new();
     let (mut sequence, mut time) = (0u16, 0u32);
     for _ in 0..6 {
         let units = units(RECORDED);
@@ -104,7 +114,8 @@ fn play(mut stream: &TcpStream, port: Option<u16>) -> Option<()> {
             packet.extend([0, 0, 0, 7]);
             packet.extend(unit);
             match port {
-                Some(port) => socket.send_to(&packet, ("127.0.0.1", port)).map(drop).ok()?,
+                Some(_) if sequence % 2 == 0 => held = packet,
+                Some(port) => [&packet, &held].iter().try_for_each(|one| socket.send_to(one, ("127.0.0.1", port)).map(drop)).ok()?,
                 None => {
                     stream.write_all(&[&[0x24, 0], &(packet.len() as u16).to_be_bytes(), &packet[..]].concat()).ok()?
                 }
@@ -223,7 +234,9 @@ fn camera_that_refuses_tcp_is_received_by_udp() {
     let camera = Camera::with_transport("H264", false);
     let _running = Running::start(&node, folder.path(), &["publish", "cam/1", &camera.url(LOGIN.0)]);
     let sent = read(RECORDED).1;
-    assert!(pictures(&node, "cam/1", 10).iter().all(|picture| sent.iter().any(|known| known.data == picture.data)));
+    let sent = sent.iter().filter(|sample| sample.kind == Kind::Video).map(|picture| &picture.data);
+    let (sent, got): (Vec<_>, _) = (sent.cycle().take(60).collect(), pictures(&node, "cam/1", 10));
+    assert!(sent.windows(10).any(|run| run.iter().zip(&got).all(|(known, picture)| **known == picture.data)));
 }
 
 #[test]

@@ -50,9 +50,18 @@ impl Latm {
     }
 }
 
-/// The stream that a `StreamMuxConfig` from SDP describes. GStreamer omits the fields after the codec's configuration.
+/// The stream that a `StreamMuxConfig` from SDP describes. In version 0, what follows the codec's configuration is ignored:
+/// GStreamer omits those fields, or puts extensions of the configuration in their place.
 pub(super) fn from_config(config: &[u8]) -> Option<Stream> {
-    read_mux_config(&mut Bits::new(&[config, &[0; 4]].concat()))
+    let mut bits = Bits::new(config);
+    if bits.bit()? {
+        return read_mux_config(&mut Bits::new(config));
+    }
+    // A packet may hold several frames, but there must be only one program with one layer.
+    bits.skip(7);
+    bits.number(7).filter(|further| *further == 0)?;
+    let config_bits = aac::config_bits(&copy_bits(&mut bits.clone(), 8 * CONFIG_BYTES_MAX))?;
+    aac::from_config(copy_bits(&mut bits, config_bits).into())
 }
 
 /// Reads a `StreamMuxConfig`. `None` unless it has one program with one layer, and one AAC frame in each LATM frame.

@@ -105,7 +105,7 @@ fn aac_comes_out_of_every_packing() {
         ("MPEG4-GENERIC/48000\na=fmtp:97 sizelength=13", vec![generic(&adts)], vec![&frame]),
         ("MPEG4-GENERIC/48000\na=fmtp:97 sizelength=6;indexlength=2;config=1188", vec![short], vec![&[7, 8], &[9]]),
         ("MP4A-LATM/48000\na=fmtp:97 cpresent=0;config=400023103fc0", vec![latm.clone()], vec![&frame]),
-        ("MP4A-LATM/48000\na=fmtp:97 config=40002310", vec![latm.repeat(2)], vec![&frame, &frame]),
+        ("MP4A-LATM/48000\na=fmtp:97 config=40002310adca00", vec![latm.repeat(2)], vec![&frame, &frame]),
         ("MP4A-LATM/48000\na=fmtp:97 config=40002310", latm.chunks(200).map(<[u8]>::to_vec).collect(), vec![&frame]),
         ("MP4A-LATM/48000\na=fmtp:97 cpresent=1", vec![in_band], vec![&[0xA5]]),
     ];

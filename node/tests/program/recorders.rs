@@ -1,0 +1,111 @@
+//! Video for recorders: the node's own recordings, RTSP out, and SRT through ffmpeg.
+
+#![cfg(feature = "video")]
+
+use std::{
+    fs,
+    net::UdpSocket,
+    path::{Path, PathBuf},
+    process::{Command, Output},
+};
+
+use banyan_node::media::remux::Kind;
+
+use crate::kit::{
+    fleet::has,
+    process::{Process, banyan, until},
+    stage::{Source, Stage, read},
+};
+
+/// The folders of the recordings in `library`, each with its file.
+fn recordings(library: &Path) -> Vec<PathBuf> {
+    let names = fs::read_dir(library).expect("it is there").map(|entry| entry.expect("it is read").file_name());
+    let names = names.map(|name| name.to_string_lossy().into_owned()).filter(|name| name.starts_with("cam-1_"));
+    let mut files: Vec<PathBuf> = names.map(|name| library.join(format!("{name}/{name}.mp4"))).collect();
+    files.sort();
+    files
+}
+
+/// Asserts that `stream` begins with a key frame and has only pictures of the source, and at least `count` of them.
+fn assert_is_of_the_source(stream: &[u8], count: usize) {
+    let (sent, got) = (read(Source::RECORDED, Kind::Video).1, read(stream, Kind::Video).1);
+    assert!(got.len() >= count && got[0].key, "{} pictures", got.len());
+    assert!(got.iter().all(|picture| sent.iter().any(|known| known.data == picture.data)));
+}
+
+#[test]
+fn recordings_outlive_a_kill_and_are_fetched_as_packages() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [library, fetched] = ["library", "fetched"].map(|name| folder.path().join(name));
+    [&library, &fetched].into_iter().for_each(|path| fs::create_dir(path).expect("it is made"));
+    let origin = Process::start(folder.path(), "a", &["--library", fetched.to_str().expect("it is text")]);
+    let _source = Source::start(&origin, "cam/1");
+    let start = |more: &[&str]| {
+        let node = Process::start(folder.path(), "b", &[&["--library", library.to_str().expect("it is text")], more].concat());
+        node.json(&["join", &origin.address()]).expect("it joins");
+        node
+    };
+    let recorder = start(&["--record", "cam/1", "--record-quota", "1MiB", "--record-length", "1h"]);
+    until("a file grows", || recordings(&library).first().is_some_and(|file| fs::metadata(file).is_ok_and(|file| file.len() > 8_000)));
+    drop(recorder);
+    let killed = recordings(&library).remove(0);
+    assert!(!killed.with_file_name("version.ini").exists());
+    let _recorder = start(&["--record", "cam/1", "--record-quota", "1MiB", "--record-length", "1s"]);
+    until("files are cut by time", || recordings(&library).len() >= 3);
+    for file in &recordings(&library)[..2] {
+        assert_is_of_the_source(&fs::read(file).expect("it is there"), 5);
+    }
+    let name = killed.file_stem().and_then(|name| name.to_str()).expect("it is text");
+    until("it is fetched", || origin.run(&["library", "get", name]).status.success());
+    assert_eq!(fs::read(&recordings(&fetched)[0]).ok(), fs::read(&killed).ok());
+}
+
+fn copy_by_ffmpeg(url: &str) -> Output {
+    let mut ffmpeg = Command::new("ffmpeg");
+    ffmpeg.args(["-v", "error", "-nostdin", "-analyzeduration", "1", "-i", url, "-map", "0", "-c", "copy", "-t", "2", "-f", "mpegts", "-"]);
+    ffmpeg.output().expect("it runs")
+}
+
+#[test]
+fn rtsp_plays_a_track_to_those_with_the_password() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let stage = Stage::start(folder.path(), "a", &["--rtsp", "127.0.0.1:0", "--http-password", "secret"]);
+    let _source = Source::start(&stage.node, "cam/1");
+    let url = |login| format!("rtsp://{login}{}/cam/1", stage.address("rtsp"));
+    for login in ["", "any:wrong@"] {
+        assert_eq!(stage.node.run(&["publish", "copy", &url(login)]).status.code(), Some(5), "{login}");
+    }
+    if has("ffmpeg") {
+        let copied = copy_by_ffmpeg(&url("any:secret@"));
+        assert!(copied.status.success(), "{}", String::from_utf8_lossy(&copied.stderr));
+        assert_is_of_the_source(&copied.stdout, 10);
+        assert!(read(&copied.stdout, Kind::Sound).1.len() > 10);
+    }
+}
+
+#[test]
+fn srt_comes_in_by_the_command_of_the_manual() {
+    let protocols = Command::new("ffmpeg").args(["-v", "quiet", "-protocols"]).output();
+    if !protocols.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).lines().any(|line| line.trim() == "srt")) {
+        return eprintln!("SKIPPED: there is no ffmpeg with SRT on this machine");
+    }
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let stage = Stage::start(folder.path(), "a", &[]);
+    let address = UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a port is free").to_string();
+    let line = include_str!("../../../docs/VIDEO.md").lines().find(|line| line.contains("srt://")).expect("it shows SRT");
+    let line = line.replace("0.0.0.0:9000", &address).replace('\'', "");
+    let words: Vec<&str> = line.split(' ').skip(1).collect();
+    let mut publisher = banyan(&words[..2]).arg("--socket").arg(&stage.node.socket).args(&words[2..]).spawn().expect("it runs");
+    let (film, url) = (concat!(env!("CARGO_MANIFEST_DIR"), "/tests/media/h264-aac.ts"), format!("srt://{address}"));
+    let mut sender = Command::new("ffmpeg");
+    sender.args(["-v", "quiet", "-nostdin", "-re", "-i", film, "-c", "copy", "-f", "mpegts", &url]);
+    let (mut subscriber, mut output) = stage.node.follow(&["subscribe", words[1], "--from", "oldest", "--timeout", "30"]);
+    until("the film is sent", || sender.status().expect("it runs").success());
+    let mut stream = vec![0; 188 * 60];
+    let came = std::io::Read::read_exact(&mut output, &mut stream);
+    // SIGTERM lets the publisher end its ffmpeg.
+    let _ = Command::new("kill").arg(publisher.id().to_string()).status();
+    let _ = (subscriber.kill(), subscriber.wait(), publisher.wait());
+    came.expect("it comes");
+    assert_is_of_the_source(&stream, 5);
+}
