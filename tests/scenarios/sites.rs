@@ -6,6 +6,7 @@ use banyan_gossip::TrackName;
 
 use super::{Params, Scenario, setup};
 use crate::{
+    bounds::Verdict,
     measure::Report,
     queue::{MS, Nanos, SECOND},
     sites::{self, Action, Belief, CASES, DRAIN_S, FOLLOW_AHEAD, Judged, Plan, Record},
@@ -94,9 +95,10 @@ fn run(world: &mut World, params: &Params, report: &mut Report, plan: &Plan) {
     report.set("sites", figures.sites as f64);
     report.set_some("estimate_min", figures.estimate);
     report.set("moves_mean", world.measure.moves_since(began).count() as f64 / plan.hosts.len() as f64);
-    let broken = judged.broken(plan);
-    if figures.lost_reliable > 0 || params.bounds && !broken.is_empty() {
-        world.violated(&format!("{} [{plan}]", broken.join("; ")));
+    let mut verdict = Verdict::new("sim", &report.scenario);
+    judged.judge(plan, &mut verdict);
+    if figures.lost_reliable > 0 || params.bounds && !verdict.holds() {
+        world.violated(&format!("{} [{plan}]", verdict.broken().join("; ")));
     }
 }
 

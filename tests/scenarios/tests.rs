@@ -1,5 +1,7 @@
 //! Every scenario at a small size; the same seeds give the same runs.
 
+mod corpus;
+
 use banyan_sim::{
     scenarios::{self, Params},
     sites::Tally,
@@ -152,9 +154,9 @@ fn a_late_follower_does_not_stall_a_chain_by_fetching_the_beginning() {
 fn run_drawn(name: &str) {
     let mut tally = Tally::default();
     for seed in 1..=30 {
-        tally.add(run(name, Params::new(0, seed)).get("settled_share").expect("it is measured"));
+        tally.add(run(name, Params::new(0, seed)).get("slowest_share").expect("it is measured"));
     }
-    assert!(tally.holds(), "{tally}");
+    assert!(tally.verdict("sim", name).holds(), "{tally}");
 }
 
 #[test]

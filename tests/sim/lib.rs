@@ -6,6 +6,7 @@
 //! seed gives the same run, down to the last message, and a violation prints one line that shows it
 //! again.
 
+pub mod bounds;
 pub mod check;
 mod conn;
 pub mod cost_plot;

@@ -202,8 +202,9 @@ fn run(scenario: &Scenario, args: &Args, capacity: Option<u16>) -> ExitCode {
         println!("{done} runs of {}, {failed} violations, {:.1} s", scenario.name, began.elapsed().as_secs_f64());
     }
     if let Some(tally) = tally {
-        println!("{tally}");
-        failed += u64::from(!tally.holds() && !args.no_bounds);
+        let verdict = tally.verdict("sim", scenario.name);
+        println!("{tally}: {verdict}");
+        failed += u64::from(!verdict.holds() && !args.no_bounds);
     }
     if failed > 0 { ExitCode::from(8) } else { ExitCode::SUCCESS }
 }

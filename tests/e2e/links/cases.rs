@@ -56,13 +56,13 @@ pub(super) struct Must {
     /// Mbit/s of the slowest receiver, from 5 s after the first object on.
     pub(super) slowest: f64,
     /// The longest latency of 99 % of the objects from then on, in milliseconds.
-    pub(super) p99_ms: f64,
+    pub(super) p99_ms: Option<f64>,
     /// Everybody has the first object after so many seconds.
-    pub(super) first_s: f64,
-    /// Objects that may be lost in the first 5 s, in percent. None may be lost later.
-    pub(super) lost_percent: f64,
-    /// Whether a live track may still be catching up after 5 s, and so arrive unevenly.
-    pub(super) catches_up: bool,
+    pub(super) first_s: Option<f64>,
+    /// Everybody gets the full rate for good after so many seconds.
+    pub(super) full_rate_s: Option<f64>,
+    /// Whether no object of a live track may be lost.
+    pub(super) lossless: bool,
 }
 
 pub(super) const HELP: &str = "CASES:
@@ -82,7 +82,7 @@ pub(super) const HELP: &str = "CASES:
              live20 with --old on the even hosts, or on the odd ones, of which one publishes
   free       12 hosts of 100 Mbit/s, live, 20 Mbit/s, and no demands: for --hosts, --link and --rate
 
-The options change every chosen case; what must hold is then not judged.
+The options change every chosen case; only safety is then judged.
 
 EXAMPLES:
   e2e links --banyan target/release/banyan flat12 live20 --receivers
@@ -193,7 +193,7 @@ fn named(name: &str) -> Option<Case> {
         ..flat(
             12,
             100.0,
-            Must { slowest: 0.98 * rate, p99_ms: 100.0, lost_percent: 100.0, first_s: 5.0, catches_up: false },
+            Must { slowest: 0.98 * rate, p99_ms: Some(100.0), first_s: Some(5.0), full_rate_s: Some(5.0), lossless: true },
         )
     };
     let mixed = || {
@@ -201,13 +201,13 @@ fn named(name: &str) -> Option<Case> {
         case.links.resize(14, 100.0);
         case.links[0] = 50.0;
         [3, 6, 9, 12].into_iter().for_each(|place| case.links[place] = 20.0);
-        case.must = Must { p99_ms: 500.0, lost_percent: 1.0, ..case.must };
+        case.must.p99_ms = Some(500.0);
         case
     };
     Some(match name {
-        "flat12" => flat(12, 100.0, Must { slowest: 80.0, p99_ms: 500.0, ..Must::default() }),
+        "flat12" => flat(12, 100.0, Must { slowest: 80.0, p99_ms: Some(500.0), ..Must::default() }),
         "flat24x50" => flat(24, 50.0, Must { slowest: 33.0, ..Must::default() }),
-        "flat24x20" => flat(24, 20.0, Must { slowest: 13.0, first_s: 2.0, ..Must::default() }),
+        "flat24x20" => flat(24, 20.0, Must { slowest: 13.0, first_s: Some(2.0), ..Must::default() }),
         // Two children each would give 9.5.
         "flat40" => {
             Case { seconds: Duration::from_secs(40), ..flat(40, 20.0, Must { slowest: 10.5, ..Must::default() }) }
@@ -215,23 +215,24 @@ fn named(name: &str) -> Option<Case> {
         "striped" => Case {
             links: vec![20.0; 40],
             seconds: Duration::from_secs(60),
-            must: Must { p99_ms: 0.0, catches_up: true, ..live(12.0).must },
+            must: Must { p99_ms: Some(1_000.0), full_rate_s: None, ..live(12.0).must },
             ..live(12.0)
         },
         "live8" => live(8.0),
         "live20" => live(20.0),
         "live42" => live(42.0),
-        "class" => Case { links: vec![100.0; 26], must: Must { p99_ms: 500.0, ..live(4.0).must }, ..live(4.0) },
+        "class" => Case { links: vec![100.0; 26], must: Must { p99_ms: Some(500.0), ..live(4.0).must }, ..live(4.0) },
         "mixed" => mixed(),
         "drop" => Case {
             trouble: Some(Trouble { after: Duration::from_secs(15), rate: 5.0 }),
             seconds: Duration::from_secs(35),
+            must: Must { full_rate_s: None, ..live(20.0).must },
             ..live(20.0)
         },
         "shared" => Case { links: vec![100.0; 6], shared: true, ..live(15.0) },
         "star" => Case { links: vec![100.0; 6], shared: true, run_args: "--root-slots 5".to_owned(), ..live(15.0) },
-        "upgrade" => Case { old_hosts: Some(false), must: Must::default(), ..live(20.0) },
-        "upgrade-origin" => Case { old_hosts: Some(true), must: Must::default(), ..live(20.0) },
+        "upgrade" => Case { old_hosts: Some(false), must: Must { lossless: true, ..Must::default() }, ..live(20.0) },
+        "upgrade-origin" => Case { old_hosts: Some(true), must: Must { lossless: true, ..Must::default() }, ..live(20.0) },
         "free" => Case { must: Must::default(), ..live(20.0) },
         _ => return None,
     })

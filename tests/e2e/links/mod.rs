@@ -94,7 +94,7 @@ pub(crate) fn run(banyan: &Path, args: &Args) -> Done<ExitCode> {
             print!("{}", report.receivers());
         }
         println!("{}", report.summary());
-        kept &= report.verdict().is_none_or(|broken| broken.is_empty());
+        kept &= report.verdict().holds();
         if let Some(file) = &mut json {
             report.write(file)?;
         }

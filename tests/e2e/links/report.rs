@@ -2,6 +2,7 @@
 
 use std::{fmt::Write as _, io, time::Duration};
 
+use banyan_sim::bounds::Verdict;
 use serde_json::{Value, json};
 
 use super::{
@@ -179,37 +180,26 @@ impl Report {
         (of(&|_| true), of(&|place| !is_slow(place)))
     }
 
-    /// What did not hold; `None` if nothing had to.
-    pub(super) fn verdict(&self) -> Option<Vec<String>> {
-        let must = self.case.must;
-        if must.slowest == 0.0 {
-            return None;
+    /// Holds the figures against the case's bounds. A case without bounds is judged for safety alone.
+    pub(super) fn verdict(&self) -> Verdict {
+        let (must, (all, sums)) = (self.case.must, self.sums());
+        let mut verdict = Verdict::new("e2e", &self.case.name);
+        if all.iter().any(|sum| sum.doubled > 0) {
+            verdict.violate("objects are doubled".to_owned());
         }
-        let (_, sums) = self.sums();
+        if matches!(self.case.flow, Flow::Full) && all.iter().any(|sum| sum.lost_early + sum.lost_late > 0) {
+            verdict.violate("objects of a reliable track are lost".to_owned());
+        }
+        verdict.set_processor_share(self.cpu.shares()[0]);
         let worst = |value: &dyn Fn(&Sum) -> f64| sums.iter().map(value).fold(0.0, f64::max);
         let seconds = |time: Option<Duration>| time.map_or(f64::INFINITY, |time| time.as_secs_f64());
-        let mut broken = Vec::new();
-        let mut check = |holds: bool, text: String| {
-            if !holds {
-                broken.push(text);
-            }
-        };
         let slowest = sums.iter().map(|sum| sum.settled).fold(f64::INFINITY, f64::min);
-        check(slowest >= must.slowest, format!("slowest below {:.0}", must.slowest));
-        let p99 = worst(&|sum| sum.p99);
-        check(must.p99_ms == 0.0 || p99 <= must.p99_ms, format!("p99 above {:.0} ms", must.p99_ms));
-        let first = worst(&|sum| seconds(sum.first));
-        check(must.first_s == 0.0 || first <= must.first_s, format!("first object after {:.0} s", must.first_s));
-        let early = worst(&|sum| sum.lost_early as f64);
-        let allowed = must.lost_percent / 100.0 * self.sent.len() as f64;
-        check(early <= allowed, format!("more than {:.0} % lost at first", must.lost_percent));
-        check(worst(&|sum| sum.lost_late as f64) == 0.0, "lost later".to_owned());
-        check(worst(&|sum| sum.doubled as f64) == 0.0, "doubled".to_owned());
-        if matches!(self.case.flow, Flow::Live(_)) && self.trouble.is_none() && !must.catches_up {
-            let full = worst(&|sum| seconds(sum.full));
-            check(full <= SETTLED.as_secs_f64(), "full rate after more than 5 s".to_owned());
-        }
-        Some(broken)
+        verdict.at_least("settled-mbit", slowest, must.slowest);
+        verdict.at_most("settled-p99-ms", worst(&|sum| sum.p99), must.p99_ms);
+        verdict.at_most("first-object-s", worst(&|sum| seconds(sum.first)), must.first_s);
+        verdict.at_most("full-rate-s", worst(&|sum| seconds(sum.full)), must.full_rate_s);
+        verdict.at_most("lost", worst(&|sum| (sum.lost_early + sum.lost_late) as f64), must.lossless.then_some(0.0));
+        verdict
     }
 
     /// One line for the whole case.
@@ -223,11 +213,7 @@ impl Report {
             times.and_then(|times| times.into_iter().max()).map_or("never".to_owned(), |time| seconds(Some(time)))
         };
         let moves: usize = self.places.iter().map(|place| place.moves.len()).sum();
-        let verdict = match self.verdict() {
-            None => String::new(),
-            Some(broken) if broken.is_empty() => "kept".to_owned(),
-            Some(broken) => format!("BROKEN: {}", broken.join(", ")),
-        };
+        let verdict = self.verdict();
         let mut line = format!(
             "| {} | {} | {:.1}, {:.1} | {} | {} | {}, {} | {} | {:.0} | {:.1}, {:.0} | {} | {}, {} | {:.1} | {} | {verdict} |",
             self.case.name,
@@ -340,7 +326,7 @@ impl Report {
             "publisher_children": self.places[0].children,
             "cpu_machine": self.cpu.shares()[0],
             "cpu_nodes": self.cpu.shares()[1],
-            "broken": self.verdict(),
+            "broken": self.verdict().broken(),
             "slow_relay": self.trouble.as_ref().map(|trouble| trouble.relay + 1),
             "fed_by_it": self.trouble.as_ref().map(|trouble| trouble.below.iter().map(|place| place + 1).collect::<Vec<_>>()),
             "receivers": receivers.collect::<Vec<_>>(),

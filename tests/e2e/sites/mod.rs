@@ -6,18 +6,20 @@ mod packages;
 mod tracks;
 
 use std::{
+    collections::BTreeMap,
     ops::RangeInclusive,
     path::{Path, PathBuf},
     process::ExitCode,
 };
 
 use banyan_sim::{
+    bounds::Verdict,
     parse_seeds,
     sites::{CASES, DRAWS, FIXED_CAPACITIES, Judged, Must, Plan, Tally},
 };
 
 use self::campus::Campus;
-use crate::network::Done;
+use crate::{cpu::Cpu, network::Done};
 
 /// What is measured, and how it is reported.
 #[derive(Debug, clap::Args)]
@@ -72,23 +74,21 @@ fn parse_scale(text: &str) -> Result<f64, &'static str> {
 /// One network to measure.
 enum Job {
     Tracks(Plan),
-    Drawn(Plan),
+    /// A network of the named draw.
+    Drawn(&'static str, Plan),
     Package(&'static packages::Case),
 }
 
-/// The cells of a row from the slowest host to the processors, and the bounds that were broken.
-struct Outcome {
-    cells: [String; 9],
-    broken: Vec<String>,
-}
+/// The cells of a row from the slowest host to the processors.
+type Cells = [String; 9];
 
 pub(crate) fn run(banyan: &Path, args: &Args) -> Done<ExitCode> {
     let jobs = jobs(args)?;
-    let (mut kept, mut tally) = (true, None::<Tally>);
+    let (mut kept, mut tallies) = (true, BTreeMap::<&str, Tally>::new());
     println!("{HEAD}");
     for (name, job) in jobs {
         let mut plan = match &job {
-            Job::Tracks(plan) | Job::Drawn(plan) => plan.clone(),
+            Job::Tracks(plan) | Job::Drawn(_, plan) => plan.clone(),
             Job::Package(case) => (case.plan)(),
         }
         .scaled(args.scale);
@@ -99,32 +99,33 @@ pub(crate) fn run(banyan: &Path, args: &Args) -> Done<ExitCode> {
                 (must.p99_ms, must.pause_ms) = (None, None);
             }
         }
-        let mut share = 0.0;
-        let outcome = Campus::new(banyan, &name, &plan, args).and_then(|mut campus| {
-            let outcome = match job {
-                Job::Package(case) => packages::measure(&mut campus, case, args.old.is_none()),
+        let (mut share, mut verdict) = (0.0, Verdict::new("e2e", &name));
+        let cells = Campus::new(banyan, &name, &plan, args).and_then(|mut campus| {
+            let cells = match job {
+                Job::Package(case) => packages::measure(&mut campus, case, args.old.is_none(), &mut verdict),
                 _ => tracks::measure(&mut campus, args.timeline).map(|(judged, cpu)| {
                     share = judged.whole.share;
-                    Outcome::of_tracks(&judged, &plan, cpu)
+                    verdict.set_processor_share(cpu.shares()[0]);
+                    judged.judge(&plan, &mut verdict);
+                    cells_of_tracks(&judged, &cpu)
                 }),
             };
             if args.keep.is_some() {
                 campus.save()?;
             }
-            outcome
+            cells
         });
-        let Outcome { cells, broken } =
-            outcome.unwrap_or_else(|error| Outcome { cells: Default::default(), broken: vec![error.to_string()] });
-        let verdict = if broken.is_empty() { "kept".to_owned() } else { format!("BROKEN: {}", broken.join("; ")) };
+        let cells = cells.inspect_err(|error| verdict.violate(error.to_string())).unwrap_or_default();
         println!("| {name} | {plan} | {} | {verdict} |", cells.join(" | "));
-        kept &= broken.is_empty();
-        if matches!(job, Job::Drawn(_)) && args.old.is_none() {
-            tally.get_or_insert_default().add(share);
+        kept &= verdict.holds();
+        if let (Job::Drawn(draw, _), None, false) = (job, &args.old, verdict.is_saturated()) {
+            tallies.entry(draw).or_default().add(share);
         }
     }
-    if let Some(tally) = tally {
-        println!("\n{tally}");
-        kept &= tally.holds();
+    for (draw, tally) in tallies {
+        let verdict = tally.verdict("e2e", draw);
+        println!("\n{tally}: {verdict}");
+        kept &= verdict.holds();
     }
     Ok(ExitCode::from(u8::from(!kept)))
 }
@@ -137,8 +138,8 @@ fn jobs(args: &Args) -> Done<Vec<(String, Job)>> {
     };
     let mut jobs = if args.cases.is_empty() { all().collect() } else { Vec::new() };
     for name in &args.cases {
-        if let Some((_, draw)) = DRAWS.iter().find(|(known, _)| known == name) {
-            jobs.extend(args.seeds.clone().map(|seed| (format!("{name}-{seed}"), Job::Drawn(draw(seed)))));
+        if let Some((name, draw)) = DRAWS.iter().find(|(known, _)| known == name) {
+            jobs.extend(args.seeds.clone().map(|seed| (format!("{name}-{seed}"), Job::Drawn(name, draw(seed)))));
         } else {
             jobs.push(all().find(|(known, _)| known == name).ok_or_else(|| format!("there is no case {name}"))?);
         }
@@ -154,22 +155,18 @@ fn jobs(args: &Args) -> Done<Vec<(String, Job)>> {
     Ok(jobs.into_iter().flat_map(with_fixed).collect())
 }
 
-impl Outcome {
-    fn of_tracks(judged: &Judged, plan: &Plan, cpu: String) -> Self {
-        let Judged { whole, settled } = judged;
-        let cells = [
-            format!("{:.1}, {}", whole.slowest_mbit, percent(whole.share)),
-            whole.lost.to_string(),
-            format!("{:.0}, {:.0}", whole.p99_ms, settled.p99_ms),
-            format!("{:.0}", settled.pause_ms),
-            format!("{}, {}", whole.depth, whole.sites),
-            copies(&settled.copies),
-            settled.copies_max().map(|_| percent(settled.trunk_load)).unwrap_or_default(),
-            whole.estimate.map(percent).unwrap_or_default(),
-            cpu,
-        ];
-        Self { cells, broken: judged.broken(plan) }
-    }
+fn cells_of_tracks(Judged { whole, settled }: &Judged, cpu: &Cpu) -> Cells {
+    [
+        format!("{:.1}, {}", whole.slowest_mbit, percent(whole.share)),
+        whole.lost.to_string(),
+        format!("{:.0}, {:.0}", whole.p99_ms, settled.p99_ms),
+        format!("{:.0}", settled.pause_ms),
+        format!("{}, {}", whole.depth, whole.sites),
+        copies(&settled.copies),
+        settled.copies_max().map(|_| percent(settled.trunk_load)).unwrap_or_default(),
+        whole.estimate.map(percent).unwrap_or_default(),
+        cpu.text(),
+    ]
 }
 
 fn percent(part: f64) -> String {

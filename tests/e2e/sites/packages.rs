@@ -7,9 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_sim::sites::{PAYLOAD, Plan};
+use banyan_sim::{
+    bounds::Verdict,
+    sites::{PAYLOAD, Plan},
+};
 
-use super::{Campus, Outcome, copies, percent};
+use super::{Campus, Cells, copies, percent};
 use crate::{
     cpu::Cpu,
     network::Done,
@@ -56,7 +59,7 @@ fn four() -> Plan {
 }
 
 /// Spreads the package. Copies and time are judged only if `bounds` is set.
-pub(super) fn measure(campus: &mut Campus, case: &Case, bounds: bool) -> Done<Outcome> {
+pub(super) fn measure(campus: &mut Campus, case: &Case, bounds: bool, verdict: &mut Verdict) -> Done<Cells> {
     let trunk_mbit = campus.plan.trunks[0].mbit[0];
     let content = share(campus, (trunk_mbit * 125_000.0 * ONE_COPY_S) as usize)?;
     let (cpu, before, began) = (Cpu::now(&campus.nodes), campus.network.trunk_bytes()?, Instant::now());
@@ -65,7 +68,7 @@ pub(super) fn measure(campus: &mut Campus, case: &Case, bounds: bool) -> Done<Ou
     let mut jobs = jobs.collect::<Result<Vec<_>, _>>()?;
     let _ = eventually(PATIENCE, || jobs.iter_mut().all(|job| !matches!(job.try_wait(), Ok(None))).then_some(()));
     let (took, after) = (began.elapsed().as_secs_f64(), campus.network.trunk_bytes()?);
-    let cpu = cpu.until_now(&campus.nodes).text();
+    let cpu = cpu.until_now(&campus.nodes);
     let mut failed = 0;
     for mut job in jobs {
         job.kill()?;
@@ -80,18 +83,15 @@ pub(super) fn measure(campus: &mut Campus, case: &Case, bounds: bool) -> Done<Ou
     let carried: Vec<f64> = after.iter().zip(&before).map(|(after, before)| (after[0] - before[0]) as f64).collect();
     let of_trunks: Vec<f64> = carried.iter().map(|bytes| bytes * PAYLOAD / content.len() as f64).collect();
     let (most, times) = (of_trunks.iter().copied().fold(0.0, f64::max), took / ONE_COPY_S);
-    let checks = [
-        (failed > 0, format!("{failed} commands failed")),
-        (without > 0, format!("{without} hosts lack the package")),
-        (bounds && most > COPIES_MAX, format!("{most:.2} copies in a trunk, above {COPIES_MAX}")),
-        (bounds && times > TIMES_MAX, format!("{times:.2} times as long as one copy, above {TIMES_MAX}")),
-    ];
+    if failed + without > 0 {
+        verdict.violate(format!("{failed} commands failed, and {without} hosts lack the package"));
+    }
+    verdict.set_processor_share(cpu.shares()[0]);
+    verdict.at_most("copies", most, bounds.then_some(COPIES_MAX));
+    verdict.at_most("times-one-copy", times, bounds.then_some(TIMES_MAX));
     let rate = format!("{:.1}, {} ({times:.2} × one copy)", trunk_mbit / times, percent(1.0 / times / PAYLOAD));
     let (load, none) = (percent(most / PAYLOAD / times), String::new);
-    Ok(Outcome {
-        cells: [rate, without.to_string(), none(), none(), none(), copies(&of_trunks), load, none(), cpu],
-        broken: checks.into_iter().filter_map(|(is_broken, words)| is_broken.then_some(words)).collect(),
-    })
+    Ok([rate, without.to_string(), none(), none(), none(), copies(&of_trunks), load, none(), cpu.text()])
 }
 
 /// Starts the nodes, each with a library, and waits until all know of a package of so many bytes. Returns its content.

@@ -31,7 +31,7 @@ struct Run<'a, 'b> {
 }
 
 /// Returns the figures, and the use of the processors in words.
-pub(super) fn measure(campus: &mut Campus, timeline: bool) -> Done<(Judged, String)> {
+pub(super) fn measure(campus: &mut Campus, timeline: bool) -> Done<(Judged, Cpu)> {
     campus.start()?;
     let (plan, epoch) = (campus.plan, Instant::now());
     let mut run = Run {
@@ -55,7 +55,7 @@ pub(super) fn measure(campus: &mut Campus, timeline: bool) -> Done<(Judged, Stri
             beliefs.push((second, run.beliefs()));
         }
     }
-    let cpu = cpu.until_now(&run.campus.nodes).text();
+    let cpu = cpu.until_now(&run.campus.nodes);
     run.record.at_end = run.beliefs();
     (0..plan.tracks.len()).for_each(|track| run.end(track));
     let _ = eventually(Duration::from_secs(DRAIN_S), || {
@@ -65,6 +65,9 @@ pub(super) fn measure(campus: &mut Campus, timeline: bool) -> Done<(Judged, Stri
     });
     for (second, beliefs) in beliefs {
         println!("{}", run.record.timeline(plan, second, &beliefs));
+    }
+    if run.receivers.values().any(|receiver| receiver.take().doubled > 0) {
+        return Err("objects are doubled".into());
     }
     Ok((Judged::new(plan, &run.record), cpu))
 }

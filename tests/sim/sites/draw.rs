@@ -6,9 +6,10 @@ use banyan_node::relay::Mode;
 use fastrand::Rng;
 
 use super::{Action, Plan, Track, Trunk};
+use crate::bounds::Verdict;
 
 /// The slowest host gets this part of the best possible, in so many networks of a hundred.
-const QUANTILES: [(f64, usize); 2] = [(0.7, 95), (0.5, 99)];
+const QUANTILES: [(f64, f64); 2] = [(0.7, 95.0), (0.5, 99.0)];
 
 /// The typical rate of the narrowest link, times the number of hosts, is at most this.
 const TOTAL_MBIT: f64 = 120.0;
@@ -154,29 +155,21 @@ impl Tally {
         self.0.iter().filter(|share| **share >= least).count()
     }
 
-    /// Whether the networks agree with the claimed quantiles. They are a sample, so the number of misses may exceed the claimed
-    /// one by three standard deviations.
+    /// Holds the networks of the `case` of a `rig` against the claimed quantiles.
     #[must_use]
-    pub fn holds(&self) -> bool {
-        QUANTILES.iter().all(|(least, percent)| {
-            let expected = (self.0.len() * (100 - percent)) as f64 / 100.0;
-            (self.0.len() - self.reaching(*least)) as f64 <= expected + 3.0 * expected.sqrt()
-        })
+    pub fn verdict(&self, rig: &str, case: &str) -> Verdict {
+        let mut verdict = Verdict::new(rig, case);
+        for (least, percent) in QUANTILES {
+            verdict.quantile(&format!("percent-at-{least}"), self.reaching(least), self.0.len(), percent);
+        }
+        verdict
     }
 }
 
 impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "of {} networks, the slowest host gets", self.0.len())?;
-        for (least, percent) in QUANTILES {
-            write!(
-                f,
-                " {:.0} % of the best possible in {} ({percent} % are claimed),",
-                least * 100.0,
-                self.reaching(least)
-            )?;
-        }
-        f.write_str(if self.holds() { " kept" } else { " BROKEN" })
+        let [most, half] = QUANTILES.map(|(least, _)| format!("{:.0} % in {}", least * 100.0, self.reaching(least)));
+        write!(f, "of {} networks, the slowest host's share of the best possible is {most}, and {half}", self.0.len())
     }
 }
 

@@ -5,6 +5,7 @@ use std::ops::Range;
 use banyan_node::relay::Mode;
 
 use super::{Flowed, PAYLOAD, Plan, Record};
+use crate::bounds::Verdict;
 
 /// Bounds for the [`Figures`] of the same names. No object of a reliable track may ever be lost.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -66,15 +67,14 @@ impl Judged {
         Self { whole, settled }
     }
 
-    /// The bounds that were broken, in words.
-    #[must_use]
-    pub fn broken(&self, plan: &Plan) -> Vec<String> {
-        let lost = self.whole.first_lost.map(|(host, id)| {
-            format!("{} objects of a reliable track are lost, first {id} at h{host}", self.whole.lost_reliable)
-        });
-        let settled = self.settled.broken(&plan.must_settled).into_iter();
-        let settled = settled.map(|words| format!("from {} s on, {words}", plan.settled_from));
-        lost.into_iter().chain(self.whole.broken(&plan.must)).chain(settled).collect()
+    /// Holds the figures against the bounds of `plan`.
+    pub fn judge(&self, plan: &Plan, verdict: &mut Verdict) {
+        if let Some((host, id)) = self.whole.first_lost {
+            let lost = self.whole.lost_reliable;
+            verdict.violate(format!("{lost} objects of a reliable track are lost, first {id} at h{host}"));
+        }
+        self.whole.judge(&plan.must, "", verdict);
+        self.settled.judge(&plan.must_settled, "settled-", verdict);
     }
 }
 
@@ -84,8 +84,6 @@ impl Judged {
 pub struct Figures {
     /// The lowest rate of a track at a host, as a part of the best that the network allows.
     pub share: f64,
-    /// That host.
-    pub slowest: usize,
     /// That rate.
     pub slowest_mbit: f64,
     /// Objects that never arrived, summed over the hosts.
@@ -130,11 +128,11 @@ impl Figures {
                 bytes as f64 * 8e-6 / seconds.len() as f64
             };
             if plan.is_too_slow(host) {
-                figures.add_rate(host, followed.map(mbit).sum(), PAYLOAD * plan.hosts[host].mbit);
+                figures.add_rate(followed.map(mbit).sum(), PAYLOAD * plan.hosts[host].mbit);
                 continue;
             }
             for track in followed {
-                figures.add_rate(host, mbit(track), best[track]);
+                figures.add_rate(mbit(track), best[track]);
                 figures.add_objects(plan, &seconds, host, plan.tracks[track].mode, &record.tracks[track]);
             }
         }
@@ -149,9 +147,9 @@ impl Figures {
         figures
     }
 
-    fn add_rate(&mut self, host: usize, mbit: f64, best: f64) {
+    fn add_rate(&mut self, mbit: f64, best: f64) {
         if mbit / best < self.share {
-            (self.share, self.slowest, self.slowest_mbit) = (mbit / best, host, mbit);
+            (self.share, self.slowest_mbit) = (mbit / best, mbit);
         }
     }
 
@@ -182,28 +180,21 @@ impl Figures {
         self.copies.iter().copied().reduce(f64::max)
     }
 
-    fn broken(&self, must: &Must) -> Vec<String> {
-        let mut broken = Vec::new();
-        if self.share < must.share {
-            let (host, share, least) = (self.slowest, self.share * 100.0, must.share * 100.0);
-            broken.push(format!("h{host} gets {share:.0} % of the best possible, not {least:.0} %"));
+    fn judge(&self, must: &Must, prefix: &str, verdict: &mut Verdict) {
+        let estimate = self.estimate.zip(must.estimate).map(|(part, least)| ("estimate", part, least));
+        for (figure, value, least) in estimate.into_iter().chain([("share", self.share, must.share)]) {
+            verdict.at_least(&format!("{prefix}{figure}"), value, least);
         }
-        if must.lossless && self.lost > 0 {
-            broken.push(format!("{} objects are lost", self.lost));
-        }
-        for (what, value, most) in [
-            ("p99 in ms", self.p99_ms, must.p99_ms),
-            ("the pause in ms", self.pause_ms, must.pause_ms),
-            ("the number of copies in a trunk", self.copies_max().unwrap_or(0.0), must.copies),
-            ("the load of a trunk", self.trunk_load, must.trunk_load),
-            ("the depth", self.depth as f64, must.depth.map(|most| most as f64)),
-            ("the number of sites", self.sites as f64, must.sites.map(|most| most as f64)),
+        for (figure, value, most) in [
+            ("lost", self.lost as f64, must.lossless.then_some(0.0)),
+            ("p99-ms", self.p99_ms, must.p99_ms),
+            ("pause-ms", self.pause_ms, must.pause_ms),
+            ("copies", self.copies_max().unwrap_or(0.0), must.copies),
+            ("trunk-load", self.trunk_load, must.trunk_load),
+            ("depth", self.depth as f64, must.depth.map(|most| most as f64)),
+            ("sites", self.sites as f64, must.sites.map(|most| most as f64)),
         ] {
-            broken.extend(most.filter(|most| value > *most).map(|most| format!("{what} is {value:.2}, above {most}")));
+            verdict.at_most(&format!("{prefix}{figure}"), value, most);
         }
-        if let Some((part, least)) = self.estimate.zip(must.estimate).filter(|(part, least)| part < least) {
-            broken.push(format!("an estimate is {part:.2} of its link, below {least}"));
-        }
-        broken
     }
 }
