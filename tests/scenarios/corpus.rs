@@ -32,7 +32,8 @@ fn no_input_of_the_fuzz_corpus_causes_a_panic() {
     let entries = |folder: &Path| fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path());
     for folder in entries(&Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus")) {
         for input in entries(&folder) {
-            let (_, target) = TARGETS.iter().find(|(name, _)| folder.ends_with(name)).expect("TARGETS lists the folder");
+            let (_, target) =
+                TARGETS.iter().find(|(name, _)| folder.ends_with(name)).expect("TARGETS lists the folder");
             let bytes = fs::read(&input).expect("a file");
             assert!(panic::catch_unwind(|| target(&bytes)).is_ok(), "{}", input.display());
         }

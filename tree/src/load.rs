@@ -21,7 +21,7 @@ pub struct Load {
     /// assumes this value for itself. The maximum is used because one slow relay says nothing about the nodes below it.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub uplink: Option<u64>,
-    /// Whether the publisher's uplink seems to be full, so that it may soon shed children.
+    /// Whether the publisher's uplink seems to be full. Only origins before version 0.2.0 set this flag.
     #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
     pub full: bool,
     /// How the track is striped, if it is.

@@ -61,7 +61,8 @@ impl Camera {
 /// Serves one client. `None` when the client is gone.
 fn serve(stream: &TcpStream, encoding: &str, takes_tcp: bool) -> Option<()> {
     let (mut port, socket) = (None::<u16>, UdpSocket::bind("127.0.0.1:0").ok()?);
-    let by_udp = format!("Transport: RTP/AVP;unicast;server_port={0}-{0}\r\nSession: 1\r\n", socket.local_addr().ok()?.port());
+    let by_udp =
+        format!("Transport: RTP/AVP;unicast;server_port={0}-{0}\r\nSession: 1\r\n", socket.local_addr().ok()?.port());
     let (mut requests, mut answers) = (BufReader::new(stream).lines().map_while(Result::ok), stream);
     loop {
         let head: Vec<String> = requests.by_ref().take_while(|line| !line.is_empty()).collect();
@@ -115,7 +116,10 @@ fn play(mut stream: &TcpStream, socket: &UdpSocket, port: Option<u16>) -> Option
             packet.extend(unit);
             match port {
                 Some(_) if sequence % 2 == 0 => held = packet,
-                Some(port) => [&packet, &held].iter().try_for_each(|one| socket.send_to(one, ("127.0.0.1", port)).map(drop)).ok()?,
+                Some(port) => [&packet, &held]
+                    .iter()
+                    .try_for_each(|one| socket.send_to(one, ("127.0.0.1", port)).map(drop))
+                    .ok()?,
                 None => {
                     stream.write_all(&[&[0x24, 0], &(packet.len() as u16).to_be_bytes(), &packet[..]].concat()).ok()?
                 }

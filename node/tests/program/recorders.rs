@@ -41,12 +41,15 @@ fn recordings_outlive_a_kill_and_are_fetched_as_packages() {
     let origin = Process::start(folder.path(), "a", &["--library", fetched.to_str().expect("it is text")]);
     let _source = Source::start(&origin, "cam/1");
     let start = |more: &[&str]| {
-        let node = Process::start(folder.path(), "b", &[&["--library", library.to_str().expect("it is text")], more].concat());
+        let node =
+            Process::start(folder.path(), "b", &[&["--library", library.to_str().expect("it is text")], more].concat());
         node.json(&["join", &origin.address()]).expect("it joins");
         node
     };
     let recorder = start(&["--record", "cam/1", "--record-quota", "1MiB", "--record-length", "1h"]);
-    until("a file grows", || recordings(&library).first().is_some_and(|file| fs::metadata(file).is_ok_and(|file| file.len() > 8_000)));
+    until("a file grows", || {
+        recordings(&library).first().is_some_and(|file| fs::metadata(file).is_ok_and(|file| file.len() > 8_000))
+    });
     drop(recorder);
     let killed = recordings(&library).remove(0);
     assert!(!killed.with_file_name("version.ini").exists());
@@ -62,7 +65,24 @@ fn recordings_outlive_a_kill_and_are_fetched_as_packages() {
 
 fn copy_by_ffmpeg(url: &str) -> Output {
     let mut ffmpeg = Command::new("ffmpeg");
-    ffmpeg.args(["-v", "error", "-nostdin", "-analyzeduration", "1", "-i", url, "-map", "0", "-c", "copy", "-t", "2", "-f", "mpegts", "-"]);
+    ffmpeg.args([
+        "-v",
+        "error",
+        "-nostdin",
+        "-analyzeduration",
+        "1",
+        "-i",
+        url,
+        "-map",
+        "0",
+        "-c",
+        "copy",
+        "-t",
+        "2",
+        "-f",
+        "mpegts",
+        "-",
+    ]);
     ffmpeg.output().expect("it runs")
 }
 
@@ -91,15 +111,19 @@ fn srt_comes_in_by_the_command_of_the_manual() {
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
     let stage = Stage::start(folder.path(), "a", &[]);
-    let address = UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a port is free").to_string();
-    let line = include_str!("../../../docs/VIDEO.md").lines().find(|line| line.contains("srt://")).expect("it shows SRT");
+    let address =
+        UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a port is free").to_string();
+    let line =
+        include_str!("../../../docs/VIDEO.md").lines().find(|line| line.contains("srt://")).expect("it shows SRT");
     let line = line.replace("0.0.0.0:9000", &address).replace('\'', "");
     let words: Vec<&str> = line.split(' ').skip(1).collect();
-    let mut publisher = banyan(&words[..2]).arg("--socket").arg(&stage.node.socket).args(&words[2..]).spawn().expect("it runs");
+    let mut publisher =
+        banyan(&words[..2]).arg("--socket").arg(&stage.node.socket).args(&words[2..]).spawn().expect("it runs");
     let (film, url) = (concat!(env!("CARGO_MANIFEST_DIR"), "/tests/media/h264-aac.ts"), format!("srt://{address}"));
     let mut sender = Command::new("ffmpeg");
     sender.args(["-v", "quiet", "-nostdin", "-re", "-i", film, "-c", "copy", "-f", "mpegts", &url]);
-    let (mut subscriber, mut output) = stage.node.follow(&["subscribe", words[1], "--from", "oldest", "--timeout", "30"]);
+    let (mut subscriber, mut output) =
+        stage.node.follow(&["subscribe", words[1], "--from", "oldest", "--timeout", "30"]);
     until("the film is sent", || sender.status().expect("it runs").success());
     let mut stream = vec![0; 188 * 60];
     let came = std::io::Read::read_exact(&mut output, &mut stream);

@@ -62,7 +62,8 @@ fn loopback_port_takes_numbered_tags_from_the_holder_of_the_ticket_and_nothing_e
     let page = page_of(&stage);
     let (address, ticket) = page["http://".len()..].split_once("/?track=room/1#").expect("it has a track and a ticket");
     let redeem = || ask(address, "POST /session", "", format!(r#"{{"ticket":"{ticket}"}}"#).as_bytes());
-    let token = redeem().1.split("\"token\":\"").nth(1).and_then(|rest| rest.split('"').next()).expect("a token").to_owned();
+    let token =
+        redeem().1.split("\"token\":\"").nth(1).and_then(|rest| rest.split('"').next()).expect("a token").to_owned();
     assert_eq!(redeem().0, 401);
     let bearer = format!("authorization: Bearer {token}\r\n");
     for (line, headers, body, status) in [
@@ -95,10 +96,15 @@ fn https_port_needs_its_key() {
     let status = |key: &str, path: &str| {
         let mut curl = Command::new("curl");
         curl.args(["-s", "--noproxy", "*", "-o", "/dev/null", "-w", "%{http_code}", "-d", "", "--oauth2-bearer", key]);
-        curl.arg("--cacert").arg(folder.path().join("a/share.pem")).arg(format!("https://{}{path}", stage.address("https")));
+        curl.arg("--cacert")
+            .arg(folder.path().join("a/share.pem"))
+            .arg(format!("https://{}{path}", stage.address("https")));
         String::from_utf8(curl.output().expect("it runs").stdout).expect("it is text")
     };
     let begin = "/sharing/t?session=1&number=0";
-    assert_eq!([status("chalk", begin), status("chalk%20dust", begin), status("chalk%20dust", "/v1/leave")], ["401", "204", "404"]);
+    assert_eq!(
+        [status("chalk", begin), status("chalk%20dust", begin), status("chalk%20dust", "/v1/leave")],
+        ["401", "204", "404"]
+    );
     assert!(!String::from_utf8_lossy(&stage.node.run(&["config", "show"]).stdout).contains("chalk"));
 }

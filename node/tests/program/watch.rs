@@ -106,7 +106,8 @@ fn pass_opens_one_track_of_a_node_with_the_same_password() {
         (&other, "/live/t.mp4", pass(&other), 403),
         (&plain, "/live/t.mp4", pass(&same), 403),
     ] {
-        let (got, head) = ask(&stage.address("http"), &format!("HEAD {path}?pass={pass}"), "origin: http://school:7070\r\n", b"");
+        let (got, head) =
+            ask(&stage.address("http"), &format!("HEAD {path}?pass={pass}"), "origin: http://school:7070\r\n", b"");
         assert_eq!((got, head.contains("access-control-allow-origin")), (status, status == 200), "{path}");
     }
     let (_, page) = ask(&plain.address("http"), "GET /watch/t", "", b"");

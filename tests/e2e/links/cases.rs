@@ -193,7 +193,13 @@ fn named(name: &str) -> Option<Case> {
         ..flat(
             12,
             100.0,
-            Must { slowest: 0.98 * rate, p99_ms: Some(100.0), first_s: Some(5.0), full_rate_s: Some(5.0), lossless: true },
+            Must {
+                slowest: 0.98 * rate,
+                p99_ms: Some(100.0),
+                first_s: Some(5.0),
+                full_rate_s: Some(5.0),
+                lossless: true,
+            },
         )
     };
     let mixed = || {
@@ -232,7 +238,9 @@ fn named(name: &str) -> Option<Case> {
         "shared" => Case { links: vec![100.0; 6], shared: true, ..live(15.0) },
         "star" => Case { links: vec![100.0; 6], shared: true, run_args: "--root-slots 5".to_owned(), ..live(15.0) },
         "upgrade" => Case { old_hosts: Some(false), must: Must { lossless: true, ..Must::default() }, ..live(20.0) },
-        "upgrade-origin" => Case { old_hosts: Some(true), must: Must { lossless: true, ..Must::default() }, ..live(20.0) },
+        "upgrade-origin" => {
+            Case { old_hosts: Some(true), must: Must { lossless: true, ..Must::default() }, ..live(20.0) }
+        }
         "free" => Case { must: Must::default(), ..live(20.0) },
         _ => return None,
     })

@@ -153,8 +153,7 @@ impl Tree {
         self.load.stripes.map(|stripes| stripes.lenders).filter(|lenders| *lenders != NO_FORKS)
     }
 
-    /// At the origin: rebuilds a tree that has just turned out to need a chain, or a chain or striped tree that keeps entering a
-    /// site more than once.
+    /// At the origin: rebuilds a tree that has just turned out to need a chain, or a chain whose sites are in the wrong order.
     /// The table must list all followers.
     #[doc(hidden)]
     pub fn regroup(&mut self, now: Instant, cx: &mut Context<'_>, live: bool) {
@@ -205,9 +204,9 @@ impl Tree {
             && members().any(|entry| entry.children > 1)
     }
 
-    /// Whether the rows show a site with several entries, or a chain that passes through a site which should be its last.
+    /// Whether the rows show a chain that passes through a site which should be its last.
     fn is_misordered(&self, cx: &Context<'_>) -> bool {
-        self.has_surplus_entries(cx.peers) || self.lenders_of_forks().is_none() && self.passes_narrow_site(cx.peers)
+        self.lenders_of_forks().is_none() && self.passes_narrow_site(cx.peers)
     }
 
     fn call_all(&mut self, now: Instant, cx: &Context<'_>, lenders: u8) {

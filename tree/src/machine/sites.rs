@@ -40,8 +40,6 @@ const REFERRALS_MAX: usize = 256;
 const MERGE_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(16));
 /// Tries of an entry to move without a gap. A new entry holds the needed objects by then, unless this node lags.
 const GAPLESS_TRIES: u32 = 2;
-/// How long a surplus entry in a chain waits for the origin to reorder the chain. That saves each entry its own move.
-const MERGE_DELAY_IN_CHAIN: Duration = Duration::from_secs(1);
 
 /// A node's state about sites, for one publication.
 #[derive(Debug, Default)]
@@ -110,12 +108,6 @@ impl Tree {
         (depth, self.prefers_leaf(peers, &peer), peer)
     }
 
-    /// Whether the table shows a site with more than one entry that can feed others.
-    pub(super) fn has_surplus_entries(&self, peers: &PeerTable) -> bool {
-        let mut members = peers.sites().filter_map(|(_, members)| members.first());
-        members.any(|member| self.entries_near(peers, member).len() > 1)
-    }
-
     // --- The seeker --------------------------------------------------------------------------
 
     /// The time until which the search asks near peers only; `None` if it may leave the site now.
@@ -172,8 +164,7 @@ impl Tree {
             self.sites.merge = None;
             return;
         }
-        let delay = if self.is_chain() && !is_outrun { MERGE_DELAY_IN_CHAIN } else { Duration::ZERO };
-        let (mut due, tries) = *self.sites.merge.get_or_insert((now + delay, 0));
+        let (mut due, tries) = *self.sites.merge.get_or_insert((now, 0));
         if due <= now && self.upstream.attempt.is_none() {
             due = now + backoff(MERGE_PAUSE, tries);
             self.sites.merge = Some((due, tries + 1));

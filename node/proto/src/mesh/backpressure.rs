@@ -47,7 +47,7 @@ impl Outgoing {
     }
 
     /// Whether the link's marker is late, or has just been.
-    pub(super) fn is_congested(&self, now: Instant) -> bool {
+    fn is_congested(&self, now: Instant) -> bool {
         self.is_marker_late(now) || self.answered_late_at.is_some_and(|at| now < at + CONGESTED_FOR)
     }
 }

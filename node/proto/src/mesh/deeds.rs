@@ -25,8 +25,12 @@ pub(super) struct DatedDeed {
 }
 
 impl DatedDeed {
-    fn age(&self, now: Instant) -> Option<Duration> {
+    pub(super) fn age(&self, now: Instant) -> Option<Duration> {
         self.age.map(|(age, at)| age.saturating_add(now.saturating_duration_since(at)))
+    }
+
+    pub(super) fn terms(&self) -> Option<Terms> {
+        Terms::from_bits(self.deed.terms)
     }
 }
 
@@ -60,7 +64,7 @@ impl Mesh {
 
     /// The publication's mode and integrity setting as signed by its origin, or the defaults if there is no deed.
     pub(super) fn terms_of(&self, track: &TrackName, source: Source) -> Terms {
-        self.deed_of(track, source).and_then(|known| Terms::from_bits(known.deed.terms)).unwrap_or_default()
+        self.deed_of(track, source).and_then(DatedDeed::terms).unwrap_or_default()
     }
 
     /// Verifies and stores the deed of an `Accept`. Returns whether the message may be passed to the tree.

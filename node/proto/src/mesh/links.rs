@@ -72,8 +72,6 @@ const FALSE_ALARM_MEMORY: Duration = Duration::from_secs(30);
 const SLOW_ANSWER_FACTOR: u32 = 4;
 /// How long a slow answer to a ping delays giving up a parent.
 const SLOW_ANSWER_MEMORY: Duration = Duration::from_secs(3);
-/// Number of samples that confirm a link's least round-trip time.
-const RTT_SAMPLES_MIN: u8 = 3;
 
 /// Maximum number of pings on idle links per [`LinkConfig::ping`]. With more links the interval grows, at most by the factor
 /// [`STRETCH_MAX`]. A peer with many links is monitored by many nodes, so its death is still detected quickly.
@@ -113,7 +111,6 @@ pub struct Link {
     pending_ping: Option<(u32, Instant)>,
     rtt: Option<Duration>,
     least_rtt: Option<Duration>,
-    rtt_samples: u8,
     silence: Silence,
     /// Extra silence allowed because the peer sends data rarely; zero on a fast track. Derived from `pace`.
     slack: Duration,
@@ -147,12 +144,6 @@ impl Link {
     /// The minimum round-trip time so far, which estimates the path's delay without queueing.
     pub(super) const fn least_rtt(&self) -> Option<Duration> {
         self.least_rtt
-    }
-
-    /// Whether the least round-trip time rests on several samples. The first one is taken among handshakes, and on a busy machine
-    /// it can be a hundred times too long.
-    pub(super) const fn is_rtt_confirmed(&self) -> bool {
-        self.rtt_samples >= RTT_SAMPLES_MIN
     }
 
     /// How long the peer has been silent, if a ping has timed out. The extra silence allowed on a slow link is not counted.
@@ -339,7 +330,6 @@ impl Links {
             pending_ping: None,
             rtt: None,
             least_rtt: None,
-            rtt_samples: 0,
             silence: Silence::None,
         };
         self.links.insert(peer, link);
@@ -418,7 +408,6 @@ impl Links {
             // Smoothed as in TCP (RFC 6298): a new sample has a weight of 1/8.
             link.rtt = Some(link.rtt.map_or(sample, |rtt| (rtt * 7 + sample) / 8));
             link.least_rtt = Some(link.least_rtt.map_or(sample, |least| least.min(sample)));
-            link.rtt_samples = link.rtt_samples.saturating_add(1);
         }
     }
 
@@ -512,22 +501,6 @@ mod tests {
 
     const fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
-    }
-
-    #[test]
-    fn a_slow_first_ping_does_not_confirm_a_long_path() {
-        let (mut links, start) = (Links::new(LinkConfig::default()), Instant::now());
-        links.up(start, PARENT, true);
-        let states = [80, 1, 2].map(|rtt| {
-            links.schedule();
-            let now = links.deadline().expect("a ping is due");
-            let [WatchEvent::Ping(_, nonce)] = links.watch(now)[..] else { panic!("one ping") };
-            links.heard(now + ms(rtt), &PARENT);
-            links.pong(now + ms(rtt), &PARENT, nonce);
-            links.must_reschedule = true;
-            links.link(&PARENT).filter(|link| link.is_rtt_confirmed()).and_then(Link::least_rtt)
-        });
-        assert_eq!(states, [None, None, Some(ms(1))]);
     }
 
     /// A link to a parent whose first ping was answered.

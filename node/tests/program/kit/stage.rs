@@ -47,7 +47,10 @@ impl Stage {
 pub(crate) fn ask(address: &str, line: &str, headers: &str, body: &[u8]) -> (u16, String) {
     let mut stream = TcpStream::connect(address).expect("it listens");
     stream.set_read_timeout(Some(LIMIT)).expect("it is not zero");
-    let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\ncontent-length: {}\r\n{headers}\r\n", body.len());
+    let head = format!(
+        "{line} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\ncontent-length: {}\r\n{headers}\r\n",
+        body.len()
+    );
     stream.write_all(&[head.as_bytes(), body].concat()).expect("it is taken");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).expect("it is answered");
@@ -95,7 +98,8 @@ impl Source {
         let (mut input, trouble) = (publisher.stdin.take().expect("it is piped"), Arc::new(Mutex::new(Trouble::None)));
         let asked = Arc::clone(&trouble);
         thread::spawn(move || {
-            let ((streams, pictures), (_, sounds)) = (read(Self::RECORDED, Kind::Video), read(Self::RECORDED, Kind::Sound));
+            let ((streams, pictures), (_, sounds)) =
+                (read(Self::RECORDED, Kind::Video), read(Self::RECORDED, Kind::Sound));
             let (mut writer, begun, mut counts) = (TsWriter::new(streams), Instant::now(), [0, 0]);
             loop {
                 let times = [counts[0] * TICKS_PER_S / 10, counts[1] * i64::from(sounds[1].duration)];
@@ -107,7 +111,9 @@ impl Source {
                 match *asked.lock().expect("nobody panics") {
                     Trouble::Still => continue,
                     Trouble::Without(kind) if kind == sample.kind => continue,
-                    Trouble::Damage if !sample.key => sample.data = [0, 0, 0, 51, 0x41].into_iter().chain(200..250).collect(),
+                    Trouble::Damage if !sample.key => {
+                        sample.data = [0, 0, 0, 51, 0x41].into_iter().chain(200..250).collect()
+                    }
                     _ => {}
                 }
                 let mut out = Vec::new();

@@ -16,7 +16,7 @@ use crate::mesh::{Links, connector::Connector, extension::Extension, trees::Tree
 
 /// Hop limit of a survey (a round-trip measurement). Nodes at the last hop only report their least round-trip times.
 const SURVEY_HOPS_MAX: u8 = 2;
-/// Initial and maximum backoff between the surveys that this node starts while nothing changes.
+/// Initial and maximum backoff between the surveys that this node starts while the lag lasts.
 pub(super) const SURVEY_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(32));
 /// Initial and maximum backoff for joining or spreading surveys that find no far peer. There is a backoff because busy
 /// processors first look like a saturated link, and surveys add load. It stays short because a survey needs peers to join.
@@ -70,12 +70,12 @@ pub(super) enum Reach {
 
 impl Sites {
     /// Begins a screening, unless surveys are backing off. See [`Mesh::survey_sites`](crate::mesh::Mesh::survey_sites).
-    pub(super) fn request_survey(&mut self, now: Instant, cx: &mut Context<'_>, topology_summary: [usize; 2]) {
-        let before = self.last_request.replace((now, topology_summary));
+    pub(super) fn request_survey(&mut self, now: Instant, cx: &mut Context<'_>) {
+        let before = self.last_request.replace(now);
         // Do not reset the backoff if this node has recently joined a peer's survey.
-        let is_new = before.is_none_or(|(at, _)| now > at + BACKOFF_RESET_AFTER)
-            && self.has_been_idle_for(now, BACKOFF_RESET_AFTER);
-        if is_new || before.is_some_and(|(_, before)| before != topology_summary) {
+        let is_new =
+            before.is_none_or(|at| now > at + BACKOFF_RESET_AFTER) && self.has_been_idle_for(now, BACKOFF_RESET_AFTER);
+        if is_new {
             self.pause.reset();
         }
         let pause = self.pause.wait().max(self.join_pause.wait());
@@ -150,7 +150,7 @@ impl Sites {
             // Jitter, so that neighbours do not swap their sites in step.
             let next = now + VOTE_INTERVAL.mul_f64(0.5 + cx.rng.f64());
             self.vote = (next < until).then_some((next, until));
-            self.vote(cx, now + VOTE_DURATION / 2 >= until);
+            self.vote(cx, now + VOTE_DURATION / 2 < until);
         }
     }
 
@@ -204,9 +204,8 @@ impl Sites {
         }
     }
 
-    /// Runs one step of the vote on this node's site. In the vote's second half (`is_late`), a node that is alone
-    /// in a learned site leaves that site.
-    fn vote(&mut self, cx: &Context<'_>, is_late: bool) {
+    /// Runs one step of the vote on this node's site. New sites are founded only in the first half of a vote (`may_found`).
+    fn vote(&mut self, cx: &Context<'_>, may_found: bool) {
         let table = cx.table;
         let Some(SurveyResult { findings, .. }) = &self.last else { return };
         let peers: BTreeSet<&PeerId> = findings.keys().chain(self.far.iter()).collect();
@@ -217,10 +216,8 @@ impl Sites {
             distance: findings.get(peer).filter(|_| !self.far.contains(peer)).map_or(Distance::Far, |of| of.distance),
         };
         let ballots: Vec<Ballot<'_>> = peers.into_iter().map(ballot).collect();
-        let is_alone = self.learned.is_some() && table.site_members(&cx.me).is_some_and(|members| members.len() == 1);
-        let chosen = if is_late { vote::rejoin(&ballots).filter(|_| is_alone) } else { None };
-        let chosen = chosen.or_else(|| vote::choose(cx.me, self.own(), &ballots, !is_late));
-        if let Some(site) = chosen.filter(|site| self.own() != Some(site)) {
+        let chosen = vote::choose(cx.me, self.own(), &ballots, may_found);
+        if let Some(site) = chosen {
             self.notify(Notice::SiteLearned(site.clone()));
             self.learned = Some(site);
             self.actions.push(Action::Announce);

@@ -6,6 +6,7 @@
 
 mod far;
 mod learning;
+mod paths;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -17,11 +18,10 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
-use banyan_tree::{State, Tree};
 use far::FarPeers;
 use learning::{Action, Context, JOIN_PAUSE, Reach, SURVEY_PAUSE, VOTE_DURATION};
-pub(super) use survey::indicates_queue;
-use survey::{Distance, Finding, Findings, MARGIN, Survey};
+pub(super) use paths::Paths;
+use survey::{Distance, Findings, Survey};
 
 use super::{Mesh, Output, connector::Dial};
 
@@ -61,25 +61,6 @@ struct SurveyResult {
     findings: Findings,
 }
 
-impl SurveyResult {
-    /// Whether the delay to `peer` exceeds that of the idle path. `is_beside` selects the other members of the peer's site.
-    fn has_queue(
-        &self,
-        peer: &PeerId,
-        is_beside: impl Fn(&PeerId) -> bool,
-        least_rtt: impl Fn(&PeerId) -> Option<Duration>,
-    ) -> Option<bool> {
-        let beside = || self.findings.iter().filter(|(other, _)| is_beside(other));
-        let (peer, finding) = self.findings.get_key_value(peer).or_else(|| beside().next())?;
-        // A link that was opened while the queue stood has never seen the idle path. Other links between the two sites may have.
-        let same_path = beside().filter(|(_, of)| of.distance != Distance::Near).chain([(peer, finding)]);
-        let idle = same_path.flat_map(|(other, of)| [least_rtt(other), of.idle_rtt]).flatten().min()?;
-        // Between busy hosts no peer counts as far, although the delay shows the queue.
-        let at_peer = if finding.distance == Distance::Far { Duration::ZERO } else { finding.floor };
-        Some(finding.distance != Distance::Near && finding.delay > idle + at_peer + MARGIN)
-    }
-}
-
 /// This node's site, and the measurements from which the site is learned.
 #[derive(Debug)]
 pub(super) struct Sites {
@@ -100,8 +81,8 @@ pub(super) struct Sites {
     vote: Option<(Instant, Instant)>,
     pause: Backoff,
     join_pause: Backoff,
-    /// The time of the last survey request, and the [`Mesh::topology_summary`] at that time.
-    last_request: Option<(Instant, [usize; 2])>,
+    /// The time of the last survey request.
+    last_request: Option<Instant>,
     notices: VecDeque<Notice>,
     /// The actions of the current step.
     actions: Vec<Action>,
@@ -139,12 +120,8 @@ impl Sites {
         survey.into_iter().chain(self.vote.map(|(at, _)| at)).min()
     }
 
-    fn finding(&self, peer: &PeerId) -> Option<Finding> {
-        self.last.as_ref()?.findings.get(peer).copied()
-    }
-
     fn is_found_far(&self, peer: &PeerId) -> bool {
-        self.finding(peer).is_some_and(|finding| finding.distance == Distance::Far)
+        self.last.as_ref().and_then(|last| last.findings.get(peer)).is_some_and(|of| of.distance == Distance::Far)
     }
 
     /// Whether `peer` was found far, and the vote that will put it into another site has not ended.
@@ -185,18 +162,14 @@ impl Mesh {
 
     /// Requests a survey for saturated links. Call it repeatedly while heavy traffic flows: surveys back off by themselves.
     pub fn survey_sites(&mut self, now: Instant) {
-        let summary = self.topology_summary();
-        self.step_sites(now, |sites, cx| sites.request_survey(now, cx, summary));
+        self.step_sites(now, |sites, cx| sites.request_survey(now, cx));
     }
 
     /// Whether the last survey found queueing on the path to `peer`. Queues at the two nodes' own links do not count. If `peer`
     /// was not surveyed, another node of its site is used instead. `None` if there is no measurement.
     #[must_use]
     pub fn path_queues(&self, peer: &PeerId) -> Option<bool> {
-        let last = self.sites.last.as_ref()?;
-        let least_rtt = |other: &PeerId| self.least_rtt(other);
-        let has_queue = last.has_queue(peer, |other| self.table().is_near(peer, other), least_rtt)?;
-        Some(has_queue && self.sites.screened_at <= Some(last.ended))
+        self.paths().has_queue(peer)
     }
 
     /// Returns the `peers` that have just answered late, wherever the queue is. The next survey asks `peers`.
@@ -217,46 +190,15 @@ impl Mesh {
 }
 
 impl Mesh {
-    /// `[number of sites, sum of the tree heights of the tracks that this node publishes at full speed]`. After a change in
-    /// either value, a different link may be saturated.
-    fn topology_summary(&self) -> [usize; 2] {
-        let unpaced = self.trees.values().filter(|tree| tree.state() == State::Origin && tree.load().takes_all());
-        [self.table().sites().count(), unpaced.map(Tree::height).map(usize::from).sum()]
-    }
-
     /// Whether a narrow link may lie between this node and `peer`, by the rows or by the last survey.
     #[doc(hidden)]
     #[must_use]
     pub fn is_far(&self, peer: &PeerId) -> bool {
-        self.table().is_far(&self.me, peer) || self.sites.is_voted_far(peer)
+        self.paths().is_far(peer)
     }
 
-    /// Whether the last survey has found `peer` far.
-    pub(super) fn is_found_far(&self, peer: &PeerId) -> bool {
-        self.sites.is_found_far(peer)
-    }
-
-    /// Whether the last survey has found a queue at a peer's own link, and none at this node's. The floor of a peer that is alone
-    /// in its site also holds the distance to the next site, which is at most the distance to this node.
-    pub(super) fn is_congested(&self, peer: &PeerId) -> bool {
-        let distance = self.least_rtt(peer).filter(|_| self.is_alone_in_site(peer)).unwrap_or_default();
-        let floors = self.sites.last.as_ref().map(|last| last.floor).zip(self.sites.finding(peer));
-        floors.is_some_and(|(own, finding)| indicates_queue(finding.floor.saturating_sub(distance), own))
-    }
-
-    /// The round-trip time of the idle path to a linked peer.
-    pub(super) fn least_rtt(&self, peer: &PeerId) -> Option<Duration> {
-        self.links.link(peer)?.least_rtt()
-    }
-
-    /// Whether the mesh has several sites, and `peer` is the only live member of its own.
-    pub(super) fn is_alone_in_site(&self, peer: &PeerId) -> bool {
-        self.table().site_members(peer).is_some_and(|members| members.len() == 1)
-    }
-
-    /// Whether `peer` is far, or the survey in progress suggests that the path to it has a queue.
-    pub(super) fn seems_far(&self, peer: &PeerId) -> bool {
-        self.is_far(peer) || self.sites.survey.as_ref().is_some_and(|(survey, _)| survey.is_late(peer))
+    pub(super) fn paths(&self) -> Paths<'_> {
+        Paths::new(self.me, self.table(), &self.links, &self.sites)
     }
 
     pub(super) fn on_echo(&mut self, now: Instant, from: PeerId, round: u32, hops: u8) {

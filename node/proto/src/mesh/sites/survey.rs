@@ -211,7 +211,7 @@ fn noise_max(mut delays: Vec<Duration>, usual: Duration) -> Duration {
 }
 
 /// Whether `delay` exceeds `usual` by so much that it indicates a queue.
-pub(in crate::mesh) fn indicates_queue(delay: Duration, usual: Duration) -> bool {
+pub(super) fn indicates_queue(delay: Duration, usual: Duration) -> bool {
     delay > 4 * usual + MARGIN
 }
 

@@ -202,12 +202,6 @@ fn the_smaller_part_of_a_split_site_joins_the_larger() {
 }
 
 #[test]
-fn a_lone_node_does_not_join_a_site_that_it_has_mostly_found_far() {
-    let rejoined = |far| vote::rejoin(&ballots(&[("lan", Distance::Near, 2), ("lan", Distance::Far, far)]));
-    assert_eq!([1, 3].map(rejoined), [Some("lan".to_owned()), None]);
-}
-
-#[test]
 fn a_newcomer_joins_the_learned_site_of_its_near_peers() {
     let found = ballots(&[("10.0.0.0/16~aaaaaa", Distance::Far, 6), ("10.0.0.0/16~bbbbbb", Distance::Near, 3)]);
     assert_eq!(choose(peer(0), Some(SUBNET), &found, true).as_deref(), Some("10.0.0.0/16~bbbbbb"));

@@ -67,16 +67,6 @@ pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>], may_
     (own != Some(&chosen)).then_some(chosen)
 }
 
-/// Returns the site with the most near peers, unless more of its members are far. Used by a node that has ended up alone in its
-/// learned site. A host that is truly alone finds another site near whenever that site's link is not full.
-pub(super) fn rejoin(ballots: &[Ballot<'_>]) -> Option<String> {
-    let at =
-        |distance| ballots.iter().filter(move |ballot| ballot.distance == distance).filter_map(|ballot| ballot.site);
-    let count = |distance, site: &str| at(distance).filter(|other| *other == site).count();
-    let open = at(Distance::Near).filter(|site| count(Distance::Near, site) >= count(Distance::Far, site));
-    open.max_by_key(|site| count(Distance::Near, site)).map(str::to_owned)
-}
-
 /// Names a new site that splits off `former`. Nodes with the same `least` (smallest near peer id) get the same name.
 fn new_site_name(former: &str, least: PeerId) -> String {
     let tag = blake3::keyed_hash(least.key_bytes(), former.as_bytes()).to_hex();

@@ -12,8 +12,7 @@ use banyan_gossip::{
 };
 use banyan_tree::{SHARE, State};
 
-use super::{Traffic, egress::BACKLOG_FOR, estimate::PROBE_RAISE_FACTOR, lag::LATE, shape};
-use crate::mesh::Mesh;
+use super::{Action, Context, Traffic, Uplink, egress::BACKLOG_FOR, estimate::PROBE_RAISE_FACTOR, lag::LATE, shape};
 
 /// Published or relayed traffic is worth a move if it is at least this part of the node's traffic.
 const PART_MIN: f64 = 0.125;
@@ -49,70 +48,69 @@ impl Bottleneck {
     }
 }
 
-impl Mesh {
+impl Uplink {
     /// Updates the preference from a traffic sample of `tracks`, and acts on it.
-    pub(super) fn watch_bottleneck(&mut self, now: Instant, traffic: &Traffic, tracks: &[TrackName]) {
-        let before = self.uplink.bottleneck.is_confirmed();
-        if self.trees.of(tracks).any(|(_, tree)| tree.load().takes_all()) {
-            let has_backlog = self.unpaced_flows(traffic).any(|(_, flow)| flow.behind >= LATE / 2);
-            // `gains_as_leaf` may read the whole table, and most samples cannot change the state.
-            let matters = !before && (has_backlog || matches!(self.uplink.bottleneck, Bottleneck::Suspected(_)));
-            let sent = self.uplink.gauge.total_rate_if_unpaced(now) as f64;
-            if self.uplink().is_none()
-                && (matters && self.gains_as_leaf(now, tracks, sent as u64) || self.feeds_a_leaf(tracks))
-            {
-                self.probe_beside_unpaced(now, sent as u64);
-            }
-            // An unpaced track never corrects an estimate that is too high.
-            let is_full = matters
-                && self.uplink().is_some_and(|own| {
-                    sent * PROBE_RAISE_FACTOR >= SHARE * own as f64 && self.gains_as_leaf(now, tracks, own)
-                });
-            self.uplink.bottleneck.note(now, is_full, has_backlog);
-            for track in tracks.iter().filter(|_| has_backlog) {
-                if self.trees.get(track).is_some_and(|tree| tree.staying() > 1) {
-                    self.with_tree(track, |tree, cx| tree.review_spurs(now, cx));
-                }
-            }
-        } else {
-            self.uplink.bottleneck = Bottleneck::No;
+    pub(super) fn watch_bottleneck(
+        &mut self,
+        now: Instant,
+        cx: &mut Context<'_>,
+        traffic: &Traffic,
+        tracks: &[TrackName],
+    ) {
+        if !cx.trees.of(tracks).any(|(_, tree)| tree.load().takes_all()) {
+            self.bottleneck = Bottleneck::No;
+            return;
         }
-        self.row_changed |= self.uplink.bottleneck.is_confirmed() != before;
-        if matches!(self.uplink.bottleneck, Bottleneck::Confirmed(at, _) if at <= now) {
-            self.leave_chains(now, tracks);
+        let has_backlog = cx.unpaced_flows(traffic).any(|flow| flow.behind >= LATE / 2);
+        // `gains_as_leaf` may read the whole table, and most samples cannot change the state.
+        let matters = match self.bottleneck {
+            Bottleneck::No => has_backlog,
+            Bottleneck::Suspected(_) => true,
+            Bottleneck::Confirmed(..) => false,
+        };
+        let sent = self.gauge.total_rate_if_unpaced(now);
+        let may_measure = self.capacity.rate().is_none() && sent > 0 && self.prober.may_measure(now);
+        if may_measure && (matters && self.gains_as_leaf(now, cx, tracks, sent) || feeds_a_leaf(cx, tracks)) {
+            self.probe_capacity(now, cx, sent.saturating_mul(2));
+        }
+        // An unpaced track never corrects an estimate that is too high.
+        let is_full = matters
+            && self.capacity.rate().is_some_and(|own| {
+                sent as f64 * PROBE_RAISE_FACTOR >= SHARE * own as f64 && self.gains_as_leaf(now, cx, tracks, own)
+            });
+        self.bottleneck.note(now, is_full, has_backlog);
+        let branching = cx.trees.of(tracks).filter(|(_, tree)| has_backlog && tree.staying() > 1);
+        self.actions.extend(branching.map(|(track, _)| Action::ReviewSpurs(track.clone())));
+        if matches!(self.bottleneck, Bottleneck::Confirmed(at, _) if at <= now) {
+            self.actions.push(Action::StepAside(tracks.to_vec()));
         }
     }
 
-    /// Whether other nodes could relay better than this one with its `uplink`. Among equal relays a move gains nothing.
-    fn gains_as_leaf(&self, now: Instant, tracks: &[TrackName], uplink: u64) -> bool {
-        let [published, relayed] = [true, false].map(|is_own| -> f64 {
-            let trees = self.trees.of(tracks).filter(|(_, tree)| (tree.state() == State::Origin) == is_own);
-            trees
-                .map(|(track, tree)| self.use_of(now, track, tree))
-                .map(|of| of.takes() as f64 + of.unpaced as f64)
-                .sum()
-        });
-        let counts = |part: f64| part >= PART_MIN * (published + relayed);
-        let is_narrow = || shape::usual_uplink(self.table().iter_live()).is_some_and(|usual| uplink <= usual / 2);
-        counts(relayed) && (counts(published) || is_narrow())
-    }
-
-    /// Whether a child prefers to be a leaf. This node's uplink then decides whether it can feed that child beside the chain.
-    fn feeds_a_leaf(&self, tracks: &[TrackName]) -> bool {
-        let mut children = self.trees.of(tracks).flat_map(|(_, tree)| tree.children());
-        children.any(|(child, _)| self.table().extension(&child).is_some_and(RowExtension::prefers_leaf))
-    }
-
-    fn leave_chains(&mut self, now: Instant, tracks: &[TrackName]) {
-        let mut has_shed = false;
-        for track in tracks {
-            self.with_tree(track, |tree, cx| has_shed |= tree.step_aside(now, cx));
-        }
-        if let (true, Bottleneck::Confirmed(at, pause)) = (has_shed, &mut self.uplink.bottleneck) {
+    /// Backs off after [`Action::StepAside`] has shed a child.
+    pub(super) fn on_stepped_aside(&mut self, now: Instant) {
+        if let Bottleneck::Confirmed(at, pause) = &mut self.bottleneck {
             pause.fail();
             *at = now + pause.wait();
         }
     }
+
+    /// Whether other nodes could relay better than this one with its `uplink`. Among equal relays a move gains nothing.
+    fn gains_as_leaf(&self, now: Instant, cx: &Context<'_>, tracks: &[TrackName], uplink: u64) -> bool {
+        let (mut published, mut relayed) = (0.0, 0.0);
+        for ((_, tree), of) in cx.trees.of(tracks).zip(self.uses(now, cx, tracks)) {
+            let sum = if tree.state() == State::Origin { &mut published } else { &mut relayed };
+            *sum += of.takes() as f64 + of.unpaced as f64;
+        }
+        let counts = |part: f64| part >= PART_MIN * (published + relayed);
+        let is_narrow = || shape::usual_uplink(cx.table.iter_live()).is_some_and(|usual| uplink <= usual / 2);
+        counts(relayed) && (counts(published) || is_narrow())
+    }
+}
+
+/// Whether a child prefers to be a leaf. This node's uplink then decides whether it can feed that child beside the chain.
+fn feeds_a_leaf(cx: &Context<'_>, tracks: &[TrackName]) -> bool {
+    let mut children = cx.trees.of(tracks).flat_map(|(_, tree)| tree.children());
+    children.any(|(child, _)| cx.table.extension(&child).is_some_and(RowExtension::prefers_leaf))
 }
 
 #[cfg(test)]

@@ -8,11 +8,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::Tree;
+use banyan_gossip::PeerId;
 
-use super::{Carried, Flow, SAMPLE_EVERY, Traffic};
-use crate::mesh::Mesh;
+use super::{Context, Flow, SAMPLE_EVERY, Traffic};
 
 /// A backlog must stand for this long in all, and ends after as long a break. A shorter backlog may be a burst, or a child that
 /// catches up after a move.
@@ -82,62 +80,41 @@ impl Egress {
         let kept = self.limit().filter(|known| rate <= known.saturating_add(known / 4));
         self.limit = Some((kept.unwrap_or(rate), now));
     }
+
+    /// Updates the limit from a traffic sample.
+    pub(super) fn watch(&mut self, now: Instant, cx: &Context<'_>, traffic: &Traffic) {
+        let exits = cx.unpaced_flows(traffic).filter(|flow| cx.table.is_far(&cx.me, &flow.child));
+        let exit = exits.max_by_key(|flow| (!flow.behind.is_zero(), flow.bytes));
+        if let Some((rate, flow)) = self.measure(now, exit).zip(exit) {
+            self.suspect(now, cx, &flow.child, rate);
+        }
+    }
+
+    /// Sets the limit if this site's link is the reason why the far `child` gets only `rate`.
+    pub(super) fn suspect(&mut self, now: Instant, cx: &Context<'_>, child: &PeerId, rate: u64) {
+        if queues_to_third_sites(cx, child) {
+            self.confirm(now, rate);
+        }
+    }
 }
 
-impl Mesh {
-    /// The flows of unpaced tracks at this node.
-    pub(super) fn unpaced_flows<'a>(&self, traffic: &'a Traffic) -> impl Iterator<Item = (&'a TrackName, &'a Flow)> {
-        // While a chain is being rebuilt, children are expected to lag.
-        let is_settled_and_unpaced = |tree: &Tree| tree.load().takes_all() && !tree.is_calling();
-        let counts = move |carried: &&Carried| self.trees.get(&carried.track).is_some_and(is_settled_and_unpaced);
-        let flows = |carried: &'a Carried| carried.flows.iter().map(|flow| (&carried.track, flow));
-        traffic.tracks.iter().filter(counts).flat_map(flows)
-    }
-
-    /// Updates the egress limit from a traffic sample.
-    pub(super) fn watch_egress(&mut self, now: Instant, traffic: &Traffic) {
-        let exits = self.unpaced_flows(traffic).filter(|(_, flow)| self.table().is_far(&self.me, &flow.child));
-        let exit = exits.max_by_key(|(_, flow)| (!flow.behind.is_zero(), flow.bytes));
-        let before = self.uplink.egress.limit();
-        let rate = self.uplink.egress.measure(now, exit.map(|(_, flow)| flow));
-        self.row_changed |= self.uplink.egress.limit() != before;
-        if let Some((rate, (_, flow))) = rate.zip(exit) {
-            self.limit_egress(now, &flow.child, rate);
+/// Whether the paths to the sites other than that of `child` have a queue too. These paths share only this site's link, so
+/// the queue is not in the link of the child's site. A survey cannot see the link of a node that is alone in its site.
+fn queues_to_third_sites(cx: &Context<'_>, child: &PeerId) -> bool {
+    let is_alone = |peer: &PeerId| cx.table.site_members(peer).is_some_and(|members| members.len() == 1);
+    let third: Vec<PeerId> =
+        cx.linked().filter(|peer| cx.table.is_far(&cx.me, peer) && cx.table.is_far(child, peer)).collect();
+    // Each site has one vote: a large site may have a queue in its own link.
+    let mut votes: BTreeMap<Option<&str>, i32> = BTreeMap::new();
+    for (peer, queues) in third.iter().filter_map(|peer| Some((peer, cx.paths.has_queue(peer)?))) {
+        // A lone host that has joined under load takes the queue for distance, and has no neighbour to correct that.
+        if !queues && is_alone(peer) && cx.paths.is_found_far(peer) {
+            continue;
         }
+        *votes.entry(cx.table.site(peer)).or_default() += if queues { 1 } else { -1 };
     }
-
-    /// Sets the egress limit if this site's link is the reason why the far `child` gets only `rate`.
-    pub(super) fn limit_egress(&mut self, now: Instant, child: &PeerId, rate: u64) {
-        let before = self.uplink.egress.limit();
-        if self.queues_to_third_sites(child) {
-            self.uplink.egress.confirm(now, rate);
-        }
-        self.row_changed |= self.uplink.egress.limit() != before;
-    }
-
-    /// The linked peers that are neither in this node's site nor in that of `child`.
-    fn peers_of_third_sites(&self, child: &PeerId) -> impl Iterator<Item = &PeerId> {
-        let linked = self.links.iter().map(|(peer, _)| peer);
-        linked.filter(|peer| self.table().is_far(&self.me, peer) && self.table().is_far(child, peer))
-    }
-
-    /// Whether the paths to the sites other than that of `child` have a queue too. These paths share only this site's link, so
-    /// the queue is not in the link of the child's site. A survey cannot see the link of a node that is alone in its site.
-    fn queues_to_third_sites(&self, child: &PeerId) -> bool {
-        let table = self.table();
-        let third: Vec<&PeerId> = self.peers_of_third_sites(child).collect();
-        // Each site has one vote: a large site may have a queue in its own link.
-        let mut votes: BTreeMap<Option<&str>, i32> = BTreeMap::new();
-        for (peer, queues) in third.iter().filter_map(|peer| Some((peer, self.path_queues(peer)?))) {
-            // A lone host that has joined under load takes the queue for distance, and has no neighbour to correct that.
-            if !queues && self.is_alone_in_site(peer) && self.is_found_far(peer) {
-                continue;
-            }
-            *votes.entry(table.site(peer)).or_default() += if queues { 1 } else { -1 };
-        }
-        let most_queue = 4 * votes.values().filter(|vote| **vote > 0).count() > 3 * votes.len();
-        !third.is_empty() && (most_queue || self.is_alone_in_site(&self.me))
-    }
+    let most_queue = 4 * votes.values().filter(|vote| **vote > 0).count() > 3 * votes.len();
+    !third.is_empty() && (most_queue || is_alone(&cx.me))
 }
 
 #[cfg(test)]

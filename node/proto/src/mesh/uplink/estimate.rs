@@ -11,8 +11,6 @@ use banyan_gossip::unstable::Backoff;
 /// tracks are less precise, so they need the greater `PROBE_RAISE_FACTOR`.
 const TRAFFIC_RAISE_FACTOR: f64 = 1.25;
 pub(super) const PROBE_RAISE_FACTOR: f64 = 1.5;
-/// The estimate is doubtful if this uplink's peak rate, or the estimate of upstream nodes, exceeds it by this factor.
-const DOUBT_FACTOR: f64 = 1.5;
 /// Initial and maximum backoff before a doubtful estimate is probed again.
 const REPROBE_BACKOFF: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(20));
 /// After this many probes have confirmed a lowered estimate, the earlier peak is forgotten.
@@ -34,7 +32,7 @@ pub(super) enum Source {
 }
 
 impl Source {
-    pub(super) const fn is_probe(self) -> bool {
+    const fn is_probe(self) -> bool {
         matches!(self, Self::Probed | Self::Idle)
     }
 }
@@ -57,22 +55,11 @@ pub(super) struct Capacity {
     /// Probes in a row that have agreed with the estimate.
     agreeing_probes: u32,
     retry: Backoff,
-    /// The estimate of upstream nodes at the last probe. Only a much greater upstream estimate triggers another probe.
-    inherited: u64,
-    /// Whether this node learned its site after the estimate was made. The estimate may then be that of a link between sites.
-    is_outdated: bool,
 }
 
 impl Default for Capacity {
     fn default() -> Self {
-        Self {
-            estimate: None,
-            peak: 0,
-            agreeing_probes: 0,
-            retry: Backoff::new(REPROBE_BACKOFF),
-            inherited: 0,
-            is_outdated: false,
-        }
+        Self { estimate: None, peak: 0, agreeing_probes: 0, retry: Backoff::new(REPROBE_BACKOFF) }
     }
 }
 
@@ -109,9 +96,7 @@ impl Capacity {
             Source::Probed => rate > 0 && exceeds(PROBE_RAISE_FACTOR) != Some(false),
             Source::Idle => corrects_probe || exceeds(TRAFFIC_RAISE_FACTOR) == Some(true),
         };
-        if source.is_probe() {
-            self.is_outdated = false;
-        } else {
+        if !source.is_probe() {
             self.peak = self.peak.max(rate);
         }
         if is_taken {
@@ -130,22 +115,9 @@ impl Capacity {
         is_taken
     }
 
-    /// Replaces the rate of a rough estimate, without new evidence about this uplink.
-    pub(super) fn adjust(&mut self, rate: u64) {
-        self.estimate = self.estimate.map(|estimate| Estimate { rate, ..estimate });
-    }
-
-    /// Makes the estimate due for a probe: this node has learned of a narrow link beyond its own.
-    pub(super) const fn mark_outdated(&mut self) {
-        self.is_outdated = self.estimate.is_some();
-    }
-
-    fn is_far_below(&self, other: u64) -> bool {
-        self.rate().is_some_and(|rate| other as f64 > DOUBT_FACTOR * rate as f64)
-    }
-
+    /// Whether the estimate is doubtful: the uplink has carried much more.
     fn is_below_peak(&self) -> bool {
-        self.is_far_below(self.peak)
+        self.rate().is_some_and(|rate| self.peak as f64 > PROBE_RAISE_FACTOR * rate as f64)
     }
 
     /// Whether a probe has agreed with the estimate, and the uplink has never carried much more. Two probes beside tracks do
@@ -155,23 +127,14 @@ impl Capacity {
         self.is_configured() || self.agreeing_probes > 0 && !self.is_below_peak() && is_exact
     }
 
-    /// Whether a probe is due while a track needs the estimate. `inherited` is the uplink estimate of upstream nodes.
-    pub(super) fn is_due(&self, now: Instant, inherited: Option<u64>) -> bool {
-        let Some(estimate) = self.estimate else { return true };
-        if self.is_configured() {
-            return false;
-        }
-        // Hosts differ, so a second probe or a full uplink ends this doubt, until the upstream estimate doubles.
-        let is_lone_probe = estimate.source.is_probe() && self.agreeing_probes == 0;
-        let is_open = |above: u64| is_lone_probe || above / 2 > self.inherited;
-        let is_below = inherited.is_some_and(|above| self.is_far_below(above) && is_open(above));
-        let age = now.saturating_duration_since(estimate.at);
-        self.is_outdated || is_below && age >= REPROBE_BACKOFF.0 || self.is_below_peak() && age >= self.retry.wait()
+    /// Whether a probe is due while a track needs the estimate.
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        let is_doubted = |known: Estimate| self.is_below_peak() && now >= known.at + self.retry.wait();
+        !self.is_configured() && self.estimate.is_none_or(is_doubted)
     }
 
-    /// Records the start of a probe. Returns the rate that the probe should test for; `None` if there is no estimate.
-    pub(super) fn begin_probe(&mut self, inherited: Option<u64>) -> Option<u64> {
-        self.inherited = inherited.unwrap_or(self.inherited);
-        Some(self.rate()?.saturating_mul(2).max(self.peak).max(self.inherited))
+    /// The rate that a probe should test for; `None` if there is no estimate.
+    pub(super) fn expected(&self) -> Option<u64> {
+        Some(self.rate()?.saturating_mul(2).max(self.peak))
     }
 }

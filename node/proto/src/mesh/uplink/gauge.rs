@@ -16,11 +16,6 @@ use super::{
 
 /// The uplink counts as full once most children have lagged for this long.
 const FULL_FOR: Duration = Duration::from_millis(750);
-/// If an estimate predicts a full uplink, the uplink counts as full once most children have lagged for this long.
-const FULL_FOR_PREDICTED: Duration = Duration::from_millis(300);
-/// Settling time after the uplink was found full. The remaining children catch up during this time, so a rate at or below
-/// the current estimate is ignored.
-const SETTLING: Duration = Duration::from_secs(3);
 /// How long some children must lag before a probe tests for spare bandwidth. With many children, a full uplink may starve only
 /// some of them, far ones first.
 const PROBE_AFTER: Duration = Duration::from_millis(500);
@@ -88,15 +83,6 @@ pub(super) enum Room {
     Found(bool),
 }
 
-/// What is known before a sample.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Prior {
-    /// This uplink's estimate.
-    pub(super) own: Option<u64>,
-    /// Whether the children need more than that estimate, or than the one inherited from upstream nodes.
-    pub(super) is_overbooked: bool,
-}
-
 /// The recent history of the uplink.
 #[derive(Debug)]
 pub(super) struct Gauge {
@@ -112,14 +98,12 @@ pub(super) struct Gauge {
     full_since: Option<Instant>,
     /// Time at which a child last lagged.
     pub(super) lagged_at: Instant,
-    /// Time at which the uplink was last found full.
-    cut_at: Option<Instant>,
 }
 
 impl Gauge {
     pub(super) fn new(now: Instant) -> Self {
         let (out, arrived, unpaced, lags, paces) = Default::default();
-        Self { sampled_at: now, out, arrived, unpaced, lags, paces, full_since: None, lagged_at: now, cut_at: None }
+        Self { sampled_at: now, out, arrived, unpaced, lags, paces, full_since: None, lagged_at: now }
     }
 
     pub(super) fn pace(&self, track: &TrackName) -> Option<&Pace> {
@@ -230,9 +214,12 @@ impl Gauge {
     }
 
     /// The cause of the present lags.
-    pub(super) fn judge(&self, now: Instant, prior: Prior, room: Room) -> Verdict {
+    pub(super) fn judge(&self, now: Instant, room: Room) -> Verdict {
         if let Some(since) = self.full_since {
-            return self.judge_full(now, now.saturating_duration_since(since), prior);
+            // The uplink was already full while the children's lag grew to `LATE`.
+            let rate = self.out.per_second(now, now.saturating_duration_since(since) + LATE);
+            // A rate of 0 means that the children are still waiting for their first bytes.
+            return if now >= since + FULL_FOR && rate > 0 { Verdict::Full(rate) } else { Verdict::Clear };
         }
         if let Some(laggards) = self.laggards(now, room) {
             return Verdict::Ambiguous(laggards);
@@ -251,16 +238,6 @@ impl Gauge {
         if has_room && !paths.is_empty() { Verdict::SlowPaths(paths) } else { Verdict::Clear }
     }
 
-    /// The verdict after most children have lagged for `lasted`.
-    fn judge_full(&self, now: Instant, lasted: Duration, prior: Prior) -> Verdict {
-        // The uplink was already full while the children's lag grew to `LATE`.
-        let rate = self.out.per_second(now, lasted + LATE);
-        let is_settling = self.is_settling(now) && prior.own.is_some_and(|own| rate <= own);
-        let has_lasted = lasted >= if prior.is_overbooked { FULL_FOR_PREDICTED } else { FULL_FOR };
-        // A rate of 0 means that the children are still waiting for their first bytes.
-        if has_lasted && !is_settling && rate > 0 { Verdict::Full(rate) } else { Verdict::Clear }
-    }
-
     /// The measurements for a probe of spare bandwidth; `None` unless such a probe should begin or continue. A probe continues
     /// while any child is late, because on a full uplink children starve and catch up by turns.
     fn laggards(&self, now: Instant, room: Room) -> Option<Laggards> {
@@ -269,7 +246,7 @@ impl Gauge {
             Room::Probing => lag.is_late(),
             Room::Found(_) => false,
         };
-        if !self.lags.values().any(is_due) || self.is_settling(now) {
+        if !self.lags.values().any(is_due) {
             return None;
         }
         let (late, others): (Vec<_>, Vec<_>) = self.lags.iter().partition(|(_, lag)| lag.is_late());
@@ -280,14 +257,9 @@ impl Gauge {
         Some(Laggards { out: self.carried(now), each, late, in_time }).filter(|laggards| laggards.out > 0)
     }
 
-    fn is_settling(&self, now: Instant) -> bool {
-        self.cut_at.is_some_and(|at| now < at + SETTLING)
-    }
-
     /// Records a *cut*: the uplink was found full, and children are shed. The remaining children need time to catch up, so
     /// their lag timers begin anew.
-    pub(super) fn on_cut(&mut self, now: Instant) {
-        self.cut_at = Some(now);
+    pub(super) fn on_cut(&mut self) {
         self.lags.values_mut().for_each(|lag| lag.since = None);
     }
 }

@@ -41,8 +41,6 @@ const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs
 pub(super) enum Purpose {
     /// Measures the uplink's capacity; holds the expected bytes a second.
     Capacity(u64),
-    /// As `Capacity`, if even the nearest peer is this round-trip time away.
-    Distant(Duration),
     /// Tests whether the uplink has spare bandwidth while these children lag.
     Headroom(Laggards),
 }
@@ -63,7 +61,6 @@ impl Purpose {
     fn train(&self, now: Instant, untried: &mut Vec<PeerId>, rng: &mut fastrand::Rng) -> Train {
         match self {
             Self::Capacity(expected) => Train::spread(now, &take(untried), *expected, rng),
-            Self::Distant(rtt) => Train::distant(now, &take(untried), *rtt, rng),
             Self::Headroom(laggards) => Train::new(now, untried.remove(0), laggards.out, rng),
         }
     }
@@ -170,7 +167,7 @@ impl Prober {
             return None;
         }
         let outcome = match probe.purpose {
-            Purpose::Capacity(_) | Purpose::Distant(_) => Outcome::Rate(probe.train.rate()),
+            Purpose::Capacity(_) => Outcome::Rate(probe.train.rate()),
             Purpose::Headroom(_) if is_met => Outcome::Room,
             Purpose::Headroom(laggards) => Outcome::Full(laggards.out),
         };

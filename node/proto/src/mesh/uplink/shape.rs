@@ -13,18 +13,6 @@ pub(super) fn usual_uplink<'a>(rows: impl Iterator<Item = &'a Row>) -> Option<u6
     uplinks.get(uplinks.len() * 3 / 4).copied()
 }
 
-/// Chooses the uplink estimate for a track of `rate`: the node's `probed` estimate, or the mesh's `usual` one. A probe beside a
-/// heavy track may measure only half of the link, which could leave the node without children. Buffers can also make it measure
-/// too much. In both cases `usual` is returned. But `usual` may be too low while few nodes have an estimate. So a greater
-/// `probed` is replaced only if it would admit a second child.
-pub(super) fn corrected(probed: u64, usual: Option<u64>, rate: u64) -> u64 {
-    let children = |uplink: u64| Load { rate, ..Load::default() }.fitting_into(uplink);
-    let matters = |usual: u64| children(usual) == 1 && (probed < usual || children(probed) > 1);
-    let is_rough =
-        |usual: u64| (usual / 3..usual.saturating_mul(2)).contains(&probed) && usual.abs_diff(probed) > usual / 10;
-    usual.filter(|usual| matters(*usual) && is_rough(*usual)).unwrap_or(probed)
-}
-
 /// The followers of a track, as far as its tree's shape depends on them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Followers {
@@ -50,7 +38,7 @@ impl Followers {
         let uplink = usual_uplink(table.iter_live().filter(follows));
         let mut followers = Self { uplink, max_depth: max_depth.into(), ..Self::default() };
         for row in table.iter_live().filter(follows) {
-            if row.capacity > 0 && row.uplink.is_none_or(|own| load.fits_alone(corrected(own, uplink, load.rate))) {
+            if row.capacity > 0 && row.uplink.is_none_or(|own| load.fits_alone(own)) {
                 followers.feeders += 1;
                 followers.small_feeders += usize::from(row.capacity <= LENDER_SLOTS);
             } else {
@@ -205,18 +193,6 @@ mod tests {
             (tree.is_calling(), Followers::of(&table, &tree, &load, 32).has_unplaced)
         });
         assert_eq!(states, [(false, true), (true, false)]);
-    }
-
-    #[test]
-    fn only_for_a_heavy_track_a_rough_measure_gives_way_to_the_usual_one() {
-        assert_eq!([20, 50, 95, 150, 900].map(|probed| corrected(probed, Some(100), 45)), [20, 100, 95, 100, 900]);
-        assert_eq!(corrected(50, Some(100), 20), 50);
-        assert_eq!(corrected(74, Some(90), 60), 90, "the difference decides whether the node can lend stripes");
-    }
-
-    #[test]
-    fn a_measure_that_carries_one_child_is_not_lowered_to_those_of_others() {
-        assert_eq!([47, 73].map(|usual| corrected(92, Some(usual), 60)), [92, 92]);
     }
 
     #[test]

@@ -13,14 +13,14 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::unstable::Backoff;
-use banyan_tree::{Load, SHARE, SHARE_ALONE};
+use banyan_tree::{Load, SHARE, SHARE_ALONE, State, Tree};
 
-use super::estimate::PROBE_RAISE_FACTOR;
+use super::Context;
+use crate::relay::Mode;
 
 /// How long a peer that was refused for lack of room counts as unmet demand.
-pub(super) const WANTED_FOR: Duration = Duration::from_secs(2);
-/// Initial and maximum time without lag, after which a node tries one more child than its estimate allows. A node without an
-/// estimate of its own waits only a tenth of this time.
+const WANTED_FOR: Duration = Duration::from_secs(2);
+/// Initial and maximum time without lag, after which a node tries one more child than its estimate allows.
 const EXTRA_CHILD_BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(960));
 
 /// A track that needs less than this fraction of the uplink per child is not counted when the uplink is divided.
@@ -51,7 +51,29 @@ pub(super) struct Use {
     pub(super) wanted: bool,
 }
 
+/// Whether `tree` has just refused a peer for lack of room.
+pub(super) fn is_wanted(now: Instant, tree: &Tree) -> bool {
+    now.checked_sub(WANTED_FOR).is_some_and(|then| tree.turned_away_since(then))
+}
+
 impl Use {
+    /// The demand of `tree`, whose track arrives with `seen` bytes a second.
+    pub(super) fn of(now: Instant, cx: &Context<'_>, tree: &Tree, seen: u64) -> Self {
+        let load = tree.load();
+        // A parent of version 0.1.0 does not report the rate.
+        let rate = if load.rate > 0 { load.rate } else { seen };
+        Self {
+            rate: if load.takes_all() { 0 } else { rate },
+            unpaced: if load.takes_all() { seen.saturating_mul(tree.staying().into()) } else { 0 },
+            // Do not count a fork's second child: lenders send most of that child's data.
+            staying: tree.staying() - u16::from(tree.is_narrow() && tree.staying() > 1),
+            least: u16::from(tree.state() == State::Origin),
+            reliable: cx.mode(tree) == Some(Mode::Reliable),
+            inherited: load.uplink,
+            wanted: is_wanted(now, tree),
+        }
+    }
+
     /// Bytes a second for all children that stay.
     pub(super) fn takes(&self) -> u64 {
         self.rate.saturating_mul(self.staying.into())
@@ -96,8 +118,6 @@ impl Demand {
 pub(super) struct Shares {
     /// Whether the next division sheds the children that do not fit.
     must_cut: bool,
-    /// Whether the estimate is the traffic of a full uplink. Any other estimate is rough, or only a lower bound.
-    is_exact: bool,
     /// Number of children allowed beyond the estimate, as an experiment after peers were refused.
     extra_children: u16,
     /// When `extra_children` last grew.
@@ -109,7 +129,6 @@ impl Shares {
     pub(super) const fn new(now: Instant) -> Self {
         Self {
             must_cut: false,
-            is_exact: false,
             extra_children: 0,
             extra_child_at: now,
             extra_child_backoff: Backoff::new(EXTRA_CHILD_BACKOFF),
@@ -121,12 +140,12 @@ impl Shares {
         if std::mem::replace(&mut self.extra_children, 0) > 0 {
             self.extra_child_backoff.fail();
         }
-        (self.must_cut, self.is_exact) = (true, true);
+        self.must_cut = true;
     }
 
     /// Handles a raised estimate, which now covers the extra children. Resets their number and the backoff.
     pub(super) const fn on_raised(&mut self) {
-        (self.extra_children, self.is_exact) = (0, false);
+        self.extra_children = 0;
         self.extra_child_backoff.reset();
     }
 
@@ -139,21 +158,15 @@ impl Shares {
         estimate: Option<u64>,
         lagged_at: Instant,
     ) -> (Vec<u16>, bool) {
-        let calm = self.extra_child_backoff.wait() / if estimate.is_some() { 1 } else { 10 };
+        let calm = self.extra_child_backoff.wait();
         if uses.iter().any(|of| of.wanted) && now >= lagged_at.max(self.extra_child_at) + calm {
             if self.extra_children > 0 {
                 self.extra_child_backoff.reset();
             }
-            self.extra_children = if estimate.is_some() {
-                self.extra_children.saturating_add(1)
-            } else {
-                self.extra_children.saturating_mul(2).max(1)
-            };
+            self.extra_children = self.extra_children.saturating_add(1);
             self.extra_child_at = now;
         }
-        // A risen rate may leave more children than fit. They can stay while all keep up, but have no room to catch up.
-        let lacks_headroom = lagged_at == now && self.is_exact && self.extra_children == 0;
-        let is_cut = std::mem::take(&mut self.must_cut) || lacks_headroom;
+        let is_cut = std::mem::take(&mut self.must_cut);
         (self.fitting(uses, estimate, is_cut), is_cut)
     }
 
@@ -166,19 +179,16 @@ impl Shares {
         };
         let unpaced: f64 = uses.iter().map(|of| of.unpaced as f64).sum();
         let room = (SHARE * carries - UNPACED_GROWTH * unpaced).max(BESIDE_UNPACED * carries);
-        // Probes beside several tracks measure too little. Until the uplink has been full, that error must not end a branch.
-        let each_fits = uses.iter().all(|of| of.rate as f64 <= SHARE_ALONE * carries);
-        let room_of_firsts = SHARE_ALONE * carries * if !self.is_exact && each_fits { PROBE_RAISE_FACTOR } else { 1.0 };
         let mut uses = uses.to_vec();
         let fed = Demand::of(uses.iter().filter(|of| of.staying > 0), carries);
         let is_overbooked = fed.total_rate > room * SHARE_ALONE / SHARE;
         if is_cut || is_overbooked && estimate.is_some() && self.extra_children == 0 {
-            cut(&mut uses, carries, room, room_of_firsts);
+            cut(&mut uses, carries, room);
         }
         let all = Demand::of(uses.iter(), carries);
         let live = Demand::of(uses.iter().filter(|of| !of.reliable), carries);
-        // An unpaced track yields to extra children, so no lag would end the experiment. Only a peer in need gets such a place.
-        let extra = if unpaced > 0.0 && !uses.iter().any(|of| of.wanted) { 0 } else { self.extra_children };
+        // Only a peer in need gets a place beyond the estimate.
+        let extra = if uses.iter().any(|of| of.wanted) { self.extra_children } else { 0 };
         let fit = |of: &Use| {
             let rivals = if of.reliable { all } else { live };
             let others = rivals.total_rate - of.takes() as f64;
@@ -189,7 +199,7 @@ impl Shares {
             };
             // A first child may displace the further children of other tracks, unless those are live and this track is not.
             let kept = rivals.firsts + if of.reliable { live.total_rate - live.firsts } else { 0.0 };
-            let left = room_of_firsts - (kept - of.first() as f64);
+            let left = SHARE_ALONE * carries - (kept - of.first() as f64);
             // The equal parts of all tracks must fit beside the first children.
             let part_max = of.rate as f64 + (left - of.rate as f64) / rivals.heavy.max(1) as f64;
             let part = if of.is_heavy(carries) { part.min(part_max) } else { part };
@@ -202,10 +212,10 @@ impl Shares {
 
 /// Reduces `staying` until the tracks fit. Reliable tracks lose children before live ones. Further children go before first
 /// ones, and those of the heaviest track first.
-fn cut(uses: &mut [Use], carries: f64, room: f64, room_of_firsts: f64) {
+fn cut(uses: &mut [Use], carries: f64, room: f64) {
     loop {
         let has_several = uses.iter().any(|of| of.staying > 1 && of.takes() as f64 > LIGHT_TRACK_FRACTION * carries);
-        let room = if has_several { room } else { room_of_firsts };
+        let room = if has_several { room } else { SHARE_ALONE * carries };
         if Demand::of(uses.iter(), carries).total_rate <= room {
             return;
         }

@@ -21,14 +21,13 @@ struct Star {
     deferred: Option<PeerId>,
     silent: Option<PeerId>,
     room: Room,
-    prior: Prior,
     /// Whether each child also gets a light track, which never lags.
     has_light_track: bool,
 }
 
 impl Star {
     fn new(children: usize) -> Self {
-        let (now, prior) = (Instant::now(), Prior::default());
+        let now = Instant::now();
         Self {
             gauge: Gauge::new(now),
             now,
@@ -37,7 +36,6 @@ impl Star {
             deferred: None,
             silent: None,
             room: Room::Unknown,
-            prior,
             has_light_track: false,
         }
     }
@@ -72,7 +70,7 @@ impl Star {
                 _ => Standing::Near,
             };
             self.gauge.note(self.now, &traffic, |_| Some(need * MBIT), standing, heard);
-            match self.gauge.judge(self.now, self.prior, self.room) {
+            match self.gauge.judge(self.now, self.room) {
                 Verdict::Clear => {}
                 verdict => return Some((verdict, self.now - begun)),
             }
@@ -209,13 +207,11 @@ fn an_uplink_that_has_carried_nothing_yet_is_not_measured() {
 // --- Estimates -------------------------------------------------------------------------------
 
 /// The seconds, of the `span` from `start`, at which probes are due that each find `mbit`.
-fn probes(capacity: &mut Capacity, start: Instant, span: u64, inherited: Option<u64>, mbit: u64) -> Vec<u64> {
-    let inherited = inherited.map(|mbit| mbit * MBIT);
+fn probes(capacity: &mut Capacity, start: Instant, span: u64, mbit: u64) -> Vec<u64> {
     let is_probed = |second: &u64| {
         let now = start + Duration::from_secs(*second);
-        let is_due = capacity.is_due(now, inherited);
+        let is_due = capacity.is_due(now);
         if is_due {
-            capacity.begin_probe(inherited);
             capacity.update(now, mbit * MBIT, Source::Probed);
         }
         is_due
@@ -233,37 +229,18 @@ fn saturated(now: Instant, carried: u64, mbit: u64) -> Capacity {
 #[test]
 fn an_estimate_without_a_reason_for_doubt_is_never_probed() {
     let now = Instant::now();
-    assert_eq!(probes(&mut saturated(now, 60, 95), now, 3_600, Some(100), 100), [0_u64; 0]);
+    assert_eq!(probes(&mut saturated(now, 60, 95), now, 3_600, 100), [0_u64; 0]);
 }
 
 #[test]
 fn a_fallen_estimate_is_probed_until_it_recovers_or_proves_right() {
     let now = Instant::now();
     let mut capacity = saturated(now, 18, 3);
-    assert_eq!(probes(&mut capacity, now, 60, None, 3), [4, 12, 28, 48]);
-    assert_eq!(probes(&mut capacity, now + Duration::from_secs(60), 600, None, 100), [8]);
+    assert_eq!(probes(&mut capacity, now, 60, 3), [4, 12, 28, 48]);
+    assert_eq!(probes(&mut capacity, now + Duration::from_secs(60), 600, 100), [8]);
     assert_eq!(capacity.rate(), Some(100 * MBIT));
     let mut capacity = saturated(now, 18, 3);
-    assert!(probes(&mut capacity, now, 3_600, None, 3).len() < 10 && capacity.is_confirmed());
-}
-
-#[test]
-fn a_slow_host_probes_once_for_each_rise_of_the_uplinks_above() {
-    let now = Instant::now();
-    let mut capacity = saturated(now, 0, 3);
-    assert_eq!(probes(&mut capacity, now, 60, Some(3), 3), [0_u64; 0]);
-    assert_eq!(probes(&mut capacity, now + Duration::from_secs(60), 600, Some(100), 3), [0]);
-}
-
-#[test]
-fn a_first_probe_that_finds_much_less_than_the_uplinks_above_is_repeated_once() {
-    let now = Instant::now();
-    for (second_probe, estimate) in [(9, 9), (4, 4)] {
-        let mut capacity = Capacity::default();
-        assert_eq!(probes(&mut capacity, now, 1, Some(10), 4), [0]);
-        assert_eq!(probes(&mut capacity, now, 600, Some(10), second_probe), [4]);
-        assert_eq!(capacity.rate(), Some(estimate * MBIT));
-    }
+    assert!(probes(&mut capacity, now, 3_600, 3).len() < 10 && capacity.is_confirmed());
 }
 
 #[test]
@@ -351,25 +328,13 @@ fn a_track_that_comes_second_gets_its_part() {
 
 #[test]
 fn the_first_child_of_a_track_comes_before_further_children_of_others() {
-    let mut shares = Shares::new(Instant::now());
-    shares.on_full();
-    let fit = |uses: &[Use], is_cut| shares.fitting(uses, Some(100 * MBIT), is_cut);
+    let fit = |uses: &[Use], is_cut| fitting(uses, Some(100), is_cut);
     assert_eq!(fit(&[uses(10, 7), uses(50, 0)], false), [7, 1]);
     assert_eq!(fit(&[uses(15, 3), uses(50, 1)], true)[1], 1, "the heaviest track keeps its only child");
     assert_eq!(fit(&[uses(80, 1), uses(20, 0)], false), [1, 0], "an equal share displaces no first child");
     assert_eq!(fit(&[uses(10, 7), Use { reliable: true, ..uses(40, 1) }], true), [7, 0], "live children stay");
     let beside_many = fit(&[uses(60, 1), uses(2, 9), uses(2, 9), uses(2, 9), uses(2, 9)], true);
     assert!(beside_many[0] == 1 && 60 + 2 * beside_many[1..].iter().sum::<u16>() <= 95, "{beside_many:?}");
-}
-
-#[test]
-fn only_a_full_uplink_denies_first_children_that_nearly_fit() {
-    let mut shares = Shares::new(Instant::now());
-    let third =
-        |shares: &Shares, mbit| shares.fitting(&[uses(40, 1), uses(40, 1), uses(mbit, 0)], Some(100 * MBIT), true)[2];
-    assert_eq!([40, 70].map(|mbit| third(&shares, mbit)), [1, 0]);
-    shares.on_full();
-    assert_eq!(third(&shares, 40), 0);
 }
 
 #[test]
@@ -388,18 +353,9 @@ fn one_more_child_is_tried_when_a_peer_needs_a_place_and_less_often_after_failur
 }
 
 #[test]
-fn children_that_no_longer_fit_stay_until_one_lags() {
-    let start = Instant::now();
-    let (mut shares, now) = (Shares::new(start), start + Duration::from_secs(60));
-    let fit =
-        |shares: &mut Shares, mbit, lagged_at| shares.divide(now, &[uses(mbit, 3)], Some(100 * MBIT), lagged_at).0[0];
-    assert_eq!(
-        [30, 35].map(|mbit| fit(&mut shares, mbit, now)),
-        [3, 2],
-        "a probe sheds only what exceeds the whole uplink"
-    );
-    shares.on_full();
-    assert_eq!([(20, now), (30, start), (30, now)].map(|(mbit, at)| fit(&mut shares, mbit, at)), [3, 3, 2]);
+fn without_a_full_uplink_only_children_beyond_the_whole_estimate_are_shed() {
+    assert_eq!([30, 35].map(|mbit| fitting(&[uses(mbit, 3)], Some(100), false)[0]), [3, 2]);
+    assert_eq!(fitting(&[uses(30, 3)], Some(100), true), [2]);
 }
 
 #[test]
@@ -423,15 +379,7 @@ fn a_configured_uplink_is_neither_probed_nor_replaced() {
     for source in [Source::Saturated, Source::Carried, Source::Probed, Source::Idle] {
         assert!(![5, 500].iter().any(|mbit| capacity.update(now, mbit * MBIT, source)), "{source:?}");
     }
-    assert!(capacity.is_confirmed() && probes(&mut capacity, now, 600, Some(1_000), 5).is_empty());
-}
-
-#[test]
-fn the_bonus_of_a_node_without_an_estimate_does_not_overflow() {
-    let (start, wanted) = (Instant::now(), Use { wanted: true, inherited: Some(100 * MBIT), ..uses(20, 0) });
-    let mut shares = Shares::new(start);
-    let fits = (1..100).map(|second| shares.divide(start + Duration::from_secs(second), &[wanted], None, start).0);
-    assert_eq!(fits.last(), Some(vec![u16::MAX]));
+    assert!(capacity.is_confirmed() && probes(&mut capacity, now, 600, 5).is_empty());
 }
 
 // --- Paces -----------------------------------------------------------------------------------

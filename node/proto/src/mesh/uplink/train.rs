@@ -14,8 +14,6 @@ use crate::mesh::{
 
 /// Bytes of one probe of a train with a single lane.
 const PROBE_BYTES: u32 = 32 * 1024;
-/// Bytes of one probe of a [distant](Train::distant) train.
-const DISTANT_PROBE_BYTES: u32 = 8 * 1024;
 /// Number of probes in a [spread](Train::spread) train.
 const SPREAD_PROBES: u32 = 32;
 /// Bytes at the start of a train that are not timed. They only fill the buffers.
@@ -76,13 +74,6 @@ impl Train {
     pub(super) fn spread(now: Instant, peers: &[PeerId], expected: u64, rng: &mut fastrand::Rng) -> Self {
         let probe_bytes = train_bytes(expected) / SPREAD_PROBES;
         Self::of(now, peers, expected, (INITIAL_PROBES.max(UNTIMED_BYTES / probe_bytes), probe_bytes), rng)
-    }
-
-    /// A spread train to peers that are `rtt` away. All probes leave at once, or the rate would be one window for each round
-    /// trip. No answer can shorten such a train, so it has the length for a slow path.
-    pub(super) fn distant(now: Instant, peers: &[PeerId], rtt: Duration, rng: &mut fastrand::Rng) -> Self {
-        let pieces = 2 * UNTIMED_BYTES / DISTANT_PROBE_BYTES;
-        Self { pieces, ..Self::of(now + rtt, peers, 0, (pieces, DISTANT_PROBE_BYTES), rng) }
     }
 
     fn of(
@@ -268,17 +259,6 @@ mod tests {
             let found = run(start, train, uplink, &paths, |came| came);
             assert!((0.7..1.3).contains(&(found.mbit / uplink)), "{paths:?}: {}", found.mbit);
             assert_eq!(found.sent.iter().max(), Some(&found.sent[fast]), "{paths:?}");
-        }
-    }
-
-    #[test]
-    fn a_long_path_does_not_limit_the_rate() {
-        let (start, mut rng) = begin();
-        for rtt in [20, 80, 200].map(Duration::from_millis) {
-            let train = Train::distant(start, &[0, 1].map(peer), rtt, &mut rng);
-            let found = run(start, train, 50.0, &[50.0; 2], |came| came + rtt);
-            assert!((45.0..55.0).contains(&found.mbit), "{rtt:?}: {}", found.mbit);
-            assert_eq!(found.sent, [64, 64]);
         }
     }
 

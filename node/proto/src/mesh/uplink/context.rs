@@ -1,0 +1,80 @@
+//! What a step of the bandwidth model may read of the node, and what it may ask the node to do.
+
+use std::collections::BTreeMap;
+
+use banyan_gossip::{PeerId, TrackName, table::PeerTable};
+use banyan_tree::{Input, Tree};
+
+use super::{Flow, Traffic, gauge::SlowPath};
+use crate::{
+    mesh::{
+        Control, Event, Links,
+        deeds::{DatedDeed, Deeds},
+        extension::Extension,
+        sites::{Notice, Paths},
+        trees::Trees,
+    },
+    relay::Mode,
+};
+
+/// The rest of the node, which a step may read but not change.
+pub(super) struct Context<'a> {
+    pub(super) me: PeerId,
+    pub(super) table: &'a PeerTable,
+    pub(super) links: &'a Links,
+    pub(super) paths: Paths<'a>,
+    pub(super) trees: &'a Trees,
+    pub(super) deeds: &'a BTreeMap<TrackName, Deeds>,
+    /// Whether the node has any slot.
+    pub(super) may_relay: bool,
+    pub(super) max_depth: u8,
+    pub(super) rng: &'a mut fastrand::Rng,
+}
+
+impl Context<'_> {
+    pub(super) fn linked(&self) -> impl Iterator<Item = PeerId> {
+        self.links.iter().map(|(peer, _)| *peer)
+    }
+
+    /// The deed of the publication that `tree` follows.
+    pub(super) fn deed(&self, tree: &Tree) -> Option<&DatedDeed> {
+        self.deeds.get(tree.track())?.get(&tree.source()?)
+    }
+
+    /// The mode of the publication that `tree` follows.
+    pub(super) fn mode(&self, tree: &Tree) -> Option<Mode> {
+        tree.source().map(|_| self.deed(tree).and_then(DatedDeed::terms).unwrap_or_default().mode)
+    }
+
+    /// Whether `child` is shed, and gets nothing while a sibling lags.
+    pub(super) fn is_waiting(&self, tree: &Tree, child: &PeerId) -> bool {
+        tree.is_deferred(child) && self.mode(tree) == Some(Mode::Live)
+    }
+
+    /// The flows of unpaced tracks. A chain that is being rebuilt is left out, because its children are expected to lag.
+    pub(super) fn unpaced_flows<'t>(&self, traffic: &'t Traffic) -> impl Iterator<Item = &'t Flow> {
+        let counts = |tree: &Tree| tree.load().takes_all() && !tree.is_calling();
+        let unpaced = traffic.tracks.iter().filter(move |carried| self.trees.get(&carried.track).is_some_and(counts));
+        unpaced.flat_map(|carried| &carried.flows)
+    }
+}
+
+/// What the node must do after a step.
+#[derive(Debug)]
+pub(super) enum Action {
+    Send(PeerId, Control),
+    Extension(PeerId, Extension),
+    Event(Event),
+    Notice(Notice),
+    /// Look for a saturated link between sites.
+    Survey,
+    Tree(TrackName, Input),
+    /// Let a tree admit so many children.
+    Admit(TrackName, u16),
+    /// Shed the spurs of a tree that slow its chain.
+    ReviewSpurs(TrackName),
+    /// Leave the chains of these tracks.
+    StepAside(Vec<TrackName>),
+    /// Send a far child to another site.
+    Redirect(SlowPath),
+}

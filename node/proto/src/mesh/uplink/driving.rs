@@ -1,0 +1,198 @@
+//! Connects the bandwidth model to the mesh: runs its steps, and carries out their actions.
+
+use std::time::Instant;
+
+use banyan_gossip::{PeerId, TrackName};
+use banyan_tree::{Input, Right, State, Tree};
+
+use super::{
+    Action, Card, Context, Traffic, Uplink, estimate::Source, relief::NARROW_AFTER, widening::UNPROVEN_CHILDREN,
+};
+use crate::{
+    mesh::{Event, Mesh, Output, message::Probed, sites::Paths},
+    relay::Mode,
+};
+
+impl Mesh {
+    /// Bytes a second that this node's uplink carries, as far as it was measured.
+    #[must_use]
+    pub const fn uplink(&self) -> Option<u64> {
+        match self.uplink.capacity.estimate() {
+            Some(estimate) => Some(estimate.rate),
+            None => None,
+        }
+    }
+
+    /// Fixes the uplink at `rate` bytes a second. No measurement replaces that rate.
+    #[doc(hidden)]
+    pub fn set_uplink(&mut self, now: Instant, rate: u64) {
+        self.step_uplink(now, |uplink, _| uplink.update_estimate(now, rate, Source::Configured));
+        self.settle(now);
+    }
+
+    /// The linked peers from which to borrow stripes of `track`: its lenders, and the parent as a fallback.
+    #[must_use]
+    pub fn lenders(&self, track: &TrackName) -> Vec<PeerId> {
+        let Some(tree) = self.trees.get(track).filter(|tree| !tree.lenders().is_empty()) else { return Vec::new() };
+        tree.lenders().iter().copied().chain(tree.parent()).filter(|peer| self.links.link(peer).is_some()).collect()
+    }
+
+    /// Whether a peer is linked, and this node's rules let it have stripes of a track.
+    #[must_use]
+    pub fn may_borrow(&self, track: &TrackName, peer: &PeerId) -> bool {
+        self.links.link(peer).is_some() && self.slots.capacity() > 0 && self.allows(Right::Subscribe, track, peer)
+    }
+
+    /// Makes every later tree begin narrow. Only for a driver that reports [traffic](crate::mesh::Input::Traffic): no tree would
+    /// widen otherwise.
+    #[doc(hidden)]
+    pub const fn begin_trees_narrow(&mut self) {
+        self.uplink.widening.is_on = true;
+    }
+
+    /// Whether a follower of `track` has no place, while this node admits no more children for lack of evidence. The driver
+    /// must then report the track, also if it is idle.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_places(&self, track: &TrackName) -> bool {
+        let source = self.trees.get(track).filter(|tree| self.uplink.widening.is_at_limit(tree)).and_then(Tree::source);
+        source.is_some_and(|source| self.is_awaited(track, source.epoch))
+    }
+
+    /// Describes the network interface through which this node reaches its peers.
+    #[doc(hidden)]
+    pub fn set_card(&mut self, now: Instant, card: Card) {
+        if std::mem::replace(&mut self.uplink.widening.card, card) != card {
+            self.row_changed = true;
+            self.settle(now);
+        }
+    }
+
+    /// Whether this node publishes `track` and takes it for light, or knows no rate yet. A peer that asks for such a track
+    /// is admitted by the track's weight, so the driver samples any new objects first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn weighs_before_join(&self, track: &TrackName) -> bool {
+        self.trees.get(track).is_some_and(|tree| tree.state() == State::Origin && tree.load().is_light())
+    }
+
+    /// Gives the new tree of `track` its first limit.
+    pub(in crate::mesh) fn narrow_tree(&mut self, now: Instant, track: &TrackName) {
+        if self.uplink.widening.is_on {
+            self.carry_out(now, Action::Admit(track.clone(), UNPROVEN_CHILDREN));
+        }
+    }
+
+    /// Handles a traffic sample, and fits the trees to the uplink. Each step sees the effects of the steps before.
+    pub(in crate::mesh) fn on_traffic(&mut self, now: Instant, traffic: &Traffic) {
+        // A track that is absent from the sample is idle and uses no bandwidth.
+        let sampled = traffic.tracks.iter().map(|carried| &carried.track);
+        let tracks: Vec<TrackName> = sampled.filter(|track| self.trees.contains_key(track)).cloned().collect();
+        self.step_uplink(now, |uplink, cx| uplink.measure(now, cx, traffic, &tracks));
+        for track in &tracks {
+            self.shape_tree(now, track);
+        }
+        let staying = |mesh: &Self| mesh.trees.of(&tracks).map(|(_, tree)| usize::from(tree.staying())).sum::<usize>();
+        let before = staying(self);
+        let is_cut = self.step_uplink(now, |uplink, cx| uplink.fit_trees(now, cx, &tracks));
+        let moved = before.saturating_sub(staying(self));
+        if let Some(carries) = self.uplink().filter(|_| is_cut && moved > 0) {
+            self.outputs.push_back(Output::Event(Event::UplinkFull(carries, moved)));
+        }
+        if self.uplink.widening.is_on {
+            let awaited: Vec<TrackName> = tracks.iter().filter(|track| self.lacks_places(track)).cloned().collect();
+            self.step_uplink(now, |uplink, cx| uplink.widen_trees(now, cx, &tracks, &awaited));
+        }
+        self.step_uplink(now, |uplink, cx| uplink.warn_of_overload(now, cx));
+    }
+
+    pub(in crate::mesh) fn on_probed(&mut self, now: Instant, from: PeerId, answer: &Probed) {
+        self.step_uplink(now, |uplink, cx| uplink.on_probed(now, cx, from, answer));
+    }
+
+    pub(in crate::mesh) fn on_uplink_timeout(&mut self, now: Instant) {
+        self.step_uplink(now, |uplink, cx| uplink.on_timeout(now, cx));
+    }
+
+    /// Handles a child's report of a narrow link between two `ends` in its subtree.
+    pub(in crate::mesh) fn on_narrow_link(
+        &mut self,
+        now: Instant,
+        from: PeerId,
+        track: TrackName,
+        ends: [PeerId; 2],
+        carries: u64,
+    ) {
+        if self.trees.get(&track).is_some_and(|tree| tree.children().any(|(child, _)| child == from)) {
+            self.step_uplink(now, |uplink, cx| uplink.report_narrow_link(now, cx, track, ends, carries));
+        }
+    }
+
+    /// For a track that this node publishes: updates the tree's load, and lets the tree regroup by sites.
+    ///
+    /// If the track fills uplinks, all members are asked to list it in their rows, from which the tree is laid out. A chain or
+    /// stripes must wait for those rows: their shape depends on the number of members.
+    fn shape_tree(&mut self, now: Instant, track: &TrackName) {
+        let Some((load, mode)) = self.step_uplink(now, |uplink, cx| {
+            let tree = cx.trees.get(track).filter(|tree| tree.state() == State::Origin)?;
+            Some((uplink.load_of(now, cx, tree)?, cx.mode(tree)))
+        }) else {
+            return;
+        };
+        let has_rows = self.uplink.shapes(&load) && self.call_roll(now, track);
+        if has_rows || !load.takes_all() && load.stripes.is_none() {
+            self.tree_input(now, track, Input::Load(load));
+        }
+        if has_rows {
+            self.with_tree(track, |tree, cx| tree.regroup(now, cx, mode == Some(Mode::Live)));
+        }
+    }
+
+    /// Runs a step of [`Uplink`], and carries out its actions.
+    fn step_uplink<T>(&mut self, now: Instant, step: impl FnOnce(&mut Uplink, &mut Context<'_>) -> T) -> T {
+        let Self { me, config, gossip, links, trees, deeds, slots, sites, rng, uplink, .. } = self;
+        let (me, table, before) = (*me, gossip.table(), uplink.findings());
+        let paths = Paths::new(me, table, links, sites);
+        let (may_relay, max_depth) = (slots.capacity() > 0, config.tree.max_depth);
+        let result = step(uplink, &mut Context { me, table, links, paths, trees, deeds, may_relay, max_depth, rng });
+        self.row_changed |= self.uplink.findings() != before;
+        for action in std::mem::take(&mut self.uplink.actions) {
+            self.carry_out(now, action);
+        }
+        result
+    }
+
+    fn carry_out(&mut self, now: Instant, action: Action) {
+        match action {
+            Action::Send(to, message) => self.send(to, message),
+            Action::Extension(to, message) => self.send_extension(to, message),
+            Action::Event(event) => self.outputs.push_back(Output::Event(event)),
+            Action::Notice(notice) => self.sites.notify(notice),
+            Action::Survey => self.survey_sites(now),
+            Action::Tree(track, input) => self.tree_input(now, &track, input),
+            Action::Admit(track, children) => {
+                self.with_tree(&track, |tree, cx| tree.set_proven_children(now, cx, children))
+            }
+            Action::ReviewSpurs(track) => self.with_tree(&track, |tree, cx| tree.review_spurs(now, cx)),
+            Action::StepAside(tracks) => {
+                let mut has_shed = false;
+                for track in &tracks {
+                    self.with_tree(track, |tree, cx| has_shed |= tree.step_aside(now, cx));
+                }
+                if has_shed {
+                    self.uplink.on_stepped_aside(now);
+                }
+            }
+            Action::Redirect(path) => {
+                let mut moves = false;
+                self.with_tree(&path.track, |tree, cx| {
+                    tree.clear_slow(&path.child);
+                    moves = tree.relieve_narrow_link(now, cx, path.child, path.lasted >= NARROW_AFTER);
+                });
+                if !moves {
+                    self.step_uplink(now, |uplink, cx| uplink.on_narrow_path(now, cx, path));
+                }
+            }
+        }
+    }
+}
