@@ -171,21 +171,10 @@ impl Camera {
                 channel = named.and_then(|pair| pair.split('-').next()?.parse().ok()).unwrap_or(channel);
                 response
             }
-            None => {
-                let local =
-                    self.connection.stream.local_addr().map_err(|error| self.connection.protocol_error(&error))?;
-                let port =
-                    self.ports.open_pair(local.ip()).await.map_err(|error| self.connection.protocol_error(&error))?;
-                let transport = format!("Transport: RTP/AVP;unicast;client_port={port}-{}\r\n", port + 1);
-                let response = self.connection.send_request("SETUP", url, &transport, drop).await?;
-                let camera =
-                    self.connection.stream.peer_addr().map_err(|error| self.connection.protocol_error(&error))?;
-                self.ports.connect(camera.ip(), response.header("transport").unwrap_or_default());
-                response
-            }
+            None => self.set_up_udp(url).await?,
         };
         if response.status == 461 {
-            let text = "it sends neither over TCP nor by UDP to one receiver".to_owned();
+            let text = "it sends neither over TCP nor by UDP".to_owned();
             return Err(RtspError::Protocol(self.connection.address.clone(), text).into());
         }
         let response = require_success(&self.connection.address, response)?;
@@ -197,6 +186,26 @@ impl Camera {
         }
         self.channels.push(channel);
         Ok(())
+    }
+
+    /// Asks for a stream by UDP: for this receiver alone, or else by multicast.
+    async fn set_up_udp(&mut self, url: &str) -> Result<Response, RtspError> {
+        let address = self.connection.address.clone();
+        let failed = |error: io::Error| RtspError::Protocol(address.clone(), error.to_string());
+        let local = self.connection.stream.local_addr().map_err(failed)?.ip();
+        let port = self.ports.open_pair(local).await.map_err(failed)?;
+        let transport = format!("Transport: RTP/AVP;unicast;client_port={port}-{}\r\n", port + 1);
+        let mut response = self.connection.send_request("SETUP", url, &transport, drop).await?;
+        if response.status == 461 {
+            response = self.connection.send_request("SETUP", url, "Transport: RTP/AVP;multicast\r\n", drop).await?;
+        }
+        let transport = response.header("transport").unwrap_or_default();
+        // Some cameras answer with multicast whatever they are asked for.
+        if response.status < 300 && transport.split(';').any(|part| part.trim() == "multicast") {
+            self.ports.join(local, transport).map_err(failed)?;
+        }
+        self.ports.connect(self.connection.stream.peer_addr().map_err(failed)?.ip(), transport);
+        Ok(response)
     }
 
     async fn play(&mut self) -> Result<(), Refusal> {

@@ -3,13 +3,15 @@
 use std::{
     future::poll_fn,
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     task::{Context, Poll},
 };
 
 use banyan_media::unstable::rtsp::{parameter, receiver_report};
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, Type};
 use tokio::{io::ReadBuf, net::UdpSocket};
+
+use crate::platform::network::{bound_for_group, share_port};
 
 /// Maximum number of attempts to find two consecutive free ports.
 const ATTEMPTS: usize = 32;
@@ -53,14 +55,23 @@ impl Ports {
         Err(io::ErrorKind::AddrInUse.into())
     }
 
+    /// Replaces the newest pair with one in the multicast group that the `Transport` header names. `local` is this machine's
+    /// address towards the camera.
+    pub(super) fn join(&mut self, local: IpAddr, transport: &str) -> io::Result<()> {
+        let group = parameter(transport, "destination").and_then(|ip| ip.parse().ok()).filter(IpAddr::is_multicast);
+        let (Some(group), [Some(rtp), Some(rtcp)]) = (group, port_pair(transport, "port")) else {
+            return Err(io::Error::other("it names no multicast group and ports"));
+        };
+        let pair = [member(local, (group, rtp).into())?, member(local, (group, rtcp).into())?];
+        self.sockets.truncate(self.remotes.len());
+        self.sockets.extend(pair);
+        Ok(())
+    }
+
     /// Notes where the newest pair gets its datagrams from, by the `Transport` header of the camera at `camera`.
     pub(super) fn connect(&mut self, camera: IpAddr, transport: &str) {
         let sender = parameter(transport, "source").and_then(|ip| ip.parse().ok()).unwrap_or(camera);
-        let mut ports =
-            parameter(transport, "server_port").unwrap_or_default().split('-').map(|port| port.parse::<u16>().ok());
-        let first = ports.next().flatten();
-        let second = ports.next().flatten().or(first.and_then(|port| port.checked_add(1)));
-        self.remotes.extend([first, second].map(|port| Some(SocketAddr::new(sender, port?))));
+        self.remotes.extend(port_pair(transport, "server_port").map(|port| Some(SocketAddr::new(sender, port?))));
         self.senders.extend([camera, sender]);
         self.source = fastrand::u32(..);
     }
@@ -96,5 +107,42 @@ impl Ports {
             }
         }
         Poll::Pending
+    }
+}
+
+/// The ports of RTP and RTCP in a parameter such as `port=5000-5001`. The second may be left out.
+fn port_pair(transport: &str, name: &str) -> [Option<u16>; 2] {
+    let mut ports = parameter(transport, name).unwrap_or_default().split('-').map(|port| port.parse::<u16>().ok());
+    let first = ports.next().flatten();
+    [first, ports.next().flatten().or(first.and_then(|port| port.checked_add(1)))]
+}
+
+/// A socket that receives from `group`, beside other receivers on this machine.
+fn member(local: IpAddr, group: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(group), Type::DGRAM, None)?;
+    share_port(&socket)?;
+    socket.set_nonblocking(true)?;
+    let _ = socket.set_recv_buffer_size(BUFFER_BYTES);
+    socket.bind(&SocketAddr::new(bound_for_group(group.ip()), group.port()).into())?;
+    match (group.ip(), local) {
+        (IpAddr::V4(group), IpAddr::V4(local)) => socket.join_multicast_v4(&group, &local)?,
+        (IpAddr::V4(group), IpAddr::V6(_)) => socket.join_multicast_v4(&group, &Ipv4Addr::UNSPECIFIED)?,
+        (IpAddr::V6(group), _) => socket.join_multicast_v6(&group, 0)?,
+    }
+    UdpSocket::from_std(socket.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_multicast_group_with_ports_is_joined() {
+        for rest in
+            ["", "destination=127.0.0.1;port=5000-5001", "destination=239.0.0.1", "destination=239.0.0.1;port=65535"]
+        {
+            let joined = Ports::default().join(Ipv4Addr::LOCALHOST.into(), &format!("RTP/AVP;multicast;{rest}"));
+            assert!(joined.is_err_and(|error| error.to_string().contains("no multicast group")), "{rest}");
+        }
     }
 }

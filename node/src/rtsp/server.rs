@@ -56,7 +56,7 @@ impl Server {
         if !address.ip().is_loopback() && password.is_none() {
             tracing::warn!(%address, "everyone who reaches this address can play this node's tracks");
         }
-        tracing::info!("tracks are played at rtsp://{}/TRACK", listener.local_addr()?);
+        tracing::info!("players can fetch tracks from rtsp://{}", listener.local_addr()?);
         Ok(Self { listener, password: password.map(Arc::from) })
     }
 

@@ -38,7 +38,7 @@ impl Stage {
     pub(crate) fn address(&self, scheme: &str) -> String {
         eventually(scheme, || {
             let output = fs::read_to_string(&self.output).ok()?;
-            Some(output.split_once(&format!("{scheme}://"))?.1.split_once('/')?.0.to_owned())
+            Some(output.split_once(&format!("{scheme}://"))?.1.split_once(['/', '\n'])?.0.to_owned())
         })
     }
 }
