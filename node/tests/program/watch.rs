@@ -78,6 +78,12 @@ fn page_plays_on_whatever_the_stream_and_its_node_do() {
     holds(&mut browser, "pictures > 0 && document.body.innerText.includes('No picture at the moment')");
     source.have(Trouble::None);
     plays_on(&mut browser);
+
+    // A browser has six connections to a node, and keeps as many pages that were left.
+    for visit in 0..7 {
+        browser.go(&format!("http://{}/watch/t?{visit}", origin.address("http")));
+        holds(&mut browser, "pictures > 0");
+    }
 }
 
 #[test]

@@ -29,6 +29,11 @@ const KINDS = ['peer_joined', 'peer_suspected', 'peer_refuted', 'peer_lost', 'pe
 export function follow(take) {
   const source = new EventSource(`${PREFIX}/v1/events`);
   for (const kind of KINDS) source.addEventListener(kind, (message) => take(JSON.parse(message.data).data));
+  // A page that is kept for the back button must not hold a connection.
+  addEventListener('pagehide', () => {
+    source.close();
+    addEventListener('pageshow', () => follow(take), { once: true });
+  }, { once: true });
 }
 
 export const shortId = (id) => (id.length > 8 ? id.slice(-8) : id);

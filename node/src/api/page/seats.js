@@ -2,7 +2,7 @@
 
 import { PREFIX } from './node.js';
 
-const ASK_MS = 1500;
+const ASK_MS = 1200;
 
 export class Seats {
   constructor(track) {

@@ -61,6 +61,7 @@ class Viewer extends Watch {
         if (!this.isOver || !hasShown) await this.sit(seat, kind, signal);
         hasShown = true;
       } catch (error) {
+        if (signal.aborted) return;
         // The source may have restarted with another container.
         if (error.code === 'unplayable') throw error;
         if (error.code !== 'unknown_track' || state === 'live') this.seats.fail(seat);
@@ -72,9 +73,11 @@ class Viewer extends Watch {
   /** Plays from one node until its stream ends or fails. A node without power closes no connection, so silence is probed. */
   async sit(seat, kind, signal) {
     const stop = new AbortController();
+    if (signal.aborted) return;
+    signal.addEventListener('abort', () => stop.abort(), { signal: stop.signal });
     const begun = performance.now();
     const probe = async () => {
-      for (let renewed = begun; !stop.signal.aborted && !signal.aborted; await pause(PROBE_MS / 4)) {
+      for (let renewed = begun; !stop.signal.aborted; await pause(PROBE_MS / 4)) {
         const silence = () => performance.now() - Math.max(begun, this.lastData);
         if (silence() < PROBE_MS && performance.now() - renewed < RENEW_MS) continue;
         const answer = await this.seats.ask(seat).catch(() => null);

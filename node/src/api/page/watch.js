@@ -114,6 +114,8 @@ export class Watch {
     this.close();
     this.stop = new AbortController();
     const { signal } = this.stop;
+    // Browsers keep pages that were left, for the back button. Each would hold one of the six connections to the node.
+    addEventListener('pagehide', () => this.close(), { signal });
     [this.kind, this.leftOut, this.speed, this.lastData, this.hasEnded] = ['', '', '', 0, false];
     this.root.hidden = false;
     this.title.textContent = track;

@@ -109,9 +109,8 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        if !std::thread::panicking() {
-            self.command("DELETE", "", &Value::Null);
-        }
+        // Chromium outlives its driver unless the session is ended. A second panic here would abort all tests.
+        std::thread::scope(|scope| drop(scope.spawn(|| self.command("DELETE", "", &Value::Null)).join()));
         let _ = self.driver.kill();
         let _ = self.driver.wait();
     }

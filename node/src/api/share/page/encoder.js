@@ -59,7 +59,10 @@ export class Encoder {
     if (now - this.ratedAt > (isBehind ? RATE_DOWN_MS : RATE_UP_MS)) {
       [this.share, this.ratedAt] = [Math.min(Math.max(this.share * (isBehind ? 0.6 : 1.25), 0.04), 1), now];
     }
-    if (isBehind || this.pictures.encodeQueueSize > 1 || this.video.readyState < this.video.HAVE_CURRENT_DATA) return;
+    if (isBehind || this.pictures.encodeQueueSize > 1 || this.video.readyState < this.video.HAVE_CURRENT_DATA) {
+      this.uplink.flush();
+      return;
+    }
     const keyFrame = this.configure() || now - this.keyAt >= KEY_FRAME_MS - FRAME_MS / 2;
     if (keyFrame) this.keyAt = now;
     const frame = new VideoFrame(this.video, { timestamp: Math.round(now) * 1000 });
@@ -96,6 +99,7 @@ export class Encoder {
     const [ms, record] = [Math.round(chunk.timestamp / 1000), about?.decoderConfig?.description];
     if (record) this.uplink.send(9, ms, [0x17, 0, 0, 0, 0], new Uint8Array(record));
     this.uplink.send(9, ms, [chunk.type === 'key' ? 0x17 : 0x27, 1, 0, 0, 0], bytesOf(chunk));
+    this.uplink.flush();
   }
 
   sendSound(chunk) {

@@ -1,4 +1,5 @@
-// Carries one session's FLV tags to the node. One request is under way at a time, with all tags that have piled up.
+// Carries one session's FLV tags to the node. One request is under way at a time, with all tags that have piled up. Requests
+// are costly to a browser, so sound travels with the next picture.
 
 import { joined } from '../page/mp4.js';
 
@@ -20,7 +21,7 @@ export async function ask(secret, path, options = {}) {
 export class Uplink {
   /** `failed` gets the error that has ended the session. */
   constructor(secret, track, failed) {
-    Object.assign(this, { secret, failed, queue: [], number: 0, isBusy: false, isClosed: false });
+    Object.assign(this, { secret, failed, queue: [], number: 0, isDue: false, isBusy: false, isClosed: false });
     this.path = `sharing/${encodeURIComponent(track)}?session=${crypto.getRandomValues(new Uint32Array(1))[0]}`;
   }
 
@@ -34,14 +35,20 @@ export class Uplink {
     const length = parts.reduce((sum, part) => sum + part.length, 0);
     const head = [type, length >> 16, length >> 8, length, ms >> 16, ms >> 8, ms, ms >> 24, 0, 0, 0];
     this.queue.push({ at: performance.now(), tag: joined([head, ...parts, [24, 16, 8, 0].map((shift) => (length + head.length) >> shift)]) });
+  }
+
+  /** Sends the queue, as soon as no request is under way. */
+  flush() {
+    this.isDue = true;
     if (!this.isBusy) this.drain();
   }
 
   async drain() {
     this.isBusy = true;
-    while (this.queue.length && !this.isClosed) {
+    while (this.isDue && this.queue.length && !this.isClosed) {
       let bytes = 0;
       const tags = this.queue.map(({ tag }) => tag).filter((tag, at) => (bytes += tag.length) <= BODY_BYTES_MAX || at === 0);
+      this.isDue = tags.length < this.queue.length;
       try {
         await this.post(joined(tags));
       } catch (error) {
