@@ -2,7 +2,10 @@
 
 import { PREFIX } from './node.js';
 
+/** The time that a node has to answer, beyond twice that of the last answer: the viewer's device or network may be slow. */
 const ASK_MS = 1200;
+/** The limit of that time. It is all given while there is no other node to turn to. */
+const ASK_MAX_MS = 8000;
 
 export class Seats {
   constructor(track) {
@@ -11,6 +14,7 @@ export class Seats {
     /** The node that served the page. Its id comes with its first answer. */
     this.home = { peer: null, origin: PREFIX, pass: null };
     this.others = [];
+    this.answerMs = 0;
     /** The ids of the nodes that have failed this viewer, the latest last. */
     this.failed = [];
     // Behind a proxy, the browser may be unable or forbidden to reach the nodes themselves.
@@ -24,9 +28,11 @@ export class Seats {
 
   /** Asks a node for the state of the track and for the nodes that serve it, the best first. Throws if it does not answer. */
   async ask(seat, query) {
-    const response = await fetch(this.url(seat, 'seats', query), { signal: AbortSignal.timeout(ASK_MS) });
+    const [begun, limit] = [performance.now(), this.others.length ? Math.min(ASK_MS + 2 * this.answerMs, ASK_MAX_MS) : ASK_MAX_MS];
+    const response = await fetch(this.url(seat, 'seats', query), { signal: AbortSignal.timeout(limit) });
     if (!response.ok) throw new Error(`status ${response.status}`);
     const { data } = await response.json();
+    this.answerMs = Math.round(performance.now() - begun);
     if (seat === this.home) this.home.peer = data.node;
     const seats = this.isDirect ? data.seats.map((one) => (one.peer === this.home.peer ? this.home : one)) : [];
     this.others = seats.filter((one) => one !== this.home).sort((a, b) => (a.peer < b.peer ? -1 : 1));
