@@ -125,9 +125,9 @@ impl Server {
         let expiry_s = asked.session_expiry_interval.unwrap_or(0);
         let properties = ConnackProperties {
             receive_max: Some(IN_FLIGHT_MAX),
-            max_packet_size: Some(self.limits.packet_bytes() as u32),
+            max_packet_size: Some(self.policy.packet_bytes() as u32),
             topic_alias_max: Some(ALIASES_MAX),
-            session_expiry_interval: (expiry_s > self.limits.expiry_s).then_some(self.limits.expiry_s),
+            session_expiry_interval: (expiry_s > self.policy.expiry_s).then_some(self.policy.expiry_s),
             assigned_client_id: connect.client_id.is_empty().then(|| Arc::clone(&client)),
             ..ConnackProperties::default()
         };
@@ -135,7 +135,7 @@ impl Server {
         connection.send(Connack { session_present, reason_code: Code::Success, properties });
         let forbidden = will.take_if(|(will, _)| !session.may_write(&will.topic));
         (session.connection, session.since, session.will, session.birth) = (Some(id), now.at, will, None);
-        (session.expiry_s, session.was_resumed) = (expiry_s.min(self.limits.expiry_s), is_resumed);
+        (session.expiry_s, session.was_resumed) = (expiry_s.min(self.policy.expiry_s), is_resumed);
         // Another user may have taken the session over.
         session.in_flight.retain(|delivery| {
             delivery.message.as_ref().is_none_or(|message| session.rights.may_read(message.topic()))

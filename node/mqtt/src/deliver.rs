@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use banyan_topics::{Item, Message, Now, Topics};
+use banyan_topics::{Filter, Item, Message, Now, Topics};
 use mqtt_proto::{Pid, Protocol, v5};
 
 use crate::{
     ConnectionId, Server, codec,
     session::{Connection, Delivery, Session, State, Subscription},
+    shared,
 };
 
 /// No further QoS 1 or 2 message is sent while this many bytes are unacknowledged.
@@ -32,7 +33,7 @@ impl Server {
         }
         out.extend(std::mem::take(&mut connection.output));
         if !connection.subacks.is_empty() {
-            if Self::is_joining(&self.groups, topics, session) {
+            if Self::is_joining(&self.groups, topics, now, session) {
                 self.joining.insert(id);
                 return Ok(());
             }
@@ -58,7 +59,7 @@ impl Server {
                     break;
                 };
                 let (message, kind) = match item {
-                    Item::Message(message) if self.limits.is_late(topics, &message) => (message, Kind::Late),
+                    Item::Message(message) if self.policy.is_late(topics, &message) => (message, Kind::Late),
                     Item::Message(message) => (message, Kind::Live),
                     Item::Value(message) => (message, if is_first { Kind::First } else { Kind::Correction }),
                     _ => continue,
@@ -111,7 +112,16 @@ impl Session {
     /// Queues `message` for the client once, however many of its subscriptions match. Returns whether it is queued.
     fn enqueue(&mut self, message: Arc<Message>, kind: Kind) -> bool {
         let is_own = matches!(kind, Kind::Live | Kind::Late) && message.draft().client == Some(self.listener);
+        // A message that only a group wants has come with the session from another node, or from before a restart.
+        let has_own = self.shared.is_empty() || self.matching(message.topic()).next().is_some();
+        let is_match = |name: &str| {
+            shared::split(name)
+                .and_then(|filter| Filter::new(filter).ok())
+                .is_some_and(|filter| filter.matches(message.topic()))
+        };
+        let group = self.shared.iter().take_while(|_| !has_own).find(|(name, _)| is_match(name));
         let matching = self.matching(message.topic()).filter(|subscription| !(is_own && subscription.no_local));
+        let matching = matching.chain(group.map(|(_, subscription)| subscription));
         let delivery = Delivery::new(&message, kind, matching).filter(|_| self.rights.may_read(message.topic()));
         delivery.map(|delivery| self.push(Delivery { message: Some(message), ..delivery })).is_some()
     }
@@ -178,7 +188,7 @@ impl Delivery {
             message_expiry_interval: message
                 .draft()
                 .expiry_s
-                .map(|seconds| seconds.saturating_sub(topics.age(message).as_secs().try_into().unwrap_or(u32::MAX))),
+                .map(|seconds| seconds.saturating_sub(topics.age_s(message))),
             topic_alias: known.or(new),
             ..codec::unpack(&message.draft().properties)
         });

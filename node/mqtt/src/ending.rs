@@ -83,8 +83,13 @@ impl Server {
         }
     }
 
+    /// Ends all sessions and connections.
+    pub fn shut_down(&mut self, topics: &mut Topics, now: Now) {
+        self.suspend(topics, now);
+    }
+
     /// Ends all connections, and publishes all wills. Returns the lasting sessions for [`Server::restore`], and their number.
-    pub fn shut_down(&mut self, topics: &mut Topics, now: Now) -> (Vec<u8>, usize) {
+    pub fn suspend(&mut self, topics: &mut Topics, now: Now) -> (Vec<u8>, usize) {
         self.review_records(topics, now);
         // All wills come first, so that they are in the queues that are packed.
         for id in self.connections.keys().copied().collect::<Vec<_>>() {
@@ -96,6 +101,7 @@ impl Server {
             self.publish_will(topics, now, client);
             self.sessions.get_mut(client).into_iter().for_each(|session| session.close_record(topics, now));
         }
+        clients.iter().for_each(|client| self.take_shares(topics, now, client, false));
         let saved = self.pack(topics, now, &clients, topics.me().0);
         clients.iter().for_each(|client| self.abandon(topics, now, client));
         self.stop_offering(topics, now);

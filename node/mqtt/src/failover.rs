@@ -6,7 +6,7 @@
 //! | the connection has ended, but it is open here | claims again, and takes the will back |
 //! | the connection is open, but its node is gone | publishes the will after a pause, unless another server has |
 //!
-//! No server waits for another, so both sides of a partition go on. `docs/decisions/` has the reasons.
+//! No server waits for another, so both sides of a partition go on. `docs/decisions/0021-mqtt-failover.md` has the reasons.
 
 use std::{
     collections::BTreeMap,
@@ -144,8 +144,7 @@ impl Server {
             return;
         }
         let value = session.will.as_ref().and_then(|(will, _)| topics.value(&will.topic));
-        if is_closed || value.is_some_and(|value| value.draft().will.as_ref().is_some_and(|will| will.record == *topic))
-        {
+        if is_closed || value.is_some_and(|value| value.is_will_of(topic)) {
             self.take_will_back(topics, now, &client, is_closed);
         }
     }

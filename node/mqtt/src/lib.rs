@@ -17,17 +17,28 @@ mod limits;
 mod moving;
 mod record;
 mod requests;
+mod seats;
 mod server;
 mod session;
 mod shared;
 mod status;
 
-pub use access::{Access, Acl, LineError, Passwords};
-pub use acks::Disk;
 pub use limits::Limits;
-pub use moving::UnreadableSessions;
-pub use server::{ConnectionId, Notice, Origin, Server};
-pub use status::ClientStatus;
+pub use server::{ConnectionId, Server};
+use unstable::{Access, Disk};
+
+/// The types that only `banyan-node` needs.
+#[doc(hidden)]
+pub mod unstable {
+    pub use crate::{
+        access::{Access, Acl, LineError, Passwords},
+        acks::Disk,
+        limits::Policy,
+        moving::UnreadableSessions,
+        server::Origin,
+        status::ClientStatus,
+    };
+}
 
 /// Largest CONNECT packet, in bytes.
 const CONNECT_BYTES_MAX: usize = 128 * 1024;

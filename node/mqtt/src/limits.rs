@@ -13,6 +13,17 @@ pub struct Limits {
     pub strangers: usize,
     /// Maximum number of subscriptions per session.
     pub subscriptions: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self { sessions: 4096, strangers: 2048, subscriptions: 16_384 }
+    }
+}
+
+/// The limits of a server on the size and the age of what it carries.
+#[derive(Debug, Clone, Copy)]
+pub struct Policy {
     /// Largest payload of a client's message, in bytes. Each client may have one in its input.
     pub payload_bytes: usize,
     /// Longest time for which a session outlives its connection, in seconds; `u32::MAX` means forever.
@@ -21,20 +32,13 @@ pub struct Limits {
     pub qos0_age: Duration,
 }
 
-impl Default for Limits {
+impl Default for Policy {
     fn default() -> Self {
-        Self {
-            sessions: 4096,
-            strangers: 2048,
-            subscriptions: 16_384,
-            payload_bytes: 4 << 20,
-            expiry_s: u32::MAX,
-            qos0_age: Duration::from_secs(10),
-        }
+        Self { payload_bytes: 4 << 20, expiry_s: u32::MAX, qos0_age: Duration::from_secs(10) }
     }
 }
 
-impl Limits {
+impl Policy {
     /// Largest packet, in bytes: a message with the maximum payload, properties and topic.
     #[must_use]
     pub const fn packet_bytes(&self) -> usize {

@@ -134,6 +134,7 @@ impl Server {
         let parcel = if offset == 0 {
             let given: usize = self.moves.given.values().map(|(parcel, _)| parcel.len()).sum();
             self.sessions.get(client).filter(|session| session.expiry_s > 0 && given < PARCELS_BYTES_MAX)?;
+            self.take_shares(topics, now, client, true);
             let parcel = self.pack(topics, now, &[client.into()], asked.from);
             self.sessions.get_mut(client)?.in_flight.clear();
             self.abandon(topics, now, client);
@@ -192,7 +193,7 @@ impl Server {
         [HEADER, blake3::hash(&rest).as_bytes(), &rest].concat()
     }
 
-    /// Continues the sessions that [`Server::shut_down`] has returned. The same bytes must never be restored twice: their
+    /// Continues the sessions that [`Server::suspend`] has returned. The same bytes must never be restored twice: their
     /// messages would be delivered again.
     ///
     /// # Errors
@@ -230,7 +231,7 @@ impl Server {
         };
         self.insert_session(client, session);
         for (name, subscription) in shared {
-            if let Err(error) = self.join_group(topics, now, client, &name, subscription) {
+            if let Err(error) = self.join_group(topics, now, client, (&name, subscription), age) {
                 self.warn(format!("client {client:?} has lost its subscription to {name:?}: {error}"));
             }
         }

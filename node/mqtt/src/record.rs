@@ -5,7 +5,7 @@
 //! claim of a later connection, whichever node writes it and when.
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Draft, Message, Now, Packer, RECORDS, STAMP_STEP, Topic, TopicError, Topics, Unpacker, Will};
+use banyan_topics::{Draft, Message, Now, Packer, RECORDS, STAMP_STEP, Topic, TopicError, Topics, Unpacker};
 use bytes::Bytes;
 
 /// The version of the format, and its first number. Fields may be added at the end.
@@ -76,8 +76,7 @@ pub(crate) fn publish_will(
 ) -> Result<(), TopicError> {
     let rank =
         if will.retain { claim.max(stamp(topics, &will.topic)).saturating_add(DISCONNECTED) } else { now.unix_us };
-    let will = Draft { will: Some(Box::new(Will { record: record.clone(), stamp: claim })), ..will };
-    topics.put_at(now, will, rank).map(drop)
+    topics.put_will(now, will, rank, (record, claim)).map(drop)
 }
 
 impl Record {

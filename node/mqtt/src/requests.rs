@@ -1,6 +1,6 @@
 //! The packets of a connected client.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use banyan_topics::{Draft, Filter, Now, RECORDS, Topic, TopicError, Topics};
 use mqtt_proto::{
@@ -15,6 +15,7 @@ use crate::{
     ALIASES_MAX, ConnectionId, IN_FLIGHT_MAX, Limits, Server,
     acks::Verdict,
     codec,
+    limits::Policy,
     session::{Connection, Session, Subscription},
     shared,
 };
@@ -27,6 +28,7 @@ struct Request<'a> {
     topics: &'a mut Topics,
     now: Now,
     limits: &'a Limits,
+    policy: &'a Policy,
     connection: &'a mut Connection,
     session: &'a mut Session,
     /// The reason if a message was refused, for the node's log.
@@ -43,7 +45,7 @@ impl Server {
     ) -> Result<Request<'a>, Reason> {
         let (connection, session) =
             self.connections.get_mut(&id).zip(self.sessions.get_mut(client)).ok_or(Reason::UnspecifiedError)?;
-        Ok(Request { topics, now, limits: &self.limits, connection, session, refusal: None })
+        Ok(Request { topics, now, limits: &self.limits, policy: &self.policy, connection, session, refusal: None })
     }
 
     /// Handles a packet from a connected client. An error closes the connection.
@@ -78,7 +80,7 @@ impl Server {
     /// Handles a message of version 3 that is too large to be read. Closing the connection would only bring it again.
     pub(crate) fn on_oversized(&mut self, id: ConnectionId, client: &str, message: QosPid) {
         self.connections.entry(id).and_modify(|connection| connection.acks.push(message, Verdict::NoRoom));
-        self.on_refused(id, client, &too_large(&self.limits));
+        self.on_refused(id, client, &too_large(&self.policy));
     }
 
     fn on_refused(&mut self, id: ConnectionId, client: &str, why: &str) {
@@ -111,7 +113,7 @@ impl Server {
             let added = match shared::split(filter) {
                 Some(_) if options.no_local => return Err(Reason::ProtocolError),
                 Some(_) if !request.session.shared.contains_key(&**filter) && request.is_full() => Err(FULL),
-                Some(_) => self.join_group(topics, now, client, filter, asked),
+                Some(_) => self.join_group(topics, now, client, (filter, asked), Duration::ZERO),
                 None => request.add(filter, asked, options.retain_handling),
             };
             codes.push(match &added {
@@ -153,8 +155,8 @@ impl Server {
 
 const FULL: TopicError = TopicError::Full("filters of one client");
 
-fn too_large(limits: &Limits) -> String {
-    format!("it has more than the {} bytes of --mqtt-max-message", limits.payload_bytes)
+fn too_large(policy: &Policy) -> String {
+    format!("it has more than the {} bytes of --mqtt-max-message", policy.payload_bytes)
 }
 
 impl Session {
@@ -181,8 +183,8 @@ impl Request<'_> {
             Ok(topic) if !self.session.may_write(&topic) => {
                 Err((Verdict::Forbidden, format!("it may not write {:?}", topic.as_str())))
             }
-            Ok(_) if publish.payload.len() > self.limits.payload_bytes => {
-                Err((Verdict::NoRoom, too_large(self.limits)))
+            Ok(_) if publish.payload.len() > self.policy.payload_bytes => {
+                Err((Verdict::NoRoom, too_large(self.policy)))
             }
             topic => match topic.and_then(|topic| self.write(topic, publish)) {
                 Ok(()) => Ok(()),
@@ -290,7 +292,7 @@ impl Request<'_> {
     fn leave(&mut self, disconnect: &v5::Disconnect) -> Result<(), Reason> {
         match disconnect.properties.session_expiry_interval {
             Some(1..) if self.session.expiry_s == 0 => return Err(Reason::ProtocolError),
-            Some(seconds) => self.session.expiry_s = seconds.min(self.limits.expiry_s),
+            Some(seconds) => self.session.expiry_s = seconds.min(self.policy.expiry_s),
             None => {}
         }
         if disconnect.reason_code == Reason::NormalDisconnect {

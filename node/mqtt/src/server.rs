@@ -16,6 +16,7 @@ use crate::{
     codec::{self, Input},
     connect::Waiting,
     failover::Failover,
+    limits::Policy,
     moving::Moves,
     session::{Connection, Session, State},
     shared::Groups,
@@ -43,23 +44,16 @@ pub struct Origin {
     pub is_local: bool,
 }
 
-/// A line for the node's log.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Notice {
-    /// Whether it tells of a refusal or a loss, rather than of a client that comes or goes.
-    pub is_warning: bool,
-    /// The text.
-    pub text: String,
-}
-
 /// The MQTT server of one node.
 ///
-/// After any call, call [`Server::poll_woken`], [`Server::poll_watched`] and [`Server::poll_notice`] until they return `None`. Call
+/// After any call, call [`Server::poll_woken`], [`Server::poll_watched`], [`Server::poll_notice`] and
+/// [`Server::poll_event`] until they return `None`. Call
 /// [`Server::poll_bytes`] for a connection in three cases: after it has received input, when it or its
 /// [listener](Server::listener) is woken, and at its [deadline](Server::deadline).
 #[derive(Debug)]
 pub struct Server {
     pub(crate) limits: Limits,
+    pub(crate) policy: Policy,
     pub(crate) access: Access,
     pub(crate) disk: Disk,
     pub(crate) connections: BTreeMap<ConnectionId, Connection>,
@@ -73,23 +67,26 @@ pub struct Server {
     pub(crate) failover: Option<Failover>,
     pub(crate) moves: Moves,
     pub(crate) counters: Counters,
-    pub(crate) started: Instant,
+    pub(crate) started: Option<Instant>,
     pub(crate) watched: VecDeque<(Handle, bool)>,
     pub(crate) sessions: BTreeMap<Arc<str>, Session>,
     /// The earliest time at which a will message may be due or a session may expire.
     timeout: Option<Instant>,
     last_id: ConnectionId,
     pub(crate) woken: BTreeSet<ConnectionId>,
-    notices: VecDeque<Notice>,
+    notices: VecDeque<String>,
+    events: VecDeque<String>,
 }
 
 impl Server {
-    /// Creates a server that stands alone until it [joins](Server::join) the others.
+    /// Creates a server that stands alone until it [joins](Server::join) the others. All clients need the `password`; if it is
+    /// `None`, only those on this machine are admitted.
     #[must_use]
-    pub fn new(access: Access, limits: Limits, now: Now) -> Self {
+    pub fn new(password: Option<&str>, limits: Limits) -> Self {
         Self {
             limits,
-            access,
+            policy: Policy::default(),
+            access: Access::with_password(password),
             disk: Disk { saved: u64::MAX, is_failing: false },
             waiting: BTreeMap::new(),
             unsaved: BTreeSet::new(),
@@ -98,7 +95,7 @@ impl Server {
             failover: None,
             moves: Moves::default(),
             counters: Counters::default(),
-            started: now.at,
+            started: None,
             watched: VecDeque::new(),
             connections: BTreeMap::new(),
             strangers: BTreeSet::new(),
@@ -107,11 +104,20 @@ impl Server {
             last_id: 0,
             woken: BTreeSet::new(),
             notices: VecDeque::new(),
+            events: VecDeque::new(),
         }
     }
 
-    /// Registers a new connection, and returns its id.
-    pub fn accept(&mut self, now: Now, origin: Origin) -> ConnectionId {
+    /// Like [`Server::new`], with all settings.
+    #[must_use]
+    pub fn with_settings(access: Access, limits: Limits, policy: Policy, now: Now) -> Self {
+        Self { access, policy, started: Some(now.at), ..Self::new(None, limits) }
+    }
+
+    /// Registers a new connection, and returns its id. `is_local` says whether the client runs on this machine.
+    pub fn accept(&mut self, now: Now, is_local: bool) -> ConnectionId {
+        let origin = Origin { address: ([0; 4], 0).into(), transport: "TCP", is_local };
+        self.started.get_or_insert(now.at);
         if self.strangers.len() >= self.limits.strangers
             && let Some(oldest) = self.strangers.pop_first()
         {
@@ -124,7 +130,7 @@ impl Server {
         self.last_id
     }
 
-    /// Replaces the origin of a connection, once its handshakes have shown the transport.
+    /// Sets the origin of a connection, once its handshakes have shown the transport.
     pub fn set_origin(&mut self, id: ConnectionId, origin: Origin) {
         self.connections.entry(id).and_modify(|connection| connection.origin = origin);
     }
@@ -137,7 +143,7 @@ impl Server {
             let (client, bytes_max) = match &connection.state {
                 State::New => (None, CONNECT_BYTES_MAX),
                 State::Waiting => return connection.input.extend_from_slice(bytes),
-                State::Connected(client) => (Some(Arc::clone(client)), self.limits.packet_bytes()),
+                State::Connected(client) => (Some(Arc::clone(client)), self.policy.packet_bytes()),
                 State::Refused | State::Closing => return,
             };
             // Any bytes reset the keep-alive timer, because a large packet on a slow link takes long to arrive.
@@ -313,16 +319,21 @@ impl Server {
         self.watched.pop_front()
     }
 
-    /// The next line for the node's log, such as a refusal that MQTT may be unable to report to the client.
-    pub fn poll_notice(&mut self) -> Option<Notice> {
+    /// The next warning for the node's log, such as a refusal that MQTT may be unable to report to the client.
+    pub fn poll_notice(&mut self) -> Option<String> {
         self.notices.pop_front()
     }
 
+    /// The next line for the node's log about a client that has come or gone.
+    pub fn poll_event(&mut self) -> Option<String> {
+        self.events.pop_front()
+    }
+
     pub(crate) fn warn(&mut self, text: String) {
-        self.notices.extend((self.notices.len() < NOTICES_MAX).then_some(Notice { is_warning: true, text }));
+        self.notices.extend((self.notices.len() < NOTICES_MAX).then_some(text));
     }
 
     pub(crate) fn inform(&mut self, text: String) {
-        self.notices.extend((self.notices.len() < NOTICES_MAX / 2).then_some(Notice { is_warning: false, text }));
+        self.events.extend((self.events.len() < NOTICES_MAX).then_some(text));
     }
 }

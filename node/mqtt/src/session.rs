@@ -12,10 +12,11 @@ use bytes::BytesMut;
 use mqtt_proto::{Protocol, v5::Packet};
 
 use crate::{
-    ConnectionId, Origin,
+    ConnectionId,
     access::{Login, Rights},
     acks::Acks,
     codec,
+    server::Origin,
 };
 
 #[derive(Debug)]

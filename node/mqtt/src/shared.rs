@@ -1,23 +1,28 @@
 //! Shared subscriptions: `$share/GROUP/FILTER`. Each message goes to one connected member of the group, on whichever node.
 //!
-//! Every node with members gets every message, and tells the others in a record how many of its members are connected. From
-//! these counts and the message's id all nodes compute the same node, which hands the message to its members in turn.
+//! The [seats](crate::seats) say to which node a message falls. That node hands it to its members in turn.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Bound,
     sync::Arc,
+    time::Duration,
 };
 
 use banyan_topics::{Draft, Filter, Handle, Item, Message, Now, RECORDS, Topic, TopicError, Topics};
 
 use crate::{
     Server, record,
+    seats::{GROWTH_DELAY, Seats},
     session::{Delivery, Session, Subscription},
 };
 
 /// A member is passed over while this many messages for it are unsent.
 const UNSENT_MAX: usize = 8;
+/// Skipped messages that all groups together remember; 250 bytes each.
+const SKIPPED_MAX: usize = 1 << 18;
+/// The record of a node that has no members any more counts as a removal after this many seconds.
+const LAST_RECORD_S: u32 = 60;
 
 /// The members on this node of one group with one filter.
 #[derive(Debug)]
@@ -26,8 +31,7 @@ pub(crate) struct Group {
     /// The beginning of the topics of the group's records. Each node adds its id.
     prefix: String,
     members: BTreeSet<Arc<str>>,
-    /// The number of connected members, as last told to the other nodes.
-    connected: u32,
+    seats: Seats,
     /// The member that got the last message.
     last: Arc<str>,
     /// Messages that fall to this node, and wait for a member with room.
@@ -46,18 +50,20 @@ fn prefix() -> String {
 }
 
 impl Server {
+    /// Adds `client` to the group `name`. A group that is new on this node gets the messages of the time `since` too.
     pub(crate) fn join_group(
         &mut self,
         topics: &mut Topics,
         now: Now,
         client: &Arc<str>,
-        name: &str,
-        subscription: Subscription,
+        (name, subscription): (&str, Subscription),
+        since: Duration,
     ) -> Result<(), TopicError> {
         if !self.groups.contains_key(name) {
             // The whole name is checked too, which bounds the name of the group.
             let filter = Filter::new(name).and_then(|_| Filter::new(split(name).unwrap_or_default()))?;
             let asked = banyan_topics::Subscription {
+                since,
                 values: false,
                 synced: false,
                 reliable: true,
@@ -71,7 +77,7 @@ impl Server {
                 listener,
                 prefix,
                 members: BTreeSet::new(),
-                connected: 0,
+                seats: Seats::default(),
                 last: "".into(),
                 due: VecDeque::new(),
             };
@@ -110,30 +116,51 @@ impl Server {
         names.iter().for_each(|name| self.count_members(topics, now, name));
     }
 
-    /// Whether a group of `session` has yet to reach its writers.
-    pub(crate) fn is_joining(groups: &Groups, topics: &Topics, session: &Session) -> bool {
-        session.shared.keys().filter_map(|name| groups.get(name)).any(|group| topics.is_holding(group.listener))
+    /// Whether a group of `session` has yet to reach its writers, or its other nodes.
+    pub(crate) fn is_joining(groups: &Groups, topics: &Topics, now: Now, session: &Session) -> bool {
+        let mut own = session.shared.keys().filter_map(|name| groups.get(name));
+        own.any(|group| topics.is_holding(group.listener) || group.seats.is_growing(now))
     }
 
     fn count_members(&mut self, topics: &mut Topics, now: Now, name: &str) {
         let Some(group) = self.groups.get_mut(name) else { return };
         let members = group.members.iter().filter_map(|client| self.sessions.get(client));
-        let connected = members.filter(|session| session.connection.is_some()).count() as u32;
-        if std::mem::replace(&mut group.connected, connected) != connected
+        let connected = members.filter(|session| session.connection.is_some()).count();
+        let is_empty = group.members.is_empty();
+        group.due.extend(group.seats.review(topics, now, &group.prefix));
+        if let Some(record) = group.seats.set_own(now, (!is_empty).then_some(connected))
             && self.failover.is_some()
             && let Ok(topic) = Topic::new(&format!("{}{}", group.prefix, topics.me().0))
         {
-            let payload = if connected > 0 { connected.to_be_bytes().to_vec() } else { Vec::new() };
+            let expiry_s = is_empty.then_some(LAST_RECORD_S);
             // A record that cannot be written was reported when the client connected.
-            let _ = topics.put(now, Draft { retain: true, qos: 0, ..Draft::new(topic, payload.into()) });
+            let _ = topics.put(now, Draft { retain: true, qos: 0, expiry_s, ..Draft::new(topic, record) });
         }
         topics.set_away(group.listener, connected == 0);
-        if group.members.is_empty() {
+        if is_empty {
+            let left = std::iter::from_fn(|| group.next(topics, now, 0));
+            let dropped = left.filter(|message| message.draft().qos > 0).count();
             topics.remove_listener(now, group.listener);
             self.watched.push_back((group.listener, false));
             self.groups.remove(name);
+            if dropped > 0 {
+                self.warn(format!("{name:?} has no member here any more; {dropped} messages for it are dropped"));
+            }
         }
         self.set_timeout(now.at);
+    }
+
+    /// Moves what waits for the groups of `client` into its own queue, so that it is packed with the session. A group that
+    /// `keeps_others` and has other members here is left alone.
+    pub(crate) fn take_shares(&mut self, topics: &mut Topics, now: Now, client: &str, keeps_others: bool) {
+        let Some(session) = self.sessions.get(client) else { return };
+        for name in session.shared.keys() {
+            let group = self.groups.get_mut(name).filter(|group| !keeps_others || group.members.len() == 1);
+            let Some(group) = group else { continue };
+            while let Some(message) = group.next(topics, now, 0) {
+                topics.requeue(session.listener, &message);
+            }
+        }
     }
 
     /// Removes the records of groups that this node had before it was restarted.
@@ -149,9 +176,13 @@ impl Server {
 
     /// Hands the messages of the group `name` to its members, as far as they have room.
     pub(crate) fn share_out(&mut self, topics: &mut Topics, now: Now, name: &Arc<str>) {
+        let skipped_max = SKIPPED_MAX / self.groups.len().max(1);
+        if self.groups.get(name).is_some_and(|group| topics.take_broken(group.listener)) {
+            self.warn(format!("the members of {name:?} have lost messages of QoS 1 or 2"));
+        }
         let Some(group) = self.groups.get_mut(name) else { return };
-        let seats = group.seats(topics);
-        while let Some(message) = group.due.pop_front().or_else(|| group.next(topics, now, &seats)) {
+        group.due.extend(group.seats.review(topics, now, &group.prefix));
+        while let Some(message) = group.next(topics, now, skipped_max) {
             let in_turn = group.members.range::<str, _>((Bound::Excluded(&*group.last), Bound::Unbounded));
             let mut readers = in_turn.chain(&group.members).filter_map(|client| self.sessions.get_key_value(client));
             let mut readers =
@@ -168,7 +199,7 @@ impl Server {
             };
             group.last = Arc::clone(client);
             if let Some(session) = self.sessions.get_mut(&group.last) {
-                let is_late = self.limits.is_late(topics, &message);
+                let is_late = self.policy.is_late(topics, &message);
                 session.enqueue_shared(message, name, is_late);
                 self.woken.extend(session.connection);
             }
@@ -180,33 +211,23 @@ impl Server {
         for name in self.groups.keys().cloned().collect::<Vec<_>>() {
             self.share_out(topics, now, &name);
         }
+        if self.groups.values().any(|group| group.seats.is_growing(now)) {
+            self.set_timeout(now.at + GROWTH_DELAY / 3);
+        }
         self.woken.append(&mut self.joining);
     }
 }
 
 impl Group {
-    /// For each running node with connected members, in the same order everywhere: whether it is this one, and their number.
-    fn seats(&self, topics: &Topics) -> Vec<(bool, u64)> {
-        let others = topics.values_below(&self.prefix).filter_map(|value| {
-            let (id, count) = (value.id(), u32::from_be_bytes(*value.payload().first_chunk()?));
-            (id.writer != topics.me().0 && topics.is_running(id.writer, id.epoch)).then_some((id.writer, count))
-        });
-        let all: BTreeMap<_, _> = others.chain([(topics.me().0, self.connected)]).collect();
-        all.into_iter().map(|(node, count)| (node == topics.me().0, count.into())).collect()
-    }
-
-    /// The next message that falls to this node. While no member is connected anywhere, messages stay in the queue.
-    fn next(&self, topics: &mut Topics, now: Now, seats: &[(bool, u64)]) -> Option<Arc<Message>> {
-        let total = Some(seats.iter().map(|(_, count)| count).sum::<u64>()).filter(|total| *total > 0)?;
-        let first: u64 = seats.iter().take_while(|(is_own, _)| !is_own).map(|(_, count)| count).sum();
-        loop {
-            let Item::Message(message) = topics.poll_item(now, self.listener)? else { continue };
-            // Multiplying by the golden ratio spreads any regular series of numbers evenly.
-            let spread = message.id().number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-            let seat = ((u128::from(spread) * u128::from(total)) >> 64) as u64;
-            if (first..first + u64::from(self.connected)).contains(&seat) {
-                return Some(message);
+    /// The next message that falls to this node.
+    fn next(&mut self, topics: &mut Topics, now: Now, skipped_max: usize) -> Option<Arc<Message>> {
+        self.due.pop_front().or_else(|| {
+            loop {
+                let Item::Message(message) = topics.poll_item(now, self.listener)? else { continue };
+                if self.seats.takes(topics, now, &message, skipped_max) {
+                    return Some(message);
+                }
             }
-        }
+        })
     }
 }

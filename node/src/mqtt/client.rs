@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_mqtt::{ConnectionId, Origin};
+use banyan_mqtt::{ConnectionId, unstable::Origin};
 use banyan_topics::Handle;
 use futures::FutureExt;
 use futures_rustls::TlsAcceptor;
@@ -46,7 +46,7 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn accept(port: &Arc<Port>, from: SocketAddr) -> Self {
         let address = SocketAddr::new(from.ip().to_canonical(), from.port());
-        let id = port.with(|server, _, now| server.accept(now, Origin { address, transport: "TCP", is_local: false }));
+        let id = port.with(|server, _, now| server.accept(now, false));
         let wake = Arc::<Notify>::default();
         port.set_waker(id, Some(&wake));
         Self { port: Arc::clone(port), id, address, wake, listener: None, out: Vec::new(), written: 0 }
@@ -80,21 +80,21 @@ impl Client {
     async fn handshake(&self, stream: TcpStream, tls: Option<TlsAcceptor>) -> Option<Stream> {
         let deadline = self.port.with(|server, _, _| server.deadline(self.id))?;
         let opened = tokio::select! {
-            opened = transport::open(stream, tls, self.port.limits.packet_bytes()) => opened,
+            opened = transport::open(stream, tls, self.port.packet_bytes_max) => opened,
             () = sleep_until(deadline.into()) => Err(io::Error::other("it has not begun in time")),
             () = self.wake.notified() => return None,
         };
         match opened {
             Ok(opened) => {
                 // Any page on the web can make a browser connect to a loopback address.
-                let is_local = self.address.ip().is_loopback() && !opened.is_browser;
+                let is_local = self.address.ip().is_loopback() && !opened.is_foreign_page;
                 let origin = Origin { address: self.address, transport: opened.transport, is_local };
                 self.port.with(|server, _, _| server.set_origin(self.id, origin));
                 return Some(opened.stream);
             }
             // A check whether the port is open.
             Err(error) if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) => {}
-            Err(error) => self.port.warn(format!("{} is refused: {error}", self.address)),
+            Err(error) => self.port.warn(&format!("{} is refused: {error}", self.address)),
         }
         None
     }

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use banyan_mqtt::{Access, Acl, LineError, Passwords};
+use banyan_mqtt::unstable::{Access, Acl, LineError, Passwords};
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::port::Port;

@@ -16,7 +16,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_mqtt::{Access, Limits, Server};
+use banyan_mqtt::{
+    Limits, Server,
+    unstable::{Access, Policy},
+};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -56,6 +59,7 @@ pub(crate) struct Settings {
     /// The files from which `access` was read, and the certificate.
     pub(crate) files: Files,
     pub(crate) limits: Limits,
+    pub(crate) policy: Policy,
     /// Whether the server shares no client ids with other nodes, and stores only the values that are written here.
     pub(crate) is_alone: bool,
 }
@@ -67,9 +71,7 @@ impl Mqtt {
     /// # Errors
     /// [`MqttListenError`].
     pub async fn bind(address: SocketAddr, password: Option<&str>) -> Result<Self, MqttListenError> {
-        let password =
-            password.filter(|password| !password.is_empty()).map(|password| blake3::hash(password.as_bytes()));
-        let settings = Settings { access: Access { password, ..Access::default() }, ..Settings::default() };
+        let settings = Settings { access: Access::with_password(password), ..Settings::default() };
         Self::bind_all((address, false), &[], settings).await
     }
 
@@ -111,13 +113,14 @@ impl Mqtt {
     /// From this call on the node stores all last values of the mesh. Lasting sessions are saved in its data directory at the
     /// end. If a node has several servers, only the first shares its clients with other nodes and saves its sessions.
     pub async fn serve(self, node: Node, stop: impl Future<Output = ()>) {
-        let Self { listeners, settings: Settings { access, files, limits, is_alone }, .. } = self;
+        let Self { listeners, settings, .. } = self;
+        let (port, is_first) = Port::open(&node.topics, &settings);
+        let Settings { access, files, is_alone, .. } = settings;
         if (access.has_passwords() || access.acl.is_some()) && node.admission().view().keys.is_empty() {
             tracing::warn!(
                 "MQTT has passwords or rights, but the mesh has no key: any node on the network may join, and read and write all topics; see `banyan key new`"
             );
         }
-        let (port, is_first) = Port::open(&node.topics, access.clone(), limits);
         let file = node.topics.data_dir.as_deref().filter(|_| is_first).map(saved::path);
         if is_first && !is_alone {
             port.with(|server, topics, now| server.join(topics, now, node.topics.has_had_peers));
@@ -155,7 +158,7 @@ impl Mqtt {
             }
         }
         drop(listeners);
-        let (sessions, count) = port.with(Server::shut_down);
+        let (sessions, count) = port.with(Server::suspend);
         let farewells = async { while clients.next().await.is_some() {} };
         tokio::join!(farewells, saved::save(&node.topics, file, sessions, count));
     }

@@ -7,10 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_mqtt::{Access, ConnectionId, Disk, Limits, Notice, Server};
+use banyan_mqtt::{ConnectionId, Server, unstable::Disk};
 use banyan_topics::{Now, Topics};
 use tokio::sync::{Notify, Semaphore};
 
+use super::Settings;
 use crate::net::{system::lock, topics::Hub};
 
 /// Maximum number of connections in a graceful close. Each waits for its client to read the last packets and disconnect.
@@ -23,7 +24,7 @@ const LOG_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct Port {
     pub(super) hub: Arc<Hub>,
-    pub(super) limits: Limits,
+    pub(super) packet_bytes_max: usize,
     state: Mutex<State>,
     /// Notified when the server has work of its own, or another timeout.
     pub(super) woken: Arc<Notify>,
@@ -50,12 +51,15 @@ struct LogBudget {
 
 impl Port {
     /// Creates a server. Also returns whether it is the first of its node.
-    pub(super) fn open(hub: &Arc<Hub>, access: Access, limits: Limits) -> (Arc<Self>, bool) {
-        let server = hub.with(|_, now| Server::new(access, limits, now));
+    pub(super) fn open(hub: &Arc<Hub>, settings: &Settings) -> (Arc<Self>, bool) {
+        let server =
+            hub.with(|_, now| Server::with_settings(settings.access.clone(), settings.limits, settings.policy, now));
+        let packet_bytes_max = settings.policy.packet_bytes();
         let budgets = [LogBudget { full_at: Instant::now(), left_out: 0 }; 2];
         let state = Mutex::new(State { server, wakers: BTreeMap::new(), clients: 0, budgets });
         let close_permits = Semaphore::new(CLOSING_MAX);
-        let port = Arc::new(Self { hub: Arc::clone(hub), limits, state, woken: Arc::default(), close_permits });
+        let port =
+            Arc::new(Self { hub: Arc::clone(hub), packet_bytes_max, state, woken: Arc::default(), close_permits });
         port.read_disk();
         let mut ports = lock(&hub.mqtt_ports);
         ports.retain(|other| other.strong_count() > 0);
@@ -75,8 +79,11 @@ impl Port {
             self.hub.set_waker(handle, is_watched.then_some(&self.woken));
             self.woken.notify_one();
         }
+        while let Some(event) = state.server.poll_event() {
+            state.log(&event, false);
+        }
         while let Some(notice) = state.server.poll_notice() {
-            state.log(&notice);
+            state.log(&notice, true);
         }
         if state.server.poll_timeout() != due {
             self.woken.notify_one();
@@ -103,8 +110,8 @@ impl Port {
     }
 
     /// Logs a warning about a client, within the same budget as those of the server.
-    pub(super) fn warn(&self, text: String) {
-        lock(&self.state).log(&Notice { is_warning: true, text });
+    pub(super) fn warn(&self, text: &str) {
+        lock(&self.state).log(text, true);
     }
 
     /// Tells the server of each save of last values.
@@ -127,14 +134,14 @@ impl Port {
 }
 
 impl State {
-    fn log(&mut self, Notice { is_warning, text }: &Notice) {
-        let (budget, now) = (&mut self.budgets[usize::from(*is_warning)], Instant::now());
+    fn log(&mut self, text: &str, is_warning: bool) {
+        let (budget, now) = (&mut self.budgets[usize::from(is_warning)], Instant::now());
         if budget.full_at > now + LOG_INTERVAL * LOG_BURST {
             budget.left_out += 1;
             return tracing::debug!("MQTT: {text}");
         }
         budget.full_at = budget.full_at.max(now) + LOG_INTERVAL;
         let left_out = Some(std::mem::take(&mut budget.left_out)).filter(|lines| *lines > 0);
-        if *is_warning { tracing::warn!(left_out, "MQTT: {text}") } else { tracing::info!(left_out, "MQTT: {text}") }
+        if is_warning { tracing::warn!(left_out, "MQTT: {text}") } else { tracing::info!(left_out, "MQTT: {text}") }
     }
 }

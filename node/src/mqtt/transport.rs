@@ -27,7 +27,8 @@ pub(super) type Stream = Box<dyn Duplex>;
 pub(super) struct Opened {
     pub(super) stream: Stream,
     pub(super) transport: &'static str,
-    pub(super) is_browser: bool,
+    /// Whether the client is a page in a browser that has not come from this machine.
+    pub(super) is_foreign_page: bool,
 }
 
 /// Does the handshakes of a new connection. The error says what is wrong with the client.
@@ -47,8 +48,8 @@ pub(super) async fn open(stream: TcpStream, tls: Option<TlsAcceptor>, packet_byt
     };
     let mut stream = BufReader::with_capacity(PEEK_BYTES, stream);
     if stream.fill_buf().await?.first() != Some(&b'G') {
-        return Ok(Opened { stream: Box::new(stream), transport: names[0], is_browser: false });
+        return Ok(Opened { stream: Box::new(stream), transport: names[0], is_foreign_page: false });
     }
-    let (stream, is_browser) = websocket::accept(stream, packet_bytes_max).await?;
-    Ok(Opened { stream: Box::new(stream), transport: names[1], is_browser })
+    let (stream, is_foreign_page) = websocket::accept(stream, packet_bytes_max).await?;
+    Ok(Opened { stream: Box::new(stream), transport: names[1], is_foreign_page })
 }

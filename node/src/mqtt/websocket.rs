@@ -5,6 +5,7 @@
 
 use std::{
     io,
+    net::IpAddr,
     pin::Pin,
     task::{Context, Poll, ready},
 };
@@ -34,7 +35,7 @@ pub(super) struct WebSocket<S> {
     packet_bytes_max: usize,
 }
 
-/// Answers the opening request on the buffered `stream`. Also returns whether the client is a page in a browser.
+/// Answers the opening request on the buffered `stream`. Also returns whether the client is a page from another machine.
 pub(super) async fn accept<S: Duplex>(mut stream: S, packet_bytes_max: usize) -> io::Result<(WebSocket<S>, bool)> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") && head.len() < REQUEST_BYTES_MAX {
@@ -45,12 +46,12 @@ pub(super) async fn accept<S: Duplex>(mut stream: S, packet_bytes_max: usize) ->
         "HTTP/1.1 426 Upgrade Required\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nContent-Length: 0\r\n\r\n";
     stream.write_all(answer.as_ref().map_or(refusal, |(text, _)| text).as_bytes()).await?;
     stream.flush().await?;
-    let (_, is_browser) = answer.ok_or_else(|| io::Error::other("it speaks HTTP, and asks for no WebSocket"))?;
+    let (_, is_foreign_page) = answer.ok_or_else(|| io::Error::other("it speaks HTTP, and asks for no WebSocket"))?;
     let socket = ServerBuilder::new().limits(Limits::default().max_payload_len(Some(MESSAGE_BYTES))).serve(stream);
-    Ok((WebSocket { socket, unread: Bytes::new(), packet_bytes_max }, is_browser))
+    Ok((WebSocket { socket, unread: Bytes::new(), packet_bytes_max }, is_foreign_page))
 }
 
-/// The answer to an opening request, and whether a browser has sent it; `None` for any other request.
+/// The answer to an opening request, and whether a page from another machine has sent it; `None` for any other request.
 fn answer(head: &[u8]) -> Option<(String, bool)> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = httparse::Request::new(&mut headers);
@@ -69,7 +70,14 @@ fn answer(head: &[u8]) -> Option<(String, bool)> {
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: {}\r\n{protocol}\r\n",
         BASE64.encode(proof.as_ref())
     );
-    Some((text, values("origin").next().is_some()))
+    Some((text, !values("origin").all(is_loopback)))
+}
+
+/// Whether the host of an `origin` such as `http://localhost:8080` is this machine.
+fn is_loopback(origin: &str) -> bool {
+    let host = origin.split_once("://").map_or("", |(_, host)| host);
+    let host = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(host, |(host, _)| host);
+    host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
 impl<S: Duplex> AsyncRead for WebSocket<S> {
@@ -109,5 +117,17 @@ impl<S: Duplex> AsyncWrite for WebSocket<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.socket.poll_close_unpin(context).map_err(io::Error::other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_pages_from_this_machine_count_as_local() {
+        let local = ["http://localhost", "https://127.0.0.1:1883", "http://[::1]", "http://[::1]:80"];
+        let foreign = ["null", "", "https://example.org", "http://localhost.example.org:80", "http://10.0.0.1"];
+        assert_eq!((local.map(is_loopback), foreign.map(is_loopback)), ([true; 4], [false; 5]));
     }
 }

@@ -24,6 +24,9 @@ pub const RECORDS: &str = "$banyan/";
 pub const STAMP_STEP: u64 = 8;
 
 pub(crate) const MIB: usize = 1 << 20;
+/// Maximum number and size of records, which do not count as last values.
+pub(crate) const RECORDS_MAX: usize = 65_536;
+pub(crate) const RECORDS_BYTES_MAX: usize = 64 * MIB;
 
 /// The limits of a node. Sizes include the overhead of each entry.
 #[derive(Debug, Clone)]
@@ -45,10 +48,6 @@ pub struct Config {
     pub cached_values: usize,
     /// Maximum size of the cached last values.
     pub cached_values_bytes: usize,
-    /// Maximum number of records, which do not count as last values.
-    pub records: usize,
-    /// Maximum size of the records.
-    pub records_bytes: usize,
     /// How long the removal of a last value is remembered.
     pub removal_age: Duration,
     /// Maximum total size of the listeners' queues. Above it, the longest queue drops its oldest entries.
@@ -77,8 +76,6 @@ impl Default for Config {
             values_bytes: 256 * MIB,
             cached_values: 300_000,
             cached_values_bytes: 192 * MIB,
-            records: 65_536,
-            records_bytes: 64 * MIB,
             removal_age: Duration::from_secs(7 * 24 * 3600),
             queue_bytes: 128 * MIB,
             filters: 16_384,

@@ -52,7 +52,9 @@ pub fn load(file: &[u8]) -> Result<Loaded, UnknownFormat> {
         return Ok(Loaded::default());
     }
     let records = file.strip_prefix(HEADER);
-    if records.is_none() && file.strip_prefix(NAME).and_then(<[u8]>::first).is_some_and(u8::is_ascii_digit) {
+    let version = file.strip_prefix(NAME).and_then(|rest| rest.split(|byte| *byte == b'\n').next());
+    if records.is_none() && version.is_some_and(|version| !version.is_empty() && version.iter().all(u8::is_ascii_digit))
+    {
         return Err(UnknownFormat);
     }
     // Without a header the file is damaged. Its records are still found by their checksums.
@@ -104,7 +106,7 @@ mod tests {
         let ends = (0..10).map(|number| {
             let id = MessageId { writer: PeerId::from_key_bytes([1; 32]), epoch: 2, number };
             let draft = Draft::new(format!("t/{number}").parse().expect("valid"), vec![7; number as usize * 9].into());
-            append(&Arc::new(Message { id, draft, stamp: 3, born: 4 }), &mut file);
+            append(&Arc::new(Message { id, draft, stamp: 3, born: 4, will: None }), &mut file);
             file.len()
         });
         let ends = ends.collect();
@@ -133,10 +135,12 @@ mod tests {
 
     #[test]
     fn a_zeroed_beginning_costs_only_the_records_in_it() {
-        let (mut file, ends) = file();
-        file[..ends[1] + 3].fill(0);
-        let loaded = load(&file).expect("it names no other version");
-        assert_eq!((loaded.values.len(), loaded.damaged), (7, true));
+        for from in 0..HEADER.len() {
+            let (mut file, ends) = file();
+            file[from..ends[1] + 4].fill(0);
+            let loaded = load(&file).expect("it names no other version");
+            assert_eq!((loaded.values.len(), loaded.damaged), (7, true), "from byte {from}");
+        }
     }
 
     #[test]

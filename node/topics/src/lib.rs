@@ -26,7 +26,7 @@ pub use machine::{
     Answer, Handle, Now, Outcome, Output, Packer, PeerRow, Presence, Question, Stats, StreamId, Subscription, Tags,
     Topics, Unpacker,
 };
-pub use message::{Draft, Message, MessageId, Will};
+pub use message::{Draft, Message, MessageId};
 pub use name::{Filter, Topic, is_plain_text};
 
 /// Microseconds on the monotonic clock of one node, since its start. Earlier times are negative.

@@ -60,17 +60,15 @@ pub struct Draft {
     pub properties: Bytes,
     /// The listener of the writing client, for MQTT's No Local option. Not sent to other nodes.
     pub client: Option<Handle>,
-    /// The connection whose end the message announces, if it is a will.
-    pub will: Option<Box<Will>>,
 }
 
 /// The MQTT connection to which a will belongs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Will {
+pub(crate) struct Will {
     /// The topic of the client's record.
-    pub record: Topic,
+    pub(crate) record: Topic,
     /// The stamp that the record had during the connection.
-    pub stamp: u64,
+    pub(crate) stamp: u64,
 }
 
 impl Draft {
@@ -78,17 +76,7 @@ impl Draft {
     #[must_use]
     pub const fn new(topic: Topic, payload: Bytes) -> Self {
         let properties = Bytes::new();
-        Self {
-            topic,
-            payload,
-            retain: false,
-            receipt: false,
-            qos: 2,
-            expiry_s: None,
-            properties,
-            client: None,
-            will: None,
-        }
+        Self { topic, payload, retain: false, receipt: false, qos: 2, expiry_s: None, properties, client: None }
     }
 }
 
@@ -102,6 +90,8 @@ pub struct Message {
     pub(crate) stamp: u64,
     /// When the message was written, on this node's clock. For a peer's message this is too late by the transit time.
     pub(crate) born: Micros,
+    /// The connection whose end the message announces, if it is a will.
+    pub(crate) will: Option<Box<Will>>,
 }
 
 impl Message {
@@ -110,7 +100,7 @@ impl Message {
     #[must_use]
     pub fn unlogged(draft: Draft) -> Self {
         let id = MessageId { writer: PeerId::from_key_bytes([0; 32]), epoch: 0, number: 0 };
-        Self { id, draft, stamp: 0, born: crate::TIME_MAX }
+        Self { id, draft, stamp: 0, born: crate::TIME_MAX, will: None }
     }
 
     /// The id.
@@ -148,6 +138,13 @@ impl Message {
     #[must_use]
     pub const fn draft(&self) -> &Draft {
         &self.draft
+    }
+
+    /// Whether the message is the will of the client that has this `record`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_will_of(&self, record: &Topic) -> bool {
+        self.will.as_ref().is_some_and(|will| will.record == *record)
     }
 
     pub(crate) fn weight(&self) -> usize {

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::{Config, Message, MessageId, Micros, SECOND, Topic};
+use crate::{Config, Message, MessageId, Micros, RECORDS_BYTES_MAX, RECORDS_MAX, SECOND, Topic};
 
 /// Largest value that is remembered when a will replaces it, in bytes.
 const BEFORE_WILL_BYTES_MAX: usize = 1024;
@@ -122,7 +122,7 @@ impl Values {
     /// Whether `message` fits the limits for durable or cached values when it replaces the topic's current value.
     pub(crate) fn has_room(&self, message: &Message, durable: bool, config: &Config) -> bool {
         let (usage, count_max, bytes_max) = if durable && message.topic().is_record() {
-            (self.records, config.records, config.records_bytes)
+            (self.records, RECORDS_MAX, RECORDS_BYTES_MAX)
         } else if durable {
             (self.durable, config.values, config.values_bytes)
         } else {
@@ -154,10 +154,9 @@ impl Values {
         if !fits {
             return Merged::Dropped;
         }
-        if message.draft.will.is_none() {
+        if message.will.is_none() {
             past.iter_mut().for_each(|past| past.before_will = None);
-        } else if let Some(old) =
-            old.as_ref().filter(|old| old.draft.will.is_none() && old.weight() <= BEFORE_WILL_BYTES_MAX)
+        } else if let Some(old) = old.as_ref().filter(|old| old.will.is_none() && old.weight() <= BEFORE_WILL_BYTES_MAX)
         {
             past.get_or_insert_default().before_will = Some(Arc::clone(old));
         }

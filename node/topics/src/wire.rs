@@ -8,7 +8,9 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use crate::{
     Draft, Filter, LARGE_PAYLOAD_BYTES_MAX, MIB, Message, MessageId, Micros, PAYLOAD_BYTES_MAX, PROPERTIES_BYTES_MAX,
-    SUBSCRIPTION_FILTERS_MAX, TIME_MAX, Topic, Will, advert::Levels, message::Source,
+    SUBSCRIPTION_FILTERS_MAX, TIME_MAX, Topic,
+    advert::Levels,
+    message::{Source, Will},
 };
 
 /// Largest request, and largest frame for a client that has not sent [`Frame::Hello`], in bytes.
@@ -369,8 +371,8 @@ pub(crate) struct Parts {
 }
 
 pub(crate) fn put_message(message: &Message, parts: Parts, out: &mut Vec<u8>, now: Micros) {
-    let Message { id, draft, stamp, born } = message;
-    let will = draft.will.as_ref().filter(|_| parts.will);
+    let Message { id, draft, stamp, born, will } = message;
+    let will = will.as_ref().filter(|_| parts.will);
     if parts.source {
         id.source().put(out, now);
     }
@@ -391,7 +393,7 @@ pub(crate) fn put_message(message: &Message, parts: Parts, out: &mut Vec<u8>, no
 fn take_message(Source { writer, epoch }: Source, input: &mut &[u8], now: Micros) -> Option<Arc<Message>> {
     let number = u64::take(input, now).filter(|number| *number < u64::MAX)?;
     let (stamp, age, flags) = (u64::take(input, now)?, Micros::take(input, now)?, *input.split_off_first()?);
-    let mut draft = Draft {
+    let draft = Draft {
         qos: (flags & 3).min(2),
         retain: flags & 4 != 0,
         receipt: flags & 8 != 0,
@@ -400,12 +402,12 @@ fn take_message(Source { writer, epoch }: Source, input: &mut &[u8], now: Micros
         properties: Bytes::copy_from_slice(take_slice(input, PROPERTIES_BYTES_MAX)?),
         payload: Bytes::copy_from_slice(take_slice(input, LARGE_PAYLOAD_BYTES_MAX)?),
         client: None,
-        will: None,
     };
-    if flags & 16 != 0 {
-        draft.will = Some(Box::new(Will { record: Topic::take(input, now)?, stamp: u64::take(input, now)? }));
-    }
-    Some(Arc::new(Message { id: MessageId { writer, epoch, number }, draft, stamp, born: now - age.max(0) }))
+    let will = match flags & 16 {
+        0 => None,
+        _ => Some(Box::new(Will { record: Topic::take(input, now)?, stamp: u64::take(input, now)? })),
+    };
+    Some(Arc::new(Message { id: MessageId { writer, epoch, number }, draft, stamp, born: now - age.max(0), will }))
 }
 
 #[cfg(test)]
@@ -421,7 +423,10 @@ mod tests {
         (draft.properties, draft.expiry_s) = (vec![2; PROPERTIES_BYTES_MAX].into(), Some(u32::MAX));
         let id = MessageId { writer: PeerId::from_key_bytes([3; 32]), epoch: u64::MAX, number: u64::MAX - 1 };
         let frames = [
-            Frame::Copy { id: u64::MAX, message: Arc::new(Message { id, draft, stamp: u64::MAX, born: -5 }) },
+            Frame::Copy {
+                id: u64::MAX,
+                message: Arc::new(Message { id, draft, stamp: u64::MAX, born: -5, will: None }),
+            },
             Frame::Want { id: 1, filters, values: true },
             Frame::Follow { id: 1, start: Start::Time(-TIME_MAX) },
         ];

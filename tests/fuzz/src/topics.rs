@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
-use banyan_mqtt::{Access, Acl, Limits, Origin, Passwords, Server};
+use banyan_mqtt::{Limits, Server, unstable::{Acl, Passwords}};
 use banyan_topics::{Config, Draft, Now, Output, PeerRow, Presence, Subscription, Tags, Topics, journal};
 
 /// The input in pieces, each with a byte that says what to do with it.
@@ -17,14 +17,7 @@ fn pieces(mut data: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
 }
 
 fn node(now: Now) -> Topics {
-    let config = Config {
-        log_bytes: 2000,
-        copies_bytes: 2000,
-        index_bytes: 500,
-        queue_bytes: 4000,
-        values: 8,
-        ..Config::default()
-    };
+    let config = Config { log_bytes: 2000, copies_bytes: 2000, index_bytes: 500, queue_bytes: 4000, values: 8, ..Config::default() };
     Topics::new(PeerId::from_key_bytes([1; 32]), 1, config, Vec::new(), now)
 }
 
@@ -48,9 +41,7 @@ pub fn topics(data: &[u8]) {
                 let presence = [Presence::Live, Presence::Dead, Presence::Left][piece.len() % 3];
                 node.set_peers(now, &tags, [PeerRow { peer, presence, tags: &tags, advert }].into_iter());
             }
-            4 => {
-                drop(node.put(now, Draft { retain: choice > 127, ..Draft::new(topic.clone(), piece.to_vec().into()) }))
-            }
+            4 => drop(node.put(now, Draft { retain: choice > 127, ..Draft::new(topic.clone(), piece.to_vec().into()) })),
             5 => served = node.accept(now, peer, Some(&tags)),
             6 => drop(node.ask(now, (topic.clone(), frame.into()), Duration::from_secs(1), &[(peer, true)])),
             _ => now.at += Duration::from_millis(u64::from(choice) << (piece.len() % 14)),
@@ -77,17 +68,14 @@ pub fn mqtt(data: &[u8]) {
     const CONNECT: [&[u8]; 2] = [b"\x10\x0d\0\x04MQTT\x04\0\0\x09\0\x01a", b"\x10\x0e\0\x04MQTT\x05\0\0\x09\0\0\x01b"];
     let mut now = Now { at: Instant::now(), unix_us: 1 };
     let _ = (Passwords::parse(&String::from_utf8_lossy(data)), Acl::parse(&String::from_utf8_lossy(data)));
-    let limits = Limits { sessions: 3, strangers: 2, subscriptions: 8, ..Limits::default() };
-    let (mut node, mut server) = (node(now), Server::new(Access::default(), limits, now));
+    let limits = Limits { sessions: 3, strangers: 2, subscriptions: 8 };
+    let (mut node, mut server) = (node(now), Server::new(None, limits));
     server.join(&mut node, now, false);
     let mut clients = [None; 2];
     for (choice, piece) in pieces(data) {
         let which = usize::from(choice & 1);
         let id = *clients[which].get_or_insert_with(|| {
-            let id = server.accept(
-                now,
-                Origin { address: ([127, 0, 0, 1], 1).into(), transport: "TCP", is_local: choice & 2 == 0 },
-            );
+            let id = server.accept(now, choice & 2 == 0);
             server.handle_bytes(&mut node, now, id, if choice & 6 == 0 { CONNECT[which] } else { &[] });
             id
         });
@@ -98,8 +86,7 @@ pub fn mqtt(data: &[u8]) {
         node.handle_timeout(now);
         server.handle_timeout(&mut node, now);
         for client in &mut clients {
-            if let Some(id) = client.take_if(|id| !server.poll_bytes(&mut node, now, *id, &mut Vec::new(), usize::MAX))
-            {
+            if let Some(id) = client.take_if(|id| !server.poll_bytes(&mut node, now, *id, &mut Vec::new(), usize::MAX)) {
                 server.handle_closed(&mut node, now, id);
             }
         }

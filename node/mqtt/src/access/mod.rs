@@ -41,6 +41,13 @@ pub(crate) struct Login {
 }
 
 impl Access {
+    /// The settings with one `password` for all clients. An empty one counts as none.
+    #[must_use]
+    pub fn with_password(password: Option<&str>) -> Self {
+        let password = password.filter(|password| !password.is_empty());
+        Self { password: password.map(|password| blake3::hash(password.as_bytes())), ..Self::default() }
+    }
+
     /// Whether a client needs a password, unless it is admitted as anonymous.
     #[must_use]
     pub const fn has_passwords(&self) -> bool {

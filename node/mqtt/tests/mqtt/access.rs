@@ -1,6 +1,6 @@
 //! Passwords and rights, in the files of mosquitto.
 
-use banyan_mqtt::{Access, Acl, Passwords};
+use banyan_mqtt::unstable::{Access, Acl, Passwords};
 use mqtt_proto::{
     QoS,
     v5::{self, ConnectReasonCode as Code, DisconnectReasonCode as Reason, Packet},
@@ -46,16 +46,13 @@ fn users_need_their_own_passwords_and_each_refusal_names_the_address() {
         (true, "", "", true),
     ] {
         let mut bench = bench(anonymous);
-        let id = bench.server.accept(bench.now, REMOTE);
+        let id = bench.accept(REMOTE);
         bench.send(id, login("a", user, password));
         bench.wait(1.0);
         let [Packet::Connack(connack)] = &bench.read(id)[..] else { panic!("CONNACK comes") };
         assert_eq!(connack.reason_code == Code::Success, is_admitted, "{user} {password}");
-        let notice = bench.server.poll_notice().expect("there is a line");
-        assert!(
-            notice.is_warning != is_admitted && notice.text.contains("10.0.0.7") && notice.text.contains(user),
-            "{notice:?}"
-        );
+        let line = if is_admitted { bench.server.poll_event() } else { bench.server.poll_notice() };
+        assert!(line.as_ref().is_some_and(|line| line.contains("10.0.0.7") && line.contains(user)), "{line:?}");
     }
 }
 

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use banyan_mqtt::{Disk, Limits};
+use banyan_mqtt::{
+    Limits,
+    unstable::{Disk, Policy},
+};
 use banyan_topics::{Config, LARGE_PAYLOAD_BYTES_MAX};
 use banyan_tree::Rules;
 use mqtt_proto::{
@@ -26,10 +29,8 @@ fn a_password_holds_on_this_machine_too_and_a_guess_takes_a_second() {
         (REMOTE, Some("p"), None, Code::BadUserNameOrPassword),
     ] {
         let mut bench = Bench::new(known, Limits::default(), Config::default());
-        let (owner, id) = (
-            bench.open(v5::Connect { password: Some("p".into()), ..connect("a", 0) }).0,
-            bench.server.accept(bench.now, origin),
-        );
+        let (owner, id) =
+            (bench.open(v5::Connect { password: Some("p".into()), ..connect("a", 0) }).0, bench.accept(origin));
         bench.send(id, v5::Connect { password: given.map(Into::into), ..connect("a", 0) });
         bench.send(id, publish("a", "x", 0, 0));
         if expected == Code::BadUserNameOrPassword {
@@ -44,17 +45,13 @@ fn a_password_holds_on_this_machine_too_and_a_guess_takes_a_second() {
 
 #[test]
 fn sessions_strangers_and_subscriptions_are_bounded() {
-    let mut bench = Bench::new(
-        None,
-        Limits { sessions: 2, strangers: 2, subscriptions: 1, ..Limits::default() },
-        Config::default(),
-    );
-    let strangers = [(); 3].map(|()| bench.server.accept(bench.now, LOCAL));
+    let mut bench = Bench::new(None, Limits { sessions: 2, strangers: 2, subscriptions: 1 }, Config::default());
+    let strangers = [(); 3].map(|()| bench.accept(LOCAL));
     assert_eq!(strangers.map(|id| bench.bytes(id).1), [false, true, true]);
     bench.wait(10.0);
     assert_eq!(strangers.map(|id| bench.bytes(id).1), [false; 3]);
     let [a, b] = ["a", "b"].map(|name| bench.open(connect(name, 1000)).0);
-    let third = bench.server.accept(bench.now, LOCAL);
+    let third = bench.accept(LOCAL);
     bench.send(third, connect("c", 0));
     assert_eq!(code(&bench.read(third)), Some(Code::QuotaExceeded));
     bench.drop_connection(a);
@@ -89,7 +86,7 @@ fn packets_beyond_their_bounds_end_the_connection_with_a_reason() {
         (b"\x10\xff\xff\x09", b""),
         (b"\x10\x07\0\x04MQTT\x06", b"\x20\x02\0\x01"),
     ] {
-        let stranger = bench.server.accept(bench.now, LOCAL);
+        let stranger = bench.accept(LOCAL);
         bench.raw(stranger, first);
         assert_eq!(bench.bytes(stranger), (answer.to_vec(), false));
     }
@@ -114,7 +111,7 @@ fn rules_refuse_in_the_way_of_each_version() {
     let mut bench = Bench::plain();
     let rule = "a: publish=none subscribe=none".parse().expect("a rule");
     bench.topics.set_rules(Arc::new(Rules::new(vec![rule]).expect("one is few")));
-    let (new, old) = (bench.client("new"), bench.server.accept(bench.now, LOCAL));
+    let (new, old) = (bench.client("new"), bench.accept(LOCAL));
     bench.send(new, publish("a", "x", 1, 1));
     let packets = bench.subscribe(new, "a", QoS::Level0);
     let [Packet::Puback(puback), Packet::Suback(suback)] = &packets[..] else { panic!("{packets:?}") };
@@ -129,7 +126,7 @@ const CONNECT_3: &[u8] = b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01o";
 fn a_message_beyond_a_bound_is_refused_and_its_client_goes_on() {
     for payload_bytes in [1000, LARGE_PAYLOAD_BYTES_MAX] {
         let mut bench =
-            Bench::new(None, Limits { payload_bytes, ..Limits::default() }, Config { values: 1, ..Config::default() });
+            Bench::with(Policy { payload_bytes, ..Policy::default() }, Config { values: 1, ..Config::default() });
         let (client, reader) = (bench.client("a"), bench.client("reader"));
         bench.subscribe(reader, "#", QoS::Level0);
         let retained = |topic| v5::Publish { retain: true, ..publish(topic, "x", 1, 1) };
@@ -148,8 +145,8 @@ fn a_message_beyond_a_bound_is_refused_and_its_client_goes_on() {
             assert_eq!((ack.reason_code as u8, bench.bytes(reader).0.is_empty()), (code, !is_delivered));
         }
     }
-    let mut bench = Bench::new(None, Limits { payload_bytes: 1000, ..Limits::default() }, Config::default());
-    let old = bench.server.accept(bench.now, LOCAL);
+    let mut bench = Bench::with(Policy { payload_bytes: 1000, ..Policy::default() }, Config::default());
+    let old = bench.accept(LOCAL);
     let talk = [CONNECT_3, b"\x32\x85\x80\x08\0\x01a\0\x07", &[0; 1 << 17], b"\x32\x06\0\x01a\0\x08x"].concat();
     talk.chunks(7).for_each(|piece| bench.raw(old, piece));
     assert_eq!((&bench.bytes(old).0[4..], bench.topics.stats().written), (&b"\x40\x02\0\x07\x40\x02\0\x08"[..], 1));
@@ -178,7 +175,7 @@ fn fifty_thousand_filters_work_when_set_and_one_more_is_refused() {
 fn only_the_acknowledgement_of_a_value_waits_for_the_disk_and_a_full_disk_is_no_success() {
     let mut bench = Bench::plain();
     bench.server.handle_saved(Disk { saved: 0, is_failing: false });
-    let (new, old) = (bench.client("new"), bench.server.accept(bench.now, LOCAL));
+    let (new, old) = (bench.client("new"), bench.accept(LOCAL));
     bench.send(new, v5::Publish { retain: true, ..publish("a", "x", 1, 1) });
     bench.send(new, Packet::Pingreq);
     bench.raw(old, &[CONNECT_3, b"\x33\x06\0\x01b\0\x01x\x32\x06\0\x01b\0\x02x"].concat());
@@ -192,7 +189,7 @@ fn only_the_acknowledgement_of_a_value_waits_for_the_disk_and_a_full_disk_is_no_
 
 #[test]
 fn a_session_ends_at_the_expiry_that_the_node_allows() {
-    let mut bench = Bench::new(None, Limits { expiry_s: 60, ..Limits::default() }, Config::default());
+    let mut bench = Bench::with(Policy { expiry_s: 60, ..Policy::default() }, Config::default());
     let mut id = bench.open(connect("a", u32::MAX)).0;
     for (seconds, is_resumed) in [(59.0, true), (61.0, false)] {
         bench.drop_connection(id);
@@ -226,7 +223,7 @@ fn changed_packets_cause_no_panic_and_leave_nothing_behind() {
         packets.iter().flat_map(|packet| packet.encode().expect("it is small").as_ref().to_vec()).collect();
     let (mut rng, mut bench) = (fastrand::Rng::with_seed(1), Bench::plain());
     for _ in 0..6000 {
-        let (id, mut bytes) = (bench.server.accept(bench.now, LOCAL), talk.clone());
+        let (id, mut bytes) = (bench.accept(LOCAL), talk.clone());
         (0..rng.u8(..4)).for_each(|_| bytes[rng.usize(..talk.len())] = [rng.u8(..), rng.u8(..6)][rng.usize(..2)]);
         for piece in bytes.chunks(rng.usize(1..60)) {
             bench.raw(id, piece);
@@ -236,7 +233,7 @@ fn changed_packets_cause_no_panic_and_leave_nothing_behind() {
         bench.wait(1.0);
     }
     assert!(bench.topics.stats().written > 1500);
-    bench.server.shut_down(&mut bench.topics, bench.now);
+    bench.server.suspend(&mut bench.topics, bench.now);
     let stats = bench.topics.stats();
     assert_eq!((stats.listeners, stats.filters, stats.queued_bytes, bench.server.clients()), (0, 0, 0, 0));
 }

@@ -10,7 +10,7 @@ use mqtt_proto::{
 };
 
 use crate::{
-    kit::{LOCAL, connect, packets, publish},
+    kit::{connect, packets, publish},
     mesh::{Mesh, S, Time},
 };
 
@@ -155,7 +155,7 @@ impl Mesh {
             self.say(device, Packet::Pingreq);
         } else if own.link.is_none() && self.serves(home) {
             let id = self.with(home, |own, now| {
-                let id = own.server.accept(now, LOCAL);
+                let id = own.server.accept(now, true);
                 own.connections.insert(id, Vec::new());
                 id
             });

@@ -201,22 +201,3 @@ fn copies_for_two_filters_come_in_the_order_of_their_writer() {
     mesh.run(10 * S);
     assert_eq!(mesh.devices[reader].payloads("data/"), numbers(0..7));
 }
-
-#[test]
-fn a_group_on_two_nodes_shares_each_message_out_once_also_after_one_has_died() {
-    let mut mesh = mesh(3);
-    let members = [0, 0, 1].map(|node| mesh.plug(node, false, &[("$share/g/data/#", QoS::Level1)]));
-    let writer = mesh.plug(2, false, &[]);
-    for (range, least) in [(0..300, [80, 80, 80]), (300..400, [45, 45, 0])] {
-        numbers(range.clone()).iter().for_each(|payload| _ = mesh.publish(writer, "data/a", payload, 1, false));
-        mesh.run(3 * S);
-        let got = members.map(|member| std::mem::take(&mut mesh.devices[member].got));
-        assert!(got.iter().zip(least).all(|(got, least)| got.len() >= least), "{:?}", got.map(|got| got.len()));
-        let mut all: Vec<u32> =
-            got.iter().flatten().map(|(_, payload, _)| payload.parse().expect("a number")).collect();
-        all.sort_unstable();
-        assert_eq!(all, Vec::from_iter(range));
-        mesh.kill(1);
-        mesh.run(5 * S);
-    }
-}

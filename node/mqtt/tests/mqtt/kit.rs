@@ -6,7 +6,10 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_mqtt::{Access, ConnectionId, Limits, Origin, Server};
+use banyan_mqtt::{
+    ConnectionId, Limits, Server,
+    unstable::{Access, Origin, Policy},
+};
 use banyan_topics::{Config, Now, Topics};
 use mqtt_proto::{
     Pid, QoS, QosPid,
@@ -28,9 +31,18 @@ impl Bench {
     pub(crate) fn new(password: Option<&str>, limits: Limits, config: Config) -> Self {
         let now = Now { at: Instant::now(), unix_us: 1 };
         let topics = Topics::new(PeerId::from_key_bytes([1; 32]), 1, config, Vec::new(), now);
-        let access =
-            Access { password: password.map(|password| blake3::hash(password.as_bytes())), ..Access::default() };
-        Self { server: Server::new(access, limits, now), topics, now }
+        Self { server: Server::new(password, limits), topics, now }
+    }
+
+    pub(crate) fn with(policy: Policy, config: Config) -> Self {
+        let bench = Self::new(None, Limits::default(), config);
+        Self { server: Server::with_settings(Access::default(), Limits::default(), policy, bench.now), ..bench }
+    }
+
+    pub(crate) fn accept(&mut self, origin: Origin) -> ConnectionId {
+        let id = self.server.accept(self.now, origin.is_local);
+        self.server.set_origin(id, origin);
+        id
     }
 
     pub(crate) fn plain() -> Self {
@@ -64,7 +76,7 @@ impl Bench {
 
     /// Connects from this machine; returns also whether the session was there, and the packets after CONNACK.
     pub(crate) fn open(&mut self, connect: v5::Connect) -> (ConnectionId, bool, Vec<Packet>) {
-        let id = self.server.accept(self.now, LOCAL);
+        let id = self.accept(LOCAL);
         self.send(id, connect);
         let mut packets = self.read(id);
         let Packet::Connack(connack) = packets.remove(0) else { panic!("CONNACK comes first") };

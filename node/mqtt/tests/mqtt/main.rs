@@ -4,6 +4,7 @@ mod access;
 mod bounds;
 mod device;
 mod failover;
+mod groups;
 mod kit;
 mod mesh;
 mod random;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_mqtt::{Access, ConnectionId, Limits, Server};
+use banyan_mqtt::{ConnectionId, Limits, Server};
 use banyan_topics::{Config, Handle, Now, Output, PeerRow, Presence, StreamId, Tags, Topics, journal};
 
 use crate::device::Device;
@@ -122,11 +122,7 @@ impl Mesh {
             }
         }
         own.due.extend(std::iter::from_fn(|| own.server.poll_woken()));
-        warnings.extend(
-            std::iter::from_fn(|| own.server.poll_notice())
-                .filter(|notice| notice.is_warning)
-                .map(|notice| notice.text),
-        );
+        warnings.extend(std::iter::from_fn(|| own.server.poll_notice()));
         let is_busy = is_woken || !own.due.is_empty();
         if is_woken {
             own.server.handle_woken(&mut own.topics, now);
@@ -149,7 +145,7 @@ impl Mesh {
         let stored = journal::load(&own.values).expect("the format is known").values;
         (own.epoch, own.has_left) = (own.epoch + 1, false);
         let mut topics = Topics::new(peer(node), own.epoch, self.config.clone(), stored, now);
-        let mut server = Server::new(Access::default(), Limits::default(), now);
+        let mut server = Server::new(None, Limits::default());
         server.join(&mut topics, now, own.epoch > 1);
         own.sessions
             .take()
@@ -178,7 +174,7 @@ impl Mesh {
 
     /// Stops a node in good order.
     pub(crate) fn leave(&mut self, node: usize) {
-        self.nodes[node].sessions = self.with(node, |own, now| own.server.shut_down(&mut own.topics, now).0);
+        self.nodes[node].sessions = self.with(node, |own, now| own.server.suspend(&mut own.topics, now).0);
         self.with(node, |own, now| own.topics.leave(now));
         for _ in 0..30 {
             if self.with(node, |own, _| own.topics.is_handed_over()) == Some(false) {

@@ -124,7 +124,7 @@ fn a_retained_message_keeps_its_properties_ages_and_expires() {
 #[test]
 fn version_3_reads_what_version_5_writes_one_byte_at_a_time() {
     let mut bench = Bench::plain();
-    let (new, old) = (bench.client("new"), bench.server.accept(bench.now, LOCAL));
+    let (new, old) = (bench.client("new"), bench.accept(LOCAL));
     let packets = b"\x10\x0d\0\x04MQTT\x04\x02\0\0\0\x01o\x82\x13\0\x07\0\x01a\x01\0\x0a$banyan/+/\x01";
     packets.iter().for_each(|byte| bench.raw(old, &[*byte]));
     let mut message = publish("a", "hi", 2, 1);
@@ -147,7 +147,7 @@ fn a_queue_that_overflows_with_qos_0_keeps_its_other_messages() {
 #[test]
 fn a_bridge_gets_the_retain_flag_and_not_its_own_messages() {
     let mut bench = Bench::plain();
-    let (client, bridge) = (bench.client("a"), bench.server.accept(bench.now, LOCAL));
+    let (client, bridge) = (bench.client("a"), bench.accept(LOCAL));
     bench.raw(bridge, b"\x10\x0d\0\x04MQTT\x84\x02\0\0\0\x01o\x82\x06\0\x07\0\x01#\0");
     assert_eq!(bench.bytes(bridge).0, b"\x20\x02\0\0\x90\x03\0\x07\0");
     bench.raw(bridge, b"\x30\x04\0\x01ax");
@@ -174,7 +174,7 @@ fn saved_sessions_are_restored_whole_or_not_at_all() {
     bench.send(client, publish("a", "unacknowledged", 1, 1));
     bench.read(client);
     bench.send(client, publish("a", "queued", 1, 2));
-    let (saved, count) = bench.server.shut_down(&mut bench.topics, bench.now);
+    let (saved, count) = bench.server.suspend(&mut bench.topics, bench.now);
     let mut next = Bench::plain();
     for at in 0..saved.len() {
         let mut changed = saved.clone();

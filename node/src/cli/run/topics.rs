@@ -4,6 +4,11 @@ use std::time::Duration;
 #[cfg(feature = "mqtt")]
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
+#[cfg(feature = "mqtt")]
+use banyan_mqtt::{
+    Limits,
+    unstable::{Access, Policy},
+};
 use banyan_topics::Config;
 use clap::Args;
 
@@ -120,22 +125,20 @@ pub(super) fn mqtt_settings(run: &Run) -> Outcome<Settings> {
     let (users, acl) = files.read().map_err(|error| {
         Failure::usage(error, "the file must be one that mosquitto reads, and be readable by this user")
     })?;
-    let password = run
-        .mqtt_password
-        .as_ref()
-        .filter(|password| !password.0.is_empty())
-        .map(|password| blake3::hash(password.0.as_bytes()));
-    let default = banyan_mqtt::Limits::default();
-    let limits = banyan_mqtt::Limits {
-        sessions: args.mqtt_max_sessions.map_or(default.sessions, |sessions| sessions as usize),
+    let (limits, policy) = (Limits::default(), Policy::default());
+    let limits = Limits {
+        sessions: args.mqtt_max_sessions.map_or(limits.sessions, |sessions| sessions as usize),
         subscriptions: run.topics.settings().config.filters,
-        payload_bytes: args.mqtt_max_message.unwrap_or(default.payload_bytes),
-        expiry_s: args.mqtt_session_expiry.map_or(default.expiry_s, |time| time.as_secs() as u32),
-        qos0_age: args.mqtt_qos0_age.unwrap_or(default.qos0_age),
-        ..default
+        ..limits
     };
-    let access = banyan_mqtt::Access { password, users, anonymous: args.mqtt_anonymous, acl };
-    Ok(Settings { access, files, limits, is_alone: args.no_mqtt_failover })
+    let policy = Policy {
+        payload_bytes: args.mqtt_max_message.unwrap_or(policy.payload_bytes),
+        expiry_s: args.mqtt_session_expiry.map_or(policy.expiry_s, |time| time.as_secs() as u32),
+        qos0_age: args.mqtt_qos0_age.unwrap_or(policy.qos0_age),
+    };
+    let password = run.mqtt_password.as_ref().map(|password| password.0.as_str());
+    let access = Access { users, anonymous: args.mqtt_anonymous, acl, ..Access::with_password(password) };
+    Ok(Settings { access, files, limits, policy, is_alone: args.no_mqtt_failover })
 }
 
 /// Binds the MQTT ports; `None` if the settings name none.

@@ -168,11 +168,7 @@ impl Topics {
     #[must_use]
     pub fn value_before_will(&self, topic: &Topic) -> Option<&Arc<Message>> {
         let entry = self.values.get(topic)?;
-        if entry.message.draft.will.is_some() {
-            entry.past.as_ref()?.before_will.as_ref()
-        } else {
-            Some(&entry.message)
-        }
+        if entry.message.will.is_some() { entry.past.as_ref()?.before_will.as_ref() } else { Some(&entry.message) }
     }
 
     /// The next record that another node has changed, or contradicted by a will.
@@ -192,8 +188,7 @@ impl Topics {
     /// Handles a message that has become the last value of its topic.
     pub(super) fn on_value_kept(&mut self, message: &Message) {
         let Some(keeper) = self.keeper.as_mut().filter(|_| message.id.source() != self.me) else { return };
-        let contradicted =
-            message.draft.will.as_ref().map(|will| &will.record).filter(|of| keeper.present.contains(*of));
+        let contradicted = message.will.as_ref().map(|will| &will.record).filter(|of| keeper.present.contains(*of));
         if let Some(record) = contradicted.or(Some(message.topic()).filter(|topic| topic.is_record())) {
             keeper.changed.insert(record.clone());
             self.woken.insert(keeper.listener);
@@ -202,7 +197,7 @@ impl Topics {
 
     /// Whether to deliver `message`. Not so a will whose client has connected again, or that another node has published too.
     pub(super) fn admit(&mut self, message: &Message) -> bool {
-        let Some(will) = &message.draft.will else { return true };
+        let Some(will) = &message.will else { return true };
         let source = message.id.source();
         let is_present = self.keeper.as_ref().is_some_and(|keeper| keeper.present.contains(&will.record));
         let Some(entry) = self.values.get_mut(&will.record) else { return true };

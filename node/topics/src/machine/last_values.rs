@@ -119,7 +119,7 @@ impl Topics {
         if durable && (self.keeper.is_none() || writer == self.me.writer) {
             self.advertise(Advert { keeps: self.advert.keeps.with(Levels::of(topic)), ..self.advert });
         }
-        if message.draft.will.is_some() && message.id.source() == self.me {
+        if message.will.is_some() && message.id.source() == self.me {
             // At once, so that it is ahead of the record which says that the will has been published.
             self.push_values();
         } else if writer == self.me.writer || orphan {

@@ -224,6 +224,11 @@ impl Topics {
         self.inbox.queues.get(&listener).is_some_and(|queue| queue.broken)
     }
 
+    /// Like [`Topics::is_broken`], and resets it.
+    pub fn take_broken(&mut self, listener: Handle) -> bool {
+        self.inbox.queues.get_mut(&listener).is_some_and(|queue| std::mem::take(&mut queue.broken))
+    }
+
     /// The number of items that wait for a listener.
     #[must_use]
     pub fn queued(&self, listener: Handle) -> usize {
@@ -294,6 +299,17 @@ impl Topics {
     #[must_use]
     pub fn age(&self, message: &Message) -> Duration {
         Duration::from_micros((self.now - message.born).max(0).unsigned_abs())
+    }
+
+    /// [`Topics::age`] in whole seconds.
+    #[must_use]
+    pub fn age_s(&self, message: &Message) -> u32 {
+        self.age(message).as_secs().try_into().unwrap_or(u32::MAX)
+    }
+
+    /// Appends a message that another listener has received to the queue of `listener`.
+    pub fn requeue(&mut self, listener: Handle, message: &Arc<Message>) {
+        self.inbox.push_message(message, &[(listener, message.draft.qos > 0)]);
     }
 
     pub(super) fn note(&mut self, listener: Handle, item: Item) {

@@ -46,7 +46,7 @@ use crate::{
     advert::{Advert, Levels},
     inbox::Inbox,
     log::Log,
-    message::Source,
+    message::{Source, Will},
     micros,
     trie::Trie,
     values::Values,
@@ -206,6 +206,24 @@ impl Topics {
     /// # Errors
     /// [`TopicError`]: nothing was written.
     pub fn put_at(&mut self, now: Now, draft: Draft, stamp: u64) -> Result<MessageId, TopicError> {
+        self.write(now, draft, stamp, None)
+    }
+
+    /// Like [`Topics::put_at`], for the will of the MQTT connection during which the client's `record` had the stamp `claim`.
+    ///
+    /// # Errors
+    /// [`TopicError`]: nothing was written.
+    pub fn put_will(
+        &mut self,
+        now: Now,
+        draft: Draft,
+        stamp: u64,
+        (record, claim): (&Topic, u64),
+    ) -> Result<MessageId, TopicError> {
+        self.write(now, draft, stamp, Some(Box::new(Will { record: record.clone(), stamp: claim })))
+    }
+
+    fn write(&mut self, now: Now, draft: Draft, stamp: u64, will: Option<Box<Will>>) -> Result<MessageId, TopicError> {
         self.advance(now);
         self.check(Right::Publish, "write", &draft.topic)?;
         if draft.payload.len() > LARGE_PAYLOAD_BYTES_MAX || draft.properties.len() > PROPERTIES_BYTES_MAX {
@@ -215,7 +233,7 @@ impl Topics {
             return Err(TopicError::Full("writers that wait for receipts"));
         }
         let id = MessageId { writer: self.me.writer, epoch: self.me.epoch, number: self.head };
-        let message = Arc::new(Message { id, draft, stamp, born: self.now });
+        let message = Arc::new(Message { id, draft, stamp, born: self.now, will });
         if message.is_retained() {
             self.store_own(&message)?;
         }

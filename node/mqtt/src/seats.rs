@@ -1,0 +1,211 @@
+//! Which node hands a message to a group of a shared subscription.
+//!
+//! Every node with members gets every message. Its *seat* is a record that says how many members it had at which time. From the
+//! seats at the time of a message all nodes compute the same node, by rendezvous hashing. A change thus moves only messages to
+//! or from the node that has changed:
+//!
+//! - A seat grows a little in the future, when the others know of it.
+//! - A seat shrinks in the past, behind the last message taken. The others remember what they have skipped, and take it then.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use banyan_gossip::PeerId;
+use banyan_topics::{Message, MessageId, Now, Packer, Topics, Unpacker};
+use bytes::Bytes;
+
+/// The version of the record's format, and its first number.
+const VERSION: u64 = 1;
+/// Time for the other nodes to learn that a seat grows.
+pub(crate) const GROWTH_DELAY: Duration = Duration::from_millis(300);
+/// How long skipped messages are remembered, in microseconds. It covers the time to notice that a node is lost.
+const MEMORY_US: u64 = 10_000_000;
+/// A stamp that is further from this node's clock than this many microseconds is not believed.
+const SKEW_US_MAX: u64 = 1_000_000;
+/// Changes that a record lists, and that are remembered of each seat.
+const CHANGES_MAX: [usize; 2] = [8, 64];
+/// The weight of a node whose members are all away. Each connected member adds 1; a node without members has 0.
+const AWAY: u32 = 1;
+const WEIGHT_MAX: u32 = 256;
+
+/// The seats of one group. Times are those of day, in microseconds.
+#[derive(Debug, Default)]
+pub(crate) struct Seats {
+    own: Seat,
+    others: BTreeMap<PeerId, Seat>,
+    /// The time of the newest message that this node has taken.
+    newest: u64,
+    /// The recent messages that have fallen to other nodes, with their times. The logs keep them alive.
+    skipped: VecDeque<(u64, Weak<Message>)>,
+}
+
+#[derive(Debug, Default)]
+struct Seat {
+    /// The node's weight from each time on.
+    weights: BTreeMap<u64, u32>,
+    /// The record that was read last, while the node runs.
+    record: Option<MessageId>,
+    /// When the node was lost with connected members.
+    lost: Option<u64>,
+}
+
+impl Seats {
+    /// Sets the number of this node's connected members; `None` if it has no members. Returns the new record if the seat changes.
+    pub(crate) fn set_own(&mut self, now: Now, connected: Option<usize>) -> Option<Bytes> {
+        let weight = connected.map_or(0, |count| (AWAY as usize + count).min(WEIGHT_MAX as usize) as u32);
+        if weight == self.own.last() {
+            return None;
+        }
+        if weight > self.own.last() {
+            let is_alone = self.others.values().all(|seat| seat.last() == 0);
+            let from = now.unix_us + if is_alone { 0 } else { GROWTH_DELAY.as_micros() as u64 };
+            self.own.weights.insert(from.max(self.own.changed()), weight);
+        } else {
+            // The members that stay take the messages that wait here.
+            let earliest = now.unix_us.saturating_sub(if weight > AWAY { 0 } else { MEMORY_US / 2 });
+            self.own.shrink(earliest.max(self.newest.saturating_add(1)), weight);
+        }
+        self.own.trim();
+        let mut record = Packer::default();
+        record.number(VERSION);
+        for (from, weight) in self.own.weights.iter().rev().take(CHANGES_MAX[0]) {
+            record.number(*from).number(*weight);
+        }
+        Some(record.finish().into())
+    }
+
+    /// Whether this node's seat is still to grow.
+    pub(crate) fn is_growing(&self, now: Now) -> bool {
+        self.own.weight_at(now.unix_us) < self.own.last()
+    }
+
+    /// Reads the records below `prefix`. Returns the skipped messages that fall to this node now.
+    pub(crate) fn review(&mut self, topics: &Topics, now: Now, prefix: &str) -> Vec<Arc<Message>> {
+        let is_current = |record: &&Arc<Message>| {
+            let id = record.id();
+            id.writer != topics.me().0 && topics.is_running(id.writer, id.epoch) && !record.payload().is_empty()
+        };
+        let records: BTreeMap<_, _> =
+            topics.values_below(prefix).filter(is_current).map(|record| (record.id().writer, record)).collect();
+        let mut has_changed = false;
+        for (node, seat) in &mut self.others {
+            let epoch = records.get(node).map(|record| record.id().epoch);
+            if seat.record.take_if(|read| Some(read.epoch) != epoch).is_some() {
+                seat.lost = (seat.last() > AWAY).then_some(now.unix_us);
+                seat.shrink(now.unix_us, 0);
+                has_changed = true;
+            }
+        }
+        for (node, record) in records {
+            let seat = self.others.entry(node).or_default();
+            if seat.record.replace(record.id()) != Some(record.id()) {
+                seat.read(record, time_of(topics, now, record));
+                has_changed = true;
+            }
+        }
+        if !has_changed {
+            return Vec::new();
+        }
+        self.others.retain(|_, seat| seat.record.is_some() || now.unix_us.abs_diff(seat.changed()) < 60 * MEMORY_US);
+        let mut taken = Vec::new();
+        for (time, skipped) in std::mem::take(&mut self.skipped) {
+            let Some(message) = skipped.upgrade() else { continue };
+            if self.takes_at(topics.me().0, &message, time, usize::MAX) {
+                taken.push(message);
+            }
+        }
+        taken
+    }
+
+    /// Whether `message` falls to this node. If not, it is remembered, with at most `skipped_max` others.
+    pub(crate) fn takes(&mut self, topics: &Topics, now: Now, message: &Arc<Message>, skipped_max: usize) -> bool {
+        while self.skipped.front().is_some_and(|(time, _)| now.unix_us.saturating_sub(*time) > MEMORY_US) {
+            self.skipped.pop_front();
+        }
+        self.takes_at(topics.me().0, message, time_of(topics, now, message), skipped_max)
+    }
+
+    fn takes_at(&mut self, me: PeerId, message: &Arc<Message>, time: u64, skipped_max: usize) -> bool {
+        let rival = self.others.iter().filter_map(|(node, seat)| seat.bid(node, message, time)).max();
+        let is_taken = rival.is_none() || self.own.bid(&me, message, time) >= rival;
+        if is_taken {
+            self.newest = self.newest.max(time);
+        } else {
+            self.skipped.push_back((time, Arc::downgrade(message)));
+            self.skipped.drain(..self.skipped.len().saturating_sub(skipped_max));
+        }
+        is_taken
+    }
+}
+
+impl Seat {
+    fn last(&self) -> u32 {
+        self.weight_at(u64::MAX)
+    }
+
+    /// The time of the last change.
+    fn changed(&self) -> u64 {
+        self.weights.last_key_value().map_or(0, |(from, _)| *from)
+    }
+
+    fn weight_at(&self, time: u64) -> u32 {
+        self.weights.range(..=time).next_back().map_or(0, |(_, weight)| *weight)
+    }
+
+    /// Limits the weight to `most` from the time `from` on.
+    fn shrink(&mut self, from: u64, most: u32) {
+        self.weights.insert(from, self.weight_at(from));
+        self.weights.range_mut(from..).for_each(|(_, weight)| *weight = most.min(*weight));
+    }
+
+    fn trim(&mut self) {
+        while self.weights.len() > CHANGES_MAX[1] {
+            self.weights.pop_first();
+        }
+    }
+
+    /// Takes the changes from a record that was written at `time` of this node's clock.
+    fn read(&mut self, record: &Message, time: u64) {
+        let mut input = Unpacker::new(record.payload(), Duration::ZERO);
+        let is_known = input.number() == Some(VERSION);
+        let change = || {
+            let from = input.number::<u64>()?.saturating_add(time).saturating_sub(record.unix_us());
+            Some((from, input.number::<u32>()?.min(WEIGHT_MAX)))
+        };
+        let mut changes: BTreeMap<_, _> = std::iter::from_fn(change).take(CHANGES_MAX[0]).collect();
+        if let Some((&first, _)) = changes.first_key_value().filter(|_| is_known) {
+            self.weights.retain(|from, _| *from < first);
+            self.weights.append(&mut changes);
+            self.lost = None;
+            self.trim();
+        }
+    }
+
+    /// The claim of `node` to a message; the greatest wins. Connected members come before those that are away.
+    fn bid(&self, node: &PeerId, message: &Message, time: u64) -> Option<(bool, u64)> {
+        // A lost node may have delivered its last messages or not. Only QoS 1 may come twice.
+        let is_open = message.draft().qos == 1 && self.lost.is_some_and(|lost| lost.saturating_sub(time) < MEMORY_US);
+        let weight = Some(self.weight_at(time)).filter(|weight| *weight > 0 && !is_open)?;
+        let word = |node: &PeerId| node.key_bytes().first_chunk().map_or(0, |word| u64::from_le_bytes(*word));
+        let seed = mix(mix(word(node)) ^ mix(word(&message.id().writer) ^ message.id().number));
+        let draws = (0..(weight - AWAY).max(1)).map(|member| mix(seed.wrapping_add(member.into())));
+        Some((weight > AWAY, draws.max()?))
+    }
+}
+
+/// When `message` was written. Its stamp is the same on all nodes, but useless if clocks disagree or the message is a will.
+fn time_of(topics: &Topics, now: Now, message: &Message) -> u64 {
+    let estimate = now.unix_us.saturating_sub(topics.age(message).as_micros() as u64);
+    if estimate.abs_diff(message.unix_us()) <= SKEW_US_MAX { message.unix_us() } else { estimate }
+}
+
+/// One step of SplitMix64.
+const fn mix(word: u64) -> u64 {
+    let word = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let word = (word ^ word >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let word = (word ^ word >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    word ^ word >> 31
+}
