@@ -12,6 +12,7 @@ use rustls::{
     ServerConfig,
     crypto::ring::default_provider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    sign::{CertifiedKey, SingleCertAndKey},
 };
 
 use super::system::lock;
@@ -68,15 +69,16 @@ fn configure(chain_path: &Path, key_path: &Path) -> Result<(blake3::Hash, Arc<Se
     }
     let key = PrivateKeyDer::from_pem_slice(&key)
         .map_err(|_| failed(key_path, "it has no private key in PEM, or only one with a passphrase"))?;
-    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_safe_default_protocol_versions()
-        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key));
-    match config {
-        Ok(config) => Ok((hash, Arc::new(config))),
-        Err(rustls::Error::InconsistentKeys(_)) => Err(failed(key_path, "it is not the key of the first certificate")),
-        Err(error @ rustls::Error::InvalidCertificate(_)) => Err(failed(chain_path, error)),
-        Err(error) => Err(failed(key_path, error)),
+    let provider = Arc::new(default_provider());
+    let key = provider.key_provider.load_private_key(key).map_err(|error| failed(key_path, error))?;
+    // The certificate is searched and not parsed: rustls reads none of X.509 version 1, which `openssl x509 -req` makes.
+    if key.public_key().is_some_and(|public| !chain[0].windows(public.len()).any(|part| *part == *public)) {
+        return Err(failed(key_path, "it is not the key of the first certificate"));
     }
+    let resolver = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
+    let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder = builder.map_err(|error| failed(key_path, error))?;
+    Ok((hash, Arc::new(builder.with_no_client_auth().with_cert_resolver(resolver))))
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
