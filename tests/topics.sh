@@ -9,6 +9,7 @@
 #   paho-mqtt 2                              importable by $PYTHON (default: python3)
 #   MQTT.js                                  found by node through $NODE_PATH
 #   $PAHO_TESTING                            a checkout of eclipse-paho/paho.mqtt.testing
+#   $HASS_PYTHON                             a Python that has homeassistant and paho-mqtt
 #   $BANYAN_OLD                              the program of an earlier release
 set -euo pipefail
 here=$(realpath "$(dirname "$0")")

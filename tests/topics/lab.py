@@ -2,6 +2,7 @@
 import contextlib, ctypes, glob, json, os, shutil, socket, struct, subprocess, threading, time
 
 PASSWORD = "sesame"
+WITH_PASSWORD = ["--mqtt", "0.0.0.0:1883", "--mqtt-password", PASSWORD]
 now = time.monotonic
 
 
@@ -77,10 +78,10 @@ class Lab:
     def socket(self, host):
         return f"{self.work}/{host}.sock"
 
-    def start(self, hosts, program=None):
+    def start(self, hosts, program=None, flags=None):
         """Starts nodes, and waits until all that run know each other."""
         for host in hosts:
-            mqtt = [] if program else ["--mqtt", "0.0.0.0:1883", "--mqtt-password", PASSWORD]
+            mqtt = flags or ([] if program else ["--mqtt", "127.0.0.1:1883"])
             self.nodes[host] = self.spawn(host, program or self.banyan, "run", "--label", f"h{host}", "--data-dir", f"{self.work}/{host}",
                                           "--socket", self.socket(host), *mqtt, stdout=open(f"{self.work}/{host}.log", "a"), stderr=subprocess.STDOUT)
 
@@ -96,6 +97,13 @@ class Lab:
         node = self.nodes.pop(host)
         node.kill()
         node.wait()
+
+    def stop(self, *hosts):
+        """Stops nodes in good order, and returns their exit codes."""
+        nodes = [self.nodes.pop(host) for host in hosts]
+        for node in nodes:
+            node.terminate()
+        return [node.wait(60) for node in nodes]
 
     def cable(self, host, is_in):
         subprocess.run(["ip", "link", "set", f"port{host}", *(["master", "switch"] if is_in else ["nomaster"])], check=True)
@@ -162,10 +170,10 @@ def text(value):
 
 
 class Mqtt:
-    """A client of MQTT 3.1.1 on a host; by default of that host's node."""
+    """A client of MQTT 3.1.1 on a host; by default of that host's node. Its will is "offline", retained on the topic `will`."""
     setns = ctypes.CDLL(None).setns
 
-    def __init__(self, host, server="127.0.0.1", port=1883):
+    def __init__(self, host, server="127.0.0.1", port=1883, will=None):
         with open("/proc/thread-self/ns/net") as home, open(f"/run/netns/h{host}") as there:
             self.setns(there.fileno(), 0)
             self.socket = socket.socket()
@@ -173,7 +181,7 @@ class Mqtt:
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.socket.connect((server, port))
         self.input, self.messages, self.is_subscribed = self.socket.makefile("rb"), [], False
-        self.send(0x10, text("MQTT") + b"\x04\x02\0\0" + text(os.urandom(8).hex()))
+        self.send(0x10, text("MQTT") + bytes([4, 0x26 if will else 2, 0, 0]) + text(os.urandom(8).hex()) + (text(will) + text("offline") if will else b""))
         assert self.receive() == (0x20, b"\0\0")
 
     def send(self, first, body):
@@ -193,12 +201,12 @@ class Mqtt:
     def publish(self, topic, payload, retain=False, qos=0):
         self.send(0x30 | qos << 1 | retain, text(topic) + b"\0\1" * qos + payload.encode())
         if qos:
-            assert self.receive()[0] == 0x40
+            assert self.receive() == (0x40, b"\0\1")
         return self
 
-    def subscribe(self, filter):
+    def subscribe(self, *filters):
         """From now on `messages` grows by (topic, payload, time of arrival)."""
-        self.send(0x82, b"\0\1" + text(filter) + b"\0")
+        self.send(0x82, b"\0\1" + b"".join(text(filter) + b"\0" for filter in filters))
         background(self.collect)
         return self
 
@@ -219,5 +227,8 @@ class Mqtt:
 
     def close(self):
         self.send(0xE0, b"")
+        self.vanish()
+
+    def vanish(self):
         self.socket.shutdown(socket.SHUT_RDWR)
         self.socket.close()

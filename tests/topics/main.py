@@ -1,11 +1,12 @@
 """Runs the cases of tests/topics.sh."""
 import sys, traceback
 
-import faults, figures, partners
+import broker, faults, figures, partners
 from lab import Lab, Skipped
 
 CASES = [figures.sensors, figures.many, figures.everybody, figures.questions, faults.cable, faults.killed, faults.show, faults.old,
-         partners.user, partners.clients, partners.short, partners.rate, partners.conformance]
+         partners.user, partners.clients, partners.short, partners.rate, partners.conformance,
+         broker.home, broker.disk, broker.limits, broker.mixed]
 
 banyan, work, *names = sys.argv[1:]
 known = {case.__name__: case for case in CASES}

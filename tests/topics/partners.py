@@ -1,7 +1,7 @@
 """Real MQTT clients, and mosquitto and nats-server in the same run."""
 import importlib.util, os, re, shutil, statistics, subprocess, sys, time
 
-from lab import PASSWORD, Mqtt, Skipped, count, figure, need, now, until
+from lab import PASSWORD, WITH_PASSWORD, Mqtt, Skipped, count, figure, need, now, until
 
 PAHO = [sys.executable, os.path.join(os.path.dirname(__file__), "paho_client.py")]
 MQTT_JS = """
@@ -19,7 +19,7 @@ if (role === 'echo') {
 def user(lab):
     """the user nobody, on a host without a node"""
     need("mosquitto_pub", "mosquitto_sub", "setpriv")
-    lab.start([1, 2])
+    lab.start([1, 2], flags=WITH_PASSWORD)
     nobody = lambda *command: lab.output(3, "setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", *command, env={"PATH": os.environ["PATH"]})
     publish = ["mosquitto_pub", "-h", "10.78.0.1", "-t", "a", "-r", "-q", 1, "-m"]
     assert nobody(*publish, "admitted", "-u", "any", "-P", PASSWORD)[0] == 0
@@ -27,7 +27,7 @@ def user(lab):
         code, said = nobody(*publish, "refused", *login)
         print(f"with {'a wrong' if login else 'no'} password: {said.splitlines()[0]}")
         assert code != 0
-    read = nobody("mosquitto_sub", "-h", "10.78.0.2", "-t", "#", "-t", "$SYS/#", "-u", "any", "-P", PASSWORD, "-v", "-W", 3)[1]
+    read = nobody("mosquitto_sub", "-h", "10.78.0.2", "-t", "#", "-t", "$banyan/#", "-u", "any", "-P", PASSWORD, "-v", "-W", 3)[1]
     count("messages that it reads on another node", read.replace("Timed out\n", "").count("\n"), 1)
     assert "a admitted" in read
     closed = nobody("bash", "-c", r"exec 3<>/dev/tcp/10.78.0.1/1883; printf 'POST /v1/leave HTTP/1.0\r\n\r\n' >&3; cat <&3 2>/dev/null")[1]
@@ -141,6 +141,6 @@ def conformance(lab):
             results = [run.wait() == 0 for run in runs]
             passed = [total + result for total, result in zip(passed, results)]
             print(f"  {test:38}" + "".join(f"{'passes' if result else 'fails':8}" for result in results), flush=True)
-            worse += [test] if results == [False, True] and test != "test_shared_subscriptions" else []
+            worse += [test] if results == [False, True] else []
         print(f"  {f'of {len(tests)}':38}{passed[0]:<8}{passed[1]}")
     assert not worse, worse

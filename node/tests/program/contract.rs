@@ -77,7 +77,7 @@ const COMMANDS: &[(&str, Case)] = &[
     ("banyan-why", Shows(&["why", "peer:b"], "banyan.why/v1", "banyan.why/v1")),
     ("banyan-repairs", Shows(&["repairs"], "banyan.repairs/v1", "banyan.repair/v1")),
     ("banyan-tracks", Shows(&["tracks"], "banyan.tracks/v1", "banyan.track/v1")),
-    ("banyan-clients", Not("see the tests of MQTT")),
+    ("banyan-clients", Not("it needs MQTT clients; mqtt.rs checks it")),
     ("banyan-topics", Shows(&["topics"], "banyan.topics/v1", "banyan.topics/v1")),
     ("banyan-put", Shows(&["put", "a", "b", "--wait", "1"], "banyan.written/v1", "banyan.written/v1")),
     ("banyan-listen", Not("it goes on; topics.rs checks its lines")),

@@ -20,6 +20,7 @@ mod library_jobs;
 mod library_kills;
 mod live;
 mod many_tracks;
+mod mqtt;
 mod one_mesh;
 mod open;
 mod page;

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The block of the page whose first line is this comment.
-fn example(title: &str) -> &'static str {
+pub(crate) fn example(title: &str) -> &'static str {
     let page = include_str!("../../../docs/TOPICS.md");
     page.split("```")
         .find_map(|block| block.split_once('\n').filter(|(_, code)| code.starts_with(title)))

@@ -85,6 +85,13 @@ impl Browser {
         self.command("POST", "/goog/cdp/execute", &command);
     }
 
+    /// Accepts certificates that no authority has signed.
+    #[cfg(feature = "mqtt")]
+    pub(crate) fn accept_any_certificate(&mut self) {
+        let command = json!({ "cmd": "Security.setIgnoreCertificateErrors", "params": { "ignore": true } });
+        self.command("POST", "/goog/cdp/execute", &command);
+    }
+
     pub(crate) fn size(&mut self, width: u32, height: u32) {
         let size = json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
         let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": size });

@@ -1,0 +1,172 @@
+//! The MQTT ports of real nodes, with the clients and files of mosquitto, and with a browser.
+
+#![cfg(feature = "mqtt")]
+
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::{Command, Output},
+};
+
+use crate::{
+    kit::{
+        fleet::has,
+        process::{Process, until},
+        webdriver::Browser,
+    },
+    topics::said,
+    topics_examples::example,
+};
+
+/// Makes `server.crt` and `server.key`, signed by a new `ca.crt`. OpenSSL before 3.2 makes it of X.509 version 1.
+const CERTIFICATE: &str = "key='-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
+    openssl req -x509 $key -keyout ca.key -out ca.crt -subj /CN=authority
+    openssl req $key -keyout server.key -out server.csr -subj /CN=localhost
+    openssl x509 -req -in server.csr -CA ca.crt -CAkey ca.key -CAcreateserial -out server.crt";
+
+/// A node with its log.
+struct Broker {
+    node: Process,
+    log: PathBuf,
+}
+
+impl Broker {
+    fn start(folder: &Path, name: &str, flags: &str) -> Self {
+        let log = folder.join(format!("{name}.log"));
+        let node = Process::spawn(folder, name, |command| {
+            let file = File::create(&log).expect("it is made");
+            command.args(flags.split(' ')).current_dir(folder);
+            command.stdout(file.try_clone().expect("it is open")).stderr(file);
+        });
+        Self { node, log }
+    }
+
+    /// The first line of the log that has `words`.
+    fn line(&self, words: &str) -> String {
+        let find = || Some(fs::read_to_string(&self.log).ok()?.lines().find(|line| line.contains(words))?.to_owned());
+        until(words, || find().is_some());
+        find().expect("it was there")
+    }
+
+    fn port_after(&self, words: &str) -> String {
+        let line = self.line(words);
+        line.rsplit(':').next().expect("it has a port").chars().take_while(char::is_ascii_digit).collect()
+    }
+
+    /// The arguments with which a client reaches the first port, and the port for TLS.
+    fn plain(&self) -> String {
+        format!("-h 127.0.0.1 -p {}", self.port_after("mqtt       "))
+    }
+
+    fn tls(&self) -> String {
+        format!("-h localhost -p {} --cafile ca.crt", self.port_after("listening for TLS"))
+    }
+}
+
+fn sh(folder: &Path, script: &str) -> Output {
+    let mut command = Command::new("sh");
+    command.args(["-ec", script]).current_dir(folder).env("XDG_CONFIG_HOME", "/nonexistent").output().expect("it runs")
+}
+
+/// The output of a script that must succeed.
+fn output(folder: &Path, script: &str) -> String {
+    let output = sh(folder, script);
+    assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+#[test]
+fn the_settings_from_mosquitto_admit_its_users_with_their_rights_and_follow_its_files() {
+    if !["mosquitto_pub", "mosquitto_passwd", "openssl"].into_iter().all(has) {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let at = folder.path();
+    output(at, &format!("{CERTIFICATE}; mosquitto_passwd -cb passwd anna pw; mosquitto_passwd -b passwd plug pw"));
+    fs::write(at.join("acl"), "user anna\ntopic #\ntopic read $SYS/#\npattern dev/%u/#\n").expect("it is written");
+    let mut settings = example("# /etc/banyan/default.toml").replace("/etc/banyan/", &format!("{}/", at.display()));
+    for port in [1883, 8883, 9001] {
+        settings = settings.replace(&format!("0.0.0.0:{port}"), "127.0.0.1:0");
+    }
+    let settings: Vec<_> = settings.lines().filter(|line| !line.starts_with("key-file")).collect();
+    fs::write(at.join("a.toml"), settings.join("\n")).expect("it is written");
+    let broker = Broker::start(at, "a", "--config a.toml");
+    let (plain, tls) = (broker.plain(), broker.tls());
+    broker.line("the mesh has no key");
+
+    let publish = |how: &str| sh(at, &format!("mosquitto_pub -q 1 -r -t dev/plug/a -m on {how}")).status.success();
+    assert!(!publish(&plain) && !publish(&format!("{plain} -u plug -P wrong -i guest")));
+    assert!(broker.line("\"guest\" (127.0.0.1:").contains("user \"plug\""));
+    assert!(publish(&format!("{tls} -u plug -P pw")) && publish(&format!("{plain} -u plug -P pw -t dev/anna/a")));
+    assert_eq!(said(&broker.node, &["listen", "#", "--once"]).1, "dev/plug/a on\n");
+    let health = format!("mosquitto_sub {plain} -u anna -P pw -t '$SYS/broker/uptime' -C 1 -W 30");
+    assert!(output(at, &health).ends_with(" seconds\n"));
+    let port = broker.port_after("listening for TLS");
+    output(at, &format!("openssl s_client -tls1_2 -connect 127.0.0.1:{port} -CAfile ca.crt -verify_return_error"));
+
+    output(at, &format!("{CERTIFICATE}; mosquitto_passwd -b passwd plug new"));
+    until("the new certificate and password hold", || publish(&format!("{tls} -u plug -P new")));
+    fs::write(at.join("passwd"), "damaged").expect("it is written");
+    broker.line("passwd: line 1");
+    assert!(publish(&format!("{tls} -u plug -P new")));
+}
+
+#[test]
+fn a_queue_survives_a_restart_and_a_move_and_a_standby_has_the_values() {
+    if !has("mosquitto_pub") {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let at = folder.path();
+    let standby = Broker::start(at, "b", "--mqtt 127.0.0.1:0");
+    let flags = format!("--mqtt 127.0.0.1:0 --bootstrap {}", standby.node.address());
+    let mut first = Broker::start(at, "a", &flags);
+    let recorder = "mosquitto_sub -c -i recorder -q 2 -t 'data/#' -W 30";
+    output(at, &format!("{recorder} {0} -E; seq 20 | mosquitto_pub {0} -q 2 -t data/a -l", first.plain()));
+    first.node.signal("TERM");
+    assert_eq!(first.node.ended(), Some(0));
+
+    let first = Broker::start(at, "a", &flags);
+    output(at, &format!("mosquitto_pub {} -q 1 -r -t state -m on", first.plain()));
+    let clients = first.node.json(&["clients"]).expect("it answers");
+    let client = clients["clients"].as_array().into_iter().flatten().find(|client| client["id"] == "recorder");
+    assert_eq!(client.map(|client| &client["queued"]), Some(&20.into()));
+    assert!(said(&first.node, &["clients"]).1.contains("recorder"));
+    until("the standby has it", || standby.node.json(&["topics"]).is_some_and(|topics| topics["stored_values"] == 1));
+    assert_eq!(output(at, &format!("{recorder} {} -C 20", standby.plain())), output(at, "seq 20"));
+    drop(first);
+    assert_eq!(output(at, &format!("mosquitto_sub {} -t state -C 1 -W 30", standby.plain())), "on\n");
+}
+
+#[test]
+fn a_page_talks_mqtt_over_websocket_with_tls_and_a_foreign_page_needs_a_password() {
+    if !["chromedriver", "openssl"].into_iter().all(has) {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let at = folder.path();
+    output(at, CERTIFICATE);
+    fs::write(at.join("page.html"), "<title>MQTT</title>").expect("it is written");
+    let tls = "--mqtt-tls 127.0.0.1:0 --mqtt-cert-file server.crt --mqtt-key-file server.key";
+    let mut browser = Browser::open(400, 300);
+    browser.accept_any_certificate();
+    browser.go(&format!("file://{}/page.html", at.display()));
+    // CONNACK, SUBACK and the value; or the refusal.
+    let answers = ["32,2,0,0,144,3,0,1,0,49,4,0,1,97,120", "32,2,0,5"];
+    for (flags, answer) in [format!("{tls} --mqtt-password p"), tls.to_owned()].iter().zip(answers) {
+        let broker = Broker::start(at, "a", flags);
+        assert_eq!(said(&broker.node, &["put", "a", "x", "--retain"]).0, 0);
+        let script = "window.got = [];
+            const socket = new WebSocket('wss://localhost:PORT/mqtt', 'mqtt');
+            const packet = (first, body) => new Uint8Array([first, body.length, ...new TextEncoder().encode(body)]);
+            socket.binaryType = 'arraybuffer';
+            socket.onmessage = ({ data }) => got.push(...new Uint8Array(data));
+            socket.onopen = () => {
+                const connect = packet(0x10, '\\0\\x04MQTT\\x04\\x02\\0\\0\\0\\x01b\\0\\x01u\\0\\x01p');
+                connect[9] |= 0xc0;
+                [connect.slice(0, 5), connect.slice(5), packet(0x82, '\\0\\x01\\0\\x01a\\0')].forEach((part) => socket.send(part));
+            };";
+        browser.run(&script.replace("PORT", &broker.port_after("listening for TLS")));
+        until(answer, || browser.run("return got.join()") == answer);
+    }
+}
