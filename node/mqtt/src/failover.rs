@@ -50,6 +50,9 @@ impl Session {
         self.claimed = claim_of(floor.max(known.saturating_add(2 * STAMP_STEP)).min(u64::MAX - STAMP_STEP));
         if self.began == 0 {
             self.began = self.claimed;
+            // Two nodes that are cut off from each other may choose the same stamp.
+            self.serial =
+                self.claimed ^ topics.me().0.key_bytes().first_chunk().map_or(0, |word| u64::from_le_bytes(*word));
         }
         self.is_open = true;
         record::write(topics, now, topic, Some(&self.to_record(topics)), self.claimed)
@@ -65,7 +68,14 @@ impl Session {
 
     fn to_record(&self, topics: &Topics) -> Record {
         let will = self.will.clone().map(|(will, delay_s)| (will, delay_s.min(self.expiry_s)));
-        Record { holder: topics.me(), began: self.began, is_open: self.is_open, lasts: self.expiry_s > 0, will }
+        Record {
+            holder: topics.me(),
+            began: self.began,
+            serial: self.serial,
+            is_open: self.is_open,
+            lasts: self.expiry_s > 0,
+            will,
+        }
     }
 
     /// Publishes a *birth*: a message of the client on the topic of its own will. A retained one is given the stamp of a new
@@ -105,6 +115,7 @@ impl Server {
             let prefix = record::prefix();
             let all = topics.values_below(&prefix).filter(|value| !value.payload().is_empty());
             for topic in all.map(|value| value.topic().clone()).collect::<Vec<_>>() {
+                self.review_session(topics, now, &topic);
                 self.review_orphan(topics, now, &topic);
             }
         }
@@ -131,6 +142,11 @@ impl Server {
             (value.unix_us(), Record::decode(value).is_some_and(|found| found.holder.0 != topics.me().0));
         if claim_of(stamp) > session.claimed || (claim_of(stamp) == session.claimed && is_elsewhere) {
             let queued = topics.queued(session.listener) + session.in_flight.len();
+            if session.expiry_s > 0 {
+                // The other node may have resumed an older session than this one, and have missed the claims made here.
+                let last = Draft { qos: 0, ..Draft::new(topic.clone(), session.to_record(topics).encode()) };
+                let _ = topics.put_at(now, last, session.claimed);
+            }
             if session.expiry_s > 0 && queued > 0 {
                 self.warn(format!(
                     "client {client:?} has begun a session on another node; {queued} messages for it are dropped here"
@@ -143,8 +159,14 @@ impl Server {
             session.will.take_if(|_| is_closed);
             return;
         }
-        let value = session.will.as_ref().and_then(|(will, _)| topics.value(&will.topic));
-        if is_closed || value.is_some_and(|value| value.is_will_of(topic)) {
+        let is_published = session.will.as_ref().is_some_and(|(will, _)| {
+            let Some(value) = topics.value(&will.topic) else { return false };
+            // A will that has been on a disk has lost its mark, and is known by its rank just above the birth.
+            let follows_birth = session.birth.as_ref().is_some_and(|birth| birth.retain)
+                && (1..STAMP_STEP).contains(&value.unix_us().wrapping_sub(session.claimed));
+            value.is_will_of(topic) || (follows_birth && *value.payload() == will.payload)
+        });
+        if is_closed || is_published {
             self.take_will_back(topics, now, &client, is_closed);
         }
     }
@@ -177,14 +199,15 @@ impl Server {
         }
     }
 
-    /// Ends a resumed session if `claim` shows that the client has had a later one meanwhile, on a node that was cut off. The
+    /// Ends a resumed session if `claim` shows that the client has had another one meanwhile, on a node that was cut off. The
     /// session here would repeat what that one has delivered.
     fn review_detour(&mut self, topics: &mut Topics, now: Now, claim: &Message) {
         let Some(client) = self.client_of(claim.topic()) else { return };
         let Some((session, other)) = self.sessions.get(&client).zip(Record::decode(claim)) else { return };
-        if session.was_resumed && other.began > session.began && other.holder.0 != topics.me().0 {
+        let is_later = other.serial != session.serial && claim_of(claim.unix_us()) >= session.began;
+        if session.was_resumed && is_later && other.holder.0 != topics.me().0 {
             self.warn(format!(
-                "client {client:?} has had a later session on another node, so its session here is ended"
+                "client {client:?} has had another session on another node, so its session here is ended"
             ));
             self.end_session(topics, now, &client, Reason::SessionTakenOver);
         }
@@ -204,9 +227,7 @@ impl Server {
     /// Returns the record `topic` and its stamp, if its node is gone or is this one, and there is no session for it here.
     fn orphan(&self, topics: &Topics, topic: &Topic) -> Option<(Record, u64)> {
         let value = topics.value(topic).filter(|_| self.client_of(topic).is_none())?;
-        let mut found = Record::decode(value).filter(|_| topic.as_str().starts_with(&record::prefix()))?;
-        // Records are not signed for the will's topic, so their writer needs the right to it.
-        found.will.take_if(|(will, _)| will.topic.is_record() || !topics.may_write(value.id().writer, &will.topic));
+        let found = Record::read(topics, value).filter(|_| topic.as_str().starts_with(&record::prefix()))?;
         let (node, epoch) = found.holder;
         (node == topics.me().0 || (found.is_open && !topics.is_running(node, epoch)))
             .then_some((found, value.unix_us()))

@@ -175,10 +175,12 @@ impl Server {
         let mut parcel = Unpacker::new(body, Duration::ZERO);
         parcel.text().filter(|name| *name == &**client)?;
         self.unpack_session(topics, now, (client, fetch.from), Duration::ZERO, &mut parcel)?;
-        // The client may have given up waiting, and must find the session here next time.
+        // The client may have given up waiting. Then it must find the session here next time, and its last will is still due.
         let session = self.sessions.get_mut(client)?;
+        let last = topics.value(&record::topic(client)).and_then(|value| Record::read(topics, value));
+        session.will = last.and_then(|last| last.will).map(|(will, delay_s)| (will, delay_s.max(1)));
         let _ = session.claim(topics, now, now.unix_us);
-        session.close_record(topics, now);
+        self.expire(topics, now, client);
         Some(())
     }
 
@@ -252,7 +254,8 @@ impl Session {
     fn pack(&self, topics: &mut Topics, now: Now, to: PeerId, out: &mut Packer) {
         topics.pack_listener(now, self.listener, to, out);
         let away_s = if self.connection.is_some() { 0 } else { now.at.saturating_duration_since(self.since).as_secs() };
-        out.number(self.expiry_s).number(away_s).number(self.claimed).number(self.began).number(self.last_packet_id);
+        out.number(self.expiry_s).number(away_s).number(self.claimed).number(self.began).number(self.serial);
+        out.number(self.last_packet_id);
         out.number(self.unreleased.len() as u64);
         self.unreleased.iter().for_each(|id| _ = out.number(*id));
         out.number(self.subscription_count() as u64);
@@ -286,8 +289,8 @@ impl Session {
         let (expiry_s, away_s): (u32, u64) = (input.number()?, input.number()?);
         let spent_s = u32::try_from(away_s.saturating_add(age.as_secs())).unwrap_or(u32::MAX);
         self.expiry_s = if expiry_s == u32::MAX { expiry_s } else { expiry_s.saturating_sub(spent_s) };
-        (self.claimed, self.began, self.last_packet_id) =
-            (record::claim_of(input.number()?), input.number()?, input.number()?);
+        (self.claimed, self.began, self.serial, self.last_packet_id) =
+            (record::claim_of(input.number()?), input.number()?, input.number()?, input.number()?);
         self.unreleased = (0..input.number::<u16>()?).map(|_| input.number()).collect::<Option<_>>()?;
         let (mut shared, identifier) = (Vec::new(), |id: &u32| (1..1 << 28).contains(id));
         for _ in 0..input.number::<usize>()? {

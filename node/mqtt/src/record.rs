@@ -21,6 +21,8 @@ pub(crate) struct Record {
     pub(crate) holder: (PeerId, u64),
     /// The stamp of the claim that began the session.
     pub(crate) began: u64,
+    /// What tells the session from others of its client.
+    pub(crate) serial: u64,
     /// Whether the client is connected, or its will is still to be published.
     pub(crate) is_open: bool,
     /// Whether the session outlives its connection.
@@ -80,9 +82,13 @@ pub(crate) fn publish_will(
 }
 
 impl Record {
-    fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = Packer::default();
-        out.number(VERSION).bytes(self.holder.0.key_bytes()).number(self.holder.1).number(self.began);
+        out.number(VERSION)
+            .bytes(self.holder.0.key_bytes())
+            .number(self.holder.1)
+            .number(self.began)
+            .number(self.serial);
         out.number(self.is_open).number(self.lasts).number(self.will.is_some());
         if let Some((will, delay_s)) = &self.will {
             out.bytes(will.topic.as_str())
@@ -95,13 +101,26 @@ impl Record {
         out.finish().into()
     }
 
+    /// Like [`Record::decode`], but without a will that the record's writer may not publish: wills are not signed.
+    pub(crate) fn read(topics: &Topics, message: &Message) -> Option<Self> {
+        let mut record = Self::decode(message)?;
+        record.will.take_if(|(will, _)| will.topic.is_record() || !topics.may_write(message.id().writer, &will.topic));
+        Some(record)
+    }
+
     /// Reads a record. Returns `None` for a removal, and for anything that this version cannot read.
     pub(crate) fn decode(message: &Message) -> Option<Self> {
         let mut input = Unpacker::new(message.payload(), Default::default());
         input.number().filter(|version: &u64| *version == VERSION)?;
         let holder = (PeerId::from_key_bytes(input.bytes()?.try_into().ok()?), input.number()?);
-        let mut record =
-            Self { holder, began: input.number()?, is_open: input.flag()?, lasts: input.flag()?, will: None };
+        let mut record = Self {
+            holder,
+            began: input.number()?,
+            serial: input.number()?,
+            is_open: input.flag()?,
+            lasts: input.flag()?,
+            will: None,
+        };
         if input.flag()? {
             let plain = Draft::new(input.text()?.parse().ok()?, Bytes::copy_from_slice(input.bytes()?));
             let will = Draft {

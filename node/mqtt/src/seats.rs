@@ -66,7 +66,8 @@ impl Seats {
         } else {
             // The members that stay take the messages that wait here.
             let earliest = now.unix_us.saturating_sub(if weight > AWAY { 0 } else { MEMORY_US / 2 });
-            self.own.shrink(earliest.max(self.newest.saturating_add(1)), weight);
+            let first = self.own.weights.first_key_value().map_or(0, |(from, _)| *from);
+            self.own.shrink(earliest.max(first).max(self.newest.saturating_add(1)), weight);
         }
         self.own.trim();
         let mut record = Packer::default();

@@ -124,6 +124,8 @@ pub(crate) struct Session {
     /// The stamps of the session's last claim and of its first.
     pub(crate) claimed: u64,
     pub(crate) began: u64,
+    /// What tells the session from others of its client. It keeps it when it moves.
+    pub(crate) serial: u64,
     /// Whether the record says that the connection is open.
     pub(crate) is_open: bool,
     /// Whether the session has had more than one connection.
@@ -182,6 +184,7 @@ impl Session {
             record: None,
             claimed: 0,
             began: 0,
+            serial: 0,
             is_open: false,
             was_resumed: false,
             birth: None,

@@ -23,6 +23,8 @@ pub struct ClientStatus {
     pub connection: Option<(SocketAddr, &'static str, &'static str)>,
     /// The time since the client connected or disconnected.
     pub since: Duration,
+    /// A number that the session keeps when it moves, and that other sessions of the client do not have.
+    pub serial: u64,
     /// Whether the session outlives its connection.
     pub lasts: bool,
     /// The number of subscriptions.
@@ -59,6 +61,7 @@ impl Server {
                 user: connection.and_then(|connection| connection.login.user.clone()),
                 connection: connection.map(|open| (open.origin.address, open.origin.transport, version(open.version))),
                 since: now.at.saturating_duration_since(session.since),
+                serial: session.serial,
                 lasts: session.expiry_s > 0,
                 subscriptions: session.subscription_count(),
                 queued: topics.queued(session.listener) + session.in_flight.len(),

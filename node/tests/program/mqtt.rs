@@ -82,7 +82,7 @@ fn the_settings_from_mosquitto_admit_its_users_with_their_rights_and_follow_its_
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
     let at = folder.path();
-    output(at, &format!("{CERTIFICATE}; mosquitto_passwd -cb passwd anna pw; mosquitto_passwd -b passwd plug pw"));
+    output(at, &format!("{CERTIFICATE}; mosquitto_passwd -c -b passwd anna pw; mosquitto_passwd -b passwd plug pw"));
     fs::write(at.join("acl"), "user anna\ntopic #\ntopic read $SYS/#\npattern dev/%u/#\n").expect("it is written");
     let mut settings = example("# /etc/banyan/default.toml").replace("/etc/banyan/", &format!("{}/", at.display()));
     for port in [1883, 8883, 9001] {

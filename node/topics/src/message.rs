@@ -147,6 +147,11 @@ impl Message {
         self.will.as_ref().is_some_and(|will| will.record == *record)
     }
 
+    /// Whether `other` is this message, or the same will as another node has published it.
+    pub(crate) fn is_twin(&self, other: &Self) -> bool {
+        self.id == other.id || (self.will.is_some() && self.will == other.will && self.stamp == other.stamp)
+    }
+
     pub(crate) fn weight(&self) -> usize {
         OVERHEAD_BYTES + self.draft.topic.as_str().len() + self.draft.payload.len() + self.draft.properties.len()
     }

@@ -34,10 +34,9 @@ pub(crate) struct Device {
     sending: BTreeMap<u16, Option<v5::Publish>>,
     unreleased: BTreeSet<Pid>,
     last_id: u16,
-    last_home: usize,
-    /// The nodes that have an older session of it, and have not heard of the present one.
-    stale: BTreeSet<usize>,
-    /// Whether it has resumed such a session. Neither it nor that node can know, so what is in flight may come twice.
+    /// The serial number of its last session.
+    serial: Option<u64>,
+    /// Whether it has resumed another session than its last, on a node that could not know of that one.
     pub(crate) has_forked: bool,
 }
 
@@ -77,8 +76,7 @@ impl Mesh {
             sending,
             unreleased,
             last_id: 0,
-            last_home: 0,
-            stale: BTreeSet::new(),
+            serial: None,
             has_forked: false,
         });
         number
@@ -86,6 +84,7 @@ impl Mesh {
 
     /// Sends a device to another node, or switches it off. Unless `is_noticed`, its old connection just falls silent.
     pub(crate) fn send_to(&mut self, device: usize, home: Option<usize>, is_noticed: bool) {
+        self.trace(format_args!("d{device} goes to {home:?}, noticed: {is_noticed}"));
         let link = self.link(device).filter(|_| is_noticed);
         let own = &mut self.devices[device];
         (own.home, own.link, own.is_connected, own.next) = (home, None, false, 0);
@@ -122,6 +121,7 @@ impl Mesh {
 
     /// Publishes a message, if the device is connected. Returns whether it is.
     pub(crate) fn publish(&mut self, device: usize, topic: &str, payload: &str, qos: u8, retain: bool) -> bool {
+        self.trace(format_args!("d{device} says {topic} {payload:.20}"));
         let own = &mut self.devices[device];
         if own.is_connected {
             own.last_id += 1;
@@ -133,9 +133,6 @@ impl Mesh {
     }
 
     pub(crate) fn step(&mut self, device: usize) {
-        let own = &self.devices[device];
-        let stale = own.stale.iter().copied().filter(|node| self.has_session(*node, &own.hello.client_id)).collect();
-        self.devices[device].stale = stale;
         let read = self.link(device).and_then(|(node, id)| {
             let own = self.nodes[node].running.as_mut()?;
             own.connections
@@ -165,6 +162,9 @@ impl Mesh {
     }
 
     fn answer(&mut self, device: usize, packet: Packet) {
+        if let Packet::Publish(v5::Publish { topic_name, payload, qos_pid, dup, .. }) = &packet {
+            self.trace(format_args!("d{device} gets {topic_name} {payload:?} {qos_pid:?}, dup: {dup}"));
+        }
         let own = &mut self.devices[device];
         match packet {
             Packet::Connack(connack) => self.greet(device, connack.session_present),
@@ -196,13 +196,10 @@ impl Mesh {
     }
 
     fn greet(&mut self, device: usize, is_resumed: bool) {
-        let name = &self.devices[device].hello.client_id;
-        let mut holders: BTreeSet<usize> = (0..self.nodes.len()).filter(|node| self.has_session(*node, name)).collect();
+        self.trace(format_args!("d{device} is connected, resumed: {is_resumed}"));
+        let serial = self.link(device).and_then(|(node, _)| self.serial(node, &self.devices[device].hello.client_id));
         let own = &mut self.devices[device];
-        let home = own.home.unwrap_or_default();
-        own.has_forked |= is_resumed && !own.stale.is_empty() && (own.stale.contains(&home) || own.last_home != home);
-        holders.remove(&home);
-        (own.stale, own.last_home) = (holders, home);
+        own.has_forked |= std::mem::replace(&mut own.serial, serial) != serial && is_resumed;
         own.is_connected = true;
         own.resumed.push(is_resumed);
         if !is_resumed {

@@ -7,7 +7,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_mqtt::{ConnectionId, Limits, Server};
-use banyan_topics::{Config, Handle, Now, Output, PeerRow, Presence, StreamId, Tags, Topics, journal};
+use banyan_topics::{Config, Handle, MessageId, Now, Output, PeerRow, Presence, StreamId, Tags, Topics, journal};
 
 use crate::device::Device;
 
@@ -24,6 +24,8 @@ pub(crate) struct Mesh {
     base: Instant,
     config: Config,
     pipes: Vec<Pipe>,
+    /// While tracing: the last value that was printed, by node and topic.
+    traced: Option<BTreeMap<(usize, String), MessageId>>,
     /// When a node next looks at the state of another: (time, observer, subject, whether it may find that one dead).
     looks: BTreeSet<(Time, usize, usize, bool)>,
 }
@@ -75,11 +77,39 @@ impl Mesh {
     pub(crate) fn new(seed: u64, nodes: usize, config: Config) -> Self {
         let (rng, base, nodes) =
             (fastrand::Rng::with_seed(seed), Instant::now(), (0..nodes).map(|_| Node::default()).collect());
-        let mut mesh =
-            Self { rng, now: 0, nodes, devices: Vec::new(), base, config, pipes: Vec::new(), looks: BTreeSet::new() };
+        let mut mesh = Self {
+            rng,
+            now: 0,
+            nodes,
+            devices: Vec::new(),
+            base,
+            config,
+            pipes: Vec::new(),
+            traced: std::env::var_os("BANYAN_TRACE").map(|_| BTreeMap::new()),
+            looks: BTreeSet::new(),
+        };
         (0..mesh.nodes.len()).for_each(|node| mesh.start(node));
         mesh.run(S);
         mesh
+    }
+
+    /// Prints a line of the story, if `BANYAN_TRACE` is set.
+    pub(crate) fn trace(&self, line: std::fmt::Arguments<'_>) {
+        if self.traced.is_some() {
+            println!("{:7} {line}", self.now);
+        }
+    }
+
+    fn trace_values(&mut self, node: usize) {
+        let Some((traced, own)) = self.traced.as_mut().zip(self.nodes[node].running.as_ref()) else { return };
+        for value in own.topics.values_below("") {
+            if traced.insert((node, value.topic().to_string()), value.id()) != Some(value.id()) {
+                let (writer, stamp) = (value.id().writer.key_bytes()[0] - 1, value.unix_us() - (1 << 50));
+                let payload =
+                    if value.topic().is_record() { "".into() } else { String::from_utf8_lossy(value.payload()) };
+                println!("{:7} n{node} has {:.20} {payload} of n{writer} at {stamp}", self.now, value.topic().as_str());
+            }
+        }
     }
 
     fn clock(&self, node: usize) -> Now {
@@ -94,6 +124,7 @@ impl Mesh {
         let now = self.clock(node);
         let result = call(self.nodes[node].running.as_mut()?, now);
         while self.drain(node, now) {}
+        self.trace_values(node);
         Some(result)
     }
 
@@ -141,6 +172,7 @@ impl Mesh {
     }
 
     pub(crate) fn start(&mut self, node: usize) {
+        self.trace(format_args!("n{node} starts"));
         let (now, own) = (self.clock(node), &mut self.nodes[node]);
         let stored = journal::load(&own.values).expect("the format is known").values;
         (own.epoch, own.has_left) = (own.epoch + 1, false);
@@ -168,12 +200,14 @@ impl Mesh {
     }
 
     pub(crate) fn kill(&mut self, node: usize) {
+        self.trace(format_args!("n{node} is gone"));
         self.nodes[node].running = None;
         self.gossip(node);
     }
 
     /// Stops a node in good order.
     pub(crate) fn leave(&mut self, node: usize) {
+        self.trace(format_args!("n{node} leaves"));
         self.nodes[node].sessions = self.with(node, |own, now| own.server.suspend(&mut own.topics, now).0);
         self.with(node, |own, now| own.topics.leave(now));
         for _ in 0..30 {
@@ -191,20 +225,18 @@ impl Mesh {
         self.nodes[node].running.is_some() && self.nodes[node].sessions.is_none()
     }
 
-    /// Whether a node has a session of `client`, running or saved.
-    pub(crate) fn has_session(&self, node: usize, client: &str) -> bool {
-        match (&self.nodes[node].sessions, &self.nodes[node].running) {
-            (Some(saved), _) => {
-                saved.windows(client.len() + 1).any(|name| name[0] == 2 && name[1..] == *client.as_bytes())
-            }
-            (None, own) => own
-                .iter()
-                .any(|own| own.server.sessions(&own.topics, self.clock(node)).any(|session| *session.id == *client)),
-        }
+    /// The serial number of the session of `client` on a node.
+    pub(crate) fn serial(&self, node: usize, client: &str) -> Option<u64> {
+        let own = self.nodes[node].running.as_ref()?;
+        own.server
+            .sessions(&own.topics, self.clock(node))
+            .find(|session| *session.id == *client)
+            .map(|session| session.serial)
     }
 
     /// Moves a node to an island; 0 is the mainland.
     pub(crate) fn isolate(&mut self, node: usize, island: usize) {
+        self.trace(format_args!("n{node} is on island {island}"));
         self.nodes[node].island = island;
         self.gossip(node);
     }

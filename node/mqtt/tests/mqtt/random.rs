@@ -1,6 +1,7 @@
 //! Devices that move at random among nodes that crash, restart and are cut off.
 //!
-//! `BANYAN_SEEDS=0..10000 cargo test -p banyan-mqtt --test mqtt random::` runs other seeds than the first 150.
+//! `BANYAN_SEEDS=0..10000 cargo test -p banyan-mqtt --test mqtt random::` runs other seeds than the first 150. With
+//! `BANYAN_TRACE=1` a run tells its story.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -107,8 +108,9 @@ fn check(Stirred { mesh, forked, .. }: &Stirred) -> Result<usize, String> {
                 values.get(&topic)
             ));
         }
-        let sees_wrong =
-            |other: &&crate::device::Device| other.is_connected && other.payloads(&topic).last() != Some(&truth);
+        let sees_wrong = |other: &&crate::device::Device| {
+            other.is_connected && !other.has_forked && other.payloads(&topic).last() != Some(&truth)
+        };
         if let Some(other) = mesh.devices.iter().find(sees_wrong) {
             return Err(format!(
                 "device {number} is {truth}, and {} has seen {:?}",

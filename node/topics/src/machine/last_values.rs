@@ -125,7 +125,8 @@ impl Topics {
         } else if writer == self.me.writer || orphan {
             self.due.push_values.get_or_insert(self.now.max(self.due.next_push));
         }
-        if !message.is_void(self.now) || old.is_some_and(|old| !old.is_void(self.now)) {
+        let is_repeated = old.as_ref().is_some_and(|old| old.is_twin(message));
+        if !is_repeated && (!message.is_void(self.now) || old.is_some_and(|old| !old.is_void(self.now))) {
             self.value_listeners(message, Phase::Released)
                 .into_iter()
                 .for_each(|to| self.mark_owed(to, topic, self.now));
@@ -155,7 +156,7 @@ impl Topics {
 
     /// Updates the pending last values of `listener` after the log has delivered a retained message to it.
     pub(super) fn on_value_delivered(&mut self, listener: Handle, message: &Message) {
-        if self.values.get(message.topic()).is_some_and(|entry| entry.message.id != message.id) {
+        if self.values.get(message.topic()).is_some_and(|entry| !entry.message.is_twin(message)) {
             self.mark_owed(listener, message.topic(), self.now + CORRECTION_DELAY);
         } else if let Some(queue) = self.inbox.queues.get_mut(&listener) {
             queue.owed.remove(message.topic());

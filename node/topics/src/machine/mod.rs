@@ -73,6 +73,8 @@ pub struct Topics {
     started: Instant,
     now: Micros,
     unix_us: u64,
+    /// The time of day that the last message was given.
+    last_stamp: u64,
     next_handle: Handle,
     outputs: VecDeque<Output>,
     woken: BTreeSet<Handle>,
@@ -147,6 +149,7 @@ impl Topics {
             started: now.at,
             now: 0,
             unix_us: now.unix_us,
+            last_stamp: 0,
             // Start from the epoch, so that ids differ after a restart: programs may still hold old question ids.
             // Stay below 2^53, up to which JSON numbers are exact.
             next_handle: epoch.wrapping_mul(1024) % (1 << 52),
@@ -197,7 +200,10 @@ impl Topics {
     /// [`TopicError`]: nothing was written.
     pub fn put(&mut self, now: Now, draft: Draft) -> Result<MessageId, TopicError> {
         let replaced = draft.retain.then(|| self.values.get(&draft.topic)).flatten();
-        let stamp = now.unix_us.max(replaced.map_or(0, |entry| entry.message.stamp.saturating_add(2 * STAMP_STEP)));
+        // Messages of one instant get ascending stamps, by which MQTT servers divide them. A clock that is set back is obeyed.
+        let is_near = self.last_stamp.saturating_sub(now.unix_us) < SECOND.unsigned_abs() / 10;
+        self.last_stamp = if is_near { now.unix_us.max(self.last_stamp + 1) } else { now.unix_us };
+        let stamp = self.last_stamp.max(replaced.map_or(0, |entry| entry.message.stamp.saturating_add(2 * STAMP_STEP)));
         self.put_at(now, draft, stamp)
     }
 
