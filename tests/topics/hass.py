@@ -8,6 +8,7 @@ from homeassistant import auth, bootstrap, config_entries, core, loader, setup
 
 
 async def main(folder, user, password):
+    open(f"{folder}/configuration.yaml", "w").close()
     hass = core.HomeAssistant(folder)
     hass.config.skip_pip = True
     loader.async_setup(hass)
