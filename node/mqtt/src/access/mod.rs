@@ -74,6 +74,7 @@ impl Access {
             None if self.password.is_some() => {
                 return Err((Code::BadUserNameOrPassword, "its password is wrong or missing"));
             }
+            None if name.is_none() => return Err((Code::NotAuthorized, "it gives no user name")),
             None => return Err((Code::BadUserNameOrPassword, "its user is not in the password file")),
         };
         Ok(self.acl.as_ref().map_or(Rights::ALL, |acl| acl.rights(client, user)))

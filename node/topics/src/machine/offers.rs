@@ -205,6 +205,12 @@ impl Topics {
             return Err(Malformed);
         }
         let (from, unsure) = copied.log.resolve(start, covered.next);
+        let is_last = self.peers.get(&source.writer).is_some_and(|peer| peer.end == Some((source.epoch, covered.next)));
+        if matches!(start, Start::Time(_)) && from == covered.next && !is_last {
+            // The copies end before that time. Their end would be too early a position, and bring old messages from others.
+            served.out.push(Frame::Recalled { id, source, end: 0, last: false });
+            return Ok(());
+        }
         let is_cut = from < covered.start && !matches!(start, Start::Time(time) if covered.since <= time);
         let next = from.max(covered.start);
         served.out.push(Frame::Resumed { id, source, from: next, unsure: unsure || is_cut });
