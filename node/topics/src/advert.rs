@@ -44,7 +44,7 @@ impl Levels {
 }
 
 fn first_level(name: &str) -> &str {
-    name.split_once('/').map_or(name, |(first, _)| first)
+    name.bytes().position(|byte| byte == b'/').map_or(name, |slash| &name[..slash])
 }
 
 /// Encoding: a length byte, then the indexes of the set bits. With more than 31 set bits: the length 32, then a bitmap.

@@ -124,11 +124,11 @@ pub(crate) struct Inbox {
 
 impl Inbox {
     /// Queues `message` for `listeners`, given as (listener, whether its delivery must be reliable).
-    pub(crate) fn push_message(&mut self, message: &Arc<Message>, listeners: &[(Handle, bool)]) {
+    pub(crate) fn push_message(&mut self, message: &Arc<Message>, listeners: impl IntoIterator<Item = (Handle, bool)>) {
         let shared = Arc::new(Arc::clone(message));
         for (listener, reliable) in listeners {
-            if self.queues.get(listener).is_some_and(|queue| *reliable || !queue.away) {
-                self.push(*listener, Entry::Message(Arc::clone(&shared), *reliable), false);
+            if self.queues.get(&listener).is_some_and(|queue| reliable || !queue.away) {
+                self.push(listener, Entry::Message(Arc::clone(&shared), reliable), false);
             }
         }
         if Arc::strong_count(&shared) > 1 {

@@ -126,9 +126,11 @@ impl Log {
             (other.end > first && at < run.end)
                 || (other.end == first && other.topic == run.topic && other.is_lossy == run.is_lossy)
         };
-        while let Some((&at, _)) =
-            self.index.range(..run.end).next_back().filter(|(at, other)| joins(**at, other, first, &run))
-        {
+        loop {
+            // Most runs come last, and need no search.
+            let last = self.index.last_key_value().filter(|(at, _)| **at < run.end);
+            let before = last.or_else(|| self.index.range(..run.end).next_back());
+            let Some((&at, _)) = before.filter(|(at, other)| joins(**at, other, first, &run)) else { break };
             let other = self.index.remove(&at).expect("it was just found");
             self.index_bytes -= RUN_BYTES + other.topic.as_str().len();
             (first, run.end, run.is_lossy) = (first.min(at), run.end.max(other.end), run.is_lossy && other.is_lossy);
@@ -154,7 +156,8 @@ impl Log {
     /// Evicts messages until `bytes_max` hold. Those of QoS 0 go first while they take more than half of that.
     pub(crate) fn shrink_to(&mut self, bytes_max: usize) {
         while self.bytes > bytes_max {
-            let lossy = (self.lossy_bytes > bytes_max / 2)
+            let spares = self.held.first_key_value().is_some_and(|(_, first)| first.draft.qos > 0);
+            let lossy = (spares && self.lossy_bytes > bytes_max / 2)
                 .then(|| self.held.range(self.spared..).find(|(_, message)| message.draft.qos == 0))
                 .flatten()
                 // The only one may be large, and is still to be sent.
@@ -190,11 +193,11 @@ impl Log {
     }
 
     pub(crate) fn step(&self, at: u64) -> Option<Step<'_>> {
+        if let Some(message) = self.held.get(&at) {
+            return Some(Step::Message(message));
+        }
         let message = self.held.range(at..).next();
         let number = message.map_or(u64::MAX, |(number, _)| *number);
-        if number == at {
-            return message.map(|(_, message)| Step::Message(message));
-        }
         if at < self.forgotten {
             // Messages that `shrink_to` has spared may lie among the forgotten ones.
             let end = self.forgotten.min(number);

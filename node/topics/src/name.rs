@@ -19,7 +19,8 @@ impl Topic {
     /// # Errors
     /// [`TopicError::InvalidName`].
     pub fn new(name: &str) -> Result<Self, TopicError> {
-        let wildcard = || name.contains(['+', '#']).then_some("+ and # are wildcards, which only filters may have");
+        let has_wildcard = || name.bytes().any(|byte| matches!(byte, b'+' | b'#'));
+        let wildcard = || has_wildcard().then_some("+ and # are wildcards, which only filters may have");
         checked("topic", name, broken_rule(name).or_else(wildcard)).map(Self)
     }
 

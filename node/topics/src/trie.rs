@@ -38,11 +38,20 @@ impl Trie {
     /// The sorted, distinct ids of the subscriptions whose filters match `name`.
     /// If `name` is itself a filter, they must match every topic that it matches.
     pub(crate) fn covering(&self, name: &str) -> Vec<u64> {
-        let mut ids: Vec<u64> = self.exact.get(name).into_iter().flatten().copied().collect();
-        self.root.collect(name.split('/'), !name.starts_with('$'), &mut ids);
+        let mut ids = Vec::new();
+        self.any(name, &mut |id| {
+            ids.push(id);
+            false
+        });
         ids.sort_unstable();
         ids.dedup();
         ids
+    }
+
+    /// Whether `holds` is true for one of the ids that [`Trie::covering`] returns. It may be asked about an id twice.
+    pub(crate) fn any(&self, name: &str, holds: &mut impl FnMut(u64) -> bool) -> bool {
+        self.exact.get(name).is_some_and(|ids| ids.iter().any(|id| holds(*id)))
+            || self.root.any(Some(name), !name.starts_with('$'), holds)
     }
 }
 
@@ -59,19 +68,18 @@ impl Node {
         }
     }
 
-    fn collect<'a>(&self, mut levels: impl Iterator<Item = &'a str> + Clone, wildcards: bool, ids: &mut Vec<u64>) {
+    /// `rest` is the name below this node; `None` if it ends here.
+    fn any(&self, rest: Option<&str>, wildcards: bool, holds: &mut impl FnMut(u64) -> bool) -> bool {
         let wildcard = |level: &str| self.below.get(level).filter(|_| wildcards);
-        ids.extend(wildcard("#").iter().flat_map(|node| &node.ids));
-        match levels.next() {
-            None => ids.extend(&self.ids),
-            Some("#") => {}
-            Some(level) => {
-                let literal = self.below.get(level).filter(|_| level != "+");
-                for node in literal.into_iter().chain(wildcard("+")) {
-                    node.collect(levels.clone(), true, ids);
-                }
-            }
+        if wildcard("#").is_some_and(|node| node.ids.iter().any(|id| holds(*id))) {
+            return true;
         }
+        let Some(rest) = rest else { return self.ids.iter().any(|id| holds(*id)) };
+        let slash = rest.bytes().position(|byte| byte == b'/');
+        let (level, rest) = slash.map_or((rest, None), |at| (&rest[..at], Some(&rest[at + 1..])));
+        level != "#"
+            && (self.below.get(level).is_some_and(|node| level != "+" && node.any(rest, true, holds))
+                || wildcard("+").is_some_and(|node| node.any(rest, true, holds)))
     }
 }
 

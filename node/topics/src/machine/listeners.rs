@@ -310,7 +310,7 @@ impl Topics {
 
     /// Appends a message that another listener has received to the queue of `listener`.
     pub fn requeue(&mut self, listener: Handle, message: &Arc<Message>) {
-        self.inbox.push_message(message, &[(listener, message.draft.qos > 0)]);
+        self.inbox.push_message(message, [(listener, message.draft.qos > 0)]);
     }
 
     pub(super) fn note(&mut self, listener: Handle, item: Item) {

@@ -253,9 +253,14 @@ impl Topics {
             self.stats.written += 1;
             self.stats.written_bytes += message.payload().len() as u64;
         }
-        self.advertise(Advert { writes: self.log.levels, ..self.advert });
-        self.wake_readers(&message);
-        self.settle();
+        if self.advert.writes != self.log.levels {
+            self.advertise(Advert { writes: self.log.levels, ..self.advert });
+        }
+        let is_read_here = self.wake_readers(&message);
+        // Most messages of a flood only pass through, and leave nothing to settle.
+        if is_read_here || message.is_retained() || self.due.streams || self.due.sweep.is_none() {
+            self.settle();
+        }
         self.trim_log();
         Ok(id)
     }

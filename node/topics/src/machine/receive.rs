@@ -1,6 +1,6 @@
 //! Handles the frames received on streams that this node opened: messages, copies, and their control frames.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use banyan_gossip::PeerId;
 use banyan_tree::Right;
@@ -239,28 +239,39 @@ impl Topics {
     /// The listeners that lack some of the messages `numbers` of a topic.
     fn route(&self, source: Source, numbers: &std::ops::Range<u64>, topic: &Topic, via: Via) -> Vec<Route> {
         let cursor = self.cursor(source);
-        let mut routes: BTreeMap<Handle, (Route, u64)> = BTreeMap::new();
-        for id in self.trie.covering(topic.as_str()) {
-            let Some(interest) = self.interests.get(&id) else { continue };
-            let Some(place) = interest.places.get(&source) else { continue };
-            let (Some(span), Some(position)) = (place.span, place.position(cursor)) else { continue };
-            let listener = interest.listener;
-            let (route, had) = routes.entry(listener).or_insert((Route { listener, ..Route::default() }, 0));
-            // Another subscription of the same listener may have delivered these messages already.
-            *had = (*had).max(position.min(numbers.end).saturating_sub(span.start.max(numbers.start)));
-            let is_meant = match via {
-                Via::Log => matches!(place.state, State::Attached { .. }),
-                Via::Recall(recalled) => recalled == id,
-            };
-            if is_meant && position < numbers.end {
-                route.count = route.count.max(numbers.end - position.max(numbers.start));
-                route.reliable |= interest.asked.reliable;
-                route.values |= interest.asked.values;
+        let mut routes = Vec::new();
+        self.trie.any(topic.as_str(), &mut |id| {
+            let Some(interest) = self.interests.get(&id) else { return false };
+            let Some(place) = interest.places.get(&source) else { return false };
+            let (Some(span), Some(position)) = (place.span, place.position(cursor)) else { return false };
+            let is_meant = position < numbers.end
+                && match via {
+                    Via::Log => matches!(place.state, State::Attached { .. }),
+                    Via::Recall(recalled) => recalled == id,
+                };
+            routes.push(Route {
+                listener: interest.listener,
+                count: if is_meant { numbers.end.saturating_sub(position.max(numbers.start)) } else { 0 },
+                had: position.min(numbers.end).saturating_sub(span.start.max(numbers.start)),
+                reliable: is_meant && interest.asked.reliable,
+                values: is_meant && interest.asked.values,
+            });
+            false
+        });
+        routes.sort_unstable_by_key(|route| route.listener);
+        routes.dedup_by(|other, route| {
+            let is_same = other.listener == route.listener;
+            if is_same {
+                (route.count, route.had) = (route.count.max(other.count), route.had.max(other.had));
+                (route.reliable, route.values) = (route.reliable || other.reliable, route.values || other.values);
             }
-        }
-        let length = numbers.end.saturating_sub(numbers.start);
-        let routes = routes.into_values().map(|(route, had)| Route { count: route.count.min(length - had), ..route });
-        routes.filter(|route| route.count > 0).collect()
+            is_same
+        });
+        routes.retain_mut(|route| {
+            route.count = route.count.min(numbers.end.saturating_sub(numbers.start) - route.had);
+            route.count > 0
+        });
+        routes
     }
 
     fn on_message(&mut self, from: PeerId, message: &Arc<Message>, via: Via) {
@@ -283,9 +294,8 @@ impl Topics {
             return;
         }
         let routes = self.route(source, &(number..number + 1), message.topic(), via);
-        let listeners: Vec<_> =
-            routes.iter().map(|route| (route.listener, route.reliable && message.draft.qos > 0)).collect();
-        self.inbox.push_message(message, &listeners);
+        let listeners = routes.iter().map(|route| (route.listener, route.reliable && message.draft.qos > 0));
+        self.inbox.push_message(message, listeners);
         for route in &routes {
             self.woken.insert(route.listener);
             if route.values && message.is_retained() {
@@ -341,10 +351,12 @@ impl Topics {
 }
 
 /// A listener that still needs some of the received messages.
-#[derive(Debug, Default, Clone, Copy)]
+#[derive(Debug, Clone, Copy)]
 struct Route {
     listener: Handle,
     count: u64,
+    /// How many of the messages a subscription of the listener has delivered already.
+    had: u64,
     /// Whether any of the listener's receiving subscriptions is reliable. `values` is whether any of them wants last values.
     reliable: bool,
     values: bool,

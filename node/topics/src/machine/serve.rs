@@ -104,8 +104,8 @@ impl Served {
     /// Whether some subscription follows the log, matches `topic` and satisfies `predicate(start, from)`; see
     /// `Want::follows`.
     fn follows(&self, topic: &Topic, predicate: impl Fn(u64, u64) -> bool) -> bool {
-        let mut wants = self.trie.covering(topic.as_str()).into_iter().filter_map(|id| self.wants.get(&id));
-        wants.any(|want| want.follows.is_some_and(|(start, from)| predicate(start, from)))
+        let follows = |id| self.wants.get(&id).and_then(|want| want.follows);
+        self.trie.any(topic.as_str(), &mut |id| follows(id).is_some_and(|(start, from)| predicate(start, from)))
     }
 
     /// Returns the frame that tells the peer that access rules have withheld a message; only once per stream.
@@ -263,14 +263,20 @@ impl Topics {
 
     /// Wakes the caught-up streams that subscribe to the new `message`.
     /// The other caught-up streams advance their cursors past it.
-    pub(super) fn wake_readers(&mut self, message: &Message) {
-        for served in self.served.values_mut().filter(|served| served.cursor == message.id.number) {
-            if served.follows(message.topic(), |_, _| true) {
-                self.woken.insert(served.stream.handle);
-            } else {
-                served.cursor += 1;
+    /// Returns whether the loopback stream has yet to pass it.
+    pub(super) fn wake_readers(&mut self, message: &Message) -> bool {
+        let mut is_read_here = false;
+        for served in self.served.values_mut() {
+            if served.cursor == message.id.number {
+                if served.follows(message.topic(), |_, _| true) {
+                    self.woken.insert(served.stream.handle);
+                } else {
+                    served.cursor += 1;
+                }
             }
+            is_read_here |= served.cursor <= message.id.number && served.stream.peer == self.me.writer;
         }
+        is_read_here
     }
 
     /// Schedules the sending of changed last values on every stream.
