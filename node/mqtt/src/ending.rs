@@ -57,7 +57,7 @@ impl Server {
         [will, expiry].into_iter().flatten().filter(|at| *at > now.at).for_each(|at| self.set_timeout(at));
     }
 
-    fn publish_will(&mut self, topics: &mut Topics, now: Now, client: &str) {
+    pub(crate) fn publish_will(&mut self, topics: &mut Topics, now: Now, client: &str) {
         let Some(session) = self.sessions.get_mut(client) else { return };
         let published = match (session.will.take(), &session.record) {
             (Some((will, _)), Some(record)) => record::publish_will(topics, now, will, record, session.claimed),

@@ -142,6 +142,10 @@ impl Server {
             (value.unix_us(), Record::decode(value).is_some_and(|found| found.holder.0 != topics.me().0));
         if claim_of(stamp) > session.claimed || (claim_of(stamp) == session.claimed && is_elsewhere) {
             let queued = topics.queued(session.listener) + session.in_flight.len();
+            // The later connection has ended without a word on the topic of the will, so the birth here is still the value.
+            let birth = session.will.as_ref().and_then(|(will, _)| topics.value(&will.topic));
+            let is_due = Record::decode(value).is_none_or(|found| !found.is_open)
+                && birth.is_some_and(|birth| birth.id().writer == topics.me().0 && birth.unix_us() == session.claimed);
             if session.expiry_s > 0 {
                 // The other node may have resumed an older session than this one, and have missed the claims made here.
                 let last = Draft { qos: 0, ..Draft::new(topic.clone(), session.to_record(topics).encode()) };
@@ -151,6 +155,9 @@ impl Server {
                 self.warn(format!(
                     "client {client:?} has begun a session on another node; {queued} messages for it are dropped here"
                 ));
+            }
+            if is_due {
+                self.publish_will(topics, now, &client);
             }
             return self.abandon(topics, now, &client);
         }

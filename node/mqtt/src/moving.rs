@@ -179,7 +179,8 @@ impl Server {
         let session = self.sessions.get_mut(client)?;
         let last = topics.value(&record::topic(client)).and_then(|value| Record::read(topics, value));
         session.will = last.and_then(|last| last.will).map(|(will, delay_s)| (will, delay_s.max(1)));
-        let _ = session.claim(topics, now, now.unix_us);
+        // The least stamp, which beats no connection that this node has yet to hear of.
+        let _ = session.claim(topics, now, 0);
         self.expire(topics, now, client);
         Some(())
     }

@@ -3,7 +3,7 @@
 //! `BANYAN_SEEDS=0..10000 cargo test -p banyan-mqtt --test mqtt random::` runs other seeds than the first 150. With
 //! `BANYAN_TRACE=1` a run tells its story.
 
-use std::{collections::BTreeSet, ops::Range};
+use std::collections::BTreeSet;
 
 use banyan_topics::Config;
 use mqtt_proto::QoS;
@@ -13,10 +13,13 @@ use crate::{
     mesh::{Mesh, S},
 };
 
-fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("BANYAN_SEEDS") else { return 0..150 };
+/// Seeds that have shown faults.
+const KNOWN: [u64; 4] = [344, 1114, 1195, 2170];
+
+fn seeds() -> Vec<u64> {
+    let Ok(text) = std::env::var("BANYAN_SEEDS") else { return (0..150).chain(KNOWN).collect() };
     let (from, to) = text.split_once("..").expect("BANYAN_SEEDS is FROM..TO");
-    from.parse().expect("a number")..to.parse().expect("a number")
+    (from.parse().expect("a number")..to.parse().expect("a number")).collect()
 }
 
 /// A mesh after random activity, with all partitions healed.
@@ -131,7 +134,7 @@ fn check(Stirred { mesh, forked, .. }: &Stirred) -> Result<usize, String> {
 }
 
 #[test]
-fn availability_is_true_nodes_agree_on_values_and_nothing_of_qos_2_comes_twice() {
+fn availability_is_true_nodes_agree_on_values_and_qos_2_comes_twice_only_after_a_fork() {
     let (mut failed, mut totals) = (Vec::new(), [0; 4]);
     for seed in seeds() {
         let stirred = stir(seed, true);
@@ -149,7 +152,7 @@ fn availability_is_true_nodes_agree_on_values_and_nothing_of_qos_2_comes_twice()
 
 #[test]
 fn devices_that_move_among_healthy_nodes_keep_their_sessions_and_get_every_message_once() {
-    for seed in seeds().step_by(3) {
+    for seed in seeds().into_iter().step_by(3) {
         let stirred = stir(seed, false);
         let replay = format!("BANYAN_SEEDS={seed}..{}", seed + 1);
         assert_eq!(check(&stirred), Ok(0), "{replay}");
