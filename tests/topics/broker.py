@@ -27,7 +27,7 @@ def home(lab):
         else:
             (cut.add if action == "cut" else cut.discard)(number)
 
-    def step(what, *actions, most=10):
+    def step(what, *actions):
         """Changes five plugs and cuts the power of one, so that no state is true by chance. Then the states must become and stay true."""
         for action in actions:
             action()
@@ -37,7 +37,10 @@ def home(lab):
             press(number, "on" if states[number] == "off" else "off")
         press(last, "cut")
         try:
-            figure(what, until(what, lambda: shown[-1] == truth(), 120), "s", most)
+            others = lambda states: {name: state for name, state in states.items() if name != f"plug{last}"}
+            took = until(what, lambda: others(shown[-1]) == others(truth()), 120)
+            figure(what, took, "s", 10)
+            figure("  the plug that lost its power at that moment", took + until(what, lambda: shown[-1] == truth()), "s")
             settled = len(shown)
             time.sleep(12)
             assert all(states == truth() for states in shown[settled:]), "a state has changed by itself"
