@@ -35,6 +35,9 @@ pub struct Attributes {
     /// Whether a sending is a single file, and not a folder with one file in it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) single_file: bool,
+    /// Of a sending with sparse files: the room that all files take on the sender's disk, in bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stored_bytes: Option<u64>,
     /// Of a sending from Unix: the mode of each file of the manifest as a u16 BE, or 0 if it has none.
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "serde_bytes")]
     pub(crate) exact_files: Vec<u8>,
@@ -66,6 +69,13 @@ pub(crate) fn folders_of<'a>(paths: impl IntoIterator<Item = &'a str>) -> BTreeS
 #[must_use]
 pub fn request_id(package: PackageId) -> PackageId {
     PackageId(package.0.map(|byte| !byte))
+}
+
+/// The id to put in a manifest request to get the attributes of the sending `package` with all exact modes and times. The
+/// mapping is its own inverse.
+#[must_use]
+pub fn exact_request_id(package: PackageId) -> PackageId {
+    PackageId(package.0.map(|byte| byte ^ 0x0f))
 }
 
 impl Attributes {
@@ -127,8 +137,7 @@ impl Attributes {
     }
 
     /// Adds the exact `modes` of the files of `manifest`, and the paths, modes and times of `entries`, which are folders
-    /// and symbolic links. They are left out if they would make the attributes too large for version 0.1.1, unless the
-    /// sending has a link list, which that version is not sent.
+    /// and symbolic links. They are left out if they would make the attributes larger than a manifest may be.
     #[must_use]
     pub fn with_exact(
         self,
@@ -138,7 +147,7 @@ impl Attributes {
     ) -> Self {
         let exact_files = modes.flat_map(|mode| ((mode & 0o777) as u16).to_be_bytes()).collect();
         let exact = Self { exact_files, exact_entries: entries, ..self.clone() };
-        if exact.encode().len() <= Self::bytes_max(manifest).min(MANIFEST_BYTES_MAX) { exact } else { self }
+        if exact.encode().len() <= Self::exact_bytes_max(manifest).min(MANIFEST_BYTES_MAX) { exact } else { self }
     }
 
     /// The exact mode of each file of the manifest, as far as they are known.
@@ -168,6 +177,18 @@ impl Attributes {
         self.single_file
     }
 
+    /// Says how much room the files of a sending take on the sender's disk, if that is less than their size.
+    #[must_use]
+    pub fn with_stored_bytes(self, stored_bytes: Option<u64>) -> Self {
+        Self { stored_bytes, ..self }
+    }
+
+    /// The room that the files of a sending take on the sender's disk, if that is less than their size. Only a hint.
+    #[must_use]
+    pub const fn stored_bytes(&self) -> Option<u64> {
+        self.stored_bytes
+    }
+
     /// Whether `other` gives the files the same dates and private modes, and is the same kind of sending.
     #[must_use]
     pub fn is_alike(&self, other: &Self) -> bool {
@@ -182,29 +203,42 @@ impl Attributes {
         crate::cbor::encode(self)
     }
 
+    /// Encodes the attributes for a node of any version. The exact modes and times are left out if version 0.1.1 would
+    /// refuse the size, and so make private files readable for all.
+    #[must_use]
+    pub fn encode_for_any(&self, manifest: &Manifest) -> Vec<u8> {
+        Some(self.encode())
+            .filter(|bytes| bytes.len() <= Self::bytes_max(manifest))
+            .unwrap_or_else(|| Self { exact_files: Vec::new(), exact_entries: Vec::new(), ..self.clone() }.encode())
+    }
+
     /// Decodes attributes. `None` if they are malformed or do not match the files and folders of `manifest`.
     #[must_use]
     pub fn decode(bytes: &[u8], manifest: &Manifest) -> Option<Self> {
         let files = manifest.files();
         // Check the size first: a decoded number takes up to sixteen times its encoded size.
-        if bytes.len() > Self::bytes_max(manifest) {
+        if bytes.len() > Self::exact_bytes_max(manifest) {
             return None;
         }
         let attributes: Self = ciborium::de::from_reader_with_recursion_limit(bytes, 8).ok()?;
         let folders = folders_of(files.iter().map(|file| file.path.as_str()));
         let fits = attributes.modified_ns.len() == files.len()
+            && attributes.private_files.len() <= files.len()
             && attributes.private_files.iter().all(|(index, _)| (*index as usize) < files.len())
             && attributes.private_folders.iter().all(|(path, _)| folders.contains(path.as_str()));
         fits.then_some(attributes)
     }
 
-    /// Maximum encoded size in bytes, reached if every file and folder is private. A link list makes room for the exact
-    /// modes and times of everything.
+    /// Maximum encoded size in bytes without exact modes and times. It is reached if every file and folder is private.
     fn bytes_max(manifest: &Manifest) -> usize {
         let folders = folders_of(manifest.files().iter().map(|file| file.path.as_str()));
-        let bytes = 128 + 20 * manifest.files().len() + folders.iter().map(|folder| folder.len() + 10).sum::<usize>();
+        128 + 20 * manifest.files().len() + folders.iter().map(|folder| folder.len() + 10).sum::<usize>()
+    }
+
+    /// Maximum encoded size in bytes, with the exact modes and times of everything.
+    fn exact_bytes_max(manifest: &Manifest) -> usize {
         let list = manifest.files().iter().find(|file| file.path.as_str() == LINK_LIST);
-        list.map_or(bytes, |list| 3 * (bytes + list.size.min(LINK_LIST_BYTES_MAX as u64) as usize))
+        3 * (Self::bytes_max(manifest) + list.map_or(0, |list| list.size.min(LINK_LIST_BYTES_MAX as u64) as usize))
     }
 
     /// Applies the private modes to a download in `dir`. `place` maps a file's index to its path in the store.
@@ -252,6 +286,22 @@ mod tests {
         ] {
             assert_eq!(Attributes::decode(&wrong.encode(), &manifest()), None, "{wrong:?}");
         }
+    }
+
+    #[test]
+    fn exact_modes_of_many_private_folders_are_kept_and_older_nodes_get_the_private_ones() {
+        let manifest = Manifest::new(vec![FileEntry::empty_folder(&["folder"; 20].join("/")).expect("short enough")]);
+        let manifest = manifest.expect("valid");
+        let folders = folders_of(manifest.files().iter().map(|file| file.path.as_str()));
+        let private = folders.iter().chain(&[""]).map(|path| ((*path).to_owned(), 0o700));
+        let plain = Attributes::of_sending([Some((i64::MAX, 0o400))].into_iter(), private.clone(), true)
+            .with_single_file(true)
+            .with_stored_bytes(Some(u64::MAX));
+        let entries = private.map(|(path, mode)| (path, mode, i64::MAX)).collect();
+        let exact = plain.clone().with_exact(&manifest, [0o400].into_iter(), entries);
+        assert_eq!(Attributes::decode(&exact.encode(), &manifest).map(|it| it.exact_entries.len()), Some(21));
+        let for_any = exact.encode_for_any(&manifest);
+        assert!(for_any.len() <= Attributes::bytes_max(&manifest) && for_any == plain.encode());
     }
 
     proptest! {

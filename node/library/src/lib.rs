@@ -48,5 +48,10 @@ pub mod unstable {
     pub use crate::piece::{hash_piece, hashes_of_pieces};
     pub use crate::sending::Sender;
     pub use crate::shift::{ANCHOR_BYTES, Versions, anchor, search};
-    pub use crate::store::{checked_path, conformance::check as check_store, ops::is_zero, raw_names};
+    pub use crate::store::{
+        checked_path,
+        conformance::check as check_store,
+        ops::{is_zero, stretches},
+        raw_names,
+    };
 }

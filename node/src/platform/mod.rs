@@ -76,6 +76,8 @@ pub(crate) struct Identity {
     pub(crate) names: u64,
     /// The last change of the content or the metadata, in nanoseconds since 1970.
     pub(crate) changed_ns: i64,
+    /// The bytes by which the file takes less room than its size, as its holes do.
+    pub(crate) hole_bytes: u64,
 }
 
 /// A signal to the program.

@@ -7,7 +7,7 @@ use std::{
     io::{Seek, SeekFrom, Write},
     os::unix::{
         ffi::OsStrExt,
-        fs::{MetadataExt, PermissionsExt, symlink},
+        fs::{DirBuilderExt, FileExt, MetadataExt, PermissionsExt, symlink},
     },
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -142,7 +142,8 @@ fn repeat_resumes_costs_nothing_where_it_has_arrived_and_restores_what_was_chang
     let fetched = || newest_job(&pc)["sources"][0]["bytes"].as_u64().unwrap_or(0);
     let child = lab.begin(&pc);
     signal(&child, "INT");
-    assert_eq!(ended(child).0, Some(9));
+    let (code, text) = ended(child);
+    assert!(code == Some(9) && text.contains("interrupted"), "{code:?} {text}");
     until("it is withdrawn", || newest_job(&pc)["state"] == "cancelled");
     assert!(!lab.at("pc.lib/image").exists());
     assert_eq!(lab.send(&["image"]).0, Some(0));
@@ -302,8 +303,10 @@ fn unix_folder_arrives_as_it_is_and_no_link_leads_a_write_out_of_it() {
     let inode = |path: &str| there.join(path).metadata().expect("looks").ino();
     assert_eq!(inode("lib/one"), inode("two"));
 
-    // A repeat restores a link, and follows a mode.
+    // A repeat restores a link and an empty folder, and follows a mode.
     fs::remove_file(there.join("bin/tool")).expect("removes");
+    arrives();
+    fs::remove_dir(there.join("empty")).expect("removes");
     arrives();
     fs::set_permissions(here.join("lib/one"), fs::Permissions::from_mode(0o664)).expect("sets it");
     arrives();
@@ -321,6 +324,44 @@ fn unix_folder_arrives_as_it_is_and_no_link_leads_a_write_out_of_it() {
     let read = |path: &str| fs::read_to_string(there.join(path)).expect("reads");
     assert_eq!([read("net/mark.h"), read("net/mark.h.old"), read("bin/tool")], ["net/mark.h", "edited", "lib/main.sh"]);
     assert_eq!(fs::read_link(there.join("bin/tool.old")).expect("is a link"), Path::new("mine"));
+}
+
+#[test]
+fn deep_private_folders_keep_their_dates_and_files_their_small_holes() {
+    let lab = Lab::new();
+    let _pc = lab.taker("pc");
+    let mut deep = "tree".to_owned();
+    for _ in 0..12 {
+        deep += "/folder";
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(lab.at(&deep)).expect("makes");
+    }
+    // The first is one piece that ends in a hole.
+    for (name, size) in [("short", 900_000), ("image", 8 << 20)] {
+        let file = fs::File::create(lab.at(&deep).join(name)).expect("makes");
+        (0..size).step_by(500_000).for_each(|offset| file.write_all_at(b"data", offset).expect("writes"));
+        file.set_len(size).and_then(|()| file.set_permissions(fs::Permissions::from_mode(0o400))).expect("sets them");
+    }
+    assert_eq!(lab.send(&["tree"]).0, Some(0));
+    assert!(described(&lab.at("pc.lib/tree")) == described(&lab.at("tree")));
+    let blocks = |top: &str| lab.at(top).join(&deep).join("image").metadata().expect("looks").blocks();
+    assert!(blocks("pc.lib") <= 2 * blocks(""), "{} blocks for {}", blocks("pc.lib"), blocks(""));
+}
+
+#[test]
+fn receiver_that_has_failed_is_still_meant_when_it_is_off() {
+    let mut lab = Lab::new();
+    let _on = lab.taker("pc1");
+    fs::create_dir(lab.at("inbox")).expect("makes");
+    let mut failing = lab.start_with("pc2", &["--library-inbox", lab.at("inbox").to_str().expect("it is text")]);
+    fs::remove_dir(lab.at("inbox")).expect("removes");
+    until("it fails", || has_line(&lab.send(&["hello"]).1, "pc2", "failed"));
+    for node in [&mut failing, &mut lab.desk] {
+        node.signal("TERM");
+        node.ended();
+    }
+    lab.desk = Process::start(lab.folder.path(), "desk", &[]);
+    let (code, text) = lab.send(&["hello", "--to", "pc2"]);
+    assert!(code == Some(9) && has_line(&text, "pc2", "is gone"), "{code:?} {text}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     io::{self, Read, Seek, SeekFrom},
+    ops::Range,
 };
 
 use super::{Access, Kind, Metadata, Store, StoreError};
@@ -21,6 +22,23 @@ pub fn path_of(dir: &str, name: &str) -> String {
 /// Whether all bytes are zero, so that they can be left as a hole in a file.
 pub fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(4096).all(|chunk| chunk.iter().fold(0, |all, byte| all | byte) == 0)
+}
+
+/// The stretches of `bytes` that have to be written to a sparse file. Between them are holes of 32 KiB or more.
+pub fn stretches(bytes: &[u8]) -> Vec<Range<usize>> {
+    const BLOCK_BYTES: usize = 4096;
+    // Shorter holes would cut a file into more extents than the room is worth.
+    const HOLE_BYTES_MIN: usize = 32 * 1024;
+    let mut all: Vec<Range<usize>> = Vec::new();
+    for (start, block) in (0..).step_by(BLOCK_BYTES).zip(bytes.chunks(BLOCK_BYTES)) {
+        if block[0] != 0 || !is_zero(block) {
+            match all.last_mut().filter(|last| start - last.end < HOLE_BYTES_MIN) {
+                Some(last) => last.end = start + block.len(),
+                None => all.push(start..start + block.len()),
+            }
+        }
+    }
+    all
 }
 
 /// The folder that a path is in.

@@ -16,8 +16,8 @@ use crate::{
     scan::KEPT_MANIFEST,
     sentinel::{SENTINEL_BYTES_MAX, Title},
     store::{
-        Access, Kind, SYNC_BATCH, Store, StoreError, create_dirs, is_zero, keeps_modes, parent, path_of, read_all,
-        remove_tree, replace_file, sync_dirs, write_new,
+        Access, Kind, SYNC_BATCH, Store, StoreError, create_dirs, keeps_modes, parent, path_of, read_all, remove_tree,
+        replace_file, stretches, sync_dirs, write_new,
     },
     unpack::{Limits, StoreSource, Unpacker},
 };
@@ -266,9 +266,9 @@ impl<S: Store> Download<S> {
             return Ok(false);
         }
         let at = self.manifest.locate(piece).expect("a piece that was verified has a place");
-        let is_hole = is_zero(bytes);
+        let stretches = stretches(bytes);
         if self.unmade.contains(&at.file) {
-            self.make(at.file, is_hole)?;
+            self.make(at.file, stretches.last().is_none_or(|last| last.end < bytes.len()))?;
         } else if self.open.as_ref().is_none_or(|(file, _)| *file != at.file) {
             self.open = Some((at.file, self.store().open(&self.staged(at.file), Access::Write)?));
         }
@@ -276,11 +276,11 @@ impl<S: Store> Download<S> {
         self.unsynced.insert(at.file);
         let (_, file) = self.open.as_ref().expect("it was opened");
         // Files start out sparse and only this piece is written to this range, so zeros need not be written.
-        if !is_hole {
-            self.claim.library.store.write_at(file, at.offset, bytes)?;
-            if at.bytes == piece::PIECE_BYTES {
-                self.claim.library.store.begin_sync(file, at.offset, at.bytes.into());
-            }
+        for stretch in &stretches {
+            self.claim.library.store.write_at(file, at.offset + stretch.start as u64, &bytes[stretch.clone()])?;
+        }
+        if at.bytes == piece::PIECE_BYTES && !stretches.is_empty() {
+            self.claim.library.store.begin_sync(file, at.offset, at.bytes.into());
         }
         self.written.insert(at.file);
         self.unsaved.insert(piece);
@@ -289,15 +289,15 @@ impl<S: Store> Download<S> {
         Ok(true)
     }
 
-    /// Creates and opens the file with the index `file`. Writing its piece gives it its length, unless that `is_hole`.
-    fn make(&mut self, file: usize, is_hole: bool) -> Result<(), TransactionError> {
+    /// Creates and opens the file with the index `file`. Writing its piece gives it its length, unless that `ends_in_hole`.
+    fn make(&mut self, file: usize, ends_in_hole: bool) -> Result<(), TransactionError> {
         let (store, path, entry) = (self.store(), self.staged(file), &self.manifest.files()[file]);
         let made = match store.open(&path, Access::Create) {
             // An earlier attempt has failed half way.
             Err(StoreError::Exists(_)) => store.remove_file(&path).and_then(|()| store.open(&path, Access::Create)),
             made => made,
         }?;
-        if is_hole {
+        if ends_in_hole {
             store.set_len(&made, entry.size)?;
         }
         if entry.mode == MODE_PROGRAM {
@@ -510,7 +510,7 @@ impl<S: Store> Download<S> {
                 match create_dirs(store, &last_dir) {
                     Err(StoreError::Name(_)) => {
                         last_dir.clear();
-                        unheld.push(entry.path.to_string());
+                        unheld.push_fault(entry.path.as_str());
                         continue;
                     }
                     made => made?,
@@ -539,7 +539,7 @@ impl<S: Store> Download<S> {
             self.unsynced.insert(index);
             let file = match store.open(&path, if metadata.is_some() { Access::Write } else { Access::Create }) {
                 Err(StoreError::Name(_)) => {
-                    unheld.push(entry.path.to_string());
+                    unheld.push_fault(entry.path.as_str());
                     continue;
                 }
                 file => file?,

@@ -70,7 +70,7 @@ impl<S: Store> Library<S> {
             });
             match made {
                 Err(error @ StoreError::Full(_)) => return Err(error.into()),
-                Err(_) => unheld.push(path.clone()),
+                Err(_) => unheld.push_fault(path),
                 Ok(()) => drop(dirs.insert(parent(&place).to_owned())),
             }
         }
@@ -112,15 +112,16 @@ impl<S: Store> Library<S> {
         store.remove_file(&work.has_links())
     }
 
-    /// Whether the package in the folder `name` has all links of its list.
+    /// Whether the package in the folder `name` has all links of its list, and the empty folders of its `manifest`.
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
     #[doc(hidden)]
-    pub fn has_its_links(&self, name: &str) -> Result<bool, TransactionError> {
+    pub fn has_its_links(&self, name: &str, manifest: &Manifest) -> Result<bool, TransactionError> {
         layout::check_name(name)?;
         let Some(LinkList(links)) = read(&self.store, name)? else { return Ok(false) };
-        for (path, link) in &links {
+        let empty = (0..manifest.files().len()).filter_map(|file| Some((manifest.empty_folder(file)?, &Link::Folder)));
+        for (path, link) in links.iter().map(|(path, link)| (&**path, link)).chain(empty) {
             if !is_there(&self.store, name, path, link)? {
                 return Ok(false);
             }

@@ -6,6 +6,8 @@ use crate::store::raw_names::shown;
 
 /// Maximum paths named in a listing. Further ones are only counted.
 const NAMED_MAX: usize = 20;
+/// The same for paths that the user has to change, and would otherwise learn of by further tries.
+const FAULTS_NAMED_MAX: usize = 100;
 
 /// Paths for a message: the first few, and how many there are.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -17,8 +19,17 @@ pub struct Listing {
 impl Listing {
     /// Adds a path.
     pub fn push(&mut self, path: String) {
-        if self.first.len() < NAMED_MAX {
-            self.first.push(shown(&path));
+        self.add(&path, NAMED_MAX);
+    }
+
+    /// Adds a path that keeps an operation from succeeding.
+    pub(super) fn push_fault(&mut self, path: &str) {
+        self.add(path, FAULTS_NAMED_MAX);
+    }
+
+    fn add(&mut self, path: &str, named_max: usize) {
+        if self.first.len() < named_max {
+            self.first.push(shown(path));
         }
         self.count += 1;
     }

@@ -6,7 +6,7 @@ use std::{
     fs::File,
     io::{self, Read, Write},
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use banyan_library::unstable::Sender;
@@ -38,6 +38,8 @@ use crate::{
 const RATE_MIN: u64 = 64 * 1024;
 /// The bytes that are read of a package's home and of a sending's sentinel, which are shorter.
 const RECORD_BYTES_MAX: u64 = 1024;
+/// After Ctrl-C, the command waits this long for the job's end, to show how far each node has come.
+const CANCEL_TIME: Duration = Duration::from_secs(3);
 /// Maximum number of symbolic links that a warning names.
 const LINKS_NAMED_MAX: usize = 5;
 
@@ -97,16 +99,22 @@ pub(crate) async fn send(args: Send) -> Outcome {
         return Err(Failure::usage(message, "send the folder that holds both"));
     }
     let (mut signals, mut failure) = (Signals::listen()?, None::<Failure>);
+    let started = Instant::now();
     for listing in listings {
-        let mut begun = None;
+        let (mut begun, timeout) =
+            (None, args.timeout.map(|time| if args.detach { time } else { time.saturating_sub(started.elapsed()) }));
+        let place = listing.place.clone();
         let sent = tokio::select! {
             biased;
             () = interruption(&mut signals) => None,
-            sent = send_one(&client, &args, listing, &mut begun) => Some(sent),
+            sent = send_one(&client, &args, (listing, timeout), &mut begun) => Some(sent),
         };
         let Some(sent) = sent else {
             if let Some(id) = begun {
-                client.send::<JobView>(Method::POST, &format!("/v1/library/jobs/{id}/cancel"), None::<&()>).await?;
+                let job = client.send(Method::POST, &format!("/v1/library/jobs/{id}/cancel"), None::<&()>).await?;
+                if let Ok(Ok(job)) = tokio::time::timeout(CANCEL_TIME, wait::follow(&client, job, Format::Json)).await {
+                    print_outcome(args.show.format, &job, &place)?;
+                }
             }
             return Err(Failure::new(
                 Exit::Partial,
@@ -165,10 +173,15 @@ fn is_fetched_package(dir: &Path) -> bool {
     dir.join(PACKAGE_MARKER).exists() && start(HOME).is_none_or(|home| dir.ends_with(home)) && was_sent().is_none()
 }
 
-/// Sends one file or folder, and prints the outcome. Sets `begun` to the job's id as soon as there is one.
-async fn send_one(client: &Client, args: &Send, listing: Listing, begun: &mut Option<u64>) -> Outcome {
+/// Sends one file or folder within `timeout`, and prints the outcome. Sets `begun` to the job's id as soon as there is one.
+async fn send_one(
+    client: &Client,
+    args: &Send,
+    (listing, timeout): (Listing, Option<Duration>),
+    begun: &mut Option<u64>,
+) -> Outcome {
     let (place, format) = (listing.place.clone(), args.show.format);
-    let Send { timeout, keep_offering, rate, detach, .. } = *args;
+    let Send { keep_offering, rate, detach, .. } = *args;
     let begin = async |listing: Listing, can_copy_links| {
         if !listing.copied_links.is_empty() {
             let links = one_line(&some_of(&listing.copied_links, LINKS_NAMED_MAX, ", "));
@@ -195,13 +208,16 @@ async fn send_one(client: &Client, args: &Send, listing: Listing, begun: &mut Op
     }
     *begun = Some(job.id);
     let job = wait::follow(client, job, format).await?;
-    match format {
-        Format::Jsonl => print(&items(JobView::SCHEMA, std::slice::from_ref(&job)))?,
-        format => {
-            print_view(format, job.clone(), |style, job| deliveries(style, job, |folder| place_in(folder, &place)))?
-        }
-    }
+    print_outcome(format, &job, &place)?;
     verdict(&job, args.expect)
+}
+
+/// Prints how far the ended `job` has come at each node. `place` is the path of what was sent within its package.
+fn print_outcome(format: Format, job: &JobView, place: &str) -> Outcome {
+    match format {
+        Format::Jsonl => print(&items(JobView::SCHEMA, std::slice::from_ref(job))),
+        _ => print_view(format, job.clone(), |style, job| deliveries(style, job, |folder| place_in(folder, place))),
+    }
 }
 
 /// The path of what was sent at a receiver that stores the package in `folder`, with the separator of its system.
@@ -223,13 +239,23 @@ fn verdict(job: &JobView, expected: Option<usize>) -> Outcome {
             let exit = if error.code == "timeout" { Exit::Timeout } else { Exit::Partial };
             Failure::new(exit, format!("{}: {message}", error.message), "send it again: what has arrived stays")
         }
-        None if count("failed") > 0 => {
-            Failure::new(Exit::Partial, message, "mend what its line says, and send it again")
+        None => {
+            let unknown = job.sources.iter().filter(|target| target.peer_id.is_empty()).count();
+            let hints = [
+                (count("failed") + count("quarantined") > 0, "where it has failed, mend the cause and send it again"),
+                (
+                    count("refused") > 0,
+                    "a node takes it if it runs with --library DIR --library-accept all; --to leaves nodes out",
+                ),
+                (unknown > 0, "`banyan peers` shows the names"),
+                (count("lost") > 0 || all > job.sources.len(), "--keep-offering 8h waits for nodes that are off"),
+            ];
+            let hints: Vec<&str> = hints.into_iter().filter_map(|(applies, hint)| applies.then_some(hint)).collect();
+            Failure::new(
+                Exit::Partial,
+                message,
+                if hints.is_empty() { "send it again".to_owned() } else { hints.join("; ") },
+            )
         }
-        None if count("refused") > 0 => {
-            let hint = "a node takes it if it runs with --library DIR --library-accept all; --to leaves nodes out";
-            Failure::new(Exit::Partial, message, hint)
-        }
-        None => Failure::new(Exit::Partial, message, "send it again when the others are on, or use --keep-offering"),
     })
 }

@@ -30,15 +30,15 @@ pub(in crate::cli) fn check(args: &Run) -> Outcome {
     Ok(builder(args)?.check()?)
 }
 
-/// The absolute path of the inbox `folder`. In a library, its files would take the names of their own packages.
+/// The absolute path of the inbox `folder`. It must lie in no library, where a file `version.ini` would share it.
 fn inbox(folder: &std::path::Path, libraries: &[std::path::PathBuf]) -> Outcome<std::path::PathBuf> {
     use crate::platform::files::canonical;
     let bad = |reason: &dyn std::fmt::Display| {
-        Failure::usage(format!("library-inbox {}: {reason}", folder.display()), "make a folder for it, and name that")
+        Failure::usage(format!("library-inbox {}: {reason}", folder.display()), "make a folder of its own for it")
     };
     let found = folder.read_dir().and_then(|_| canonical(folder)).map_err(|error| bad(&error))?;
-    match libraries.iter().any(|library| canonical(library).is_ok_and(|library| library == found)) {
-        true => Err(bad(&"it is the library's own folder")),
+    match libraries.iter().any(|library| canonical(library).is_ok_and(|library| found.starts_with(library))) {
+        true => Err(bad(&"it lies in a library")),
         false => Ok(found),
     }
 }

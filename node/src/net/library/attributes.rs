@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::{Job, LibraryError, Shared, held::Held, root::Content, source::BlobKind};
 use crate::library::{
-    attributes::{Attributes, request_id},
+    attributes::{Attributes, exact_request_id, request_id},
     author::Author,
     manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
 };
@@ -22,17 +22,20 @@ impl Shared {
     /// The response to a request for attributes. Such a request is a manifest request whose id, `request`, is derived
     /// from the package's id. `None` if `request` matches no package here, or the attributes are unknown.
     pub(super) async fn attributes_blob(&self, request: PackageId) -> Option<Vec<u8>> {
-        let held = self.held(request_id(request))?;
+        let for_any = self.held(request_id(request));
+        let (is_exact, held) = (for_any.is_none(), for_any.or_else(|| self.held(exact_request_id(request)))?);
+        let manifest = Arc::clone(held.manifest());
+        let encoded = move |it: &Attributes| if is_exact { it.encode() } else { it.encode_for_any(&manifest) };
         let encode = move || match &held {
             Held::Complete { root, folder, local, .. } => match &local.content {
-                Content::Made(manifest, encoded) => {
+                Content::Made(manifest, known) => {
                     let read = || Attributes::read(root.library.store(), folder, manifest).ok().map(|it| it.encode());
-                    encoded.get_or_init(read).clone()
+                    known.get_or_init(read).clone()
                 }
-                _ => local.receipt()?.attributes.as_ref().map(Attributes::encode),
+                _ => local.receipt()?.attributes.as_ref().map(encoded),
             },
-            Held::Partial(partial) => partial.attributes.as_ref().map(Attributes::encode),
-            Held::Sent(parcel) => Some(parcel.attributes.encode()),
+            Held::Partial(partial) => partial.attributes.as_ref().map(encoded),
+            Held::Sent(parcel) => Some(encoded(&parcel.attributes)),
         };
         self.spawn_blocking(encode).await.ok()?.filter(|bytes| bytes.len() <= MANIFEST_BYTES_MAX)
     }
@@ -48,8 +51,11 @@ impl Shared {
             let (authors, mut informed) = self.ask_authors(job.package, peers).await;
             // Ask authors first, since they have the latest attributes.
             informed.sort_by_key(|peer| !authors.iter().any(|author| author.peer == *peer));
-            for peer in informed.into_iter().cycle().take(ATTEMPTS_MAX) {
-                let asked = timeout(TIMEOUT, self.question(peer, BlobKind::Manifest(request_id(job.package))));
+            for (attempt, peer) in (1..=ATTEMPTS_MAX).zip(informed.into_iter().cycle()) {
+                // An older node that pushes a sending on knows only the other request.
+                let is_exact = job.is_sending() && job.pushed.is_some() && attempt < ATTEMPTS_MAX;
+                let request = if is_exact { exact_request_id(job.package) } else { request_id(job.package) };
+                let asked = timeout(TIMEOUT, self.question(peer, BlobKind::Manifest(request)));
                 let (Ok(Some(Ok(bytes))), manifest) = (asked.await, Arc::clone(manifest)) else { continue };
                 if let Ok(Some(attributes)) = self.spawn_blocking(move || Attributes::decode(&bytes, &manifest)).await {
                     return (authors, Some(attributes));

@@ -71,8 +71,8 @@ impl Shared {
         }
     }
 
-    /// The local copy of the job's package, if that is sent again and has to be made anew: it lacks a link, or has other
-    /// dates or private modes. Otherwise gives it the exact modes that it has at the sender now.
+    /// The local copy of the job's package, if that is sent again and has to be made anew: it lacks a link or a folder, or
+    /// has other dates or private modes. Otherwise gives it the exact modes that it has at the sender now.
     async fn outdated_sending(self: &Arc<Self>, job: &Job) -> Result<Option<Local>, LibraryError> {
         let Some(pushed) = job.pushed.as_ref().filter(|_| job.is_sending()) else { return Ok(None) };
         let (root, folder, local) = self.find_local(job.package)?;
@@ -82,7 +82,7 @@ impl Shared {
         let (is_alike, manifest) =
             (receipt.attributes.as_ref().is_some_and(|before| before.is_alike(&now)), Arc::clone(&receipt.manifest));
         self.blocking(move || {
-            if !is_alike || !root.library.has_its_links(&folder)? {
+            if !is_alike || !root.library.has_its_links(&folder, &manifest)? {
                 return Ok(Some(local));
             }
             Ok(root.library.apply_exact(&folder, &manifest, &now).map(|()| None)?)

@@ -179,7 +179,7 @@ impl Shared {
             };
             // A sender repeats for the sake of other machines, and must not fill this disk by that.
             let may_insist = !(job.is_sending() && job.pushed.is_some());
-            let opened = begin(&root, &folder, &manifest, (&unchanged, may_insist));
+            let opened = begin(&root, &folder, (&manifest, attributes.as_ref()), (&unchanged, may_insist));
             if opened.is_err() && root.library.paused(&folder)?.is_none() {
                 // Forget the download, or it would fail again at each start of the node.
                 root.save_purpose(&folder, None)?;
@@ -315,11 +315,11 @@ fn replacement_note(job: &Job, before: &Local) -> Option<String> {
 fn begin(
     root: &Root,
     folder: &str,
-    manifest: &Arc<Manifest>,
+    (manifest, attributes): (&Arc<Manifest>, Option<&Attributes>),
     (unchanged, may_insist): (&[usize], bool),
 ) -> Result<Option<DiskDownload>, LibraryError> {
     if root.library.paused(folder)?.is_none() {
-        room::check(root, manifest, unchanged, may_insist)?;
+        room::check(root, (manifest, attributes), unchanged, may_insist)?;
     }
     match root.library.download(folder, Arc::clone(manifest)) {
         // The paused download is of another version, which is no longer wanted.

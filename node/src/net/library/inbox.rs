@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use banyan_library::unstable::{LINK_LIST, is_zero};
+use banyan_library::unstable::{LINK_LIST, stretches};
 use serde::{Deserialize, Serialize};
 
 use super::{Job, LibraryError, Root, Shared, held::Opened, lock};
@@ -170,9 +170,9 @@ impl Sent<'_> {
         for offset in (0..self.entry.size).step_by(buffer.len()) {
             let piece = &mut buffer[..(self.entry.size - offset).min(PIECE_BYTES.into()) as usize];
             from.read(offset, piece).filter(|()| keep_going()).ok_or(io::ErrorKind::UnexpectedEof)?;
-            if !is_zero(piece) {
-                copy.seek(SeekFrom::Start(offset))?;
-                copy.write_all(piece)?;
+            for stretch in stretches(piece) {
+                copy.seek(SeekFrom::Start(offset + stretch.start as u64))?;
+                copy.write_all(&piece[stretch])?;
             }
         }
         copy.set_len(self.entry.size)?;

@@ -196,12 +196,13 @@ impl Job {
         lock(&self.status).error.clone()
     }
 
-    /// Updates the progress of a push: the total `bytes` that the targets have, and the state of each target.
-    pub(super) fn set_push_progress(&self, bytes: u64, targets: Vec<SourceView>) {
+    /// Updates the progress of a push: the `bytes` that the targets have together, their `total` if that has changed,
+    /// and the state of each target.
+    pub(super) fn set_push_progress(&self, (bytes, total): (u64, Option<u64>), targets: Vec<SourceView>) {
         let seconds = self.started.elapsed().as_secs_f64();
         self.change(true, |status| {
-            status.bytes = bytes;
-            status.rate = bytes as f64 / seconds.max(0.1);
+            (status.bytes, status.bytes_total) = (bytes, total.unwrap_or(status.bytes_total));
+            status.rate = if status.state == "waiting" { 0.0 } else { bytes as f64 / seconds.max(0.1) };
             let rest = status.bytes_total.saturating_sub(bytes) as f64 / status.rate;
             status.eta = Duration::try_from_secs_f64(rest).ok();
             (status.why, status.sources) = (Why::Sources, targets);

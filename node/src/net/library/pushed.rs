@@ -17,8 +17,8 @@ use crate::library::{
 
 /// The first character of a path in an answer, if that is a file in the inbox and not the package's folder.
 pub(super) const IN_INBOX: char = '\0';
-/// Maximum length of a reason sent to the pushing peer, in bytes.
-const REASON_BYTES_MAX: usize = 300;
+/// Maximum length of a reason sent to the pushing peer, in bytes. It may name many files.
+const REASON_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of peers that a job learns of from further offers of its package.
 const OFFERED_BY_MAX: usize = 512;
 

@@ -3,22 +3,25 @@
 use super::{LibraryError, Root, lock};
 use crate::{
     library::{
+        attributes::Attributes,
         manifest::{Manifest, PackageId},
         piece::{self, PIECE_BYTES, Piece},
     },
     platform::files::free_bytes,
 };
 
-/// Fails if the disk seems too small for the package, apart from its files with the indices `unchanged`. A disk that
-/// compresses may need less, so a user who `may_insist` can override the check by requesting the same package again. Blocks.
+/// Fails if the disk seems too small for the package, apart from its files with the indices `unchanged`, and from
+/// the holes that its `attributes` tell of. A disk that compresses may need less, so a user who `may_insist` can override the
+/// check by requesting the same package again. Blocks.
 pub(super) fn check(
     root: &Root,
-    manifest: &Manifest,
+    (manifest, attributes): (&Manifest, Option<&Attributes>),
     unchanged: &[usize],
     may_insist: bool,
 ) -> Result<(), LibraryError> {
     let Some(free) = free_bytes(&root.path).ok().filter(|free| *free < manifest.bytes()) else { return Ok(()) };
-    let needed = needed_bytes(manifest, unchanged);
+    let needed =
+        needed_bytes(manifest, unchanged).min(attributes.and_then(Attributes::stored_bytes).unwrap_or(u64::MAX));
     if needed <= free { Ok(()) } else { refuse(root, manifest.id(), (needed, free), may_insist) }
 }
 

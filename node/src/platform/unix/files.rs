@@ -111,6 +111,7 @@ pub(crate) fn identity(metadata: &fs::Metadata) -> Identity {
         inode: metadata.ino(),
         names: metadata.nlink(),
         changed_ns,
+        hole_bytes: metadata.size().saturating_sub(metadata.blocks().saturating_mul(512)),
     }
 }
 

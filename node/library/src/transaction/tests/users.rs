@@ -339,7 +339,7 @@ fn links_of_a_sending_outlive_every_crash_and_never_pass_for_the_users() {
         let is_done = put(&library, &second, false).is_ok();
         let disk = disk.lose_power(Keep::Random(at));
         let library = open(&disk);
-        assert!(library.has_its_links("p").expect("looks"), "{at}");
+        assert!(library.has_its_links("p", &second.manifest).expect("looks"), "{at}");
         library.rebase("p", &third.manifest).expect("rebases");
         put(&library, &third, false).unwrap_or_else(|error| panic!("{at}: {error}"));
         assert_eq!(names(&disk), ["data", "prn", "version.ini"], "{at}");

@@ -1,5 +1,7 @@
 //! Rendering the library's views.
 
+use banyan_library::unstable::Sender;
+
 use super::{
     amount, seconds, short,
     style::{Paint, Style},
@@ -157,7 +159,7 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
                 source.label.clone().unwrap_or_else(|| short(&source.peer_id).to_owned()),
                 amount(source.bytes),
                 rate(source.rate),
-                source.state.clone(),
+                if is_sending(job) { delivery(source, str::to_owned) } else { source.state.clone() },
             ]
         };
         let rows: Vec<_> = job.sources.iter().map(row).collect();
@@ -171,23 +173,32 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
 /// The outcome of a push at each target, and the job's note. `place` maps a target's package folder to the path of the sent file.
 pub(crate) fn deliveries(style: Style, job: &JobView, place: impl Fn(&str) -> String) -> String {
     let row = |target: &SourceView| {
-        let outcome = match target.state.split_once(": ").unwrap_or((&target.state, "")) {
-            ("done", "") => "has it".to_owned(),
-            ("done", folder) => format!("has it: {}", place(folder)),
-            ("done, in its inbox", file) => format!("has it: {file}"),
-            ("refused", "it has no library") => "has no library".to_owned(),
-            ("refused", reason) => format!("refuses: {reason}"),
-            ("lost", _) if target.peer_id.is_empty() => "is not known: off for long, or mistyped".to_owned(),
-            ("lost", _) => "is gone".to_owned(),
-            ("asked" | "fetching", _) => format!("has {} of it", amount(target.bytes)),
-            _ => target.state.clone(),
-        };
-        vec![target.label.clone().unwrap_or_else(|| short(&target.peer_id).to_owned()), outcome]
+        vec![target.label.clone().unwrap_or_else(|| short(&target.peer_id).to_owned()), delivery(target, &place)]
     };
     let mut rows: Vec<_> = job.sources.iter().map(row).collect();
     rows.sort();
     let note = job.note.as_ref().map(|note| one_line(note) + "\n").unwrap_or_default();
     table(style, &["NODE", "OUTCOME"], &rows) + &note
+}
+
+/// How far a sending has come at `target`.
+fn delivery(target: &SourceView, place: impl Fn(&str) -> String) -> String {
+    match target.state.split_once(": ").unwrap_or((&target.state, "")) {
+        ("done", "") => "has it".to_owned(),
+        ("done", folder) => format!("has it: {}", place(folder)),
+        ("done, in its inbox", file) => format!("has it: {file}"),
+        ("refused", "it has no library") => "has no library".to_owned(),
+        ("refused", reason) => format!("refuses: {reason}"),
+        ("lost", _) if target.peer_id.is_empty() => "is not known: off for long, or mistyped".to_owned(),
+        ("lost", _) => "is gone: switched off, or out of reach".to_owned(),
+        ("asked" | "fetching", _) => format!("has {} of it", amount(target.bytes)),
+        _ => target.state.clone(),
+    }
+}
+
+/// Whether `job` is that of a `banyan send` at this node.
+fn is_sending(job: &JobView) -> bool {
+    job.kind == "push" && job.version.as_deref().and_then(Sender::of_version).is_some()
 }
 
 /// Why a job is not faster.
@@ -200,7 +211,7 @@ pub(crate) fn explanation(style: Style, explanation: &ExplainView) -> String {
 
 /// A job's kind, package name and version, on one line.
 pub(crate) fn task(job: &JobView) -> String {
-    one_line(&format!("{} {}", job.kind, title(job)))
+    one_line(&if is_sending(job) { format!("send {}", job.name) } else { format!("{} {}", job.kind, title(job)) })
 }
 
 /// A job's progress on one line, shortened if `columns` is small.
@@ -209,13 +220,18 @@ pub(crate) fn progress(job: &JobView, columns: Option<usize>) -> String {
     let mut parts = Vec::new();
     parts.extend(percent(job).map(|percent| format!("{percent} %")));
     let is_fetching = job.state == "running" && job.phase == "fetching";
-    if !is_fetching || parts.is_empty() {
+    if is_sending(job) {
+        let done = job.sources.iter().filter(|target| target.state.starts_with("done")).count();
+        parts.push(format!("{done} of {} nodes have it", job.sources.len()));
+        parts.extend((job.state == "waiting").then(|| "waiting for more to come on".to_owned()));
+    } else if !is_fetching || parts.is_empty() {
         parts.push(state(job));
     }
-    if columns >= 100 && job.bytes_total > 0 {
+    // The bytes of a sending are those of all its targets together, and would not match the file's size.
+    if columns >= 100 && job.bytes_total > 0 && !is_sending(job) {
         parts.push(format!("{} of {}", amount(job.bytes), amount(job.bytes_total)));
     }
-    if columns >= 50 && job.rate > 0.0 {
+    if columns >= 50 && job.rate > 0.0 && !is_sending(job) {
         parts.push(rate(job.rate));
     }
     if columns >= 70 {

@@ -421,6 +421,11 @@ impl Push {
         };
         let targets: Vec<SourceView> = self.targets.iter().map(view).chain(self.unknown.iter().map(unknown)).collect();
         drop(state);
-        self.job.set_push_progress(targets.iter().map(|target| target.bytes).sum(), targets);
+        // While a round of a sending runs, targets that have dropped out do not count.
+        let is_round = self.sending.is_some() && self.pending().next().is_some();
+        let counted = || self.targets.values().zip(&targets).filter(|(target, _)| !is_round || target.can_succeed());
+        let all = if is_round { counted().count() } else { targets.len() };
+        let (bytes, total) = (counted().map(|(_, view)| view.bytes).sum(), whole.saturating_mul(all as u64));
+        self.job.set_push_progress((bytes, self.sending.is_some().then_some(total)), targets);
     }
 }

@@ -66,7 +66,8 @@ impl Push {
                 self.job.set_phase("running", "pushing");
                 let result = self.round().await;
                 self.save_done().await;
-                let took = asked.into_iter().filter(|peer| self.targets.get(peer).is_some_and(Target::is_done));
+                // One that has failed or was cut off is meant tomorrow, too.
+                let took = asked.into_iter().filter(|peer| self.targets.get(peer).is_some_and(|it| !it.has_refused()));
                 let took = took.filter_map(|peer| Some((peer, known.get(&peer)?.0.clone()))).collect();
                 self.shared.remember_receivers(took).await;
                 // Whether the sending has failed is decided after the last round.

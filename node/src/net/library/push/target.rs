@@ -68,6 +68,10 @@ impl Target {
         self.state == State::Lost || self.state == State::no_library()
     }
 
+    pub(super) const fn has_refused(&self) -> bool {
+        matches!(self.state, State::Reported(PushState::Refused(_)))
+    }
+
     pub(super) const fn is_done(&self) -> bool {
         matches!(self.state, State::Reported(PushState::Done))
     }

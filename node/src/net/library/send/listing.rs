@@ -32,6 +32,8 @@ pub(crate) struct Listing {
     pub(super) links: LinkList,
     /// The path in the package and the modification time of each symbolic link in `links`.
     pub(super) link_times: Vec<(String, i64)>,
+    /// The total size of the files' holes.
+    pub(super) hole_bytes: u64,
     /// The symbolic links that are listed as copies of their targets.
     pub(crate) copied_links: Vec<String>,
 }

@@ -227,7 +227,8 @@ fn attributes(listing: &Listing, manifest: &Manifest, listed: &[Option<usize>], 
         Attributes::of_sending(files().map(|file| file.map(|it| (it.stamp.modified_ns, it.mode))), folders, is_for_all);
     let folders = listing.folders.iter().filter(|it| it.mode != 0).map(|it| (it.path.clone(), it.mode, it.modified_ns));
     let links = listing.link_times.iter().map(|(path, modified_ns)| (path.clone(), 0, *modified_ns));
-    attributes.with_single_file(listing.folders.is_empty()).with_exact(
+    let stored_bytes = (listing.hole_bytes > 0).then(|| manifest.bytes().saturating_sub(listing.hole_bytes));
+    attributes.with_single_file(listing.folders.is_empty()).with_stored_bytes(stored_bytes).with_exact(
         manifest,
         files().map(|file| file.map_or(0, |file| file.mode)),
         folders.chain(links).collect(),

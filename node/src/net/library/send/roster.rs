@@ -1,4 +1,4 @@
-//! The *roster*: the nodes that have lately taken something from this one, kept in its data directory.
+//! The *roster*: the nodes that this one has lately sent something to, and that did not refuse it, kept in its data directory.
 //!
 //! The mesh forgets a node that is gone after some minutes. A machine that has been off all night is still meant by a
 //! sending, and is known from here.

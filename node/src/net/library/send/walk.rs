@@ -72,6 +72,7 @@ impl Listing {
             folders: Vec::new(),
             links: LinkList::default(),
             link_times: Vec::new(),
+            hole_bytes: 0,
             copied_links: Vec::new(),
         };
         let (survey, keeps_inodes) = (Survey::of(&source), keeps_inodes(&source));
@@ -175,6 +176,7 @@ impl Walk {
             self.listing.links.0.push((own, Link::Hard(in_package.clone())));
         }
         let stamp = Stamp::of(metadata, identity);
+        self.listing.hole_bytes = self.listing.hole_bytes.saturating_add(identity.hole_bytes);
         self.listing.files.push(ListedFile { path, in_package: in_package.to_string(), stamp, mode: identity.mode });
         if is_shared {
             self.shared.insert(key, in_package);
