@@ -12,6 +12,8 @@ const DEPTH_MAX: usize = 40;
 #[derive(Debug, Default)]
 pub(super) struct Links {
     links: BTreeMap<PackagePath, Link>,
+    /// The folders that have entries of their own, and so may be empty.
+    folders: BTreeMap<PackagePath, ()>,
 }
 
 #[derive(Debug)]
@@ -23,11 +25,12 @@ struct Link {
     archive: Option<u32>,
 }
 
-/// A file to be copied.
+/// A file or folder to be copied.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Copy {
     pub(super) path: String,
-    pub(super) from: PackagePath,
+    /// `None` for a folder.
+    pub(super) from: Option<PackagePath>,
     pub(super) archive: Option<u32>,
 }
 
@@ -50,7 +53,12 @@ impl Links {
         }
     }
 
-    /// The files to copy in place of the links, at most `copies_max`.
+    /// Records a folder that links may lead to.
+    pub(super) fn add_folder(&mut self, path: PackagePath) {
+        self.folders.insert(path, ());
+    }
+
+    /// The files and folders to copy in place of the links, at most `copies_max`.
     pub(super) fn copies<T>(
         &self,
         files: &BTreeMap<PackagePath, T>,
@@ -68,15 +76,20 @@ impl Links {
                 let nowhere = || UnpackError::Link { path: path.to_string(), to: link.raw_target.clone() };
                 let from = self.resolve(from).filter(|_| depth < DEPTH_MAX).ok_or_else(nowhere)?;
                 if let Some((from, _)) = files.get_key_value(&*from) {
-                    copies.push(Copy { path: to, from: from.clone(), archive: link.archive });
+                    copies.push(Copy { path: to, from: Some(from.clone()), archive: link.archive });
                     continue;
                 }
                 let before = rest.len();
                 let names = below(files, &from).chain(below(&self.links, &from));
                 rest.extend(names.map(|name| (path_of(&from, name), path_of(&to, name), depth + 1)));
-                if rest.len() == before {
+                let is_empty = rest.len() == before;
+                let inner = below(&self.folders, &from).map(|name| path_of(&to, name));
+                let folders: Vec<String> = inner.chain(self.folders.contains_key(&*from).then(|| to.clone())).collect();
+                if is_empty && folders.is_empty() {
                     return Err(nowhere());
                 }
+                steps += folders.len() as u64;
+                copies.extend(folders.into_iter().map(|path| Copy { path, from: None, archive: link.archive }));
             }
         }
         Ok(copies)
@@ -133,7 +146,7 @@ mod tests {
         }
         let mut copies = found.copies(&files, 100)?;
         copies.sort_unstable_by(|a, b| a.path.cmp(&b.path));
-        Ok(copies.into_iter().map(|copy| (copy.path, copy.from.to_string())).collect())
+        Ok(copies.into_iter().map(|copy| (copy.path, copy.from.expect("is a file").to_string())).collect())
     }
 
     #[test]

@@ -161,7 +161,9 @@ impl<'a> Sink<'a> {
     pub(super) fn dir_with(&mut self, path: &str, mode: Option<u32>) -> Result<(), UnpackError> {
         let path = self.admit(path)?;
         self.target.create_dirs(path.as_str())?;
-        Ok(self.restrict(&path, mode)?)
+        self.restrict(&path, mode)?;
+        self.links.add_folder(path);
+        Ok(())
     }
 
     /// Runs `unpack` with all paths relative to `folder`.
@@ -302,6 +304,10 @@ impl<'a> Sink<'a> {
         let copies = std::mem::take(&mut self.links).copies(&self.files, self.limits.entries_max)?;
         for Copy { path, from, archive } in copies {
             self.count(&path)?;
+            let Some(from) = from else {
+                self.target.create_dirs(PackagePath::new(&path)?.as_str())?;
+                continue;
+            };
             let (made, path) = (FileRecord { archive, ..self.files[&from] }, PackagePath::new(&path)?);
             self.create(path.clone(), made)?;
             if self.target.is_dry() {

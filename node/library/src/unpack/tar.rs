@@ -112,6 +112,8 @@ pub(super) fn unpack(archive: &str, input: &mut dyn Read, into: &mut Sink<'_>) -
                 into.link(name, dir, &to, archive)?;
                 skip(input, size.next_multiple_of(BLOCK_BYTES as u64)).map_err(reading)?;
             }
+            // The label of a volume.
+            b'V' if size == 0 => {}
             _ => return Err(UnpackError::Kind(path)),
         }
     }

@@ -167,6 +167,22 @@ fn devices_and_links_that_lead_out_are_refused() {
 }
 
 #[test]
+fn label_is_left_out_and_links_may_lead_to_empty_folders() {
+    use ::tar::EntryType as T;
+    let tar = tarred(|tar| {
+        for (name, kind) in [("label", T::new(b'V')), ("A/", T::Directory), ("A/Headers/", T::Directory)] {
+            tar.append(&header(name.as_bytes(), 0, kind), &b""[..]).expect("writes");
+        }
+        for (from, to) in [("Current", "A"), ("Headers", "Current/Headers")] {
+            tar.append_link(&mut header(b"", 0, T::Symlink), from, to).expect("writes");
+        }
+    });
+    let disk = unpacked("x.tar.zst", &tar).expect("unpacks");
+    let is_there = |path| disk.metadata(path).expect("looks").is_some();
+    assert_eq!(["out/label", "out/Headers", "out/Current/Headers"].map(is_there), [false, true, true]);
+}
+
+#[test]
 fn links_in_archives_become_copies() {
     let long = "long/".repeat(30) + "name";
     let tar = tarred(|tar| {
