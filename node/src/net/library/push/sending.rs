@@ -54,17 +54,19 @@ impl Push {
             let known = self.shared.known_nodes().await?;
             self.update_targets(sending, &known)?;
             if sending.parcel.has_links() {
-                for peer in self.shared.without_links(self.pending().collect()).await {
-                    let reason = "it cannot hold links or such names: upgrade it, or use --copy-links".to_owned();
-                    self.targets
-                        .entry(peer)
-                        .and_modify(|target| target.state = State::Reported(PushState::Failed(reason)));
-                }
+                let unable = self.shared.without_links(self.pending().collect()).await;
+                self.fail(&unable, "it cannot hold links or such names: upgrade it, or use --copy-links");
             }
             let asked: Vec<PeerId> = self.pending().collect();
             if !asked.is_empty() {
                 self.job.set_phase("running", "pushing");
                 let result = self.round().await;
+                if sending.parcel.has_links() {
+                    // An older node that could not be asked before has taken the link list for a plain file.
+                    let done = asked.iter().copied().filter(|peer| self.targets.get(peer).is_some_and(Target::is_done));
+                    let unsure = self.shared.unconfirmed_links(done.collect()).await;
+                    self.fail(&unsure, "it has the files, but does not confirm their links");
+                }
                 self.save_done().await;
                 // One that has failed or was cut off is meant tomorrow, too.
                 let took = asked.into_iter().filter(|peer| self.targets.get(peer).is_some_and(|it| !it.has_refused()));
@@ -88,6 +90,12 @@ impl Push {
                 () = self.shared.stop.cancelled() => return Err(LibraryError::Unavailable),
                 () = sleep(LOOK_INTERVAL) => self.check_sending()?,
             }
+        }
+    }
+
+    fn fail(&mut self, peers: &[PeerId], reason: &str) {
+        for (_, target) in self.targets.iter_mut().filter(|(peer, _)| peers.contains(peer)) {
+            target.state = State::Reported(PushState::Failed(reason.to_owned()));
         }
     }
 

@@ -259,20 +259,38 @@ impl Shared {
     /// Those of `peers` that carry out no link lists: nodes of version 0.1.1 or older, and those on Windows. They do not
     /// know the question, but answer another one. A peer that does not answer at all is not among them.
     pub(super) async fn without_links(self: &Arc<Self>, peers: Vec<PeerId>) -> Vec<PeerId> {
-        let rows = self.port.rows(None).await.map(|rows| rows.rows).unwrap_or_default();
-        let catalogs = rows
-            .into_iter()
-            .filter(|row| peers.contains(&row.peer))
-            .filter_map(|row| Some((row.peer, row.library?.digest)));
-        let ask = |(peer, catalog)| async move {
-            let is_unknown = async { self.question(peer, BlobKind::Catalog(LINKS_QUESTION)).await.is_none() };
-            let is_heard = async { self.question(peer, BlobKind::Catalog(catalog)).await.is_some() };
-            timeout(QUESTION_TIMEOUT, async { is_unknown.await && is_heard.await })
-                .await
-                .is_ok_and(|it| it)
-                .then_some(peer)
+        let is_without = |peer| async move {
+            while !self.holds_links(peer).await {
+                let catalog = self.port.rows(None).await?.rows.into_iter().find(|row| row.peer == peer)?.library?;
+                if self.question(peer, BlobKind::Catalog(catalog.digest)).await.is_some() {
+                    // The first question may have been lost with a stream.
+                    return (!self.holds_links(peer).await).then_some(peer);
+                }
+                // Its catalog may have just changed, as by an earlier sending.
+                sleep(POLL_INTERVAL).await;
+            }
+            None
         };
-        join_all(catalogs.map(ask)).await.into_iter().flatten().collect()
+        let asked = join_all(peers.into_iter().map(|peer| timeout(QUESTION_TIMEOUT, is_without(peer)))).await;
+        asked.into_iter().filter_map(|answer| answer.ok().flatten()).collect()
+    }
+
+    /// Those of `peers` that do not confirm in time that they carry out link lists.
+    pub(super) async fn unconfirmed_links(self: &Arc<Self>, peers: Vec<PeerId>) -> Vec<PeerId> {
+        let ask = |peer| async move {
+            let confirmed = async {
+                while !self.holds_links(peer).await {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            timeout(QUESTION_TIMEOUT, confirmed).await.is_err().then_some(peer)
+        };
+        join_all(peers.into_iter().map(ask)).await.into_iter().flatten().collect()
+    }
+
+    /// Whether `peer` answers that it carries out link lists.
+    async fn holds_links(self: &Arc<Self>, peer: PeerId) -> bool {
+        self.question(peer, BlobKind::Catalog(LINKS_QUESTION)).await.is_some()
     }
 
     /// Adds nodes that have taken something to the roster.
