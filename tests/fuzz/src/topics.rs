@@ -3,7 +3,10 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
-use banyan_mqtt::{Limits, Server, unstable::{Acl, Passwords}};
+use banyan_mqtt::{
+    Limits, Server,
+    unstable::{Acl, Passwords},
+};
 use banyan_topics::{Config, Draft, Now, Output, PeerRow, Presence, Subscription, Tags, Topics, journal};
 
 /// The input in pieces, each with a byte that says what to do with it.
@@ -17,7 +20,14 @@ fn pieces(mut data: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
 }
 
 fn node(now: Now) -> Topics {
-    let config = Config { log_bytes: 2000, copies_bytes: 2000, index_bytes: 500, queue_bytes: 4000, values: 8, ..Config::default() };
+    let config = Config {
+        log_bytes: 2000,
+        copies_bytes: 2000,
+        index_bytes: 500,
+        queue_bytes: 4000,
+        values: 8,
+        ..Config::default()
+    };
     Topics::new(PeerId::from_key_bytes([1; 32]), 1, config, Vec::new(), now)
 }
 
@@ -41,7 +51,9 @@ pub fn topics(data: &[u8]) {
                 let presence = [Presence::Live, Presence::Dead, Presence::Left][piece.len() % 3];
                 node.set_peers(now, &tags, [PeerRow { peer, presence, tags: &tags, advert }].into_iter());
             }
-            4 => drop(node.put(now, Draft { retain: choice > 127, ..Draft::new(topic.clone(), piece.to_vec().into()) })),
+            4 => {
+                drop(node.put(now, Draft { retain: choice > 127, ..Draft::new(topic.clone(), piece.to_vec().into()) }))
+            }
             5 => served = node.accept(now, peer, Some(&tags)),
             6 => drop(node.ask(now, (topic.clone(), frame.into()), Duration::from_secs(1), &[(peer, true)])),
             _ => now.at += Duration::from_millis(u64::from(choice) << (piece.len() % 14)),
@@ -86,7 +98,8 @@ pub fn mqtt(data: &[u8]) {
         node.handle_timeout(now);
         server.handle_timeout(&mut node, now);
         for client in &mut clients {
-            if let Some(id) = client.take_if(|id| !server.poll_bytes(&mut node, now, *id, &mut Vec::new(), usize::MAX)) {
+            if let Some(id) = client.take_if(|id| !server.poll_bytes(&mut node, now, *id, &mut Vec::new(), usize::MAX))
+            {
                 server.handle_closed(&mut node, now, id);
             }
         }
