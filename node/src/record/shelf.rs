@@ -184,12 +184,17 @@ impl Entry {
     }
 }
 
-/// The length of an MP4 file up to the end of its last whole `mdat` box.
+/// The length of an MP4 file up to the end of its last whole `mdat` box. A file without fragments is not this node's.
 fn whole_bytes(file: &mut File) -> io::Result<u64> {
     let (length, mut at, mut whole, mut head) = (file.metadata()?.len(), 0, 0, [0; 8]);
+    let mut is_fragmented = false;
     while at + 8 <= length {
         file.seek(SeekFrom::Start(at))?;
         file.read_exact(&mut head)?;
+        is_fragmented |= head.ends_with(b"moof");
+        if head.ends_with(b"mdat") && !is_fragmented {
+            return Err(io::Error::new(io::ErrorKind::NotFound, "another file has replaced the recording"));
+        }
         let size = u64::from(u32::from_be_bytes([head[0], head[1], head[2], head[3]]));
         at += size;
         if size < 8 || at > length {
@@ -266,6 +271,18 @@ mod tests {
         assert!(!plain.parent().expect("it has one").exists() && !annotated.exists() && !later[0].exists());
         let kept = [foreign, edited, library.join("keep/version.ini"), annotated.with_file_name("notes"), retitled];
         assert!(kept.iter().chain(&later[1..]).all(|path| path.exists()));
+    }
+
+    #[test]
+    fn file_that_a_user_has_repaired_after_a_crash_is_left_alone() {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let mut shelf = Shelf::open(folder.path(), folder.path(), 500).expect("it opens");
+        shelf.begin(&track(), 0).and_then(|()| shelf.write(&track(), &fragment())).expect("it is written");
+        let (file, repaired) = (shelf.entries[0].file(), b"\0\0\0\x09mdat7\0\0\0\x08moov");
+        drop(shelf);
+        fs::write(&file, repaired).expect("it is written");
+        assert!(Shelf::open(folder.path(), folder.path(), 500).expect("it opens").entries.is_empty());
+        assert_eq!(fs::read(&file).expect("it is there"), repaired);
     }
 
     #[test]
