@@ -46,6 +46,7 @@ pub const MISSING_TRAILER: HeaderName = HeaderName::from_static("banyan-missing"
 /// It is sent only if the track may be a file.
 pub(crate) const SKIPPED_TRAILER: HeaderName = HeaderName::from_static("banyan-skipped");
 /// The value of the `Trailer` header that announces `END_TRAILER` and `MISSING_TRAILER`.
+#[cfg(feature = "video")]
 pub(super) const TRAILERS: &str = "banyan-end, banyan-missing";
 
 /// Available objects are batched into one chunk up to this size, in bytes.
