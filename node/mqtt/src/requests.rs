@@ -112,6 +112,10 @@ impl Server {
                 Subscription { handle: 0, qos: options.max_qos as u8, no_local, retain_as_published, id: identifier };
             let added = match shared::split(filter) {
                 Some(_) if options.no_local => return Err(Reason::ProtocolError),
+                // Such a member would draw a part of the group's messages to this node, where nobody may read them.
+                Some(inner) if !request.session.rights.may_read_some(inner) => {
+                    Err(TopicError::Forbidden { action: "read", name: filter.to_string() })
+                }
                 Some(_) if !request.session.shared.contains_key(&**filter) && request.is_full() => Err(FULL),
                 Some(_) => self.join_group(topics, now, client, (filter, asked), Duration::ZERO),
                 None => request.add(filter, asked, options.retain_handling),

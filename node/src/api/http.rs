@@ -167,6 +167,14 @@ async fn guard_request(guard: Arc<Guard>, request: Request<Body>, next: Next) ->
     let has_pass = false;
     let site = if has_pass { Some(HeaderValue::from_static("*")) } else { guard.sites.admit(&request) };
     let mut response = match check_request(guard.bound, &guard.hosts, site.is_some(), &request) {
+        // A client id is all that another client needs to take over a session.
+        Ok(())
+            if request.uri().path() == "/v1/status/clients"
+                && !guard.bound.is_loopback()
+                && guard.password.is_none() =>
+        {
+            socket_only().into_response()
+        }
         Ok(()) => match guard.password.as_ref().filter(|_| !has_pass) {
             Some(password) => require_password(password, request, next).await,
             None => next.run(request).await,

@@ -33,6 +33,8 @@ pub(super) struct WebSocket<S> {
     /// The rest of the last message.
     unread: Bytes,
     packet_bytes_max: usize,
+    /// Whether the last message was a ping.
+    owes_pong: bool,
 }
 
 /// Answers the opening request on the buffered `stream`. Also returns whether the client is a page from another machine.
@@ -48,7 +50,7 @@ pub(super) async fn accept<S: Duplex>(mut stream: S, packet_bytes_max: usize) ->
     stream.flush().await?;
     let (_, is_foreign_page) = answer.ok_or_else(|| io::Error::other("it speaks HTTP, and asks for no WebSocket"))?;
     let socket = ServerBuilder::new().limits(Limits::default().max_payload_len(Some(MESSAGE_BYTES))).serve(stream);
-    Ok((WebSocket { socket, unread: Bytes::new(), packet_bytes_max }, is_foreign_page))
+    Ok((WebSocket { socket, unread: Bytes::new(), packet_bytes_max, owes_pong: false }, is_foreign_page))
 }
 
 /// The answer to an opening request, and whether a page from another machine has sent it; `None` for any other request.
@@ -87,10 +89,15 @@ impl<S: Duplex> AsyncRead for WebSocket<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         while self.unread.is_empty() {
+            // The library queues pongs without a limit, so a client that does not read them must wait.
+            if self.owes_pong {
+                ready!(self.socket.poll_ready_unpin(context)).map_err(io::Error::other)?;
+                self.owes_pong = false;
+            }
             match ready!(self.socket.poll_next_unpin(context)).transpose().map_err(io::Error::other)? {
                 Some(message) if message.is_binary() => self.unread = message.into_payload().into(),
                 Some(message) if message.is_text() => return Poll::Ready(Err(io::Error::other("MQTT is not text"))),
-                Some(_) => {}
+                Some(message) => self.owes_pong = message.is_ping(),
                 None => return Poll::Ready(Ok(())),
             }
         }

@@ -69,6 +69,16 @@ impl Rights {
         self.allows(Grant::Read, topic)
     }
 
+    /// Whether some topic of `filter` may be readable. A denial is not considered.
+    pub(crate) fn may_read_some(&self, filter: &str) -> bool {
+        let overlaps = |own: &Filter| {
+            let levels = own.as_str().split('/').zip(filter.split('/'));
+            levels.take_while(|(a, b)| *a != "#" && *b != "#").all(|(a, b)| a == b || a == "+" || b == "+")
+        };
+        let reads = |(grant, own): &(Grant, Filter)| matches!(grant, Grant::Read | Grant::ReadWrite) && overlaps(own);
+        self.0.as_ref().is_none_or(|entries| entries.iter().any(reads))
+    }
+
     pub(crate) fn may_write(&self, topic: &Topic) -> bool {
         self.allows(Grant::Write, topic)
     }

@@ -83,6 +83,18 @@ fn rights_decide_what_each_client_writes_and_reads() {
 }
 
 #[test]
+fn only_a_reader_of_a_group_s_topics_may_join_it() {
+    for (user, code) in
+        [("anna", v5::SubscribeReasonCode::GrantedQoS0), ("ben", v5::SubscribeReasonCode::NotAuthorized)]
+    {
+        let mut bench = bench(false);
+        let id = bench.open(login("c", user, &format!("{user}-pw"))).0;
+        let answers = bench.subscribe(id, "$share/g/home/lamp/#", QoS::Level0);
+        assert!(matches!(&answers[..], [Packet::Suback(suback)] if suback.topics == [code]), "{user}: {answers:?}");
+    }
+}
+
+#[test]
 fn a_will_needs_the_right_too_and_a_removed_user_is_disconnected() {
     let mut bench = bench(false);
     let will = v5::LastWill::new(QoS::Level0, "home/lamp".try_into().expect("a topic"), "x".into());

@@ -107,7 +107,8 @@ async function read() {
 async function readTopics() {
   const topics = await view('/v1/status/topics');
   panes.topics(topics);
-  panes.clients(topics.listeners ? (await view('/v1/status/clients')).clients : []);
+  // A port that is open to everybody does not show who is connected.
+  panes.clients(topics.listeners ? await view('/v1/status/clients').then((shown) => shown.clients, () => []) : []);
 }
 
 async function turn() {
