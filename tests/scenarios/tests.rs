@@ -137,7 +137,7 @@ fn forty_slow_hosts_are_as_quick_as_with_a_fixed_capacity() {
     assert!(default <= 1.5 * fixed, "{default} ms against {fixed} ms");
 }
 
-/// The scenario's bound on the delay is a known miss (`docs/benchmarks/tracks.md`).
+/// The scenario's bound on the delay is a known miss (`tests/known-misses.txt`).
 #[test]
 fn forty_hosts_lose_nothing_while_their_tree_becomes_striped() {
     let report = run("half-a-link-40", Params { bounds: false, ..Params::new(0, 1) });

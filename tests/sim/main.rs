@@ -180,10 +180,11 @@ fn run(scenario: &Scenario, args: &Args, capacity: Option<u16>) -> ExitCode {
     let (mut done, mut failed) = (0_u64, 0_u64);
     let is_drawn = DRAWS.iter().any(|(name, _)| *name == scenario.name);
     let mut tally = (is_drawn && args.seeds.is_some()).then(Tally::default);
+    let share = if scenario.name == "drawn-settled" { "settled_share" } else { "slowest_share" };
     let began = Instant::now();
     run_seeds(scenario, args, capacity, |result| {
         if let Some(tally) = &mut tally {
-            tally.add(result.as_ref().ok().and_then(|report| report.get("slowest_share")).unwrap_or(0.0));
+            tally.add(result.as_ref().ok().and_then(|report| report.get(share)).unwrap_or(0.0));
         }
         match result {
             Ok(_) if args.quiet => {}

@@ -104,7 +104,7 @@ pub(crate) fn run(banyan: &Path, args: &Args) -> Done<ExitCode> {
             let cells = match job {
                 Job::Package(case) => packages::measure(&mut campus, case, args.old.is_none(), &mut verdict),
                 _ => tracks::measure(&mut campus, args.timeline).map(|(judged, cpu)| {
-                    share = judged.whole.share;
+                    share = if name.starts_with("drawn-settled") { &judged.settled } else { &judged.whole }.share;
                     verdict.set_processor_share(cpu.shares()[0]);
                     judged.judge(&plan, &mut verdict);
                     cells_of_tracks(&judged, &cpu)
