@@ -9,7 +9,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Begin", &["run", "demo"]),
     ("Files", &["send", "library", "open"]),
     ("Live streams", &["publish", "subscribe", "share", "tracks", "tree"]),
-    ("Small messages", &["put", "listen", "ask", "answer", "event", "topics"]),
+    ("Small messages", &["put", "listen", "ask", "answer", "event", "topics", "clients"]),
     (
         "Watch, and find faults",
         &["status", "peers", "top", "events", "wait", "why", "repairs", "doctor", "debug", "bench"],
