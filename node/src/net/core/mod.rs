@@ -537,7 +537,7 @@ impl Core {
             FromTask::SessionAccepted { peer, id, stream } => self.on_session_accepted(peer, id, stream),
             FromTask::SessionEnded { peer, id, reason } => self.on_session_ended(peer, id, &reason),
             FromTask::DialledBack { peer, probed } => self.on_dialled_back(peer, probed),
-            FromTask::DialBackDue(peer) => self.ping(&peer.to_string(), true, oneshot::channel().0),
+            FromTask::DialBackDue(peer) => self.on_dial_back_due(peer),
             FromTask::Canvass(round) => self.canvass(round),
             FromTask::HandedOver => self.leave(),
             FromTask::Gap { track, from, to } => {

@@ -160,6 +160,13 @@ impl Core {
         self.probes.trial = Some((due, AbortOnDropHandle::new(timer)));
     }
 
+    pub(super) fn on_dial_back_due(&mut self, peer: PeerId) {
+        let (reply, answer) = oneshot::channel();
+        self.ping(&peer.to_string(), true, reply);
+        // Without a waiting caller the probe would count as abandoned, and the next probe would remove it.
+        tokio::spawn(timeout(4 * DIAL_BACK_TIMEOUT, answer));
+    }
+
     pub(super) fn on_probed(&mut self, from: PeerId, mut probed: Probed) {
         let asked = self.probes.waiting.get(&probed.nonce).is_some_and(|waiting| waiting.peer == from);
         let Some(waiting) = self.probes.waiting.remove(&probed.nonce).filter(|_| asked) else {
