@@ -73,12 +73,15 @@ pub use banyan_tree::{Right, Rule, RuleError, Rules};
 pub use library::push::{Accept, Targets};
 #[cfg(feature = "embed")]
 pub use net::{
-    admission::Admission,
-    builder::Builder,
     event_log::Since,
-    join::join,
+    handle::{
+        admission::Admission,
+        builder::Builder,
+        join::join,
+        node::{EventStream, Node, Peer},
+        wait::Condition,
+    },
     library::{Library, LibraryError, Selector},
-    node::{EventStream, Node, Peer},
     publisher::Publisher,
     streams::StreamHandle,
     subscriber::Subscriber,
@@ -86,6 +89,5 @@ pub use net::{
         BuildError, End, From, Item, JoinError, KeyError, KeyFileError, NodeError, PublishOptions, Start,
         SubscribeOptions,
     },
-    wait::Condition,
 };
 pub use relay::{Integrity, Mode};

@@ -14,7 +14,7 @@ use axum::{
 use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};
 use crate::{
     admission::{Fingerprint, KeyringError, MeshKey},
-    net::{admission::INVITE_MAX, types::KeyError},
+    net::{handle::admission::INVITE_MAX, types::KeyError},
     views::keys::{InstallRequest, InviteRequest, InviteView},
 };
 

@@ -11,7 +11,7 @@ use super::{
     json_view,
     query::{self, name_after},
 };
-use crate::{NodeError, TrackName, net::wait::Condition, views::checkup::Waited};
+use crate::{NodeError, TrackName, net::handle::wait::Condition, views::checkup::Waited};
 
 /// The default timeout.
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     admission::{Fingerprint, Keyring, MeshKey, Token},
-    net::{self, admission::INVITE_MAX, keys, system::random, types::JoinError},
+    net::{self, handle::admission::INVITE_MAX, state::keys, system::random, types::JoinError},
     text,
     views::{
         View,

@@ -1,37 +1,21 @@
 //! Everything that touches sockets, files and clocks.
 
 mod activity;
-pub mod admission;
-mod bell;
-mod borrow;
-pub mod builder;
-mod change;
-mod checkup;
 pub(crate) mod control;
 pub(crate) mod core;
 mod data;
-mod data_dir;
 pub(crate) mod delivery;
 pub(crate) mod event_log;
-mod feed;
-mod feeder;
-mod frames;
 pub mod fs_store;
+pub(crate) mod handle;
 pub mod host;
-pub mod join;
-pub(crate) mod keys;
-mod lend;
 pub mod library;
-mod line;
 pub(crate) mod meters;
-pub mod node;
 pub(crate) mod pace;
-mod path;
 pub mod publisher;
-mod pull;
-mod sealer;
 mod seeds;
 mod side_by_side;
+pub(crate) mod state;
 pub mod streams;
 pub mod subscriber;
 pub(crate) mod system;
@@ -40,5 +24,6 @@ pub(crate) mod tls;
 pub(crate) mod topics;
 pub mod types;
 mod verified;
-pub mod wait;
 mod writing;
+
+pub use handle::{admission, builder, join, node, wait};

@@ -11,9 +11,8 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
+    data::{line::Line, sealer::Sealer},
     delivery::canvass::{Canvasser, RIVAL_PATIENCE, Wait, Watch},
-    line::Line,
-    sealer::Sealer,
     types::NodeError,
 };
 use crate::{

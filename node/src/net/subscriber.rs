@@ -11,8 +11,8 @@ use futures::{Stream, stream};
 use tokio::{runtime::Handle, time::sleep_until};
 
 use super::{
+    data::line::{Line, SharedTrack},
     delivery::ledger::{Account, Ledger},
-    line::{Line, SharedTrack},
     types::{End, Item},
 };
 use crate::relay::{

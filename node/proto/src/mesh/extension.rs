@@ -8,9 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Mesh,
-    census::{Question, Returns},
+    census::{Question, Returns, inquiry::Statement},
     history::Ages,
-    inquiry::Statement,
     message::{self, ControlError},
 };
 

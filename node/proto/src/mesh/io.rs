@@ -8,7 +8,7 @@ use std::{
 use banyan_gossip::{Label, MeshName, PeerId, RelayPolicy, TrackName, op::UserEvent};
 use banyan_tree::Right;
 
-use super::{AddressBook, ConnectorConfig, Control, LinkConfig, offload::Volume, uplink::Traffic};
+use super::{AddressBook, ConnectorConfig, Control, LinkConfig, explain::offload::Volume, uplink::Traffic};
 use crate::relay::Terms;
 
 /// The default number of slots, and the upper limit applied to the number that any peer advertises.

@@ -3,7 +3,7 @@
 use banyan_gossip::{Deed, TrackEntry, TrackName};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::offload::Report;
+use super::explain::offload::Report;
 
 /// Largest encoded control message, in bytes. Checked before anything is allocated for it.
 pub const CONTROL_BYTES_MAX: usize = 320 * 1024;

@@ -11,40 +11,26 @@
 //! Requests of the local user ([`Mesh::publish`] and so on) are methods that return at once; their effects appear as outputs.
 //! All other methods are read-only.
 
-mod address_book;
-mod backpressure;
-mod budget;
 mod census;
-mod connector;
 mod deeds;
+mod explain;
 mod extension;
 mod fairness;
 mod history;
 mod inputs;
-mod inquiry;
-pub mod inspect;
 mod io;
 mod links;
-mod listing;
 pub mod message;
-pub mod offload;
-mod parts;
-pub mod repairs;
 mod requests;
-mod search;
-mod seek;
-pub mod select;
-mod session;
+mod rows;
 mod settle;
 mod sites;
-mod tally;
 #[cfg(test)]
 mod tests;
 mod trees;
 pub mod uplink;
 mod volunteer;
 mod whereabouts;
-pub mod why;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -55,24 +41,22 @@ use std::{
 use banyan_gossip::{Gossip, Keys, LibraryDigest, LocalPeer, PeerId, TrackName, table::PeerTable};
 use banyan_tree::{Context, SlotPool, Tree};
 
-pub use address_book::{AddressBook, CONTACTS_MAX};
-use backpressure::Backpressure;
-use budget::Budget;
 use census::Census;
-use connector::Connector;
-pub use connector::ConnectorConfig;
 use deeds::Deeds;
+use explain::offload::{Forwarded, Offload};
+pub use explain::{inspect, offload, repairs, select, why};
 use extension::Extension;
 use fairness::Fairness;
 pub use io::{CAPACITY_CEILING, Config, Event, Input, Output, RequestError, TRACKS_MAX};
-use links::WatchEvent;
-pub use links::{Link, LinkConfig, Links};
-use listing::Listing;
+pub use links::{
+    Link, LinkConfig, Links,
+    address_book::{AddressBook, CONTACTS_MAX},
+    connector::ConnectorConfig,
+    session::{Session, supersedes},
+};
+use links::{WatchEvent, backpressure::Backpressure, connector::Connector};
 pub use message::{ByeReason, Control};
-use offload::{Forwarded, Offload};
-use parts::Parts;
-use search::Searches;
-pub use session::{Session, supersedes};
+use rows::{budget::Budget, listing::Listing, parts::Parts, search::Searches};
 use sites::Sites;
 use trees::Trees;
 use uplink::Uplink;
@@ -83,12 +67,14 @@ pub use whereabouts::Whereabouts;
 #[doc(hidden)]
 pub mod unstable {
     pub use super::{
-        census::{Question, Returns},
+        census::{
+            Question, Returns,
+            inquiry::{Answers, Inquiry, Receipt, SUBJECTS_MAX, Statement, Statements, Subject},
+            tally::{Goal, RECEIVERS_MAX, Tally},
+        },
         extension::Extension,
         history::{Ages, History},
-        inquiry::{Answers, Inquiry, Receipt, SUBJECTS_MAX, Statement, Statements, Subject},
         sites::Notice,
-        tally::{Goal, RECEIVERS_MAX, Tally},
         uplink::lag::behind_if_blocked,
     };
 }
@@ -198,7 +184,7 @@ impl Mesh {
             summon_limiter: SummonLimiter::new(now),
             leaving: None,
             left: false,
-            next_idle_check: now + config.link_idle / seek::IDLE_CHECKS,
+            next_idle_check: now + config.link_idle / links::dialing::IDLE_CHECKS,
             outputs: VecDeque::new(),
             extensions: VecDeque::new(),
             config,

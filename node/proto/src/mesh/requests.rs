@@ -12,7 +12,7 @@ use banyan_gossip::{
 };
 use banyan_tree::{Right, Rules, Tree};
 
-use super::{CAPACITY_CEILING, Control, Mesh, Output, RequestError, TRACKS_MAX, connector::Dial};
+use super::{CAPACITY_CEILING, Control, Mesh, Output, RequestError, TRACKS_MAX, links::connector::Dial};
 use crate::relay::{Mode, Terms};
 
 /// Maximum random step from the greatest known epoch to a new one.
@@ -62,7 +62,7 @@ impl Mesh {
     #[doc(hidden)]
     pub fn serve_again(&mut self, now: Instant, track: &TrackName, epoch: u64, terms: Terms, age: Duration) -> bool {
         let may = self.leaving.is_none() && self.check_right(Right::Publish, track).is_ok();
-        if !may || super::inspect::has_origin(self, track) || self.open_tree(now, track).is_err() {
+        if !may || super::explain::inspect::has_origin(self, track) || self.open_tree(now, track).is_err() {
             return false;
         }
         self.sign_deed(now, track, epoch, terms, age);

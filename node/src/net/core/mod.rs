@@ -43,13 +43,13 @@ use tokio::{
 
 use super::{
     control::{FromLink, Hello, LinkMessage},
-    data_dir::DataDir,
     delivery::{canvass::Round, ledger::Ledger},
     event_log::EventLog,
     host::{Host, HostEvent, Multiaddr, Stream},
     library::port::{LibraryHandle, LibraryRequest},
     meters::Meters,
     publisher::Publisher,
+    state::data_dir::DataDir,
     streams::{session::Incoming, task::SessionId},
     subscriber::Subscriber,
     topics::{Hub, TopicsRequest},

@@ -15,7 +15,7 @@ use tokio::{
 use super::{Core, events::event_id};
 use crate::{
     mesh::unstable::{Ages, Extension, History},
-    net::{control::LinkMessage, data_dir::DataDir, system::now_ms},
+    net::{control::LinkMessage, state::data_dir::DataDir, system::now_ms},
     platform::files::write_private,
     views::Event,
 };

@@ -6,10 +6,12 @@ use banyan_gossip::TrackName;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::*;
-use crate::net::line::Line;
-use crate::relay::{Frame, frame::HEADER_BYTES};
-use crate::{From, Integrity, Item, Mode, Node, PublishOptions, SubscribeOptions, Subscriber, views::Event};
+use super::{line::Line, *};
+use crate::{
+    From, Integrity, Item, Mode, Node, PublishOptions, SubscribeOptions, Subscriber,
+    relay::{Frame, frame::HEADER_BYTES},
+    views::Event,
+};
 
 /// The frame that the lying node sends instead of `frame`.
 pub(crate) fn change(line: &Line, frame: Frame) -> Frame {

@@ -1,17 +1,24 @@
-//! Data streams: a child pulls a track ([`super::pull`]), its parent feeds it ([`super::feed`]).
+//! Data streams: a child pulls a track ([`pull`]), its parent feeds it ([`feed`]).
 //!
 //! The child opens the stream and sends the *opening*: a message with the track, its ticket and the start position. The
 //! parent responds with frames (see [`crate::relay::frame`]), which the child acknowledges.
+
+pub(super) mod bell;
+pub(super) mod borrow;
+pub(super) mod feed;
+pub(super) mod feeder;
+pub(super) mod frames;
+pub(super) mod lend;
+pub(super) mod line;
+pub(super) mod pull;
+pub(super) mod sealer;
 
 use std::{io, time::Duration};
 
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::{
-    frames::ReadError,
-    writing::{WriteError, unless_stalled},
-};
+use super::writing::{WriteError, unless_stalled};
 use crate::relay::{
     FrameError, Opening,
     feed::NotAnAck,
@@ -19,6 +26,7 @@ use crate::relay::{
     pull::PullError,
     stripes::MergeError,
 };
+use frames::ReadError;
 
 /// Timeout for reading the opening message of a data stream.
 pub(super) const OPENING_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,20 +10,22 @@ use bytes::BytesMut;
 use tokio::sync::oneshot;
 use tokio_util::compat::TokioAsyncReadCompatExt;
 
-use super::*;
-use crate::relay::ring::{Position, Push};
+use super::{
+    borrow::Loans,
+    feed::{Child, feed},
+    line::{Line, SharedTrack},
+    pull::{Inputs, PullEvents, Wanted, pull},
+    *,
+};
 use crate::{
-    net::{
-        activity::Activity,
-        borrow::Loans,
-        feed::{Child, feed},
-        line::{Line, SharedTrack},
-        pace::SharedPace,
-        pull::{Inputs, PullEvents, Wanted, pull},
-    },
+    net::{activity::Activity, pace::SharedPace},
     relay::{
-        Frame, Integrity, Mode, Opening, OpeningFrom, Terms, Track, TrackConfig, epochs::Publication, frame,
-        pull::Begin, seal::Scope,
+        Frame, Integrity, Mode, Opening, OpeningFrom, Terms, Track, TrackConfig,
+        epochs::Publication,
+        frame,
+        pull::Begin,
+        ring::{Position, Push},
+        seal::Scope,
     },
 };
 

@@ -16,7 +16,7 @@ use tokio::{
 
 use crate::{
     mesh::unstable::{Goal, SUBJECTS_MAX, Subject, Tally},
-    net::{core::FromTask, line::Line, system::lock, types::NodeError},
+    net::{core::FromTask, data::line::Line, system::lock, types::NodeError},
     relay::Mode,
 };
 

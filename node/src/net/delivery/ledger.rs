@@ -15,7 +15,7 @@ use banyan_gossip::TrackName;
 use crate::{
     mesh::unstable::{Receipt, Subject},
     net::{
-        line::{Line, SharedTrack},
+        data::line::{Line, SharedTrack},
         system::lock,
     },
     relay::epochs::PlaceId,

@@ -21,17 +21,18 @@ use libp2p::core::muxing::{StreamMuxerBox, StreamMuxerExt};
 
 use super::{
     super::{
-        keys::KeyStore,
         system::{now_ms, random},
         types::KeyError,
     },
     transport::Refused,
 };
-use crate::admission::{
-    ANSWER_BYTES, Admitted, Binding, Dialing, GRANT_BYTES, Gate, HELLO_BYTES, InviteId, Keyring, Listening, MeshKey,
-    NotAdmitted, PROOF_BYTES, grant, read_grant,
+use crate::{
+    admission::{
+        ANSWER_BYTES, Admitted, Binding, Dialing, GRANT_BYTES, Gate, HELLO_BYTES, InviteId, Keyring, Listening,
+        MeshKey, NotAdmitted, PROOF_BYTES, grant, read_grant,
+    },
+    net::{state::keys::KeyStore, system::lock},
 };
-use crate::net::system::lock;
 
 /// A host's keys, invitations and rate limit. Clones share them, and changes apply to later connections.
 #[derive(Debug, Clone, Default)]

@@ -23,4 +23,4 @@ pub(crate) mod task;
 
 pub use self::handle::StreamHandle;
 // Re-exported so that programs can import it from this module too.
-pub use super::node::Peer;
+pub use super::handle::node::Peer;

@@ -12,7 +12,7 @@ use super::{
     survey::{Distance, Report, Survey, indicates_queue},
     vote::{self, Ballot},
 };
-use crate::mesh::{Links, connector::Connector, extension::Extension, trees::Trees};
+use crate::mesh::{Links, extension::Extension, links::connector::Connector, trees::Trees};
 
 /// Hop limit of a survey (a round-trip measurement). Nodes at the last hop only report their least round-trip times.
 const SURVEY_HOPS_MAX: u8 = 2;

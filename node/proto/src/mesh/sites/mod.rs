@@ -23,7 +23,7 @@ use learning::{Action, Context, JOIN_PAUSE, Reach, SURVEY_PAUSE, VOTE_DURATION};
 pub(super) use paths::Paths;
 use survey::{Distance, Findings, Survey};
 
-use super::{Mesh, Output, connector::Dial};
+use super::{Mesh, Output, links::connector::Dial};
 
 /// A late answer counts for this long, so that the answer outlasts the vote after its survey.
 const LATE_FOR: Duration = VOTE_DURATION.saturating_mul(2);

@@ -13,12 +13,11 @@ use super::{
 use crate::{
     mesh::{
         Control, Input, Output,
-        budget::ENTRIES_MAX,
         census::{CENSUSES_MAX, Question},
-        inspect,
+        explain::{inspect, why},
+        rows::budget::ENTRIES_MAX,
         unstable::Extension,
         uplink::{Carried, Flow, Traffic},
-        why,
     },
     relay::Terms,
 };

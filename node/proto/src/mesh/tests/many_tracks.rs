@@ -6,7 +6,7 @@ use banyan_gossip::{PeerId, TrackName};
 
 use super::{World, drawn_seeds};
 use crate::{
-    mesh::{Control, Input, Output, RequestError, TRACKS_MAX, inspect},
+    mesh::{Control, Input, Output, RequestError, TRACKS_MAX, explain::inspect},
     relay::Terms,
 };
 

@@ -408,7 +408,7 @@ fn a_bootstrap_node_is_soon_let_off_by_those_who_joined_and_then_only_visited() 
 #[test]
 fn a_bootstrap_node_is_not_visited_by_those_that_it_feeds() {
     // The largest mesh in which all followers ask the origin first.
-    let mut world = World::new(super::budget::ENTRIES_MAX, |_| {});
+    let mut world = World::new(super::rows::budget::ENTRIES_MAX, |_| {});
     world.run(Duration::from_secs(15));
     world.publish_and_subscribe(0);
     world.run(Duration::from_secs(2));

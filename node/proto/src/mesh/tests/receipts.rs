@@ -8,8 +8,8 @@ use super::{World, crowd::former_row, drawn_seeds, track};
 use crate::{
     mesh::{
         Input,
-        budget::ENTRIES_MAX,
         census::{BUSY_MESH, INQUIRIES_MAX, Question},
+        rows::budget::ENTRIES_MAX,
         unstable::{Answers, Extension, Goal, Inquiry, Receipt, SUBJECTS_MAX, Statement, Subject, Tally},
     },
     relay::Terms,

@@ -7,7 +7,7 @@ use banyan_gossip::{PeerId, TrackName};
 
 use super::super::Core;
 use crate::{
-    net::{host::Stream, lend::lend},
+    net::{data::lend::lend, host::Stream},
     relay::{Mode, Opening},
 };
 

@@ -25,12 +25,14 @@ use super::{Core, TRACK_TICK};
 use crate::{
     mesh::{RequestError, Whereabouts, inspect, offload::Volume},
     net::{
+        data::{
+            feeder::Sent,
+            line::{Line, SharedTrack},
+            sealer::Sealer,
+        },
         delivery::canvass::{Canvasser, Watch},
-        feeder::Sent,
         host::Stream,
-        line::{Line, SharedTrack},
         publisher::Publisher,
-        sealer::Sealer,
         subscriber::Subscriber,
         types::{End, From, NodeError},
     },

@@ -19,7 +19,7 @@ use crate::{
     },
     net::{
         core::{Core, inquiries::Purpose},
-        line::Line,
+        data::line::Line,
     },
     relay::{Terms, track::ReaderKind},
 };

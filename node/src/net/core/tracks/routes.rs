@@ -20,11 +20,13 @@ use super::{
 use crate::{
     mesh,
     net::{
-        borrow::Loans,
-        feed::{self, Child},
+        data::{
+            borrow::Loans,
+            feed::{self, Child},
+            line::Line,
+            pull::{self, Inputs, PullEvents, Wanted},
+        },
         host::{Multiaddr, Stream},
-        line::Line,
-        pull::{self, Inputs, PullEvents, Wanted},
     },
     relay::{Opening, Terms, epochs, pull::Begin, track::ReaderId},
 };

@@ -14,7 +14,7 @@ use crate::{
     mesh::{self, inspect},
     net::{
         core::{Core, QUIET_TICK, TRACK_TICK},
-        line::Line,
+        data::line::Line,
         types::End,
     },
     relay::{

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use super::{super::RedeemError, *};
 use crate::{
     admission::{Invite, Keyring, MeshKey, Token},
-    net::keys::KeyStore,
+    net::state::keys::KeyStore,
 };
 
 fn door(keys: &[u8]) -> Door {

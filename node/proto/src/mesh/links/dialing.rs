@@ -1,0 +1,73 @@
+//! Dialling the links that are needed, and releasing idle ones.
+
+use std::{collections::BTreeSet, time::Instant};
+
+use banyan_gossip::{PeerId, TrackName};
+use banyan_tree::Tree;
+
+use super::connector::Dial;
+use crate::mesh::{Control, Link, Mesh, Output};
+
+/// Number of scans for idle links in each [`link_idle`](crate::mesh::Config::link_idle).
+pub(in crate::mesh) const IDLE_CHECKS: u32 = 12;
+/// The idle timeout is divided by this while a node has more than twice as many unused links as it may keep.
+const CROWDED_IDLE_DIVISOR: u32 = 6;
+
+impl Mesh {
+    /// Dials `peer` for the tree of `track`, unless it is linked or already being dialled.
+    pub(in crate::mesh) fn connect(&mut self, now: Instant, track: &TrackName, peer: PeerId) {
+        if self.links.link(&peer).is_some() || peer == self.me {
+            return;
+        }
+        if self.connector.is_dialling(&peer) {
+            self.wanted_links.insert(peer);
+        } else if let Some(Dial::Peer(peer, addresses)) = self.connector.dial_now(now, self.gossip.table(), peer) {
+            self.wanted_links.insert(peer);
+            self.links.note_dial(now);
+            self.outputs.push_back(Output::Dial { peer, addresses });
+        } else {
+            self.tree_input(now, track, banyan_tree::Input::ConnectFailed { peer });
+        }
+    }
+
+    pub(in crate::mesh) fn reconcile(&mut self, now: Instant) {
+        // In a large mesh, links that trees use still count as random links. If each were replaced by a new random link, all
+        // nodes would end up linked to each other.
+        let in_use = if self.budget.is_sparse() { BTreeSet::new() } else { self.links_in_use() };
+        let random = self.links.iter().filter(|(peer, _)| !in_use.contains(peer)).count();
+        for dial in self.connector.reconcile(now, self.gossip.table(), &self.links, random) {
+            self.outputs.push_back(match dial {
+                Dial::Peer(peer, addresses) => Output::Dial { peer, addresses },
+                Dial::Bootstrap(index) => Output::DialBootstrap(index),
+            });
+        }
+    }
+
+    /// Proposes to close surplus idle links; otherwise a bootstrap node would keep a link to every peer. With many links the
+    /// timeout is shorter: each link costs both ends a ping a second, and adds one more copy of each broadcast.
+    pub(in crate::mesh) fn release_idle_links(&mut self, now: Instant) {
+        self.next_idle_check = now + self.config.link_idle / IDLE_CHECKS;
+        let in_use = self.links_in_use();
+        for peer in &in_use {
+            if let Some(link) = self.links.link_mut(peer) {
+                link.used = now;
+            }
+        }
+        let random = self.links.iter().filter(|(peer, _)| !in_use.contains(peer)).count();
+        let wanted = self.config.connector.max_links;
+        let surplus = random.saturating_sub(2 * wanted.max(1));
+        // If random links are switched off, peers depend on their link to the bootstrap node.
+        let crowded = wanted > 0 && random > 4 * wanted;
+        let patience = if crowded { self.config.link_idle / CROWDED_IDLE_DIVISOR } else { self.config.link_idle };
+        let idle = |link: &Link| now.saturating_duration_since(link.used) >= patience;
+        let release = self.links.iter().filter(|(peer, link)| idle(link) && !in_use.contains(peer)).take(surplus);
+        for peer in release.map(|(peer, _)| *peer).collect::<Vec<_>>() {
+            self.send(peer, Control::Release);
+        }
+    }
+
+    /// The peers whose links are used by a tree or held by the local user.
+    pub(in crate::mesh) fn links_in_use(&self) -> BTreeSet<PeerId> {
+        self.trees.values().flat_map(Tree::link_peers).chain(self.held.iter().copied()).collect()
+    }
+}

@@ -1,0 +1,291 @@
+//! The gossip budget: which of this node's track memberships are listed in its row.
+//!
+//! Each change of a row reaches every node, so listing every member's tree position costs O(n²) messages per track. Above
+//! [`ENTRIES_MAX`] a row becomes *sparse*: it lists the tracks that the node publishes, but a track that it follows only if
+//!
+//! - the table lists too few free slots at this depth or above, so the node *advertises* its own;
+//! - the node is its site's entry point (its parent is in another site), which the site's other members must find;
+//! - the node is an orphan (it has lost its parent) on a reliable track, so the origin must wait for it;
+//! - the origin makes a *roll call* (asks all members to list the track), to plan the tree of a track that fills uplinks;
+//! - a node of version 0.1.0 takes part in the track.
+//!
+//! A few advertisers and orphans are enough. Each candidate waits for a random time, and is not listed if enough others are.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{PeerId, Role, Row, TrackEntry, TrackKey, TrackName, table::PeerTable, unstable::RowExtension};
+use banyan_tree::{Source, State, Tree, VOLUNTEER_SLOTS_MIN, unstable::DOUBLING};
+
+use super::search::has_digest;
+use crate::{
+    mesh::{CAPACITY_CEILING, Mesh},
+    relay::Mode,
+};
+
+/// A row becomes sparse when the product of live peers and followed tracks exceeds this limit. The row lists all tracks again
+/// at three quarters of the limit.
+pub(in crate::mesh) const ENTRIES_MAX: usize = 24;
+/// Target number of advertised free slots for a track whose origin is full.
+const ADVERTISED_SLOTS: usize = 16;
+/// Maximum number of rows that advertise free slots for one track.
+const ADVERTISERS_MAX: usize = 8;
+/// An orphan lists the track after 1 to 2 times this delay. Most repairs finish sooner, and the orphan's unacknowledged objects
+/// are kept for 1.5 s.
+const ORPHAN_LISTING_DELAY: Duration = Duration::from_millis(400);
+/// Maximum number of orphans (nodes that have lost their parent) that list themselves for one track.
+const ORPHANS_MAX: usize = 4;
+/// How long the origin waits after a *roll call*, its request that all members list the track. The request must spread, and the
+/// members' rows must come back.
+const ROLL_CALL_WAIT: Duration = Duration::from_millis(400);
+
+/// Why a row lists a followed track although the row is sparse (omits most followed tracks).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reason {
+    /// This node advertises its free slots.
+    Advertised,
+    /// This node is its site's entry: its parent is in another site.
+    Entry,
+    /// This node has lost its parent on a reliable track.
+    Orphan,
+    /// Required by the origin's roll call (all members must list the track), or by a node of version 0.1.0.
+    Demanded,
+}
+
+/// Whether this node's row is sparse (omits most followed tracks), and which followed tracks it lists anyway.
+#[derive(Debug, Default)]
+pub(in crate::mesh) struct Budget {
+    sparse: bool,
+    listed: BTreeMap<TrackName, Reason>,
+    /// Tracks that will be listed later, each with the reason and the time. Cancelled if enough other nodes list the track
+    /// first.
+    pending: BTreeMap<TrackName, (Reason, Instant)>,
+    /// The tracks for which this node has asked all members to list their entries (a *roll call*). Each value is the
+    /// publication and the time of that request.
+    roll_calls: BTreeMap<TrackName, (Source, Instant)>,
+    /// The number of free slots that the row advertises.
+    free: u16,
+}
+
+impl Budget {
+    pub(in crate::mesh) const fn is_sparse(&self) -> bool {
+        self.sparse
+    }
+
+    /// Whether row updates that only change depths and counts may be delayed by seconds.
+    pub(in crate::mesh) fn may_delay_row_updates(&self) -> bool {
+        self.sparse && self.roll_calls.is_empty() && !self.listed.values().any(|reason| *reason == Reason::Demanded)
+    }
+
+    pub(in crate::mesh) fn extension(&self) -> RowExtension {
+        RowExtension::new(self.sparse, self.roll_calls.keys().map(TrackKey::of))
+    }
+
+    /// The row's entry for `track`; `None` if it is not listed. An orphan's entry names its lost parent.
+    pub(in crate::mesh) fn entry(&self, track: &TrackName, tree: &Tree) -> Option<TrackEntry> {
+        let entry = tree.entry()?;
+        match self.listed.get(track) {
+            _ if !self.sparse || entry.role != Role::Member => Some(entry),
+            Some(Reason::Advertised) => Some(entry).filter(has_room),
+            Some(Reason::Orphan) => Some(TrackEntry { parent: entry.parent.or(tree.lost_parent()), ..entry }),
+            Some(Reason::Demanded | Reason::Entry) => Some(entry),
+            None => None,
+        }
+    }
+
+    /// Returns the number of free slots to advertise. To save gossip, a sparse row that lists no tracks keeps its old number.
+    /// The number is still raised if it is so low that peers would not ask this node to relay.
+    pub(in crate::mesh) fn free(&mut self, free: u16, has_entries: bool) -> u16 {
+        if !self.sparse || has_entries || self.free < free.min(VOLUNTEER_SLOTS_MIN) {
+            self.free = free;
+        }
+        self.free
+    }
+}
+
+const fn has_room(entry: &TrackEntry) -> bool {
+    entry.depth.is_some() && entry.free > 0
+}
+
+impl Mesh {
+    /// Whether the mesh is so large that rows are sparse even if each node follows a single track.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_crowd(&self) -> bool {
+        self.table().sparse_len() > 0 && self.table().live_len() > ENTRIES_MAX
+    }
+
+    /// Decides from the mesh size and the number of tracks whether the row is sparse (omits most followed tracks).
+    pub(in crate::mesh) fn update_sparse(&mut self) {
+        let followed = || self.trees.values().filter(|tree| tree.state() != State::Origin);
+        let peers = self.table().live_len();
+        let most = if self.budget.sparse { ENTRIES_MAX * 3 / 4 } else { ENTRIES_MAX };
+        let sparse = peers * followed().take(most + 1).count().max(1) > most;
+        self.row_changed |= std::mem::replace(&mut self.budget.sparse, sparse) != sparse;
+    }
+
+    /// Recomputes which member entries are listed. Returns when to call again; also call it after each change of the table.
+    pub(in crate::mesh) fn update_listed_tracks(&mut self, now: Instant) -> Option<Instant> {
+        let (trees, calls) = (&self.trees, self.budget.roll_calls.len());
+        let is_published = |tree: &Tree, source| tree.state() == State::Origin && tree.source() == Some(source);
+        self.budget
+            .roll_calls
+            .retain(|track, (source, _)| trees.get(track).is_some_and(|of| is_published(of, *source)));
+        let (mut listed, mut pending) = (BTreeMap::new(), BTreeMap::new());
+        let legacy = self.legacy_tracks();
+        let members = self.trees.keyed().filter(|(.., tree)| self.budget.sparse && tree.state() != State::Origin);
+        let mut rng = self.rng.clone();
+        for (track, key, tree) in members {
+            let Some(reason) = self.reason_to_list(track, key, tree, &legacy) else { continue };
+            let due = match self.budget.pending.get(track) {
+                _ if matches!(reason, Reason::Demanded | Reason::Entry)
+                    || self.budget.listed.get(track) == Some(&reason) =>
+                {
+                    now
+                }
+                Some((before, due)) if *before == reason => *due,
+                _ => now + self.listing_delay(reason, tree, &mut rng),
+            };
+            if due <= now {
+                listed.insert(track.clone(), reason);
+            } else {
+                pending.insert(track.clone(), (reason, due));
+            }
+        }
+        self.rng = rng;
+        self.row_changed |= listed != self.budget.listed || calls != self.budget.roll_calls.len();
+        (self.budget.listed, self.budget.pending) = (listed, pending);
+        self.budget.pending.values().map(|(_, due)| *due).min()
+    }
+
+    fn reason_to_list(&self, track: &TrackName, key: TrackKey, tree: &Tree, legacy: &Legacy<'_>) -> Option<Reason> {
+        let (table, listed) = (self.table(), self.budget.listed.get(track).copied());
+        if legacy.takes_part_in(track) || self.is_roll_called(key, tree) {
+            return Some(Reason::Demanded);
+        }
+        if tree.is_entry(table) {
+            return Some(Reason::Entry);
+        }
+        let (source, entry) = tree.source().zip(tree.entry())?;
+        if let Some(depth) = entry.depth.filter(|_| has_room(&entry)) {
+            // Stop advertising only for advertisers nearer the origin. Otherwise all at one depth would stop at once.
+            let deepest = depth.saturating_sub(u8::from(listed == Some(Reason::Advertised)));
+            return self.lacks_slots(track, source, deepest).then_some(Reason::Advertised);
+        }
+        let is_orphan = entry.depth.is_none() && tree.lost_parent().is_some();
+        let counts =
+            || self.terms_of(track, source).mode == Mode::Reliable && !(entry.volunteer && entry.children == 0);
+        let is_needed = || listed == Some(Reason::Orphan) || listed_orphans(table, track) < ORPHANS_MAX;
+        (is_orphan && counts() && is_needed()).then_some(Reason::Orphan)
+    }
+
+    /// Whether the origin is full, and the other rows down to depth `deepest` list too few free slots.
+    fn lacks_slots(&self, track: &TrackName, source: Source, deepest: u8) -> bool {
+        let table = self.table();
+        let publication = table.publication(track, source.epoch, source.origin);
+        let Some(publication) = publication.filter(|of| of.is_published() && of.open_at(0).next().is_none()) else {
+            return false;
+        };
+        let entry = |row: &Row| row.tracks.get(track).map_or((0, 0), |entry| (entry.children, entry.free));
+        let fed = table.live(&source.origin).map_or(0, |row| entry(row).0);
+        let wanted = table.live_len().saturating_sub(1 + usize::from(fed)).min(ADVERTISED_SLOTS);
+        let listed =
+            publication.open_down_to(deepest).filter(|row| row.peer != self.me && table.lists(&row.peer, track));
+        let free: Vec<usize> = listed.take(ADVERTISERS_MAX).map(|row| usize::from(entry(row).1)).collect();
+        free.len() < ADVERTISERS_MAX && free.iter().sum::<usize>() < wanted
+    }
+
+    /// The random delay before an entry is listed. On average, one node per depth advertises its slots after the first
+    /// [`DOUBLING`] interval, and the number doubles with each further interval.
+    fn listing_delay(&self, reason: Reason, tree: &Tree, rng: &mut fastrand::Rng) -> Duration {
+        let Some(depth) = tree.depth().filter(|_| reason == Reason::Advertised) else {
+            return ORPHAN_LISTING_DELAY.mul_f64(1.0 + rng.f64());
+        };
+        let fan_out = f64::from(self.slots.capacity().clamp(2, CAPACITY_CEILING));
+        let candidates = fan_out.powi(depth.into()).min(self.table().live_len() as f64);
+        let levels_above = f64::from(depth.saturating_sub(1).min(2));
+        DOUBLING.mul_f64((1.0 + rng.f64() * candidates).log2() + levels_above)
+    }
+
+    fn legacy_tracks(&self) -> Legacy<'_> {
+        let table = self.table();
+        let rows = table.iter_live().filter(|row| table.extension(&row.peer).is_none()).take(table.legacy_len());
+        let mut legacy = Legacy::default();
+        for row in rows {
+            legacy.listed.extend(row.tracks.keys());
+            legacy.has_digest |= has_digest(row);
+        }
+        legacy
+    }
+
+    /// Whether the rows list all members of `track`: no row is sparse, or the origin has made a roll call.
+    pub(in crate::mesh) fn are_members_listed(&self, track: &TrackName) -> bool {
+        self.table().sparse_len() == 0
+            || self.trees.get(track).is_some_and(|tree| self.is_roll_called(TrackKey::of(track), tree))
+    }
+
+    /// Whether the origin of `tree` asks all members to list the track with `key`.
+    fn is_roll_called(&self, key: TrackKey, tree: &Tree) -> bool {
+        tree.source().and_then(|source| self.table().extension(&source.origin)).is_some_and(|of| of.calls_roll(key))
+    }
+
+    /// Asks all members of `track`, which this node publishes, to list it in their rows. Returns whether the wait is over.
+    pub(in crate::mesh) fn call_roll(&mut self, now: Instant, track: &TrackName) -> bool {
+        let Some(source) = self.trees.get(track).and_then(Tree::source).filter(|_| self.table().sparse_len() > 0)
+        else {
+            return true;
+        };
+        let (_, since) = *self.budget.roll_calls.entry(track.clone()).or_insert((source, now));
+        self.row_changed |= since == now;
+        now >= since + ROLL_CALL_WAIT
+    }
+
+    /// Whether the mesh is large (the row omits most followed tracks) and `track` is known to need under 16 kB/s per child.
+    /// A connection for each tree edge or a report each second would then cost more than the track itself.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_light_in_crowd(&self, track: &TrackName) -> bool {
+        self.budget.sparse && self.trees.get(track).is_some_and(|tree| tree.load().is_light())
+    }
+
+    /// Whether the mesh is large (the row omits most followed tracks) and nothing on `track` needs attention within 200 ms.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_slow_in_crowd(&self, track: &TrackName) -> bool {
+        self.budget.sparse && self.trees.get(track).is_some_and(|tree| !tree.is_fast())
+    }
+
+    /// The time that news of a publication needs to reach all subscribers of a large mesh. Until then, a subscriber may be
+    /// unknown to the origin and to every linked peer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn crowd_delay(&self) -> Duration {
+        let table = self.table();
+        let peers = if table.sparse_len() > 0 { table.live_len() } else { 0 };
+        DOUBLING.mul_f64((peers as f64 / ADVERTISED_SLOTS as f64).max(1.0).log2())
+    }
+}
+
+/// The tracks in which nodes of version 0.1.0 take part. Those nodes find parents only through rows and digests.
+#[derive(Debug, Default)]
+struct Legacy<'a> {
+    listed: BTreeSet<&'a TrackName>,
+    /// Whether a 0.1.0 node has more tracks than its row lists. Such a node may be waiting for any track, because a digest
+    /// omits the tracks that have no parent yet.
+    has_digest: bool,
+}
+
+impl Legacy<'_> {
+    fn takes_part_in(&self, track: &TrackName) -> bool {
+        self.has_digest || self.listed.contains(track)
+    }
+}
+
+fn listed_orphans(table: &PeerTable, track: &TrackName) -> usize {
+    let is_orphan = |peer: &PeerId, entry: &TrackEntry| entry.depth.is_none() && table.lists(peer, track);
+    let orphans =
+        table.iter_live().filter(|row| row.tracks.get(track).is_some_and(|entry| is_orphan(&row.peer, entry)));
+    orphans.take(ORPHANS_MAX).count()
+}

@@ -1,0 +1,325 @@
+//! Queries between linked nodes for the track entries (*parts*) that their rows do not list.
+//!
+//! A row omits tracks that do not fit (it then has a digest of them), and in a large mesh most followed tracks (it is then
+//! *sparse*, see [`super::budget`]). A node asks a linked peer about each local track that matches the peer's digest. If the
+//! peer's row is sparse, the node also asks about the tracks for which it needs [`Offers`] of a parent. The peer responds at
+//! once and after each change, until the query is withdrawn or the link ends. The table merges the responses into the row, so
+//! trees see no difference.
+//!
+//! As with rows, a peer can only report its own entries.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{PeerId, Role, Said, TrackEntry, TrackName};
+use banyan_tree::{State, Tree, unstable::Offers};
+
+use super::search::has_digest;
+use crate::mesh::{Control, Mesh};
+
+/// Minimum interval between rounds of queries and responses; changes in between are batched.
+const ROUND_INTERVAL: Duration = Duration::from_millis(50);
+/// Delay before a change is sent, so that further changes are batched with it.
+const BATCH_DELAY: Duration = Duration::from_millis(5);
+/// Maximum number of tracks that one linked peer may ask about. Storing that many takes roughly 400 KiB.
+const QUERIED_TRACKS_MAX: usize = 2048;
+/// Maximum number of tracks in a message. With the longest names, such a message takes roughly 150 KiB.
+pub(in crate::mesh) const MESSAGE_TRACKS: usize = 512;
+/// Number of linked peers that are asked about a track that needs [`Offers::Few`]. The oldest links are used, because they are
+/// the most stable. Few nodes have more links than this. So a node can estimate the demand for a track from the fraction of its
+/// peers that ask about the track.
+const FEW_LINKS: usize = 16;
+
+/// A node's entry (role and tree position) for a track; `None` if it is not in the track or has nothing to offer.
+type Part = (TrackName, Option<TrackEntry>);
+
+/// The state of the track queries on all links.
+#[derive(Debug, Default)]
+pub(in crate::mesh) struct Parts {
+    links: BTreeMap<PeerId, Exchange>,
+    /// Tracks whose local entries have changed since the last round.
+    changed_tracks: BTreeSet<TrackName>,
+    /// This node's entries as last sent to peers.
+    last_sent: BTreeMap<TrackName, TrackEntry>,
+    /// Incarnation and version of the own row at the last round.
+    own_row: Option<(u64, u64)>,
+    /// `(revision of the peer table, revision of the trees)` at the last round of queries.
+    seen_revisions: (u64, u64),
+    pub(in crate::mesh) at: Option<Instant>,
+    last_round: Option<Instant>,
+}
+
+/// The track queries on one link, in both directions.
+#[derive(Debug, Default)]
+struct Exchange {
+    /// Whether the peer's greeting says that it does not support track queries.
+    lacks_query_support: bool,
+    /// The tracks that this node has asked about, each with the last response if one has arrived.
+    own_queries: BTreeMap<TrackName, Option<Option<TrackEntry>>>,
+    /// The tracks that the peer has asked about.
+    peer_queries: BTreeSet<TrackName>,
+    /// The inputs from which the queries were last computed: the peer's row version, the trees' revision, and whether the link
+    /// was among the `FEW_LINKS` oldest.
+    query_inputs: Option<((u64, u64), u64, bool)>,
+}
+
+impl Parts {
+    fn schedule_round(&mut self, at: Instant) {
+        let at = self.last_round.map_or(at, |last| at.max(last + ROUND_INTERVAL));
+        self.at = Some(self.at.map_or(at, |earlier| earlier.min(at)));
+    }
+
+    /// Records that this node's entry for `track` has changed, and schedules a round.
+    pub(in crate::mesh) fn note_change(&mut self, now: Instant, track: &TrackName) {
+        self.changed_tracks.insert(track.clone());
+        self.schedule_round(now + BATCH_DELAY);
+    }
+
+    /// Schedules a round in which the queries on all links are recomputed.
+    pub(in crate::mesh) fn recompute_queries(&mut self, now: Instant) {
+        self.links.values_mut().for_each(|link| link.query_inputs = None);
+        self.schedule_round(now);
+    }
+
+    /// Whether `peer` has answered the query about `track`, or does not support queries.
+    pub(in crate::mesh) fn has_answered(&self, peer: &PeerId, track: &TrackName) -> bool {
+        self.links
+            .get(peer)
+            .is_some_and(|link| link.lacks_query_support || link.own_queries.get(track).is_some_and(Option::is_some))
+    }
+
+    fn askers<'a>(&'a self, track: &'a TrackName) -> impl Iterator<Item = &'a PeerId> {
+        self.links.iter().filter(|(_, link)| link.peer_queries.contains(track)).map(|(peer, _)| peer)
+    }
+}
+
+/// Whether two entries are equivalent for a node that seeks a parent; exact counts are ignored.
+fn is_same_offer(one: Option<&TrackEntry>, other: Option<&TrackEntry>) -> bool {
+    let offer = |of: &TrackEntry| (of.role, of.origin, of.epoch, of.depth, of.parent, of.free > 0);
+    one.map(offer) == other.map(offer)
+}
+
+impl Mesh {
+    /// Records that `peer` does not support track queries.
+    pub(in crate::mesh) fn on_mute(&mut self, peer: PeerId) {
+        self.parts.links.entry(peer).or_default().lacks_query_support = true;
+    }
+
+    pub(in crate::mesh) fn on_parts_link_up(&mut self, now: Instant, peer: PeerId) {
+        // Reset the queries: the peer may have lost the previous connection without this node noticing.
+        let link = self.parts.links.entry(peer).or_default();
+        (link.lacks_query_support, link.own_queries, link.query_inputs) = (false, BTreeMap::new(), None);
+        if self.needs_queries() {
+            self.parts.schedule_round(now);
+        }
+    }
+
+    pub(in crate::mesh) fn on_parts_link_down(&mut self, now: Instant, peer: PeerId) {
+        if let Some(link) = self.parts.links.remove(&peer) {
+            self.forget_offers(now, peer, link.own_queries.keys());
+        }
+        if self.needs_queries() {
+            self.parts.schedule_round(now + BATCH_DELAY);
+        }
+    }
+
+    /// Whether queries may be needed: this node has a tree or a lookup, and some row omits tracks.
+    fn needs_queries(&self) -> bool {
+        let is_interested = !self.trees.is_empty() || !self.searches.lookups.is_empty();
+        is_interested && self.table().digests() + self.table().sparse_len() > 0
+    }
+
+    /// Schedules a round of queries if the trees or the table have changed. Called after each input and timeout.
+    pub(in crate::mesh) fn watch_parts(&mut self, now: Instant) {
+        let (table, trees) = self.parts.seen_revisions;
+        if trees != self.trees.revision() || table != self.table().revision() && self.needs_queries() {
+            self.parts.schedule_round(now + BATCH_DELAY);
+        }
+    }
+
+    /// Runs one round: sends changed entries and updates the queries.
+    pub(in crate::mesh) fn exchange_parts(&mut self, now: Instant) {
+        (self.parts.at, self.parts.last_round) = (None, Some(now));
+        self.send_changed_parts(now);
+        self.searches.lookups.retain(|_, (_, until)| *until > now);
+        self.update_queries(now);
+        self.parts.seen_revisions = (self.table().revision(), self.trees.revision());
+        // A peer of an older version may now need a track that the row does not list.
+        self.row_changed |= !self.listing.is_complete() && self.table().iter_live().any(|row| row.more.is_none());
+        for at in [self.update_listed_tracks(now), self.search(now), self.request_slot(now)].into_iter().flatten() {
+            self.parts.schedule_round(at);
+        }
+    }
+
+    // --- Answering ---------------------------------------------------------------------------
+
+    /// This node's entry for `track`, as sent to peers. In a large mesh (sparse row) it is `None` until the node is in the tree.
+    fn own_offer(&self, track: &TrackName) -> Part {
+        let entry = self.trees.get(track).and_then(Tree::entry);
+        (track.clone(), entry.filter(|entry| entry.depth.is_some() || !self.budget.is_sparse()))
+    }
+
+    fn send_changed_parts(&mut self, now: Instant) {
+        let changed_tracks = std::mem::take(&mut self.parts.changed_tracks);
+        // After a row change, add all own entries to the table again. The previous row may have overridden some of them.
+        let version = self.table().row(&self.me).map(|row| (row.incarnation, row.version));
+        let is_new_row = std::mem::replace(&mut self.parts.own_row, version) != version;
+        let own = changed_tracks.iter().chain(self.trees.keys().filter(|_| is_new_row));
+        let own = own.map(|track| (track.clone(), self.trees.get(track).and_then(Tree::entry)));
+        self.gossip.take_parts(now, self.me, &own.collect::<Vec<_>>());
+        let mut news: Vec<Part> = changed_tracks.iter().map(|track| self.own_offer(track)).collect();
+        news.retain(|(track, entry)| {
+            let before = match entry {
+                Some(entry) => self.parts.last_sent.insert(track.clone(), entry.clone()),
+                None => self.parts.last_sent.remove(track),
+            };
+            !self.budget.is_sparse() || !is_same_offer(before.as_ref(), entry.as_ref())
+        });
+        let of =
+            |link: &Exchange| news.iter().filter(|(track, _)| link.peer_queries.contains(track)).cloned().collect();
+        let told: Vec<(PeerId, Vec<_>)> = self.parts.links.iter().map(|(peer, link)| (*peer, of(link))).collect();
+        for (peer, parts) in told {
+            self.send_parts(peer, &parts);
+        }
+    }
+
+    fn send_parts(&mut self, to: PeerId, parts: &[Part]) {
+        for parts in parts.chunks(MESSAGE_TRACKS) {
+            self.send(to, Control::Parts(parts.to_vec()));
+        }
+    }
+
+    pub(in crate::mesh) fn on_ask(&mut self, from: PeerId, more: &[TrackName], less: &[TrackName]) {
+        let link = self.parts.links.entry(from).or_default();
+        for track in less {
+            link.peer_queries.remove(track);
+        }
+        let room = QUERIED_TRACKS_MAX.saturating_sub(link.peer_queries.len());
+        let more = &more[..more.len().min(room).min(MESSAGE_TRACKS)];
+        link.peer_queries.extend(more.iter().cloned());
+        // For a track with a pending change, respond with the entry that was sent last. Then all peers hold the same entry, and
+        // the next round needs only one comparison to decide whether to update them.
+        let answer = |track: &TrackName| match self.parts.changed_tracks.contains(track) {
+            true => (track.clone(), self.parts.last_sent.get(track).cloned()),
+            false => self.own_offer(track),
+        };
+        let parts: Vec<Part> = more.iter().map(answer).collect();
+        self.send_parts(from, &parts);
+        for track in more.iter().chain(less) {
+            self.note_demand(track);
+        }
+    }
+
+    /// Tells the tree of `track` how many linked peers ask about it.
+    pub(in crate::mesh) fn note_demand(&mut self, track: &TrackName) {
+        let (askers, links) = (self.parts.askers(track).count(), self.links.len());
+        self.with_tree(track, |tree, _| tree.set_demand(askers, links));
+    }
+
+    /// Whether a linked peer has asked about `track` and, as far as this node knows, has not yet joined the tree of `epoch`.
+    pub(in crate::mesh) fn has_waiting_asker(&self, track: &TrackName, epoch: u64) -> bool {
+        let tree = self.trees.get(track);
+        // On a fast track a query may only be a search for a backup parent. The origin gets no such queries, and only the
+        // origin must wait for subscribers.
+        if tree.is_some_and(|tree| tree.is_fast() && tree.state() != State::Origin) && self.budget.is_sparse() {
+            return false;
+        }
+        let waits = |peer: &PeerId| {
+            let part = self.table().live(peer).and_then(|row| row.tracks.get(track));
+            part.is_none_or(|part| part.role == Role::Member && (part.epoch != epoch || part.depth.is_none()))
+                && !tree.is_some_and(|tree| tree.children().any(|(child, _)| child == *peer))
+        };
+        self.parts.askers(track).any(waits)
+    }
+
+    // --- Asking ------------------------------------------------------------------------------
+
+    pub(in crate::mesh) fn on_parts(&mut self, now: Instant, from: PeerId, mut parts: Vec<Part>) {
+        let Some(link) = self.parts.links.get_mut(&from) else { return };
+        parts.retain(|(track, part)| {
+            link.own_queries.get_mut(track).map(|answer| *answer = Some(part.clone())).is_some()
+        });
+        for (track, part) in &parts {
+            match self.gossip.table().live(&from) {
+                Some(row) if part.is_none() => self.searches.note_absent(track, row),
+                Some(row) if !is_same_offer(row.tracks.get(track), part.as_ref()) => {
+                    self.with_tree(track, |tree, _| tree.note_offer(&from));
+                }
+                _ => {}
+            }
+        }
+        self.gossip.take_parts(now, from, &parts);
+        for (track, entry) in parts {
+            self.learn_origin(now, track, entry);
+        }
+    }
+
+    /// If the row of `peer` is sparse, drops the peer's member entries for `tracks`, which would go stale. Origin entries stay.
+    fn forget_offers<'a>(&mut self, now: Instant, peer: PeerId, tracks: impl Iterator<Item = &'a TrackName>) {
+        let Some(row) = self.table().live(&peer).filter(|_| self.table().is_sparse(&peer)) else { return };
+        let is_member = |track: &&TrackName| row.tracks.get(*track).is_some_and(|entry| entry.role == Role::Member);
+        let gone: Vec<Part> = tracks.filter(is_member).map(|track| (track.clone(), None)).collect();
+        if !gone.is_empty() {
+            self.gossip.take_parts(now, peer, &gone);
+        }
+    }
+
+    /// Updates the queries on each link.
+    fn update_queries(&mut self, now: Instant) {
+        let mut sparse: Vec<_> = self.links.iter().filter(|(peer, _)| self.table().is_sparse(peer)).collect();
+        sparse.sort_by_key(|(_, link)| link.since);
+        let few: BTreeSet<PeerId> = sparse.into_iter().take(FEW_LINKS).map(|(peer, _)| *peer).collect();
+        for peer in self.parts.links.keys().copied().collect::<Vec<_>>() {
+            self.update_link_queries(now, peer, few.contains(&peer));
+        }
+    }
+
+    fn update_link_queries(&mut self, now: Instant, peer: PeerId, is_of_few: bool) {
+        let table = self.gossip.table();
+        let link = self.parts.links.get_mut(&peer).filter(|link| !link.lacks_query_support);
+        let (Some(link), Some(row)) = (link, table.live(&peer)) else { return };
+        let is_sparse = table.is_sparse(&peer);
+        let stamp = ((row.incarnation, row.version), self.trees.revision(), is_of_few);
+        if !is_sparse && !has_digest(row) && link.own_queries.is_empty() || link.query_inputs == Some(stamp) {
+            return;
+        }
+        let is_new_row = link.query_inputs.replace(stamp).is_some_and(|before| before.0 != stamp.0);
+        let is_below = |tree: &Tree| tree.root_path().first() == Some(&peer);
+        // A node with a near parent looks for backups in its own site.
+        let stays_near = |tree: &Tree| {
+            table.is_far(&self.me, &peer) && tree.parent().is_some_and(|parent| table.is_near(&self.me, &parent))
+        };
+        let offers = |tree: &Tree| match tree.offers() {
+            _ if is_below(tree) => Offers::None,
+            Offers::Few if tree.state() == State::Attached && stays_near(tree) => Offers::None,
+            offers => offers,
+        };
+        let lookups = self.searches.lookups.iter().map(|(track, (key, _))| (track, *key, Offers::None));
+        let wanted = lookups.chain(self.trees.keyed().map(|(track, key, tree)| (track, key, offers(tree))));
+        let named = wanted.filter(|(_, key, offers)| {
+            is_sparse && (*offers == Offers::All || *offers == Offers::Few && is_of_few)
+                || row.may_say(*key, Said::Here)
+        });
+        let named: BTreeSet<&TrackName> = named.take(QUERIED_TRACKS_MAX).map(|(track, ..)| track).collect();
+        let less: Vec<TrackName> = link.own_queries.keys().filter(|track| !named.contains(track)).cloned().collect();
+        link.own_queries.retain(|track, _| named.contains(track));
+        let more: Vec<TrackName> =
+            named.into_iter().filter(|track| !link.own_queries.contains_key(*track)).cloned().collect();
+        link.own_queries.extend(more.iter().map(|track| (track.clone(), None)));
+        if is_new_row && is_sparse {
+            // Add the responses to the table again. The peer's previous row may have overridden some of them.
+            let answers =
+                link.own_queries.iter().filter_map(|(track, answer)| Some((track.clone(), Some(answer.clone()??))));
+            self.gossip.take_parts(now, peer, &answers.collect::<Vec<_>>());
+        }
+        self.forget_offers(now, peer, less.iter());
+        for less in less.chunks(MESSAGE_TRACKS) {
+            self.send(peer, Control::Ask { more: Vec::new(), less: less.to_vec() });
+        }
+        for more in more.chunks(MESSAGE_TRACKS) {
+            self.send(peer, Control::Ask { more: more.to_vec(), less: Vec::new() });
+        }
+    }
+}

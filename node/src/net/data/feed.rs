@@ -1,0 +1,163 @@
+//! The parent's side of a data stream: feeds a child.
+
+use std::{future::poll_fn, pin::pin, sync::Arc, time::Instant};
+
+use bytes::BytesMut;
+use futures::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::{task::yield_now, time::timeout};
+
+use super::{
+    DataError, LEAVE_TIMEOUT,
+    feeder::{Feeder, Fill, Sent},
+    line::Line,
+};
+use crate::{
+    net::{
+        activity::Activity,
+        pace::SharedPace,
+        writing::{BATCH_BYTES, unless_stalled},
+    },
+    relay::{
+        Decoder, Feed, Frame, Mode, Opening, feed,
+        track::{Owner, ReaderId},
+    },
+};
+
+/// A child to be fed, registered as a reader of the line.
+pub(crate) struct Child {
+    feed: Feed,
+    reader: Reader,
+}
+
+impl Child {
+    /// Registers a child as a reader until the result is dropped.
+    pub(crate) fn new(line: Arc<Line>, owner: Option<Owner>, opening: &Opening) -> Self {
+        let feed = {
+            let mut track = line.lock();
+            let feed = Feed::answer(Instant::now(), &mut track, opening);
+            if let Some(owner) = owner {
+                track.set_owner(feed.reader(), owner);
+            }
+            feed
+        };
+        let reader = Reader { line, name: feed.reader(), hold: true };
+        Self { feed, reader }
+    }
+
+    /// The child's reader id.
+    pub(crate) const fn reader(&self) -> ReaderId {
+        self.reader.name
+    }
+}
+
+/// Feeds a child until the stream breaks or the child is cut off. Cancel by dropping.
+pub(crate) async fn feed(
+    child: Child,
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    activity: Arc<Activity>,
+    sent: Arc<Sent>,
+    pace: SharedPace,
+    remote: bool,
+) -> DataError {
+    let Child { feed, mut reader } = child;
+    let line = Arc::clone(&reader.line);
+    let (from_child, to_child) = stream.split();
+    // A child on this machine does not use the uplink, so it need not yield to live tracks.
+    let live = line.lock().mode() == Mode::Live;
+    let yields = (!live && remote).then(|| pace.clone());
+    let feeder = Arc::new(Feeder::new(feed, to_child, sent, live.then_some(pace)));
+    let _offered = line.offer_to(feeder.clone());
+    let writing = write_frames(&line, &feeder, yields);
+    let mut reading = pin!(read_acks(&line, reader.name, from_child, &activity, &feeder));
+    let error = tokio::select! {
+        Err(error) = &mut reading => error,
+        // A leaving child drops the stream, so a write may fail before its `Leave` frame has been read.
+        Err(error) = writing => match error {
+            DataError::Io(_) | DataError::Closed => match timeout(LEAVE_TIMEOUT, reading).await {
+                Ok(Err(DataError::Left)) => DataError::Left,
+                _ => error,
+            },
+            error => error,
+        },
+        else => DataError::Closed,
+    };
+    reader.hold = !matches!(error, DataError::Left);
+    error
+}
+
+/// A guard that removes a child's reader from the line on drop. If the child may continue from another parent, its claim
+/// is kept for a while.
+struct Reader {
+    line: Arc<Line>,
+    name: ReaderId,
+    /// Whether the child's claim is kept for a while after the drop.
+    hold: bool,
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.line.acking(|track| track.close_reader(Instant::now(), self.name, self.hold));
+    }
+}
+
+/// Writes frames to the child. If `yields` holds a rate limiter, live tracks get priority over this track.
+async fn write_frames(
+    line: &Line,
+    feeder: &Feeder<impl AsyncWrite + Unpin>,
+    yields: Option<SharedPace>,
+) -> Result<(), DataError> {
+    loop {
+        // Under load, yielding to other tasks lets more objects accumulate for one write. On a quiet track the delay is
+        // harmless, because the task that appends an object writes it directly.
+        yield_now().await;
+        let times = feeder.bell.times();
+        match feeder.fill(line, yields.as_ref().map_or(BATCH_BYTES, SharedPace::batch_bytes)) {
+            Fill::Some(bytes) => {
+                if let Some(pace) = &yields {
+                    feeder.note_yielding();
+                    pace.wait_for_live(bytes as u64).await;
+                }
+                while !unless_stalled(poll_fn(|cx| feeder.poll_send(cx))).await? {}
+            }
+            Fill::None => feeder.bell.rung_since(times).await,
+            Fill::CutOff => return Err(DataError::ChildCutOff),
+        }
+    }
+}
+
+async fn read_acks(
+    line: &Line,
+    reader: ReaderId,
+    mut stream: impl AsyncRead + Unpin,
+    activity: &Activity,
+    feeder: &Feeder<impl AsyncWrite + Unpin>,
+) -> Result<(), DataError> {
+    let mut decoder = Decoder::default();
+    let mut buffer = BytesMut::new();
+    let mut chunk = [0; 1024];
+    loop {
+        let length = stream.read(&mut chunk).await?;
+        if length == 0 {
+            return Err(DataError::Closed);
+        }
+        activity.note();
+        buffer.extend_from_slice(&chunk[..length]);
+        while let Some(frame) = decoder.decode(&mut buffer)? {
+            match frame {
+                Frame::Leave => return Err(DataError::Left),
+                Frame::Lenders(lenders) => feeder.set_lenders(lenders),
+                frame => {
+                    let id = feed::take_ack(&frame)?;
+                    let was_held = line.acking(|track| {
+                        let was_held = track.waits_for_ack(reader);
+                        track.on_ack_frame(Instant::now(), reader, id);
+                        was_held
+                    });
+                    if was_held {
+                        feeder.bell.ring();
+                    }
+                }
+            }
+        }
+    }
+}

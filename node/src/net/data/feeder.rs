@@ -1,0 +1,286 @@
+//! Writes a track's frames to one child. On a quiet track, the publisher's call writes them directly. Under load, the
+//! child's task writes them.
+//!
+//! Under load the child's task is busy anyway, and writes large batches. On a quiet track, waking that task would cost as
+//! much as the write. So the task that appended an object writes the object to all idle children itself.
+
+use std::{
+    fmt,
+    pin::Pin,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::{Context, Poll, Waker, ready},
+    time::{Duration, Instant},
+};
+
+use banyan_proto::unstable::{Allowance, COPY_BELOW_BYTES};
+use futures::AsyncWrite;
+
+use super::{
+    bell::Bell,
+    line::{Line, Offer},
+};
+use crate::{
+    mesh::offload::Volume,
+    net::{
+        activity::Stopwatch,
+        pace::SharedPace,
+        system::lock,
+        writing::{BATCH_BYTES, Parts, WriteError},
+    },
+    relay::{Feed, Frame, feed::Filled},
+    streams::Batch,
+};
+
+/// The result of [`Feeder::fill`].
+pub(in crate::net) enum Fill {
+    /// This many bytes are ready to send.
+    Some(usize),
+    /// There is nothing to send now.
+    None,
+    /// The child was cut off because it held up a reliable track for too long. Nothing more will be sent.
+    CutOff,
+}
+
+/// Counters of the data sent to a child, over all its streams.
+#[derive(Debug, Default)]
+pub(crate) struct Sent {
+    objects: AtomicU64,
+    bytes: AtomicU64,
+    /// Bytes written to the child's connections, including frame headers.
+    written: AtomicU64,
+    /// Measures the time during which a batch for the child is not fully written.
+    unsent: Stopwatch,
+    /// Measures the time during which the child's connection is full, or a batch waits because live tracks have priority.
+    pub(crate) blocked: Stopwatch,
+}
+
+impl Sent {
+    fn count(&self, frame: &Frame) {
+        if let Frame::Chunk(chunk) = frame {
+            self.objects.fetch_add(u64::from(chunk.completed()), Ordering::Relaxed);
+            self.bytes.fetch_add(chunk.payload_bytes() as u64, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts `bytes` written to the stream of a loan.
+    pub(in crate::net) fn count_lent(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// The objects and bytes sent so far.
+    pub(crate) fn volume(&self) -> Volume {
+        Volume { objects: self.objects.load(Ordering::Relaxed), bytes: self.bytes.load(Ordering::Relaxed) }
+    }
+
+    /// The bytes written so far, including frame headers.
+    pub(crate) fn written(&self) -> u64 {
+        self.written.load(Ordering::Relaxed)
+    }
+
+    /// How long the current batch has been waiting for the connection.
+    pub(crate) fn unsent_for(&self, now: Instant) -> Duration {
+        self.unsent.current_run(now)
+    }
+}
+
+/// A direct write (outside of the child's task) needs at least this time since the last batch. At higher rates the
+/// child's task does the writing, in larger batches.
+const DIRECT_WRITE_GAP: Duration = Duration::from_millis(1);
+/// Maximum bytes written directly, outside of the child's task.
+const DIRECT_WRITE_BYTES: usize = 64 * 1024;
+/// If a child's batch size limit is below this, the write times reported to the rate limiters are scaled down in proportion.
+const FULL_WAIT_BYTES: usize = 128 * 1024;
+
+/// After a batch larger than this, the next batch's buffer is allocated at full size in advance.
+const PREALLOCATE_ABOVE_BYTES: usize = BATCH_BYTES / 4;
+
+/// The writer of a track's frames to one child, shared by the child's task and the tasks that write directly.
+pub(in crate::net) struct Feeder<S> {
+    sending: Mutex<Sending<S>>,
+    /// Wakes the child's task when there is something to send.
+    pub(in crate::net) bell: Bell,
+}
+
+struct Sending<S> {
+    feed: Feed,
+    stream: S,
+    batch: Batch,
+    /// The unsent rest of the batch.
+    parts: Parts,
+    flushed: bool,
+    /// When the last batch was built.
+    filled: Instant,
+    /// The size of the last batch. 0 before the first one.
+    filled_bytes: usize,
+    /// The size limit of a batch, which adapts to the connection's throughput.
+    allowance: Allowance,
+    /// When the current backlog began. Every batch since then has reached the size limit.
+    behind_since: Option<Instant>,
+    sent: Arc<Sent>,
+    /// The rate limiters of packages and reliable tracks. A live track reports its write delays to them, so that they
+    /// make room for it. `None` on a reliable track.
+    pace: Option<SharedPace>,
+}
+
+impl<S> fmt::Debug for Feeder<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Feeder")
+    }
+}
+
+impl<S: AsyncWrite + Unpin> Feeder<S> {
+    pub(in crate::net) fn new(feed: Feed, stream: S, sent: Arc<Sent>, pace: Option<SharedPace>) -> Self {
+        let (batch, parts, allowance) = (Batch::default(), Parts::default(), Allowance::new(BATCH_BYTES));
+        let sending = Sending {
+            feed,
+            stream,
+            batch,
+            parts,
+            flushed: true,
+            filled: Instant::now(),
+            filled_bytes: 0,
+            allowance,
+            behind_since: None,
+            sent,
+            pace,
+        };
+        Self { sending: Mutex::new(sending), bell: Bell::default() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Sending<S>> {
+        lock(&self.sending)
+    }
+
+    pub(in crate::net) fn set_lenders(&self, lenders: u8) {
+        self.lock().feed.set_lenders(lenders);
+    }
+
+    /// Takes the next batch from the line, unless the previous one is still unsent.
+    pub(in crate::net) fn fill(&self, line: &Line, budget_bytes: usize) -> Fill {
+        let mut sending = self.lock();
+        if !sending.is_idle() {
+            return Fill::Some(0);
+        }
+        let budget_bytes = budget_bytes.min(sending.allowance.bytes());
+        match sending.fill(Instant::now(), line, budget_bytes) {
+            (bytes @ 1.., _) => Fill::Some(bytes),
+            (0, filled) if filled.cut_off => Fill::CutOff,
+            (0, _) => Fill::None,
+        }
+    }
+
+    /// Writes some of the batch. Returns whether all of it is written and flushed.
+    pub(in crate::net) fn poll_send(&self, cx: &mut Context<'_>) -> Poll<Result<bool, WriteError>> {
+        let mut sending = self.lock();
+        let sent = sending.poll_send(cx);
+        if sent.is_pending() {
+            sending.sent.blocked.start(Instant::now());
+        } else if sending.sent.blocked.is_running() {
+            sending.sent.blocked.stop(Instant::now());
+        }
+        sent
+    }
+
+    /// Records that the batch waits because live tracks have priority. The child counts as blocked until
+    /// [`Feeder::poll_send`] is called.
+    pub(in crate::net) fn note_yielding(&self) {
+        self.lock().sent.blocked.start(Instant::now());
+    }
+}
+
+impl<S: AsyncWrite + Unpin + Send> Offer for Feeder<S> {
+    fn offer(&self, now: Instant, line: &Line) {
+        let done = self.sending.try_lock().is_ok_and(|mut sending| {
+            if !sending.is_idle()
+                || sending.filled_bytes == 0
+                || now.saturating_duration_since(sending.filled) < DIRECT_WRITE_GAP
+            {
+                return false;
+            }
+            let budget_bytes = DIRECT_WRITE_BYTES.min(sending.allowance.bytes());
+            let (bytes, filled) = sending.fill(now, line, budget_bytes);
+            // If the write would block, the child's task sends the rest.
+            let mut cx = Context::from_waker(Waker::noop());
+            loop {
+                match sending.poll_send(&mut cx) {
+                    Poll::Ready(Ok(true)) => return bytes < budget_bytes && !filled.cut_off,
+                    Poll::Ready(Ok(false)) => {}
+                    Poll::Ready(Err(_)) | Poll::Pending => return false,
+                }
+            }
+        });
+        if !done {
+            self.bell.ring();
+        }
+    }
+}
+
+impl<S: AsyncWrite + Unpin> Sending<S> {
+    fn is_idle(&self) -> bool {
+        self.parts.is_empty() && self.flushed
+    }
+
+    /// Builds the next batch from `line`. Returns its size in bytes, and the feed's result.
+    fn fill(&mut self, now: Instant, line: &Line, budget_bytes: usize) -> (usize, Filled) {
+        let Self { feed, batch, parts, sent, .. } = self;
+        if self.filled_bytes > PREALLOCATE_ABOVE_BYTES {
+            batch.reserve(budget_bytes + COPY_BELOW_BYTES);
+        }
+        let budget_bytes = feed.batch_bytes(budget_bytes);
+        let filled = feed.fill(&mut line.lock(), budget_bytes, |frame| {
+            sent.count(&frame);
+            #[cfg(test)]
+            let frame = super::liar::change(line, frame);
+            match &frame {
+                Frame::Chunk(chunk) => batch.push(&chunk.wire),
+                frame => batch.encode(|out| frame.encode(out)),
+            }
+        });
+        if filled.acked {
+            line.acks.ring();
+        }
+        let bytes = batch.len();
+        // For the estimate of the uplink, waiting for an acknowledgement counts as being blocked, like a full socket.
+        if bytes == 0 && line.lock().waits_for_ack(feed.reader()) {
+            sent.blocked.start(now);
+        }
+        self.behind_since.take_if(|_| bytes == 0);
+        if bytes > 0 {
+            parts.add(batch);
+            (self.flushed, self.filled, self.filled_bytes) = (false, now, bytes);
+            self.sent.unsent.start(now);
+        }
+        (bytes, filled)
+    }
+
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, WriteError>> {
+        if !self.parts.is_empty() {
+            let written = ready!(self.parts.poll_write(&mut self.stream, cx))?;
+            self.sent.written.fetch_add(written as u64, Ordering::Relaxed);
+        } else if !self.flushed {
+            ready!(Pin::new(&mut self.stream).poll_flush(cx)).map_err(WriteError::Io)?;
+            self.flushed = true;
+            self.on_flushed(Instant::now());
+        }
+        Poll::Ready(Ok(self.is_idle()))
+    }
+
+    /// Adapts the batch size limit to the batch's write time. On a live track, also reports that time to the rate limiters.
+    fn on_flushed(&mut self, now: Instant) {
+        self.sent.unsent.stop(now);
+        let took = now.saturating_duration_since(self.filled);
+        let behind_since = self.behind_since.unwrap_or(self.filled);
+        self.behind_since = (self.filled_bytes >= self.allowance.bytes()).then_some(behind_since);
+        if 2 * self.filled_bytes >= self.allowance.bytes() {
+            self.allowance.on_full(took);
+        }
+        if let Some(pace) = &self.pace {
+            // With a small buffer the writer waits even on a link that is slow but not congested, so such a wait counts less.
+            let weight = (self.allowance.bytes() as f64 / FULL_WAIT_BYTES as f64).min(1.0);
+            pace.note_live(now, took.mul_f64(weight), now.saturating_duration_since(behind_since));
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! This node's tracks, as shared between its tasks.
+//!
+//! A [`Line`] is one epoch of a track: the relay's pure state behind a lock, with one notifier for new objects and one
+//! for acknowledgements. Publishers, pulls, feeds and subscribers access the line directly; the core task never sees an
+//! object. A [`SharedTrack`] is a track across its epochs, with its local subscribers.
+
+use std::{
+    fmt,
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::TrackName;
+use banyan_proto::unstable::SharedLine;
+
+use super::bell::Bell;
+use crate::{
+    net::{
+        activity::Stopwatch,
+        system::lock,
+        types::{End, From},
+    },
+    relay::{
+        Epochs, Start, Track,
+        epochs::{Late, PlaceId, Publication},
+        track::{ReaderId, ReaderKind},
+    },
+};
+
+/// A child that can be notified of new objects.
+pub(crate) trait Offer: fmt::Debug + Send + Sync {
+    /// Notifies the child that `line` has new frames.
+    fn offer(&self, now: Instant, line: &Line);
+}
+
+/// One epoch of a track.
+#[derive(Debug)]
+pub(crate) struct Line {
+    pub(crate) epoch: u64,
+    track: Mutex<Track>,
+    taken_over: AtomicBool,
+    shut: AtomicBool,
+    delivered: AtomicBool,
+    /// At the origin: when the publisher ended the publication.
+    pub(crate) ended: OnceLock<Instant>,
+    /// In tests: whether the data sent to children is falsified.
+    #[cfg(test)]
+    pub(crate) lies: AtomicBool,
+    /// Notifies local subscribers when there is something new to read.
+    pub(crate) data: Bell,
+    /// The writers to the children, which are notified of new frames.
+    feeders: Mutex<Vec<Arc<dyn Offer>>>,
+    /// Notifies when readers have consumed something.
+    pub(crate) acks: Bell,
+    /// Measures the time during which the publisher is blocked by its readers.
+    pub(crate) held: Stopwatch,
+}
+
+impl Line {
+    pub(crate) fn new(epoch: u64, track: Track) -> Self {
+        Self {
+            epoch,
+            track: Mutex::new(track),
+            taken_over: AtomicBool::new(false),
+            shut: AtomicBool::new(false),
+            delivered: AtomicBool::new(false),
+            ended: OnceLock::new(),
+            #[cfg(test)]
+            lies: AtomicBool::new(false),
+            data: Bell::default(),
+            feeders: Mutex::default(),
+            acks: Bell::default(),
+            held: Stopwatch::default(),
+        }
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Track> {
+        lock(&self.track)
+    }
+
+    /// Calls `act` on the track, and notifies `acks` if the acknowledged position has moved.
+    pub(crate) fn acking<T>(&self, act: impl FnOnce(&mut Track) -> T) -> T {
+        let mut track = self.lock();
+        let before = track.acked();
+        let result = act(&mut track);
+        let moved = track.acked() != before;
+        drop(track);
+        if moved {
+            self.acks.ring();
+        }
+        result
+    }
+
+    /// Notifies children and local subscribers of new frames. Must not be called while the track is locked.
+    pub(crate) fn announce(&self, now: Instant) {
+        for feeder in self.feeders().iter() {
+            feeder.offer(now, self);
+        }
+        self.data.ring();
+    }
+
+    fn feeders(&self) -> MutexGuard<'_, Vec<Arc<dyn Offer>>> {
+        lock(&self.feeders)
+    }
+
+    /// Registers a child to be notified of new objects, until the returned guard is dropped.
+    pub(crate) fn offer_to(&self, feeder: Arc<dyn Offer>) -> Offered<'_> {
+        self.feeders().push(Arc::clone(&feeder));
+        Offered { line: self, feeder }
+    }
+
+    /// Records that another origin has taken over the track, and wakes the publisher.
+    pub(crate) fn take_over(&self) {
+        self.taken_over.store(true, Ordering::Relaxed);
+        self.acks.ring();
+    }
+
+    /// Records that the node is shutting down, and wakes the publisher.
+    pub(crate) fn shut(&self) {
+        self.shut.store(true, Ordering::Relaxed);
+        self.acks.ring();
+    }
+
+    /// Records that no receiver waits for this publication any more, so a stopping node need not wait to deliver it.
+    pub(crate) fn set_delivered(&self) {
+        self.delivered.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_delivered(&self) -> bool {
+        self.delivered.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_shut(&self) -> bool {
+        self.shut.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_taken_over(&self) -> bool {
+        self.taken_over.load(Ordering::Relaxed)
+    }
+}
+
+/// A guard that unregisters a child when dropped; see [`Line::offer_to`].
+#[derive(Debug)]
+pub(crate) struct Offered<'a> {
+    line: &'a Line,
+    feeder: Arc<dyn Offer>,
+}
+
+impl Drop for Offered<'_> {
+    fn drop(&mut self) {
+        self.line.feeders().retain(|feeder| !Arc::ptr_eq(feeder, &self.feeder));
+    }
+}
+
+impl SharedLine for Line {
+    fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    fn with<T>(&self, act: impl FnOnce(&mut Track) -> T) -> T {
+        act(&mut self.lock())
+    }
+
+    fn open(&self, now: Instant, start: Start) -> ReaderId {
+        self.lock().open_reader(now, ReaderKind::Local, start).0
+    }
+
+    fn close(&self, now: Instant, reader: ReaderId) {
+        self.acking(|track| track.close_reader(now, reader, false));
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct TrackState {
+    pub(crate) epochs: Epochs<Arc<Line>>,
+    pub(crate) origin_lost: bool,
+    pub(crate) closed: Option<End>,
+}
+
+/// A track over all its epochs.
+#[derive(Debug)]
+pub(crate) struct SharedTrack {
+    pub(crate) name: TrackName,
+    state: Mutex<TrackState>,
+    /// Notifies when an epoch begins, the origin is lost or returns, a subscriber leaves, or the track closes.
+    pub(crate) changed: Bell,
+}
+
+impl SharedTrack {
+    pub(crate) fn new(name: TrackName) -> Self {
+        Self { name, state: Mutex::default(), changed: Bell::default() }
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, TrackState> {
+        lock(&self.state)
+    }
+
+    pub(crate) fn line(&self) -> Option<Arc<Line>> {
+        self.lock().epochs.line().cloned()
+    }
+
+    /// Adds a local subscriber. `published`: whether anybody publishes the track, as far as this node knows.
+    pub(crate) fn join(&self, now: Instant, from: From, published: bool) -> PlaceId {
+        let wants = match from {
+            From::Latest => Start::Latest,
+            From::Newest => Start::Newest,
+            From::Oldest => Start::Oldest,
+            From::Id(id) => Start::Id(id),
+        };
+        self.lock().epochs.join(now, wants, published)
+    }
+
+    /// Returns the line of `epoch`, creating it with `track` if needed. See [`Epochs::line_of`].
+    pub(crate) fn line_of(
+        &self,
+        now: Instant,
+        epoch: u64,
+        late: Late,
+        track: impl FnOnce() -> Track,
+    ) -> Option<Arc<Line>> {
+        let (mut state, mut begun) = (self.lock(), false);
+        // Subscribers without a parent may still attach here. The core task detects when none are left.
+        let awaited = state.epochs.is_young(now);
+        let line = || {
+            begun = true;
+            let mut track = track();
+            track.set_awaited(awaited);
+            Arc::new(Line::new(epoch, track))
+        };
+        let line = state.epochs.line_of(now, epoch, late, line).cloned();
+        if begun {
+            self.on_begun(state);
+        }
+        line
+    }
+
+    /// Makes `line` the track's current epoch, and notifies the subscribers. See [`Epochs::begin`].
+    pub(crate) fn begin(&self, now: Instant, line: &Arc<Line>) {
+        let mut state = self.lock();
+        state.epochs.begin(now, Arc::clone(line));
+        self.on_begun(state);
+    }
+
+    /// Restores an ended publication of this node that began `age` ago.
+    pub(crate) fn restore_ended(&self, now: Instant, line: &Arc<Line>, age: Duration) {
+        let end = line.lock().newest();
+        let mut state = self.lock();
+        state.epochs.follow(now, Publication { epoch: line.epoch, age: Some(age), ended: true });
+        state.epochs.line_of(now, line.epoch, Late { latest: end, newest: end.saturating_sub(1) }, || Arc::clone(line));
+        self.on_begun(state);
+    }
+
+    fn on_begun(&self, mut state: MutexGuard<'_, TrackState>) {
+        state.origin_lost = false;
+        drop(state);
+        self.changed.ring();
+    }
+
+    /// Sets whether the origin is gone, and tells the subscribers.
+    pub(crate) fn set_origin_lost(&self, lost: bool) {
+        let mut state = self.lock();
+        if std::mem::replace(&mut state.origin_lost, lost) != lost {
+            drop(state);
+            self.changed.ring();
+        }
+    }
+
+    /// Ends the track for all subscribers.
+    pub(crate) fn close(&self, end: End) {
+        self.lock().closed.get_or_insert(end);
+        self.changed.ring();
+    }
+}

@@ -1,0 +1,291 @@
+//! The child's side of a data stream: pulls a track from a parent.
+
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::Keys;
+use banyan_proto::unstable::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL};
+use bytes::BytesMut;
+use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::{
+    sync::{Notify, oneshot, watch},
+    time::{sleep_until, timeout},
+};
+
+use super::{
+    DataError, LEAVE_TIMEOUT, OPENING_TIMEOUT,
+    borrow::{Answers, Merged},
+    frames::Frames,
+    line::{Line, SharedTrack},
+    write_flushed, write_opening,
+};
+use crate::{
+    net::activity::Activity,
+    relay::{
+        Decoder, Frame, Integrity, Mode, Opening, Pull, Terms, Track, TrackConfig,
+        pull::{AckStep, Acks, Begin, PullError},
+        seal::Scope,
+    },
+};
+
+/// How long to wait for a missing seal while the parent sends nothing. A dishonest node or repeated packet loss can delay
+/// a seal.
+const SEAL_TIMEOUT: Duration = Duration::from_millis(2_000);
+/// Extra seal timeout for each level of depth. The child of a faulty node then times out first, and can tell its
+/// descendants before they time out.
+const SEAL_TIMEOUT_PER_LEVEL: Duration = Duration::from_millis(250);
+/// Longest time for which the stream from a former parent stays open, whatever the new parent claims to hold.
+const PARTING_MAX: Duration = Duration::from_secs(30);
+
+/// The callbacks of a pull task.
+pub(crate) trait PullEvents {
+    /// Called when the parent's first frame has arrived, which shows that the stream works.
+    async fn opened(&mut self, begin: Begin);
+    /// Called when the objects `from..to` are reported missing.
+    fn gap(&mut self, from: u64, to: u64);
+}
+
+/// The publication to pull, and the key that verifies it.
+pub(crate) struct Wanted {
+    pub(crate) ticket: u64,
+    pub(crate) scope: Scope,
+    pub(crate) terms: Terms,
+    /// Distance from the origin.
+    pub(crate) depth: u8,
+    pub(crate) keys: Arc<dyn Keys>,
+}
+
+/// The channels from the rest of the node to a pull task.
+pub(crate) struct Inputs {
+    /// The request to leave the parent; see [`pull`].
+    pub(crate) leave: oneshot::Receiver<Option<u64>>,
+    pub(crate) answers: Answers,
+}
+
+/// Pulls a track from a parent until the stream breaks. Cancel by dropping, or leave gracefully by sending on `leave`.
+/// The pull then ends once this node and its subtree have consumed all objects below the sent id. If `None` is sent, they
+/// must consume all objects that have arrived.
+pub(crate) async fn pull(
+    shared: Arc<SharedTrack>,
+    config: TrackConfig,
+    wanted: Wanted,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    activity: Arc<Activity>,
+    inputs: Inputs,
+    events: impl PullEvents,
+) -> DataError {
+    let Err(error) = try_pull(&shared, config, &wanted, stream, activity, inputs, events).await;
+    error
+}
+
+async fn try_pull(
+    shared: &SharedTrack,
+    config: TrackConfig,
+    wanted: &Wanted,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    activity: Arc<Activity>,
+    Inputs { leave, answers }: Inputs,
+    mut events: impl PullEvents,
+) -> Result<Infallible, DataError> {
+    let (ticket, epoch) = (wanted.ticket, wanted.scope.epoch);
+    let (from, header) = {
+        let state = shared.lock();
+        (state.epochs.start_of(Instant::now(), epoch).into(), Some(state.epochs.known_header(epoch)))
+    };
+    let opening = Opening { track: shared.name.clone(), ticket, epoch, from, header };
+    write_opening(&mut stream, &opening).await?;
+    let (from_parent, to_parent) = stream.split();
+    let integrity = wanted.terms.integrity;
+    // Frames of a signed track are hashed one by one, so small objects are not grouped into runs.
+    let decoder = if integrity == Integrity::Signed { Decoder::default() } else { Decoder::with_runs() };
+    let mut frames = Frames::new(from_parent, activity, decoder);
+    let first = timeout(OPENING_TIMEOUT, frames.next()).await.map_err(|_| DataError::TimedOut)??;
+    let begin = Begin::read(&first, epoch)?;
+    if begin.mode != wanted.terms.mode {
+        return Err(DataError::OtherTerms);
+    }
+    let line = shared.line_of(Instant::now(), epoch, begin.late(), || begin.track(config, integrity));
+    let line = line.ok_or(DataError::OtherEpoch)?;
+    events.opened(begin).await;
+    let pull = if integrity == Integrity::Signed { Pull::new_signed(ticket) } else { Pull::new(ticket) };
+    let (frames, lenders) = Merged::new(frames, wanted.terms, answers);
+    let signals = Signals::default();
+    tokio::select! {
+        result = read_frames(&line, pull, wanted, frames, events, &signals) => result,
+        result = write_acks(&line, to_parent, leave, lenders, &config, &signals) => result,
+    }
+}
+
+/// The signals between the reading and the writing half of a pull.
+#[derive(Default)]
+struct Signals {
+    /// Whether this node is leaving the parent.
+    is_leaving: AtomicBool,
+    /// Notified when enough of a live track has arrived for an acknowledgement.
+    received: Notify,
+}
+
+async fn read_frames<S: AsyncRead + Unpin>(
+    line: &Line,
+    pull: Pull,
+    wanted: &Wanted,
+    mut frames: Merged<S>,
+    mut events: impl PullEvents,
+    signals: &Signals,
+) -> Result<Infallible, DataError> {
+    let mut source = Source { line, pull, unacked_bytes: 0 };
+    loop {
+        let first = if source.pull.waits_for_seal() {
+            let patience = SEAL_TIMEOUT + SEAL_TIMEOUT_PER_LEVEL * u32::from(wanted.depth);
+            timeout(patience, frames.next()).await.unwrap_or_else(|_| Err(PullError::Late.into()))
+        } else {
+            frames.next().await
+        };
+        let mut next = first.map(Some);
+        while let Ok(Some(frame)) = next {
+            // Ignore a gap from a parent that this node is leaving: the next parent may have those objects.
+            if matches!(frame, Frame::Gap { .. }) && signals.is_leaving.load(Ordering::Relaxed) {
+                next = Err(DataError::Closed);
+                break;
+            }
+            next = apply_frames(&mut source, wanted, frame, &mut frames, &mut events);
+        }
+        line.announce(Instant::now());
+        if source.unacked_bytes >= LIVE_ACK_BYTES && wanted.terms.mode == Mode::Live {
+            source.unacked_bytes = 0;
+            signals.received.notify_one();
+        }
+        next?;
+    }
+}
+
+/// A guard that withdraws a stream's unsealed objects when the stream ends. Otherwise the children would wait for the
+/// seals of those objects, and blame this node for withholding them.
+struct Source<'a> {
+    line: &'a Line,
+    pull: Pull,
+    /// The bytes received since `write_acks` was last notified.
+    unacked_bytes: usize,
+}
+
+impl Drop for Source<'_> {
+    fn drop(&mut self) {
+        if self.pull.waits_for_seal() {
+            self.line.acking(Track::drop_tail);
+            self.line.announce(Instant::now());
+        }
+    }
+}
+
+/// Applies `first` and the frames that arrived with it, under one lock. Stops at the next seal or gap and returns that
+/// frame, because a seal is verified without the lock and the caller must check a gap. The caller notifies the children
+/// only afterwards, so that objects are forwarded together with their seal.
+fn apply_frames<S: AsyncRead + Unpin>(
+    Source { line, pull, unacked_bytes }: &mut Source<'_>,
+    wanted: &Wanted,
+    first: Frame,
+    frames: &mut Merged<S>,
+    events: &mut impl PullEvents,
+) -> Result<Option<Frame>, DataError> {
+    if let Frame::Seal(seal) = &first {
+        pull.verify(&wanted.scope, &*wanted.keys, seal)?;
+    }
+    // Appending can advance the acknowledged position: a node with no children and no subscribers consumes objects on
+    // arrival.
+    line.acking(|track| {
+        let (now, mut next) = (Instant::now(), Some(first));
+        while let Some(frame) = next {
+            *unacked_bytes = unacked_bytes.saturating_add(frame.wire_bytes());
+            if let Some((from, to)) = pull.take(now, track, frame)? {
+                events.gap(from, to);
+            }
+            next = frames.ready()?;
+            if matches!(next, Some(Frame::Seal(_) | Frame::Gap { .. })) {
+                break;
+            }
+        }
+        Ok(next)
+    })
+}
+
+/// Sends the parent this subtree's acknowledgements, the number of lenders, and finally the `Leave` frame.
+async fn write_acks(
+    line: &Line,
+    mut stream: impl AsyncWrite + Unpin,
+    mut leave: oneshot::Receiver<Option<u64>>,
+    mut lenders: watch::Receiver<u8>,
+    config: &TrackConfig,
+    signals: &Signals,
+) -> Result<Infallible, DataError> {
+    let mut acks = Acks::default();
+    let mut bytes = BytesMut::new();
+    // While leaving: the id below which all objects must be consumed first, and the deadline for that. Without
+    // progress since `progress_at`, this node gives up sooner.
+    let (mut leaving, mut progress_at) = (None::<(u64, Instant)>, Instant::now());
+    // On a live track: the earliest time of the next acknowledgement, and whether one is pending.
+    let (mut live_ack_at, mut has_received) = (Instant::now(), false);
+    loop {
+        let times = line.acks.times();
+        let (step, settled) = {
+            let track = line.lock();
+            let settled = leaving.is_some_and(|(until, _)| track.has_consumed(until));
+            (acks.poll(Instant::now(), &track), settled)
+        };
+        if settled {
+            break;
+        }
+        let due = match step {
+            AckStep::Send(ack) => {
+                ack.encode(&mut bytes);
+                write_flushed(&mut stream, &bytes.split()).await?;
+                progress_at = Instant::now();
+                continue;
+            }
+            AckStep::At(due) => Some(due),
+            AckStep::Wait => None,
+        };
+        let over = leaving.map(|(_, over)| over.min(progress_at + config.parting_timeout()));
+        if over.is_some_and(|over| over <= Instant::now()) {
+            return Err(DataError::TimedOut);
+        }
+        let wake = due.into_iter().chain(over).min();
+        tokio::select! {
+            () = line.acks.rung_since(times) => {}
+            () = sleep_until(wake.unwrap_or_else(Instant::now).into()), if wake.is_some() => {}
+            () = signals.received.notified(), if !has_received => has_received = true,
+            () = sleep_until(live_ack_at.into()), if has_received => {
+                (live_ack_at, has_received) = (Instant::now() + LIVE_ACK_INTERVAL, false);
+                let next = line.lock().ring().next().id;
+                Frame::Ack(next).encode(&mut bytes);
+                write_flushed(&mut stream, &bytes.split()).await?;
+            }
+            Ok(()) = lenders.changed() => {
+                Frame::Lenders(*lenders.borrow_and_update()).encode(&mut bytes);
+                write_flushed(&mut stream, &bytes.split()).await?;
+            }
+            until = &mut leave, if leaving.is_none() => {
+                let until = until.map_err(|_| DataError::Closed)?.unwrap_or_else(|| line.lock().newest());
+                progress_at = Instant::now();
+                leaving = Some((until, progress_at + PARTING_MAX));
+                signals.is_leaving.store(true, Ordering::Relaxed);
+                if let Some(moved) = acks.moved() {
+                    moved.encode(&mut bytes);
+                    write_flushed(&mut stream, &bytes.split()).await?;
+                }
+            }
+        }
+    }
+    Frame::Leave.encode(&mut bytes);
+    let write = async {
+        stream.write_all(&bytes).await?;
+        stream.flush().await
+    };
+    timeout(LEAVE_TIMEOUT, write).await.map_err(|_| DataError::TimedOut)??;
+    Err(DataError::Left)
+}

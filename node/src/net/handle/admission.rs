@@ -1,0 +1,92 @@
+//! The mesh keys and invitations of a running node.
+
+use std::time::Duration;
+
+use banyan_gossip::{MeshName, PeerId};
+
+use crate::{
+    admission::{Fingerprint, Invite, MeshKey, Token},
+    net::{
+        host::Door,
+        system::{now_ms, random},
+        types::KeyError,
+    },
+    views::keys::{KeyView, KeysView},
+};
+
+/// Maximum lifetime of an invitation.
+pub const INVITE_MAX: Duration = Duration::from_secs(365 * 86400);
+
+/// The keys and invitations by which this node admits peers. Clones share them.
+#[derive(Debug, Clone)]
+pub struct Admission {
+    mesh: MeshName,
+    door: Door,
+}
+
+impl Admission {
+    pub(crate) const fn new(mesh: MeshName, door: Door) -> Self {
+        Self { mesh, door }
+    }
+
+    /// The keys' fingerprints, and the counts of refused connections.
+    #[must_use]
+    pub fn view(&self) -> KeysView {
+        let keyring = self.door.keyring();
+        let key = |(place, key): (usize, &MeshKey)| KeyView { key: key.fingerprint().to_string(), in_use: place == 0 };
+        let refusals = self.door.refusals();
+        KeysView {
+            mesh: self.mesh.to_string(),
+            keys: keyring.keys().iter().enumerate().map(key).collect(),
+            kept_in: self.door.kept_in().map(|path| path.display().to_string()),
+            invitations: keyring.invites().values().filter(|invite| invite.expires_ms > now_ms()).count(),
+            refused: refusals.refused,
+            ignored: refusals.ignored,
+        }
+    }
+
+    /// Adds `key` to the accepted keys. In an open mesh it also becomes the active key, and nodes without it are refused.
+    ///
+    /// # Errors
+    /// See [`KeyError`].
+    pub fn install(&self, key: MeshKey) -> Result<(), KeyError> {
+        self.door.change(|keyring| keyring.install(key))
+    }
+
+    /// Makes the accepted key with this fingerprint the active key.
+    ///
+    /// # Errors
+    /// See [`KeyError`].
+    pub fn select(&self, key: Fingerprint) -> Result<(), KeyError> {
+        self.door.change(|keyring| keyring.select(key))
+    }
+
+    /// Removes `key` from the accepted keys. Connections that were admitted with it stay open.
+    ///
+    /// # Errors
+    /// See [`KeyError`].
+    pub fn remove(&self, key: Fingerprint) -> Result<(), KeyError> {
+        self.door.change(|keyring| keyring.remove(key))
+    }
+
+    /// Reads the key file again. Returns whether the keys have changed.
+    pub(crate) fn reload(&self) -> Result<bool, KeyError> {
+        self.door.reload()
+    }
+
+    /// Creates an invitation. The token names this node and its `addresses`, and admits `uses` nodes until it expires.
+    ///
+    /// # Errors
+    /// See [`KeyError`].
+    pub fn invite(&self, me: PeerId, addresses: Vec<String>, expires: Duration, uses: u32) -> Result<Token, KeyError> {
+        let expires_ms = now_ms().saturating_add(u64::try_from(expires.min(INVITE_MAX).as_millis()).unwrap_or(0));
+        let (id, secret) = (random().map_err(no_random)?, random().map_err(no_random)?);
+        let id = *id.first_chunk().expect("32 bytes hold 8");
+        self.door.change(|keyring| keyring.invite(id, Invite { secret, expires_ms, uses }, now_ms()))?;
+        Ok(Token::new(self.mesh.clone(), me, addresses, id, secret))
+    }
+}
+
+fn no_random(error: std::io::Error) -> KeyError {
+    crate::net::state::keys::file_error("/dev/urandom".as_ref(), &error).into()
+}

@@ -1,0 +1,517 @@
+//! Configuring and starting a node.
+
+use std::{
+    collections::BTreeMap,
+    num::NonZeroU64,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{
+    Ed25519Keys, Label, LocalPeer, MeshName, RelayPolicy,
+    row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX},
+};
+use banyan_tree::Rules;
+use tokio::sync::{mpsc, watch};
+
+use super::{admission::Admission, node::Node};
+use crate::{
+    admission::{Keyring, MeshKey},
+    library::{catalog::AllowList, push::Accept},
+    mesh::{self, Mesh},
+    net::{
+        control::{Hello, PROTOCOL_VERSION},
+        core::{self, BookKeeper, Heartbeat, Parts, check_site, check_tags},
+        event_log::EventLog,
+        host::{self, Door, HostConfig, HostError, Limits, Multiaddr},
+        library::{Library, port::Port},
+        meters::Meters,
+        seeds,
+        state::{
+            data_dir::{DataDir, Identity},
+            keys::{self, KeyStore},
+        },
+        streams::session::Incoming,
+        topics::{self, Hub, Stored},
+        types::{BuildError, KeyFileError},
+        verified::SharedKeys,
+    },
+    relay::TrackConfig,
+};
+
+/// The capacity of the queue of user requests.
+const REQUESTS_MAX: usize = 64;
+/// Number of ports after [`host::DEFAULT_PORT`] to try if that port is taken and no listen address is configured.
+const NEXT_PORTS: u16 = 31;
+
+impl Node {
+    /// Returns a builder with the default configuration.
+    #[must_use]
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+}
+
+/// The configuration of a node before it starts.
+#[derive(Debug, Clone)]
+pub struct Builder {
+    pub(crate) mesh: MeshName,
+    pub(crate) label: Option<Label>,
+    pub(crate) tags: BTreeMap<String, String>,
+    pub(crate) site: Option<String>,
+    pub(crate) learns_sites: bool,
+    pub(crate) uplink: Option<NonZeroU64>,
+    pub(crate) heartbeat: Option<Heartbeat>,
+    pub(crate) data_dir: Option<PathBuf>,
+    pub(crate) listen: Vec<String>,
+    pub(crate) advertise: Vec<String>,
+    pub(crate) bootstrap: Vec<String>,
+    pub(crate) mdns: bool,
+    pub(crate) topics: topics::Settings,
+    pub(crate) capacity: Option<u16>,
+    pub(crate) relay: RelayPolicy,
+    pub(crate) root_slots: u16,
+    pub(crate) max_delay: Duration,
+    pub(crate) max_depth: u8,
+    pub(crate) max_links: u16,
+    pub(crate) keys: Option<Keyring>,
+    pub(crate) key_file: Option<PathBuf>,
+    pub(crate) library: Vec<PathBuf>,
+    pub(crate) library_allow: AllowList,
+    pub(crate) library_accept: Accept,
+    pub(crate) library_on_arrival: Option<PathBuf>,
+    pub(crate) library_inbox: Option<PathBuf>,
+    pub(crate) rules: Rules,
+}
+
+impl Builder {
+    /// The mesh to join. Nodes of other meshes are refused. Default: `default`.
+    #[must_use]
+    pub fn mesh(mut self, mesh: MeshName) -> Self {
+        self.mesh = mesh;
+        self
+    }
+
+    /// The node's human-readable name.
+    #[must_use]
+    pub fn label(mut self, label: Label) -> Self {
+        self.label = Some(label);
+        self
+    }
+
+    /// Tags that all nodes see in this node's row: at most 16.
+    #[must_use]
+    pub fn tags(mut self, tags: BTreeMap<String, String>) -> Self {
+        self.tags = tags;
+        self
+    }
+
+    /// The name of the node's site: a building, rack or zone, in at most 48 bytes without `/` and `~`. Tracks and packages
+    /// enter each site once. Default: the node's subnet.
+    #[must_use]
+    pub fn site(mut self, name: impl Into<String>) -> Self {
+        self.site = Some(name.into());
+        self
+    }
+
+    /// Whether the node may find a narrow link inside its site, and then name a site of its own. Default: `true`.
+    #[must_use]
+    pub const fn learn_sites(mut self, learns: bool) -> Self {
+        self.learns_sites = learns;
+        self
+    }
+
+    /// The bytes a second that the node's uplink carries. No measurement replaces this rate. Default: measured when needed.
+    #[must_use]
+    pub const fn uplink(mut self, bytes_per_s: NonZeroU64) -> Self {
+        self.uplink = Some(bytes_per_s);
+        self
+    }
+
+    /// A callback that the node's main loop calls at each `interval`, for a watchdog. It must not block.
+    #[must_use]
+    pub fn heartbeat(mut self, interval: Duration, beat: impl Fn() + Send + Sync + 'static) -> Self {
+        self.heartbeat = Some(Heartbeat::new(interval, Arc::new(beat)));
+        self
+    }
+
+    /// The folder for the identity and the incarnation. Without one, the identity lasts as long as the node.
+    #[must_use]
+    pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
+        self.data_dir = Some(path.into());
+        self
+    }
+
+    /// A multiaddr to listen on; may be given several times. Default: TCP and QUIC on all interfaces, on port 22692 or,
+    /// if that is taken, the next free port.
+    #[must_use]
+    pub fn listen(mut self, multiaddr: impl Into<String>) -> Self {
+        self.listen.push(multiaddr.into());
+        self
+    }
+
+    /// An address at which peers reach this node, such as the external address of a port mapping. The formats are those
+    /// of [`Builder::bootstrap`]. May be given up to eight times. Default: the listen addresses, and the addresses at
+    /// which peers see the node.
+    #[must_use]
+    pub fn advertise(mut self, address: impl Into<String>) -> Self {
+        self.advertise.push(address.into());
+        self
+    }
+
+    /// A node to join: a multiaddr (with or without `/p2p/…`), `host:port`, or `host` for port 22692; may be given several
+    /// times.
+    #[must_use]
+    pub fn bootstrap(mut self, address: impl Into<String>) -> Self {
+        self.bootstrap.push(address.into());
+        self
+    }
+
+    /// Whether to look for nodes on the local network by multicast DNS. Default: yes.
+    #[must_use]
+    pub const fn mdns(mut self, enabled: bool) -> Self {
+        self.mdns = enabled;
+        self
+    }
+
+    /// Maximum number of children that this node feeds, over all tracks. Default: the mesh-wide ceiling.
+    #[must_use]
+    pub const fn capacity(mut self, slots: u16) -> Self {
+        self.capacity = Some(slots);
+        self
+    }
+
+    /// Whether this node relays tracks that it does not subscribe to, for peers that find no free slot. Default:
+    /// [`RelayPolicy::WhenAsked`].
+    #[must_use]
+    pub const fn relay(mut self, policy: RelayPolicy) -> Self {
+        self.relay = policy;
+        self
+    }
+
+    /// Maximum number of direct children on a track that this node publishes. Default: 30.
+    #[must_use]
+    pub const fn root_slots(mut self, slots: u16) -> Self {
+        self.root_slots = slots;
+        self
+    }
+
+    /// The lag after which a reader of a live track with start points skips to the newest start point. Default: 2 s.
+    ///
+    /// On a track without start points, a child skips to the newest object if its link is too slow to keep the lag below
+    /// `delay`.
+    #[must_use]
+    pub const fn max_delay(mut self, delay: Duration) -> Self {
+        self.max_delay = delay;
+        self
+    }
+
+    /// Maximum depth of a tree. The default and upper limit is 32.
+    #[must_use]
+    pub const fn max_depth(mut self, levels: u8) -> Self {
+        self.max_depth = levels;
+        self
+    }
+
+    /// Number of links kept to random peers, in addition to the links of trees. Default: 6; 0 disables them.
+    #[must_use]
+    pub const fn max_links(mut self, links: u16) -> Self {
+        self.max_links = links;
+        self
+    }
+
+    /// A mesh key that is kept in memory only. Nodes without the key are refused. Default: the
+    /// keys of [`Builder::key_file`].
+    #[must_use]
+    pub fn key(self, key: MeshKey) -> Self {
+        self.keys(Keyring::new([key]).expect("one key is not too many"))
+    }
+
+    /// Mesh keys that are kept in memory only. The first is the active key, and all are accepted. Default: the keys of
+    /// [`Builder::key_file`].
+    #[must_use]
+    pub fn keys(mut self, keys: Keyring) -> Self {
+        self.keys = Some(keys);
+        self
+    }
+
+    /// The file of mesh keys, one key per line. The first is the active key, and all are accepted. Default: `mesh.key`
+    /// in the data directory. If that file does not exist, the mesh is open.
+    #[must_use]
+    pub fn key_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.key_file = Some(path.into());
+        self
+    }
+
+    /// A folder to share, whose sub-folders are packages; may be given several times. Fetched packages are stored in the
+    /// first folder.
+    #[must_use]
+    pub fn library(mut self, path: impl Into<PathBuf>) -> Self {
+        self.library.push(path.into());
+        self
+    }
+
+    /// The packages that other nodes may see and fetch. Default: all.
+    #[must_use]
+    pub fn library_allow(mut self, allow: AllowList) -> Self {
+        self.library_allow = allow;
+        self
+    }
+
+    /// The peers from which pushed packages are accepted. Default: none.
+    #[must_use]
+    pub fn library_accept(mut self, accept: Accept) -> Self {
+        self.library_accept = accept;
+        self
+    }
+
+    /// The access rules: who may publish and follow which track. Each node enforces its own rules, so give all nodes of a
+    /// mesh the same ones. Default: everything is allowed.
+    #[must_use]
+    pub fn rules(mut self, rules: Rules) -> Self {
+        self.rules = rules;
+        self
+    }
+
+    /// Starts the node.
+    ///
+    /// # Errors
+    /// [`BuildError`]: nothing is left running.
+    pub async fn start(self) -> Result<Node, BuildError> {
+        let Addresses { mut bootstraps, listen, advertise } = self.addresses()?;
+        let next_ports = if self.listen.is_empty() { NEXT_PORTS } else { 0 };
+        let (data_dir, identity) = match &self.data_dir {
+            Some(path) => DataDir::open(path).map(|(dir, identity)| (Some(dir), identity))?,
+            None => {
+                let failed = |source| BuildError::DataDir { path: "/dev/urandom".into(), source };
+                (None, Identity::ephemeral().map_err(failed)?)
+            }
+        };
+        if let Some(path) = &self.data_dir {
+            bootstraps.extend(addresses(&keys::load_bootstraps(path)?, host::parse_address)?);
+        }
+        let stored = Stored::load(self.data_dir.as_deref())?;
+        let keys = Ed25519Keys::from_seed(&identity.seed);
+        let me = LocalPeer { peer: keys.peer_id(), incarnation: identity.incarnation };
+        let hello = Hello {
+            version: PROTOCOL_VERSION,
+            mesh: self.mesh.clone(),
+            incarnation: identity.incarnation,
+            instance: fastrand::u64(..),
+            asks: true,
+            observed: None,
+            replaced: None,
+        };
+        let door = self.door()?;
+        let host_config = HostConfig {
+            seed: identity.seed,
+            mesh: self.mesh.clone(),
+            listen,
+            mdns: self.mdns,
+            limits: Limits::default(),
+            door: door.clone(),
+        };
+        let admission = Admission::new(self.mesh.clone(), door);
+        let (host, host_events) = host::start_near(host_config, next_ports).await.map_err(|error| match error {
+            HostError::Listen { address, reason } => BuildError::Listen { address: address.to_string(), reason },
+            other => BuildError::Listen { address: "any address".to_owned(), reason: other.to_string() },
+        })?;
+        let mut config = self.mesh_config(bootstraps.len());
+        let book_keeper = data_dir.as_ref().map(|dir| {
+            config.address_book = dir.address_book(&self.mesh);
+            BookKeeper::new(config.address_book.clone(), dir.address_book_path(), Instant::now())
+        });
+        let shared = Arc::new(SharedKeys::new(Ed25519Keys::from_seed(&identity.seed)));
+        let mut mesh = Mesh::new(me, config, shared, fastrand::Rng::new(), Instant::now());
+        mesh.begin_trees_narrow();
+        if let Some(rate) = self.uplink {
+            mesh.set_uplink(Instant::now(), rate.get());
+        }
+        if !self.learns_sites {
+            mesh.keep_declared_site();
+        }
+        let (requests, from_users) = mpsc::channel(REQUESTS_MAX);
+        let (bootstraps, watched) = watch::channel(bootstraps);
+        tokio::spawn(seeds::run(watched, host.clone(), requests.downgrade()));
+        let started = Instant::now();
+        let events = Arc::new(EventLog::new(started));
+        let incoming = Arc::<Incoming>::default();
+        let (port, library_requests) = Port::new(host.clone(), requests.downgrade());
+        let (library, door) = Library::start(
+            mesh.me(),
+            port,
+            (&self.library, self.data_dir.as_deref()),
+            self.library_allow,
+            (self.library_accept, self.library_on_arrival, self.library_inbox),
+        )
+        .await?;
+        let (topics, topics_requests) = Hub::start(me, (stored, self.topics), mesh.config(), host.clone());
+        let meters = Arc::new(Meters::new(host.metrics()));
+        let node = Node::new(
+            mesh.me(),
+            requests,
+            Arc::downgrade(&events),
+            Arc::clone(&incoming),
+            (library, Arc::clone(&topics)),
+            admission,
+            Arc::clone(&meters),
+        );
+        tokio::spawn(core::run(Parts {
+            mesh,
+            host,
+            host_events,
+            requests: from_users,
+            events,
+            started,
+            data_dir,
+            bootstraps,
+            bootstraps_named: self.bootstrap.len(),
+            advertise,
+            site: self.site,
+            hello,
+            track_config: TrackConfig { behind_max: self.max_delay, ..TrackConfig::default() },
+            // These keys bypass the shared verification cache: seals are numerous, and each node verifies them itself.
+            keys: Arc::new(keys),
+            incoming,
+            library: Some(door),
+            library_requests,
+            topics,
+            topics_requests,
+            meters,
+            heartbeat: self.heartbeat,
+            book_keeper,
+            undelivered: Arc::clone(&node.undelivered),
+        }));
+        Ok(node)
+    }
+
+    /// Validates the configuration without starting a node: tags, site, addresses, the key file and the library's folders.
+    ///
+    /// # Errors
+    /// The [`BuildError`] that [`Builder::start`] would return.
+    pub fn check(&self) -> Result<(), BuildError> {
+        self.addresses()?;
+        if self.key_file.is_some() {
+            self.door()?;
+        }
+        let memory = crate::net::library::Memory::load(self.data_dir.as_deref());
+        let folder = |path: &PathBuf| match path.read_dir() {
+            Err(_) if memory.expects(path) => Ok(()),
+            Ok(_) => Ok(()),
+            Err(error) => Err(BuildError::Library { path: path.clone(), reason: error.to_string() }),
+        };
+        self.library.iter().try_for_each(folder)
+    }
+
+    fn addresses(&self) -> Result<Addresses, BuildError> {
+        check_tags(&self.tags).map_err(|error| BuildError::Tags(error.to_string()))?;
+        self.site.as_deref().map_or(Ok(()), check_site).map_err(|error| BuildError::Site(error.to_string()))?;
+        let default = default_listen();
+        let listen = if self.listen.is_empty() { &default[..] } else { &self.listen };
+        let advertise = addresses(&self.advertise, host::parse_address)?;
+        let unfit = |address: &Multiaddr, reason| BuildError::Address { address: address.to_string(), reason };
+        if let Some(address) = advertise.get(ADDRESSES_MAX) {
+            return Err(unfit(address, format!("at most {ADDRESSES_MAX} addresses can be advertised")));
+        }
+        if let Some(address) = advertise.iter().find(|address| address.to_string().len() > ADDRESS_BYTES_MAX) {
+            return Err(unfit(address, format!("an advertised address has at most {ADDRESS_BYTES_MAX} bytes")));
+        }
+        Ok(Addresses {
+            advertise,
+            bootstraps: addresses(&self.bootstrap, host::parse_address)?,
+            listen: addresses(listen, host::parse_listen_address)?,
+        })
+    }
+
+    /// Loads the mesh keys and invitations with which the host admits peers.
+    fn door(&self) -> Result<Door, KeyFileError> {
+        let in_data_dir = |name: &dyn Fn(&Path) -> PathBuf| self.data_dir.as_deref().map(name);
+        let mut store = KeyStore {
+            keys: self.key_file.clone().or_else(|| in_data_dir(&keys::key_file)),
+            invites: in_data_dir(&|dir| dir.join("invites")),
+            read_only_keys: None,
+        };
+        if self.keys.is_some() {
+            store.keys = None;
+        }
+        let mut keyring = store.load(self.key_file.is_none())?;
+        for key in self.keys.iter().flat_map(Keyring::keys) {
+            keyring.install(key.clone()).expect("they are the only keys, and were in a keyring");
+        }
+        Ok(Door::new(keyring, store.writable()))
+    }
+
+    fn mesh_config(&self, bootstraps: usize) -> mesh::Config {
+        let mut config = mesh::Config::new(self.mesh.clone());
+        config.label = self.label.clone();
+        config.tags = self.tags.clone();
+        config.capacity = self.capacity;
+        config.relay = self.relay;
+        config.bootstraps = bootstraps;
+        config.tree.root_slots = self.root_slots;
+        config.tree.max_depth = self.max_depth;
+        config.tree.doubts = true;
+        config.tree.rules = Arc::new(self.rules.clone());
+        config.connector.max_links = usize::from(self.max_links);
+        config
+    }
+}
+
+/// The parsed addresses of a [`Builder`].
+struct Addresses {
+    bootstraps: Vec<Multiaddr>,
+    listen: Vec<Multiaddr>,
+    advertise: Vec<Multiaddr>,
+}
+
+impl Default for Builder {
+    fn default() -> Self {
+        let mesh = mesh::Config::new(MeshName::new("default").expect("it follows the rules"));
+        Self {
+            label: None,
+            tags: BTreeMap::new(),
+            site: None,
+            learns_sites: true,
+            uplink: None,
+            heartbeat: None,
+            data_dir: None,
+            listen: Vec::new(),
+            advertise: Vec::new(),
+            bootstrap: Vec::new(),
+            mdns: true,
+            topics: topics::Settings::default(),
+            capacity: None,
+            relay: RelayPolicy::default(),
+            root_slots: mesh.tree.root_slots,
+            max_delay: TrackConfig::default().behind_max,
+            max_depth: mesh.tree.max_depth,
+            max_links: u16::try_from(mesh.connector.max_links).expect("the default is small"),
+            mesh: mesh.mesh,
+            keys: None,
+            key_file: None,
+            library: Vec::new(),
+            library_allow: AllowList::default(),
+            library_accept: Accept::default(),
+            library_on_arrival: None,
+            library_inbox: None,
+            rules: Rules::default(),
+        }
+    }
+}
+
+/// The default listen addresses: the default port on all interfaces, TCP and QUIC.
+fn default_listen() -> Vec<String> {
+    let port = host::DEFAULT_PORT;
+    let all = ["/ip4/0.0.0.0", "/ip6/::"].map(|ip| [format!("{ip}/tcp/{port}"), format!("{ip}/udp/{port}/quic-v1")]);
+    all.into_iter().flatten().collect()
+}
+
+fn addresses(
+    texts: &[String],
+    parse: fn(&str) -> Result<Multiaddr, host::AddressError>,
+) -> Result<Vec<Multiaddr>, BuildError> {
+    let invalid =
+        |error: host::AddressError| BuildError::Address { address: error.text, reason: error.reason.to_owned() };
+    texts.iter().map(|text| parse(text).map_err(invalid)).collect()
+}

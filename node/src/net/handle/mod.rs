@@ -1,0 +1,10 @@
+//! The user's side of a node: its builder, and the [`Node`](node::Node) handle with its requests to the core task.
+
+pub mod admission;
+pub mod builder;
+mod change;
+mod checkup;
+pub mod join;
+pub mod node;
+mod path;
+pub mod wait;

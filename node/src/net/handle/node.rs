@@ -1,0 +1,419 @@
+//! The public handle of a node.
+
+use std::{
+    collections::VecDeque,
+    path::Path,
+    sync::{Arc, OnceLock, Weak},
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{PeerId, TrackName};
+use banyan_proto::unstable::ms;
+use futures::{Stream, stream};
+use tokio::{
+    sync::{broadcast, mpsc, oneshot},
+    time::{sleep, timeout},
+};
+
+use super::admission::Admission;
+use crate::{
+    mesh::unstable::Question,
+    net::{
+        core::{Answer, REPUBLISH_WAIT_MAX, Request, Subject, figures::Figures, insight::Facts},
+        event_log::{EventLog, Since},
+        library::{Library, LibraryError},
+        meters::Meters,
+        streams::{
+            StreamHandle,
+            session::{Incoming, OPEN_TIMEOUT, Session},
+        },
+        subscriber::Subscriber,
+        topics::Hub,
+        types::{NodeError, PublishOptions, SubscribeOptions},
+    },
+    streams::{OpenError, StreamConfig, StreamId},
+    views::{
+        Event, EventView, OffloadView, Peers, Status, Tracks, TreeView,
+        checkup::Ping,
+        repairs::Repairs,
+        why::{PeerDetail, Why},
+    },
+};
+
+// Re-exported because programs also import it from this module.
+pub use crate::net::publisher::Publisher;
+
+/// The timeout for a peer's response to a user's ping.
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval between checks of whether a track may be published again.
+const REPUBLISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A running node. Clones share it; when all are dropped, the node leaves the mesh.
+#[derive(Debug, Clone)]
+pub struct Node {
+    me: PeerId,
+    requests: mpsc::Sender<Request>,
+    /// The event log. The reference is weak, so that event streams end when the node stops, even if handles remain.
+    events: Weak<EventLog>,
+    incoming: Arc<Incoming>,
+    library: Library,
+    admission: Admission,
+    meters: Arc<Meters>,
+    pub(crate) topics: Arc<Hub>,
+    /// Holds the error if the node could not deliver its remaining objects at shutdown.
+    pub(in crate::net) undelivered: Arc<OnceLock<NodeError>>,
+}
+
+impl Node {
+    pub(crate) fn new(
+        me: PeerId,
+        requests: mpsc::Sender<Request>,
+        events: Weak<EventLog>,
+        incoming: Arc<Incoming>,
+        (library, topics): (Library, Arc<Hub>),
+        admission: Admission,
+        meters: Arc<Meters>,
+    ) -> Self {
+        Self { me, requests, events, incoming, library, admission, meters, topics, undelivered: Arc::default() }
+    }
+
+    /// This node's id.
+    #[must_use]
+    pub const fn peer_id(&self) -> PeerId {
+        self.me
+    }
+
+    /// Sends a request to the core task, and waits for the response.
+    pub(in crate::net) async fn ask<T>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<T>) -> Request,
+    ) -> Result<T, NodeError> {
+        let (reply, answer) = oneshot::channel();
+        self.requests.send(request(reply)).await.map_err(|_| NodeError::Shutdown)?;
+        answer.await.map_err(|_| NodeError::Shutdown)
+    }
+
+    /// This node's status.
+    ///
+    /// # Errors
+    /// [`NodeError::Shutdown`].
+    pub async fn status(&self) -> Result<Status, NodeError> {
+        self.ask(Request::Status).await
+    }
+
+    /// All known peers, excluding this node.
+    ///
+    /// # Errors
+    /// [`NodeError::Shutdown`].
+    pub async fn peers(&self) -> Result<Peers, NodeError> {
+        self.census(Subject::Question(Question::Slots)).await?;
+        self.ask(Request::Peers).await
+    }
+
+    /// All tracks of the mesh. If the gossiped rows omit some tracks, all nodes are queried, which takes at most 1.5 s.
+    ///
+    /// # Errors
+    /// [`NodeError::Shutdown`].
+    pub async fn tracks(&self) -> Result<Tracks, NodeError> {
+        self.census(Subject::Question(Question::Tracks)).await?;
+        self.known_tracks().await
+    }
+
+    /// The tracks that this node knows without asking: its own, and those that rows list.
+    pub(crate) async fn known_tracks(&self) -> Result<Tracks, NodeError> {
+        self.ask(Request::Tracks).await
+    }
+
+    async fn census(&self, subject: Subject) -> Result<(), NodeError> {
+        self.ask(|reply| Request::Census(subject, reply)).await
+    }
+
+    /// Asks peers about a track that no row lists and that this node does not follow. Shortly afterwards,
+    /// [`Node::tracks`] and the other views show the track for a limited time.
+    pub(crate) async fn look_for(&self, track: &TrackName) -> Result<(), NodeError> {
+        self.requests.send(Request::LookFor(track.clone())).await.map_err(|_| NodeError::Shutdown)
+    }
+
+    /// The tree of a track. If the gossiped rows omit some members, all nodes are queried, which takes at most 1.5 s.
+    ///
+    /// # Errors
+    /// [`NodeError::UnknownTrack`] if no peer publishes or follows it; [`NodeError::Shutdown`].
+    pub async fn tree(&self, track: &TrackName) -> Result<TreeView, NodeError> {
+        self.census(Subject::Question(Question::Track(track.clone()))).await?;
+        self.ask(|reply| Request::Tree(track.clone(), reply)).await?
+    }
+
+    /// The amount of `track` that each node forwards. At the origin this covers the whole tree, elsewhere this node's
+    /// subtree.
+    ///
+    /// # Errors
+    /// [`NodeError::UnknownTrack`] if no peer publishes or follows it; [`NodeError::Shutdown`].
+    pub async fn offload(&self, track: &TrackName) -> Result<OffloadView, NodeError> {
+        self.census(Subject::Question(Question::Track(track.clone()))).await?;
+        self.ask(|reply| Request::Offload(track.clone(), reply)).await?
+    }
+
+    /// The sites and the links between them: of the whole mesh, or of one track.
+    #[cfg(feature = "net")]
+    pub(crate) async fn sites(&self, track: Option<&TrackName>) -> Result<crate::views::sites::Sites, NodeError> {
+        if let Some(track) = track {
+            self.census(Subject::Question(Question::Track(track.clone()))).await?;
+        }
+        self.ask(|reply| Request::Sites(track.cloned(), reply)).await
+    }
+
+    /// The current values of the gauges in the metrics.
+    pub(crate) async fn figures(&self) -> Result<Figures, NodeError> {
+        self.ask(Request::Figures).await
+    }
+
+    /// The node's counters.
+    pub(crate) fn meters(&self) -> &Meters {
+        &self.meters
+    }
+
+    /// The node's future events.
+    #[must_use]
+    pub fn events(&self) -> EventStream {
+        self.events_since(Since::Now)
+    }
+
+    /// The kept events from `since` on, followed by future events.
+    #[must_use]
+    pub fn events_since(&self, since: Since) -> EventStream {
+        let now = Instant::now();
+        let log = self.events.upgrade().unwrap_or_else(|| Arc::new(EventLog::new(now)));
+        let (past, events) = log.since(now, since);
+        EventStream { past, events, last: None }
+    }
+
+    /// Explains the state of a track or a peer. `what` is a track, or a peer's id, part of an id, or label. Prefix it
+    /// with `track:` or `peer:` if it could be both.
+    ///
+    /// # Errors
+    /// [`NodeError::UnknownName`], [`NodeError::UnknownPeer`], [`NodeError::AmbiguousPeer`],
+    /// [`NodeError::Shutdown`].
+    pub async fn why(&self, what: &str) -> Result<Why, NodeError> {
+        self.census(Subject::Name(what.to_owned())).await?;
+        self.ask(|reply| Request::Why(what.to_owned(), reply)).await?
+    }
+
+    /// The details of a peer, given by id, part of an id, or label.
+    ///
+    /// # Errors
+    /// [`NodeError::UnknownPeer`], [`NodeError::AmbiguousPeer`], [`NodeError::Shutdown`].
+    pub async fn peer_detail(&self, peer: &str) -> Result<PeerDetail, NodeError> {
+        self.census(Subject::Name(format!("peer:{peer}"))).await?;
+        self.ask(|reply| Request::PeerDetail(peer.to_owned(), reply)).await?
+    }
+
+    /// Measures one round trip to a peer, given by id, part of an id, or label. Dials the peer if there is no link.
+    ///
+    /// # Errors
+    /// [`NodeError::UnknownPeer`], [`NodeError::AmbiguousPeer`], [`NodeError::NoAnswer`] after 5 s or sooner,
+    /// [`NodeError::Shutdown`].
+    pub async fn ping(&self, peer: &str) -> Result<Ping, NodeError> {
+        let answer = self.probe(peer, false).await?;
+        Ok(Ping {
+            peer: answer.peer,
+            connect_ms: answer.connect.map(ms),
+            rtt_ms: ms(answer.rtt),
+            clock_ahead_ms: answer.clock_ahead_ms,
+            version: answer.version,
+        })
+    }
+
+    pub(in crate::net) async fn probe(&self, peer: &str, reach: bool) -> Result<Answer, NodeError> {
+        let asked = self.ask(|reply| Request::Ping(peer.to_owned(), reach, reply));
+        timeout(PING_TIMEOUT, asked).await.unwrap_or_else(|_| Ok(Err(NodeError::NoAnswer(peer.to_owned()))))?
+    }
+
+    pub(in crate::net) async fn facts(&self) -> Result<Facts, NodeError> {
+        self.ask(Request::Facts).await
+    }
+
+    /// This node's recent repairs: how it found new parents.
+    ///
+    /// # Errors
+    /// [`NodeError::Shutdown`].
+    pub async fn repairs(&self) -> Result<Repairs, NodeError> {
+        self.ask(Request::Repairs).await
+    }
+
+    /// Starts publishing a track from object id 0 of a new epoch. The call first waits up to 2 s for two things: this
+    /// node's previous publication must reach its subscribers, and any peer that may already publish the track must
+    /// answer a query.
+    ///
+    /// # Errors
+    /// [`NodeError::AlreadyPublished`], [`NodeError::Conflict`], [`NodeError::TooManyTracks`],
+    /// [`NodeError::Shutdown`].
+    pub async fn publish(&self, track: TrackName, options: PublishOptions) -> Result<Publisher, NodeError> {
+        let deadline = Instant::now() + REPUBLISH_WAIT_MAX;
+        while !self.ask(|reply| Request::MayPublish(track.clone(), reply)).await? && Instant::now() < deadline {
+            sleep(REPUBLISH_POLL_INTERVAL).await;
+        }
+        self.ask(|reply| Request::Publish(track, options.terms(), reply)).await?
+    }
+
+    /// Waits until at least `receivers` nodes have a subscriber of the track, and then publishes it as [`Node::publish`] does.
+    /// The node then records the track's receivers for [`Publisher::deliver`]. Cancel-safe: put a timeout around it.
+    ///
+    /// # Errors
+    /// As [`Node::publish`].
+    pub async fn publish_to(
+        &self,
+        track: TrackName,
+        options: PublishOptions,
+        receivers: usize,
+    ) -> Result<Publisher, NodeError> {
+        let waiting = self.wait_for_receivers(&track, receivers).await?;
+        Ok(self.publish(track, options).await?.observe(waiting))
+    }
+
+    /// Subscribes to a track, which need not be published yet.
+    ///
+    /// # Errors
+    /// [`NodeError::TooManyTracks`], [`NodeError::Shutdown`].
+    pub async fn subscribe(&self, track: TrackName, options: SubscribeOptions) -> Result<Subscriber, NodeError> {
+        self.ask(|reply| Request::Subscribe(track, options.from, reply)).await?
+    }
+
+    /// The library of this node; `None` if it has shared no folder yet: see [`Node::share`].
+    #[must_use]
+    pub fn library(&self) -> Option<Library> {
+        self.library.is_used().then(|| self.library.clone())
+    }
+
+    /// The library, to send something: that needs no shared folder.
+    pub(crate) fn sender(&self) -> Library {
+        self.library.clone()
+    }
+
+    /// Shares a folder from now on, and starts the library if this is the first folder.
+    ///
+    /// # Errors
+    /// [`LibraryError::BadRoot`], [`LibraryError::Unavailable`].
+    pub async fn share(&self, folder: &Path) -> Result<Library, LibraryError> {
+        self.library.add_root(folder).await?;
+        Ok(self.library.clone())
+    }
+
+    /// This node's keys and invitations.
+    #[must_use]
+    pub const fn admission(&self) -> &Admission {
+        &self.admission
+    }
+
+    /// Another peer of the mesh, to open streams to.
+    #[must_use]
+    pub fn peer(&self, id: PeerId) -> Peer {
+        Peer::new(self.clone(), id)
+    }
+
+    /// Waits for the next stream that a peer opens. Skips streams that this node has already opened or accepted. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`NodeError::Shutdown`].
+    pub async fn accept_stream(&self) -> Result<StreamHandle, NodeError> {
+        self.incoming.accept().await
+    }
+
+    pub(crate) async fn session(&self, peer: PeerId) -> Result<Arc<Session>, OpenError> {
+        let asked = self.ask(|reply| Request::Session(peer, reply));
+        timeout(OPEN_TIMEOUT, asked).await.ok().and_then(Result::ok).unwrap_or(Err(OpenError::NotConnected))
+    }
+
+    /// Waits until the node has left the mesh, for whatever reason. Cancel-safe.
+    pub async fn closed(&self) {
+        self.requests.closed().await;
+    }
+
+    /// Leaves the mesh: delivers the published objects, notifies the peers, moves the children to other parents, closes
+    /// everything and unlocks the data directory. That takes at most 3 s. Waiting for readers of topics can add up to
+    /// 3 s. Waiting for receivers that are still getting a publication can add up to 20 s.
+    pub async fn shutdown(&self) {
+        let _ = self.ask(Request::Shutdown).await;
+    }
+
+    /// Like [`Node::shutdown`], but also reports whether all published objects were delivered. The result is available
+    /// even if the node had already left.
+    ///
+    /// # Errors
+    /// [`NodeError::NotHandedOver`]. The node has left all the same.
+    pub async fn leave(&self) -> Result<(), NodeError> {
+        self.shutdown().await;
+        self.undelivered.get().cloned().map_or(Ok(()), Err)
+    }
+}
+
+/// Another peer of the mesh.
+#[derive(Debug, Clone)]
+pub struct Peer {
+    node: Node,
+    id: PeerId,
+}
+
+impl Peer {
+    pub(crate) const fn new(node: Node, id: PeerId) -> Self {
+        Self { node, id }
+    }
+
+    /// The peer's id.
+    #[must_use]
+    pub const fn id(&self) -> PeerId {
+        self.id
+    }
+
+    /// Opens a stream to this peer. If the stream is already open, returns it with its original configuration, and logs a
+    /// warning if `config` differs. The peer opens the same id or calls [`Node::accept_stream`]; until then, sent data is
+    /// queued at the peer.
+    ///
+    /// Connects if need be. Waits if a previous stream with this id is still closing. Takes at most 10 s in all.
+    ///
+    /// # Errors
+    /// [`OpenError::TooMany`]; [`OpenError::NotConnected`] if the peer is unknown, cannot be reached, or is
+    /// this node itself; [`OpenError::Closing`] if the previous stream does not close.
+    pub async fn open_stream(&self, id: StreamId, config: StreamConfig) -> Result<StreamHandle, OpenError> {
+        self.node.session(self.id).await?.open(id, config).await
+    }
+}
+
+/// A stream of a node's events.
+#[derive(Debug)]
+pub struct EventStream {
+    past: VecDeque<EventView>,
+    events: broadcast::Receiver<EventView>,
+    last: Option<EventView>,
+}
+
+impl EventStream {
+    /// All events until the node has shut down, as a stream.
+    pub fn into_stream(self) -> impl Stream<Item = EventView> + Send {
+        stream::unfold(self, async |mut events| events.next().await.map(|event| (event, events)))
+    }
+
+    /// The next event; `None` when the node has shut down. A slow reader gets
+    /// [`Missed`](Event::Missed), with the sequence number of the preceding event.
+    pub async fn next(&mut self) -> Option<EventView> {
+        if let Some(event) = self.next_past() {
+            return Some(event);
+        }
+        match self.events.recv().await {
+            Ok(event) => {
+                self.last = Some(event.clone());
+                Some(event)
+            }
+            Err(broadcast::error::RecvError::Lagged(events)) => {
+                let (seq, at_ms) = self.last.as_ref().map_or((0, 0), |last| (last.seq, last.at_ms));
+                Some(EventView { seq, at_ms, event: Event::Missed { events } })
+            }
+            Err(broadcast::error::RecvError::Closed) => None,
+        }
+    }
+
+    /// The next event from before this stream was created; `None` after the last such event.
+    pub fn next_past(&mut self) -> Option<EventView> {
+        self.last = Some(self.past.pop_front()?);
+        self.last.clone()
+    }
+}

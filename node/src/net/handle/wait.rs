@@ -1,0 +1,117 @@
+//! Waits for a condition of the node, such as a number of peers or a track.
+
+use std::{sync::Arc, time::Duration};
+
+use banyan_gossip::TrackName;
+use tokio::time::sleep;
+
+use super::node::Node;
+use crate::{
+    mesh::unstable::Tally,
+    net::{
+        core::Request,
+        delivery::canvass::{Round, Watch},
+        types::NodeError,
+    },
+};
+
+/// The interval between checks of the condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A condition that [`Node::wait`] waits for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Condition {
+    /// The node listens.
+    Ready,
+    /// At least this many other live peers are known.
+    Peers(usize),
+    /// A live peer publishes the track. If this node follows the track, it also has a parent.
+    Track(TrackName),
+    /// At least this many nodes have a subscriber that waits for the track.
+    Receivers(TrackName, usize),
+}
+
+impl Node {
+    /// Returns as soon as the condition is true. Cancel-safe: put a timeout around it.
+    ///
+    /// # Errors
+    /// [`NodeError::Shutdown`].
+    pub async fn wait(&self, condition: &Condition) -> Result<(), NodeError> {
+        if let Condition::Receivers(track, wanted) = condition {
+            return self.wait_for_receivers(track, *wanted).await.map(drop);
+        }
+        while self.missing(condition).await?.is_some() {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until at least `wanted` receivers wait for `track`, and returns them. Returns `None` at once if `wanted` is 0.
+    pub(crate) async fn wait_for_receivers(
+        &self,
+        track: &TrackName,
+        wanted: usize,
+    ) -> Result<Option<Tally>, NodeError> {
+        if wanted == 0 {
+            return Ok(None);
+        }
+        loop {
+            let (count, tally, pause) = self.receivers(track).await?;
+            if count >= wanted {
+                return Ok(Some(tally));
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// Runs one inquiry about `track`. Returns the number of waiting receivers, their list, and the pause before the next
+    /// inquiry.
+    async fn receivers(&self, track: &TrackName) -> Result<(usize, Tally, Duration), NodeError> {
+        let watch = Watch::new(track.clone(), None, None, true);
+        let watches = vec![Arc::clone(&watch)];
+        let pause = self.ask(|reply| Request::Canvass(Round { watches, skip_if_large: false, reply })).await?;
+        let mut tally = watch.tally().clone();
+        Ok((tally.keep_waiting(), tally, pause.unwrap_or(POLL_INTERVAL)))
+    }
+
+    /// Waits until this node listens, and returns the addresses at which others reach it.
+    ///
+    /// # Errors
+    /// [`NodeError::Shutdown`].
+    pub async fn addresses(&self) -> Result<Vec<String>, NodeError> {
+        self.wait(&Condition::Ready).await?;
+        Ok(self.status().await?.addresses)
+    }
+
+    /// A description of the unmet part of `condition`; `None` if the condition is met.
+    pub(crate) async fn missing(&self, condition: &Condition) -> Result<Option<String>, NodeError> {
+        Ok(match condition {
+            Condition::Ready => {
+                let listens = !self.status().await?.addresses.is_empty();
+                (!listens).then(|| "the node does not listen anywhere yet".to_owned())
+            }
+            Condition::Peers(wanted) => {
+                let known = self.status().await?.peers;
+                (known < *wanted).then(|| format!("{known} of {wanted} peers are known"))
+            }
+            Condition::Receivers(track, wanted) => {
+                let (count, ..) = self.receivers(track).await?;
+                (count < *wanted).then(|| format!("{count} of {wanted} receivers wait for {track}"))
+            }
+            Condition::Track(name) => {
+                self.look_for(name).await?;
+                let tracks = self.known_tracks().await?.tracks;
+                let track = tracks.into_iter().find(|track| track.track == name.as_str());
+                match track {
+                    None => Some(format!("nobody publishes or follows {name}")),
+                    Some(track) if track.state == "waiting" => Some(format!("nobody publishes {name}")),
+                    Some(track) => track
+                        .here
+                        .filter(|here| here.state != "attached" && here.state != "origin")
+                        .map(|here| format!("this node is not fed: {}", here.state)),
+                }
+            }
+        })
+    }
+}
