@@ -9,11 +9,10 @@
 //! A mesh that is not split costs one name lookup per round and no connection.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     time::{Duration, Instant},
 };
 
-use banyan_gossip::PeerId;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -21,7 +20,7 @@ use tokio::{
 };
 
 use super::{
-    core::{ControlRequest, Request},
+    core::{ControlRequest, Members, Request},
     host::{self, DialFailure, Host, Multiaddr, Protocol},
 };
 
@@ -42,14 +41,6 @@ const SEEKING_PAUSE: Duration = Duration::from_secs(8);
 const SETTLED_PAUSE: Duration = Duration::from_secs(30);
 /// Pauses are multiplied by the number of members divided by this, rounded up. That keeps the load on a seed constant.
 const MEMBERS_PER_PAUSE: usize = 24;
-
-/// The mesh as this node knows it: itself, and the members that have not left.
-#[derive(Debug, Default)]
-pub(crate) struct Members {
-    pub(crate) peers: BTreeSet<PeerId>,
-    /// The addresses that the nodes in `peers` advertise.
-    pub(crate) addresses: BTreeSet<String>,
-}
 
 /// The kind of node that answered at a seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -186,6 +177,10 @@ async fn ask<T>(
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use banyan_gossip::PeerId;
+
     use super::*;
 
     fn seeds(count: usize) -> Vec<Multiaddr> {

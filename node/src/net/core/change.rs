@@ -1,6 +1,10 @@
 //! Requests that change a running node.
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Instant,
+};
 
 use banyan_gossip::{
     PeerId,
@@ -12,7 +16,7 @@ use banyan_tree::Rules;
 use tokio::sync::oneshot;
 
 use super::{Core, events::event_id, links::DialFor};
-use crate::net::{host::Multiaddr, seeds::Members, types::NodeError};
+use crate::net::{host::Multiaddr, types::NodeError};
 
 /// A change that a user of the node asks for.
 #[derive(Debug)]
@@ -39,6 +43,14 @@ pub(crate) enum ControlRequest {
     Bootstraps(Vec<Multiaddr>, oneshot::Sender<()>),
     /// List the nodes of the mesh and their addresses.
     Members(oneshot::Sender<Members>),
+}
+
+/// The mesh as this node knows it: itself, and the members that have not left.
+#[derive(Debug, Default)]
+pub(crate) struct Members {
+    pub(crate) peers: BTreeSet<PeerId>,
+    /// The addresses that the nodes in `peers` advertise.
+    pub(crate) addresses: BTreeSet<String>,
 }
 
 impl Core {

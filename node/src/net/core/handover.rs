@@ -12,7 +12,7 @@ use super::{Core, FromTask};
 use crate::{
     mesh::unstable::Goal,
     net::{
-        delivery::canvass::{Canvasser, Wait, Watch},
+        delivery::canvass::{Wait, Watch},
         types::NodeError,
     },
     text::some_of,
@@ -36,11 +36,10 @@ impl Core {
         if !topics.leave() && watches.is_empty() && !ledger.is_wanted(Instant::now()) {
             return self.leave();
         }
-        let (tasks, outcome) = (self.tasks.clone(), Arc::clone(&self.undelivered));
+        let (tasks, canvasser, outcome) = (self.tasks.clone(), self.canvasser.clone(), Arc::clone(&self.undelivered));
         tokio::spawn(async move {
             let begun = Instant::now();
             // The wait fails only if the core task has ended, so its result is ignored.
-            let canvasser = Canvasser(tasks.clone());
             let _ = tokio::join!(canvasser.wait(watches.clone(), HANDOVER), topics.hand_over());
             if let Some(error) = undelivered_error(&watches) {
                 tracing::warn!("{error}");

@@ -61,6 +61,7 @@ impl Core {
         let now = Instant::now();
         match request {
             LibraryRequest::Rows { since, reply } => drop(reply.send(self.library_rows(since))),
+            LibraryRequest::Peers(reply) => drop(reply.send(self.peers().peers)),
             LibraryRequest::Positions { is_flowing, reply } => {
                 if is_flowing {
                     self.mesh.survey_sites(now);

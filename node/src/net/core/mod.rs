@@ -43,7 +43,10 @@ use tokio::{
 
 use super::{
     control::{FromLink, Hello, LinkMessage},
-    delivery::{canvass::Round, ledger::Ledger},
+    delivery::{
+        canvass::{Canvasser, Round},
+        ledger::Ledger,
+    },
     event_log::EventLog,
     host::{Host, HostEvent, Multiaddr, Stream},
     library::port::{LibraryHandle, LibraryRequest},
@@ -68,7 +71,7 @@ use crate::{
 use addresses::OwnAddresses;
 pub(crate) use book::BookKeeper;
 pub(crate) use census::Subject;
-pub(crate) use change::{ControlRequest, check_tags};
+pub(crate) use change::{ControlRequest, Members, check_tags};
 use figures::Figures;
 pub(crate) use heartbeat::Heartbeat;
 use insight::Facts;
@@ -154,8 +157,6 @@ pub(crate) enum FromTask {
     DialBackDue(PeerId),
     /// The objects `from..to` of a track are missing.
     Gap { track: TrackName, from: u64, to: u64 },
-    /// A publisher, or the handover at shutdown, asks the mesh for receipts.
-    Canvass(Round),
     /// The handover (the delivery of remaining data at shutdown) has ended, so the node may leave.
     HandedOver,
 }
@@ -261,6 +262,8 @@ pub(crate) struct Core {
     book_keeper: Option<BookKeeper>,
     inbox: mpsc::Sender<FromLink>,
     tasks: mpsc::Sender<FromTask>,
+    /// The handle with which publishers and the handover ask the mesh for receipts.
+    canvasser: Canvasser,
     /// The callers that wait for the shutdown to finish.
     shutdown: Vec<oneshot::Sender<()>>,
     /// Whether the shutdown has begun.
@@ -299,6 +302,7 @@ pub(crate) async fn run(parts: Parts) {
     } = parts;
     let (inbox, mut from_links) = mpsc::channel(INBOX_MESSAGES);
     let (tasks, mut from_tasks) = mpsc::channel(INBOX_MESSAGES);
+    let (canvasser, mut rounds) = mpsc::channel(INBOX_MESSAGES);
     let user_events = UserEvents::load(data_dir.as_ref());
     let mut core = Core {
         mesh,
@@ -344,6 +348,7 @@ pub(crate) async fn run(parts: Parts) {
         unreached: Unreached::default(),
         inbox,
         tasks,
+        canvasser: Canvasser(canvasser),
         shutdown: Vec::new(),
         stopping: false,
         undelivered,
@@ -379,6 +384,9 @@ pub(crate) async fn run(parts: Parts) {
                 if let Ok(event) = from_tasks.try_recv() {
                     core.on_task(event);
                 }
+                if let Ok(round) = rounds.try_recv() {
+                    core.canvass(round);
+                }
                 for _ in 0..REQUESTS_MAX {
                     let Ok(request) = requests.try_recv() else { break };
                     core.on_request(request);
@@ -399,6 +407,10 @@ pub(crate) async fn run(parts: Parts) {
             Some(event) = from_tasks.recv() => {
                 core.turn_start = Instant::now();
                 core.on_task(event);
+            }
+            Some(round) = rounds.recv() => {
+                core.turn_start = Instant::now();
+                core.canvass(round);
             }
             request = requests.recv(), if requests_open => {
                 core.turn_start = Instant::now();
@@ -538,7 +550,6 @@ impl Core {
             FromTask::SessionEnded { peer, id, reason } => self.on_session_ended(peer, id, &reason),
             FromTask::DialledBack { peer, probed } => self.on_dialled_back(peer, probed),
             FromTask::DialBackDue(peer) => self.on_dial_back_due(peer),
-            FromTask::Canvass(round) => self.canvass(round),
             FromTask::HandedOver => self.leave(),
             FromTask::Gap { track, from, to } => {
                 self.repairs.missing(Instant::now(), &track, to.saturating_sub(from));

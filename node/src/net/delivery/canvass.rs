@@ -16,7 +16,7 @@ use tokio::{
 
 use crate::{
     mesh::unstable::{Goal, SUBJECTS_MAX, Subject, Tally},
-    net::{core::FromTask, data::line::Line, system::lock, types::NodeError},
+    net::{data::line::Line, system::lock, types::NodeError},
     relay::Mode,
 };
 
@@ -63,7 +63,7 @@ pub(crate) struct Wait {
 
 /// A handle for requesting inquiries from the core task.
 #[derive(Debug, Clone)]
-pub(crate) struct Canvasser(pub(crate) mpsc::Sender<FromTask>);
+pub(crate) struct Canvasser(pub(crate) mpsc::Sender<Round>);
 
 impl Watch {
     pub(crate) fn new(track: TrackName, line: Option<Arc<Line>>, tally: Option<Tally>, follows_up: bool) -> Arc<Self> {
@@ -112,7 +112,7 @@ impl Canvasser {
     async fn round(&self, watches: &[Arc<Watch>], skip_if_large: bool) -> Result<Option<Duration>, NodeError> {
         let (reply, answer) = oneshot::channel();
         let round = Round { watches: watches.to_vec(), skip_if_large, reply };
-        self.0.send(FromTask::Canvass(round)).await.map_err(|_| NodeError::Shutdown)?;
+        self.0.send(round).await.map_err(|_| NodeError::Shutdown)?;
         answer.await.map_err(|_| NodeError::Shutdown)
     }
 

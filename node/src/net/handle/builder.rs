@@ -337,7 +337,7 @@ impl Builder {
         let started = Instant::now();
         let events = Arc::new(EventLog::new(started));
         let incoming = Arc::<Incoming>::default();
-        let (port, library_requests) = Port::new(host.clone(), requests.downgrade());
+        let (port, library_requests) = Port::new(host.clone());
         let (library, door) = Library::start(
             mesh.me(),
             port,

@@ -33,7 +33,7 @@ use crate::{
     },
     streams::{OpenError, StreamConfig, StreamId},
     views::{
-        Event, EventView, OffloadView, Peers, Status, Tracks, TreeView,
+        self, Event, EventView, OffloadView, Peers, Status, Tracks, TreeView,
         checkup::Ping,
         repairs::Repairs,
         why::{PeerDetail, Why},
@@ -108,6 +108,11 @@ impl Node {
     pub async fn peers(&self) -> Result<Peers, NodeError> {
         self.census(Subject::Question(Question::Slots)).await?;
         self.ask(Request::Peers).await
+    }
+
+    /// The peers in the local peer table, without a census.
+    pub(crate) async fn known_peers(&self) -> Option<Vec<views::Peer>> {
+        Some(self.ask(Request::Peers).await.ok()?.peers)
     }
 
     /// All tracks of the mesh. If the gossiped rows omit some tracks, all nodes are queried, which takes at most 1.5 s.

@@ -17,7 +17,6 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     net::{
         activity::Activity,
-        core::Request,
         host::{Host, Multiaddr, OpenError, Stream},
         pace::SharedPace,
     },
@@ -65,6 +64,8 @@ pub(crate) struct PeerRow {
 pub(crate) enum LibraryRequest {
     /// Requests the peers' rows. The reply is `None` if the peer table is still at revision `since`.
     Rows { since: Option<u64>, reply: oneshot::Sender<Option<Rows>> },
+    /// Requests all known peers, including those that are dead or have left.
+    Peers(oneshot::Sender<Vec<Peer>>),
     /// Requests the peers' positions; the reply is `None` unless there are several sites. If `is_flowing` is set, also
     /// checks for saturated links. A check before data flows would find nothing, and would delay the next check.
     Positions { is_flowing: bool, reply: oneshot::Sender<Option<BTreeMap<PeerId, Position>>> },
@@ -139,16 +140,14 @@ impl Drop for LibraryHandle {
 #[derive(Debug, Clone)]
 pub(crate) struct Port {
     requests: mpsc::Sender<LibraryRequest>,
-    /// A weak sender, because the core task runs for as long as any strong sender exists.
-    node: mpsc::WeakSender<Request>,
     host: Host,
 }
 
 impl Port {
     /// Returns the port, and the receiver from which the core task reads the port's requests.
-    pub(crate) fn new(host: Host, node: mpsc::WeakSender<Request>) -> (Self, mpsc::Receiver<LibraryRequest>) {
+    pub(crate) fn new(host: Host) -> (Self, mpsc::Receiver<LibraryRequest>) {
         let (requests, received) = mpsc::channel(REQUESTS_MAX);
-        (Self { requests, node, host }, received)
+        (Self { requests, host }, received)
     }
 
     /// Sends `request` to the core task. Does nothing once that task has stopped.
@@ -187,8 +186,8 @@ impl Port {
     /// All peers that the node knows, including those that are dead or have left.
     pub(super) async fn peers(&self) -> Option<Vec<Peer>> {
         let (reply, answer) = oneshot::channel();
-        self.node.upgrade()?.send(Request::Peers(reply)).await.ok()?;
-        Some(answer.await.ok()?.peers)
+        self.send(LibraryRequest::Peers(reply)).await;
+        answer.await.ok()
     }
 
     /// Advertises the digest `library` in this node's row.

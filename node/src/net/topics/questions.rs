@@ -7,7 +7,7 @@ use banyan_topics::{Answer, Question, Tags, Topic, TopicError};
 use bytes::Bytes;
 
 use super::handles::Waiter;
-use crate::{Node, Targets, net::core::Request, views::Peer};
+use crate::{Node, Targets, views::Peer};
 
 /// Nodes to which a question goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -156,11 +156,6 @@ impl Node {
         let name = Topic::new(name)?;
         let handle = self.topics.with(|topics, now| topics.add_responder(now, name))?;
         Ok(Responder(Waiter::new(&self.topics, handle)))
-    }
-
-    /// The peers in the local peer table, without a census.
-    pub(crate) async fn known_peers(&self) -> Option<Vec<Peer>> {
-        Some(self.ask(Request::Peers).await.ok()?.peers)
     }
 }
 

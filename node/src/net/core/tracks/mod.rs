@@ -30,7 +30,7 @@ use crate::{
             line::{Line, SharedTrack},
             sealer::Sealer,
         },
-        delivery::canvass::{Canvasser, Watch},
+        delivery::canvass::Watch,
         host::Stream,
         publisher::Publisher,
         subscriber::Subscriber,
@@ -228,7 +228,7 @@ impl Core {
         (local.ended, local.served_for, local.leaving) = (None, ENDED_LINGER, false);
         self.retained.forget(&track);
         self.next_tick = Some(now + TRACK_TICK);
-        Ok(Publisher::new(track, line, sealer, Canvasser(self.tasks.clone())))
+        Ok(Publisher::new(track, line, sealer, self.canvasser.clone()))
     }
 
     /// The publication that this node serves as the origin of a track.
