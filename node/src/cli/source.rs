@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use banyan_gossip::unstable::Backoff;
 use banyan_media::unstable::rtsp::without_rtp;
 use bytes::{Bytes, BytesMut};
 use tokio::{
@@ -121,9 +122,9 @@ impl Source {
         }
     }
 
-    pub(super) fn backoff(&self) -> Backoff {
+    pub(super) fn backoff(&self) -> RestartPauses {
         let longest = if matches!(self, Self::Program(_)) { PROGRAM_BACKOFF_MAX } else { CAMERA_BACKOFF_MAX };
-        Backoff { next: BACKOFF_MIN, longest }
+        RestartPauses(Backoff::new((BACKOFF_MIN, longest)))
     }
 
     /// Starts reading. Notices for the user are passed to `say`.
@@ -155,19 +156,16 @@ pub(super) fn is_permanent(error: &io::Error) -> bool {
 
 /// The exponential backoff between restarts of a source.
 #[derive(Debug)]
-pub(super) struct Backoff {
-    next: Duration,
-    longest: Duration,
-}
+pub(super) struct RestartPauses(Backoff);
 
-impl Backoff {
+impl RestartPauses {
     /// The pause before restarting a source that ran for `ran` and ended with `error`.
     pub(super) fn after_run(&mut self, ran: Duration, error: &io::Error) -> Duration {
         if ran >= BACKOFF_RESET {
-            self.next = BACKOFF_MIN;
+            self.0.reset();
         }
-        let pause = self.next;
-        self.next = (2 * pause).min(self.longest);
+        let pause = self.0.wait();
+        self.0.fail();
         // Retry "not found" soon: an RTSP server may offer a path only while a camera is feeding that path.
         if is_permanent(error) && error.kind() != io::ErrorKind::NotFound { PERMANENT_ERROR_PAUSE } else { pause }
     }

@@ -52,7 +52,7 @@ use self::{
     goodput::Goodput,
     pieces::Pieces,
     site::Site,
-    source::{Backoff, Record, Slot, Source},
+    source::{BackoffReason, Record, Slot, Source},
 };
 use super::{
     bitfield::PieceSet,
@@ -206,7 +206,7 @@ impl Download {
                 source.backoff = None;
             }
             if source.is_stalled(now, outside) {
-                source.back_off(now, Backoff::Stalled, Duration::ZERO, &mut self.rng);
+                source.back_off(now, BackoffReason::Stalled, Duration::ZERO, &mut self.rng);
                 self.give_up_stalled(now, peer);
             }
         }
@@ -367,7 +367,7 @@ impl Download {
         if let (End::Busy(after), Some(source)) = (end, self.sources.get_mut(&peer))
             && source.backoff.is_none()
         {
-            source.back_off(now, Backoff::Busy, after, &mut self.rng);
+            source.back_off(now, BackoffReason::Busy, after, &mut self.rng);
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use banyan_gossip::PeerId;
 
-use super::{Download, Fault, source::Backoff};
+use super::{Download, Fault, source::BackoffReason};
 
 /// The progress of a job.
 #[derive(Debug, Clone, PartialEq)]
@@ -100,8 +100,8 @@ impl Download {
             eta: source.time(0),
             state: match (source.fault, source.failing) {
                 (Some(fault), _) => SourceState::Quarantined(fault),
-                (_, Some(Backoff::Busy)) => SourceState::Busy,
-                (_, Some(Backoff::Stalled)) => SourceState::Stalled,
+                (_, Some(BackoffReason::Busy)) => SourceState::Busy,
+                (_, Some(BackoffReason::Stalled)) => SourceState::Stalled,
                 _ if source.outstanding > 0 => SourceState::Sending,
                 _ => SourceState::Idle,
             },
@@ -133,9 +133,9 @@ impl Download {
             Why::Disk
         } else if useful().next().is_none() {
             Why::NoSource
-        } else if all(Backoff::Busy) {
+        } else if all(BackoffReason::Busy) {
             Why::PeersBusy
-        } else if all(Backoff::Stalled) {
+        } else if all(BackoffReason::Stalled) {
             Why::PeersStalled
         } else if full {
             Why::Window

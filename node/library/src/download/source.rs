@@ -67,7 +67,7 @@ pub(super) struct Source {
     /// End of the current backoff.
     pub(super) backoff: Option<Instant>,
     /// The kind of the last failure since the source last sent a whole piece.
-    pub(super) failing: Option<Backoff>,
+    pub(super) failing: Option<BackoffReason>,
     /// The number of consecutive stalls and busy responses.
     failures: u32,
     pub(super) record: Record,
@@ -79,7 +79,7 @@ pub(super) struct Source {
 
 /// The reason for a backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Backoff {
+pub(super) enum BackoffReason {
     Busy,
     Stalled,
 }
@@ -174,13 +174,13 @@ impl Source {
     pub(super) fn on_piece(&mut self, now: Instant) {
         self.sending_since = now;
         self.failures = 0;
-        if self.failing.take() == Some(Backoff::Stalled) {
+        if self.failing.take() == Some(BackoffReason::Stalled) {
             self.backoff = None;
         }
     }
 
     /// Starts an exponential backoff with jitter. `after` is the delay that the source has asked for.
-    pub(super) fn back_off(&mut self, now: Instant, why: Backoff, after: Duration, rng: &mut fastrand::Rng) {
+    pub(super) fn back_off(&mut self, now: Instant, why: BackoffReason, after: Duration, rng: &mut fastrand::Rng) {
         let wait = backoff(BACKOFF, self.failures).max(after).min(BACKOFF.1);
         self.failures = self.failures.saturating_add(1);
         self.backoff = Some(now + wait.mul_f64(1.0 + rng.f64() / 4.0));
@@ -201,7 +201,7 @@ impl Source {
     /// more time: a full link loses packets, and a cancelled piece wastes that link's bandwidth.
     pub(super) fn is_stalled(&self, now: Instant, outside: bool) -> bool {
         let stall_timeout = if outside { self.stall_timeout.max(STALL_TIMEOUT_OUTSIDE) } else { self.stall_timeout };
-        let stall_timeout = stall_timeout.saturating_mul(1 << self.failures.min(5));
+        let stall_timeout = backoff((stall_timeout, stall_timeout.saturating_mul(32)), self.failures);
         self.outstanding > 0 && now.saturating_duration_since(self.silent_since) >= stall_timeout
     }
 

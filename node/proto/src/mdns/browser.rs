@@ -7,6 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_gossip::unstable::Backoff;
+
 use super::{
     Output, SERVICE, jitter,
     packet::{Data, Message, Name, Question, Record, SEND_BYTES_MAX, kind},
@@ -53,7 +55,7 @@ pub(super) struct Browser {
     service: Name,
     cache: BTreeMap<Name, Cached>,
     /// Time of the next query, and the interval after it.
-    next_search: (Instant, Duration),
+    next_search: (Instant, Backoff),
     /// Time at which any host last queried the service.
     last_question: Option<Instant>,
     /// This host's refresh jitter, from 0 to 1; 1 delays a refresh by 2 % of the TTL. All records share one random value.
@@ -68,7 +70,7 @@ impl Browser {
             has_enough_peers: false,
             service: Name::new(SERVICE),
             cache: BTreeMap::new(),
-            next_search: (now + jitter(&mut rng, FIRST_DELAY_MS), QUERY_INTERVALS.0),
+            next_search: (now + jitter(&mut rng, FIRST_DELAY_MS), Backoff::new(QUERY_INTERVALS)),
             last_question: None,
             refresh_jitter: rng.f64(),
             rng,
@@ -125,7 +127,7 @@ impl Browser {
         if query.questions.iter().any(is_same) && silenced.all(|instance| self.cache.contains_key(instance)) {
             // The rest of a truncated list may suppress answers from instances that this host is still searching for.
             let (at, pause) = self.next_search;
-            if !query.is_truncated && at <= now + pause / 4 {
+            if !query.is_truncated && at <= now + pause.wait() / 4 {
                 self.advance_search(now);
             }
             self.note_question(now);
@@ -159,7 +161,7 @@ impl Browser {
         if self.cache.is_empty() && !was_empty {
             // Even this node's own record has expired, so the network was down. Restart the search, as nothing is left
             // to refresh.
-            self.next_search = (now + jitter(&mut self.rng, FIRST_DELAY_MS), QUERY_INTERVALS.0);
+            self.next_search = (now + jitter(&mut self.rng, FIRST_DELAY_MS), Backoff::new(QUERY_INTERVALS));
         }
         let searches = self.next_search.0 <= now;
         if searches {
@@ -172,8 +174,9 @@ impl Browser {
     }
 
     fn advance_search(&mut self, now: Instant) {
-        let (at, pause) = self.next_search;
-        self.next_search = (at.max(now) + pause, (2 * pause).min(QUERY_INTERVALS.1));
+        let (at, pause) = &mut self.next_search;
+        *at = now.max(*at) + pause.wait();
+        pause.fail();
     }
 
     fn note_question(&mut self, now: Instant) {

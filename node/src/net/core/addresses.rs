@@ -12,7 +12,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX};
+use banyan_gossip::{
+    row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX},
+    unstable::backoff,
+};
 
 use crate::net::host::{Multiaddr, Protocol};
 
@@ -24,8 +27,8 @@ const OBSERVED_ADVERTISED_MAX: usize = 2;
 /// An observed address that could not be dialled back is not tried again for this long.
 const RETRY_AFTER: Duration = Duration::from_secs(600);
 
-/// Longest interval between two dial-backs of an address. The interval starts at one second and doubles.
-const TRIAL_INTERVAL_MAX: Duration = Duration::from_secs(600);
+/// The first and the longest interval between two dial-backs of an address.
+const TRIAL_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
 
 /// An address at which a peer has seen this node.
 #[derive(Debug)]
@@ -50,7 +53,7 @@ impl Observed {
         }
         self.passes = self.passes.saturating_add(reached.into());
         self.failed_last = !reached;
-        let interval = Duration::from_secs(1 << self.passes.saturating_sub(1).min(10)).min(TRIAL_INTERVAL_MAX);
+        let interval = backoff(TRIAL_INTERVALS, self.passes.saturating_sub(1));
         self.trial_at = (self.withdrawn.is_none() && !self.is_source).then_some(now + interval);
     }
 }

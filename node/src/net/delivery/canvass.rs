@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::TrackName;
+use banyan_gossip::{TrackName, unstable::Backoff};
 use banyan_proto::unstable::age_ms;
 use futures::future::try_join_all;
 use tokio::{
@@ -118,10 +118,10 @@ impl Canvasser {
 
     /// Records the receivers of a running publication, so that receivers that die before its end can be reported.
     pub(crate) async fn observe(self, watch: Arc<Watch>) {
-        let mut pause = FIRST_PAUSE;
-        while self.round(std::slice::from_ref(&watch), pause == FIRST_PAUSE).await.is_ok() {
-            sleep(pause).await;
-            pause *= 2;
+        let mut pause = Backoff::new((FIRST_PAUSE, Duration::MAX));
+        while self.round(std::slice::from_ref(&watch), pause.wait() == FIRST_PAUSE).await.is_ok() {
+            sleep(pause.wait()).await;
+            pause.fail();
         }
     }
 

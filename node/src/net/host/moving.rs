@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::Backoff};
 use libp2p::{Multiaddr, swarm::ConnectionId};
 
 use super::{HostEvent, dial::Purpose, handler::Bulk, swarm::Driver, ways::Ways};
@@ -22,7 +22,7 @@ const INTERFACE_SCAN_INTERVAL: Duration = Duration::from_secs(3);
 pub(super) struct Attempts {
     better: Vec<Multiaddr>,
     next: Instant,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 /// A connection that is to replace a data connection.
@@ -56,13 +56,15 @@ impl Driver {
             let Some(connection) = self.data[carrier].open(&peer) else { continue };
             let Some(used) = self.remotes.get(&connection) else { continue };
             let better = self.ways.better(addresses, used);
-            let pause = match self.moves.get(&connection).filter(|attempts| attempts.better == better) {
+            let mut backoff = match self.moves.get(&connection).filter(|attempts| attempts.better == better) {
                 _ if better.is_empty() => continue,
                 Some(attempts) if now < attempts.next => continue,
-                Some(attempts) => (2 * attempts.pause).min(BACKOFF.1),
-                None => BACKOFF.0,
+                Some(attempts) => attempts.backoff,
+                None => Backoff::new(BACKOFF),
             };
-            self.moves.insert(connection, Attempts { better: better.clone(), next: now + pause, pause });
+            let next = now + backoff.wait();
+            backoff.fail();
+            self.moves.insert(connection, Attempts { better: better.clone(), next, backoff });
             if let Some(id) = self.dials.start(Purpose::Move(Successor { peer, carrier, from: connection })) {
                 self.on_resolved(id, &better, None);
             }

@@ -14,11 +14,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_gossip::unstable::Backoff;
+
 use super::process::user_sid;
 use crate::platform::Identity;
 
 /// How long to retry while another program, typically a virus scanner, has a file open.
 const IN_USE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The first and the longest pause between those retries.
+const IN_USE_BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(200));
 /// The errors for a file that is open elsewhere: access denied, sharing violation, lock violation.
 const IN_USE: [i32; 3] = [5, 32, 33];
 
@@ -68,15 +72,15 @@ pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
 
 /// Retries `operation` for some seconds while another process holds the file. Blocks.
 pub(crate) fn retry_while_in_use<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    let (start, mut pause) = (Instant::now(), Duration::from_millis(5));
+    let (start, mut backoff) = (Instant::now(), Backoff::new(IN_USE_BACKOFF));
     loop {
         match operation() {
             Err(error)
                 if error.raw_os_error().is_some_and(|code| IN_USE.contains(&code))
                     && start.elapsed() < IN_USE_TIMEOUT =>
             {
-                park_timeout(pause);
-                pause = (2 * pause).min(Duration::from_millis(200));
+                park_timeout(backoff.wait());
+                backoff.fail();
             }
             done => return done,
         }

@@ -78,7 +78,7 @@ const UNNOTICED_DEATHS_ALARM: f64 = 0.01;
 const DISCOVERED_DIAL_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 #[derive(Debug, Clone, Copy)]
-struct Backoff {
+struct Retry {
     failures: u32,
     until: Instant,
 }
@@ -111,7 +111,7 @@ impl DiscoveredPeer {
 struct Bootstrap {
     peer: Option<PeerId>,
     dialling: bool,
-    backoff: Option<Backoff>,
+    backoff: Option<Retry>,
     next_dial: Instant,
     /// The peer through which this node joined at this address. The address is still redialled, to detect a partition.
     joined_through: Option<PeerId>,
@@ -141,7 +141,7 @@ pub(crate) struct Connector {
     bootstraps: Vec<Bootstrap>,
     discovered: BTreeMap<PeerId, DiscoveredPeer>,
     dialling: BTreeMap<PeerId, Instant>,
-    backoffs: BTreeMap<PeerId, Backoff>,
+    backoffs: BTreeMap<PeerId, Retry>,
     /// Members that have died or left. Some may have come back since.
     gone: BTreeMap<PeerId, GonePeer>,
     /// Earliest time of the next dial of a dead member.
@@ -356,11 +356,11 @@ impl Connector {
         }
     }
 
-    fn next_backoff(&mut self, now: Instant, failures: u32) -> Backoff {
+    fn next_backoff(&mut self, now: Instant, failures: u32) -> Retry {
         let full = backoff(self.config.backoff, failures);
         // Jitter on half of the wait, so that nodes that failed together do not retry together.
         let wait = full / 2 + full.mul_f64(self.rng.f64()) / 2;
-        Backoff { failures: failures + 1, until: now + wait }
+        Retry { failures: failures + 1, until: now + wait }
     }
 
     fn addresses(&self, peers: &PeerTable, peer: &PeerId) -> Option<Vec<String>> {

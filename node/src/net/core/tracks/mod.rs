@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, TrackName};
+use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
 use tokio::task::AbortHandle;
 
 use self::{
@@ -65,7 +65,7 @@ pub(super) struct LocalTrack {
     served_for: Duration,
     /// `(due, backoff)`: the time of the next search for a node that has the newest object, and the pause after that
     /// search. `None` unless a subscriber waits for that object.
-    newest_search: Option<(Instant, Duration)>,
+    newest_search: Option<(Instant, Backoff)>,
     /// Which followers have lost their parent, and how long the origin waits for them.
     orphan_watch: Whereabouts,
     pulls: BTreeMap<StreamKey, Pulling>,

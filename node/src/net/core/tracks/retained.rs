@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::TrackName;
+use banyan_gossip::{TrackName, unstable::Backoff};
 
 use crate::{
     mesh::{
@@ -32,7 +32,7 @@ const RUN_BYTES: usize = 128 * 1024;
 /// How long a retained publication is served for each request.
 const SERVE_DURATION: Duration = Duration::from_secs(10);
 /// Pause before the second search for a node that retains the object. Each further pause is twice as long.
-pub(super) const SEARCH_PAUSE: Duration = Duration::from_millis(500);
+pub(super) const SEARCH_PAUSE: Backoff = Backoff::new((Duration::from_millis(500), Duration::MAX));
 
 /// This node's publications that are no longer served, but whose newest object is kept.
 #[derive(Debug, Default)]
@@ -99,9 +99,10 @@ impl Core {
         let mut sought = Vec::new();
         for (track, local) in &mut self.tracks {
             local.newest_search.take_if(|_| local.shared.line().is_some());
-            let Some((_, pause)) = local.newest_search.filter(|(due, _)| *due <= now) else { continue };
+            let Some((due, pause)) = local.newest_search.as_mut().filter(|(due, _)| *due <= now) else { continue };
             if sought.len() < SUBJECTS_MAX && !inspect::has_origin(&self.mesh, track) {
-                local.newest_search = Some((now + pause, 2 * pause));
+                *due = now + pause.wait();
+                pause.fail();
                 sought.extend((!self.mesh.is_newest_sought(track)).then(|| track.clone()));
             }
         }

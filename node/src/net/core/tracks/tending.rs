@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::TrackName;
+use banyan_gossip::{TrackName, unstable::backoff};
 use banyan_proto::unstable::ms;
 use banyan_tree::{Tree, unstable::LIGHT_BYTES_PER_S};
 
@@ -27,8 +27,8 @@ use crate::{
 /// How long a node keeps feeding its children an ended track after its own subscribers have left.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// The first interval between Kademlia lookups for a track without a known origin. The interval doubles up to six times.
-const SEEK_INTERVAL: Duration = Duration::from_secs(5);
+/// The first and the longest interval between Kademlia lookups for a track without a known origin.
+const LOOKUP_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(320));
 
 /// The intervals between reports of forwarded traffic: the usual one, and the one for a light track in a large mesh. On a
 /// light track, frequent reports would cost more than the objects.
@@ -195,7 +195,7 @@ impl Core {
             let (last, times) = local.lookups;
             if !lost {
                 local.lookups.1 = 0;
-            } else if wide && now.saturating_duration_since(last) >= SEEK_INTERVAL * (1 << times.min(6)) {
+            } else if wide && now.saturating_duration_since(last) >= backoff(LOOKUP_INTERVALS, times) {
                 local.lookups = (now, times + 1);
                 self.host.find_providers(track_key(track));
             }

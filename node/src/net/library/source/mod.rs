@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::Backoff};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -198,7 +198,7 @@ impl Attachment {
 
 impl PeerClient {
     async fn run(&mut self) {
-        let mut wait = BACKOFF.0;
+        let mut backoff = Backoff::new(BACKOFF);
         loop {
             while self.jobs.is_empty() && self.questions.is_empty() {
                 match timeout(IDLE_TIMEOUT, self.queue.recv()).await {
@@ -216,7 +216,7 @@ impl PeerClient {
             let error = match self.run_stream().await {
                 Err(error) => error,
                 Ok(asked) => {
-                    wait = BACKOFF.0;
+                    backoff.reset();
                     asked
                 }
             };
@@ -224,8 +224,8 @@ impl PeerClient {
             tracing::debug!(peer = %self.peer, error, "asked for packages");
             // Dropping the pending blob requests makes their callers try another peer.
             self.questions.clear();
-            self.pause(wait).await;
-            wait = (2 * wait).min(BACKOFF.1);
+            self.pause(backoff.wait()).await;
+            backoff.fail();
         }
     }
 
