@@ -66,10 +66,10 @@ pub mod unstable {
         remux::{
             convert::Converter,
             follower::{Follower, Unplayable},
+            inspector::{Inspector, Shortfall},
             playback::{Playback, PlaybackError},
             push::Pushed,
             reel::{Cut, Reel},
-            survey::{Shortfall, Survey},
         },
         segments::Segments,
         service::{Service, ServiceError},

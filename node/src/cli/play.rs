@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use banyan_media::unstable::{Playback, PlaybackError, Service, Shortfall, Survey};
+use banyan_media::unstable::{Inspector, Playback, PlaybackError, Service, Shortfall};
 use bytes::Bytes;
 use clap::Args;
 use tokio::{
@@ -125,9 +125,9 @@ pub(super) fn service(input: Input, number: u16) -> Input {
 
 /// Passes `input` through, and warns once if viewers would not get all of its streams.
 pub(super) fn with_playback_warnings(input: Input, say: fn(&str)) -> Input {
-    let mut survey = Survey::default();
+    let mut inspector = Inspector::default();
     map_chunks(input, move |chunk| {
-        match survey.push(&chunk) {
+        match inspector.push(&chunk) {
             Some(Shortfall::WholeMp4) => say(
                 "this MP4 is not in fragments and goes out as a file; to show it to viewers: banyan publish TRACK FILE --play",
             ),

@@ -3,7 +3,7 @@
 use std::{io::Cursor, time::Duration};
 
 use banyan_media::unstable::{
-    Converter, Follower, Playback, Segments, Service, Survey,
+    Converter, Follower, Inspector, Playback, Segments, Service,
     rtsp::{Description, Message, Messages, Receiver, without_rtp},
 };
 use banyan_node::{
@@ -50,7 +50,7 @@ pub fn viewers(data: &[u8]) {
     let Some((step, data)) = data.split_first() else { return };
     let (mut converters, mut out) = ([Converter::to_mp4(), Converter::to_ts()], [Vec::new(), Vec::new()]);
     let (mut follower, mut segments) = (Follower::default(), Segments::new(0));
-    let (mut service, mut survey) = (Service::new(1), Survey::default());
+    let (mut service, mut inspector) = (Service::new(1), Inspector::default());
     for read in data.chunks(16 * (usize::from(*step) + 1)) {
         for (converter, out) in converters.iter_mut().zip(&mut out) {
             let _ = converter.push(out, read);
@@ -61,7 +61,7 @@ pub fn viewers(data: &[u8]) {
                 _ => {}
             }
         }
-        let _ = (follower.push(read), service.push(read), survey.push(read));
+        let _ = (follower.push(read), service.push(read), inspector.push(read));
         segments.take_from(&mut follower);
         assert!(segments.playlist("", "").starts_with("#EXTM3U"));
     }

@@ -82,7 +82,7 @@ impl Query<'_> {
 
 /// The result of a search of the table for candidates.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Survey {
+pub(crate) struct Draw {
     /// The peers to ask, in this order.
     pub(crate) drawn: Vec<PeerId>,
     /// Whether the origin of this publication is another node, is alive, and still publishes it.
@@ -109,14 +109,14 @@ pub(crate) enum Chain {
 }
 
 /// Draws up to `count` candidates.
-pub(crate) fn survey(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -> Survey {
+pub(crate) fn draw(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -> Draw {
     let Some(publication) = query.peers.publication(query.track, query.source.epoch, query.source.origin) else {
-        return Survey::default();
+        return Draw::default();
     };
     let others = publication.attached() - usize::from(is_attached(query));
     let origin_live = publication.is_published() && query.source.origin != query.me;
-    let mut survey = Survey { origin_live, attached: others > 0, ..Survey::default() };
-    let (clean, doubtful) = walk(query, publication, count * POOL_FACTOR, &mut survey);
+    let mut draw = Draw { origin_live, attached: others > 0, ..Draw::default() };
+    let (clean, doubtful) = walk(query, publication, count * POOL_FACTOR, &mut draw);
     let pool = if clean.is_empty() && query.allow_doubtful { doubtful } else { clean };
     // ln(u)/w sorts as u^(1/w) does and does not underflow. 1 - u is never 0.
     let key = |(weight, peer): (f64, PeerId)| ((1.0 - rng.f64()).ln() / weight, peer);
@@ -128,8 +128,8 @@ pub(crate) fn survey(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -
     if enters_site || origin_has_room_for_all(query) {
         keyed.sort_by_key(|(_, peer)| *peer != query.source.origin);
     }
-    survey.drawn = keyed.into_iter().take(count).map(|(_, peer)| peer).collect();
-    survey
+    draw.drawn = keyed.into_iter().take(count).map(|(_, peer)| peer).collect();
+    draw
 }
 
 /// Whether the origin has a slot for every node in the mesh.
@@ -170,15 +170,10 @@ type WeightedPeers = Vec<(f64, PeerId)>;
 
 /// Collects the first suitable candidates. Returns two lists of at most `most` each: the candidates with a clean path to
 /// the origin, and those with a doubtful path.
-fn walk(
-    query: &Query<'_>,
-    publication: &Publication,
-    most: usize,
-    survey: &mut Survey,
-) -> (WeightedPeers, WeightedPeers) {
+fn walk(query: &Query<'_>, publication: &Publication, most: usize, draw: &mut Draw) -> (WeightedPeers, WeightedPeers) {
     let (mut clean, mut doubtful) = (Vec::new(), Vec::new());
     for row in feeders(query) {
-        match consider(query, row, survey) {
+        match consider(query, row, draw) {
             Some((Chain::Clean, weight)) => clean.push((weight, row.peer)),
             Some((Chain::Doubtful, weight)) => doubtful.push((weight, row.peer)),
             _ => {}
@@ -192,7 +187,7 @@ fn walk(
         let reserved = query.repair.then(|| publication.reserved_at(depth));
         for row in publication.open_at(depth).chain(reserved.into_iter().flatten()) {
             if !query.has_room_below(depth) {
-                survey.too_deep = true;
+                draw.too_deep = true;
                 return (clean, doubtful);
             }
             if read == READ_MAX || clean.len() == most {
@@ -202,7 +197,7 @@ fn walk(
             if query.links.feeders().contains(&row.peer) && (query.eligibility)(row) == Eligibility::Open {
                 continue;
             }
-            match consider(query, row, survey) {
+            match consider(query, row, draw) {
                 Some((Chain::Clean, weight)) if !has_full_uplink(query, row) => clean.push((weight, row.peer)),
                 Some((Chain::Clean | Chain::Doubtful, weight)) if doubtful.len() < most => {
                     doubtful.push((weight, row.peer))
@@ -234,24 +229,24 @@ fn feeders<'a>(query: &'a Query<'_>) -> impl Iterator<Item = &'a Row> {
     })
 }
 
-/// The state of a candidate's path, and its weight. `None` if it cannot be asked; an exclusion is noted in `survey`.
-fn consider(query: &Query<'_>, row: &Row, survey: &mut Survey) -> Option<(Chain, f64)> {
+/// The state of a candidate's path, and its weight. `None` if it cannot be asked; an exclusion is noted in `draw`.
+fn consider(query: &Query<'_>, row: &Row, draw: &mut Draw) -> Option<(Chain, f64)> {
     if row.peer == query.me || !query.is_in_site(&row.peer) || query.linked_only && !query.links.linked(&row.peer) {
         return None;
     }
     match (query.eligibility)(row) {
         Eligibility::Open => {}
         Eligibility::Excluded => {
-            survey.skipped_excluded = true;
+            draw.skipped_excluded = true;
             return None;
         }
         Eligibility::Below => {
-            survey.below = true;
+            draw.below = true;
             return None;
         }
     }
     let chain = chain(query, row.peer);
-    survey.below |= chain == Chain::Below;
+    draw.below |= chain == Chain::Below;
     Some((chain, weight(query, row)?))
 }
 

@@ -91,8 +91,8 @@ impl Mesh {
         self.table.merge_row(std::time::Instant::now(), SignedOp::new(Op::Row(row), [0; 64]));
     }
 
-    fn survey(&self, seed: u64, change: impl FnOnce(&mut Query<'_>)) -> Survey {
-        self.ask(change, |query| survey(query, 8, &mut fastrand::Rng::with_seed(seed)))
+    fn draw(&self, seed: u64, change: impl FnOnce(&mut Query<'_>)) -> Draw {
+        self.ask(change, |query| draw(query, 8, &mut fastrand::Rng::with_seed(seed)))
     }
 
     fn ask<T>(&self, change: impl FnOnce(&mut Query<'_>), ask: impl FnOnce(&Query<'_>) -> T) -> T {
@@ -118,7 +118,7 @@ impl Mesh {
     }
 
     fn drawn(&self, change: impl FnOnce(&mut Query<'_>)) -> Vec<PeerId> {
-        let mut drawn = self.survey(1, change).drawn;
+        let mut drawn = self.draw(1, change).drawn;
         drawn.sort_unstable();
         drawn
     }
@@ -127,7 +127,7 @@ impl Mesh {
     fn firsts(&self, draws: u64) -> BTreeMap<PeerId, u64> {
         let mut firsts = BTreeMap::new();
         for seed in 0..draws {
-            *firsts.entry(self.survey(seed, |_| {}).drawn[0]).or_insert(0) += 1;
+            *firsts.entry(self.draw(seed, |_| {}).drawn[0]).or_insert(0) += 1;
         }
         firsts
     }
@@ -150,8 +150,8 @@ fn peers_at_the_depth_limit_are_never_chosen() {
     mesh.member(10, 5, 2, 1);
     mesh.member(11, 6, 2, 1);
     assert_eq!(mesh.drawn(|_| {}), [peer(10)]);
-    let survey = mesh.survey(1, |query| query.height = 1);
-    assert_eq!((survey.drawn, survey.too_deep), (vec![], true), "the whole subtree has to fit");
+    let draw = mesh.draw(1, |query| query.height = 1);
+    assert_eq!((draw.drawn, draw.too_deep), (vec![], true), "the whole subtree has to fit");
 }
 
 #[test]
@@ -175,8 +175,8 @@ fn descendants_are_never_chosen() {
         mesh.member(number, depth, parent, 2);
     }
     mesh.member(60, 4, 61, 2);
-    let survey = mesh.survey(1, |_| {});
-    assert_eq!((survey.drawn, survey.below), (vec![peer(60)], true));
+    let draw = mesh.draw(1, |_| {});
+    assert_eq!((draw.drawn, draw.below), (vec![peer(60)], true));
 }
 
 #[test]
@@ -278,17 +278,14 @@ fn slots_kept_for_repairs_do_not_hide_open_ones_below_them() {
 fn a_walk_reads_a_bounded_number_of_rows_and_no_more_can_be_used_up() {
     let mut mesh = Mesh::new(0);
     let used_up = |row: &Row| if row.peer < peer(2_000) { Eligibility::Excluded } else { Eligibility::Open };
-    let survey = |mesh: &Mesh| {
-        mesh.ask(
-            |_| {},
-            |query| survey(&Query { eligibility: &used_up, ..*query }, 8, &mut fastrand::Rng::with_seed(1)),
-        )
+    let draw = |mesh: &Mesh| {
+        mesh.ask(|_| {}, |query| draw(&Query { eligibility: &used_up, ..*query }, 8, &mut fastrand::Rng::with_seed(1)))
     };
     (100..100 + READ_MAX as u16 - 1).for_each(|number| mesh.member(number, 1, 1, 2));
     mesh.member(2_000, 2, 100, 2);
-    assert_eq!(survey(&mesh).drawn, [peer(2_000)]);
+    assert_eq!(draw(&mesh).drawn, [peer(2_000)]);
     mesh.member(99, 1, 1, 2);
-    assert_eq!((survey(&mesh).drawn, survey(&mesh).skipped_excluded), (vec![], true));
+    assert_eq!((draw(&mesh).drawn, draw(&mesh).skipped_excluded), (vec![], true));
     const { assert!(crate::machine::EXCLUSIONS_MAX < READ_MAX) };
 }
 
@@ -337,7 +334,7 @@ fn a_repair_asks_relays_with_a_full_uplink_only_if_nobody_has_room() {
     for number in 100..130 {
         mesh.add(number, 29, mesh.entry(1, Some(1), 0));
     }
-    let drawn = |mesh: &Mesh| mesh.survey(1, |query| query.repair = true).drawn;
+    let drawn = |mesh: &Mesh| mesh.draw(1, |query| query.repair = true).drawn;
     assert_eq!(drawn(&mesh).len(), 8);
     mesh.member(200, 2, 100, 1);
     assert_eq!(drawn(&mesh), [peer(200)]);

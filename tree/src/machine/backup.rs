@@ -102,7 +102,7 @@ impl Tree {
                     self.with_query(now, cx, constraints, |query| candidates::sample(query, 2 * wanted, &mut rng)),
                 ))
         {
-            consider(self.with_query(now, cx, constraints, |query| candidates::survey(query, wanted, &mut rng)).drawn);
+            consider(self.with_query(now, cx, constraints, |query| candidates::draw(query, wanted, &mut rng)).drawn);
             consider(siblings.clone());
         }
         let unknown = grandparent.into_iter().chain(siblings).filter(|_| clean.len() < wanted && !linked_only);

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     Context, DetachReason, Event, MoveReason, RefuseReason, Source, StuckReason,
-    candidates::{self, Chain, Eligibility, Query, Survey},
+    candidates::{self, Chain, Draw, Eligibility, Query},
 };
 
 /// The constraints of a search; see [`Query`].
@@ -196,19 +196,19 @@ impl Tree {
                 return Ok(peer);
             }
         }
-        let mut survey = self.survey_by_site(now, cx, restraint, site);
-        if survey.drawn.is_empty() {
-            let own = self.recovered_parent(now, cx, &survey);
+        let mut draw = self.draw_by_site(now, cx, restraint, site);
+        if draw.drawn.is_empty() {
+            let own = self.recovered_parent(now, cx, &draw);
             let knock = match site {
                 Some(_) => self.full_peer_in_site(now, cx).filter(|peer| !linked_only || cx.links.linked(peer)),
-                None => self.origin_as_fallback(now, cx, &survey).filter(|_| !linked_only),
+                None => self.origin_as_fallback(now, cx, &draw).filter(|_| !linked_only),
             };
             let peer = self.next_hint(now, cx, linked_only, site).or(own).or(knock);
-            return peer.ok_or_else(|| self.stuck_reason(cx, &survey));
+            return peer.ok_or_else(|| self.stuck_reason(cx, &draw));
         }
-        let peer = survey.drawn.remove(0);
+        let peer = draw.drawn.remove(0);
         if let Some(attempt) = self.upstream.attempt.as_mut() {
-            attempt.drawn = survey.drawn.into();
+            attempt.drawn = draw.drawn.into();
         }
         Ok(peer)
     }
@@ -240,34 +240,34 @@ impl Tree {
 
     /// The former parent, if it was dropped as silent and now responds again.
     /// It may look full, because its row still counts this node's slot.
-    fn recovered_parent(&self, now: Instant, cx: &Context<'_>, survey: &Survey) -> Option<PeerId> {
+    fn recovered_parent(&self, now: Instant, cx: &Context<'_>, draw: &Draw) -> Option<PeerId> {
         let (peer, _) = self.upstream.given_up?;
-        (survey.origin_live && self.eligibility(now, cx, peer) == Eligibility::Open).then_some(peer)
+        (draw.origin_live && self.eligibility(now, cx, peer) == Eligibility::Open).then_some(peer)
     }
 
     /// The origin, as a last resort when every slot is taken and this node can relay.
     /// The origin may give this node the slot of a leaf that cannot relay, or suggest peers that have such a leaf.
-    fn origin_as_fallback(&self, now: Instant, cx: &Context<'_>, survey: &Survey) -> Option<PeerId> {
+    fn origin_as_fallback(&self, now: Instant, cx: &Context<'_>, draw: &Draw) -> Option<PeerId> {
         let feeds = cx.slots.capacity() > 0 || !self.children.is_empty();
         let only_better = self.upstream.attempt.as_ref()?.reason == MoveReason::MovedUp;
         let origin = self.source?.origin;
         let open = origin != self.me && self.eligibility(now, cx, origin) == Eligibility::Open;
-        let all_full = survey.attached && !(survey.skipped_excluded || survey.too_deep || survey.below);
-        (feeds && open && !only_better && survey.origin_live && all_full).then_some(origin)
+        let all_full = draw.attached && !(draw.skipped_excluded || draw.too_deep || draw.below);
+        (feeds && open && !only_better && draw.origin_live && all_full).then_some(origin)
     }
 
     /// Draws candidates from `site`. If that is `None`, a node with a site tries its own site, then the origin's, then all.
-    fn survey_by_site(
+    fn draw_by_site(
         &mut self,
         now: Instant,
         cx: &Context<'_>,
         restraint: Option<Restraint>,
         site: Option<&str>,
-    ) -> Survey {
+    ) -> Draw {
         if site.is_some() || !self.has_site(cx) {
-            return self.survey(now, cx, restraint, site);
+            return self.draw(now, cx, restraint, site);
         }
-        let near = self.survey(now, cx, restraint, cx.peers.site(&self.me));
+        let near = self.draw(now, cx, restraint, cx.peers.site(&self.me));
         if !near.drawn.is_empty() {
             return near;
         }
@@ -275,13 +275,13 @@ impl Tree {
         // So until this node may dial, the only far offer that it accepts is the origin's.
         let restraint = restraint.map(|restraint| Restraint { deepest: 0, ..restraint });
         let beside_origin = self.source.and_then(|source| cx.peers.site(&source.origin));
-        let first = self.survey(now, cx, restraint, beside_origin);
-        if first.drawn.is_empty() { self.survey(now, cx, restraint, None) } else { first }
+        let first = self.draw(now, cx, restraint, beside_origin);
+        if first.drawn.is_empty() { self.draw(now, cx, restraint, None) } else { first }
     }
 
-    fn survey(&mut self, now: Instant, cx: &Context<'_>, restraint: Option<Restraint>, site: Option<&str>) -> Survey {
+    fn draw(&mut self, now: Instant, cx: &Context<'_>, restraint: Option<Restraint>, site: Option<&str>) -> Draw {
         let (Some(source), Some(attempt)) = (self.source, self.upstream.attempt.as_ref()) else {
-            return Survey::default();
+            return Draw::default();
         };
         let (only_better, is_shed) = (attempt.reason == MoveReason::MovedUp, attempt.reason == MoveReason::Shed);
         // If uplinks carry only one child, or the search stays in one site, most free places are below the shedding parent.
@@ -296,9 +296,9 @@ impl Tree {
             site,
         };
         let mut rng = self.rng.fork();
-        let survey = self.with_query(now, cx, constraints, |query| candidates::survey(query, DRAW_SIZE, &mut rng));
+        let draw = self.with_query(now, cx, constraints, |query| candidates::draw(query, DRAW_SIZE, &mut rng));
         // Without a live origin no candidate is of use.
-        if survey.origin_live { survey } else { Survey::default() }
+        if draw.origin_live { draw } else { Draw::default() }
     }
 
     pub(super) fn with_query<T>(
@@ -363,19 +363,19 @@ impl Tree {
         fits && hosts && depth <= attempt.deepest && chain != Chain::Below
     }
 
-    fn stuck_reason(&self, cx: &Context<'_>, survey: &Survey) -> StuckReason {
+    fn stuck_reason(&self, cx: &Context<'_>, draw: &Draw) -> StuckReason {
         let attempt = self.upstream.attempt.as_ref();
-        if !survey.origin_live && self.is_source_forbidden(cx) {
+        if !draw.origin_live && self.is_source_forbidden(cx) {
             StuckReason::OriginForbidden
-        } else if !survey.origin_live {
+        } else if !draw.origin_live {
             StuckReason::NoOrigin
-        } else if !survey.attached {
+        } else if !draw.attached {
             StuckReason::NobodyAttached
-        } else if survey.skipped_excluded {
+        } else if draw.skipped_excluded {
             attempt.and_then(|attempt| attempt.last_failure).unwrap_or(StuckReason::Unreachable)
-        } else if survey.too_deep {
+        } else if draw.too_deep {
             StuckReason::DepthLimit
-        } else if survey.below {
+        } else if draw.below {
             StuckReason::OnlyDescendants
         } else {
             StuckReason::AllFull

@@ -212,7 +212,7 @@ impl Tree {
         let constraints =
             Constraints { source, repair: false, deepest, avoid: None, allow_doubtful: false, linked_only, site };
         let mut rng = self.rng.clone();
-        let ask = |query: &candidates::Query<'_>| candidates::survey(query, 1, &mut rng);
+        let ask = |query: &candidates::Query<'_>| candidates::draw(query, 1, &mut rng);
         !self.with_query(now, cx, constraints, ask).drawn.is_empty()
     }
 

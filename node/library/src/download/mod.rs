@@ -23,9 +23,9 @@
 //! [`poll_timeout`](Download::poll_timeout) or the next input. The caller buffers the bytes of incoming pieces: at most
 //! [`Config::window_bytes`], plus one cancelled piece per source.
 
+mod fetch_meter;
 mod goodput;
 mod io;
-mod pace;
 mod pieces;
 mod plan;
 mod progress;

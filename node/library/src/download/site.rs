@@ -20,8 +20,8 @@ use banyan_gossip::PeerId;
 
 use super::{
     Download,
+    fetch_meter::FetchMeter,
     goodput::Goodput,
-    pace::Pace,
     pieces::score,
     source::Source,
     surroundings::{OWNERS_MAX, Surroundings},
@@ -54,8 +54,8 @@ const PRESUMED_MAX: usize = 32;
 pub(super) struct Site {
     around: Surroundings,
     /// The rates at which the near nodes that fetch the package bring new pieces into the site.
-    paces: BTreeMap<PeerId, Pace>,
-    own_pace: Pace,
+    meters: BTreeMap<PeerId, FetchMeter>,
+    own_meter: FetchMeter,
     near_goodput: Goodput,
     /// The last time at which the site got a new piece, or had no piece left to fetch.
     last_new_piece_at: Instant,
@@ -84,11 +84,11 @@ impl Site {
 
     /// The greatest rate at which any node of the site fetches from outside.
     pub(super) fn best_rate(&self) -> Option<f64> {
-        self.paces.values().chain([&self.own_pace]).filter_map(Pace::settled_rate).reduce(f64::max)
+        self.meters.values().chain([&self.own_meter]).filter_map(FetchMeter::settled_rate).reduce(f64::max)
     }
 
     pub(super) fn on_received(&mut self, peer: &PeerId, bytes: u32) {
-        if self.around.is_near(peer) { self.near_goodput.add(bytes) } else { self.own_pace.add(bytes) }
+        if self.around.is_near(peer) { self.near_goodput.add(bytes) } else { self.own_meter.add(bytes) }
     }
 }
 
@@ -107,8 +107,8 @@ impl Download {
             (Some(site), Some(around)) => Some(Site { around, changed: true, ..site }),
             (None, Some(around)) => Some(Site {
                 around,
-                paces: BTreeMap::new(),
-                own_pace: Pace::default(),
+                meters: BTreeMap::new(),
+                own_meter: FetchMeter::default(),
                 near_goodput: Goodput::default(),
                 last_new_piece_at: now,
                 share: Vec::new(),
@@ -142,12 +142,12 @@ impl Download {
     /// Counts `piece` towards the rate of the near source `peer`, if the piece is new to the site.
     /// Call this before the piece is added to the source's set.
     pub(super) fn credit(&mut self, now: Instant, peer: &PeerId, piece: u32) {
-        let Some(site) = self.site.as_ref().filter(|site| site.paces.contains_key(peer)) else { return };
+        let Some(site) = self.site.as_ref().filter(|site| site.meters.contains_key(peer)) else { return };
         let has_it = |peer| self.sources.get(peer).is_some_and(|source: &Source| source.have.contains(Piece(piece)));
-        let is_new = !self.pieces.is_received(piece) && !site.paces.keys().any(has_it);
+        let is_new = !self.pieces.is_received(piece) && !site.meters.keys().any(has_it);
         if let Some(site) = self.site.as_mut().filter(|_| is_new) {
             site.last_new_piece_at = now;
-            site.paces.entry(*peer).or_default().add(self.pieces.size(piece));
+            site.meters.entry(*peer).or_default().add(self.pieces.size(piece));
         }
     }
 
@@ -172,7 +172,7 @@ impl Download {
     /// Whether a near source has the piece, and has been clearly faster than this node's sources outside.
     fn has_fast_near_holder(&self, site: &Site, piece: u32) -> bool {
         let is_fast = |source: &Source| {
-            source.goodput.rate().zip(site.own_pace.rate()).is_some_and(|(near, outside)| near > LAG_RATIO * outside)
+            source.goodput.rate().zip(site.own_meter.rate()).is_some_and(|(near, outside)| near > LAG_RATIO * outside)
         };
         let mut near = site.covering.iter().filter_map(|peer| self.sources.get(peer));
         near.any(|source| source.have.contains(Piece(piece)) && is_fast(source))
@@ -191,7 +191,7 @@ impl Download {
         let (asks_near, asks_outside) = (is_asked(true), is_asked(false));
         site.near_goodput.settle(now, asks_near);
         if asks_outside {
-            site.own_pace.work(elapsed);
+            site.own_meter.work(elapsed);
         }
         site.covering = self.covering(&site);
         let is_whole = |(peer, source): &(&PeerId, &Source)| {
@@ -203,18 +203,18 @@ impl Download {
             site.around.is_near(peer) && source.fault.is_none() && !source.have.is_full() && !whole.contains(peer)
         };
         let fetchers: Vec<PeerId> = self.sources.iter().filter(fetches).map(|(peer, _)| *peer).collect();
-        site.paces = fetchers.into_iter().map(|peer| (peer, site.paces.remove(&peer).unwrap_or_default())).collect();
+        site.meters = fetchers.into_iter().map(|peer| (peer, site.meters.remove(&peer).unwrap_or_default())).collect();
         let working = self.divide(now, &mut site);
         if working.is_empty() {
             site.last_new_piece_at = now;
         }
-        site.paces.iter_mut().filter(|(peer, _)| working.contains(peer)).for_each(|(_, pace)| pace.work(elapsed));
+        site.meters.iter_mut().filter(|(peer, _)| working.contains(peer)).for_each(|(_, meter)| meter.work(elapsed));
         self.site = Some(site);
         self.withdraw_misplaced(now, has_changed);
     }
 
     fn covering(&self, site: &Site) -> Vec<PeerId> {
-        let outside = site.own_pace.rate();
+        let outside = site.own_meter.rate();
         let is_slow = |goodput: &Goodput| {
             goodput.rate().is_some_and(|rate| {
                 rate * NEAR_SLOW.as_secs_f64() < PIECE_BYTES.into() && outside.is_none_or(|far| far > rate * LAG_RATIO)
@@ -231,14 +231,15 @@ impl Download {
         let best = || site.best_rate().unwrap_or_default();
         let dry = now.saturating_duration_since(site.last_new_piece_at);
         let is_overdue = |rate: f64| rate * dry.as_secs_f64() >= LAG_RATIO * f64::from(PIECE_BYTES);
-        let is_starved = dry >= STARVATION_TIMEOUT && site.own_pace.rate().is_none_or(is_overdue);
-        let standard = if is_starved { f64::INFINITY } else { site.own_pace.settled_rate().unwrap_or_else(best) };
-        let lags = |pace: &Pace| pace.worked() >= LAG_GRACE_PERIOD && pace.rate_upper_bound() * LAG_RATIO < standard;
+        let is_starved = dry >= STARVATION_TIMEOUT && site.own_meter.rate().is_none_or(is_overdue);
+        let standard = if is_starved { f64::INFINITY } else { site.own_meter.settled_rate().unwrap_or_else(best) };
+        let lags =
+            |meter: &FetchMeter| meter.worked() >= LAG_GRACE_PERIOD && meter.rate_upper_bound() * LAG_RATIO < standard;
         let first = |peers: &mut dyn Iterator<Item = PeerId>, count| -> Vec<PeerId> {
             peers.chain([me]).collect::<BTreeSet<_>>().into_iter().take(count).collect()
         };
-        let owners = first(&mut site.paces.keys().copied(), OWNERS_MAX);
-        let heirs = first(&mut site.paces.iter().filter(|(_, pace)| !lags(pace)).map(|(peer, _)| *peer), OWNERS_MAX);
+        let owners = first(&mut site.meters.keys().copied(), OWNERS_MAX);
+        let heirs = first(&mut site.meters.iter().filter(|(_, meter)| !lags(meter)).map(|(peer, _)| *peer), OWNERS_MAX);
         // Nodes that start together learn of each other only a second later. Until then, each node begins with the
         // pieces that it would own if all near nodes were fetching.
         let presumed = first(&mut site.around.near().take(PRESUMED_MAX), usize::MAX);
@@ -394,8 +395,8 @@ impl Download {
         };
         let busy = || self.sources.iter().filter(|(other, source)| source.outstanding > 0 && counts(other));
         // The rate of one connection through a full link fluctuates, so this node's long-term rate decides.
-        let is_slow = site.own_pace.rate().is_none_or(|rate| rate * EXPLORE_EVERY.as_secs_f64() < PIECE_BYTES.into());
-        let is_stuck = is_slow && site.own_pace.worked() >= LAG_GRACE_PERIOD;
+        let is_slow = site.own_meter.rate().is_none_or(|rate| rate * EXPLORE_EVERY.as_secs_f64() < PIECE_BYTES.into());
+        let is_stuck = is_slow && site.own_meter.worked() >= LAG_GRACE_PERIOD;
         let adds_one = counts(peer) && self.sources[peer].outstanding == 0;
         !adds_one || busy().count() < site.connections_max() + usize::from(is_stuck)
     }

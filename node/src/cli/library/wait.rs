@@ -92,8 +92,8 @@ fn interrupted(id: u64) -> Failure {
 #[derive(Debug)]
 enum Report {
     Bar(Bar),
-    Lines(Pace),
-    JsonLines(Pace),
+    Lines(LineTimer),
+    JsonLines(LineTimer),
     Nothing,
 }
 
@@ -105,23 +105,23 @@ impl Report {
                 let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr_with_hz(10));
                 Self::Bar(Bar::new(bar, columns))
             }
-            (Format::Table, None) => Self::Lines(Pace::new(LINE_INTERVAL, now + LINE_INTERVAL)),
+            (Format::Table, None) => Self::Lines(LineTimer::new(LINE_INTERVAL, now + LINE_INTERVAL)),
             (Format::Json, _) => Self::Nothing,
-            (Format::Jsonl, _) => Self::JsonLines(Pace::new(JSON_INTERVAL, now)),
+            (Format::Jsonl, _) => Self::JsonLines(LineTimer::new(JSON_INTERVAL, now)),
         }
     }
 
     fn show(&mut self, job: &JobView) -> Outcome {
         match self {
             Self::Bar(bar) => bar.show(job),
-            Self::Lines(pace) => {
-                if pace.is_due(job, Instant::now()) {
+            Self::Lines(timer) => {
+                if timer.is_due(job, Instant::now()) {
                     // The terminal may be gone.
                     let _ = writeln!(io::stderr(), "{}: {}", task(job), progress(job, None));
                 }
             }
-            Self::JsonLines(pace) => {
-                if pace.is_due(job, Instant::now()) {
+            Self::JsonLines(timer) => {
+                if timer.is_due(job, Instant::now()) {
                     return print(&items(JobView::SCHEMA, std::slice::from_ref(job)));
                 }
             }
@@ -149,13 +149,13 @@ pub(super) fn columns() -> Option<usize> {
 
 /// Decides when to print a progress line: at a fixed interval, and whenever the job enters or leaves the state `waiting`.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct LineTimer {
     every: Duration,
     next: Instant,
     waiting: bool,
 }
 
-impl Pace {
+impl LineTimer {
     pub(super) const fn new(every: Duration, first: Instant) -> Self {
         Self { every, next: first, waiting: false }
     }
@@ -200,8 +200,8 @@ mod tests {
     #[test]
     fn lines_come_now_and_then_and_when_a_job_begins_to_wait() {
         let start = Instant::now();
-        let mut pace = Pace::new(LINE_INTERVAL, start + LINE_INTERVAL);
-        let mut due = |state, seconds| pace.is_due(&job(state), start + Duration::from_secs(seconds));
+        let mut timer = LineTimer::new(LINE_INTERVAL, start + LINE_INTERVAL);
+        let mut due = |state, seconds| timer.is_due(&job(state), start + Duration::from_secs(seconds));
         assert!(!due("running", 0));
         assert!(!due("running", 9));
         assert!(due("running", 10));

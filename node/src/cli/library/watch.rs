@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     bar::Bar,
-    wait::{Pace, columns, is_running},
+    wait::{LineTimer, columns, is_running},
 };
 use crate::{
     cli::{
@@ -60,7 +60,7 @@ struct Screen {
 #[derive(Debug)]
 struct JobDisplay {
     bar: Option<Bar>,
-    pace: Pace,
+    timer: LineTimer,
 }
 
 impl Screen {
@@ -89,7 +89,8 @@ impl Screen {
     fn show_running(&mut self, job: &JobView, now: Instant) -> Outcome {
         let bars = self.running.values().filter(|shown| shown.bar.is_some()).count();
         let every = if self.format == Format::Table { LINE_INTERVAL } else { JSON_INTERVAL };
-        let shown = self.running.entry(job.id).or_insert_with(|| JobDisplay { bar: None, pace: Pace::new(every, now) });
+        let shown =
+            self.running.entry(job.id).or_insert_with(|| JobDisplay { bar: None, timer: LineTimer::new(every, now) });
         match self.columns {
             Some(columns) => {
                 if shown.bar.is_none() && bars < BARS_MAX {
@@ -100,7 +101,7 @@ impl Screen {
                 }
                 Ok(())
             }
-            None if shown.pace.is_due(job, now) => self.line(job, &progress(job, None)),
+            None if shown.timer.is_due(job, now) => self.line(job, &progress(job, None)),
             None => Ok(()),
         }
     }

@@ -7,10 +7,10 @@ use super::{
         frames::{Frames, Framing},
         gather::EventQueue,
         geometry::Geometry,
+        inspector::Inspector,
         latm::Latm,
         pictures::Pictures,
         push::Pushed,
-        survey::Survey,
     },
     sources::{contains, converted, followed},
     *,
@@ -91,7 +91,7 @@ fn sound_that_rtmp_drops_is_named_to_viewers() {
     let ts = pushed.output();
     let (mp4, left_out) = converted(Converter::to_mp4(), &ts);
     assert_eq!((followed(&mp4).0.len(), &left_out[..]), (30, &["G.711 sound of the source".to_owned()][..]));
-    assert_eq!(Survey::default().push(&ts), None, "the publisher was told already");
+    assert_eq!(Inspector::default().push(&ts), None, "the publisher was told already");
 }
 
 #[test]

@@ -9,8 +9,8 @@ use super::{
         convert::Converter,
         follower::{Follower, Unplayable},
         geometry::Geometry,
+        inspector::{Inspector, Shortfall},
         playback::{Playback, PlaybackError},
-        survey::{Shortfall, Survey},
     },
     *,
 };
@@ -118,7 +118,7 @@ fn unknown_sound_passes_in_mpeg_ts_and_is_named_in_mp4() {
     assert!(converted(Converter::to_ts(), &stream) == (stream.clone(), Vec::new()));
     let (mp4, left_out) = converted(Converter::to_mp4(), &stream);
     assert_eq!((followed(&mp4).0.len(), &left_out[..]), (30, &["sound of another codec".to_owned()][..]));
-    assert_eq!(Survey::default().push(&stream), Some(Shortfall::LeftOut(left_out)));
+    assert_eq!(Inspector::default().push(&stream), Some(Shortfall::LeftOut(left_out)));
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn changed_streams_get_another_version_of_the_map() {
 #[test]
 fn ordinary_file_is_told_from_a_stream() {
     assert_eq!(Follower::default().push(FILM), Err(Unplayable::IndexLast));
-    let verdicts = [FILM, WHOLE, FRAGMENTS, TS].map(|stream| Survey::default().push(stream));
+    let verdicts = [FILM, WHOLE, FRAGMENTS, TS].map(|stream| Inspector::default().push(stream));
     assert_eq!(verdicts, [Some(Shortfall::WholeMp4), Some(Shortfall::WholeMp4), None, None]);
 }
 

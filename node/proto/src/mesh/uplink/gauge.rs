@@ -10,8 +10,8 @@ use banyan_gossip::{PeerId, TrackName};
 use super::{
     SAMPLE_EVERY, Traffic,
     lag::{LATE, Lag, PAUSED_AFTER},
-    pace::Pace,
     recent::Recent,
+    track_meter::TrackMeter,
 };
 
 /// The uplink counts as full once most children have lagged for this long.
@@ -93,7 +93,7 @@ pub(super) struct Gauge {
     /// The bytes sent in the last second for *unpaced* tracks, which are published as fast as the network allows.
     unpaced: Recent<u64, 1_000>,
     lags: BTreeMap<(TrackName, PeerId), Lag>,
-    paces: BTreeMap<TrackName, Pace>,
+    meters: BTreeMap<TrackName, TrackMeter>,
     /// Time since which most near children lag.
     full_since: Option<Instant>,
     /// Time at which a child last lagged.
@@ -102,17 +102,17 @@ pub(super) struct Gauge {
 
 impl Gauge {
     pub(super) fn new(now: Instant) -> Self {
-        let (out, arrived, unpaced, lags, paces) = Default::default();
-        Self { sampled_at: now, out, arrived, unpaced, lags, paces, full_since: None, lagged_at: now }
+        let (out, arrived, unpaced, lags, meters) = Default::default();
+        Self { sampled_at: now, out, arrived, unpaced, lags, meters, full_since: None, lagged_at: now }
     }
 
-    pub(super) fn pace(&self, track: &TrackName) -> Option<&Pace> {
-        self.paces.get(track)
+    pub(super) fn meter(&self, track: &TrackName) -> Option<&TrackMeter> {
+        self.meters.get(track)
     }
 
     /// Bytes a second at which `track` arrives at this node; 0 if that is unknown.
     pub(super) fn rate_of(&self, track: &TrackName) -> u64 {
-        self.pace(track).and_then(Pace::rate).unwrap_or(0)
+        self.meter(track).and_then(TrackMeter::rate).unwrap_or(0)
     }
 
     /// Records a sample. `need` gives a track's bytes a second; `None` for an unpaced track, whose children always lag.
@@ -125,13 +125,15 @@ impl Gauge {
         heard: impl Fn(&PeerId) -> Instant,
     ) {
         let since = std::mem::replace(&mut self.sampled_at, now);
-        let (mut paces, mut lags, mut bytes) = (BTreeMap::new(), BTreeMap::new(), traffic.packages);
+        let (mut meters, mut lags, mut bytes) = (BTreeMap::new(), BTreeMap::new(), traffic.packages);
         let mut unpaced = 0;
         for carried in &traffic.tracks {
-            let (track, mut pace) =
-                self.paces.remove_entry(&carried.track).unwrap_or_else(|| (carried.track.clone(), Pace::default()));
-            pace.note(now, since, carried);
-            paces.insert(track, pace);
+            let (track, mut meter) = self
+                .meters
+                .remove_entry(&carried.track)
+                .unwrap_or_else(|| (carried.track.clone(), TrackMeter::default()));
+            meter.note(now, since, carried);
+            meters.insert(track, meter);
             bytes += carried.lent;
             for flow in &carried.flows {
                 let Some(need) = need(&carried.track) else {
@@ -151,7 +153,7 @@ impl Gauge {
                 lags.insert(key, lag);
             }
         }
-        (self.paces, self.lags) = (paces, lags);
+        (self.meters, self.lags) = (meters, lags);
         self.out.push(now, since, bytes + unpaced);
         self.unpaced.push(now, now, unpaced);
         self.arrived.push(now, since, traffic.tracks.iter().map(|carried| carried.arrived).sum());

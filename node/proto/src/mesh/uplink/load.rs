@@ -20,15 +20,15 @@ impl Uplink {
 
     /// The load of a track that this node publishes.
     pub(super) fn load_of(&self, now: Instant, cx: &Context<'_>, tree: &Tree) -> Option<Load> {
-        let (pace, before) = (self.gauge.pace(tree.track())?, tree.load());
+        let (meter, before) = (self.gauge.meter(tree.track())?, tree.load());
         let followers = |load: &Load| Followers::of(cx.table, tree, load, cx.max_depth);
         let striped = |lenders| Stripes { lenders, live: cx.mode(tree) == Some(Mode::Live), ..Stripes::default() };
         let lenders = tree.lenders_of_forks();
-        if pace.is_unpaced {
+        if meter.is_unpaced {
             let (children, lenders) = followers(&Load::default()).unpaced_shape(lenders);
             return Some(Load { children_max: Some(children), stripes: lenders.map(striped), ..Load::default() });
         }
-        let Some(rate) = pace.rate() else {
+        let Some(rate) = meter.rate() else {
             // The first objects looked light, and more have come.
             let is_new = cx.deed(tree).and_then(|deed| deed.age(now)).is_some_and(|age| age < Duration::from_secs(1));
             return (is_new && before.is_light()).then(Load::default);

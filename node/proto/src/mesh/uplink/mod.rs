@@ -22,7 +22,6 @@ mod estimate;
 mod gauge;
 pub(super) mod lag;
 mod load;
-mod pace;
 mod prober;
 mod probing;
 mod recent;
@@ -31,6 +30,7 @@ mod shape;
 mod share;
 #[cfg(test)]
 mod tests;
+mod track_meter;
 mod train;
 mod warnings;
 mod widening;

@@ -1,4 +1,4 @@
-use super::{gauge::Room, pace::Pace, *};
+use super::{gauge::Room, track_meter::TrackMeter, *};
 
 const MBIT: u64 = 125_000;
 
@@ -386,15 +386,15 @@ fn a_configured_uplink_is_neither_probed_nor_replaced() {
 
 /// The rates after each sample, if `arrived` gives the bytes of each; `None` skips a sample.
 fn rates(samples: u32, mut arrived: impl FnMut(u32) -> Option<u64>) -> Vec<Option<u64>> {
-    let (start, mut pace) = (Instant::now(), Pace::default());
+    let (start, mut meter) = (Instant::now(), TrackMeter::default());
     let mut since = start;
     let rate = |sample| {
         let now = start + SAMPLE_EVERY * (sample + 1);
         if let Some(arrived) = arrived(sample) {
             let carried = Carried { track: track("cam"), arrived, held: Duration::ZERO, flows: Vec::new(), lent: 0 };
-            pace.note(now, std::mem::replace(&mut since, now), &carried);
+            meter.note(now, std::mem::replace(&mut since, now), &carried);
         }
-        pace.rate()
+        meter.rate()
     };
     (0..samples).map(rate).collect()
 }
@@ -429,15 +429,15 @@ fn a_few_bytes_prove_a_new_track_light_and_many_prove_nothing_yet() {
 
 #[test]
 fn a_chain_stays_while_the_star_would_not_carry_the_rate() {
-    let (mut now, mut pace) = (Instant::now(), Pace::default());
+    let (mut now, mut meter) = (Instant::now(), TrackMeter::default());
     let mut is_unpaced = |arrived: u64, children: usize, held: Duration| {
         let flows = vec![Flow { child: peer(1), bytes: arrived, behind: Duration::ZERO, reach: None }; children];
         let carried = Carried { track: track("feed"), arrived, held, flows, lent: 0 };
         for _ in 0..300 {
             now += SAMPLE_EVERY;
-            pace.note(now, now - SAMPLE_EVERY, &carried);
+            meter.note(now, now - SAMPLE_EVERY, &carried);
         }
-        pace.is_unpaced
+        meter.is_unpaced
     };
     assert!(is_unpaced(100, 10, SAMPLE_EVERY));
     assert!(is_unpaced(200, 1, Duration::ZERO));
@@ -446,16 +446,16 @@ fn a_chain_stays_while_the_star_would_not_carry_the_rate() {
 
 #[test]
 fn a_track_whose_publisher_waits_most_of_the_time_is_unpaced() {
-    let (start, mut pace) = (Instant::now(), Pace::default());
+    let (start, mut meter) = (Instant::now(), TrackMeter::default());
     let flow = Flow { child: peer(1), bytes: 10, behind: Duration::ZERO, reach: None };
     let mut note = |at: u64, held: u64, flows: &[Flow]| {
         let (now, held) = (start + Duration::from_millis(at), Duration::from_millis(held));
-        pace.note(
+        meter.note(
             now,
             now - SAMPLE_EVERY,
             &Carried { track: track("file"), arrived: 1, held, flows: flows.to_vec(), lent: 0 },
         );
-        pace.is_unpaced
+        meter.is_unpaced
     };
     assert!(!(1..20).any(|step| note(step * 100, 100, &[])), "all children are on this machine");
     assert!((20..30).any(|step| note(step * 100, 60, &[flow])));

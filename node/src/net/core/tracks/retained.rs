@@ -92,7 +92,7 @@ impl Core {
 
     /// Searches for the newest objects of the tracks that have a waiting subscriber but no known origin. Only one such
     /// inquiry runs at a time.
-    pub(super) fn seek_newest(&mut self, now: Instant) {
+    pub(super) fn search_newest(&mut self, now: Instant) {
         if self.inquiries.values().any(|purpose| matches!(purpose, Purpose::Newest(_))) {
             return;
         }

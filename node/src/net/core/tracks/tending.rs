@@ -80,7 +80,7 @@ impl Core {
             }
         }
         self.sample_traffic(now, all_slow);
-        self.seek_newest(now);
+        self.search_newest(now);
         self.tend_spares(now);
         self.next_tick =
             (!self.tracks.is_empty()).then(|| now + if most < Urgency::Soon { QUIET_TICK } else { TRACK_TICK });

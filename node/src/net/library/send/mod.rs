@@ -4,9 +4,9 @@ mod audience;
 mod hashing;
 mod listing;
 mod parcel;
+mod read_ahead;
 mod roster;
 mod saved;
-mod survey;
 mod walk;
 
 use std::{

@@ -11,7 +11,7 @@ use banyan_library::unstable::{Link, LinkList, fold, is_taken, raw_names::shown,
 
 use super::{
     listing::{ListedFile, ListedFolder, Listing, Stamp},
-    survey::Survey,
+    read_ahead::ReadAhead,
 };
 use crate::{
     library::{
@@ -42,7 +42,7 @@ pub(crate) enum Links {
 struct Walk {
     listing: Listing,
     links: Links,
-    survey: Survey,
+    read_ahead: ReadAhead,
     keeps_inodes: bool,
     /// The canonical paths of the folders that enclose the current entry.
     within: Vec<PathBuf>,
@@ -75,11 +75,11 @@ impl Listing {
             hole_bytes: 0,
             copied_links: Vec::new(),
         };
-        let (survey, keeps_inodes) = (Survey::of(&source), keeps_inodes(&source));
+        let (read_ahead, keeps_inodes) = (ReadAhead::of(&source), keeps_inodes(&source));
         let mut walk = Walk {
             listing,
             links,
-            survey,
+            read_ahead,
             keeps_inodes,
             within: Vec::new(),
             shared: BTreeMap::new(),
@@ -207,7 +207,7 @@ impl Walk {
     /// Lists the entries of a folder. Returns whether the manifest gets any of them there.
     fn entries(&mut self, path: &str, place: &Path, is_plain: bool) -> io::Result<bool> {
         let (mut folded, mut has_plain) = (BTreeMap::new(), false);
-        for (name, metadata) in self.survey.take(place)? {
+        for (name, metadata) in self.read_ahead.take(place)? {
             if self.is_full() {
                 return Err(io::Error::other(format!("more than {FILES_MAX} files and folders")));
             }

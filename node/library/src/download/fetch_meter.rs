@@ -12,12 +12,12 @@ const SAMPLE: Duration = Duration::from_millis(10);
 
 /// The bytes that a node has fetched, and the time during which it had pieces to fetch.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Pace {
+pub(super) struct FetchMeter {
     bytes: u64,
     time: Duration,
 }
 
-impl Pace {
+impl FetchMeter {
     pub(super) fn add(&mut self, bytes: u32) {
         self.bytes += u64::from(bytes);
     }

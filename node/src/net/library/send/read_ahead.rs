@@ -18,9 +18,9 @@ const FOLDERS_MIN: usize = 8;
 pub(super) type Entries = Vec<(OsString, io::Result<Metadata>)>;
 
 /// The entries of the folders that were read ahead.
-pub(super) struct Survey(HashMap<PathBuf, Entries>);
+pub(super) struct ReadAhead(HashMap<PathBuf, Entries>);
 
-impl Survey {
+impl ReadAhead {
     /// Reads `source` and the folders below it, level by level, as far as a package could hold them. Blocks.
     pub(super) fn of(source: &Path) -> Self {
         let (mut all, mut level, seen) = (HashMap::new(), vec![source.to_owned()], AtomicUsize::new(0));

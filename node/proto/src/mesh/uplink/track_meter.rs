@@ -16,7 +16,7 @@ const KNOWN_AFTER: Duration = Duration::from_millis(500);
 
 /// The recent history of one track at this node.
 #[derive(Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct TrackMeter {
     /// The bytes that have arrived, with the start time of each sample. Most encoders send a key frame within this window.
     arrived: Recent<u64, 10_000>,
     rate: Option<u64>,
@@ -34,7 +34,7 @@ pub(super) struct Pace {
     sent_max: u64,
 }
 
-impl Pace {
+impl TrackMeter {
     /// Records the sample for the time from `since` to `now`.
     pub(super) fn note(&mut self, now: Instant, since: Instant, carried: &Carried) {
         // The window begins with the first object.

@@ -22,13 +22,13 @@ pub enum Shortfall {
 
 /// Inspects one stream.
 #[derive(Debug, Default)]
-pub struct Survey {
+pub struct Inspector {
     first_bytes: Vec<u8>,
     reader: Reader,
     is_done: bool,
 }
 
-impl Survey {
+impl Inspector {
     /// Adds the next bytes. Reports at most one shortfall for each stream.
     pub fn push(&mut self, bytes: &[u8]) -> Option<Shortfall> {
         if self.is_done {
