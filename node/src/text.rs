@@ -36,31 +36,10 @@ pub(crate) fn some_of(items: &[impl AsRef<str>], most: usize, separator: &str) -
 /// differ. Two swapped letters count as one difference.
 pub(crate) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let near = |known: &&str| {
-        let distance = distance(word, known);
+        let distance = strsim::osa_distance(word, known);
         (distance <= (known.chars().count() / 3).clamp(1, TYPOS_MAX)).then_some(distance)
     };
     known.into_iter().filter_map(|known| Some((near(&known)?, known))).min().map(|(_, known)| known)
-}
-
-/// The edit distance between two words: insertions, deletions, substitutions and transpositions of adjacent letters
-/// (optimal string alignment).
-pub(crate) fn distance(from: &str, to: &str) -> usize {
-    let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
-    let mut before = vec![0; to.len() + 1];
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (down, letter) in from.iter().enumerate() {
-        let mut next = vec![down + 1];
-        for (right, other) in to.iter().enumerate() {
-            let replaced = row[right] + usize::from(letter != other);
-            let mut least = replaced.min(row[right + 1] + 1).min(next[right] + 1);
-            if down > 0 && right > 0 && *letter == to[right - 1] && from[down - 1] == *other {
-                least = least.min(before[right - 1] + 1);
-            }
-            next.push(least);
-        }
-        before = std::mem::replace(&mut row, next);
-    }
-    row[to.len()]
 }
 
 /// Parses a duration such as `10` or `0.5` (seconds), `10s`, `500ms`, `2m`, `1h30m`, `2 min`. Returns `None` if invalid.
@@ -223,7 +202,6 @@ mod tests {
         ] {
             assert_eq!(nearest(word, known), meant, "{word}");
         }
-        assert_eq!([distance("", "abc"), distance("kitten", "sitting"), distance("abcd", "bacd")], [3, 3, 1]);
     }
 
     #[test]

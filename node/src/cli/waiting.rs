@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::client::Client;
-use crate::text::distance;
 use crate::views::Track;
 
 /// How long to wait for the first data before printing the hint.
@@ -47,7 +46,7 @@ fn typo_distance(one: &str, other: &str) -> Option<usize> {
     if part(&one, &other) || part(&other, &one) {
         return Some(1);
     }
-    let edits = distance(&one, &other);
+    let edits = strsim::osa_distance(&one, &other);
     (edits <= one.chars().count().max(other.chars().count()) / 4 + 1).then_some(edits)
 }
 
