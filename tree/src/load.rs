@@ -60,6 +60,13 @@ impl Load {
         Self::fitting(self.rate, SHARE * uplink as f64, SHARE_ALONE * uplink as f64)
     }
 
+    /// The inherited estimate of the uplink, if it is *tight*: it carries at most one child.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tight_uplink(&self) -> Option<u64> {
+        self.uplink.filter(|uplink| self.fitting_into(*uplink) <= 1)
+    }
+
     /// Whether an uplink of `uplink` bytes a second carries a single child.
     #[must_use]
     pub fn fits_alone(&self, uplink: u64) -> bool {

@@ -23,8 +23,7 @@ impl Tree {
 
     /// Whether the track is *tight*: it takes most of the upload bandwidth of this node's ancestors.
     pub(super) fn is_tight(&self) -> bool {
-        let is_heavy = self.load.uplink.is_some_and(|uplink| self.load.fitting_into(uplink) <= 1);
-        is_heavy || self.load.takes_all() || self.load.stripes.is_some()
+        self.load.tight_uplink().is_some() || self.load.takes_all() || self.load.stripes.is_some()
     }
 
     /// Whether the tree must be a chain or striped, because a node may feed only one child with the whole track.

@@ -34,6 +34,11 @@ impl DatedDeed {
     }
 }
 
+/// A publication's mode and integrity setting as signed by its origin, or the defaults if there is no deed.
+pub(super) fn signed_terms(deed: Option<&DatedDeed>) -> Terms {
+    deed.and_then(DatedDeed::terms).unwrap_or_default()
+}
+
 impl Mesh {
     /// Signs and stores the deed for this node's publication, which began `age` ago.
     pub(super) fn sign_deed(&mut self, now: Instant, track: &TrackName, epoch: u64, terms: Terms, age: Duration) {
@@ -62,9 +67,8 @@ impl Mesh {
         self.deed_of(track, source)?.age(now)
     }
 
-    /// The publication's mode and integrity setting as signed by its origin, or the defaults if there is no deed.
     pub(super) fn terms_of(&self, track: &TrackName, source: Source) -> Terms {
-        self.deed_of(track, source).and_then(DatedDeed::terms).unwrap_or_default()
+        signed_terms(self.deed_of(track, source))
     }
 
     /// Verifies and stores the deed of an `Accept`. Returns whether the message may be passed to the tree.

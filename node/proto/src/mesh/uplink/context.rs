@@ -9,7 +9,7 @@ use super::{Flow, Traffic, gauge::SlowPath};
 use crate::{
     mesh::{
         Control, Event, Links,
-        deeds::{DatedDeed, Deeds},
+        deeds::{DatedDeed, Deeds, signed_terms},
         extension::Extension,
         sites::{Notice, Paths},
         trees::Trees,
@@ -43,7 +43,7 @@ impl Context<'_> {
 
     /// The mode of the publication that `tree` follows.
     pub(super) fn mode(&self, tree: &Tree) -> Option<Mode> {
-        tree.source().map(|_| self.deed(tree).and_then(DatedDeed::terms).unwrap_or_default().mode)
+        tree.source().map(|_| signed_terms(self.deed(tree)).mode)
     }
 
     /// Whether `child` is shed, and gets nothing while a sibling lags.

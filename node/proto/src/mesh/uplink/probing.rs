@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
-use banyan_tree::{Load, State, Tree};
+use banyan_tree::{State, Tree};
 
 use super::{
     Action, Context, Uplink,
@@ -32,12 +32,6 @@ pub(super) struct FinalProbe {
     is_latest: bool,
 }
 
-/// The inherited estimate, if it is *tight*: it carries at most one child. A train beside such a track finds little room in
-/// any link, delays the track, and may measure a third of the uplink or twice as much.
-fn tight_estimate(load: &Load) -> Option<u64> {
-    load.uplink.filter(|above| load.fitting_into(*above) <= 1)
-}
-
 impl Uplink {
     /// Probes the capacity if a track needs an estimate that is missing or doubtful. `is_crowded` says that fixed-rate tracks may
     /// be slowing a full-speed track. All fixed-rate tracks then need the estimate.
@@ -45,9 +39,10 @@ impl Uplink {
         let own = self.capacity.rate();
         let needs_estimate = |tree: &&Tree| {
             let load = tree.load();
-            // Below a tight estimate, only the origin's children test whether the other uplinks are much wider, and the
-            // nodes that lack a place for a peer.
-            let is_worth = || tight_estimate(&load).is_none() || tree.depth() == Some(1) || is_wanted(now, tree);
+            // A train beside a tight track finds little room in any link, delays the track, and may measure a third of the
+            // uplink or twice as much. So below a tight estimate, only the origin's children test whether the other uplinks
+            // are much wider, and the nodes that lack a place for a peer.
+            let is_worth = || load.tight_uplink().is_none() || tree.depth() == Some(1) || is_wanted(now, tree);
             // The origin measures its uplink from the traffic to its children, so it probes only to recheck an estimate.
             let needs_first = || tree.state() != State::Origin && is_limited_by(&load, load.uplink) && is_worth();
             let needs_again = || is_limited_by(&load, own) || is_limited_by(&load, load.uplink);
@@ -130,7 +125,7 @@ impl Uplink {
             .trees
             .values()
             .map(Tree::load)
-            .filter_map(|load| tight_estimate(&load).filter(|above| load.fits_alone(*above)));
+            .filter_map(|load| load.tight_uplink().filter(|above| load.fits_alone(*above)));
         let confirmed = tight.max().filter(|above| (above / 3..above.saturating_mul(3)).contains(&total));
         self.update_estimate(now, confirmed.unwrap_or(total), Source::Probed);
     }
