@@ -139,7 +139,7 @@ impl Listener for Http {
         let address = self.address;
         let (hosts, sites) = (std::mem::take(&mut self.hosts), std::mem::take(&mut self.sites));
         let guard = Guard { bound: address.ip(), hosts, sites, password: self.password.take() };
-        if !address.ip().is_loopback() && guard.password.is_none() {
+        if guard.is_public() {
             tracing::warn!(%address, "everyone who reaches this address can see this node and receive its tracks");
         }
         let guard = Arc::new(guard);
@@ -160,21 +160,20 @@ struct Guard {
     password: Option<Password>,
 }
 
+impl Guard {
+    /// Whether other machines can use the port without a password.
+    const fn is_public(&self) -> bool {
+        !self.bound.is_loopback() && self.password.is_none()
+    }
+}
+
 async fn guard_request(guard: Arc<Guard>, request: Request<Body>, next: Next) -> Response {
     #[cfg(feature = "video")]
     let has_pass = request.extensions().get().is_some_and(|audience: &Audience| audience.admits(request.uri()));
     #[cfg(not(feature = "video"))]
     let has_pass = false;
     let site = if has_pass { Some(HeaderValue::from_static("*")) } else { guard.sites.admit(&request) };
-    let mut response = match check_request(guard.bound, &guard.hosts, site.is_some(), &request) {
-        // A client id is all that another client needs to take over a session.
-        Ok(())
-            if request.uri().path() == "/v1/status/clients"
-                && !guard.bound.is_loopback()
-                && guard.password.is_none() =>
-        {
-            socket_only().into_response()
-        }
+    let mut response = match check_request(&guard, site.is_some(), &request) {
         Ok(()) => match guard.password.as_ref().filter(|_| !has_pass) {
             Some(password) => require_password(password, request, next).await,
             None => next.run(request).await,
@@ -219,10 +218,10 @@ async fn require_password(password: &Password, mut request: Request<Body>, next:
 }
 
 /// Checks a request's host and origin. `is_admitted` skips the origin check, for a web site that may play tracks.
-fn check_request<T>(bound: IpAddr, hosts: &[String], is_admitted: bool, request: &Request<T>) -> Result<(), ApiError> {
+fn check_request<T>(guard: &Guard, is_admitted: bool, request: &Request<T>) -> Result<(), ApiError> {
     let headers = request.headers();
     let host = single_header(headers, &header::HOST)
-        .filter(|host| is_own_host(bound, hosts, host))
+        .filter(|host| is_own_host(guard.bound, &guard.hosts, host))
         .ok_or_else(foreign_host)?;
     // Accept an `https://` origin too: the node may be behind a proxy that terminates TLS.
     let is_own = |origin: &str| origin.strip_prefix("http://").or(origin.strip_prefix("https://")) == Some(host);
@@ -237,17 +236,19 @@ fn check_request<T>(bound: IpAddr, hosts: &[String], is_admitted: bool, request:
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Err(read_only());
     }
-    if is_open(request.uri().path()) { Ok(()) } else { Err(socket_only()) }
+    if is_open(request.uri().path(), guard.is_public()) { Ok(()) } else { Err(socket_only()) }
 }
 
 /// Whether a route is served over TCP. New API routes are closed until they are listed here.
-fn is_open(path: &str) -> bool {
+fn is_open(path: &str, is_public: bool) -> bool {
     let Some(path) = path.strip_prefix("/v1/") else { return true };
     match path.split_once('/') {
         None => matches!(path, "status" | "peers" | "tracks" | "events" | "repairs" | "sites" | "library"),
         // Allow a peer's details, but not `/ping`, which sends traffic to the peer.
         Some(("peers", peer)) => !peer.contains('/'),
-        Some(("status", part)) => part == "topics" || part == "clients",
+        // A client id is all that another client needs to take over a session.
+        Some(("status", "clients")) => !is_public,
+        Some(("status", part)) => part == "topics",
         Some((first, _)) => matches!(first, "tracks" | "why" | "library"),
     }
 }
@@ -307,13 +308,18 @@ mod tests {
 
     const LOOPBACK: &str = "127.0.0.1";
 
+    fn guard(bound: &str, password: Option<&str>) -> Guard {
+        let password = password.map(|password| Password::new(password, 80));
+        Guard { bound: bound.parse().expect("an address"), hosts: Vec::new(), sites: Sites::default(), password }
+    }
+
     fn checked(bound: &str, method: Method, lines: &[(&str, &str)]) -> Result<(), String> {
         let mut request = Request::builder().method(method).uri("/v1/status");
         for (name, value) in lines {
             request = request.header(*name, *value);
         }
         let request = request.body(()).expect("it is a request");
-        check_request(bound.parse().expect("an address"), &[], false, &request).map_err(|error| error.view.code)
+        check_request(&guard(bound, None), false, &request).map_err(|error| error.view.code)
     }
 
     fn host(bound: &str, host: &str) -> Result<(), String> {
@@ -366,13 +372,27 @@ mod tests {
     #[test]
     fn log_keys_and_round_trips_stay_with_the_socket() {
         for path in ["/", "/metrics", "/v1/peers/n1", "/v1/tracks/a/b/subscribe", "/v1/why/a/b", "/v1/library/jobs"] {
-            assert!(is_open(path), "{path}");
+            assert!(is_open(path, true), "{path}");
         }
         for path in
             ["/v1/log/lines", "/v1/keys", "/v1/peers/n1/ping", "/v1/doctor", "/v1/config", "/v1/peers/n1/", "/v1/"]
         {
-            assert!(!is_open(path), "{path}");
+            assert!(!is_open(path, false), "{path}");
         }
+    }
+
+    #[test]
+    fn mqtt_clients_are_not_listed_on_a_port_that_is_open_to_everyone() {
+        let get = |path, guard: Guard| {
+            let request = Request::builder().uri(path).header("host", "localhost").body(()).expect("it is a request");
+            check_request(&guard, false, &request).map_err(|error| error.view.code)
+        };
+        for bound in ["0.0.0.0", "10.0.0.1"] {
+            assert_eq!(get("/v1/status/clients", guard(bound, None)), Err(socket_only().view.code), "{bound}");
+            assert_eq!(get("/v1/status/topics", guard(bound, None)), Ok(()), "{bound}");
+            assert_eq!(get("/v1/status/clients", guard(bound, Some("secret"))), Ok(()), "{bound}");
+        }
+        assert_eq!(get("/v1/status/clients", guard(LOOPBACK, None)), Ok(()));
     }
 
     proptest! {
