@@ -129,7 +129,36 @@ impl<S: Duplex> AsyncWrite for WebSocket<S> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
+
+    /// It runs without tokio's runtime, whose budget would end a poll early: a pending poll means a full or an empty pipe.
+    #[test]
+    fn pings_are_not_read_while_their_pongs_pile_up() {
+        const TURNS: usize = 2_000;
+        let (mut client, server) = tokio::io::duplex(1024);
+        let request =
+            b"GET / HTTP/1.1\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: a\r\n\r\n";
+        client.write_all(request).now_or_never().expect("it fits").expect("writes");
+        let (mut socket, _) = accept(server, 1024).now_or_never().expect("the request is there").expect("accepts");
+        // Frames with a mask of zeros: 1,000 pings of 125 bytes, then a binary message of one byte.
+        let ping = [&[0x89, 0x80 | 125][..], &[0; 4 + 125]].concat();
+        let frames = [ping.repeat(1_000), vec![0x82, 0x80 | 1, 0, 0, 0, 0, 42]].concat();
+        let mut sent = 0;
+        let mut turn = |reads_pongs: bool| {
+            if reads_pongs {
+                let _ = client.read(&mut [0; 1024]).now_or_never();
+            }
+            sent += client.write(&frames[sent..]).now_or_never().map_or(0, |written| written.expect("writes"));
+            (sent, socket.read_u8().now_or_never().map(|byte| byte.expect("reads")))
+        };
+        for _ in 0..TURNS {
+            let (sent, byte) = turn(false);
+            assert!(sent < 32 * 1024 && byte.is_none(), "{sent} bytes were taken");
+        }
+        assert_eq!((0..TURNS).find_map(|_| turn(true).1), Some(42), "the connection goes on");
+    }
 
     #[test]
     fn only_pages_from_this_machine_count_as_local() {
