@@ -40,6 +40,9 @@ const DIALS_BACK_MAX: usize = 8;
 /// Timeout of a dial-back.
 const DIAL_BACK_TIMEOUT: Duration = Duration::from_millis(1_500);
 
+/// Time for which a dial-back that this node has asked for by itself stays pending.
+const TRIAL_TIMEOUT: Duration = DIAL_BACK_TIMEOUT.saturating_mul(4);
+
 /// Time for a changed row to reach a linked peer.
 const ROW_DELAY: Duration = Duration::from_secs(1);
 
@@ -79,7 +82,20 @@ struct PendingProbe {
     /// When the link came up, if it had to be dialled for this probe.
     connected: Option<Instant>,
     sent: Option<Instant>,
-    reply: Reply,
+    /// `None` for a dial-back that this node has begun by itself.
+    reply: Option<Reply>,
+}
+
+impl PendingProbe {
+    fn is_abandoned(&self, now: Instant) -> bool {
+        self.reply.as_ref().map_or(now >= self.requested_at + TRIAL_TIMEOUT, Reply::is_closed)
+    }
+
+    fn finish(self, result: Result<Answer, NodeError>) {
+        if let Some(reply) = self.reply {
+            let _ = reply.send(result);
+        }
+    }
 }
 
 impl Core {
@@ -89,21 +105,32 @@ impl Core {
             Ok(peer) => peer,
             Err(error) => return drop(reply.send(Err(peer_lookup_error(text, error)))),
         };
-        self.remove_abandoned_probes();
-        let now = Instant::now();
-        let linked = self.links.contains_key(&peer);
-        if peer == self.mesh.me()
-            || self.probes.waiting.len() >= WAITING_MAX
-            || (!linked && !self.mesh.hold_link(now, peer))
-        {
-            self.release_link_if_unused(&peer);
-            return drop(reply.send(Err(NodeError::NoAnswer(text.to_owned()))));
+        if self.prepare_probe(peer) {
+            self.begin_probe(peer, reach, Some(reply));
+        } else {
+            let _ = reply.send(Err(NodeError::NoAnswer(text.to_owned())));
         }
-        let nonce = self.probes.next;
+    }
+
+    /// Returns whether `peer` can be probed now, and dials the peer if it is not linked.
+    fn prepare_probe(&mut self, peer: PeerId) -> bool {
+        let now = Instant::now();
+        self.remove_abandoned_probes(now);
+        let is_possible = peer != self.mesh.me()
+            && self.probes.waiting.len() < WAITING_MAX
+            && (self.links.contains_key(&peer) || self.mesh.hold_link(now, peer));
+        if !is_possible {
+            self.release_link_if_unused(&peer);
+        }
+        is_possible
+    }
+
+    fn begin_probe(&mut self, peer: PeerId, reach: bool, reply: Option<Reply>) {
+        let (now, nonce) = (Instant::now(), self.probes.next);
         self.probes.next += 1;
         let waiting = PendingProbe { peer, reach, requested_at: now, connected: None, sent: None, reply };
         self.probes.waiting.insert(nonce, waiting);
-        if linked {
+        if self.links.contains_key(&peer) {
             self.send_probe(now, nonce);
         }
     }
@@ -130,7 +157,7 @@ impl Core {
         let failed = self.probes.waiting.iter().filter(|(_, waiting)| waits(waiting)).map(|(nonce, _)| *nonce);
         for nonce in failed.collect::<Vec<_>>() {
             if let Some(waiting) = self.probes.waiting.remove(&nonce) {
-                let _ = waiting.reply.send(Err(NodeError::NoAnswer(peer.to_string())));
+                waiting.finish(Err(NodeError::NoAnswer(peer.to_string())));
                 self.release_link_if_unused(&peer);
             }
         }
@@ -161,10 +188,9 @@ impl Core {
     }
 
     pub(super) fn on_dial_back_due(&mut self, peer: PeerId) {
-        let (reply, answer) = oneshot::channel();
-        self.ping(&peer.to_string(), true, reply);
-        // Without a waiting caller the probe would count as abandoned, and the next probe would remove it.
-        tokio::spawn(timeout(4 * DIAL_BACK_TIMEOUT, answer));
+        if self.prepare_probe(peer) {
+            self.begin_probe(peer, true, None);
+        }
     }
 
     pub(super) fn on_probed(&mut self, from: PeerId, mut probed: Probed) {
@@ -196,7 +222,7 @@ impl Core {
             version: probed.version,
             reached: probed.reached,
         };
-        let _ = waiting.reply.send(Ok(answer));
+        waiting.finish(Ok(answer));
         self.release_link_if_unused(&from);
     }
 
@@ -229,9 +255,9 @@ impl Core {
         self.send(peer, &LinkMessage::Control(Control::Probed(probed)));
     }
 
-    /// Removes the probes whose callers have stopped waiting.
-    fn remove_abandoned_probes(&mut self) {
-        let closed = self.probes.waiting.iter().filter(|(_, waiting)| waiting.reply.is_closed());
+    /// Removes the probes whose callers have stopped waiting, and the dial-backs that have timed out.
+    fn remove_abandoned_probes(&mut self, now: Instant) {
+        let closed = self.probes.waiting.iter().filter(|(_, waiting)| waiting.is_abandoned(now));
         for (nonce, peer) in closed.map(|(nonce, waiting)| (*nonce, waiting.peer)).collect::<Vec<_>>() {
             self.probes.waiting.remove(&nonce);
             self.release_link_if_unused(&peer);
