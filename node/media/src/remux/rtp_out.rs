@@ -1,5 +1,7 @@
 //! Packetizing samples for RTP, and describing their streams in SDP: the reverse of the readers of RTP.
 
+use data_encoding::BASE64;
+
 use super::{Codec, Kind, Sample, Stream, nals, rescale};
 
 /// Largest payload of a packet, in bytes. A receiver can pass such packets on by UDP without fragmentation.
@@ -57,7 +59,7 @@ impl Packer {
         let sets = self.sets();
         let listed = |is_wanted: &dyn Fn(u8) -> bool| {
             let wanted = sets.iter().filter(|set| set.first().is_some_and(|head| is_wanted(*head)));
-            wanted.map(|set| base64(set)).collect::<Vec<_>>().join(",")
+            wanted.map(|set| BASE64.encode(set)).collect::<Vec<_>>().join(",")
         };
         let (channels, parameters) = match name {
             "H264" => {
@@ -135,13 +137,4 @@ impl Packer {
 /// Cuts `data` into payloads, each after the header that `head` gives for its index.
 fn parts(data: &[u8], head: impl Fn(usize) -> Vec<u8>) -> Vec<Vec<u8>> {
     data.chunks(PAYLOAD_BYTES_MAX).enumerate().map(|(at, part)| [&head(at), part].concat()).collect()
-}
-
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let groups = bytes.chunks(3).flat_map(|group| {
-        let number = group.iter().fold(0, |number, byte| number << 8 | usize::from(*byte)) << (8 * (3 - group.len()));
-        (0..4).map(move |at| if at > group.len() { '=' } else { DIGITS[number >> (18 - 6 * at) & 63].into() })
-    });
-    groups.collect()
 }
