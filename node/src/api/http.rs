@@ -31,9 +31,7 @@ use super::{
     password::{Credentials, Password, without_key},
     sites::Sites,
 };
-
-/// The delay before a wrong password is rejected.
-const WRONG_PASSWORD_DELAY: Duration = Duration::from_secs(1);
+use crate::net::guessing::WRONG_SECRET_DELAY;
 
 /// TCP keep-alive: the idle time before the first probe, and the interval between probes.
 const KEEPALIVE: TcpKeepalive =
@@ -209,7 +207,7 @@ async fn require_password(password: &Password, mut request: Request<Body>, next:
         }
         refused => {
             if refused == Credentials::Wrong {
-                tokio::time::sleep(WRONG_PASSWORD_DELAY).await;
+                tokio::time::sleep(WRONG_SECRET_DELAY).await;
             }
             let wanted = HeaderValue::from_static("Basic realm=\"Banyan\", charset=\"UTF-8\"");
             ([(header::WWW_AUTHENTICATE, wanted)], password_required()).into_response()

@@ -7,6 +7,8 @@ mod data;
 pub(crate) mod delivery;
 pub(crate) mod event_log;
 pub mod fs_store;
+#[cfg(feature = "net")]
+pub(crate) mod guessing;
 pub(crate) mod handle;
 pub mod host;
 pub mod library;

@@ -20,6 +20,7 @@ use super::{Ask, Refusal, RtmpError, Session, publication::Publication};
 use crate::{
     Node, NodeError,
     media::remux::{FlvError, Kind},
+    net::guessing::WRONG_SECRET_DELAY,
 };
 
 /// Maximum number of concurrent encoders; each holds at most about 40 MiB.
@@ -35,8 +36,6 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The time allowed for the encoder to read a refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The delay before a wrong key is rejected.
-const WRONG_KEY_DELAY: Duration = Duration::from_secs(1);
 
 /// The error for a TCP address that could not be bound. The failed call has no side effects.
 #[derive(Debug, thiserror::Error)]
@@ -173,7 +172,7 @@ impl Encoder {
         if let SessionError::Refused(refusal, why) = error {
             if refusal == Refusal::Denied {
                 // Slow down key guessing.
-                sleep(WRONG_KEY_DELAY).await;
+                sleep(WRONG_SECRET_DELAY).await;
             }
             self.session.refuse(refusal, &why);
             let farewell = async {

@@ -28,7 +28,7 @@ use super::digest::Challenge;
 use crate::{
     Node, NodeError, Start,
     api::live::follow::{FIRST_PICTURE_TIMEOUT, Source, SourceEvent},
-    net::system::random,
+    net::{guessing::WRONG_SECRET_DELAY, system::random},
     text::percent_decode,
 };
 
@@ -36,8 +36,6 @@ use crate::{
 const CLIENTS_MAX: usize = 64;
 /// The time from the connection to `PLAY`, and the time for which a client may take no data.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The delay before a wrong password is rejected.
-const WRONG_PASSWORD_DELAY: Duration = Duration::from_secs(1);
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const METHODS: &str = "Public: OPTIONS, DESCRIBE, SETUP, PLAY, GET_PARAMETER, TEARDOWN\r\n";
@@ -241,7 +239,7 @@ impl Client {
             {
                 return Ok(());
             }
-            sleep(WRONG_PASSWORD_DELAY).await;
+            sleep(WRONG_SECRET_DELAY).await;
         }
         Err(("401 Unauthorized", format!("WWW-Authenticate: {challenge}\r\n")))
     }

@@ -17,7 +17,7 @@
 pub(crate) mod https;
 mod sessions;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use axum::{
     Router,
@@ -40,7 +40,7 @@ use super::{
     not_allowed,
     page::{SCRIPT, file},
 };
-use crate::{Node, text::percent_decode, views::View};
+use crate::{Node, net::guessing::WRONG_SECRET_DELAY, text::percent_decode, views::View};
 
 const FILES: [(&str, &str, &str); 7] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
@@ -53,8 +53,6 @@ const FILES: [(&str, &str, &str); 7] = [
 ];
 /// Largest body of a request, in bytes.
 const BODY_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// The delay before a wrong secret is rejected.
-const WRONG_SECRET_DELAY: Duration = Duration::from_secs(1);
 
 /// The test of a request's secret.
 type Allows = Arc<dyn Fn(&str) -> bool + Send + Sync>;

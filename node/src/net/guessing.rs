@@ -1,0 +1,6 @@
+//! What all ports do against the guessing of passwords and keys.
+
+use std::time::Duration;
+
+/// The delay before a wrong password or key is rejected.
+pub(crate) const WRONG_SECRET_DELAY: Duration = Duration::from_secs(1);
