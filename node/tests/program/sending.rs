@@ -249,6 +249,26 @@ fn receivers_program_runs_once_for_each_arrival_and_its_failure_is_told() {
     assert_eq!(fs::read_to_string(lab.at("arrived.log")).expect("reads"), "note good\nnote bad\n");
 }
 
+#[test]
+fn receivers_program_runs_when_a_repeat_makes_up_for_a_failed_delivery() {
+    let lab = Lab::new();
+    lab.write("arrived", "#!/bin/sh\ncat \"$BANYAN_FILE\" >>\"$0.log\"\n");
+    fs::set_permissions(lab.at("arrived"), fs::Permissions::from_mode(0o755)).expect("sets it");
+    let [program, inbox] = ["arrived", "inbox"].map(|name| lab.at(name).to_str().expect("it is text").to_owned());
+    fs::create_dir(&inbox).expect("makes");
+    let _pc = lab.start_with("pc", &["--library-on-arrival", &program, "--library-inbox", &inbox]);
+    fs::remove_dir(&inbox).expect("removes");
+    lab.write("note", "good");
+    until("the delivery fails", || lab.send(&["note"]).0 != Some(0) && lab.at("pc.lib/note/note").is_file());
+    assert!(!lab.at("arrived.log").exists());
+    fs::create_dir(&inbox).expect("makes");
+    for _ in 0..2 {
+        let (code, text) = lab.send(&["note"]);
+        assert_eq!(code, Some(0), "{text}");
+        assert_eq!(fs::read_to_string(lab.at("arrived.log")).expect("reads"), "good");
+    }
+}
+
 /// The mode, the date, and the content or link text of everything below `dir`, except the library's own files.
 fn described(dir: &Path) -> BTreeMap<PathBuf, (u32, i64, i64, Vec<u8>)> {
     let mut all = BTreeMap::new();

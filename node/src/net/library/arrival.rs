@@ -3,17 +3,27 @@
 use std::{
     path::{Path, PathBuf},
     process::Stdio,
+    sync::Arc,
     time::Duration,
 };
 
 use tokio::{process::Command, time::timeout};
 
-use super::{Job, Shared, lock};
+use super::{Job, LibraryError, Shared, lock};
 
 /// A program that has not ended after this time is killed.
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Shared {
+    /// Delivers a package that was in `folder` before the job began. It arrives only if the inbox lacked its file, as after
+    /// a failed delivery.
+    pub(super) async fn deliver_again(self: &Arc<Self>, job: &Arc<Job>, folder: PathBuf) -> Result<(), LibraryError> {
+        if self.deliver(job).await? {
+            self.run_on_arrival(job, folder).await;
+        }
+        Ok(())
+    }
+
     /// Runs the program, if there is one and the job's package was pushed into `folder`. Its failure does not fail the
     /// job, since the package is in place. The pusher is told of it.
     pub(super) async fn run_on_arrival(&self, job: &Job, folder: PathBuf) {

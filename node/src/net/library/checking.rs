@@ -51,7 +51,7 @@ impl Shared {
             Finding::Fine(edited) => {
                 let state = if install_now { "installed" } else { "here" };
                 job.note([format!("{title} is {state} already")].into_iter().chain(edited));
-                self.deliver(job).await
+                self.deliver_again(job, root.path.join(folder)).await
             }
             Finding::Damaged(local) => self.fetch(job, install, Some(local)).await,
             Finding::Install(damage) => {

@@ -113,7 +113,7 @@ impl Shared {
             let result = self.put_in_place(job, &root, &folder, None, authors, install).await;
             self.refresh();
             result?;
-            return self.deliver(job).await;
+            return self.deliver_again(job, root.path.join(folder)).await;
         };
         if needs_holder && !opened.have().is_full() && self.holders(job).is_empty() {
             drop(opened);

@@ -49,6 +49,15 @@ struct Delivery {
     hash: Hash,
 }
 
+/// The result of a delivery.
+struct Delivered {
+    place: PathBuf,
+    /// The new place of a changed file that had to make way.
+    set_aside: Option<PathBuf>,
+    /// Whether the inbox lacked the file.
+    is_new: bool,
+}
+
 /// The file of a sending in the library.
 struct Sent<'a> {
     root: &'a Arc<Root>,
@@ -58,10 +67,11 @@ struct Sent<'a> {
 }
 
 impl Shared {
-    /// Puts the job's package into the inbox, if there is one and the package is a single file that was sent.
-    pub(super) async fn deliver(self: &Arc<Self>, job: &Arc<Job>) -> Result<(), LibraryError> {
+    /// Puts the job's package into the inbox, if there is one and the package is a single file that was sent. Returns
+    /// whether the inbox lacked the file.
+    pub(super) async fn deliver(self: &Arc<Self>, job: &Arc<Job>) -> Result<bool, LibraryError> {
         if self.inbox.is_none() || !job.is_sending() {
-            return Ok(());
+            return Ok(false);
         }
         let (root, folder, local) = self.find_local(job.package)?;
         let (shared, job) = (Arc::clone(self), Arc::clone(job));
@@ -69,15 +79,15 @@ impl Shared {
             let receipt = local.receipt().filter(|it| it.attributes.as_ref().is_some_and(Attributes::is_single_file));
             let is_content = |file: &&FileEntry| ![SENTINEL, LINK_LIST].contains(&file.path.as_str());
             let entry = receipt.and_then(|receipt| receipt.manifest.files().iter().find(is_content));
-            let Some((inbox, entry)) = shared.inbox.as_ref().zip(entry) else { return Ok(()) };
+            let Some((inbox, entry)) = shared.inbox.as_ref().zip(entry) else { return Ok(false) };
             let sent = Sent { root: &root, path: path_of(&folder, entry.path.as_str()), entry };
             let keep_going = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
-            let (place, set_aside) = inbox.deliver(&sent, &local.title, &keep_going)?;
+            let Delivered { place, set_aside, is_new } = inbox.deliver(&sent, &local.title, &keep_going)?;
             if let Some(name) = set_aside.as_deref().and_then(Path::file_name) {
                 job.add_remark(format!("what was changed in its inbox is now {}", name.display()));
             }
             job.delivered.get_or_init(|| place);
-            Ok(())
+            Ok(is_new)
         })
         .await
     }
@@ -88,13 +98,13 @@ impl Inbox {
         Self(Mutex::new(folder))
     }
 
-    /// Returns the file's place in the inbox, and the new place of a changed file that had to make way. Blocks.
+    /// Puts the file into the inbox, unless it is there already. Blocks.
     fn deliver(
         &self,
         sent: &Sent<'_>,
         Title { name, version }: &Title,
         keep_going: &dyn Fn() -> bool,
-    ) -> Result<(PathBuf, Option<PathBuf>), LibraryError> {
+    ) -> Result<Delivered, LibraryError> {
         let (inbox, store) = (lock(&self.0), sent.root.library.store());
         if !is_file_name(name) {
             return Err(LibraryError::BadPackage(format!("its inbox cannot hold the name {name}")));
@@ -109,7 +119,7 @@ impl Inbox {
         let title = (name.clone(), version.clone());
         let earlier = deliveries.iter().position(|it| it.title == title).map(|at| deliveries.remove(at));
         if let Some(earlier) = earlier.as_ref().filter(|it| it.hash == sent.entry.root && sent.is_like(&it.place)) {
-            return Ok((earlier.place.clone(), None));
+            return Ok(Delivered { place: earlier.place.clone(), set_aside: None, is_new: false });
         }
         let unfinished = inbox.join(UNFINISHED);
         let put = || {
@@ -140,7 +150,7 @@ impl Inbox {
         ciborium::into_writer(&deliveries[deliveries.len().saturating_sub(DELIVERIES_MAX)..], &mut bytes)
             .map_err(|_| LibraryError::BadRoot(format!("{}: its path is not UTF-8", inbox.display())))?;
         replace_file(store, RECORD_FILE, &bytes)?;
-        Ok((place, set_aside))
+        Ok(Delivered { place, set_aside, is_new: true })
     }
 }
 
