@@ -103,7 +103,6 @@ impl Core {
             HostEvent::Discovered { peer, addresses, heard } => {
                 self.mesh.handle_announcement(now, peer, addresses.iter().map(ToString::to_string).collect());
                 self.unreached.heard(&peer, heard);
-                self.warn_of_unreached(now, &peer);
             }
             HostEvent::InterfacesChanged => self.advertise_addresses(now),
             HostEvent::Moved { peer, library } => self.on_moved(peer, library),
@@ -126,6 +125,7 @@ impl Core {
         }
     }
 
+    /// To be called only when a dial has just failed. Older failures may be from the time before the peer started.
     fn warn_of_unreached(&mut self, now: Instant, peer: &PeerId) {
         let is_live = self.mesh.table().live(peer).is_some();
         if let Some(failing) = self.unreached.take_due_warning(now, peer, is_live) {
