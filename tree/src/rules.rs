@@ -72,6 +72,13 @@ impl Rules {
         })
     }
 
+    /// Whether there are no rules, so that everything is allowed.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Whether `proxy` may publish every name that begins with `prefix` and that `publisher` may publish. Each peer comes with its
     /// tags. A rule counts even if an earlier rule hides it, which errs towards `false`. A peer with unknown tags has no tags.
     #[doc(hidden)]

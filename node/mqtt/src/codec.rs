@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use banyan_topics::{Topic, TopicError};
 use bytes::{Buf, Bytes, BytesMut};
 use mqtt_proto::{
     Encodable, Error, Pid, Protocol, QoS, QosPid, v3,
@@ -22,14 +23,49 @@ const DUP: u8 = 0x08;
 /// What the input of a connection begins with.
 #[derive(Debug)]
 pub(crate) enum Input {
-    Packet(Packet),
-    /// A CONNECT packet of a bridge.
-    Bridge(v5::Connect),
+    Publish(Incoming),
+    /// A CONNECT packet, and whether it is a bridge's.
+    Connect(Box<v5::Connect>, bool),
+    /// Any other packet.
+    Packet(Box<Packet>),
     /// A PUBLISH of version 3 that is too large. Its `length` bytes are still to be taken off the input.
     Oversized {
         message: QosPid,
         length: usize,
     },
+}
+
+/// A PUBLISH from a client.
+#[derive(Debug)]
+pub(crate) struct Incoming {
+    pub(crate) qos_pid: QosPid,
+    pub(crate) dup: bool,
+    pub(crate) retain: bool,
+    /// `None` if the name is empty, as it is beside a known alias.
+    pub(crate) topic: Option<Result<Topic, Box<TopicError>>>,
+    pub(crate) payload: Bytes,
+    pub(crate) properties: Option<Box<PublishProperties>>,
+}
+
+impl Incoming {
+    /// Reads a valid PUBLISH without properties, as nearly all are. `mqtt-proto` takes longer for one than it takes to relay it.
+    fn plain(first: u8, body: &[u8], version: Protocol) -> Option<Self> {
+        let (length, rest) = body.split_first_chunk().filter(|_| first >> 4 == 3)?;
+        let (name, mut rest) = rest.split_at_checked(u16::from_be_bytes(*length).into())?;
+        let qos_pid = if first & 6 == 0 { QosPid::Level0 } else { message_of(first, body).ok()?? };
+        rest = rest.get(2 * usize::from(qos_pid != QosPid::Level0)..)?;
+        let payload = if version == Protocol::V500 { rest.strip_prefix(&[0])? } else { rest };
+        let topic = Some(Ok(Topic::new(str::from_utf8(name).ok()?).ok()?));
+        let payload = Box::<[u8]>::from(payload).into();
+        Some(Self { qos_pid, dup: first & DUP != 0, retain: first & 1 != 0, topic, payload, properties: None })
+    }
+}
+
+impl From<v5::Publish> for Incoming {
+    fn from(v5::Publish { dup, retain, qos_pid, topic_name, payload, properties }: v5::Publish) -> Self {
+        let topic = (!topic_name.is_empty()).then(|| Topic::new(&topic_name).map_err(Box::new));
+        Self { qos_pid, dup, retain, topic, payload, properties: Some(Box::new(properties)) }
+    }
 }
 
 /// Takes the next whole packet off `input`. While `version` is `None`, the packet must be a CONNECT.
@@ -51,6 +87,10 @@ pub(crate) fn next(input: &mut BytesMut, version: Option<Protocol>, bytes_max: u
         return Ok(message.map(|message| Input::Oversized { message, length }));
     }
     let Some(bytes) = input.get_mut(..length) else { return Ok(None) };
+    if let Some(publish) = version.and_then(|version| Incoming::plain(bytes[0], &bytes[1 + digits..], version)) {
+        input.advance(length);
+        return Ok(Some(Input::Publish(publish)));
+    }
     let level = bytes.get(2 + digits).filter(|_| version.is_none()).map(|name| 3 + digits + usize::from(*name));
     let level = level.and_then(|at| bytes.get_mut(at)).filter(|level| matches!(**level ^ BRIDGE, 3 | 4));
     let is_bridge = level.map(|level| *level ^= BRIDGE).is_some();
@@ -75,8 +115,9 @@ pub(crate) fn next(input: &mut BytesMut, version: Option<Protocol>, bytes_max: u
     };
     input.advance(length);
     Ok(Some(match packet.ok_or(Reason::MalformedPacket)? {
-        Packet::Connect(connect) if is_bridge => Input::Bridge(connect),
-        packet => Input::Packet(packet),
+        Packet::Connect(connect) => Input::Connect(Box::new(connect), is_bridge),
+        Packet::Publish(publish) => Input::Publish(publish.into()),
+        packet => Input::Packet(Box::new(packet)),
     }))
 }
 
@@ -240,7 +281,7 @@ impl Publish<'_> {
             out.truncate(at);
             return false;
         }
-        parts.iter().for_each(|part| out.extend_from_slice(part));
+        parts.iter().filter(|part| !part.is_empty()).for_each(|part| out.extend_from_slice(part));
         true
     }
 }

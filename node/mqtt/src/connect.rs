@@ -1,6 +1,9 @@
 //! Handles CONNECT: authenticates the client, and creates or resumes its session.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use banyan_topics::{Draft, Now, PROPERTIES_BYTES_MAX, Topic, Topics};
 use mqtt_proto::{
@@ -14,12 +17,16 @@ use mqtt_proto::{
 use crate::{
     ALIASES_MAX, CLIENT_ID_BYTES_MAX, ConnectionId, IN_FLIGHT_MAX, Server,
     access::{Access, Login},
-    codec, record,
-    session::{Session, State},
+    codec,
+    record::{self, Record},
+    session::{Delivery, Session, State},
+    visits,
 };
 
 /// Delay of the answer to a wrong password.
 const WRONG_PASSWORD_DELAY: Duration = Duration::from_secs(1);
+/// Longest wait for the other servers to confirm a session.
+const ROLL_WAIT: Duration = Duration::from_secs(2);
 
 /// A CONNECT packet that is accepted, and not answered yet.
 #[derive(Debug)]
@@ -29,6 +36,8 @@ pub(crate) struct Waiting {
     will: Option<(Draft, u32)>,
     /// Whether the session has been looked for on other nodes.
     is_fetched: bool,
+    /// When the other servers were asked to confirm the session.
+    roll: Option<Instant>,
 }
 
 impl Server {
@@ -51,7 +60,7 @@ impl Server {
         };
         (connection.state, connection.deadline) = (State::Waiting, None);
         self.strangers.remove(&id);
-        self.waiting.insert(id, Waiting { client, connect, will, is_fetched: false });
+        self.waiting.insert(id, Waiting { client, connect, will, is_fetched: false, roll: None });
         self.try_admit(topics, now, id);
     }
 
@@ -85,7 +94,7 @@ impl Server {
         if !std::mem::replace(&mut waiting.is_fetched, true) && !waiting.connect.clean_start && !is_here {
             self.fetch(topics, now, &client);
         }
-        if self.moves.fetched.contains_key(&client) {
+        if self.moves.fetched.contains_key(&client) || self.awaits_roll(topics, now, id) {
             return false;
         }
         let Some((waiting, connection)) = self.waiting.remove(&id).zip(self.connections.get(&id)) else { return false };
@@ -107,9 +116,25 @@ impl Server {
         true
     }
 
+    /// Whether a connection that would resume a session must wait for the other servers to confirm that it is the client's last.
+    fn awaits_roll(&mut self, topics: &mut Topics, now: Now, id: ConnectionId) -> bool {
+        let Some(waiting) = self.waiting.get_mut(&id) else { return false };
+        if waiting.connect.clean_start || self.sessions.get(&waiting.client).is_none_or(|session| session.expiry_s == 0)
+        {
+            return false;
+        }
+        let called = *waiting.roll.get_or_insert_with(|| topics.call_roll(now));
+        let until = called + ROLL_WAIT;
+        let waits = now.at < until && topics.is_roll_pending(called);
+        if waits {
+            self.set_timeout(until);
+        }
+        waits
+    }
+
     /// Binds a connection to its session, and claims the client id.
     fn admit(&mut self, topics: &mut Topics, now: Now, id: ConnectionId, waiting: Waiting, is_resumed: bool) {
-        let Waiting { client, connect, mut will, .. } = waiting;
+        let Waiting { client, connect, mut will, roll, .. } = waiting;
         let (Some(connection), Some(session)) = (self.connections.get_mut(&id), self.sessions.get_mut(&client)) else {
             return;
         };
@@ -135,14 +160,32 @@ impl Server {
         connection.send(Connack { session_present, reason_code: Code::Success, properties });
         let forbidden = will.take_if(|(will, _)| !session.may_write(&will.topic));
         (session.connection, session.since, session.will, session.birth) = (Some(id), now.at, will, None);
-        (session.expiry_s, session.was_resumed) = (expiry_s.min(self.policy.expiry_s), is_resumed);
+        session.expiry_s = expiry_s.min(self.policy.expiry_s);
         // Another user may have taken the session over.
         session.in_flight.retain(|delivery| {
             delivery.message.as_ref().is_none_or(|message| session.rights.may_read(message.topic()))
         });
+        connection.is_unconfirmed =
+            roll.is_some_and(|called| is_resumed && !topics.resume_listener(now, session.listener, called));
+        connection.roll = roll.or_else(|| (session.expiry_s > 0).then(|| topics.call_roll(now)));
+        // In another session the client would have forgotten which of these it has got.
+        let is_unanswered = |delivery: &Delivery| delivery.qos == 2 && delivery.message.is_some();
+        if connection.is_unconfirmed && session.in_flight.iter().any(is_unanswered) {
+            session.in_flight.retain(|delivery| !is_unanswered(delivery));
+            topics.set_broken(session.listener);
+        }
         session.in_flight.iter_mut().for_each(|delivery| delivery.sent = false);
         topics.set_away(session.listener, false);
-        session.record.iter().for_each(|record| topics.set_present(record, true));
+        if let Some(record) = &session.record {
+            topics.set_present(record, true);
+            // Nothing can be repeated between sessions of which none lasts.
+            let lasts = session.expiry_s > 0
+                || topics.value(record).and_then(|last| Record::decode(last)).is_some_and(|last| last.lasts);
+            if lasts && (connection.is_unconfirmed || !is_resumed) {
+                visits::write(topics, now, record);
+            }
+            session.visits = visits::all(topics, record);
+        }
         let (claimed, who) = (session.claim(topics, now, now.unix_us), connection.describe(&client));
         let transport = connection.origin.transport;
         self.inform(format!(
@@ -165,6 +208,9 @@ impl Server {
             self.disconnect(topics, now, old, Some(Reason::SessionTakenOver));
         }
         self.expire(topics, now, client);
+        if !clean {
+            self.end_if_forked(topics, now, client);
+        }
         match self.sessions.get(client) {
             // A session that has lost messages is resumed only to deliver the rest. MQTT has no other way to report the loss.
             Some(session) if !clean && !session.is_spent(topics) => return Ok(true),

@@ -65,7 +65,14 @@ impl Server {
                     _ => continue,
                 };
                 session.ending = session.ending.map(|left| left - 1);
-                self.counters.dropped += u64::from(!session.enqueue(message, kind) && kind == Kind::Late);
+                let is_doubtful = message.draft().qos == 2 && topics.is_doubtful(session.listener, &message);
+                let is_queued = session.enqueue(message, kind);
+                self.counters.dropped += u64::from(!is_queued && kind == Kind::Late);
+                if is_queued && is_doubtful && kind != Kind::First && session.in_flight[sent].qos == 2 {
+                    session.in_flight.pop_back();
+                    topics.set_broken(session.listener);
+                    self.counters.dropped += 1;
+                }
                 continue;
             }
             let delivery = &mut session.in_flight[sent];

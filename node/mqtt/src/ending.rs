@@ -9,6 +9,7 @@ use crate::{
     ConnectionId, Server,
     record::{self, ENDED},
     session::State,
+    visits,
 };
 
 impl Server {
@@ -31,7 +32,14 @@ impl Server {
         connection.acknowledge(session, self.disk);
         (session.connection, session.since, session.birth) = (None, now.at, None);
         topics.set_away(session.listener, true);
-        session.record.iter().for_each(|record| topics.set_present(record, false));
+        connection.roll.into_iter().for_each(|called| topics.set_heard(session.listener, called, connection.heard));
+        if let Some(record) = &session.record {
+            topics.set_present(record, false);
+            // A visit from before the session began may have become known only now.
+            if !connection.is_unconfirmed {
+                session.visits.append(&mut visits::before(topics, now, record, connection.heard));
+            }
+        }
         reason.into_iter().for_each(|reason| connection.send(Disconnect::new(reason)));
         let who = connection.describe(&client);
         match reason {

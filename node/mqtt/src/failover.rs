@@ -14,13 +14,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_topics::{Draft, Handle, Item, Message, Now, STAMP_STEP, Topic, TopicError, Topics};
+use banyan_topics::{Draft, Handle, Now, STAMP_STEP, Topic, TopicError, Topics};
 use mqtt_proto::v5::DisconnectReasonCode as Reason;
 
 use crate::{
     Server,
     record::{self, DISCONNECTED, ENDED, Record, claim_of},
     session::Session,
+    visits,
 };
 
 /// Time for the clients of a lost node to connect elsewhere, before their wills are published.
@@ -48,11 +49,9 @@ impl Session {
         let value = self.will.as_ref().map_or(0, |(will, _)| record::stamp(topics, &will.topic));
         let known = record::stamp(topics, topic).max(value).max(self.claimed);
         self.claimed = claim_of(floor.max(known.saturating_add(2 * STAMP_STEP)).min(u64::MAX - STAMP_STEP));
-        if self.began == 0 {
-            self.began = self.claimed;
+        if self.serial == 0 {
             // Two nodes that are cut off from each other may choose the same stamp.
-            self.serial =
-                self.claimed ^ topics.me().0.key_bytes().first_chunk().map_or(0, |word| u64::from_le_bytes(*word));
+            self.serial = self.claimed ^ record::word(&topics.me().0);
         }
         self.is_open = true;
         record::write(topics, now, topic, Some(&self.to_record(topics)), self.claimed)
@@ -68,14 +67,7 @@ impl Session {
 
     fn to_record(&self, topics: &Topics) -> Record {
         let will = self.will.clone().map(|(will, delay_s)| (will, delay_s.min(self.expiry_s)));
-        Record {
-            holder: topics.me(),
-            began: self.began,
-            serial: self.serial,
-            is_open: self.is_open,
-            lasts: self.expiry_s > 0,
-            will,
-        }
+        Record { holder: topics.me(), is_open: self.is_open, lasts: self.expiry_s > 0, will }
     }
 
     /// Publishes a *birth*: a message of the client on the topic of its own will. A retained one is given the stamp of a new
@@ -120,14 +112,15 @@ impl Server {
             }
         }
         while let Some(topic) = topics.poll_changed() {
-            self.review_session(topics, now, &topic);
-            self.review_orphan(topics, now, &topic);
-        }
-        while let Some(item) = topics.poll_item(now, listener) {
-            if let Item::Message(message) = item {
-                self.review_detour(topics, now, &message);
+            if let Some(record) = visits::record_of(&topic) {
+                self.review_visits(topics, now, &record);
+            } else {
+                self.review_session(topics, now, &topic);
+                self.review_orphan(topics, now, &topic);
             }
         }
+        // The listener only makes the records come at once; they are read as last values.
+        while topics.poll_item(now, listener).is_some() {}
     }
 
     fn client_of(&self, record: &Topic) -> Option<Arc<str>> {
@@ -146,11 +139,6 @@ impl Server {
             let birth = session.will.as_ref().and_then(|(will, _)| topics.value(&will.topic));
             let is_due = Record::decode(value).is_none_or(|found| !found.is_open)
                 && birth.is_some_and(|birth| birth.id().writer == topics.me().0 && birth.unix_us() == session.claimed);
-            if session.expiry_s > 0 {
-                // The other node may have resumed an older session than this one, and have missed the claims made here.
-                let last = Draft { qos: 0, ..Draft::new(topic.clone(), session.to_record(topics).encode()) };
-                let _ = topics.put_at(now, last, session.claimed);
-            }
             if session.expiry_s > 0 && queued > 0 {
                 self.warn(format!(
                     "client {client:?} has begun a session on another node; {queued} messages for it are dropped here"
@@ -206,17 +194,25 @@ impl Server {
         }
     }
 
-    /// Ends a resumed session if `claim` shows that the client has had another one meanwhile, on a node that was cut off. The
-    /// session here would repeat what that one has delivered.
-    fn review_detour(&mut self, topics: &mut Topics, now: Now, claim: &Message) {
-        let Some(client) = self.client_of(claim.topic()) else { return };
-        let Some((session, other)) = self.sessions.get(&client).zip(Record::decode(claim)) else { return };
-        let is_later = other.serial != session.serial && claim_of(claim.unix_us()) >= session.began;
-        if session.was_resumed && is_later && other.holder.0 != topics.me().0 {
-            self.warn(format!(
-                "client {client:?} has had another session on another node, so its session here is ended"
-            ));
-            self.end_session(topics, now, &client, Reason::SessionTakenOver);
+    /// Ends a session that was resumed without confirmation, if the client turns out to have had another one meanwhile.
+    fn review_visits(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
+        let Some((client, session)) =
+            self.failover.as_ref().and_then(|failover| self.sessions.get_key_value(failover.clients.get(record)?))
+        else {
+            return;
+        };
+        let connection = session.connection.and_then(|id| self.connections.get(&id));
+        if connection.is_some_and(|connection| connection.is_unconfirmed) {
+            self.end_if_forked(topics, now, &Arc::clone(client));
+        }
+    }
+
+    /// Ends the session of `client` if the client has had another one, whose messages this one would repeat.
+    pub(crate) fn end_if_forked(&mut self, topics: &mut Topics, now: Now, client: &str) {
+        let Some(session) = self.sessions.get(client) else { return };
+        if session.record.as_ref().is_some_and(|record| !visits::all(topics, record).is_subset(&session.visits)) {
+            self.warn(format!("client {client:?} has had another session meanwhile, so its older one is ended"));
+            self.end_session(topics, now, client, Reason::SessionTakenOver);
         }
     }
 

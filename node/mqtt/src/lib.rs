@@ -22,6 +22,7 @@ mod server;
 mod session;
 mod shared;
 mod status;
+mod visits;
 
 pub use limits::Limits;
 pub use server::{ConnectionId, Server};

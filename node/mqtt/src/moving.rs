@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The beginning of a file of sessions, and of a parcel for another node.
-const HEADER: &[u8] = b"banyan-sessions 1\n";
+const HEADER: &[u8] = b"banyan-sessions 2\n";
 /// The size of the first piece and the wait for it, then those of the others. A client waits meanwhile, and the holder may have
 /// died a moment ago.
 const PIECES: [(usize, Duration); 2] = [(32 << 10, Duration::from_secs(2)), (512 << 10, Duration::from_secs(10))];
@@ -255,8 +255,10 @@ impl Session {
     fn pack(&self, topics: &mut Topics, now: Now, to: PeerId, out: &mut Packer) {
         topics.pack_listener(now, self.listener, to, out);
         let away_s = if self.connection.is_some() { 0 } else { now.at.saturating_duration_since(self.since).as_secs() };
-        out.number(self.expiry_s).number(away_s).number(self.claimed).number(self.began).number(self.serial);
+        out.number(self.expiry_s).number(away_s).number(self.claimed).number(self.serial);
         out.number(self.last_packet_id);
+        out.number(self.visits.len() as u64);
+        self.visits.iter().for_each(|visit| _ = out.number(*visit));
         out.number(self.unreleased.len() as u64);
         self.unreleased.iter().for_each(|id| _ = out.number(*id));
         out.number(self.subscription_count() as u64);
@@ -290,8 +292,9 @@ impl Session {
         let (expiry_s, away_s): (u32, u64) = (input.number()?, input.number()?);
         let spent_s = u32::try_from(away_s.saturating_add(age.as_secs())).unwrap_or(u32::MAX);
         self.expiry_s = if expiry_s == u32::MAX { expiry_s } else { expiry_s.saturating_sub(spent_s) };
-        (self.claimed, self.began, self.serial, self.last_packet_id) =
-            (record::claim_of(input.number()?), input.number()?, input.number()?, input.number()?);
+        (self.claimed, self.serial, self.last_packet_id) =
+            (record::claim_of(input.number()?), input.number()?, input.number()?);
+        self.visits = (0..input.number::<usize>()?).map(|_| input.number()).collect::<Option<_>>()?;
         self.unreleased = (0..input.number::<u16>()?).map(|_| input.number()).collect::<Option<_>>()?;
         let (mut shared, identifier) = (Vec::new(), |id: &u32| (1..1 << 28).contains(id));
         for _ in 0..input.number::<usize>()? {

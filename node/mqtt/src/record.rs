@@ -9,7 +9,7 @@ use banyan_topics::{Draft, Message, Now, Packer, RECORDS, STAMP_STEP, Topic, Top
 use bytes::Bytes;
 
 /// The version of the format, and its first number. Fields may be added at the end.
-const VERSION: u64 = 1;
+const VERSION: u64 = 2;
 /// Offsets from the stamp of a claim: the connection has ended and its will is dealt with; the session has ended too.
 pub(crate) const DISCONNECTED: u64 = 1;
 pub(crate) const ENDED: u64 = 2;
@@ -19,10 +19,6 @@ pub(crate) const ENDED: u64 = 2;
 pub(crate) struct Record {
     /// The node that has the session, and its epoch.
     pub(crate) holder: (PeerId, u64),
-    /// The stamp of the claim that began the session.
-    pub(crate) began: u64,
-    /// What tells the session from others of its client.
-    pub(crate) serial: u64,
     /// Whether the client is connected, or its will is still to be published.
     pub(crate) is_open: bool,
     /// Whether the session outlives its connection.
@@ -43,6 +39,11 @@ pub(crate) fn level(name: &str) -> String {
 
 pub(crate) fn topic(client: &str) -> Topic {
     Topic::new(&(prefix() + &level(client))).expect("it has letters and digits")
+}
+
+/// The first 64 bits of a node's id, which are as good as random.
+pub(crate) fn word(node: &PeerId) -> u64 {
+    node.key_bytes().first_chunk().map_or(0, |word| u64::from_le_bytes(*word))
 }
 
 /// The stamp of the claim to which `stamp` belongs.
@@ -84,11 +85,7 @@ pub(crate) fn publish_will(
 impl Record {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Packer::default();
-        out.number(VERSION)
-            .bytes(self.holder.0.key_bytes())
-            .number(self.holder.1)
-            .number(self.began)
-            .number(self.serial);
+        out.number(VERSION).bytes(self.holder.0.key_bytes()).number(self.holder.1);
         out.number(self.is_open).number(self.lasts).number(self.will.is_some());
         if let Some((will, delay_s)) = &self.will {
             out.bytes(will.topic.as_str())
@@ -113,14 +110,7 @@ impl Record {
         let mut input = Unpacker::new(message.payload(), Default::default());
         input.number().filter(|version: &u64| *version == VERSION)?;
         let holder = (PeerId::from_key_bytes(input.bytes()?.try_into().ok()?), input.number()?);
-        let mut record = Self {
-            holder,
-            began: input.number()?,
-            serial: input.number()?,
-            is_open: input.flag()?,
-            lasts: input.flag()?,
-            will: None,
-        };
+        let mut record = Self { holder, is_open: input.flag()?, lasts: input.flag()?, will: None };
         if input.flag()? {
             let plain = Draft::new(input.text()?.parse().ok()?, Bytes::copy_from_slice(input.bytes()?));
             let will = Draft {

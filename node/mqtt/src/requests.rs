@@ -14,7 +14,7 @@ use mqtt_proto::{
 use crate::{
     ALIASES_MAX, ConnectionId, IN_FLIGHT_MAX, Limits, Server,
     acks::Verdict,
-    codec,
+    codec::{self, Incoming},
     limits::Policy,
     session::{Connection, Session, Subscription},
     shared,
@@ -31,8 +31,6 @@ struct Request<'a> {
     policy: &'a Policy,
     connection: &'a mut Connection,
     session: &'a mut Session,
-    /// The reason if a message was refused, for the node's log.
-    refusal: Option<String>,
 }
 
 impl Server {
@@ -45,10 +43,27 @@ impl Server {
     ) -> Result<Request<'a>, Reason> {
         let (connection, session) =
             self.connections.get_mut(&id).zip(self.sessions.get_mut(client)).ok_or(Reason::UnspecifiedError)?;
-        Ok(Request { topics, now, limits: &self.limits, policy: &self.policy, connection, session, refusal: None })
+        Ok(Request { topics, now, limits: &self.limits, policy: &self.policy, connection, session })
     }
 
-    /// Handles a packet from a connected client. An error closes the connection.
+    /// Handles a message from a connected client. An error closes the connection.
+    pub(crate) fn on_publish(
+        &mut self,
+        topics: &mut Topics,
+        now: Now,
+        id: ConnectionId,
+        client: &str,
+        publish: Incoming,
+    ) -> Result<(), Reason> {
+        self.counters.packets_received += 1;
+        self.counters.received += 1;
+        if let Some(refusal) = self.request(topics, now, id, client)?.publish(publish)? {
+            self.on_refused(id, client, &refusal);
+        }
+        Ok(())
+    }
+
+    /// Handles any other packet from a connected client. An error closes the connection.
     pub(crate) fn on_packet(
         &mut self,
         topics: &mut Topics,
@@ -58,23 +73,16 @@ impl Server {
         packet: Packet,
     ) -> Result<(), Reason> {
         self.counters.packets_received += 1;
-        self.counters.received += u64::from(matches!(packet, Packet::Publish(_)));
-        let mut request = self.request(topics, now, id, client)?;
         match packet {
-            Packet::Publish(publish) => request.publish(publish)?,
-            Packet::Subscribe(subscribe) => return self.subscribe(topics, now, id, client, &subscribe),
-            Packet::Unsubscribe(unsubscribe) => return self.unsubscribe(topics, now, id, client, &unsubscribe),
+            Packet::Subscribe(subscribe) => self.subscribe(topics, now, id, client, &subscribe),
+            Packet::Unsubscribe(unsubscribe) => self.unsubscribe(topics, now, id, client, &unsubscribe),
             Packet::Disconnect(disconnect) => {
-                request.leave(&disconnect)?;
+                self.request(topics, now, id, client)?.leave(&disconnect)?;
                 self.disconnect(topics, now, id, None);
-                return Ok(());
+                Ok(())
             }
-            other => request.answer(other)?,
+            other => self.request(topics, now, id, client)?.answer(other),
         }
-        if let Some(refusal) = request.refusal {
-            self.on_refused(id, client, &refusal);
-        }
-        Ok(())
     }
 
     /// Handles a message of version 3 that is too large to be read. Closing the connection would only bring it again.
@@ -172,10 +180,20 @@ impl Session {
 }
 
 impl Request<'_> {
-    fn publish(&mut self, publish: v5::Publish) -> Result<(), Reason> {
-        let (topic, message, retain) = (self.resolve_alias(&publish)?, publish.qos_pid, publish.retain);
-        if publish.properties.subscription_id.is_some() || !codec::is_plain(&publish.properties) {
+    /// Returns the reason if the message is refused, for the node's log.
+    fn publish(&mut self, mut publish: Incoming) -> Result<Option<String>, Reason> {
+        let alias = publish.properties.as_ref().and_then(|properties| properties.topic_alias);
+        let (topic, message, retain) =
+            (self.resolve_alias(publish.topic.take(), alias)?, publish.qos_pid, publish.retain);
+        if publish.properties.as_ref().is_some_and(|given| given.subscription_id.is_some() || !codec::is_plain(given)) {
             return Err(Reason::ProtocolError);
+        }
+        if let QosPid::Level2(pid) = message
+            && (publish.dup && self.connection.is_unconfirmed && !self.session.unreleased.contains(&pid.value()))
+        {
+            // The message stays unacknowledged, and the end of the session tells the client.
+            self.topics.set_broken(self.session.listener);
+            return Ok(Some("it is a repeat, and a server that cannot be reached may have published it".to_owned()));
         }
         let is_repeated = matches!(message, QosPid::Level2(pid) if !self.session.unreleased.insert(pid.value()));
         if self.connection.is_v5() && self.session.unreleased.len() > IN_FLIGHT_MAX.into() {
@@ -203,25 +221,24 @@ impl Request<'_> {
         };
         // Version 3 has no negative acknowledgement. It gets a plain one: otherwise the message would come again for ever, and
         // block all that follow it.
-        let verdict = match written {
-            Ok(()) => Verdict::Accepted(if retain { self.topics.value_mark() } else { 0 }),
-            Err((verdict, why)) => {
-                self.refusal = Some(why);
-                verdict
-            }
+        let (verdict, refusal) = match written {
+            Ok(()) => (Verdict::Accepted(if retain { self.topics.value_mark() } else { 0 }), None),
+            Err((verdict, why)) => (verdict, Some(why)),
         };
         self.connection.acks.push(message, verdict);
-        Ok(())
+        Ok(refusal)
     }
 
-    fn write(&mut self, topic: Topic, publish: v5::Publish) -> Result<(), TopicError> {
-        let expiry_s = publish.properties.message_expiry_interval;
-        let properties = PublishProperties { topic_alias: None, message_expiry_interval: None, ..publish.properties };
+    fn write(&mut self, topic: Topic, publish: Incoming) -> Result<(), TopicError> {
+        let expiry_s = publish.properties.as_ref().and_then(|given| given.message_expiry_interval);
+        let properties = publish.properties.map(|given| {
+            codec::pack(&PublishProperties { topic_alias: None, message_expiry_interval: None, ..*given })
+        });
         let draft = Draft {
             retain: publish.retain,
             qos: publish.qos_pid.qos() as u8,
             expiry_s,
-            properties: codec::pack(&properties),
+            properties: properties.unwrap_or_default(),
             client: Some(self.session.listener),
             ..Draft::new(topic, publish.payload)
         };
@@ -243,21 +260,22 @@ impl Request<'_> {
     }
 
     /// The topic of a message. The inner error refuses only the message; the outer one closes the connection.
-    fn resolve_alias(&mut self, publish: &v5::Publish) -> Result<Result<Topic, TopicError>, Reason> {
+    fn resolve_alias(
+        &mut self,
+        named: Option<Result<Topic, Box<TopicError>>>,
+        alias: Option<u16>,
+    ) -> Result<Result<Topic, TopicError>, Reason> {
         let (is_v5, aliases) = (self.connection.is_v5(), &mut self.connection.aliases_in);
-        match publish.properties.topic_alias {
-            Some(alias) if !(1..=ALIASES_MAX).contains(&alias) => Err(Reason::TopicAliasInvalid),
-            Some(alias) if publish.topic_name.is_empty() => {
-                aliases.get(&alias).cloned().map(Ok).ok_or(Reason::ProtocolError)
+        match (named, alias) {
+            (Some(named), None) => Ok(named.map_err(|error| *error)),
+            (_, Some(alias)) if !(1..=ALIASES_MAX).contains(&alias) => Err(Reason::TopicAliasInvalid),
+            (None, Some(alias)) => aliases.get(&alias).cloned().map(Ok).ok_or(Reason::ProtocolError),
+            (Some(Ok(topic)), Some(alias)) => {
+                aliases.insert(alias, topic.clone());
+                Ok(Ok(topic))
             }
-            alias => match Topic::new(&publish.topic_name) {
-                Ok(topic) => {
-                    aliases.extend(alias.map(|alias| (alias, topic.clone())));
-                    Ok(Ok(topic))
-                }
-                Err(_) if alias.is_some() || (is_v5 && publish.topic_name.is_empty()) => Err(Reason::TopicNameInvalid),
-                Err(error) => Ok(Err(error)),
-            },
+            (None, None) if !is_v5 => Ok(Topic::new("")),
+            _ => Err(Reason::TopicNameInvalid),
         }
     }
 

@@ -9,13 +9,15 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Weak},
+    sync::Arc,
     time::Duration,
 };
 
 use banyan_gossip::PeerId;
 use banyan_topics::{Message, MessageId, Now, Packer, Topics, Unpacker};
 use bytes::Bytes;
+
+use crate::record::word;
 
 /// The version of the record's format, and its first number.
 const VERSION: u64 = 1;
@@ -38,8 +40,8 @@ pub(crate) struct Seats {
     others: BTreeMap<PeerId, Seat>,
     /// The time of the newest message that this node has taken.
     newest: u64,
-    /// The recent messages that have fallen to other nodes, with their times. The logs keep them alive.
-    skipped: VecDeque<(u64, Weak<Message>)>,
+    /// The recent messages that have fallen to other nodes, with their times. The logs have their contents.
+    skipped: VecDeque<(u64, MessageId)>,
 }
 
 #[derive(Debug, Default)]
@@ -113,7 +115,7 @@ impl Seats {
         self.others.retain(|_, seat| seat.record.is_some() || now.unix_us.abs_diff(seat.changed()) < 60 * MEMORY_US);
         let mut taken = Vec::new();
         for (time, skipped) in std::mem::take(&mut self.skipped) {
-            let Some(message) = skipped.upgrade() else { continue };
+            let Some(message) = topics.logged(skipped) else { continue };
             if self.takes_at(topics.me().0, &message, time, usize::MAX) {
                 taken.push(message);
             }
@@ -122,20 +124,20 @@ impl Seats {
     }
 
     /// Whether `message` falls to this node. If not, it is remembered, with at most `skipped_max` others.
-    pub(crate) fn takes(&mut self, topics: &Topics, now: Now, message: &Arc<Message>, skipped_max: usize) -> bool {
+    pub(crate) fn takes(&mut self, topics: &Topics, now: Now, message: &Message, skipped_max: usize) -> bool {
         while self.skipped.front().is_some_and(|(time, _)| now.unix_us.saturating_sub(*time) > MEMORY_US) {
             self.skipped.pop_front();
         }
         self.takes_at(topics.me().0, message, time_of(topics, now, message), skipped_max)
     }
 
-    fn takes_at(&mut self, me: PeerId, message: &Arc<Message>, time: u64, skipped_max: usize) -> bool {
+    fn takes_at(&mut self, me: PeerId, message: &Message, time: u64, skipped_max: usize) -> bool {
         let rival = self.others.iter().filter_map(|(node, seat)| seat.bid(node, message, time)).max();
         let is_taken = rival.is_none() || self.own.bid(&me, message, time) >= rival;
         if is_taken {
             self.newest = self.newest.max(time);
         } else {
-            self.skipped.push_back((time, Arc::downgrade(message)));
+            self.skipped.push_back((time, message.id()));
             self.skipped.drain(..self.skipped.len().saturating_sub(skipped_max));
         }
         is_taken
@@ -190,7 +192,6 @@ impl Seat {
         // A lost node may have delivered its last messages or not. Only QoS 1 may come twice.
         let is_open = message.draft().qos == 1 && self.lost.is_some_and(|lost| lost.saturating_sub(time) < MEMORY_US);
         let weight = Some(self.weight_at(time)).filter(|weight| *weight > 0 && !is_open)?;
-        let word = |node: &PeerId| node.key_bytes().first_chunk().map_or(0, |word| u64::from_le_bytes(*word));
         let seed = mix(mix(word(node)) ^ mix(word(&message.id().writer) ^ message.id().number));
         let draws = (0..(weight - AWAY).max(1)).map(|member| mix(seed.wrapping_add(member.into())));
         Some((weight > AWAY, draws.max()?))

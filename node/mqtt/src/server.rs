@@ -9,7 +9,7 @@ use std::{
 
 use banyan_topics::{Handle, Now, Topics};
 use bytes::Buf;
-use mqtt_proto::v5::{Connack, ConnectReasonCode, DisconnectReasonCode as Reason, Packet};
+use mqtt_proto::v5::{Connack, ConnectReasonCode, DisconnectReasonCode as Reason};
 
 use crate::{
     Access, CONNECT_BYTES_MAX, Disk, Limits,
@@ -125,7 +125,7 @@ impl Server {
             self.woken.insert(oldest);
         }
         self.last_id += 1;
-        self.connections.insert(self.last_id, Connection::new(origin, now.at + CONNECT_TIMEOUT));
+        self.connections.insert(self.last_id, Connection::new(origin, now.at, now.at + CONNECT_TIMEOUT));
         self.strangers.insert(self.last_id);
         self.last_id
     }
@@ -149,11 +149,14 @@ impl Server {
             // Any bytes reset the keep-alive timer, because a large packet on a slow link takes long to arrive.
             if client.is_some() && !bytes.is_empty() {
                 connection.deadline = connection.keep_alive.map(|silence| now.at + silence);
+                connection.heard = now.at;
             }
-            connection.input.extend_from_slice(std::mem::take(&mut bytes));
-            let skipped = connection.skipping.min(connection.input.len());
-            connection.input.advance(skipped);
-            connection.skipping -= skipped;
+            if !bytes.is_empty() || connection.skipping > 0 {
+                connection.input.extend_from_slice(std::mem::take(&mut bytes));
+                let skipped = connection.skipping.min(connection.input.len());
+                connection.input.advance(skipped);
+                connection.skipping -= skipped;
+            }
             let handled = match (codec::next(&mut connection.input, connection.version, bytes_max), client) {
                 (Ok(None), _) => {
                     if connection.input.is_empty() {
@@ -161,16 +164,13 @@ impl Server {
                     }
                     return;
                 }
-                (Ok(Some(Input::Packet(Packet::Connect(connect)))), None) => {
-                    self.on_connect(topics, now, id, connect);
+                (Ok(Some(Input::Connect(connect, is_bridge))), None) => {
+                    connection.is_bridge = is_bridge;
+                    self.on_connect(topics, now, id, *connect);
                     Ok(())
                 }
-                (Ok(Some(Input::Bridge(connect))), None) => {
-                    connection.is_bridge = true;
-                    self.on_connect(topics, now, id, connect);
-                    Ok(())
-                }
-                (Ok(Some(Input::Packet(packet))), Some(client)) => self.on_packet(topics, now, id, &client, packet),
+                (Ok(Some(Input::Publish(publish))), Some(client)) => self.on_publish(topics, now, id, &client, publish),
+                (Ok(Some(Input::Packet(packet))), Some(client)) => self.on_packet(topics, now, id, &client, *packet),
                 (Ok(Some(Input::Oversized { message, length })), Some(client)) => {
                     connection.skipping = length;
                     self.on_oversized(id, &client, message);

@@ -17,6 +17,7 @@ use crate::{
     acks::Acks,
     codec,
     server::Origin,
+    visits::Visits,
 };
 
 #[derive(Debug)]
@@ -38,6 +39,12 @@ pub(crate) struct Connection {
     pub(crate) state: State,
     /// When the connection times out unless data arrives; in [`State::Refused`], when the refusal is sent.
     pub(crate) deadline: Option<Instant>,
+    /// When bytes last came from the client.
+    pub(crate) heard: Instant,
+    /// When the other servers were asked to confirm the session, if it is a lasting one.
+    pub(crate) roll: Option<Instant>,
+    /// Whether the session was resumed although a server could not confirm that the client has had no other meanwhile.
+    pub(crate) is_unconfirmed: bool,
     /// The longest silence that the client is allowed.
     pub(crate) keep_alive: Option<Duration>,
     /// The client's limit on unacknowledged messages. The next two fields are its limits on packet size and topic aliases.
@@ -65,7 +72,7 @@ pub(crate) enum State {
 }
 
 impl Connection {
-    pub(crate) fn new(origin: Origin, deadline: Instant) -> Self {
+    pub(crate) fn new(origin: Origin, now: Instant, deadline: Instant) -> Self {
         Self {
             origin,
             login: Login::default(),
@@ -78,6 +85,9 @@ impl Connection {
             version: None,
             state: State::New,
             deadline: Some(deadline),
+            heard: now,
+            roll: None,
+            is_unconfirmed: false,
             keep_alive: None,
             in_flight_max: 0,
             packet_bytes_max: usize::MAX,
@@ -121,15 +131,13 @@ pub(crate) struct Session {
     pub(crate) rights: Rights,
     /// The topic of the client's record; `None` without failover.
     pub(crate) record: Option<Topic>,
-    /// The stamps of the session's last claim and of its first.
+    /// The stamp of the session's last claim.
     pub(crate) claimed: u64,
-    pub(crate) began: u64,
+    pub(crate) visits: Visits,
     /// What tells the session from others of its client. It keeps it when it moves.
     pub(crate) serial: u64,
     /// Whether the record says that the connection is open.
     pub(crate) is_open: bool,
-    /// Whether the session has had more than one connection.
-    pub(crate) was_resumed: bool,
     /// The last message of this connection on the topic of its will.
     pub(crate) birth: Option<Draft>,
     /// If messages were lost: how many items of the queue are still to be delivered before the session ends.
@@ -183,10 +191,9 @@ impl Session {
             rights: Rights::ALL,
             record: None,
             claimed: 0,
-            began: 0,
+            visits: Visits::new(),
             serial: 0,
             is_open: false,
-            was_resumed: false,
             birth: None,
             ending: None,
             shared: BTreeMap::new(),

@@ -19,7 +19,7 @@ use crate::{
 
 /// A member is passed over while this many messages for it are unsent.
 const UNSENT_MAX: usize = 8;
-/// Skipped messages that all groups together remember; 250 bytes each.
+/// Skipped messages that all groups together remember; 56 bytes each.
 const SKIPPED_MAX: usize = 1 << 18;
 /// The record of a node that has no members any more counts as a removal after this many seconds.
 const LAST_RECORD_S: u32 = 60;

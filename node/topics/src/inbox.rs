@@ -7,10 +7,12 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-use crate::{Handle, Message, Micros, Topic};
+use crate::{Handle, Message, Micros, TIME_MAX, Topic};
 
 /// Memory per queue entry, including the queue's spare capacity.
 const ENTRY_BYTES: usize = 96;
+/// Capacity that an empty queue keeps until the next sweep, so that it need not grow again for each burst.
+const SPARE_ENTRIES_MAX: usize = 512;
 
 /// An item delivered to a listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,12 +74,14 @@ impl GapReason {
     }
 }
 
+/// Counts the queues that hold one message.
+pub(crate) type Share = Arc<()>;
+
 #[derive(Debug)]
 pub(crate) enum Entry {
     /// A message, and whether its delivery must be reliable; dropping such a message sets [`Queue::broken`].
-    /// Only queues share the outer `Arc`, so the last queue to release it subtracts the message's size from the total.
-    #[expect(clippy::redundant_allocation, reason = "the two counts mean different things")]
-    Message(Arc<Arc<Message>>, bool),
+    /// Queues that share the message also share the [`Share`], and the last to release that subtracts the message's size from the total.
+    Message(Arc<Message>, bool, Option<Share>),
     /// The last value of a topic, with its (timestamp, message number). Skipped on dequeue if the value has changed since.
     /// `is_first` says that it begins a subscription; otherwise it is a correction.
     Value {
@@ -110,6 +114,24 @@ pub(crate) struct Queue {
     pub(crate) away: bool,
     /// Whether a message for a reliable subscription was lost.
     pub(crate) broken: bool,
+    pub(crate) doubt: Doubt,
+}
+
+/// Which messages a listener's client may have got in another session; see `machine/roll.rs`.
+#[derive(Debug)]
+pub(crate) struct Doubt {
+    /// No unknown session has begun between the client's last return and this time.
+    pub(crate) sure: Micros,
+    /// When such messages were written.
+    pub(crate) written: std::ops::Range<Micros>,
+    /// When a stream last began or ended, if the node's own record does not show it.
+    pub(crate) disturbed: Micros,
+}
+
+impl Default for Doubt {
+    fn default() -> Self {
+        Self { sure: -TIME_MAX, written: -TIME_MAX..-TIME_MAX, disturbed: -TIME_MAX }
+    }
 }
 
 /// All listeners.
@@ -124,14 +146,20 @@ pub(crate) struct Inbox {
 
 impl Inbox {
     /// Queues `message` for `listeners`, given as (listener, whether its delivery must be reliable).
-    pub(crate) fn push_message(&mut self, message: &Arc<Message>, listeners: impl IntoIterator<Item = (Handle, bool)>) {
-        let shared = Arc::new(Arc::clone(message));
+    pub(crate) fn push_message(
+        &mut self,
+        message: &Arc<Message>,
+        listeners: impl ExactSizeIterator<Item = (Handle, bool)>,
+    ) {
+        let (share, before) = ((listeners.len() > 1).then(Share::default), self.bytes);
         for (listener, reliable) in listeners {
-            if self.queues.get(&listener).is_some_and(|queue| reliable || !queue.away) {
-                self.push(listener, Entry::Message(Arc::clone(&shared), reliable), false);
+            if let Some(queue) = self.queues.get_mut(&listener).filter(|queue| reliable || !queue.away) {
+                queue.bytes += ENTRY_BYTES + message.weight();
+                queue.entries.push_back(Entry::Message(Arc::clone(message), reliable, share.clone()));
+                self.bytes += ENTRY_BYTES;
             }
         }
-        if Arc::strong_count(&shared) > 1 {
+        if self.bytes > before {
             self.bytes += message.weight();
         }
     }
@@ -175,6 +203,11 @@ impl Inbox {
         }
     }
 
+    /// Frees the spare capacity that bursts have left in the queues.
+    pub(crate) fn sweep(&mut self) {
+        self.queues.values_mut().for_each(|queue| queue.entries.shrink_to(2 * queue.entries.len()));
+    }
+
     /// Drops the oldest entries of the longest queues until all fit into `bytes_max`. Reliable messages go last.
     pub(crate) fn trim(&mut self, bytes_max: usize) {
         while self.bytes > bytes_max {
@@ -201,11 +234,13 @@ impl Queue {
     fn pop(&mut self, total_bytes: &mut usize) -> Option<Entry> {
         let entry = self.entries.pop_front()?;
         if self.entries.is_empty() {
-            self.entries.shrink_to(64);
+            self.entries.shrink_to(SPARE_ENTRIES_MAX);
         }
         self.bytes -= entry.weight();
         *total_bytes -= match &entry {
-            Entry::Message(shared, _) if Arc::strong_count(shared) == 1 => entry.weight(),
+            Entry::Message(.., share) if share.as_ref().is_none_or(|share| Arc::strong_count(share) == 1) => {
+                entry.weight()
+            }
             _ => ENTRY_BYTES,
         };
         Some(entry)
@@ -215,7 +250,7 @@ impl Queue {
     fn drop_unreliable(&mut self, goal: usize, total_bytes: &mut usize) {
         let mut spared = Vec::new();
         while let Some(front) = self.entries.front().filter(|_| self.bytes > goal) {
-            if matches!(front, Entry::Message(_, true)) {
+            if matches!(front, Entry::Message(_, true, _)) {
                 spared.extend(self.entries.pop_front());
             } else if let Some(entry) = self.pop(total_bytes) {
                 self.drop_entry(entry);
@@ -226,7 +261,7 @@ impl Queue {
 
     fn drop_entry(&mut self, entry: Entry) {
         let gap = match entry {
-            Entry::Message(message, reliable) => {
+            Entry::Message(message, reliable, _) => {
                 self.stale |= message.is_retained();
                 self.broken |= reliable;
                 Gap { writer: message.id.writer, count: Some(1), reason: GapReason::Slow }
@@ -254,7 +289,7 @@ impl Entry {
     }
 
     fn weight(&self) -> usize {
-        ENTRY_BYTES + if let Self::Message(message, _) = self { message.weight() } else { 0 }
+        ENTRY_BYTES + if let Self::Message(message, ..) = self { message.weight() } else { 0 }
     }
 }
 

@@ -15,6 +15,7 @@ mod log;
 mod machine;
 mod message;
 mod name;
+mod shelf;
 mod trie;
 mod values;
 mod wire;

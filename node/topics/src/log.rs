@@ -1,11 +1,14 @@
 //! The recent messages of one epoch (process run) of one writer. The writer has all of them; a reader has those it received.
 
-use std::{
-    collections::{BTreeMap, btree_map::Entry},
-    sync::Arc,
-};
+use std::sync::Arc;
 
-use crate::{Message, Micros, TIME_MAX, Topic, advert::Levels, wire::Start};
+use crate::{
+    Handle, Message, MessageId, Micros, TIME_MAX, Topic,
+    advert::Levels,
+    message::Source,
+    shelf::{Entry, Shelf},
+    wire::{self, Start},
+};
 
 /// Memory of a [`Run`], excluding its topic.
 const RUN_BYTES: usize = 128;
@@ -13,31 +16,50 @@ const RUN_BYTES: usize = 128;
 /// Messages by number, and an index with the topics of evicted ones.
 #[derive(Debug)]
 pub(crate) struct Log {
-    held: BTreeMap<u64, Arc<Message>>,
-    /// Runs of evicted messages, keyed by their first message number. Runs do not overlap.
-    index: BTreeMap<u64, Run>,
+    /// The messages of QoS 1 and 2, and those of QoS 0, as [`wire::put_body`] writes them.
+    reliable: Shelf<Head>,
+    lossy: Shelf<Head>,
+    index: Index,
+    /// Memory of the held messages of QoS 0.
+    lossy_bytes: usize,
+    pub(crate) bytes: usize,
+    pub(crate) levels: Levels,
+    /// When the newest message was written.
+    pub(crate) newest: Micros,
+}
+
+/// What a log keeps of a message beside its encoded body.
+#[derive(Debug, Clone, Copy)]
+struct Head {
+    stamp: u64,
+    born: Micros,
+    client: Option<Handle>,
+    weight: u32,
+    payload_bytes: u32,
+}
+
+/// A message in a log.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Held<'a>(Entry<'a, Head>);
+
+/// What is known of the evicted messages.
+#[derive(Debug)]
+struct Index {
+    /// The runs with their topics, keyed by their first message number. Runs do not overlap.
+    runs: Shelf<Run>,
+    bytes: usize,
     /// Messages before this number have been evicted, and have also been dropped from the index.
     forgotten: u64,
     /// When the newest message that was dropped from the index was written.
     forgotten_born: Micros,
     /// The forgotten messages from this number on had QoS 0.
     forgotten_reliable: u64,
-    /// No message of QoS 0 before this number is held.
-    spared: u64,
-    /// Memory of the held messages of QoS 0.
-    lossy_bytes: usize,
-    pub(crate) bytes: usize,
-    pub(crate) index_bytes: usize,
-    pub(crate) levels: Levels,
-    /// When the newest message was written.
-    pub(crate) newest: Micros,
 }
 
 /// A *run*: evicted messages that have consecutive numbers and the same topic, and of which all or none had QoS 0.
-#[derive(Debug)]
+#[derive(Debug, Clone, Copy)]
 struct Run {
     end: u64,
-    topic: Topic,
     is_lossy: bool,
     first_born: Micros,
     last_born: Micros,
@@ -46,11 +68,11 @@ struct Run {
 /// The next item of a log at or after a given message number.
 #[derive(Debug)]
 pub(crate) enum Step<'a> {
-    Message(&'a Arc<Message>),
+    Message(Held<'a>),
     Lost {
         first: u64,
         end: u64,
-        topic: &'a Topic,
+        topic: &'a str,
         is_lossy: bool,
     },
     /// The last `lossy` messages before `end` had QoS 0.
@@ -60,52 +82,87 @@ pub(crate) enum Step<'a> {
     },
 }
 
+impl<'a> Held<'a> {
+    pub(crate) const fn number(&self) -> u64 {
+        self.0.key
+    }
+
+    pub(crate) fn topic(&self) -> &'a str {
+        text(wire::topic_of_body(self.0.bytes))
+    }
+
+    pub(crate) const fn payload_bytes(&self) -> usize {
+        self.0.head.payload_bytes as usize
+    }
+
+    /// The message, which is in the log of `source`.
+    pub(crate) fn decode(&self, Source { writer, epoch }: Source) -> Arc<Message> {
+        let Entry { key: number, head: Head { stamp, born, client, .. }, mut bytes } = self.0;
+        let (mut draft, will) = wire::take_body(&mut bytes).expect("the log has encoded it");
+        draft.client = client;
+        Arc::new(Message { id: MessageId { writer, epoch, number }, draft, stamp, born, will })
+    }
+
+    /// Appends the message as a frame, without decoding it. `source` is given if the frame must name it.
+    pub(crate) fn put_frame(&self, source: Option<Source>, out: &mut Vec<u8>, now: Micros) {
+        wire::put_message_frame(source, (self.0.key, self.0.head.stamp, self.0.head.born), self.0.bytes, out, now);
+    }
+}
+
+fn text(topic: &[u8]) -> &str {
+    str::from_utf8(topic).expect("a topic is text")
+}
+
 impl Default for Log {
     fn default() -> Self {
-        Self {
-            held: BTreeMap::new(),
-            index: BTreeMap::new(),
-            forgotten: 0,
-            forgotten_born: -TIME_MAX,
-            forgotten_reliable: 0,
-            spared: 0,
-            lossy_bytes: 0,
-            bytes: 0,
-            index_bytes: 0,
-            levels: Levels::NONE,
-            newest: -TIME_MAX,
-        }
+        let index =
+            Index { runs: Shelf::default(), bytes: 0, forgotten: 0, forgotten_born: -TIME_MAX, forgotten_reliable: 0 };
+        let (reliable, lossy) = Default::default();
+        Self { reliable, lossy, index, lossy_bytes: 0, bytes: 0, levels: Levels::NONE, newest: -TIME_MAX }
     }
 }
 
 impl Log {
-    pub(crate) fn len(&self) -> usize {
-        self.held.len()
+    pub(crate) const fn len(&self) -> usize {
+        self.reliable.len() + self.lossy.len()
+    }
+
+    pub(crate) const fn index_bytes(&self) -> usize {
+        self.index.bytes
     }
 
     /// The start of what the log and its index cover: (first message number, time from which all messages are covered).
     pub(crate) const fn horizon(&self) -> (u64, Micros) {
-        (self.forgotten, self.forgotten_born + 1)
+        (self.index.forgotten, self.index.forgotten_born + 1)
     }
 
-    pub(crate) fn insert(&mut self, message: &Arc<Message>) {
-        if message.id.number >= self.forgotten
-            && let Entry::Vacant(vacant) = self.held.entry(message.id.number)
-        {
-            vacant.insert(Arc::clone(message));
-            self.bytes += message.weight();
-            self.lossy_bytes += if message.draft.qos == 0 { message.weight() } else { 0 };
-            self.note(message.topic(), message.born);
+    pub(crate) fn insert(&mut self, message: &Message) {
+        let Message { id: MessageId { number, .. }, ref draft, stamp, born, .. } = *message;
+        if number < self.index.forgotten || self.at_or_after(number).is_some_and(|held| held.key == number) {
+            return;
         }
+        let weight = message.weight();
+        let head = Head {
+            stamp,
+            born,
+            client: draft.client,
+            weight: weight as u32,
+            payload_bytes: draft.payload.len() as u32,
+        };
+        let shelf = if draft.qos == 0 { &mut self.lossy } else { &mut self.reliable };
+        shelf.insert(number, head, wire::body_bytes_max(message), |out| {
+            wire::put_body(draft, message.will.as_deref(), out);
+        });
+        self.bytes += weight;
+        self.lossy_bytes += if draft.qos == 0 { weight } else { 0 };
+        self.note(message.topic(), born);
     }
 
     /// Records that the messages `numbers` were lost before they reached this node.
     pub(crate) fn insert_lost(&mut self, numbers: &std::ops::Range<u64>, topic: &Topic, is_lossy: bool, now: Micros) {
         self.note(topic, now);
-        self.index_run(
-            numbers.start,
-            Run { end: numbers.end, topic: topic.clone(), is_lossy, first_born: -TIME_MAX, last_born: now },
-        );
+        let run = Run { end: numbers.end, is_lossy, first_born: -TIME_MAX, last_born: now };
+        self.index.insert(numbers.start, run, topic.as_str().as_bytes());
     }
 
     fn note(&mut self, topic: &Topic, born: Micros) {
@@ -113,102 +170,77 @@ impl Log {
         self.newest = self.newest.max(born);
     }
 
-    fn index_run(&mut self, mut first: u64, mut run: Run) {
-        if first < self.forgotten && !run.is_lossy {
-            self.forgotten_reliable = self.forgotten_reliable.max(run.end.min(self.forgotten));
+    fn at_or_after(&self, number: u64) -> Option<Entry<'_, Head>> {
+        match (self.reliable.at_or_after(number), self.lossy.at_or_after(number)) {
+            (Some(reliable), Some(lossy)) if lossy.key < reliable.key => Some(lossy),
+            (reliable, lossy) => reliable.or(lossy),
         }
-        first = first.max(self.forgotten);
-        if first >= run.end {
-            return;
-        }
-        // Merge with every overlapping run, and with a directly preceding run of the same topic.
-        let joins = |at: u64, other: &Run, first: u64, run: &Run| {
-            (other.end > first && at < run.end)
-                || (other.end == first && other.topic == run.topic && other.is_lossy == run.is_lossy)
-        };
-        loop {
-            // Most runs come last, and need no search.
-            let last = self.index.last_key_value().filter(|(at, _)| **at < run.end);
-            let before = last.or_else(|| self.index.range(..run.end).next_back());
-            let Some((&at, _)) = before.filter(|(at, other)| joins(**at, other, first, &run)) else { break };
-            let other = self.index.remove(&at).expect("it was just found");
-            self.index_bytes -= RUN_BYTES + other.topic.as_str().len();
-            (first, run.end, run.is_lossy) = (first.min(at), run.end.max(other.end), run.is_lossy && other.is_lossy);
-            (run.first_born, run.last_born) =
-                (run.first_born.min(other.first_born), run.last_born.max(other.last_born));
-        }
-        self.index_bytes += RUN_BYTES + run.topic.as_str().len();
-        self.index.insert(first, run);
+    }
+
+    /// Whether the message with the lowest number has QoS 0.
+    fn begins_lossy(&self) -> bool {
+        self.reliable.first().is_none_or(|reliable| self.lossy.first().is_some_and(|lossy| lossy.key < reliable.key))
     }
 
     /// When the message with the lowest number was written.
     pub(crate) fn oldest(&self) -> Option<Micros> {
-        self.held.first_key_value().map(|(_, message)| message.born)
+        if self.begins_lossy() { &self.lossy } else { &self.reliable }.first().map(|held| held.head.born)
     }
 
     /// Moves the message with the lowest number into the index.
     pub(crate) fn evict(&mut self) {
-        if let Some((_, message)) = self.held.pop_first() {
-            self.index_message(&message);
-        }
+        self.evict_first(self.begins_lossy());
     }
 
     /// Evicts messages until `bytes_max` hold. Those of QoS 0 go first while they take more than half of that.
     pub(crate) fn shrink_to(&mut self, bytes_max: usize) {
         while self.bytes > bytes_max {
-            let spares = self.held.first_key_value().is_some_and(|(_, first)| first.draft.qos > 0);
-            let lossy = (spares && self.lossy_bytes > bytes_max / 2)
-                .then(|| self.held.range(self.spared..).find(|(_, message)| message.draft.qos == 0))
-                .flatten()
-                // The only one may be large, and is still to be sent.
-                .filter(|(_, message)| message.weight() < self.lossy_bytes)
-                .map(|(number, _)| *number);
-            match lossy.and_then(|number| self.held.remove(&number)) {
-                Some(message) => {
-                    self.spared = message.id.number;
-                    self.index_message(&message);
-                }
-                None => self.evict(),
-            }
+            // The only one may be large, and is still to be sent.
+            let spares = self.lossy_bytes > bytes_max / 2 && self.lossy.len() > 1;
+            self.evict_first(spares || self.begins_lossy());
         }
     }
 
-    fn index_message(&mut self, message: &Message) {
-        let (number, born, is_lossy) = (message.id.number, message.born, message.draft.qos == 0);
-        self.bytes -= message.weight();
-        self.lossy_bytes -= if is_lossy { message.weight() } else { 0 };
-        let topic = message.topic().clone();
-        self.index_run(number, Run { end: number + 1, topic, is_lossy, first_born: born, last_born: born });
+    fn evict_first(&mut self, is_lossy: bool) {
+        let shelf = if is_lossy { &mut self.lossy } else { &mut self.reliable };
+        let Some(Entry { key, head: Head { born, weight, .. }, bytes }) = shelf.first() else { return };
+        self.bytes -= weight as usize;
+        self.lossy_bytes -= if is_lossy { weight as usize } else { 0 };
+        let run = Run { end: key + 1, is_lossy, first_born: born, last_born: born };
+        self.index.insert(key, run, wire::topic_of_body(bytes));
+        shelf.remove_first();
     }
 
     /// Drops the first run of the index.
     pub(crate) fn forget(&mut self) {
-        let Some((_, run)) = self.index.pop_first() else { return };
-        self.index_bytes -= RUN_BYTES + run.topic.as_str().len();
-        self.forgotten = run.end;
+        let index = &mut self.index;
+        let Some(Entry { head: run, bytes: topic, .. }) = index.runs.first() else { return };
+        index.bytes -= RUN_BYTES + topic.len();
+        index.forgotten = run.end;
         if !run.is_lossy {
-            self.forgotten_reliable = run.end;
+            index.forgotten_reliable = run.end;
         }
-        self.forgotten_born = self.forgotten_born.max(run.last_born);
+        index.forgotten_born = index.forgotten_born.max(run.last_born);
+        index.runs.remove_first();
     }
 
     pub(crate) fn step(&self, at: u64) -> Option<Step<'_>> {
-        if let Some(message) = self.held.get(&at) {
-            return Some(Step::Message(message));
+        let (message, index) = (self.at_or_after(at).map(Held), &self.index);
+        let number = message.map_or(u64::MAX, |message| message.number());
+        if number == at {
+            return message.map(Step::Message);
         }
-        let message = self.held.range(at..).next();
-        let number = message.map_or(u64::MAX, |(number, _)| *number);
-        if at < self.forgotten {
+        if at < index.forgotten {
             // Messages that `shrink_to` has spared may lie among the forgotten ones.
-            let end = self.forgotten.min(number);
-            return Some(Step::Forgotten { end, lossy: end.saturating_sub(self.forgotten_reliable) });
+            let end = index.forgotten.min(number);
+            return Some(Step::Forgotten { end, lossy: end.saturating_sub(index.forgotten_reliable) });
         }
-        let around = self.index.range(..at).next_back().filter(|(_, run)| run.end > at);
-        match around.or_else(|| self.index.range(at..).next()).map(|(first, run)| (at.max(*first), run)) {
-            Some((first, run)) if first < number => {
-                Some(Step::Lost { first, end: run.end.min(number), topic: &run.topic, is_lossy: run.is_lossy })
+        let around = index.runs.before(at).next().filter(|run| run.head.end > at);
+        match around.or_else(|| index.runs.at_or_after(at)).filter(|run| at.max(run.key) < number) {
+            Some(Entry { key, head: Run { end, is_lossy, .. }, bytes }) => {
+                Some(Step::Lost { first: at.max(key), end: end.min(number), topic: text(bytes), is_lossy })
             }
-            _ => message.map(|(_, message)| Step::Message(message)),
+            None => message.map(Step::Message),
         }
     }
 
@@ -218,13 +250,41 @@ impl Log {
             Start::Number(number) => return (number.min(end), false),
             Start::Time(time) => time,
         };
-        let mut older = self.held.range(..end).rev().filter(|(_, message)| message.born < time);
-        let after_held = older.next().map_or(0, |(number, _)| number + 1);
-        let mut runs = self.index.range(..end).rev().take_while(|(_, run)| run.end > after_held);
-        match runs.find(|(_, run)| run.first_born < time) {
-            Some((_, run)) => (run.end.min(end), run.last_born >= time),
-            None if after_held >= self.forgotten && after_held > 0 => (after_held, false),
-            None => (self.forgotten.min(end), self.forgotten > 0 && self.forgotten_born >= time),
+        let after =
+            |shelf: &Shelf<Head>| shelf.before(end).find(|held| held.head.born < time).map_or(0, |held| held.key + 1);
+        let (after_held, index) = (after(&self.reliable).max(after(&self.lossy)), &self.index);
+        let mut runs = index.runs.before(end).map(|run| run.head).take_while(|run| run.end > after_held);
+        match runs.find(|run| run.first_born < time) {
+            Some(run) => (run.end.min(end), run.last_born >= time),
+            None if after_held >= index.forgotten && after_held > 0 => (after_held, false),
+            None => (index.forgotten.min(end), index.forgotten > 0 && index.forgotten_born >= time),
         }
+    }
+}
+
+impl Index {
+    fn insert(&mut self, mut first: u64, mut run: Run, topic: &[u8]) {
+        if first < self.forgotten && !run.is_lossy {
+            self.forgotten_reliable = self.forgotten_reliable.max(run.end.min(self.forgotten));
+        }
+        first = first.max(self.forgotten);
+        if first >= run.end {
+            return;
+        }
+        // Merge with every overlapping run, and with a directly preceding run of the same topic.
+        loop {
+            let joins = |other: &Entry<'_, Run>| {
+                other.head.end > first
+                    || (other.head.end == first && other.head.is_lossy == run.is_lossy && other.bytes == topic)
+            };
+            let Some(Entry { key, head: other, bytes }) = self.runs.before(run.end).next().filter(joins) else { break };
+            self.bytes -= RUN_BYTES + bytes.len();
+            self.runs.remove(key);
+            (first, run.end, run.is_lossy) = (first.min(key), run.end.max(other.end), run.is_lossy && other.is_lossy);
+            (run.first_born, run.last_born) =
+                (run.first_born.min(other.first_born), run.last_born.max(other.last_born));
+        }
+        self.bytes += RUN_BYTES + topic.len();
+        self.runs.insert(first, run, topic.len(), |out| out.extend_from_slice(topic));
     }
 }

@@ -18,10 +18,19 @@ impl Topic {
     ///
     /// # Errors
     /// [`TopicError::InvalidName`].
+    #[inline]
     pub fn new(name: &str) -> Result<Self, TopicError> {
-        let has_wildcard = || name.bytes().any(|byte| matches!(byte, b'+' | b'#'));
-        let wildcard = || has_wildcard().then_some("+ and # are wildcards, which only filters may have");
+        let is_common = |byte| matches!(byte, b' '..=b'~') && !matches!(byte, b'+' | b'#');
+        if (1..=TOPIC_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_common) {
+            return Ok(Self::known(name));
+        }
+        let wildcard = || has_wildcard(name).then_some("+ and # are wildcards, which only filters may have");
         checked("topic", name, broken_rule(name).or_else(wildcard)).map(Self)
+    }
+
+    /// The topic of a name that has been checked before.
+    pub(crate) fn known(name: &str) -> Self {
+        Self(name.into())
     }
 
     /// The name.
@@ -54,7 +63,7 @@ impl Filter {
                     "+ and # stand for whole levels, and # only at the end, as in sensors/+/temperature or sensors/#",
                 );
             }
-            (levels > WILDCARD_LEVELS_MAX && filter.contains(['+', '#']))
+            (levels > WILDCARD_LEVELS_MAX && has_wildcard(filter))
                 .then_some("a filter with wildcards has at most 32 levels")
         };
         checked("filter", filter, broken_rule(filter).or_else(wildcard)).map(Self)
@@ -69,15 +78,19 @@ impl Filter {
     /// Whether the filter matches a topic.
     #[must_use]
     pub fn matches(&self, topic: &Topic) -> bool {
-        if topic.0.starts_with('$') && self.0.starts_with(['+', '#']) {
+        self.matches_name(&topic.0)
+    }
+
+    pub(crate) fn matches_name(&self, topic: &str) -> bool {
+        if topic.starts_with('$') && self.0.starts_with(['+', '#']) {
             return false;
         }
-        let mut levels = topic.0.split('/');
-        for wanted in self.0.split('/') {
-            if wanted == "#" {
+        let mut levels = topic.as_bytes().split(|byte| *byte == b'/');
+        for wanted in self.0.as_bytes().split(|byte| *byte == b'/') {
+            if wanted == b"#" {
                 return true;
             }
-            if !levels.next().is_some_and(|level| wanted == "+" || wanted == level) {
+            if !levels.next().is_some_and(|level| wanted == b"+" || wanted == level) {
                 return false;
             }
         }
@@ -85,7 +98,7 @@ impl Filter {
     }
 
     pub(crate) fn has_wildcard(&self) -> bool {
-        self.0.contains(['+', '#'])
+        has_wildcard(&self.0)
     }
 
     /// The text with which every matching topic begins.
@@ -97,6 +110,10 @@ impl Filter {
             None => &self.0,
         }
     }
+}
+
+fn has_wildcard(name: &str) -> bool {
+    name.contains(['+', '#'])
 }
 
 fn broken_rule(name: &str) -> Option<&'static str> {

@@ -1,20 +1,42 @@
 //! An index of filters. It finds the filters that match a topic, or that include another filter, without trying each one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::Filter;
 
 /// Filters, each with the ids of its subscriptions.
 #[derive(Debug, Default)]
 pub(crate) struct Trie {
-    exact: BTreeMap<Filter, BTreeSet<u64>>,
+    exact: BTreeMap<Filter, Ids>,
     root: Node,
 }
 
 #[derive(Debug, Default)]
 struct Node {
-    ids: BTreeSet<u64>,
+    ids: Ids,
+    /// The nodes of the levels `#` and `+`, and those of all other levels.
+    wild: [Option<Box<Self>>; 2],
     below: BTreeMap<Box<str>, Self>,
+}
+
+/// A set of subscription ids. It is read for every message, and seldom changed.
+#[derive(Debug, Default)]
+struct Ids(Vec<u64>);
+
+impl Ids {
+    fn insert(&mut self, id: u64) {
+        self.0.binary_search(&id).err().into_iter().for_each(|at| self.0.insert(at, id));
+    }
+
+    /// Returns whether the set is empty afterwards.
+    fn remove(&mut self, id: u64) -> bool {
+        self.0.binary_search(&id).into_iter().for_each(|at| _ = self.0.remove(at));
+        self.0.is_empty()
+    }
+
+    fn any(&self, holds: &mut impl FnMut(u64) -> bool) -> bool {
+        self.0.iter().any(|id| holds(*id))
+    }
 }
 
 impl Trie {
@@ -24,13 +46,13 @@ impl Trie {
             return;
         }
         let levels = filter.as_str().split('/');
-        levels.fold(&mut self.root, |node, level| node.below.entry(level.into()).or_default()).ids.insert(id);
+        levels.fold(&mut self.root, Node::child).ids.insert(id);
     }
 
     pub(crate) fn remove(&mut self, filter: &Filter, id: u64) {
         if filter.has_wildcard() {
             self.root.remove(filter.as_str().split('/'), id);
-        } else if self.exact.get_mut(filter).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
+        } else if self.exact.get_mut(filter).is_some_and(|ids| ids.remove(id)) {
             self.exact.remove(filter);
         }
     }
@@ -50,7 +72,7 @@ impl Trie {
 
     /// Whether `holds` is true for one of the ids that [`Trie::covering`] returns. It may be asked about an id twice.
     pub(crate) fn any(&self, name: &str, holds: &mut impl FnMut(u64) -> bool) -> bool {
-        self.exact.get(name).is_some_and(|ids| ids.iter().any(|id| holds(*id)))
+        self.exact.get(name).is_some_and(|ids| ids.any(holds))
             || self.root.any(Some(name), !name.starts_with('$'), holds)
     }
 }
@@ -58,28 +80,43 @@ impl Trie {
 impl Node {
     fn remove<'a>(&mut self, mut levels: impl Iterator<Item = &'a str>, id: u64) {
         let Some(level) = levels.next() else {
-            self.ids.remove(&id);
+            self.ids.remove(id);
             return;
         };
-        let Some(node) = self.below.get_mut(level) else { return };
+        let node = self.child(level);
         node.remove(levels, id);
-        if node.ids.is_empty() && node.below.is_empty() {
-            self.below.remove(level);
+        if node.is_empty() {
+            match level {
+                "#" | "+" => self.wild[usize::from(level == "+")] = None,
+                _ => drop(self.below.remove(level)),
+            }
         }
+    }
+
+    /// The node of `level`, which is created if need be.
+    fn child(&mut self, level: &str) -> &mut Self {
+        match level {
+            "#" | "+" => self.wild[usize::from(level == "+")].get_or_insert_default(),
+            _ => self.below.entry(level.into()).or_default(),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.ids.0.is_empty() && self.below.is_empty() && self.wild.iter().all(Option::is_none)
     }
 
     /// `rest` is the name below this node; `None` if it ends here.
     fn any(&self, rest: Option<&str>, wildcards: bool, holds: &mut impl FnMut(u64) -> bool) -> bool {
-        let wildcard = |level: &str| self.below.get(level).filter(|_| wildcards);
-        if wildcard("#").is_some_and(|node| node.ids.iter().any(|id| holds(*id))) {
+        let [all, one] = self.wild.each_ref().map(|node| node.as_deref().filter(|_| wildcards));
+        if all.is_some_and(|node| node.ids.any(holds)) {
             return true;
         }
-        let Some(rest) = rest else { return self.ids.iter().any(|id| holds(*id)) };
+        let Some(rest) = rest else { return self.ids.any(holds) };
         let slash = rest.bytes().position(|byte| byte == b'/');
         let (level, rest) = slash.map_or((rest, None), |at| (&rest[..at], Some(&rest[at + 1..])));
         level != "#"
-            && (self.below.get(level).is_some_and(|node| level != "+" && node.any(rest, true, holds))
-                || wildcard("+").is_some_and(|node| node.any(rest, true, holds)))
+            && (self.below.get(level).is_some_and(|node| node.any(rest, true, holds))
+                || one.is_some_and(|node| node.any(rest, true, holds)))
     }
 }
 
@@ -115,7 +152,7 @@ mod tests {
                 }
             }
             filters.iter().zip(0..).for_each(|(filter, id)| trie.remove(filter, id));
-            assert!(trie.exact.is_empty() && trie.root.below.is_empty());
+            assert!(trie.exact.is_empty() && trie.root.is_empty());
         }
     }
 }

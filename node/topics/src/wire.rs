@@ -36,16 +36,9 @@ macro_rules! frames {
 
         impl Frame {
             pub(crate) fn encode(&self, out: &mut Vec<u8>, now: Micros) {
-                let at = out.len();
-                out.extend([0; 4]);
                 match self {
-                    $(Self::$name { $($field),* } => {
-                        out.push($tag);
-                        $($field.put(out, now);)*
-                    })*
+                    $(Self::$name { $($field),* } => put_frame($tag, out, |_out| { $($field.put(_out, now);)* }),)*
                 }
-                let length = (out.len() - at - 4) as u32;
-                out[at..at + 4].copy_from_slice(&length.to_be_bytes());
             }
 
             /// Decodes one frame. Returns `Ok(None)` for an empty frame, or a frame of an unknown type.
@@ -117,6 +110,29 @@ frames! {
     50 Answer { id: u64, outcome: u64, payload: Bytes }
     /// The same as [`Frame::Message`] in fewer bytes.
     51 Own { message: Sourceless }
+}
+
+/// Appends a frame whose fields `put` writes.
+fn put_frame(tag: u8, out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
+    let at = out.len();
+    out.extend_from_slice(&[0, 0, 0, 0, tag]);
+    put(out);
+    let length = (out.len() - at - 4) as u32;
+    out[at..at + 4].copy_from_slice(&length.to_be_bytes());
+}
+
+/// Appends a [`Frame::Message`] of `source`, or without one a [`Frame::Own`], with a body that [`put_body`] has written.
+pub(crate) fn put_message_frame(
+    source: Option<Source>,
+    head: (u64, u64, Micros),
+    body: &[u8],
+    out: &mut Vec<u8>,
+    now: Micros,
+) {
+    put_frame(if source.is_some() { 36 } else { 51 }, out, |out| {
+        put_head(source, head, out, now);
+        out.extend_from_slice(body);
+    });
 }
 
 /// A number at the end of a frame that older nodes do not send; it is 0 then.
@@ -258,12 +274,20 @@ impl Field for bool {
 
 pub(crate) fn put_slice(bytes: &[u8], out: &mut Vec<u8>) {
     (bytes.len() as u64).put(out, 0);
-    out.extend_from_slice(bytes);
+    if !bytes.is_empty() {
+        out.extend_from_slice(bytes);
+    }
 }
 
 pub(crate) fn take_slice<'a>(input: &mut &'a [u8], bytes_max: usize) -> Option<&'a [u8]> {
     let length = usize::try_from(u64::take(input, 0)?).ok().filter(|length| *length <= bytes_max)?;
     input.split_off(..length)
+}
+
+/// Copies the bytes, so that a small payload does not keep a large buffer alive.
+fn take_bytes(input: &mut &[u8], bytes_max: usize) -> Option<Bytes> {
+    take_slice(input, bytes_max)
+        .map(|bytes| if bytes.is_empty() { Bytes::new() } else { Box::<[u8]>::from(bytes).into() })
 }
 
 fn take_text<T: std::str::FromStr>(input: &mut &[u8]) -> Option<T> {
@@ -275,9 +299,8 @@ impl Field for Bytes {
         put_slice(self, out);
     }
 
-    /// Copies the bytes, so that a small payload does not keep a large buffer alive.
     fn take(input: &mut &[u8], _: Micros) -> Option<Self> {
-        take_slice(input, PAYLOAD_BYTES_MAX).map(Self::copy_from_slice)
+        take_bytes(input, PAYLOAD_BYTES_MAX)
     }
 }
 
@@ -372,42 +395,67 @@ pub(crate) struct Parts {
 
 pub(crate) fn put_message(message: &Message, parts: Parts, out: &mut Vec<u8>, now: Micros) {
     let Message { id, draft, stamp, born, will } = message;
-    let will = will.as_ref().filter(|_| parts.will);
-    if parts.source {
-        id.source().put(out, now);
-    }
-    id.number.put(out, now);
+    put_head(parts.source.then(|| id.source()), (id.number, *stamp, *born), out, now);
+    put_body(draft, will.as_deref().filter(|_| parts.will), out);
+}
+
+fn put_head(source: Option<Source>, (number, stamp, born): (u64, u64, Micros), out: &mut Vec<u8>, now: Micros) {
+    source.iter().for_each(|source| source.put(out, now));
+    number.put(out, now);
     stamp.put(out, now);
     (now - born).put(out, now);
-    out.push(draft.qos | u8::from(draft.retain) << 2 | u8::from(draft.receipt) << 3 | u8::from(will.is_some()) << 4);
-    draft.expiry_s.map_or(0, |seconds| u64::from(seconds) + 1).put(out, now);
-    draft.topic.put(out, now);
-    draft.properties.put(out, now);
-    draft.payload.put(out, now);
+}
+
+/// Appends the *body* of a message: the part of its encoding that depends neither on the reader nor on the time.
+pub(crate) fn put_body(draft: &Draft, will: Option<&Will>, out: &mut Vec<u8>) {
+    let flags = u8::from(draft.retain) << 2 | u8::from(draft.receipt) << 3 | u8::from(will.is_some()) << 4;
+    out.push(draft.qos.min(2) | flags);
+    draft.expiry_s.map_or(0, |seconds| u64::from(seconds) + 1).put(out, 0);
+    draft.topic.put(out, 0);
+    draft.properties.put(out, 0);
+    draft.payload.put(out, 0);
     if let Some(will) = will {
-        will.record.put(out, now);
-        will.stamp.put(out, now);
+        will.record.put(out, 0);
+        will.stamp.put(out, 0);
     }
+}
+
+/// An upper bound for the size of a message's body.
+pub(crate) fn body_bytes_max(Message { draft, will, .. }: &Message) -> usize {
+    let will = will.as_ref().map_or(0, |will| 12 + will.record.as_str().len());
+    16 + draft.topic.as_str().len() + draft.properties.len() + draft.payload.len() + will
+}
+
+/// The topic in a body that [`put_body`] has written.
+pub(crate) fn topic_of_body(body: &[u8]) -> &[u8] {
+    let mut input = &body[1..];
+    u64::take(&mut input, 0).and_then(|_expiry| take_slice(&mut input, usize::MAX)).unwrap_or_default()
 }
 
 fn take_message(Source { writer, epoch }: Source, input: &mut &[u8], now: Micros) -> Option<Arc<Message>> {
     let number = u64::take(input, now).filter(|number| *number < u64::MAX)?;
-    let (stamp, age, flags) = (u64::take(input, now)?, Micros::take(input, now)?, *input.split_off_first()?);
+    let (stamp, age) = (u64::take(input, now)?, Micros::take(input, now)?);
+    let (draft, will) = take_body(input)?;
+    Some(Arc::new(Message { id: MessageId { writer, epoch, number }, draft, stamp, born: now - age.max(0), will }))
+}
+
+pub(crate) fn take_body(input: &mut &[u8]) -> Option<(Draft, Option<Box<Will>>)> {
+    let flags = *input.split_off_first()?;
     let draft = Draft {
         qos: (flags & 3).min(2),
         retain: flags & 4 != 0,
         receipt: flags & 8 != 0,
-        expiry_s: u64::take(input, now)?.checked_sub(1).map(u32::try_from).transpose().ok()?,
-        topic: Topic::take(input, now)?,
-        properties: Bytes::copy_from_slice(take_slice(input, PROPERTIES_BYTES_MAX)?),
-        payload: Bytes::copy_from_slice(take_slice(input, LARGE_PAYLOAD_BYTES_MAX)?),
+        expiry_s: u64::take(input, 0)?.checked_sub(1).map(u32::try_from).transpose().ok()?,
+        topic: Topic::take(input, 0)?,
+        properties: take_bytes(input, PROPERTIES_BYTES_MAX)?,
+        payload: take_bytes(input, LARGE_PAYLOAD_BYTES_MAX)?,
         client: None,
     };
     let will = match flags & 16 {
         0 => None,
-        _ => Some(Box::new(Will { record: Topic::take(input, now)?, stamp: u64::take(input, now)? })),
+        _ => Some(Box::new(Will { record: Topic::take(input, 0)?, stamp: u64::take(input, 0)? })),
     };
-    Some(Arc::new(Message { id: MessageId { writer, epoch, number }, draft, stamp, born: now - age.max(0), will }))
+    Some((draft, will))
 }
 
 #[cfg(test)]

@@ -28,6 +28,8 @@ pub(crate) struct Device {
     next: Time,
     /// For each CONNACK, whether the session was there.
     pub(crate) resumed: Vec<bool>,
+    /// When it was told that it has a new session.
+    pub(crate) began: Vec<Time>,
     /// What it has received: topic, payload, and the RETAIN flag.
     pub(crate) got: Vec<(String, String, bool)>,
     /// Its messages of QoS 2 that are not complete; `None` after PUBREC.
@@ -72,6 +74,7 @@ impl Mesh {
             is_connected: false,
             next: 0,
             resumed,
+            began: Vec::new(),
             got,
             sending,
             unreleased,
@@ -203,6 +206,7 @@ impl Mesh {
         own.is_connected = true;
         own.resumed.push(is_resumed);
         if !is_resumed {
+            own.began.push(self.now);
             (own.sending, own.unreleased) = Default::default();
         }
         let options = |qos| v5::SubscriptionOptions {

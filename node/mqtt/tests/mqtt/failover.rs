@@ -125,6 +125,55 @@ fn a_standby_has_all_values_on_its_disk_and_asks_its_peers_before_it_answers() {
 }
 
 #[test]
+fn a_client_that_returns_from_the_other_side_of_a_partition_gets_nothing_twice() {
+    for (nodes, writes_on) in [(2, 1), (3, 1), (3, 2)] {
+        let mut mesh = mesh(nodes);
+        let (reader, writer) = (mesh.plug(0, true, &DATA), mesh.plug(writes_on, false, &[]));
+        mesh.isolate(0, 1);
+        mesh.send_to(reader, Some(1), true);
+        mesh.run(8 * S);
+        mesh.publish(writer, "data/a", "0", 2, false);
+        mesh.run(S);
+        // The node that knows of the second session is lost before it can say so.
+        mesh.kill(1);
+        mesh.send_to(reader, Some(0), true);
+        mesh.run(4 * S);
+        assert_eq!(mesh.devices[reader].resumed, [false, false, true]);
+        mesh.isolate(0, 0);
+        mesh.run(15 * S);
+        assert_eq!(mesh.devices[reader].payloads(""), ["0"], "{nodes} nodes");
+    }
+}
+
+#[test]
+fn a_queue_of_qos_2_is_kept_while_another_node_is_down_also_over_a_restart() {
+    for (nodes, restarts, is_queued_first) in
+        [(2, false, false), (2, true, false), (2, true, true), (3, false, false), (3, false, true)]
+    {
+        let mut mesh = mesh(nodes);
+        let (reader, writer) = (mesh.plug(0, true, &DATA), mesh.plug(nodes % 2 * 2, false, &[]));
+        mesh.send_to(reader, None, true);
+        for is_first in [true, false] {
+            if is_first == is_queued_first {
+                numbers(0..5).iter().for_each(|number| _ = mesh.publish(writer, "data/a", number, 2, false));
+            } else {
+                mesh.kill(1);
+            }
+            mesh.run(6 * S);
+        }
+        if restarts {
+            mesh.leave(0);
+            mesh.start(0);
+        }
+        mesh.send_to(reader, Some(0), true);
+        mesh.run(10 * S);
+        let device = &mesh.devices[reader];
+        assert_eq!(device.payloads(""), numbers(0..5), "{nodes} {restarts} {is_queued_first}");
+        assert_eq!(device.resumed, [false, true]);
+    }
+}
+
+#[test]
 fn a_lasting_session_keeps_a_large_queue_over_a_restart_and_a_move() {
     let mut mesh = mesh(3);
     let (reader, writer) = (mesh.plug(0, true, &DATA), mesh.plug(2, false, &[]));

@@ -15,6 +15,8 @@ use crate::device::Device;
 pub(crate) type Time = u64;
 pub(crate) const S: Time = 1000;
 const STEP: Time = 20;
+/// Longest time that bytes take from one node to another.
+pub(crate) const TRANSIT: Time = 3 * STEP;
 
 pub(crate) struct Mesh {
     pub(crate) rng: fastrand::Rng,

@@ -3,18 +3,18 @@
 //! `BANYAN_SEEDS=0..10000 cargo test -p banyan-mqtt --test mqtt random::` runs other seeds than the first 150. With
 //! `BANYAN_TRACE=1` a run tells its story.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use banyan_topics::Config;
 use mqtt_proto::QoS;
 
 use crate::{
     device::KEEP_ALIVE,
-    mesh::{Mesh, S},
+    mesh::{Mesh, S, TRANSIT, Time},
 };
 
 /// Seeds that have shown faults.
-const KNOWN: [u64; 4] = [344, 1114, 1195, 2170];
+const KNOWN: [u64; 11] = [344, 1114, 1153, 1195, 1276, 2170, 2265, 9049, 11342, 20890, 24142];
 
 fn seeds() -> Vec<u64> {
     let Ok(text) = std::env::var("BANYAN_SEEDS") else { return (0..150).chain(KNOWN).collect() };
@@ -25,16 +25,14 @@ fn seeds() -> Vec<u64> {
 /// A mesh after random activity, with all partitions healed.
 struct Stirred {
     mesh: Mesh,
-    /// The messages of QoS 2 that were published.
-    written: Vec<String>,
-    /// The devices that have resumed an older session than their last, on a node that could not know.
-    forked: BTreeSet<usize>,
+    /// The messages of QoS 2 that were published, and when.
+    written: BTreeMap<String, Time>,
 }
 
 fn stir(seed: u64, has_faults: bool) -> Stirred {
     let mut rng = fastrand::Rng::with_seed(seed ^ 0x5eed);
     let (nodes, devices) = (rng.usize(2..=4), rng.usize(2..=6));
-    let (mut mesh, mut written) = (Mesh::new(seed, nodes, Config::default()), Vec::new());
+    let (mut mesh, mut written) = (Mesh::new(seed, nodes, Config::default()), BTreeMap::new());
     // Some machines have no battery for their clock.
     let skew = [1, 20_000, 3_600_000_000][rng.usize(..3)];
     mesh.nodes.iter_mut().for_each(|node| node.skew = rng.u64(..skew));
@@ -55,7 +53,7 @@ fn stir(seed: u64, has_faults: bool) -> Stirred {
             66..74 => _ = mesh.publish(device, &format!("state/{}", step % 3), &"x".repeat(step % 5), 1, true),
             _ => {
                 for payload in (0..rng.u8(1..4)).map(|burst| format!("{device}:{step}.{burst}")) {
-                    written.extend(mesh.publish(device, "data/a", &payload, 2, false).then_some(payload));
+                    written.extend(mesh.publish(device, "data/a", &payload, 2, false).then_some((payload, mesh.now)));
                 }
             }
         }
@@ -74,8 +72,7 @@ fn stir(seed: u64, has_faults: bool) -> Stirred {
         }
     }
     mesh.run(2 * KEEP_ALIVE + 15 * S);
-    let forked = (0..devices).filter(|device| mesh.devices[*device].has_forked).collect();
-    Stirred { mesh, written, forked }
+    Stirred { mesh, written }
 }
 
 fn fault(mesh: &mut Mesh, node: usize, rng: &mut fastrand::Rng) {
@@ -95,13 +92,11 @@ fn fault(mesh: &mut Mesh, node: usize, rng: &mut fastrand::Rng) {
     }
 }
 
-/// Returns the number of messages that came twice because of a fork.
-fn check(Stirred { mesh, forked, .. }: &Stirred) -> Result<usize, String> {
+fn check(Stirred { mesh, written }: &Stirred) -> Result<(), String> {
     let values = mesh.values(0);
     if let Some(node) = (1..mesh.nodes.len()).find(|node| mesh.serves(*node) && mesh.values(*node) != values) {
         return Err(format!("node 0 has {values:?}, and node {node} {:?}", mesh.values(node)));
     }
-    let mut repeated = 0;
     for (number, device) in mesh.devices.iter().enumerate() {
         let (topic, truth) = (format!("up/{number}"), if device.home.is_some() { "online" } else { "offline" });
         if device.is_connected != device.home.is_some() || values.get(&topic).is_none_or(|value| value != truth) {
@@ -122,31 +117,32 @@ fn check(Stirred { mesh, forked, .. }: &Stirred) -> Result<usize, String> {
             ));
         }
         let mut seen = BTreeSet::new();
-        for payload in device.payloads("data/").into_iter().filter(|payload| !seen.insert(*payload)) {
-            let writer = payload[..1].parse().expect("it begins with its writer");
-            if !(forked.contains(&number) || forked.contains(&writer)) {
-                return Err(format!("device {number} got {payload} twice"));
-            }
-            repeated += 1;
+        // A new subscription reaches back by the time in transit, so that it misses nothing. A copy has made two hops.
+        let is_at_start = |payload: &str| {
+            device.began.iter().any(|began| began.checked_sub(written[payload]).is_some_and(|age| age <= 2 * TRANSIT))
+        };
+        if let Some(payload) =
+            device.payloads("data/").into_iter().find(|payload| !seen.insert(*payload) && !is_at_start(payload))
+        {
+            return Err(format!("device {number} got {payload} twice"));
         }
     }
-    Ok(repeated)
+    Ok(())
 }
 
 #[test]
-fn availability_is_true_nodes_agree_on_values_and_qos_2_comes_twice_only_after_a_fork() {
+fn availability_is_true_nodes_agree_on_values_and_no_message_of_qos_2_comes_twice() {
     let (mut failed, mut totals) = (Vec::new(), [0; 4]);
     for seed in seeds() {
         let stirred = stir(seed, true);
-        match check(&stirred) {
-            Ok(repeated) => totals[3] += repeated,
-            Err(why) => failed.push(format!("BANYAN_SEEDS={seed}..{}: {why}", seed + 1)),
+        failed.extend(check(&stirred).err().map(|why| format!("BANYAN_SEEDS={seed}..{}: {why}", seed + 1)));
+        for device in &stirred.mesh.devices {
+            let resumed = device.resumed.iter().filter(|is_resumed| **is_resumed).count();
+            let counts = [1, device.has_forked.into(), resumed, device.payloads("data/").len()];
+            totals = std::array::from_fn(|at| totals[at] + counts[at]);
         }
-        totals[0] += stirred.mesh.devices.len();
-        totals[1] += stirred.forked.len();
-        totals[2] += stirred.mesh.devices.iter().map(|device| device.payloads("data/").len()).sum::<usize>();
     }
-    println!("devices, those with a forked session, deliveries of QoS 2, repeats after a fork: {totals:?}");
+    println!("devices, those that returned to an older session, resumptions, deliveries of QoS 2: {totals:?}");
     assert!(failed.is_empty(), "{} seeds fail:\n{}", failed.len(), failed[..failed.len().min(20)].join("\n"));
 }
 
@@ -155,8 +151,8 @@ fn devices_that_move_among_healthy_nodes_keep_their_sessions_and_get_every_messa
     for seed in seeds().into_iter().step_by(3) {
         let stirred = stir(seed, false);
         let replay = format!("BANYAN_SEEDS={seed}..{}", seed + 1);
-        assert_eq!(check(&stirred), Ok(0), "{replay}");
-        let written: BTreeSet<&str> = stirred.written.iter().map(String::as_str).collect();
+        assert_eq!(check(&stirred), Ok(()), "{replay}");
+        let written: BTreeSet<&str> = stirred.written.keys().map(String::as_str).collect();
         for device in &stirred.mesh.devices {
             assert!(device.resumed[1..].iter().all(|is_resumed| *is_resumed), "{replay}");
             assert_eq!(BTreeSet::from_iter(device.payloads("data/")), written, "{replay}");

@@ -67,6 +67,7 @@ impl Topics {
         let own = self.values.below("", None).filter(|entry| entry.message.id.writer == self.me.writer);
         let keeps = own.fold(Levels::NONE, |levels, entry| levels.with(Levels::of(entry.message.topic())));
         self.advertise(Advert { keeps, is_keeper: true, ..self.advert });
+        self.mark_keeper(now);
         self.settle();
         self.review_keeper();
         Some(listener)
@@ -126,6 +127,10 @@ impl Topics {
 
     pub(super) fn on_membership_changed(&mut self) {
         self.membership += 1;
+        self.wake_keeper();
+    }
+
+    pub(super) fn wake_keeper(&mut self) {
         self.woken.extend(self.keeper.as_ref().map(|keeper| keeper.listener));
     }
 

@@ -91,7 +91,7 @@ impl Topics {
         if self.merge_value(message, if writer == sender.writer { sender.epoch } else { 0 }) {
             return self.acknowledge(message);
         }
-        for listener in self.value_listeners(message, Phase::Holding) {
+        for listener in self.value_listeners(message, None, Phase::Holding) {
             self.queue_gap(listener, false, Gap { writer, count: Some(1), reason: GapReason::Full });
         }
     }
@@ -99,6 +99,10 @@ impl Topics {
     /// Merges a last value; returns `false` if there was no room.
     /// `vouched` is the writer's epoch, or 0 if another node sent it.
     pub(super) fn merge_value(&mut self, message: &Arc<Message>, vouched: u64) -> bool {
+        if self.leaving {
+            // The lasting listeners are packed already. They get the value as a change after the next start.
+            return true;
+        }
         let (topic, writer) = (message.topic(), message.id.writer);
         let was_orphan = self.values.get(topic).is_some_and(|entry| entry.orphan);
         let merged = self.values.merge(message, writer == self.me.writer, &self.config);
@@ -126,22 +130,24 @@ impl Topics {
             self.due.push_values.get_or_insert(self.now.max(self.due.next_push));
         }
         let is_repeated = old.as_ref().is_some_and(|old| old.is_twin(message));
-        if !is_repeated && (!message.is_void(self.now) || old.is_some_and(|old| !old.is_void(self.now))) {
-            self.value_listeners(message, Phase::Released)
+        if !is_repeated && (!message.is_void(self.now) || old.as_ref().is_some_and(|old| !old.is_void(self.now))) {
+            self.value_listeners(message, old.as_deref(), Phase::Released)
                 .into_iter()
                 .for_each(|to| self.mark_owed(to, topic, self.now));
         }
         true
     }
 
-    /// The listeners with a matching subscription that wants values, has reached `phase`, and has not got `value` on another node.
-    fn value_listeners(&self, value: &Message, phase: Phase) -> Vec<Handle> {
+    /// The listeners with a matching subscription that wants values and has reached `phase`. Those that have got `value` on
+    /// another node are left out, unless they may have got the `old` value here since.
+    fn value_listeners(&self, value: &Message, old: Option<&Message>, phase: Phase) -> Vec<Handle> {
         let interests = self.trie.covering(value.topic().as_str()).into_iter().filter_map(|id| self.interests.get(&id));
+        let is_new = |interest: &Interest, value: &Message| {
+            interest.places.get(&value.id.source()).is_none_or(|place| value.id.number >= place.inherited)
+        };
         interests
             .filter(|interest| interest.asked.values && interest.phase >= phase)
-            .filter(|interest| {
-                interest.places.get(&value.id.source()).is_none_or(|place| value.id.number >= place.inherited)
-            })
+            .filter(|interest| is_new(interest, value) || old.is_some_and(|old| is_new(interest, old)))
             .map(|interest| interest.listener)
             .collect()
     }
@@ -156,7 +162,7 @@ impl Topics {
 
     /// Updates the pending last values of `listener` after the log has delivered a retained message to it.
     pub(super) fn on_value_delivered(&mut self, listener: Handle, message: &Message) {
-        if self.values.get(message.topic()).is_some_and(|entry| !entry.message.is_twin(message)) {
+        if !self.leaving && self.values.get(message.topic()).is_some_and(|entry| !entry.message.is_twin(message)) {
             self.mark_owed(listener, message.topic(), self.now + CORRECTION_DELAY);
         } else if let Some(queue) = self.inbox.queues.get_mut(&listener) {
             queue.owed.remove(message.topic());
@@ -215,7 +221,7 @@ impl Topics {
         let Some(interest) = self.interests.get(&id).filter(|interest| interest.asked.values) else { return };
         let Some(queue) = self.inbox.queues.get(&interest.listener) else { return };
         let queued = queue.entries.iter().filter_map(|entry| match entry {
-            Entry::Message(message, _) if message.is_retained() => Some((message.topic(), message.id)),
+            Entry::Message(message, ..) if message.is_retained() => Some((message.topic(), message.id)),
             _ => None,
         });
         let queued: BTreeMap<&Topic, MessageId> = queued.collect();

@@ -252,8 +252,7 @@ impl Topics {
     pub fn poll_delivery(&mut self, now: Now, listener: Handle) -> Option<(Item, bool)> {
         self.advance(now);
         let mut has_listed = false;
-        while !self.is_holding(listener) {
-            let queue = self.inbox.queues.get_mut(&listener)?;
+        while let Some(queue) = self.inbox.queues.get_mut(&listener).filter(|queue| queue.holding == 0) {
             if !queue.unlisted.is_empty() && !matches!(queue.entries.front(), Some(Entry::Value { .. })) {
                 // A scan of all values takes milliseconds, so yield to other tasks between two scans.
                 if std::mem::replace(&mut has_listed, true) {
@@ -267,7 +266,7 @@ impl Topics {
             let entry = self.inbox.pop(listener);
             let is_first = matches!(entry, Some(Entry::Value { is_first: true, .. }));
             let item = match entry {
-                Some(Entry::Message(message, _)) => Item::Message(Arc::unwrap_or_clone(message)),
+                Some(Entry::Message(message, ..)) => Item::Message(message),
                 Some(Entry::Value { topic, version, .. }) => {
                     let value = self.values.get(&topic).map(|entry| &entry.message);
                     let is_wanted = |value: &&Arc<Message>| {
@@ -310,7 +309,7 @@ impl Topics {
 
     /// Appends a message that another listener has received to the queue of `listener`.
     pub fn requeue(&mut self, listener: Handle, message: &Arc<Message>) {
-        self.inbox.push_message(message, [(listener, message.draft.qos > 0)]);
+        self.inbox.push_message(message, std::iter::once((listener, message.draft.qos > 0)));
     }
 
     pub(super) fn note(&mut self, listener: Handle, item: Item) {

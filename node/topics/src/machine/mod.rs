@@ -14,6 +14,7 @@ mod parcel;
 mod peers;
 mod questions;
 mod receive;
+mod roll;
 mod serve;
 mod upkeep;
 
@@ -71,6 +72,8 @@ pub struct Topics {
     me: Source,
     rules: Arc<Rules>,
     started: Instant,
+    /// The instant of the last call, and the time since `started`.
+    at: Instant,
     now: Micros,
     unix_us: u64,
     /// The time of day that the last message was given.
@@ -92,6 +95,10 @@ pub struct Topics {
     advert_grew: Micros,
     leaving: bool,
     keeper: Option<Keeper>,
+    /// When the last roll call was made.
+    roll_called: Option<Micros>,
+    /// When a stream to or from another node last began or ended.
+    disturbed: Micros,
 
     /// The known nodes. This node itself has an entry here, and in `clients` and `served`.
     peers: BTreeMap<PeerId, Peer>,
@@ -126,6 +133,8 @@ struct Due {
     /// Listeners with pending last values.
     owed: BTreeSet<Handle>,
     streams: bool,
+    /// Whether the next tick makes a roll call.
+    roll: bool,
     /// Whether a writer may have been lost or may have returned.
     losses: bool,
     /// Whether the set of orphaned values (those whose writers no longer serve them) may have changed.
@@ -147,6 +156,7 @@ impl Topics {
             me: Source { writer: me, epoch },
             rules: Arc::default(),
             started: now.at,
+            at: now.at,
             now: 0,
             unix_us: now.unix_us,
             last_stamp: 0,
@@ -165,6 +175,8 @@ impl Topics {
             advert_grew: -TIME_MAX,
             leaving: false,
             keeper: None,
+            roll_called: None,
+            disturbed: -TIME_MAX,
             live_rows: 0,
             first_met: None,
             membership: 0,
@@ -239,9 +251,9 @@ impl Topics {
             return Err(TopicError::Full("writers that wait for receipts"));
         }
         let id = MessageId { writer: self.me.writer, epoch: self.me.epoch, number: self.head };
-        let message = Arc::new(Message { id, draft, stamp, born: self.now, will });
+        let message = Message { id, draft, stamp, born: self.now, will };
         if message.is_retained() {
-            self.store_own(&message)?;
+            self.store_own(&Arc::new(message.clone()))?;
         }
         if message.draft.receipt {
             let handle = self.handle();
@@ -289,11 +301,18 @@ impl Topics {
 
     fn read_frames(&mut self, stream: StreamId, mut bytes: &[u8]) -> Result<(), Malformed> {
         let bytes_max = if stream.serving { FRAME_BYTES_MAX } else { LARGE_FRAME_BYTES_MAX };
-        while self.is_open(stream) {
+        loop {
+            // Any frame may close the stream.
             let decoder = if stream.serving {
-                self.served.get_mut(&stream.peer).map(|served| &mut served.decoder)
+                self.served
+                    .get_mut(&stream.peer)
+                    .filter(|served| served.stream == stream)
+                    .map(|served| &mut served.decoder)
             } else {
-                self.clients.get_mut(&stream.peer).map(|client| client.hear(self.now))
+                self.clients
+                    .get_mut(&stream.peer)
+                    .filter(|client| client.stream == stream)
+                    .map(|client| client.hear(self.now))
             };
             let Some(decoder) = decoder else { break };
             decoder.push(std::mem::take(&mut bytes));
@@ -307,15 +326,21 @@ impl Topics {
     pub fn poll_bytes(&mut self, now: Now, stream: StreamId, out: &mut Vec<u8>, enough: usize) {
         self.advance(now);
         let before = out.len();
-        while self.is_open(stream) && out.len() < enough {
-            let Some(frame) = self.next_frame(stream.peer, stream.serving) else { break };
+        if !self.is_open(stream) {
+            return;
+        }
+        if stream.serving {
+            self.put_replies(stream.peer, out, enough);
+        }
+        while !stream.serving && out.len() < enough {
+            let Some(frame) = self.next_request(stream.peer) else { break };
             frame.encode(out, self.now);
         }
         self.stats.sent_bytes += (out.len() - before) as u64;
     }
 
-    fn next_frame(&mut self, peer: PeerId, serving: bool) -> Option<Frame> {
-        if serving { self.next_reply(peer) } else { self.clients.get_mut(&peer)?.out.pop() }
+    fn next_request(&mut self, peer: PeerId) -> Option<Frame> {
+        self.clients.get_mut(&peer)?.out.pop()
     }
 
     /// Handles a stream that has ended or could not be opened.
@@ -341,6 +366,7 @@ impl Topics {
         self.outputs.push_back(Output::Close(stream));
         if stream.serving {
             self.served.remove(&stream.peer);
+            self.disturbed = self.now;
             self.drop_questions_of(stream.peer);
         } else {
             self.on_client_closed(stream.peer);
@@ -406,7 +432,10 @@ impl Topics {
     }
 
     fn advance(&mut self, now: Now) {
-        self.now = self.now.max(micros(now.at.saturating_duration_since(self.started)));
+        // All messages of one read come with the same instant.
+        if std::mem::replace(&mut self.at, now.at) != now.at {
+            self.now = self.now.max(micros(now.at.saturating_duration_since(self.started)));
+        }
         self.unix_us = now.unix_us;
     }
 
@@ -420,7 +449,11 @@ impl Topics {
     }
 
     fn allows(&self, right: Right, topic: &Topic, peer: &PeerId) -> bool {
-        self.rules.allow_name(right, topic.as_str(), peer, self.tags_of(peer))
+        self.allows_name(right, topic.as_str(), peer)
+    }
+
+    fn allows_name(&self, right: Right, topic: &str, peer: &PeerId) -> bool {
+        self.rules.is_empty() || self.rules.allow_name(right, topic, peer, self.tags_of(peer))
     }
 
     fn tags_of(&self, peer: &PeerId) -> Option<&Tags> {
@@ -470,10 +503,10 @@ impl Topics {
             }
             self.send_go();
             // Both ends are this node, so there are no protocol errors to handle.
-            while let Some(frame) = self.next_frame(me, false) {
+            while let Some(frame) = self.next_request(me) {
                 let _ = self.on_request(me, frame);
             }
-            while let Some(frame) = self.next_frame(me, true) {
+            while let Some(frame) = self.next_own_reply() {
                 let _ = self.on_reply(me, frame);
             }
             let is_quiet = self.clients.get(&me).is_none_or(|own| own.out.is_empty());

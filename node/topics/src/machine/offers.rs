@@ -14,7 +14,7 @@ use super::{
     serve::Served,
 };
 use crate::{
-    Config, Filter, Micros,
+    Config, Filter, Message, MessageId, Micros, Topic,
     advert::Levels,
     log::{Log, Step},
     message::Source,
@@ -53,15 +53,15 @@ impl Copies {
             self.shrink(|log| log.bytes, Log::evict);
         }
         while self.index_bytes > config.index_bytes {
-            self.shrink(|log| log.index_bytes, Log::forget);
+            self.shrink(Log::index_bytes, Log::forget);
         }
     }
 
     fn account(&mut self, source: Source, change: impl FnOnce(&mut Log)) {
         let log = &mut self.all.entry(source).or_default().log;
-        let (bytes, index_bytes) = (self.bytes - log.bytes, self.index_bytes - log.index_bytes);
+        let (bytes, index_bytes) = (self.bytes - log.bytes, self.index_bytes - log.index_bytes());
         change(log);
-        (self.bytes, self.index_bytes) = (bytes + log.bytes, index_bytes + log.index_bytes);
+        (self.bytes, self.index_bytes) = (bytes + log.bytes, index_bytes + log.index_bytes());
     }
 
     fn shrink(&mut self, size: fn(&Log) -> usize, step: fn(&mut Log)) {
@@ -117,6 +117,17 @@ impl Lending {
 }
 
 impl Topics {
+    /// The message `id`, if this node's log or its copies still hold it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn logged(&self, id: MessageId) -> Option<Arc<Message>> {
+        let log = if id.source() == self.me { &self.log } else { &self.copies.all.get(&id.source())?.log };
+        match log.step(id.number)? {
+            Step::Message(message) if message.number() == id.number => Some(message.decode(id.source())),
+            _ => None,
+        }
+    }
+
     /// Updates which writers are lost, and schedules offers of their copied messages and last values.
     pub(super) fn review_losses(&mut self) {
         let sources: Vec<(Source, bool)> =
@@ -222,20 +233,25 @@ impl Topics {
         loop {
             let ((source, next, id), until) = served.lending.recalls.pop_first()?;
             let log = self.copies.all.get(&source).map(|copied| &copied.log).filter(|_| next < until);
+            let lost = |first, end, topic, is_lossy: bool| Frame::CopyLost {
+                id,
+                source,
+                first,
+                end,
+                topic: Topic::known(topic),
+                lossy: Added(is_lossy.into()),
+            };
             let (end, topic, frame) = match log.map(|log| log.step(next)) {
-                Some(Some(Step::Message(message))) if message.id.number < until => {
-                    let (first, topic) = (message.id.number, message.topic());
-                    let frame = match served.can_read(message) {
-                        true => Frame::Copy { id, message: Arc::clone(message) },
-                        false => {
-                            Frame::CopyLost { id, source, first, end: first + 1, topic: topic.clone(), lossy: Added(0) }
-                        }
+                Some(Some(Step::Message(message))) if message.number() < until => {
+                    let (first, topic) = (message.number(), message.topic());
+                    let frame = match served.can_read(&message) {
+                        true => Frame::Copy { id, message: message.decode(source) },
+                        false => lost(first, first + 1, topic, false),
                     };
                     (first + 1, topic, frame)
                 }
                 Some(Some(Step::Lost { first, end, topic, is_lossy })) if first < until => {
-                    let (end, lossy) = (end.min(until), Added(is_lossy.into()));
-                    (end, topic, Frame::CopyLost { id, source, first, end, topic: topic.clone(), lossy })
+                    (end.min(until), topic, lost(first, end.min(until), topic, is_lossy))
                 }
                 step => {
                     let end = if matches!(step, None | Some(Some(Step::Forgotten { .. }))) { next } else { until };
@@ -244,8 +260,8 @@ impl Topics {
                 }
             };
             served.lending.recalls.insert((source, end, id), until);
-            if served.wants.get(&id).is_some_and(|want| want.filters.iter().any(|filter| filter.matches(topic))) {
-                let is_allowed = self.allows(Right::Subscribe, topic, &served.stream.peer);
+            if served.wants.get(&id).is_some_and(|want| want.filters.iter().any(|filter| filter.matches_name(topic))) {
+                let is_allowed = self.allows_name(Right::Subscribe, topic, &served.stream.peer);
                 return Some(if is_allowed { frame } else { Frame::Withheld { source } });
             }
         }

@@ -18,8 +18,8 @@ use super::{
     listeners::Phase,
 };
 use crate::{
-    Filter, Message, MessageId, Micros, Topic,
-    inbox::Entry,
+    Filter, Message, MessageId, Micros, TIME_MAX, Topic,
+    inbox::{Doubt, Entry, Share},
     micros,
     wire::{Field, put_slice, take_slice},
 };
@@ -64,8 +64,8 @@ impl Packer {
 pub struct Unpacker<'a> {
     input: &'a [u8],
     age: Micros,
-    /// The messages read so far, each with the reference that queues share.
-    read: Vec<(Arc<Message>, Weak<Arc<Message>>)>,
+    /// The messages read so far, each with the count of its queues.
+    read: Vec<(Arc<Message>, Weak<()>)>,
 }
 
 impl<'a> Unpacker<'a> {
@@ -115,6 +115,14 @@ impl<'a> Unpacker<'a> {
     }
 }
 
+/// FNV-1a with 64 bits.
+fn hash(topic: &Topic) -> u64 {
+    topic
+        .as_str()
+        .bytes()
+        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+}
+
 impl Topics {
     /// Whether the rules allow `node` to read `topic`.
     #[must_use]
@@ -145,9 +153,11 @@ impl Topics {
         let empty = Default::default();
         let queue = self.inbox.queues.get(&listener).unwrap_or(&empty);
         packer.number(queue.broken).number(queue.stale);
+        let Doubt { sure, written, disturbed } = self.doubt_for(&queue.doubt, to);
+        [sure, written.start, written.end, disturbed].iter().for_each(|time| (self.now - time).put(&mut packer.out, 0));
         for entry in &queue.entries {
             match entry {
-                Entry::Message(message, reliable) if self.may_read(to, message.topic()) => {
+                Entry::Message(message, reliable, _) if self.may_read(to, message.topic()) => {
                     packer.number(if *reliable { RELIABLE_MESSAGE } else { MESSAGE });
                     self.pack_message(message, packer);
                 }
@@ -174,6 +184,41 @@ impl Topics {
                 packer.number(place.position(self.cursor(*source)).map_or(0, |next| next.saturating_add(1)));
             }
         }
+        // After a restart the node has the same values again, and another node may have newer ones.
+        let known = if to == self.me.writer { BTreeMap::new() } else { self.listed_values(listener) };
+        packer.number(known.len() as u64);
+        known.iter().for_each(|(topic, value)| _ = packer.number(*topic).number(value.stamp));
+    }
+
+    /// The last values that `listener` has got or will get, by the hashes of their topics.
+    fn listed_values(&self, listener: Handle) -> BTreeMap<u64, Arc<Message>> {
+        let interests = self
+            .inbox
+            .queues
+            .get(&listener)
+            .into_iter()
+            .flat_map(|queue| &queue.subscriptions)
+            .map(|id| &self.interests[id]);
+        let filters = interests
+            .filter(|interest| interest.asked.values && interest.phase != Phase::Holding)
+            .flat_map(|interest| &interest.asked.filters);
+        let values =
+            filters.flat_map(|filter| self.values_below(filter.prefix()).filter(|value| filter.matches(value.topic())));
+        values.map(|value| (hash(value.topic()), Arc::clone(value))).collect()
+    }
+
+    /// Reads the stamps of the last values that the listener has had on `from`, and marks the newer ones here as owed.
+    fn unpack_values(&mut self, listener: Handle, from: PeerId, parcel: &mut Unpacker<'_>) -> Option<()> {
+        let known = (0..parcel.number::<usize>()?).map(|_| parcel.number().zip(parcel.number()));
+        let known: BTreeMap<u64, u64> = known.collect::<Option<_>>()?;
+        if from != self.me.writer {
+            for (topic, value) in self.listed_values(listener) {
+                if known.get(&topic).map_or(!value.is_void(self.now), |stamp| *stamp < value.stamp) {
+                    self.mark_owed(listener, value.topic(), self.now);
+                }
+            }
+        }
+        Some(())
     }
 
     /// Continues a listener that the node `from` has packed. Returns its handle, and for the handle of each subscription at
@@ -188,7 +233,8 @@ impl Topics {
         let listener = self.add_listener();
         let handles = self.unpack_queue(listener, from, parcel).and_then(|()| {
             let count: usize = parcel.number()?;
-            (0..count).map(|_| self.unpack_subscription(listener, parcel)).collect::<Option<BTreeMap<_, _>>>()
+            let handles = (0..count).map(|_| self.unpack_subscription(listener, parcel)).collect::<Option<_>>()?;
+            self.unpack_values(listener, from, parcel).map(|()| handles)
         });
         if handles.is_none() {
             self.remove_listener(now, listener);
@@ -199,6 +245,8 @@ impl Topics {
 
     fn unpack_queue(&mut self, listener: Handle, from: PeerId, parcel: &mut Unpacker<'_>) -> Option<()> {
         let (mut broken, stale) = (parcel.flag()?, parcel.flag()?);
+        let mut time = || Some((self.now - parcel.age - parcel.field::<Micros>()?).max(-TIME_MAX));
+        let doubt = Doubt { sure: time()?, written: time()?..time()?, disturbed: time()? };
         loop {
             let entry = match parcel.number()? {
                 END => break,
@@ -212,10 +260,10 @@ impl Topics {
                     }
                     let queued = shared.upgrade().unwrap_or_else(|| {
                         self.inbox.bytes += message.weight();
-                        Arc::new(Arc::clone(message))
+                        Share::default()
                     });
                     *shared = Arc::downgrade(&queued);
-                    Entry::Message(queued, kind == RELIABLE_MESSAGE)
+                    Entry::Message(Arc::clone(message), kind == RELIABLE_MESSAGE, Some(queued))
                 }
                 kind @ (CORRECTION | FIRST_VALUE) => Entry::Value {
                     topic: parcel.field()?,
@@ -230,7 +278,7 @@ impl Topics {
             self.mark_owed(listener, &parcel.field()?, self.now);
         }
         let queue = self.inbox.queues.get_mut(&listener)?;
-        (queue.broken, queue.stale, queue.away) = (broken, stale, true);
+        (queue.broken, queue.stale, queue.away, queue.doubt) = (broken, stale, true, doubt);
         Some(())
     }
 

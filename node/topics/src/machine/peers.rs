@@ -42,6 +42,10 @@ pub(super) struct Peer {
     retry_at: Micros,
     /// This node's latest acknowledgements to the peer, as (epoch, message number). They are resent on a new stream.
     pub(super) acks: VecDeque<(u64, u64)>,
+    /// When the last roll call was sent that the peer has answered.
+    pub(super) confirmed: Option<Micros>,
+    /// When this node's stream to the peer last ended.
+    pub(super) parted: Micros,
 }
 
 /// A stream that this node has opened.
@@ -65,7 +69,9 @@ pub(super) struct Client {
     /// The subscriptions registered at the peer.
     /// The value is the request's time, or `None` once all last values have arrived.
     pub(super) wants: BTreeMap<u64, Option<Micros>>,
-    keep: Levels,
+    pub(super) keep: Levels,
+    /// An unanswered roll call: when it was sent, and whether the peer had been asked for all last values.
+    pub(super) roll: Option<(Micros, bool)>,
     /// Whether the peer has sent a keeper all its last values.
     pub(super) has_listed: bool,
     /// Whether a [`Frame::Follow`] waits for its [`Frame::Go`].
@@ -217,9 +223,6 @@ impl Topics {
             } else if client.keep != kept && peer.advert.keeps.with(peer.advert.holds).overlaps(kept) {
                 client.keep = kept;
                 client.out.push(Frame::Keep { levels: client.keep });
-                if self.keeper.is_some() {
-                    client.out.push(Self::end_mark());
-                }
                 self.woken.insert(client.stream.handle);
             }
         }
@@ -230,6 +233,7 @@ impl Topics {
         if changed {
             self.review_interests();
         }
+        self.send_roll();
     }
 
     pub(super) fn open(&mut self, peer: PeerId) {
@@ -247,6 +251,7 @@ impl Topics {
             cursor: 0,
             wants: BTreeMap::new(),
             keep: Levels::NONE,
+            roll: None,
             has_listed: false,
             needs_go: false,
         };
@@ -292,6 +297,9 @@ impl Topics {
             return;
         }
         client.epoch = Some(epoch);
+        if id != self.me.writer {
+            self.disturbed = self.now;
+        }
         peer.refused = false;
         peer.note_epoch(epoch);
         let acks: Vec<u64> = peer.acks.iter().filter(|(of, _)| *of == epoch).map(|(_, number)| *number).collect();
@@ -307,6 +315,9 @@ impl Topics {
             interest.detach(id, client.cursor);
         }
         if let Some(peer) = self.peers.get_mut(&id) {
+            if client.epoch.is_some() {
+                (peer.parted, self.disturbed) = (self.now, self.now);
+            }
             let has_lasted = client.epoch.is_some() && self.now - client.opened > BACKOFF.1;
             peer.failures = if has_lasted { 0 } else { peer.failures.saturating_add(1) };
             peer.retry_at = self.now + if has_lasted { 0 } else { (BACKOFF.0 << peer.failures.min(8)).min(BACKOFF.1) };

@@ -80,11 +80,7 @@ impl Topics {
                 self.request(peer, Frame::EndSeen {});
             }
             Frame::Value { message } => self.on_value(source, &message),
-            Frame::Listed { id: END_MARK } => {
-                client.has_listed = true;
-                self.request(peer, Frame::Unwant { id: END_MARK });
-                self.review_keeper();
-            }
+            Frame::Listed { id: END_MARK } => self.on_end_mark(peer),
             Frame::Listed { id } => {
                 client.wants.entry(id).and_modify(|asked| *asked = None);
                 self.due.interests.insert(id);
@@ -297,6 +293,12 @@ impl Topics {
         let listeners = routes.iter().map(|route| (route.listener, route.reliable && message.draft.qos > 0));
         self.inbox.push_message(message, listeners);
         for route in &routes {
+            // A message that the keepers have confirmed in time is not doubtful if one of them is lost later.
+            let is_away = || self.inbox.queues.get(&route.listener).is_some_and(|queue| queue.away);
+            if message.draft.qos == 2 && route.reliable && is_away() {
+                self.due.roll = true;
+                self.schedule_tick();
+            }
             self.woken.insert(route.listener);
             if route.values && message.is_retained() {
                 self.on_value_delivered(route.listener, message);
@@ -309,10 +311,8 @@ impl Topics {
 
     pub(super) fn acknowledge(&mut self, message: &Message) {
         let crate::MessageId { writer, epoch, number } = message.id;
-        let Some(peer) = self.peers.get_mut(&writer).filter(|_| message.draft.receipt && writer != self.me.writer)
-        else {
-            return;
-        };
+        let is_wanted = message.draft.receipt && writer != self.me.writer;
+        let Some(peer) = is_wanted.then(|| self.peers.get_mut(&writer)).flatten() else { return };
         if peer.acks.len() == ACKS_MAX {
             peer.acks.pop_front();
         }

@@ -16,14 +16,14 @@ use super::{Now, Presence, StreamId, Tags, Topics, last_values::PUSH_INTERVAL, o
 use crate::{
     Filter, Message, PAYLOAD_BYTES_MAX, Topic,
     advert::Levels,
-    log::Step,
+    log::{Held, Step},
     message::Source,
     trie::Trie,
     values::Entry,
-    wire::{Added, Decoder, Frame, Malformed, Outbox, Sourceless, Start},
+    wire::{Added, Decoder, Frame, Malformed, Outbox, Start},
 };
 
-/// Maximum number of values scanned for one frame. The stream then yields to other tasks and is woken again.
+/// Maximum number of values scanned in one poll. The stream then yields to other tasks and is woken again.
 const SCAN_STEPS_MAX: usize = 4096;
 
 /// A stream that a peer has opened.
@@ -50,7 +50,7 @@ pub(super) struct Served {
     catching_up: VecDeque<(u64, u64)>,
     keep: Levels,
     scans: VecDeque<Scan>,
-    /// The number of values scanned so far for the next frame.
+    /// The number of values scanned so far in this poll.
     scanned: usize,
     /// The sequence numbers of the last-value changes that must still be sent.
     changes: std::ops::Range<u64>,
@@ -73,6 +73,13 @@ pub(super) struct Want {
     follows: Option<(u64, u64)>,
 }
 
+/// What a stream sends next.
+enum Reply<'a> {
+    Frame(Frame),
+    /// A message of this node's log. Only the loopback stream needs it decoded.
+    Logged(Held<'a>),
+}
+
 /// A pass over the last values.
 #[derive(Debug)]
 struct Scan {
@@ -93,8 +100,8 @@ impl Served {
     }
 
     /// Whether the peer can read `message`. An older node would close the stream on a large one, and ask for it again.
-    pub(super) fn can_read(&self, message: &Message) -> bool {
-        self.has_greeted || message.payload().len() <= PAYLOAD_BYTES_MAX
+    pub(super) const fn can_read(&self, message: &Held<'_>) -> bool {
+        self.has_greeted || message.payload_bytes() <= PAYLOAD_BYTES_MAX
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -103,9 +110,9 @@ impl Served {
 
     /// Whether some subscription follows the log, matches `topic` and satisfies `predicate(start, from)`; see
     /// `Want::follows`.
-    fn follows(&self, topic: &Topic, predicate: impl Fn(u64, u64) -> bool) -> bool {
+    fn follows(&self, topic: &str, predicate: impl Fn(u64, u64) -> bool) -> bool {
         let follows = |id| self.wants.get(&id).and_then(|want| want.follows);
-        self.trie.any(topic.as_str(), &mut |id| follows(id).is_some_and(|(start, from)| predicate(start, from)))
+        self.trie.any(topic, &mut |id| follows(id).is_some_and(|(start, from)| predicate(start, from)))
     }
 
     /// Returns the frame that tells the peer that access rules have withheld a message; only once per stream.
@@ -136,6 +143,7 @@ impl Topics {
             let known = self.peers.entry(peer).or_default();
             (known.tags, known.presence) = (tags.clone(), Some(Presence::Live));
         }
+        self.disturbed = self.now;
         self.serve(peer)
     }
 
@@ -268,7 +276,7 @@ impl Topics {
         let mut is_read_here = false;
         for served in self.served.values_mut() {
             if served.cursor == message.id.number {
-                if served.follows(message.topic(), |_, _| true) {
+                if served.follows(message.topic().as_str(), |_, _| true) {
                     self.woken.insert(served.stream.handle);
                 } else {
                     served.cursor += 1;
@@ -288,23 +296,47 @@ impl Topics {
         }
     }
 
-    /// The next frame for a peer.
-    pub(super) fn next_reply(&mut self, peer: PeerId) -> Option<Frame> {
-        let mut all = std::mem::take(&mut self.served);
-        let frame = all.get_mut(&peer).and_then(|served| {
-            (served.out.pop())
-                .or_else(|| self.next_offer(served))
-                .or_else(|| self.next_value(served))
-                .or_else(|| self.next_copy(served))
-                .or_else(|| self.next_of_log(served))
+    /// Appends frames for `peer` to `out`, until `out` has `enough` bytes or nothing is left to send.
+    pub(super) fn put_replies(&mut self, peer: PeerId, out: &mut Vec<u8>, enough: usize) {
+        self.with_served(peer, |topics, served| {
+            let source = (!served.has_greeted).then_some(topics.me);
+            while out.len() < enough {
+                match topics.next_reply(served) {
+                    Some(Reply::Frame(frame)) => frame.encode(out, topics.now),
+                    Some(Reply::Logged(message)) => message.put_frame(source, out, topics.now),
+                    None => break,
+                }
+            }
         });
-        if let Some(served) = all.get_mut(&peer)
-            && std::mem::take(&mut served.scanned) >= SCAN_STEPS_MAX
-        {
-            self.woken.insert(served.stream.handle);
-        }
+    }
+
+    /// The next frame of the loopback stream.
+    pub(super) fn next_own_reply(&mut self) -> Option<Frame> {
+        self.with_served(self.me.writer, |topics, served| match topics.next_reply(served)? {
+            Reply::Frame(frame) => Some(frame),
+            Reply::Logged(message) => Some(Frame::Message { message: message.decode(topics.me) }),
+        })?
+    }
+
+    fn with_served<T>(&mut self, peer: PeerId, call: impl FnOnce(&Self, &mut Served) -> T) -> Option<T> {
+        let mut all = std::mem::take(&mut self.served);
+        let result = all.get_mut(&peer).map(|served| {
+            let result = call(self, served);
+            if std::mem::take(&mut served.scanned) >= SCAN_STEPS_MAX {
+                self.woken.insert(served.stream.handle);
+            }
+            result
+        });
         self.served = all;
-        frame
+        result
+    }
+
+    fn next_reply(&self, served: &mut Served) -> Option<Reply<'_>> {
+        let frame = (served.out.pop())
+            .or_else(|| self.next_offer(served))
+            .or_else(|| self.next_value(served))
+            .or_else(|| self.next_copy(served));
+        frame.map(Reply::Frame).or_else(|| self.next_of_log(served))
     }
 
     fn next_value(&self, served: &mut Served) -> Option<Frame> {
@@ -339,7 +371,7 @@ impl Topics {
                 break;
             };
             let (topic, id) = (entry.message.topic(), entry.message.id);
-            let is_in_log = id.source() == self.me && served.follows(topic, |start, _| start <= id.number);
+            let is_in_log = id.source() == self.me && served.follows(topic.as_str(), |start, _| start <= id.number);
             if is_in_log && id.number >= served.cursor {
                 // The log will deliver this value unless the message is evicted first.
                 // Wait until the cursor has passed the message.
@@ -357,50 +389,50 @@ impl Topics {
         Some(Frame::Listed { id })
     }
 
-    fn next_of_log(&self, served: &mut Served) -> Option<Frame> {
+    fn next_of_log(&self, served: &mut Served) -> Option<Reply<'_>> {
         let before = served.cursor;
         loop {
             if let Some((_, id)) = served.catching_up.front().copied().filter(|(at, _)| *at <= served.cursor) {
                 served.catching_up.pop_front();
-                return Some(Frame::CaughtUp { id });
+                return Some(Reply::Frame(Frame::CaughtUp { id }));
             }
             let Some(step) = (served.cursor < self.head).then(|| self.log.step(served.cursor)).flatten() else { break };
-            let (end, topic, frame) = match step {
-                Step::Message(message) => {
-                    let (first, topic) = (message.id.number, message.topic());
-                    let frame = if !served.can_read(message) {
-                        Frame::Lost { first, end: first + 1, topic: topic.clone(), lossy: Added(0) }
-                    } else if served.has_greeted && served.stream.peer != self.me.writer {
-                        Frame::Own { message: Sourceless(Arc::clone(message)) }
-                    } else {
-                        Frame::Message { message: Arc::clone(message) }
-                    };
-                    (first + 1, Some(topic), frame)
+            let lost = |first, end, topic, is_lossy: bool| {
+                let frame = Frame::Lost { first, end, topic: Topic::known(topic), lossy: Added(is_lossy.into()) };
+                (end, Some(topic), Reply::Frame(frame))
+            };
+            let (end, topic, reply) = match step {
+                Step::Message(message) if served.can_read(&message) => {
+                    (message.number() + 1, Some(message.topic()), Reply::Logged(message))
                 }
-                Step::Lost { first, end, topic, is_lossy } => {
-                    (end, Some(topic), Frame::Lost { first, end, topic: topic.clone(), lossy: Added(is_lossy.into()) })
+                Step::Message(message) => lost(message.number(), message.number() + 1, message.topic(), false),
+                Step::Lost { first, end, topic, is_lossy } => lost(first, end, topic, is_lossy),
+                Step::Forgotten { end, lossy } => {
+                    (end, None, Reply::Frame(Frame::Forgotten { end, lossy: Added(lossy) }))
                 }
-                Step::Forgotten { end, lossy } => (end, None, Frame::Forgotten { end, lossy: Added(lossy) }),
             };
             served.cursor = end;
-            if !matches!(frame, Frame::Message { .. } | Frame::Own { .. }) {
+            if matches!(reply, Reply::Frame(_)) {
                 served.lost_before = served.lost_before.max(end);
             }
             if topic.is_some_and(|topic| !served.follows(topic, |_, from| from < end)) {
                 continue;
             }
-            if topic.is_none_or(|topic| self.allows(Right::Subscribe, topic, &served.stream.peer)) {
+            if topic.is_none_or(|topic| self.allows_name(Right::Subscribe, topic, &served.stream.peer)) {
                 served.reported_cursor = end;
-                return Some(frame);
+                return Some(reply);
             }
             if let Some(frame) = served.withhold(self.me) {
-                return Some(frame);
+                return Some(Reply::Frame(frame));
             }
         }
         // The cursor has advanced, so changed values that waited for it may be due now.
-        if let Some(frame) = (served.cursor > before).then(|| self.next_value(served)).flatten() {
-            return Some(frame);
-        }
+        let value = (served.cursor > before).then(|| self.next_value(served)).flatten();
+        value.or_else(|| self.next_position(served)).map(Reply::Frame)
+    }
+
+    /// The frame that tells a reader who has the whole log where that ends, if it is due.
+    fn next_position(&self, served: &mut Served) -> Option<Frame> {
         if self.may_end() && served.ended.is_none() && !served.refused {
             (served.ended, served.reported_cursor) = (Some(false), self.head);
             return Some(Frame::End { end: self.head });

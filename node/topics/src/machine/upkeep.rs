@@ -14,11 +14,12 @@ impl Topics {
     /// Handles all timers that have expired.
     pub fn handle_timeout(&mut self, now: Now) {
         self.advance(now);
-        let now = self.now;
-        let is_due = |at: &mut Micros| *at <= now;
+        let time = self.now;
+        let is_due = |at: &mut Micros| *at <= time;
         self.expire_questions();
         if self.due.sweep.take_if(is_due).is_some() {
             self.sweep();
+            self.mark_keeper(now);
         }
         if self.due.tick.take_if(is_due).is_some() {
             self.tick();
@@ -33,6 +34,9 @@ impl Topics {
     fn tick(&mut self) {
         self.due.interests.append(&mut self.due.timed);
         self.due.streams = true;
+        if std::mem::take(&mut self.due.roll) {
+            self.roll_called = Some(self.now);
+        }
         if std::mem::take(&mut self.due.orphans) {
             self.review_orphans();
         }
@@ -53,7 +57,7 @@ impl Topics {
         while self.log.oldest().is_some_and(|born| self.now - born > age) {
             self.log.evict();
         }
-        while self.log.index_bytes > self.config.index_bytes {
+        while self.log.index_bytes() > self.config.index_bytes {
             self.log.forget();
         }
     }
@@ -61,6 +65,7 @@ impl Topics {
     fn sweep(&mut self) {
         self.trim_log();
         self.sweep_copies();
+        self.inbox.sweep();
         for served in self.served.values_mut() {
             served.progress_due = true;
             self.woken.insert(served.stream.handle);

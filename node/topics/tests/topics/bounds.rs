@@ -114,3 +114,13 @@ fn too_many_readers_or_writers_are_refused_with_a_word_on_tracks() {
     });
     assert!(refusal.to_string().contains("use a track"), "{refusal}");
 }
+
+#[test]
+fn records_are_bounded_apart_from_values_and_removed_ones_make_room() {
+    let mut world = World::new(1, 1, Config { values: 1, ..Config::default() });
+    let put = |world: &mut World, topic: &str, payload| world.put(0, draft(topic, payload, true)).is_ok();
+    assert!((0..65_536).all(|number| put(&mut world, &format!("$banyan/{number}"), "x")));
+    assert!(!put(&mut world, "$banyan/more", "x") && put(&mut world, "value", "x"));
+    world.run(2 * S);
+    assert!(put(&mut world, "$banyan/0", "") && put(&mut world, "$banyan/more", "x"));
+}

@@ -1,0 +1,52 @@
+//! *Visits*: how a server learns that the client of a session has had another session meanwhile.
+//!
+//! The client's [record](crate::record) cannot show that: the greater stamp replaces the other, and clocks may be hours apart. So a
+//! server that begins a session, or resumes one without the confirmation of all others, also writes a value that no other server
+//! overwrites. A session remembers the visits that it knows. After any other visit it would repeat messages, and is not resumed.
+
+use std::{collections::BTreeSet, time::Instant};
+
+use banyan_topics::{Draft, Message, Now, RECORDS, Topic, Topics};
+
+use crate::record;
+
+/// The visits that a session knows, by their fingerprints.
+pub(crate) type Visits = BTreeSet<u64>;
+
+fn prefix() -> String {
+    format!("{RECORDS}visits/")
+}
+
+/// The beginning of the topics of a client's visits. Each server adds its id.
+fn prefix_of(record: &Topic) -> String {
+    format!("{}{}/", prefix(), &record.as_str()[record::prefix().len()..])
+}
+
+/// The topic of the client's record, if `topic` is that of a visit.
+pub(crate) fn record_of(topic: &Topic) -> Option<Topic> {
+    let (client, _server) = topic.as_str().strip_prefix(&prefix())?.split_once('/')?;
+    Topic::new(&(record::prefix() + client)).ok()
+}
+
+fn fingerprint(visit: &Message) -> u64 {
+    visit.unix_us() ^ record::word(&visit.id().writer)
+}
+
+/// Writes a visit of the client that has `record`. The value is a removal, so it expires by itself.
+pub(crate) fn write(topics: &mut Topics, now: Now, record: &Topic) {
+    if let Ok(topic) = Topic::new(&format!("{}{}", prefix_of(record), topics.me().0)) {
+        // A record that cannot be written is reported when it is claimed.
+        let _ = topics.put(now, Draft { retain: true, qos: 0, ..Draft::new(topic, Default::default()) });
+    }
+}
+
+/// The visits of the client that has `record`.
+pub(crate) fn all(topics: &Topics, record: &Topic) -> Visits {
+    topics.values_below(&prefix_of(record)).map(|visit| fingerprint(visit)).collect()
+}
+
+/// Those of [`all`] that were written before `time`.
+pub(crate) fn before(topics: &Topics, now: Now, record: &Topic, time: Instant) -> Visits {
+    let (prefix, age) = (prefix_of(record), now.at.saturating_duration_since(time));
+    topics.values_below(&prefix).filter(|visit| topics.age(visit) > age).map(|visit| fingerprint(visit)).collect()
+}
