@@ -18,8 +18,8 @@ impl Cpu {
         let line = stat.lines().next().unwrap_or_default();
         let ticks: Vec<f64> = line.split_whitespace().skip(1).take(8).filter_map(|part| part.parse().ok()).collect();
         let all: f64 = ticks.iter().sum();
-        // The fourth and fifth are idle time.
-        let idle: f64 = ticks.iter().skip(3).take(2).sum();
+        // The fourth and fifth are idle time. The second is that of niced programs, which give way to the nodes.
+        let idle: f64 = [1, 3, 4].iter().filter_map(|column| ticks.get(*column)).sum();
         let per_second = rustix::param::clock_ticks_per_second() as f64;
         let nodes = nodes.iter().map(|node| node.cpu().as_secs_f64() * per_second).sum();
         Self { all, busy: all - idle, nodes }

@@ -31,7 +31,7 @@ command_of() {
     printf '%s\n' "$line"
 }
 
-run=$(command_of 'banyan run --label')
+run=$(command_of 'banyan run')
 publish=$(command_of '| banyan publish demo/clock')
 subscribe=$(command_of 'banyan subscribe demo/clock')
 
