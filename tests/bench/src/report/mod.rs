@@ -94,7 +94,7 @@ const RACES: [&str; 2] = ["links.json", "buildings.json"];
 const INTRODUCTION: &str = "\
 # Benchmarks
 
-Banyan beside what else one could use, on the same work and in one run: [on links that have a rate](#links), and
+This page compares Banyan with other systems on the same work: [on links that have a rate](#links), and
 [on one machine](#one-machine), whose processors are the limit. [Trees and viewers](benchmarks/tracks.md), [sites](benchmarks/sites.md), [crowds](benchmarks/crowds.md) and [the library](benchmarks/library.md) have pages of their own.
 
 ```sh
@@ -104,23 +104,17 @@ bench=tests/bench/target/release/bench
 
 sudo $bench links --out docs            # machines whose links have a rate; needs Linux, iproute2, uftp and udpcast
 sudo $bench links --trunk 50 --out docs                 # the same machines in two buildings
-$bench run --out docs                   # one machine: everything, in hours
-$bench run --quick                      # a look
-$bench run --seconds 2 --budget 38 --out docs           # in less than 40 minutes
-$bench stall                            # one child stops reading
-$bench case banyan sustained --receivers 16 --size 65536
+$bench run --seconds 2 --budget 38 --out docs           # one machine, in less than 40 minutes; without the two options, in hours
 ```
 ";
 
 const LINKS: &str = "\
-In the first table, the rows of Banyan and of zenoh's chain are medians of three runs (`--only banyan --only 'zenoh chain' --runs 3`), from another day than the other rows.
-On one switch both are limited by the two processors, and Banyan's single runs vary from 69 to 90 Mbit/s.
+These two tables are of Banyan 0.1.1. In the first, the rows of Banyan and of zenoh's chain are medians of three runs. Both systems saturate the two processors there, so
+those rows measure the machine, and Banyan's single runs vary from 69 to 90 Mbit/s. [`e2e links flat12`](benchmarks/tracks.md#trees) measures the current version on the same links.
 
-The rate of a receiver is its payload until its last object came. Each node is a process. Banyan runs with its defaults. Zenoh has larger queues and buffers than by default, as under [settings](#settings-and-versions). Objects
-that iroh-gossip and gossipsub may have under way are limited beside the network, to what serves them best, since they do not hold back a
-publisher. Zenoh's routers are given their parents by hand, who must know the network and mend the chain or tree when one is gone.
-Here they are given in the order of the hosts, whatever their buildings. Zenoh's chain is not encrypted: over TLS, on one switch, its routers
-close and reopen their connections while objects flow, and 20 to 99 % of the objects are lost.
+The rate of a receiver is its payload until its last object came. Each node is a process, and Banyan runs with its defaults. Zenoh has [larger queues and buffers](#settings-and-versions) than by default.
+iroh-gossip and gossipsub do not hold back a publisher, so the benchmark gives each the window that serves it best. Zenoh's routers are given their parents by hand, in the order of the hosts and whatever
+their buildings. Zenoh's chain is not encrypted: over TLS its routers close and reopen their connections while objects flow, and 20 to 99 % of the objects are lost.
 uftp and udpcast send a file of the same amount by multicast, at 96 % of the narrowest link: what a network can do at most, where it passes multicast,
 everybody is there from the beginning, and somebody has set the rate.
 ";
@@ -130,7 +124,7 @@ const ONE_MACHINE: &str = "\
 ## One machine
 
 One publisher and N receivers in one process, every node with its own sockets on the loopback interface. Systems take turns, and the
-figures are medians where a case was run more than once. The machine is small: read the ratios, not the absolute values.
+figures are medians where a case was run more than once. The machine is small: read the ratios, not the absolute values. [The last table](#settings-and-versions) names the versions.
 
 `tls-tree` is the reference of all ratios: a relay tree built by hand over tokio and rustls, which knows its members beforehand,
 finds nobody, repairs nothing and resumes nothing. `tcp-tree` is the same without encryption.
@@ -144,9 +138,8 @@ const HOW: &str = "\
   unacknowledged objects, counted inside the process at no cost: the best of 16 KiB to 16 MiB that loses at most 0.1 %, looked
   for in the first run of each case and kept for the others.
 - **CPU** is the processor time of the process with all its nodes, the making of objects included, per GiB that receivers got.
-  **Cores** says how many processors the process kept busy: where others use the machine as well, it is less than there are, a
-  process with more threads gets a larger share, and CPU per GiB is the figure to compare. **Memory** is the peak of resident memory (VmHWM) of that process, all its nodes together. **Wire** is what the loopback
-  interface of the namespace carried per byte delivered; its packets are large, so that headers weigh less than on Ethernet.
+  It is the figure to compare where other programs share the machine. **Memory** is the peak resident memory of that process. **Wire** is what the loopback
+  interface carried per byte delivered; its packets are large, so that headers weigh less than on Ethernet.
 - **Latency** runs from just before the publisher's call to the receiver's callback, all receivers together.
 - **Loss.** Every node is a process. After a quarter of the time, a node that feeds others is killed (SIGKILL) or frozen (SIGSTOP):
   in Banyan the child of the publisher that feeds most, in the hand-built trees a child of the publisher, elsewhere (where
@@ -158,10 +151,8 @@ const HOW: &str = "\
 
 ![relay-flame.svg](benchmarks/relay-flame.svg)
 
-A relay with three children, fed 64 KiB objects as fast as its tree took them. Its three greatest costs: **writes to its children's
-sockets** (43 %: the kernel copies, and delivers to the next node on the loopback interface within the call), **encryption** for each child
-anew (19 %, half of it copying the plaintext to where it is encrypted: the first touch of memory that has left the cache) and the **copy of what
-comes in to a block** of the ring (5 %). All copies, and what was done about them: [decision 9](decisions/0009-data-plane.md).
+This is a relay of version 0.1.0 with three children and objects of 64 KiB. Its greatest costs are the writes to its children's sockets (43 %), the encryption for each child (19 %),
+and the copy of incoming data into the ring (5 %). [Decision 9](decisions/0009-data-plane.md) explains the data plane.
 ";
 
 fn page(out: &mut String, results: &Results, races: &[Race], summary: &Summary, plots: &[String]) -> fmt::Result {
