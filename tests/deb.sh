@@ -1,0 +1,70 @@
+#!/usr/bin/env bash
+# Installs the package for Debian in a container, and starts its service by systemd, with all restrictions of the unit. The service
+# must carry a track, serve MQTT, keep its id and a last value over a restart, and keep its data when the package is removed.
+#
+#   tests/deb.sh [the .deb]
+#
+# The container is this machine's system below an overlay in memory, with a network of its own. Needs root, systemd-container, jq and
+# mosquitto-clients, or exits with 77.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+((EUID == 0)) || { echo "needs root; skipped"; exit 77; }
+for tool in systemd-nspawn jq mosquitto_pub; do
+    command -v $tool >/dev/null || { echo "needs $tool; skipped"; exit 77; }
+done
+package=$(realpath "${1:-$(echo target/download/banyan_*.deb)}")
+work=$(mktemp -d) container=
+cleanup() {
+    [[ -z $container ]] || { kill "$container" 2>/dev/null; wait "$container"; } || true
+    umount "$work/root" "$work" 2>/dev/null || true
+    rmdir "$work"
+}
+trap cleanup EXIT
+mount -t tmpfs container "$work"
+mkdir "$work"/{upper,scratch,root}
+mount -t overlay container -o "lowerdir=/,upperdir=$work/upper,workdir=$work/scratch" "$work/root"
+cp "$package" "$work/root/banyan.deb"
+rm -f "$work/root/usr/sbin/policy-rc.d"
+
+systemd-nspawn --quiet --directory "$work/root" --boot --private-network --register=no --keep-unit --link-journal=no \
+    --resolv-conf=off --console=passive -- systemd.unit=basic.target >"$work/log" 2>&1 &
+container=$!
+inside() { nsenter --all --target "$(pgrep -P "$container" -x systemd)" env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin "$@"; }
+for ((tries = 0; ; tries++)); do
+    inside systemctl is-active basic.target >/dev/null 2>&1 && break
+    ((tries < 150)) && kill -0 "$container" 2>/dev/null || { cat "$work/log"; echo "systemd does not start in a container here; skipped"; exit 77; }
+    sleep 0.2
+done
+
+inside timeout 120 bash -euo pipefail <<'STEPS' || { inside journalctl --no-pager --unit banyan --lines 30; exit 1; }
+export BANYAN_SOCKET=/run/banyan/default.sock
+id_of_node() { banyan status --format json | jq -er .data.peer_id; }
+dpkg -i /banyan.deb >/dev/null
+echo BANYAN_MQTT=127.0.0.1:1883 >/etc/default/banyan
+systemctl start banyan
+process=$(systemctl show --value --property MainPID banyan) id=$(id_of_node)
+grep -qP '^Seccomp:\t2' "/proc/$process/status"
+grep -qP '^CapBnd:\t0+$' "/proc/$process/status"
+[[ $(stat -c %u "/proc/$process") != 0 ]]
+
+banyan run --data-dir /tmp/peer --socket /tmp/peer.sock --bootstrap "$(banyan status --format json | jq -r '.data.addresses[0]')" 2>/dev/null >&2 &
+banyan wait peers=1 --timeout 20s
+head -c 20000000 /dev/urandom >/tmp/sent
+banyan subscribe --socket /tmp/peer.sock file >/tmp/got &
+follower=$!
+banyan publish file --mode reliable --receivers 1 </tmp/sent 2>/dev/null
+wait $follower
+cmp /tmp/sent /tmp/got
+banyan leave --socket /tmp/peer.sock >/dev/null
+
+mosquitto_pub -q 1 -r -t lamp -m on
+systemctl reload banyan
+systemctl restart banyan
+[[ $(id_of_node) == "$id" && $(mosquitto_sub -t lamp -C 1 -W 20) == on ]]
+[[ $(systemctl show --value --property NRestarts banyan) == 0 ]]
+version=$(banyan --version)
+dpkg --purge banyan >/dev/null
+[[ $(systemctl is-active banyan) != active && -s /var/lib/private/banyan/values ]]
+echo "$version ran as a restricted service, and its data has outlived the package"
+STEPS
