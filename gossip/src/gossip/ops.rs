@@ -1,6 +1,6 @@
 //! Incoming ops: deduplication, verification, and their effect on the table.
 
-use std::{cmp::Ordering, time::Instant};
+use std::{cmp::Ordering, collections::BTreeMap, time::Instant};
 
 use super::{Gossip, push::mark};
 use crate::{
@@ -30,13 +30,27 @@ impl Gossip {
         let outside =
             |op: &Op| full && self.outside.newest(subject(op)).is_some() | self.rates.is_taken(&op.id().author);
         std::hint::black_box(marked.iter().filter(|(_, op, mark)| self.push.has_seen_op(*mark) || outside(op)).count());
+        let buried = self.without_room(marked.iter().map(|(_, op, _)| *op));
         for (signed, op, mark) in marked {
+            if matches!(op, Op::Row(row) if buried.get(&row.peer).is_some_and(|until| row.incarnation <= *until)) {
+                continue;
+            }
             let applied = self.apply_marked(now, Some(from), op, signed, mark);
             if applied == Applied::Rejected(Reason::BadSignature) {
                 // Skip the rest of a message that contains a forged op.
                 break;
             }
         }
+    }
+
+    /// The peers that `ops` declare dead although there is no room for their tombstones, each with its last incarnation. The row of
+    /// such a peer must be skipped too. Otherwise the tombstone would replace an older one, which a neighbour would send again.
+    fn without_room<'a>(&self, ops: impl Iterator<Item = &'a Op>) -> BTreeMap<PeerId, u64> {
+        let refused = |op: &Op| match op {
+            Op::Death(claim) if self.lacks_room_for(op) => Some((claim.suspect, claim.suspect_incarnation)),
+            _ => None,
+        };
+        ops.filter_map(refused).collect()
     }
 
     fn apply_marked(&mut self, now: Instant, from: Option<PeerId>, op: &Op, signed: &SignedOp, mark: u64) -> Applied {

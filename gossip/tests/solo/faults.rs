@@ -74,6 +74,23 @@ fn tombstones_do_not_push_out_the_living() {
 }
 
 #[test]
+fn nodes_that_are_full_of_different_tombstones_do_not_teach_them_to_each_other() {
+    let mut now = Instant::now();
+    let (mut a, mut b) = (machine(1, now), machine(2, now));
+    for (gossip, first) in [(&mut a, 100), (&mut b, 200)] {
+        for index in first..first + 64 {
+            gossip.apply(now, None, row(index, 1, 1));
+            gossip.apply(now, None, death(index + 1000, 1, index, 1));
+        }
+        run(&mut [gossip], &[first / 100], &mut now, Duration::from_secs(5));
+    }
+    link(&mut a, 1, &mut b, 2, now);
+    let (events, _) = run(&mut [&mut a, &mut b], &[1, 2], &mut now, 2 * config().tombstone_life);
+    assert!(!events.iter().any(|(_, event)| matches!(event, Event::Died { .. })), "{} events", events.len());
+    assert_eq!([a.table().len(), b.table().len()], [2, 2]);
+}
+
+#[test]
 fn a_full_table_does_not_pass_on_the_same_row_again_and_again() {
     let now = Instant::now();
     let mut a = machine_with(1, 1, Config { table_rows_max: 20, ..config() }, now);
