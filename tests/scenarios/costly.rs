@@ -185,15 +185,7 @@ impl Cost {
     }
 }
 
-/// Demands that each value of the report is at most its bound, and names all that are not.
+/// Demands that each value of the report is at most its bound.
 pub(super) fn demand(world: &World, params: &Params, report: &Report, bounds: &[(&str, f64)]) {
-    let broken = bounds.iter().filter_map(|(name, most)| match report.get(name) {
-        Some(value) if value <= *most => None,
-        Some(value) => Some(format!("{name} is {value}, at most {most} was claimed")),
-        None => Some(format!("{name} was not measured")),
-    });
-    let broken: Vec<String> = broken.collect();
-    if params.bounds && !broken.is_empty() {
-        world.violated(&broken.join("; "));
-    }
+    bounds.iter().filter(|_| params.bounds).for_each(|(name, most)| super::demand(world, report, name, *most));
 }

@@ -65,7 +65,7 @@ fn run(world: &mut World, params: &Params, report: &mut Report) {
     report.set("moves_mean", world.measure.moves_since(began).count() as f64 / followers.len() as f64);
     world.report_depth(report, 2);
     if share < SHARE_MIN {
-        world.violated(&format!("the slowest gets {share:.2} of a link, at least {SHARE_MIN} was claimed"));
+        world.miss(&format!("the slowest gets {share:.2} of a link, at least {SHARE_MIN} was claimed"));
     }
     super::demand(world, report, "behind_p99_ms", 1_000.0);
     for (above, end) in links::DEATHS {

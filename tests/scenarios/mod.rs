@@ -200,6 +200,14 @@ impl Scenario {
     /// # Errors
     /// One line that says what is violated and how to see it again.
     pub fn run(&self, params: &Params) -> Result<Report, String> {
+        self.run_with_misses(params).and_then(|(report, missed)| missed.map_or(Ok(report), Err))
+    }
+
+    /// Like [`Scenario::run`], but a missed goal of speed or cost is returned beside the report.
+    ///
+    /// # Errors
+    /// One line that says what is violated and how to see it again.
+    pub fn run_with_misses(&self, params: &Params) -> Result<(Report, Option<String>), String> {
         let replay = params.replay(self.name);
         let run = || {
             let mut world = World::new(crate::world::Options {
@@ -215,7 +223,7 @@ impl Scenario {
             report.trace = format!("{:016x}", world.trace());
             report.virtual_s = world.now() as f64 / 1e9;
             report.set("events", world.steps() as f64);
-            report
+            (report, world.missed().cloned())
         };
         catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
             let what = panic.downcast_ref::<String>().cloned();
@@ -230,6 +238,12 @@ impl Scenario {
 fn demand(world: &World, report: &Report, name: &str, most: f64) {
     match report.get(name) {
         Some(value) if value <= most => {}
+        Some(value) if !is_safety(name) => world.miss(&format!("{name} is {value}, at most {most} was claimed")),
         value => world.violated(&format!("{name} is {value:?}, at most {most} was claimed")),
     }
+}
+
+/// Whether a figure counts lost data or stranded hosts. All other figures are times and costs.
+fn is_safety(figure: &str) -> bool {
+    ["lost", "missed", "unattached", "still_dead"].iter().any(|word| figure.contains(word))
 }

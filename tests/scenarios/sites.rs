@@ -97,8 +97,11 @@ fn run(world: &mut World, params: &Params, report: &mut Report, plan: &Plan) {
     report.set("moves_mean", world.measure.moves_since(began).count() as f64 / plan.hosts.len() as f64);
     let mut verdict = Verdict::new("sim", &report.scenario);
     judged.judge(plan, &mut verdict);
-    if figures.lost_reliable > 0 || params.bounds && !verdict.holds() {
-        world.violated(&format!("{} [{plan}]", verdict.broken().join("; ")));
+    let words = format!("{} [{plan}]", verdict.broken().join("; "));
+    if figures.lost_reliable > 0 {
+        world.violated(&words);
+    } else if params.bounds && !verdict.holds() {
+        world.miss(&words);
     }
 }
 

@@ -12,6 +12,7 @@ use std::{
 };
 
 use banyan_sim::{
+    bounds::Verdict,
     cost_plot,
     measure::Report,
     parse_seeds,
@@ -20,6 +21,9 @@ use banyan_sim::{
     sweep,
 };
 use clap::{Parser, ValueEnum};
+
+/// So many seeds of a hundred must reach the goals of a scenario.
+const SEEDS_PERCENT: f64 = 95.0;
 
 /// Whole meshes in one thread of virtual time. The same seed gives the same run.
 #[derive(Debug, Parser)]
@@ -57,6 +61,9 @@ struct Args {
     /// Where computing costs time or there are sites: report the figures also if they are beyond the scenario's bounds.
     #[arg(long)]
     no_bounds: bool,
+    /// With --seeds: safety must hold for every seed, but the goals of speed and cost only for 95 of 100.
+    #[arg(long, requires = "seeds")]
+    quantile: bool,
     /// Encode and decode every message.
     #[arg(long)]
     wire: bool,
@@ -142,7 +149,12 @@ fn use_huge_pages() {
 const fn use_huge_pages() {}
 
 /// Runs the seeds on all cores, and passes on each result as it comes.
-fn run_seeds(scenario: &Scenario, args: &Args, capacity: Option<u16>, each: impl FnMut(Result<Report, String>)) {
+fn run_seeds(
+    scenario: &Scenario,
+    args: &Args,
+    capacity: Option<u16>,
+    each: impl FnMut(Result<(Report, Option<String>), String>),
+) {
     let run = |seed| {
         let params = Params {
             nodes: args.nodes.unwrap_or(scenario.nodes),
@@ -159,10 +171,13 @@ fn run_seeds(scenario: &Scenario, args: &Args, capacity: Option<u16>, each: impl
             timeline: args.timeline,
         };
         let started = Instant::now();
-        let mut report = scenario.run(&params)?;
+        let (mut report, missed) = scenario.run_with_misses(&params)?;
         report.set("wall_s", started.elapsed().as_secs_f64());
         report.set_some("memory_peak_mib", sweep::peak_memory_mib());
-        Ok(report)
+        match missed {
+            Some(line) if !args.quantile => Err(line),
+            missed => Ok((report, missed)),
+        }
     };
     let seeds = Mutex::new(args.seeds.clone().unwrap_or(args.seed..=args.seed));
     let next_seed = || seeds.lock().ok()?.next();
@@ -177,18 +192,22 @@ fn run_seeds(scenario: &Scenario, args: &Args, capacity: Option<u16>, each: impl
 }
 
 fn run(scenario: &Scenario, args: &Args, capacity: Option<u16>) -> ExitCode {
-    let (mut done, mut failed) = (0_u64, 0_u64);
+    let (mut done, mut failed, mut missed) = (0_usize, 0_usize, 0_usize);
     let is_drawn = DRAWS.iter().any(|(name, _)| *name == scenario.name);
     let mut tally = (is_drawn && args.seeds.is_some()).then(Tally::default);
     let share = if scenario.name == "drawn-settled" { "settled_share" } else { "slowest_share" };
     let began = Instant::now();
     run_seeds(scenario, args, capacity, |result| {
         if let Some(tally) = &mut tally {
-            tally.add(result.as_ref().ok().and_then(|report| report.get(share)).unwrap_or(0.0));
+            tally.add(result.as_ref().ok().and_then(|(report, _)| report.get(share)).unwrap_or(0.0));
         }
         match result {
+            Ok((_, Some(line))) => {
+                missed += 1;
+                eprintln!("missed {line}");
+            }
             Ok(_) if args.quiet => {}
-            Ok(report) => show(&report, args.format),
+            Ok((report, None)) => show(&report, args.format),
             Err(line) => {
                 failed += 1;
                 eprintln!("VIOLATED {line}");
@@ -205,7 +224,13 @@ fn run(scenario: &Scenario, args: &Args, capacity: Option<u16>) -> ExitCode {
     if let Some(tally) = tally {
         let verdict = tally.verdict("sim", scenario.name);
         println!("{tally}: {verdict}");
-        failed += u64::from(!verdict.holds() && !args.no_bounds);
+        failed += usize::from(!verdict.holds() && !args.no_bounds);
+    }
+    if missed > 0 {
+        let mut verdict = Verdict::new("sim", scenario.name);
+        verdict.quantile("percent-of-seeds", done - missed, done, SEEDS_PERCENT);
+        println!("{missed} of {done} runs miss a goal: {verdict}");
+        failed += usize::from(!verdict.holds());
     }
     if failed > 0 { ExitCode::from(8) } else { ExitCode::SUCCESS }
 }

@@ -28,6 +28,8 @@ use crate::{queue::Nanos, world::World};
 pub(crate) struct Checks {
     /// How a violation is replayed.
     pub(crate) replay: String,
+    /// The first goal of speed or cost that the run has missed.
+    missed: std::cell::OnceCell<String>,
     /// Per host, the greatest incarnation that it ever used.
     issued: BTreeMap<u32, u64>,
     /// Times that somebody thought a host dead that ran.
@@ -73,6 +75,18 @@ impl World {
     pub fn violated(&self, what: &str) -> ! {
         self.say(|| self.describe());
         panic!("{what} (at {:.3} s); replay: {}", self.now as f64 / 1e9, self.checks.replay);
+    }
+
+    /// Notes that a goal of speed or cost is missed. The run goes on, since safety must hold all the same.
+    pub fn miss(&self, what: &str) {
+        let line = || format!("{what} (at {:.3} s); replay: {}", self.now as f64 / 1e9, self.checks.replay);
+        self.checks.missed.get_or_init(line);
+    }
+
+    /// The first goal that the run has missed.
+    #[must_use]
+    pub fn missed(&self) -> Option<&String> {
+        self.checks.missed.get()
     }
 
     /// Everyone's place in words.
