@@ -5,7 +5,7 @@ use std::fmt;
 use banyan_gossip::PeerId;
 use bytes::Bytes;
 
-use crate::{Handle, Micros, SECOND, Topic};
+use crate::{Handle, Micros, SECOND, STAMP_STEP, Topic};
 
 /// Memory of a message excluding its topic, payload and properties, but including its entry in a log or the value store.
 const OVERHEAD_BYTES: usize = 320;
@@ -150,6 +150,12 @@ impl Message {
     /// Whether `other` is this message, or the same will as another node has published it.
     pub(crate) fn is_twin(&self, other: &Self) -> bool {
         self.id == other.id || (self.will.is_some() && self.will == other.will && self.stamp == other.stamp)
+    }
+
+    /// Whether this last value may be a record that ends a connection. It must not overtake the will: a node that has the record
+    /// no longer publishes the will itself.
+    pub(crate) fn is_closing_record(&self) -> bool {
+        self.topic().is_record() && !self.stamp.is_multiple_of(STAMP_STEP)
     }
 
     pub(crate) fn weight(&self) -> usize {

@@ -256,9 +256,13 @@ impl Topics {
             if orphan {
                 holds = holds.with(Levels::of(entry.message.topic()));
             }
-            changed.extend((orphan != entry.orphan).then(|| (entry.message.topic().clone(), orphan)));
+            changed.extend(
+                (orphan != entry.orphan)
+                    .then(|| (entry.message.is_closing_record(), entry.message.topic().clone(), orphan)),
+            );
         }
-        for (topic, orphan) in changed {
+        changed.sort_by_key(|(is_closing, ..)| *is_closing);
+        for (_, topic, orphan) in changed {
             self.values.get_mut(&topic).into_iter().for_each(|entry| entry.orphan = orphan);
             if orphan {
                 self.values.touch(&topic);

@@ -14,7 +14,7 @@ use banyan_tree::Right;
 
 use super::{Now, Presence, StreamId, Tags, Topics, last_values::PUSH_INTERVAL, offers::Lending, peers::PEERS_MAX};
 use crate::{
-    Filter, Message, PAYLOAD_BYTES_MAX, Topic,
+    Filter, Message, PAYLOAD_BYTES_MAX, RECORDS, Topic,
     advert::Levels,
     log::{Held, Step},
     message::Source,
@@ -90,8 +90,12 @@ struct Scan {
 #[derive(Debug)]
 enum Scope {
     Filter(u64, Filter),
-    /// `(new, old)`: the topics whose first level is in `new` but not in `old`.
-    Levels(Levels, Levels),
+    /// The topics whose first level is in `new` but not in `old`: either the closing records, or all others.
+    Levels {
+        new: Levels,
+        old: Levels,
+        is_closing: bool,
+    },
 }
 
 impl Served {
@@ -199,7 +203,8 @@ impl Topics {
             }
             Frame::Go {} => self.on_go(peer),
             Frame::Keep { levels } if served.keep.with(levels) != served.keep => {
-                served.scans.push_back(Scan { of: Scope::Levels(levels, served.keep), after: None });
+                let scope = |is_closing| Scope::Levels { new: levels, old: served.keep, is_closing };
+                served.scans.extend([false, true].map(scope).map(|of| Scan { of, after: None }));
                 served.keep = served.keep.with(levels);
             }
             Frame::Recall { id, source, start } => return self.on_recall(peer, id, source, start),
@@ -347,14 +352,15 @@ impl Topics {
                 && self.allows(Right::Subscribe, entry.message.topic(), &peer)
         };
         while let Some(scan) = served.scans.front_mut() {
-            let (prefix, wants): (&str, &dyn Fn(&Topic) -> bool) = match &scan.of {
-                Scope::Filter(_, filter) => (filter.prefix(), &|topic| filter.matches(topic)),
-                Scope::Levels(new, old) => {
-                    ("", &|topic| new.overlaps(Levels::of(topic)) && !old.overlaps(Levels::of(topic)))
-                }
+            let (prefix, wants): (&str, &dyn Fn(&Message) -> bool) = match &scan.of {
+                Scope::Filter(_, filter) => (filter.prefix(), &|value| filter.matches(value.topic())),
+                Scope::Levels { new, old, is_closing } => (if *is_closing { RECORDS } else { "" }, &|value| {
+                    let level = Levels::of(value.topic());
+                    new.overlaps(level) && !old.overlaps(level) && value.is_closing_record() == *is_closing
+                }),
             };
             for entry in self.values.below(prefix, scan.after.as_ref()) {
-                let is_found = wants(entry.message.topic()) && is_served(entry);
+                let is_found = wants(&entry.message) && is_served(entry);
                 served.scanned += 1;
                 if is_found || served.scanned >= SCAN_STEPS_MAX {
                     scan.after = Some(entry.message.topic().clone());
