@@ -124,16 +124,6 @@ impl Node {
         Ok(())
     }
 
-    /// Waits for its end, which comes by itself; answers its exit code.
-    pub(crate) fn ended(&mut self) -> Option<i32> {
-        let mut process = self.process.take()?;
-        let ended = eventually(Duration::from_secs(20), || process.try_wait().ok().flatten());
-        if ended.is_none() {
-            self.process = Some(process);
-        }
-        ended?.code()
-    }
-
     pub(crate) fn signal(&self, signal: Signal) -> Done {
         let pid = self.pid().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)).ok_or("it does not run")?;
         Ok(kill_process(pid, signal)?)

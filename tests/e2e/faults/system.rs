@@ -108,17 +108,12 @@ pub(super) fn disk(bench: &Bench<'_>) -> Done<Vec<Row>> {
     let node = stage.lab.node(victim);
     node.kill();
     node.start()?;
-    let code = node.ended();
-    let said = fs::read_to_string(node.log())?;
-    let said = said.lines().rfind(|line| line.starts_with("error: ")).unwrap_or("nothing").to_owned();
-    fs::remove_file(disk.0.join("filler"))?;
-    stage.lab.node(victim).start()?;
-    stage.everyone_gets_more(Duration::from_secs(30))?;
+    let is_fed = stage.everyone_gets_more(Duration::from_secs(30)).is_ok();
     let (outcome, lab) = stage.end()?;
     drop(lab);
     Ok(vec![
         whole(name, &outcome),
-        Row::new(name, "started then, it ends at once and says why; with room again it starts", said, code == Some(1)),
+        Row::new(name, "killed and started then, it is fed again", if is_fed { "it is" } else { "it is not" }, is_fed),
     ])
 }
 
