@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Eight hosts on links of 10 Mbit/s, and no setting. A track fills the publisher's uplink, a second one gets its part, and the
+# Eight hosts on links of 10 Mbit/s, and no setting. A second track fills the publisher's uplink, both get their part, and the
 # commands say so. Of a third one that no link carries, the publisher is told what would fit.
 #
 #   tests/netns/uplinks.sh [path to banyan]
@@ -19,10 +19,10 @@ on() { inside "$1" "$banyan" "${@:2}"; }
 says() { [[ $(on "${@:2}") =~ $1 ]]; }
 # next_of HOST TRACK: the id of the object that comes next there.
 next_of() { on "$1" tracks --format json | jq --arg track "$2" '.data.tracks[] | select(.track == $track).here.ring_next'; }
-# begin TRACK: host 1 publishes 2 Mbit/s, and all others follow.
+# begin TRACK: host 1 publishes 3 Mbit/s, and all others follow.
 begin() {
     for host in "${hosts[@]:1}"; do on "$host" subscribe "$1" >/dev/null 2>"$work/$1$host.log" & done
-    on 1 bench publish "$1" --mode live --size 10000 --rate 25 --seconds 600 >"$work/$1.log" 2>&1 &
+    on 1 bench publish "$1" --mode live --size 15000 --rate 25 --seconds 600 >"$work/$1.log" 2>&1 &
 }
 # keeps_up TRACK: after 250 objects, nobody lacks more than the last 25.
 keeps_up() {
@@ -50,7 +50,7 @@ wait_for 60 "everybody to keep up" keeps_up first
 begin second
 wait_for 60 "everybody to keep up with the second track" keeps_up second
 wait_for 60 "everybody to keep up with the first one again" keeps_up first
-# Not sooner: of a single track, enough children may have left by themselves.
+# Not sooner: a single track begins with two children, and fits.
 load='(first|second) +[0-9.]+ Mbit/s +[1-4] +[1-4] +h[2-8]'
 wait_for 60 "status to name uplink, need and moves" says "uplink +carries [0-9.]+ Mbit/s.*$load" 1 status
 wait_for 60 "tree to name uplink and need" says "uplink [0-9.]+ Mbit/s.*first +[0-9.]+ Mbit/s" 1 tree first
