@@ -373,7 +373,7 @@ run_shapes() {
     printf 'name=sparse\nversion=1\n' >"$work/h2/sparse/version.ini"
     for host in 1 2; do start_node "$host"; done
     shape many "10,000 files of 16 KiB" 180 250
-    diff -r -x .banyan-package -x .banyan-receipt -x .banyan-unpacked "$work/h1/many" "$work/h2/many" || fail "it is not what was sent"
+    diff -r -x '.banyan-*' "$work/h1/many" "$work/h2/many" || fail "it is not what was sent"
     shape sparse "20 GiB with 12 MiB of data" 40 20
     [[ $(cat "$work/h1/sparse/$long") == long && -e $work/h1/sparse/empty && ! -s $work/h1/sparse/empty ]] || fail "a file is missing"
     for at in 0 7 13 19; do
