@@ -346,6 +346,9 @@ impl Builder {
             (self.library_accept, self.library_on_arrival, self.library_inbox),
         )
         .await?;
+        if let Some(digest) = library.first_digest() {
+            mesh.set_library(Instant::now(), Some(digest));
+        }
         let (topics, topics_requests) = Hub::start(me, (stored, self.topics), mesh.config(), host.clone());
         let meters = Arc::new(Meters::new(host.metrics()));
         let node = Node::new(

@@ -273,6 +273,13 @@ impl Library {
         Ok((Self { shared }, handle))
     }
 
+    /// The digest for this node's first row; `None` if it shares no folder. The catalog is still empty then, but peers must not
+    /// take the node for one without a library.
+    pub(crate) fn first_digest(&self) -> Option<banyan_gossip::LibraryDigest> {
+        let state = lock(&self.shared.state);
+        (!state.folders.is_empty()).then(|| state.announced.digest())
+    }
+
     /// Whether any folder has been shared since the node started.
     pub(crate) fn is_used(&self) -> bool {
         self.shared.used.load(Ordering::Relaxed)
