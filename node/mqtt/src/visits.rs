@@ -1,6 +1,6 @@
 //! *Visits*: how a server learns that the client of a session has had another session meanwhile.
 //!
-//! The client's [record](crate::record) cannot show that: the greater stamp replaces the other, and clocks may be hours apart. So a
+//! The client's [`record`] cannot show that: the greater stamp replaces the other, and clocks may be hours apart. So a
 //! server that begins a session, or resumes one without the confirmation of all others, also writes a value that no other server
 //! overwrites. A session remembers the visits that it knows. After any other visit it would repeat messages, and is not resumed.
 
