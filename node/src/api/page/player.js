@@ -38,7 +38,7 @@ export class Player {
     this.reserve = new Reserve();
     [this.header, this.buffer, this.isPaused, this.hasPlayed] = [null, null, false, false];
     this.video.addEventListener('error', () => this.fail());
-    this.video.addEventListener('waiting', () => { this.hasStalled = this.isRunning && !this.video.seeking; });
+    this.video.addEventListener('waiting', () => { this.hasStalled ||= this.isRunning && !this.video.seeking; });
     this.video.addEventListener('playing', () => { this.isRunning = true; });
     this.video.addEventListener('pause', () => { this.isPaused = this.video.paused && !this.video.ended && !this.video.error; });
     this.video.addEventListener('play', () => {
@@ -83,8 +83,9 @@ export class Player {
     if (this.kept && bytesOf(this.kept) > HELD_BYTES_MAX) this.kept = null;
     const hasChanged = this.noteTracks(part);
     if (this.isPaused) return;
-    if (hasChanged || !this.buffer || this.source.readyState === 'ended') {
-      if (this.kept && this.kept[0] !== this.failedAt) this.open();
+    const hasRunDry = Boolean(this.buffer) && this.source.readyState === 'ended';
+    if (hasChanged || !this.buffer || hasRunDry) {
+      if (this.kept && this.kept[0] !== this.failedAt) this.open(hasRunDry);
     } else {
       this.queue.push(part);
       if (bytesOf(this.queue) > HELD_BYTES_MAX) this.drop();
@@ -115,16 +116,20 @@ export class Player {
     [this.buffer, this.queue, this.isRunning, this.hasStalled] = [null, [], false, false];
   }
 
-  /** Opens a media source with the tracks that work, and appends the fragments since the newest key frame. */
-  open() {
+  /**
+   * Opens a media source with the tracks that work, and appends the fragments since the newest key frame.
+   * If the source before `hasRunDry`, playing resumes at its end, and the reserve counts the wait as a stall.
+   */
+  open(hasRunDry = false) {
     this.drop();
+    [this.hasStalled, this.resumesAt] = [hasRunDry, hasRunDry ? this.end : 0];
     this.kinds = ['video', 'sound'].filter((kind) => this.codecs?.[kind] && !this.absent.has(kind));
     if (!this.kept?.length || this.kinds.length === 0 || (this.header.codecs.video && !this.codecs.video)) return;
     this.keepPicture();
     const [source, opening] = [new Source(), { updating: true }];
     [this.source, this.buffer, this.openedWith, this.end] = [source, opening, this.kept[0], 0];
     this.queue = [{ data: this.header.data, kinds: this.kinds }, ...this.kept];
-    this.reserve.restart();
+    if (!hasRunDry) this.reserve.restart();
     source.addEventListener('sourceopen', () => {
       if (this.buffer !== opening) return;
       const buffer = source.addSourceBuffer(`video/${this.header.container}; codecs="${this.kinds.map((kind) => this.codecs[kind])}"`);
@@ -182,7 +187,7 @@ export class Player {
     const { buffered, currentTime } = this.video;
     const end = buffered.length ? buffered.end(buffered.length - 1) : 0;
     if (end > this.end) {
-      this.reserve.arrive(clock(), this.end, end, this.hasStalled && this.end - currentTime < JUMP_S / 2);
+      this.reserve.arrive(clock(), this.end || Math.min(this.resumesAt, end), end, this.hasStalled && this.end - currentTime < JUMP_S / 2);
       this.isRunning &&= !this.hasStalled;
       [this.end, this.hasStalled] = [end, false];
     }

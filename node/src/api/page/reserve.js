@@ -18,7 +18,7 @@ export class Reserve {
     this.restart();
   }
 
-  /** Forgets the arrivals, because media times start anew. What stalls have taught stays. */
+  /** Forgets the arrivals, for a new start near the end of the data. The seconds that stalls have added stay. */
   restart() {
     [this.lags, this.openedAt] = [[], null];
   }
