@@ -196,14 +196,10 @@ impl Server {
 
     /// Ends a session that was resumed without confirmation, if the client turns out to have had another one meanwhile.
     fn review_visits(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
-        let Some((client, session)) =
-            self.failover.as_ref().and_then(|failover| self.sessions.get_key_value(failover.clients.get(record)?))
-        else {
-            return;
-        };
-        let connection = session.connection.and_then(|id| self.connections.get(&id));
+        let Some(client) = self.client_of(record) else { return };
+        let connection = self.sessions.get(&client).and_then(|session| self.connections.get(&session.connection?));
         if connection.is_some_and(|connection| connection.is_unconfirmed) {
-            self.end_if_forked(topics, now, &Arc::clone(client));
+            self.end_if_forked(topics, now, &client);
         }
     }
 

@@ -45,7 +45,7 @@ pub(crate) fn all(topics: &Topics, record: &Topic) -> Visits {
     topics.values_below(&prefix_of(record)).map(|visit| fingerprint(visit)).collect()
 }
 
-/// Those of [`all`] that were written before `time`.
+/// The visits among [`all`] that were written before `time`.
 pub(crate) fn before(topics: &Topics, now: Now, record: &Topic, time: Instant) -> Visits {
     let (prefix, age) = (prefix_of(record), now.at.saturating_duration_since(time));
     topics.values_below(&prefix).filter(|visit| topics.age(visit) > age).map(|visit| fingerprint(visit)).collect()

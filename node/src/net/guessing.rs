@@ -1,4 +1,4 @@
-//! What all ports do against the guessing of passwords and keys.
+//! The defence of all ports against the guessing of passwords and keys.
 
 use std::time::Duration;
 

@@ -28,7 +28,7 @@ pub(crate) struct Log {
     pub(crate) newest: Micros,
 }
 
-/// What a log keeps of a message beside its encoded body.
+/// The fields of a message that a log keeps beside its encoded body.
 #[derive(Debug, Clone, Copy)]
 struct Head {
     stamp: u64,
@@ -42,7 +42,7 @@ struct Head {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Held<'a>(Entry<'a, Head>);
 
-/// What is known of the evicted messages.
+/// The record of the evicted messages.
 #[derive(Debug)]
 struct Index {
     /// The runs with their topics, keyed by their first message number. Runs do not overlap.

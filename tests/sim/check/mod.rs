@@ -74,13 +74,16 @@ impl World {
     /// Always.
     pub fn violated(&self, what: &str) -> ! {
         self.say(|| self.describe());
-        panic!("{what} (at {:.3} s); replay: {}", self.now as f64 / 1e9, self.checks.replay);
+        panic!("{}", self.finding(what));
+    }
+
+    fn finding(&self, what: &str) -> String {
+        format!("{what} (at {:.3} s); replay: {}", self.now as f64 / 1e9, self.checks.replay)
     }
 
     /// Notes that a goal of speed or cost is missed. The run goes on, since safety must hold all the same.
     pub fn miss(&self, what: &str) {
-        let line = || format!("{what} (at {:.3} s); replay: {}", self.now as f64 / 1e9, self.checks.replay);
-        self.checks.missed.get_or_init(line);
+        self.checks.missed.get_or_init(|| self.finding(what));
     }
 
     /// The first goal that the run has missed.

@@ -85,7 +85,7 @@ impl Topics {
         // Values are not signed: the sender itself must have the right to write the topic.
         let is_trusted =
             self.allows(Right::Publish, topic, &sender.writer) && self.allows(Right::Publish, topic, &writer);
-        if !(is_wanted && is_trusted && message.is_retained()) {
+        if !(is_wanted && is_trusted && self.takes_value(message)) {
             return;
         }
         if self.merge_value(message, if writer == sender.writer { sender.epoch } else { 0 }) {
@@ -96,13 +96,15 @@ impl Topics {
         }
     }
 
+    /// Whether another node's message may become a last value here. A leaving node has packed its lasting listeners already, so
+    /// it takes no value: those listeners get the value as a change after the next start.
+    pub(super) fn takes_value(&self, message: &Message) -> bool {
+        message.is_retained() && !self.leaving
+    }
+
     /// Merges a last value; returns `false` if there was no room.
     /// `vouched` is the writer's epoch, or 0 if another node sent it.
     pub(super) fn merge_value(&mut self, message: &Arc<Message>, vouched: u64) -> bool {
-        if self.leaving {
-            // The lasting listeners are packed already. They get the value as a change after the next start.
-            return true;
-        }
         let (topic, writer) = (message.topic(), message.id.writer);
         let was_orphan = self.values.get(topic).is_some_and(|entry| entry.orphan);
         let merged = self.values.merge(message, writer == self.me.writer, &self.config);

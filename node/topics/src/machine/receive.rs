@@ -282,7 +282,7 @@ impl Topics {
                 self.stats.recovered += u64::from(matches!(via, Via::Recall(_)));
             }
             self.copies.change(source, &self.config, |log| log.insert(message));
-            if message.is_retained() {
+            if self.takes_value(message) {
                 self.merge_value(message, if matches!(via, Via::Log) { source.epoch } else { 0 });
             }
         }

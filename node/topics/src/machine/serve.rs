@@ -73,7 +73,7 @@ pub(super) struct Want {
     follows: Option<(u64, u64)>,
 }
 
-/// What a stream sends next.
+/// The next item that a stream sends.
 enum Reply<'a> {
     Frame(Frame),
     /// A message of this node's log. Only the loopback stream needs it decoded.

@@ -180,6 +180,20 @@ fn receipts_name_the_other_nodes_that_have_the_message() {
 }
 
 #[test]
+fn a_leaving_node_sends_no_receipt_for_a_value_that_it_does_not_keep() {
+    let mut world = World::new(2, 3, Config::default());
+    let id = world.put(0, Draft { receipt: true, ..draft("a", "x", true) }).expect("it is written");
+    world.run(10 * S);
+    for node in [1, 2] {
+        world.listen(node, filters(&["a"]));
+    }
+    world.with(1, banyan_topics::Topics::leave);
+    world.run(10 * S);
+    let receipts = world.with(0, |topics, _| topics.receipts(id.number).expect("they are collected").1.to_vec());
+    assert_eq!(receipts, [peer(2)]);
+}
+
+#[test]
 fn a_writer_that_leaves_at_once_hands_its_first_message_over() {
     for seed in 0..20 {
         let mut world = World::new(seed, 3, Config::default());

@@ -1,4 +1,4 @@
-//! What a node tells its user about the mesh: views, diagnoses, the repair log and the relays' totals.
+//! A node's account of the mesh for its user: views, diagnoses, the repair log and the relays' totals.
 
 pub mod inspect;
 pub mod offload;
