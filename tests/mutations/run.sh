@@ -14,14 +14,13 @@ here=$(cd "$(dirname "$0")" && pwd)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 export CARGO_INCREMENTAL=0 CARGO_TARGET_DIR=$work/target
-# A build for each mutation: quick to make rather than quick.
-export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16
 # A mutation may well make the machines spin.
 limit_s=300
 
+# The profile of the tests optimises the simulator, and little else.
 build() {
-    (cd "$work/tree" && cargo build --quiet --locked --release -p banyan-tests --bin sim)
-    cp "$CARGO_TARGET_DIR/release/sim" "$work/sim"
+    (cd "$work/tree" && cargo build --quiet --locked --profile test -p banyan-tests --bin sim)
+    cp "$CARGO_TARGET_DIR/debug/sim" "$work/sim"
 }
 
 # Says how many runs there were and how many showed a violation, then what the first of them said.
