@@ -185,7 +185,10 @@ impl Cost {
     }
 }
 
-/// Demands that each value of the report is at most its bound.
-pub(super) fn demand(world: &World, params: &Params, report: &Report, bounds: &[(&str, f64)]) {
-    bounds.iter().filter(|_| params.bounds).for_each(|(name, most)| super::demand(world, report, name, *most));
+/// Judges a report: the figures in `forbidden` must be 0, and those in `goals` should be at most their bounds.
+pub(super) fn judge(world: &World, params: &Params, report: &Report, forbidden: &[&str], goals: &[(&str, f64)]) {
+    if params.bounds {
+        forbidden.iter().for_each(|name| super::forbid(world, report, name));
+        goals.iter().for_each(|(name, most)| super::demand(world, report, name, *most));
+    }
 }

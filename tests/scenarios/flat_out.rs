@@ -79,5 +79,5 @@ fn run(world: &mut World, params: &Params, report: &mut Report) {
         world.demand_complete(host, &track, epoch);
     }
     report.set("missed", world.ledger().missed as f64);
-    super::demand(world, report, "missed", 0.0);
+    super::forbid(world, report, "missed");
 }

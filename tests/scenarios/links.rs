@@ -188,7 +188,7 @@ impl Flow {
         report.set("moves_at_rest", world.measure.moves_since(began).count() as f64);
         report.set("missed_at_rest", (self.settling.missed(world) - missed) as f64);
         super::demand(world, report, "moves_at_rest", 0.0);
-        super::demand(world, report, "missed_at_rest", 0.0);
+        super::forbid(world, report, "missed_at_rest");
         if self.settling.settled_at(world.now()).is_none_or(|at| at > began) {
             world.violated("some are behind again");
         }

@@ -21,11 +21,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
     run: |world, params, report| {
         let tracks = params.tracks.unwrap_or(params.nodes);
         run(world, params, report, tracks, None);
-        let mut bounds = vec![("lines_lost", 0.0)];
-        if params.nodes.max(tracks) <= COST_SIZE_MAX {
-            bounds.extend(COST_MAX);
-        }
-        costly::demand(world, params, report, &bounds);
+        let goals = if params.nodes.max(tracks) <= COST_SIZE_MAX { &COST_MAX[..] } else { &[] };
+        costly::judge(world, params, report, &["lines_lost"], goals);
     },
 };
 
@@ -35,7 +32,7 @@ pub(super) const FEW_SLOTS: Scenario = Scenario {
     nodes: 12,
     run: |world, params, report| {
         run(world, params, report, params.tracks.unwrap_or(2 * params.nodes), Some(4));
-        costly::demand(world, params, report, &[("lines_lost", 0.0)]);
+        costly::judge(world, params, report, &["lines_lost"], &[]);
     },
 };
 

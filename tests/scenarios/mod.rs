@@ -234,16 +234,22 @@ impl Scenario {
     }
 }
 
-/// Demands that a value that was measured is at most this.
+/// A goal of speed or cost: the measured figure `name` should be at most `most`.
 fn demand(world: &World, report: &Report, name: &str, most: f64) {
-    match report.get(name) {
-        Some(value) if value <= most => {}
-        Some(value) if !is_safety(name) => world.miss(&format!("{name} is {value}, at most {most} was claimed")),
-        value => world.violated(&format!("{name} is {value:?}, at most {most} was claimed")),
+    let value = measured(world, report, name);
+    if value > most || value.is_nan() {
+        world.miss(&format!("{name} is {value}, at most {most} was claimed"));
     }
 }
 
-/// Whether a figure counts lost data or stranded hosts. All other figures are times and costs.
-fn is_safety(figure: &str) -> bool {
-    ["lost", "missed", "unattached", "still_dead"].iter().any(|word| figure.contains(word))
+/// A rule of safety: the figure `name` counts lost data or stranded hosts, and must be 0 in every seed.
+fn forbid(world: &World, report: &Report, name: &str) {
+    let value = measured(world, report, name);
+    if value != 0.0 {
+        world.violated(&format!("{name} is {value}, and must be 0"));
+    }
+}
+
+fn measured(world: &World, report: &Report, name: &str) -> f64 {
+    report.get(name).unwrap_or_else(|| world.violated(&format!("{name} was not measured")))
 }

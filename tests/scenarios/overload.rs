@@ -69,11 +69,6 @@ fn run(world: &mut World, params: &Params, report: &mut Report) {
     report.set("false_deaths", world.false_deaths() as f64);
     let thought_dead = world.running().map(|(_, mesh)| mesh.table().len() - mesh.table().live_len());
     report.set("still_dead", thought_dead.sum::<usize>() as f64);
-    let bounds = [
-        ("reliable_lines_lost", 0.0),
-        ("still_dead", 0.0),
-        ("bytes_factor", COST_FACTOR_MAX),
-        ("cpu_factor", COST_FACTOR_MAX),
-    ];
-    costly::demand(world, params, report, &bounds);
+    let goals = [("bytes_factor", COST_FACTOR_MAX), ("cpu_factor", COST_FACTOR_MAX)];
+    costly::judge(world, params, report, &["reliable_lines_lost", "still_dead"], &goals);
 }

@@ -51,5 +51,5 @@ fn medium(world: &mut World, params: &Params, report: &mut Report) {
     flow.settle(world, report);
     flow.rest(world, report);
     super::demand(world, report, "depth_max", 1.0);
-    super::demand(world, report, "missed", 0.0);
+    super::forbid(world, report, "missed");
 }

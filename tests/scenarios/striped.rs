@@ -40,7 +40,7 @@ fn run(world: &mut World, params: &Params, report: &mut Report) {
     report.set("moves_in_repairs", world.measure.moves_since(began).count() as f64);
     report.set("missed_in_repairs", (world.ledger().missed - missed) as f64);
     report.set_some("depth_after_repairs", after.get("depth_max"));
-    super::demand(world, report, "missed_in_repairs", 0.0);
+    super::forbid(world, report, "missed_in_repairs");
     let slow = links::above_a_fork(world, 1);
     world.set_rate(slow, links::LINK / 20, links::LINK / 20);
     flow.settling.excuse(slow);

@@ -71,14 +71,14 @@ fn run(world: &mut World, params: &Params, report: &mut Report, origin: u32, att
     costly::drain(world, &mut tracks);
     report.set("lines_lost", tracks[0].lacking(world) as f64);
 
-    let mut bounds = vec![("attach_p99_ms", attach_ms_max), ("unattached", 0.0), ("lines_lost", 0.0)];
+    let mut bounds = vec![("attach_p99_ms", attach_ms_max)];
     // The dead are replaced as neighbours and visited; probes for further dead would treble that.
     bounds.push(("kills_dials", 3.0));
     if params.nodes <= COST_NODES_MAX {
         let factor = if params.nodes <= 100 { 1.0 } else { 1.5 };
         bounds.extend([("publication_kb", factor * COST_MAX.0), ("publication_cpu_ms", factor * COST_MAX.1)]);
     }
-    costly::demand(world, params, report, &bounds);
+    costly::judge(world, params, report, &["unattached", "lines_lost"], &bounds);
 }
 
 /// Notes the time from the publication to the first line. A follower that has none counts with the time until now.
