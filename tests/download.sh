@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # The static programs for Linux, each in a folder that holds nothing else but devices: it joins a node of this machine, follows a
-# track of it and publishes one to it. Run as root, after `.ci/release`; that for ARM runs under qemu-user-static.
+# track of it and publishes one to it. Then it must find a host name without the system's modules.
+# Run as root, after `.ci/release`; that for ARM runs under qemu-user-static.
 # Exits 77 if a program could not be tried.
 #
 #   tests/download.sh [folder with the programs]
@@ -21,6 +22,12 @@ pids+=($!)
 ours=(--socket "$work/host.sock")
 "$host" wait ready "${ours[@]}" --timeout 20s
 address=$("$host" status "${ours[@]}" --format json | jq -r '.data.addresses[0]')
+port=$(grep -oP '/tcp/\K\d+' <<<"$address")
+
+joins() { # socket, log
+    for ((tries = 0; tries < 200; tries++)); do [[ -S $1 ]] && break; sleep 0.1; done
+    "$host" wait peers=1 --socket "$1" --timeout 20s || { cat "$2" >&2; exit 1; }
+}
 
 # Waits until a node follows a track: a program under emulation takes its time.
 follows() {
@@ -48,8 +55,7 @@ for program in "$files"/banyan-linux-*; do
     # Not by the function: its shell would be what is ended, and not the node.
     chroot "$root" "${qemu[@]}" /banyan run "${common[@]}" --data-dir /data --socket /sock --bootstrap "$address" >"$work/$kind.log" 2>&1 &
     pids+=($!)
-    for ((tries = 0; tries < 200; tries++)); do [[ -S $root/sock ]] && break; sleep 0.1; done
-    "$host" wait peers=1 --socket "$root/sock" --timeout 20s || { cat "$work/$kind.log" >&2; exit 1; }
+    joins "$root/sock" "$work/$kind.log"
     run subscribe --socket /sock "to/$kind" >"$work/got.$kind" &
     follower=$!
     follows "$root/sock" "to/$kind"
@@ -63,5 +69,13 @@ for program in "$files"/banyan-linux-*; do
     cmp "$work/sent" "$work/got.$kind"
     cmp "$work/sent" "$work/back.$kind"
     echo "$kind: 20 MB came and went, in a folder with $(find "$root" -maxdepth 1 -type f | wc -l) file(s)"
+
+    mkdir "$root/etc"
+    echo "hosts: absent" >"$root/etc/nsswitch.conf"
+    echo "127.0.0.1 first" >"$root/etc/hosts"
+    chroot "$root" "${qemu[@]}" /banyan run "${common[@]}" --data-dir /named --socket /named.sock --bootstrap "first:$port" >"$work/$kind.log" 2>&1 &
+    pids+=($!)
+    joins "$root/named.sock" "$work/$kind.log"
+    echo "$kind: joined by a name in /etc/hosts"
 done
 exit $code
