@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use rustix::time::{ClockId, clock_gettime};
 use socket2::{Domain, Socket, Type};
 
 use crate::{
@@ -47,6 +48,9 @@ enum Kind {
 
 /// Connections that a stranger holds at most.
 const HELD_MAX: usize = 400;
+/// The node may spend this multiple of the strangers' own processor time. Both times consist mostly of system calls, whose
+/// cost varies threefold among machines.
+const COST_FACTOR_MAX: f64 = 2.0;
 
 pub(crate) fn run(banyan: &Path, args: &Args) -> Done<Vec<Row>> {
     let folder = tempfile::Builder::new().prefix("banyan-strangers-").tempdir()?;
@@ -115,7 +119,9 @@ fn attack(pair: &mut Pair, (name, kind): (&str, Kind), many: bool, hello: &[u8],
     stranger.knock(args.rate, args.seconds / 2.0);
     let rss_before = pair.victim.resident_bytes();
     let made_before = stranger.made;
+    let spent_before = thread_seconds();
     let busy = cpu_share(&pair.victim, || stranger.knock(args.rate, args.seconds));
+    let spent = (thread_seconds() - spent_before) / args.seconds * 100.0;
     let rate = f64::from(u32::try_from(stranger.made - made_before)?) / args.seconds;
     let rss_after = pair.victim.resident_bytes();
     drop(stranger);
@@ -129,9 +135,9 @@ fn attack(pair: &mut Pair, (name, kind): (&str, Kind), many: bool, hello: &[u8],
     Ok([
         Row::new(
             &fault,
-            "1,000 a second cost at most 10 % of a core",
-            format!("{rate:.0} a second: {cost:.1} % ({:.1} % before)", usual * 100.0),
-            cost <= 10.0 && rate >= 0.9 * f64::from(args.rate),
+            "the node spends at most twice the strangers' processor time",
+            format!("{rate:.0} a second: {cost:.1} % of a core, {:.2} times the strangers' {spent:.1} %", cost / spent),
+            cost <= COST_FACTOR_MAX * spent && rate >= 0.9 * f64::from(args.rate),
         ),
         Row::new(
             &fault,
@@ -145,6 +151,12 @@ fn attack(pair: &mut Pair, (name, kind): (&str, Kind), many: bool, hello: &[u8],
             grown < 1.0 && linked,
         ),
     ])
+}
+
+/// The processor time of this thread.
+fn thread_seconds() -> f64 {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
 /// The share of a core that a node uses meanwhile.
