@@ -190,11 +190,11 @@ impl Flow {
         super::demand(world, report, "moves_at_rest", 0.0);
         super::forbid(world, report, "missed_at_rest");
         if self.settling.settled_at(world.now()).is_none_or(|at| at > began) {
-            world.violated("some are behind again");
+            world.miss("some are behind again");
         }
         let overbooked = self.overbooked(world);
         if !overbooked.is_empty() {
-            world.violated(&format!("the uplinks of hosts {overbooked:?} do not carry what their children need"));
+            world.miss(&format!("the uplinks of hosts {overbooked:?} do not carry what their children need"));
         }
     }
 }
