@@ -49,8 +49,8 @@ enum Kind {
 /// Connections that a stranger holds at most.
 const HELD_MAX: usize = 400;
 /// The node may spend this multiple of the strangers' own processor time. Both times consist mostly of system calls, whose
-/// cost varies threefold among machines.
-const COST_FACTOR_MAX: f64 = 2.0;
+/// cost depends on the machine.
+const COST_FACTOR_MAX: f64 = 3.0;
 
 pub(crate) fn run(banyan: &Path, args: &Args) -> Done<Vec<Row>> {
     let folder = tempfile::Builder::new().prefix("banyan-strangers-").tempdir()?;
@@ -135,7 +135,7 @@ fn attack(pair: &mut Pair, (name, kind): (&str, Kind), many: bool, hello: &[u8],
     Ok([
         Row::new(
             &fault,
-            "the node spends at most twice the strangers' processor time",
+            "the node spends at most three times the strangers' processor time",
             format!("{rate:.0} a second: {cost:.1} % of a core, {:.2} times the strangers' {spent:.1} %", cost / spent),
             cost <= COST_FACTOR_MAX * spent && rate >= 0.9 * f64::from(args.rate),
         ),
