@@ -118,7 +118,7 @@ export class Player {
 
   /**
    * Opens a media source with the tracks that work, and appends the fragments since the newest key frame.
-   * If the source before `hasRunDry`, playing resumes at its end, and the reserve counts the wait as a stall.
+   * `hasRunDry` means that the last source ran out of data: playing resumes where that source ended, and the reserve counts the wait as a stall.
    */
   open(hasRunDry = false) {
     this.drop();
