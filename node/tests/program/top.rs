@@ -89,7 +89,11 @@ fn top_shows_a_repair_obeys_keys_and_leaves_the_terminal_clean() {
     terminal.press("t");
     terminal.shows("cam/1 · live · 5 members");
     terminal.press("Enter");
-    terminal.press("q");
-    let left = terminal.shows("status 0");
+    // tmux leaves wide lines of an alternate screen on the normal one, if the window has grown meanwhile.
+    terminal.tmux(&["resize-window", "-x", "80", "-y", "24"]);
+    let left = eventually("the end of top", || {
+        terminal.press("q");
+        Some(terminal.screen()).filter(|screen| screen.contains("status 0"))
+    });
     assert!(!left.contains("Peers") && left.contains("icanon") && !left.contains("-icanon"), "{left}");
 }
