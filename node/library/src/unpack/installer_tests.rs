@@ -151,8 +151,9 @@ impl Target for Stamps {
 #[test]
 fn dates_and_private_modes_come_out_of_archives() {
     let date = ::zip::DateTime::from_date_and_time(2024, 3, 1, 12, 30, 10).expect("valid");
-    let key =
-        zip_of("key", ::zip::write::SimpleFileOptions::default().unix_permissions(0o600).last_modified_time(date));
+    // On Windows the writer would make an archive of DOS, which has no modes.
+    let options = ::zip::write::SimpleFileOptions::default().system(::zip::System::Unix);
+    let key = zip_of("key", options.unix_permissions(0o600).last_modified_time(date));
     for sample in SAMPLES {
         let (disk, mut stamps) = (package(&[sample, ("key.zip", &key)]), Stamps::default());
         let source = StoreSource::new(&disk, "p").expect("lists");
