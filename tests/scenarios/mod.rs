@@ -50,6 +50,8 @@ pub struct Params {
     pub seed: u64,
     /// Every message is encoded and decoded.
     pub wire: bool,
+    /// Probes take half their time, so that uplinks are overestimated as on real links beside tracks.
+    pub quick_probes: bool,
     /// Rows that a table holds at most; the program's default if not given.
     pub table_rows: Option<usize>,
     /// Tracks, where a scenario has several; what the tests use if not given.
@@ -153,6 +155,7 @@ impl Params {
             nodes,
             seed,
             wire: false,
+            quick_probes: false,
             table_rows: None,
             tracks: None,
             cores: None,
@@ -187,6 +190,9 @@ impl Params {
         if !self.bounds {
             line += " --no-bounds";
         }
+        if self.quick_probes {
+            line += " --quick-probes";
+        }
         if self.wire {
             line += " --wire";
         }
@@ -212,6 +218,7 @@ impl Scenario {
         let run = || {
             let mut world = World::new(crate::world::Options {
                 wire: params.wire,
+                quick_probes: params.quick_probes,
                 log: params.log,
                 strict: params.strict || params.nodes.max(params.tracks.unwrap_or(0)) <= STRICT_MAX,
                 ..crate::world::Options::new(params.seed)

@@ -151,6 +151,16 @@ fn a_late_follower_does_not_stall_a_chain_by_fetching_the_beginning() {
     assert!(report.get("settled_share").is_some_and(|share| share >= 0.5), "{report:?}");
 }
 
+#[test]
+fn overestimated_uplinks_do_not_slow_a_chain() {
+    let share = |seed| {
+        let report = run("slow-publisher-chain", Params { quick_probes: true, bounds: false, ..Params::new(0, seed) });
+        report.get("settled_share").expect("it is measured")
+    };
+    let shares: Vec<f64> = (1..=20).map(share).collect();
+    assert!(shares.iter().sum::<f64>() / 20.0 >= 0.9, "{shares:?}");
+}
+
 fn run_drawn(name: &str) {
     let mut tally = Tally::default();
     for seed in 1..=30 {

@@ -262,6 +262,7 @@ impl World {
         let Some(side) = self.conns.get(link.conn).map(|conn| 1 - conn.side(host)) else {
             return;
         };
+        let size = if self.options.quick_probes && matches!(message, Control::Probe(_)) { size / 2 } else { size };
         if !self.transmit(link.conn, side, Packet::Control(message), size) && !heals {
             self.close_link(host, to);
         }

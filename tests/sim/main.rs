@@ -67,6 +67,9 @@ struct Args {
     /// Encode and decode every message.
     #[arg(long)]
     wire: bool,
+    /// Let probes take half their time, so that uplinks are overestimated.
+    #[arg(long)]
+    quick_probes: bool,
     /// Check after every step also in worlds of more than a hundred hosts or tracks.
     #[arg(long)]
     strict: bool,
@@ -160,6 +163,7 @@ fn run_seeds(
             nodes: args.nodes.unwrap_or(scenario.nodes),
             seed,
             wire: args.wire,
+            quick_probes: args.quick_probes,
             table_rows: args.table_rows,
             tracks: args.tracks,
             cores: args.cores.map(usize::from),

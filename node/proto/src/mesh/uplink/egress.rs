@@ -10,37 +10,18 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-use super::{Context, Flow, SAMPLE_EVERY, Traffic};
+use super::{
+    Context, Flow, Traffic,
+    backlog::{BACKLOG_FOR, BacklogMeter},
+};
 
-/// A backlog must stand for this long in all, and ends after as long a break. A shorter backlog may be a burst, or a child that
-/// catches up after a move.
-pub(super) const BACKLOG_FOR: Duration = Duration::from_secs(1);
 /// Lifetime of a limit. A site that is last sends nothing, so only expiry tests its link again.
 const LIMIT_LIFETIME: Duration = Duration::from_secs(600);
-
-/// A recurring backlog towards a far child. The connection's buffers hold most of a small window, so even the relay at the
-/// bottleneck sees a backlog in only a part of its samples.
-#[derive(Debug, Clone, Copy)]
-struct Backlog {
-    first_seen: Instant,
-    last_seen: Instant,
-    sampled_at: Instant,
-    /// The total time of the samples that have shown the backlog.
-    stood: Duration,
-    /// Bytes sent to the child since `first_seen`.
-    sent: u64,
-}
-
-impl Backlog {
-    const fn new(now: Instant) -> Self {
-        Self { first_seen: now, last_seen: now, sampled_at: now, stood: Duration::ZERO, sent: 0 }
-    }
-}
 
 /// The egress limit that this node has found, and the backlog that may lead to one.
 #[derive(Debug, Default)]
 pub(super) struct Egress {
-    backlog: Option<Backlog>,
+    backlog: BacklogMeter,
     /// Bytes a second, and the time of the measurement.
     limit: Option<(u64, Instant)>,
 }
@@ -59,20 +40,7 @@ impl Egress {
     /// Returns the rate to that child each time a backlog has stood for [`BACKLOG_FOR`].
     fn measure(&mut self, now: Instant, exit: Option<&Flow>) -> Option<u64> {
         self.limit.take_if(|(_, at)| now >= *at + LIMIT_LIFETIME);
-        self.backlog.take_if(|backlog| exit.is_none() || now > backlog.last_seen + BACKLOG_FOR);
-        let (sent, is_behind) = exit.map(|flow| (flow.bytes, !flow.behind.is_zero()))?;
-        let Some(backlog) = &mut self.backlog else {
-            self.backlog = is_behind.then(|| Backlog::new(now));
-            return None;
-        };
-        backlog.sent += sent;
-        let interval = now.saturating_duration_since(std::mem::replace(&mut backlog.sampled_at, now));
-        if is_behind {
-            // A much longer interval is a stall of this node, and says nothing about the link.
-            (backlog.last_seen, backlog.stood) = (now, backlog.stood + interval.min(2 * SAMPLE_EVERY));
-        }
-        let ended = (backlog.stood >= BACKLOG_FOR).then(|| std::mem::replace(backlog, Backlog::new(now)))?;
-        Some((ended.sent as f64 / now.duration_since(ended.first_seen).as_secs_f64()) as u64)
+        self.backlog.note(now, exit.map(|flow| (flow.bytes, !flow.behind.is_zero())))
     }
 
     /// Sets or renews the limit. Competing traffic only lowers a measurement, so only a clearly higher rate replaces the limit.
@@ -119,22 +87,7 @@ fn queues_to_third_sites(cx: &Context<'_>, child: &PeerId) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::tests::peer, *};
-
-    /// The rates that 10 s of samples yield; `is_behind` selects the samples with a backlog.
-    fn rates(is_behind: impl Fn(u32) -> bool) -> Vec<u64> {
-        let (mut egress, start) = (Egress::default(), Instant::now());
-        let behind = |sample| Duration::from_millis(if is_behind(sample) { 40 } else { 0 });
-        let flow = |sample| Flow { child: peer(1), bytes: 1_000, behind: behind(sample), reach: None };
-        (0..=100).filter_map(|sample| egress.measure(start + SAMPLE_EVERY * sample, Some(&flow(sample)))).collect()
-    }
-
-    #[test]
-    fn a_recurring_backlog_is_measured_and_a_burst_is_not() {
-        assert_eq!(rates(|_| true), [10_000; 10]);
-        assert_eq!(rates(|sample| sample % 10 < 2), [10_000; 2], "buffers hide most of the backlog");
-        assert_eq!(rates(|sample| sample % 20 < 8), [0; 0]);
-    }
+    use super::*;
 
     #[test]
     fn a_limit_rises_and_expires_but_does_not_fall() {

@@ -196,6 +196,11 @@ impl Gauge {
         self.lags.iter().any(|((track, _), lag)| lag.behind() >= LATE / 2 && counts(track))
     }
 
+    /// The bytes sent in the last sample.
+    pub(super) fn last_sent(&self) -> u64 {
+        self.out.iter().next_back().map_or(0, |(_, bytes)| bytes)
+    }
+
     /// A rate that the uplink has just carried. Empty buffers absorb a burst faster than any uplink, so the bytes count as
     /// spread over the whole window.
     pub(super) fn carried(&self, now: Instant) -> u64 {

@@ -14,6 +14,7 @@
 //!
 //! Each step of the model reads the node through a context, and returns actions. `driving.rs` connects the steps to the mesh.
 
+mod backlog;
 mod bottleneck;
 mod context;
 mod driving;
@@ -40,6 +41,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use backlog::BacklogMeter;
 use banyan_gossip::{PeerId, TrackName, unstable::RowExtension};
 use banyan_tree::{Input, State, Tree, unstable::LIGHT_BYTES_PER_S};
 use bottleneck::Bottleneck;
@@ -108,6 +110,8 @@ pub(super) struct Uplink {
     shares: Shares,
     warnings: Warnings,
     egress: Egress,
+    /// The backlog of unpaced tracks for which this uplink may be to blame.
+    backlog: BacklogMeter,
     bottleneck: Bottleneck,
     /// The child limit and the uplink estimate last given to each tree.
     last_fits: BTreeMap<TrackName, (u16, Option<u64>)>,
@@ -117,7 +121,8 @@ pub(super) struct Uplink {
 
 impl Uplink {
     pub(super) fn new(now: Instant) -> Self {
-        let (widening, capacity, prober, final_probe, warnings, egress, last_fits, actions) = Default::default();
+        let (widening, capacity, prober, final_probe, warnings, egress, backlog, last_fits, actions) =
+            Default::default();
         let (gauge, shares, bottleneck) = (Gauge::new(now), Shares::new(now), Bottleneck::No);
         Self {
             widening,
@@ -128,6 +133,7 @@ impl Uplink {
             shares,
             warnings,
             egress,
+            backlog,
             bottleneck,
             last_fits,
             actions,
@@ -160,6 +166,7 @@ impl Uplink {
     fn measure(&mut self, now: Instant, cx: &mut Context<'_>, traffic: &Traffic, tracks: &[TrackName]) {
         self.note_sample(now, cx, traffic);
         self.egress.watch(now, cx, traffic);
+        self.watch_backlog(now, cx, traffic, tracks);
         self.watch_bottleneck(now, cx, traffic, tracks);
         self.update_estimate(now, self.gauge.carried(now), Source::Carried);
         match self.gauge.judge(now, self.prober.room(now)) {
