@@ -194,7 +194,7 @@ impl Flow {
         }
         let overbooked = self.overbooked(world);
         if !overbooked.is_empty() {
-            world.miss(&format!("the uplinks of hosts {overbooked:?} do not carry what their children need"));
+            world.violated(&format!("the uplinks of hosts {overbooked:?} do not carry what their children need"));
         }
     }
 }
