@@ -35,8 +35,10 @@ lacks=(
     net::library::root::tests::package_that_cannot_be_read_for_a_while_keeps_its_hashes
     unpack::tests::zip_is_unpacked
 )
+code=0
 for crate in banyan_library banyan_node; do
     exe=$(ls -t target/windows/x86_64-pc-windows-gnu/debug/deps/"$crate"-*.exe | head -n 1)
     prepare_exe "$exe" "$work/$crate"
-    "$wine" "$work/$crate/$(basename "$exe")" --test-threads 4 "${lacks[@]/#/--skip=}" "$@"
+    "$wine" "$work/$crate/$(basename "$exe")" --test-threads 4 "${lacks[@]/#/--skip=}" "$@" || code=1
 done
+exit "$code"

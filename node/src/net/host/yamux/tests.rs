@@ -17,7 +17,8 @@ use super::{
 
 type Test = Muxer<Compat<DuplexStream>>;
 const BYTES: usize = 4 * 1024 * 1024;
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Only a deadlock takes this long, even where the standard library is not optimised.
+const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Both ends of a connection that buffers `buffer` bytes.
 fn pair(buffer: usize) -> (Test, Test) {
