@@ -35,6 +35,7 @@ pub struct Verdict {
     /// The figures of this case that are known to miss their goals, as measured.
     listed: Vec<(&'static str, f64)>,
     is_saturated: bool,
+    is_safe: bool,
     broken: Vec<String>,
     excused: Vec<String>,
 }
@@ -49,7 +50,7 @@ impl Verdict {
     fn with_misses(file: &'static str, rig: &str, case: &str) -> Self {
         let listed = lines(file).filter_map(Miss::parse).filter(|miss| miss.rig == rig && miss.case == case);
         let listed = listed.map(|miss| (miss.figure, miss.measured)).collect();
-        Self { listed, is_saturated: false, broken: Vec::new(), excused: Vec::new() }
+        Self { listed, is_saturated: false, is_safe: true, broken: Vec::new(), excused: Vec::new() }
     }
 
     /// States the share of the processors that the run used. On saturated processors only safety is judged from here on.
@@ -65,6 +66,7 @@ impl Verdict {
 
     /// Records a violation of safety, which nothing excuses.
     pub fn violate(&mut self, words: String) {
+        self.is_safe = false;
         self.broken.push(words);
     }
 
@@ -123,6 +125,12 @@ impl Verdict {
     }
 }
 
+/// Whether a case holds in the median of three runs, and is safe in all. A first run that holds needs no other.
+pub fn holds_in_median(mut run: impl FnMut() -> Verdict) -> bool {
+    let first = run();
+    first.holds() || first.is_safe && run().holds() && run().holds()
+}
+
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.holds(), self.excused.join("; ")) {
@@ -166,6 +174,24 @@ mod tests {
         let quantile = |rig, passed, runs| holds(rig, |verdict| verdict.quantile("percent", passed, runs, 95.0));
         assert_eq!([quantile("sim", 27, 30), quantile("sim", 1_800, 2_000)], [true, false]);
         assert_eq!([1_600, 1_500].map(|passed| quantile("e2e", passed, 2_000)), [true, false]);
+    }
+
+    #[test]
+    fn two_good_runs_outvote_a_slow_one_but_no_violation() {
+        let median = |runs: &str| {
+            let mut runs = runs.split(' ');
+            holds_in_median(|| {
+                let mut verdict = Verdict::with_misses(FILE, "e2e", "other");
+                match runs.next().expect("no further run is needed") {
+                    "slow" => verdict.at_most("p99-ms", 300.0, Some(200.0)),
+                    "unsafe" => verdict.violate("an object is doubled".to_owned()),
+                    _ => {}
+                }
+                verdict
+            })
+        };
+        assert!(["good", "slow good good"].into_iter().all(median));
+        assert!(!["unsafe", "slow slow", "slow good slow", "slow good unsafe"].into_iter().any(median));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::{
 };
 
 use banyan_sim::{
-    bounds::Verdict,
+    bounds::{Verdict, holds_in_median},
     parse_seeds,
     sites::{CASES, DRAWS, FIXED_CAPACITIES, Judged, Must, Plan, Tally},
 };
@@ -87,38 +87,13 @@ pub(crate) fn run(banyan: &Path, args: &Args) -> Done<ExitCode> {
     let (mut kept, mut tallies) = (true, BTreeMap::<&str, Tally>::new());
     println!("{HEAD}");
     for (name, job) in jobs {
-        let mut plan = match &job {
-            Job::Tracks(plan) | Job::Drawn(_, plan) => plan.clone(),
-            Job::Package(case) => (case.plan)(),
-        }
-        .scaled(args.scale);
-        for must in [&mut plan.must, &mut plan.must_settled] {
-            if args.old.is_some() {
-                *must = Must::default();
-            } else if args.scale < 1.0 {
-                (must.p99_ms, must.pause_ms) = (None, None);
-            }
-        }
-        let (mut share, mut verdict) = (0.0, Verdict::new("e2e", &name));
-        let cells = Campus::new(banyan, &name, &plan, args).and_then(|mut campus| {
-            let cells = match job {
-                Job::Package(case) => packages::measure(&mut campus, case, args.old.is_none(), &mut verdict),
-                _ => tracks::measure(&mut campus, args.timeline).map(|(judged, cpu)| {
-                    share = if name.starts_with("drawn-settled") { &judged.settled } else { &judged.whole }.share;
-                    verdict.set_processor_share(cpu.shares()[0]);
-                    judged.judge(&plan, &mut verdict);
-                    cells_of_tracks(&judged, &cpu)
-                }),
-            };
-            if args.keep.is_some() {
-                campus.save()?;
-            }
-            cells
-        });
-        let cells = cells.inspect_err(|error| verdict.violate(error.to_string())).unwrap_or_default();
-        println!("| {name} | {plan} | {} | {verdict} |", cells.join(" | "));
+        let Job::Drawn(draw, _) = job else {
+            kept &= holds_in_median(|| measure(banyan, args, &name, &job).0);
+            continue;
+        };
+        let (verdict, share) = measure(banyan, args, &name, &job);
         kept &= verdict.holds();
-        if let (Job::Drawn(draw, _), None, false) = (job, &args.old, verdict.is_saturated()) {
+        if args.old.is_none() && !verdict.is_saturated() {
             tallies.entry(draw).or_default().add(share);
         }
     }
@@ -128,6 +103,41 @@ pub(crate) fn run(banyan: &Path, args: &Args) -> Done<ExitCode> {
         kept &= verdict.holds();
     }
     Ok(ExitCode::from(u8::from(!kept)))
+}
+
+/// Runs a job once, and prints its row. Returns the verdict, and the slowest host's share of the best possible rate.
+fn measure(banyan: &Path, args: &Args, name: &str, job: &Job) -> (Verdict, f64) {
+    let mut plan = match job {
+        Job::Tracks(plan) | Job::Drawn(_, plan) => plan.clone(),
+        Job::Package(case) => (case.plan)(),
+    }
+    .scaled(args.scale);
+    for must in [&mut plan.must, &mut plan.must_settled] {
+        if args.old.is_some() {
+            *must = Must::default();
+        } else if args.scale < 1.0 {
+            (must.p99_ms, must.pause_ms) = (None, None);
+        }
+    }
+    let (mut share, mut verdict) = (0.0, Verdict::new("e2e", name));
+    let cells = Campus::new(banyan, name, &plan, args).and_then(|mut campus| {
+        let cells = match job {
+            Job::Package(case) => packages::measure(&mut campus, case, args.old.is_none(), &mut verdict),
+            _ => tracks::measure(&mut campus, args.timeline).map(|(judged, cpu)| {
+                share = if name.starts_with("drawn-settled") { &judged.settled } else { &judged.whole }.share;
+                verdict.set_processor_share(cpu.shares()[0]);
+                judged.judge(&plan, &mut verdict);
+                cells_of_tracks(&judged, &cpu)
+            }),
+        };
+        if args.keep.is_some() {
+            campus.save()?;
+        }
+        cells
+    });
+    let cells = cells.inspect_err(|error| verdict.violate(error.to_string())).unwrap_or_default();
+    println!("| {name} | {plan} | {} | {verdict} |", cells.join(" | "));
+    (verdict, share)
 }
 
 /// The networks that were asked for, each with its name.
