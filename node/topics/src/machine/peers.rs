@@ -159,9 +159,14 @@ impl Topics {
     }
 
     /// Whether the writer of `source` is live and still in that epoch, so that it can serve the messages itself.
+    ///
+    /// A stream may report an epoch before the peer's row does. If the peer restarts meanwhile, its row may never change. So such
+    /// an epoch counts only while the stream is open.
     pub(super) fn is_current(&self, source: Source) -> bool {
         let serves = |peer: &Peer| peer.is_live() && peer.epoch == source.epoch && peer.over < source.epoch;
-        source == self.me || self.peers.get(&source.writer).is_some_and(serves)
+        let has_stream = || self.clients.get(&source.writer).is_some_and(|client| client.epoch == Some(source.epoch));
+        let is_witnessed = |peer: &Peer| peer.advert.epoch == source.epoch || has_stream();
+        source == self.me || self.peers.get(&source.writer).is_some_and(|peer| serves(peer) && is_witnessed(peer))
     }
 
     /// Whether to stop waiting for the response of peer `id` to a request sent at `asked`.
@@ -318,6 +323,7 @@ impl Topics {
             if client.epoch.is_some() {
                 (peer.parted, self.disturbed) = (self.now, self.now);
             }
+            self.due.losses |= peer.advert.epoch < peer.epoch;
             let has_lasted = client.epoch.is_some() && self.now - client.opened > BACKOFF.1;
             peer.failures = if has_lasted { 0 } else { peer.failures.saturating_add(1) };
             peer.retry_at = self.now + if has_lasted { 0 } else { (BACKOFF.0 << peer.failures.min(8)).min(BACKOFF.1) };

@@ -11,6 +11,8 @@ use crate::world::{MS, S, World, draft, filters};
 const TOPICS: [&str; 8] = ["a", "a/1", "a/2", "a/1/x", "b/1", "b/2", "c", "$d/1"];
 const FILTERS: [&str; 9] = ["#", "#", "a/#", "a/+", "+/1", "a/1", "b/#", "c", "$d/#"];
 const LOG_AGE: u64 = 120 * S;
+/// A writer stores a value, and restarts before the reader has seen its advert.
+const RESTART_BEFORE_ADVERT: u64 = 341_463_072;
 
 fn seeds(default: Range<u64>) -> Range<u64> {
     let given = std::env::var("BANYAN_SEEDS").ok().map(|text| {
@@ -109,7 +111,7 @@ fn fault(world: &mut World, node: usize, rng: &mut fastrand::Rng) {
 #[test]
 fn every_listener_has_every_message_once_and_in_order_or_was_told_and_all_agree_on_last_values() {
     let (mut failed, mut totals) = (Vec::new(), [0; 4]);
-    for seed in seeds(0..150) {
+    for seed in seeds(0..150).chain([RESTART_BEFORE_ADVERT]) {
         let mut world = stir(seed, 0.0);
         // A newcomer must agree with those that were there all along.
         if let Some(node) = (0..world.nodes.len()).rfind(|node| world.is_up(*node)) {
