@@ -20,7 +20,7 @@ use super::{
     backlog::BACKLOG_FOR,
     estimate::{PROBE_RAISE_FACTOR, Source},
     lag::LATE,
-    shape, share,
+    shape,
 };
 
 /// Published or relayed traffic is worth a move if it is at least this part of the node's traffic.
@@ -61,11 +61,8 @@ impl Uplink {
     /// Replaces a probed estimate by the traffic, if an unpaced track waits at a node that could shed children.
     ///
     /// The paced children of such a node do not lag, because the unpaced track gives way. So the gauge finds no full uplink.
-    pub(super) fn watch_backlog(&mut self, now: Instant, cx: &Context<'_>, traffic: &Traffic, tracks: &[TrackName]) {
-        let probed = self.capacity.estimate().filter(|estimate| estimate.source == Source::Probed);
-        let has_spur =
-            || cx.trees.of(tracks).any(|(_, tree)| tree.load().takes_all() && !tree.is_narrow() && tree.staying() > 1);
-        let probed = probed.filter(|_| has_spur() || share::crowd_out_unpaced(&self.uses(now, cx, tracks)));
+    pub(super) fn watch_backlog(&mut self, now: Instant, cx: &Context<'_>, traffic: &Traffic, could_shed: bool) {
+        let probed = self.capacity.estimate().filter(|estimate| could_shed && estimate.source == Source::Probed);
         // The link of a far child, or of one that prefers to be a leaf, is the more likely cause of that child's backlog.
         let blames_uplink =
             |flow: &Flow| !flow.behind.is_zero() && !cx.paths.is_far(&flow.child) && !prefers_leaf(cx, &flow.child);

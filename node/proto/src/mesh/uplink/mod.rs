@@ -166,7 +166,10 @@ impl Uplink {
     fn measure(&mut self, now: Instant, cx: &mut Context<'_>, traffic: &Traffic, tracks: &[TrackName]) {
         self.note_sample(now, cx, traffic);
         self.egress.watch(now, cx, traffic);
-        self.watch_backlog(now, cx, traffic, tracks);
+        let uses = self.uses(now, cx, tracks);
+        let is_crowded = share::crowd_out_unpaced(&uses);
+        let branches_unpaced = uses.iter().any(|of| of.unpaced > 0 && of.staying > 1);
+        self.watch_backlog(now, cx, traffic, is_crowded || branches_unpaced);
         self.watch_bottleneck(now, cx, traffic, tracks);
         self.update_estimate(now, self.gauge.carried(now), Source::Carried);
         match self.gauge.judge(now, self.prober.room(now)) {
@@ -182,7 +185,6 @@ impl Uplink {
             }
             Verdict::SlowPaths(paths) => paths.into_iter().for_each(|path| self.on_slow_path(now, cx, path)),
         }
-        let is_crowded = share::crowd_out_unpaced(&self.uses(now, cx, tracks));
         self.probe_if_due(now, cx, is_crowded);
     }
 
