@@ -125,8 +125,8 @@ impl Verdict {
     }
 }
 
-/// Whether a case holds in the median of three runs, and is safe in all. A first run that holds needs no other.
-pub fn holds_in_median(mut run: impl FnMut() -> Verdict) -> bool {
+/// Whether a case holds. A run that is safe but too slow is repeated twice, and both repeats must hold.
+pub fn holds_or_repeats(mut run: impl FnMut() -> Verdict) -> bool {
     let first = run();
     first.holds() || first.is_safe && run().holds() && run().holds()
 }
@@ -178,9 +178,9 @@ mod tests {
 
     #[test]
     fn two_good_runs_outvote_a_slow_one_but_no_violation() {
-        let median = |runs: &str| {
+        let holds = |runs: &str| {
             let mut runs = runs.split(' ');
-            holds_in_median(|| {
+            holds_or_repeats(|| {
                 let mut verdict = Verdict::with_misses(FILE, "e2e", "other");
                 match runs.next().expect("no further run is needed") {
                     "slow" => verdict.at_most("p99-ms", 300.0, Some(200.0)),
@@ -190,8 +190,8 @@ mod tests {
                 verdict
             })
         };
-        assert!(["good", "slow good good"].into_iter().all(median));
-        assert!(!["unsafe", "slow slow", "slow good slow", "slow good unsafe"].into_iter().any(median));
+        assert!(["good", "slow good good"].into_iter().all(holds));
+        assert!(!["unsafe", "slow slow", "slow good slow", "slow good unsafe"].into_iter().any(holds));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::{
 };
 
 use banyan_sim::{
-    bounds::{Verdict, holds_in_median},
+    bounds::{Verdict, holds_or_repeats},
     parse_seeds,
     sites::{CASES, DRAWS, FIXED_CAPACITIES, Judged, Must, Plan, Tally},
 };
@@ -88,7 +88,7 @@ pub(crate) fn run(banyan: &Path, args: &Args) -> Done<ExitCode> {
     println!("{HEAD}");
     for (name, job) in jobs {
         let Job::Drawn(draw, _) = job else {
-            kept &= holds_in_median(|| measure(banyan, args, &name, &job).0);
+            kept &= holds_or_repeats(|| measure(banyan, args, &name, &job).0);
             continue;
         };
         let (verdict, share) = measure(banyan, args, &name, &job);
