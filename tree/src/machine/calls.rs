@@ -42,8 +42,8 @@ pub(super) struct Calls {
     until: Option<Instant>,
     /// Whether the previous publication was striped. If so, all its followers need a place again.
     was_striped: bool,
-    /// The call that this node is following: (caller, load sent with the call, peers to place below this node).
-    received: Option<(PeerId, Load, Vec<PeerId>)>,
+    /// The call that this node is following.
+    received: Option<Received>,
     /// The pending calls from this node to other peers.
     pending: Vec<Call>,
     /// Peers that did not follow their call and were moved to the end of the list. Each peer is moved only once.
@@ -63,6 +63,16 @@ pub(super) struct Regrouping {
     chain: Option<Stripes>,
     /// During the calls of a chain: a hash of the parents in the rows, and the time at which it last changed.
     shape: Option<(u64, Instant)>,
+}
+
+/// A call to this node.
+#[derive(Debug)]
+struct Received {
+    caller: PeerId,
+    load: Load,
+    /// The peers to place below this node.
+    below: Vec<PeerId>,
+    at: Instant,
 }
 
 /// A pending call: a place that is reserved for a peer.
@@ -326,7 +336,7 @@ impl Tree {
         {
             return self.send(from, Message::NotComing);
         }
-        self.calls.received = Some((from, load, below));
+        self.calls.received = Some(Received { caller: from, load, below, at: now });
         self.cancel_attempt(cx);
         match self.upstream.parent.as_mut().filter(|parent| parent.peer == from) {
             Some(parent) => {
@@ -342,20 +352,22 @@ impl Tree {
     pub(super) fn height_after_move(&self) -> u8 {
         let is_called = self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason == MoveReason::Called);
         let is_chain = |load: &Load| load.stripes.is_some_and(|stripes| stripes.lenders == NO_FORKS);
-        let call = self.calls.received.as_ref().filter(|(_, load, _)| is_called && is_chain(load));
-        self.height().min(call.and_then(|(.., below)| u8::try_from(below.len()).ok()).unwrap_or(u8::MAX))
+        let call = self.calls.received.as_ref().filter(|call| is_called && is_chain(&call.load));
+        self.height().min(call.and_then(|call| u8::try_from(call.below.len()).ok()).unwrap_or(u8::MAX))
     }
 
     /// Runs the search of a called node, which asks only the caller.
     pub(super) fn follow_call(&mut self, now: Instant, cx: &mut Context<'_>) {
         let Some(attempt) = self.upstream.attempt.as_mut() else { return };
         if let Some(caller) = attempt.hints.pop_front().filter(|_| attempt.burst == 0) {
-            let stripes = self.calls.received.as_ref().and_then(|(_, load, _)| load.stripes);
+            let stripes = self.calls.received.as_ref().and_then(|call| call.load.stripes);
             attempt.accepts_gap = stripes.is_some_and(|stripes| stripes.live);
             return self.connect_or_ask(now, cx, caller);
         }
         self.cancel_attempt(cx);
-        self.calls.received = None;
+        // An orphan's search may still end at the caller, who then takes the call for answered and calls nobody else.
+        let is_orphan = self.parent().is_none();
+        self.calls.received.take_if(|_| !is_orphan);
         match self.upstream.parent.as_ref().map(|parent| parent.shed.clone()) {
             None => self.seek(now, cx, MoveReason::Joined),
             Some(Some(named)) => self.seek_among(now, cx, MoveReason::Shed, named),
@@ -366,10 +378,10 @@ impl Tree {
     /// Runs when this node gets a parent.
     /// If that parent had called it, this node in turn calls the peers that belong below it.
     pub(super) fn continue_calls(&mut self, now: Instant, cx: &mut Context<'_>) {
-        if let Some((_, load, below)) = self.calls.received.take().filter(|(caller, ..)| self.parent() == Some(*caller))
-        {
-            self.on_load(now, cx, load);
-            self.call_below(now, cx, below);
+        let call = self.calls.received.take().filter(|call| now < call.at + CALL_PHASE_MAX);
+        if let Some(call) = call.filter(|call| self.parent() == Some(call.caller)) {
+            self.on_load(now, cx, call.load);
+            self.call_below(now, cx, call.below);
         }
     }
 }

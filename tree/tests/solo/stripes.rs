@@ -147,6 +147,27 @@ fn a_node_follows_one_call_of_bounded_length_and_stays_if_it_is_refused() {
 }
 
 #[test]
+fn an_orphan_passes_a_recent_call_on_if_a_later_search_ends_at_the_caller() {
+    for (pause_ms, expected) in [(1_000, vec![(peer(20), vec![])]), (9_000, vec![])] {
+        let (mut solo, caller) = (Solo::member(2, 8, Config::default()), peer(30));
+        solo.row(peer(20), Some(1), Some(SOURCE.origin), 0);
+        solo.input(Input::LinkDown { peer: peer(100) });
+        solo.message(caller, call(vec![peer(20)]));
+        solo.refused_by(caller, RefuseReason::Detached, &[]);
+        solo.pass(ms(pause_ms));
+        solo.row(caller, Some(1), Some(SOURCE.origin), 8);
+        solo.outputs.clear();
+        for _ in 0..1_000 {
+            if solo.asked(caller).is_none() {
+                solo.pass(ms(5));
+            }
+        }
+        solo.accepted_by(caller, &[SOURCE.origin, caller], 8);
+        assert_eq!((solo.tree.parent(), calls(&solo)), (Some(caller), expected));
+    }
+}
+
+#[test]
 fn a_called_node_does_not_count_former_descendants_that_are_now_above_it() {
     let mut solo = Solo::member(2, 8, Config::default());
     solo.take(peer(20));
