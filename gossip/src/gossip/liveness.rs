@@ -94,8 +94,8 @@ impl Gossip {
         }
     }
 
-    /// Sends `peer` the accusations of this node that are still open. Those that the node made without a link have reached
-    /// nobody, so their suspects would be declared dead without a chance to refute them.
+    /// Sends `peer` the accusations of this node that are still open. The earlier links may have had no way to a
+    /// suspect, who would then be declared dead without a chance to refute the accusation.
     pub(super) fn resend_own_accusations(&mut self, peer: PeerId) {
         let accusations: Vec<SignedOp> = self.suspicions.own_accusations().take(OPS_MAX).cloned().collect();
         if !accusations.is_empty() {

@@ -300,14 +300,11 @@ impl Gossip {
     fn on_link_up(&mut self, now: Instant, peer: PeerId) {
         let has_feeds = self.push.has_chosen_feeds() || self.push.feeding() >= self.feeds();
         let fed = has_feeds && self.table.status(&peer) == Some(Status::Alive);
-        let was_isolated = self.push.links().next().is_none();
         self.push.add_link(peer);
         self.clear_suspicion(now, peer);
         self.send_accusation(peer);
         self.introduce(peer);
-        if was_isolated {
-            self.resend_own_accusations(peer);
-        }
+        self.resend_own_accusations(peer);
         if !fed {
             return self.open_sync(now, peer);
         }

@@ -222,13 +222,15 @@ fn a_suspect_hears_of_it_from_whoever_is_linked_to_it() {
 }
 
 #[test]
-fn an_accusation_that_was_made_without_a_link_takes_the_next_link() {
+fn an_open_accusation_is_repeated_on_each_new_link() {
     let mut now = Instant::now();
     let (mut a, mut b) = (machine(1, now), machine(2, now));
     a.apply(now, None, row(50, 1, 1));
     b.apply(now, None, row(50, 1, 1));
     a.handle_input(now, Input::LinkUp { peer: peer(50) });
     a.handle_input(now, Input::LinkDown { peer: peer(50), graceful: false });
+    // The first new link leads nowhere.
+    a.handle_input(now, Input::LinkUp { peer: peer(3) });
     run(&mut [&mut a], &[1], &mut now, Duration::from_millis(500));
     link(&mut a, 1, &mut b, 2, now);
     run(&mut [&mut a, &mut b], &[1, 2], &mut now, Duration::from_millis(500));
