@@ -16,7 +16,7 @@ use mqtt_proto::{
 
 use crate::{
     ALIASES_MAX, CLIENT_ID_BYTES_MAX, ConnectionId, IN_FLIGHT_MAX, Server,
-    access::{Access, Login},
+    access::Login,
     codec,
     record::{self, Record},
     session::{Delivery, Session, State},
@@ -50,7 +50,7 @@ impl Server {
             "" => format!("banyan-{}", &record::level(&format!("{:?} {id}", topics.me()))[..16]).into(),
             name => name.into(),
         };
-        let admitted = self.access.admit(&client, &connection.login, connection.origin.is_local);
+        let admitted = self.access.admit(&connection.login, connection.origin.is_local);
         let will = match admitted.and_then(|_| check(&connect).map_err(|code| (code, ""))) {
             Ok(_) if self.waiting.len() >= self.limits.sessions => {
                 return self.refuse(now, id, &client, (Code::ServerBusy, ""));
@@ -99,16 +99,15 @@ impl Server {
         }
         let Some((waiting, connection)) = self.waiting.remove(&id).zip(self.connections.get(&id)) else { return false };
         // The passwords may have changed while it waited.
-        let admitted = self.access.admit(&client, &connection.login, connection.origin.is_local);
-        let resumes = |rights| {
-            Ok((
-                rights,
-                self.open_session(topics, now, &client, waiting.connect.clean_start).map_err(|code| (code, ""))?,
-            ))
+        let admitted = self.access.admit(&connection.login, connection.origin.is_local);
+        let resumes = |user| {
+            Ok((user, self.open_session(topics, now, &client, waiting.connect.clean_start).map_err(|code| (code, ""))?))
         };
         match admitted.and_then(resumes) {
-            Ok((rights, is_resumed)) => {
-                self.sessions.entry(client).and_modify(|session| session.rights = rights);
+            Ok((user, is_resumed)) => {
+                if let Some(session) = self.sessions.get_mut(&client) {
+                    session.set_user(topics, &self.access, user);
+                }
                 self.admit(topics, now, id, waiting, is_resumed);
             }
             Err(refusal) => self.refuse(now, id, &client, refusal),
@@ -134,7 +133,7 @@ impl Server {
 
     /// Binds a connection to its session, and claims the client id.
     fn admit(&mut self, topics: &mut Topics, now: Now, id: ConnectionId, waiting: Waiting, is_resumed: bool) {
-        let Waiting { client, connect, mut will, roll, .. } = waiting;
+        let Waiting { client, connect, will, roll, .. } = waiting;
         let (Some(connection), Some(session)) = (self.connections.get_mut(&id), self.sessions.get_mut(&client)) else {
             return;
         };
@@ -158,18 +157,18 @@ impl Server {
         };
         let session_present = is_resumed && connect.protocol != Protocol::V310;
         connection.send(Connack { session_present, reason_code: Code::Success, properties });
-        let forbidden = will.take_if(|(will, _)| !session.may_write(&will.topic));
+        let forbidden =
+            will.as_ref().map(|(will, _)| will.topic.clone()).filter(|topic| !session.rights.may_write(topic));
         (session.connection, session.since, session.will, session.birth) = (Some(id), now.at, will, None);
         session.expiry_s = expiry_s.min(self.policy.expiry_s);
-        // Another user may have taken the session over.
-        session.in_flight.retain(|delivery| {
-            delivery.message.as_ref().is_none_or(|message| session.rights.may_read(message.topic()))
-        });
         connection.is_unconfirmed =
             roll.is_some_and(|called| is_resumed && !topics.resume_listener(now, session.listener, called));
         connection.roll = roll.or_else(|| (session.expiry_s > 0).then(|| topics.call_roll(now)));
         // In another session the client would have forgotten which of these it has got.
-        let is_unanswered = |delivery: &Delivery| delivery.qos == 2 && delivery.message.is_some();
+        let is_unanswered = |delivery: &Delivery| {
+            delivery.qos == 2
+                && delivery.message.as_ref().is_some_and(|message| session.rights.may_read(message.topic()))
+        };
         if connection.is_unconfirmed && session.in_flight.iter().any(is_unanswered) {
             session.in_flight.retain(|delivery| !is_unanswered(delivery));
             topics.set_broken(session.listener);
@@ -192,13 +191,15 @@ impl Server {
             "{who} has connected by {transport}{}",
             if is_resumed { ", and resumes its session" } else { "" }
         ));
-        if let Some((will, _)) = forbidden {
-            self.warn(format!("{who} may not write {:?}, so it has no will", will.topic.as_str()));
+        if let Some(topic) = forbidden {
+            self.warn(format!("{who} may not write {:?}, the topic of its will", topic.as_str()));
         }
         if let Err(error) = claimed {
             self.warn(format!("other nodes are not told of {who}, so it has no failover: {error}"));
         }
         self.counters.clients_max = self.counters.clients_max.max(self.clients());
+        // The rights may have changed, or another user may have taken the session over.
+        self.withhold(&client);
         self.review_groups_of(topics, now, &client);
     }
 
@@ -218,7 +219,7 @@ impl Server {
             None => {}
         }
         self.make_room(topics, now)?;
-        self.insert_session(client, Session::new(topics.add_listener(), now.at));
+        self.insert_session(client, Session::new(Arc::clone(client), topics.add_listener(), now.at));
         Ok(false)
     }
 
@@ -241,26 +242,6 @@ impl Server {
             failover.clients.insert(session.record.insert(record::topic(client)).clone(), Arc::clone(client));
         }
         self.sessions.insert(Arc::clone(client), session);
-    }
-
-    /// Replaces the settings of access. Connected clients get their new rights, or are disconnected.
-    pub fn set_access(&mut self, topics: &mut Topics, now: Now, access: Access) {
-        self.access = access;
-        let mut refused = Vec::new();
-        for (client, session) in &mut self.sessions {
-            let Some((id, connection)) = session.connection.and_then(|id| self.connections.get_key_value(&id)) else {
-                continue;
-            };
-            match self.access.admit(client, &connection.login, connection.origin.is_local) {
-                Ok(rights) => session.rights = rights,
-                Err(_) => refused.push(*id),
-            }
-            if session.will.as_ref().is_some_and(|(will, _)| !session.may_write(&will.topic)) {
-                session.will = None;
-                let _ = session.claim(topics, now, 0);
-            }
-        }
-        refused.into_iter().for_each(|id| self.disconnect(topics, now, id, Some(Reason::NotAuthorized)));
     }
 }
 

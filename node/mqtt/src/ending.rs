@@ -68,6 +68,12 @@ impl Server {
     pub(crate) fn publish_will(&mut self, topics: &mut Topics, now: Now, client: &str) {
         let Some(session) = self.sessions.get_mut(client) else { return };
         let published = match (session.will.take(), &session.record) {
+            (Some((will, _)), _) if !session.rights.may_write(&will.topic) => {
+                let topic = will.topic.as_str();
+                return self.warn(format!(
+                    "the will of client {client:?} is not published: the client may not write {topic:?}"
+                ));
+            }
             (Some((will, _)), Some(record)) => record::publish_will(topics, now, will, record, session.claimed),
             (Some((will, _)), None) => topics.put(now, will).map(drop),
             (None, _) => Ok(()),
@@ -110,7 +116,7 @@ impl Server {
             self.sessions.get_mut(client).into_iter().for_each(|session| session.close_record(topics, now));
         }
         clients.iter().for_each(|client| self.take_shares(topics, now, client, false));
-        let saved = self.pack(topics, now, &clients, topics.me().0);
+        let saved = self.save(topics, now, &clients);
         clients.iter().for_each(|client| self.abandon(topics, now, client));
         self.stop_offering(topics, now);
         self.failover = None;

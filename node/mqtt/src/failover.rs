@@ -66,8 +66,10 @@ impl Session {
     }
 
     fn to_record(&self, topics: &Topics) -> Record {
-        let will = self.will.clone().map(|(will, delay_s)| (will, delay_s.min(self.expiry_s)));
-        Record { holder: topics.me(), is_open: self.is_open, lasts: self.expiry_s > 0, will }
+        // Nodes of version 0.2.0 publish any will that a record has.
+        let will = self.permitted_will().cloned().map(|(will, delay_s)| (will, delay_s.min(self.expiry_s)));
+        let author = Some((Arc::clone(&self.client), self.user.clone()));
+        Record { holder: topics.me(), is_open: self.is_open, lasts: self.expiry_s > 0, will, author }
     }
 
     /// Publishes a *birth*: a message of the client on the topic of its own will. A retained one is given the stamp of a new
@@ -154,7 +156,7 @@ impl Server {
             session.will.take_if(|_| is_closed);
             return;
         }
-        let is_published = session.will.as_ref().is_some_and(|(will, _)| {
+        let is_published = session.permitted_will().is_some_and(|(will, _)| {
             let Some(value) = topics.value(&will.topic) else { return false };
             // A will that has been on a disk has lost its mark, and is known by its rank just above the birth.
             let follows_birth = session.birth.as_ref().is_some_and(|birth| birth.retain)
@@ -170,8 +172,9 @@ impl Server {
     /// node has taken this very connection for dead.
     fn take_will_back(&mut self, topics: &mut Topics, now: Now, client: &str, is_closed: bool) {
         let Some(session) = self.sessions.get_mut(client) else { return };
+        session.birth.take_if(|birth| !session.rights.may_write(&birth.topic));
         let before = || {
-            let (will, _) = session.will.as_ref().filter(|(will, _)| will.retain)?;
+            let (will, _) = session.permitted_will().filter(|(will, _)| will.retain)?;
             Some(topics.value_before_will(&will.topic)?.draft().clone())
         };
         // The least stamp will do. The connection may be half-open, and must not beat one that this node has yet to hear of.
@@ -184,7 +187,8 @@ impl Server {
             let _ = session.publish_birth(topics, now, birth, 0);
         }
         // Only the client knows how it announces itself, and it does so when it connects.
-        if let Some(id) = session.connection.filter(|_| is_closed && session.birth.is_none() && session.will.is_some())
+        if let Some(id) =
+            session.connection.filter(|_| is_closed && session.birth.is_none() && session.permitted_will().is_some())
         {
             session.will = None;
             self.warn(format!(
@@ -264,11 +268,20 @@ impl Server {
         for topic in due.into_keys() {
             let Some((found, stamp)) = self.orphan(topics, &topic).filter(|_| topics.is_informed()) else { continue };
             let (claim, is_own) = (claim_of(stamp).min(u64::MAX - STAMP_STEP), found.holder.0 == topics.me().0);
-            if let Some((will, _)) = found.will.clone()
-                && let Err(error) = record::publish_will(topics, now, will, &topic, claim)
-            {
-                self.warn(format!("the will of a client of a lost node is not published: {error}"));
-                continue;
+            match (&found.will, &found.author) {
+                (Some((will, _)), Some((client, user))) if !self.access.rights(client, user).may_write(&will.topic) => {
+                    self.warn(format!(
+                        "the will of client {client:?} of a lost node is not published: the client may not write {:?} here",
+                        will.topic.as_str()
+                    ));
+                }
+                (Some((will, _)), _) => {
+                    if let Err(error) = record::publish_will(topics, now, will.clone(), &topic, claim) {
+                        self.warn(format!("the will of a client of a lost node is not published: {error}"));
+                        continue;
+                    }
+                }
+                (None, _) => {}
             }
             lost += usize::from(is_own && found.lasts && found.holder != topics.me());
             let closed = Some(Record { is_open: false, will: None, ..found }).filter(|closed| closed.lasts && !is_own);

@@ -17,6 +17,8 @@ mod limits;
 mod moving;
 mod record;
 mod requests;
+mod rights;
+mod saved;
 mod seats;
 mod server;
 mod session;
@@ -35,7 +37,7 @@ pub mod unstable {
         access::{Access, Acl, LineError, Passwords},
         acks::Disk,
         limits::Policy,
-        moving::UnreadableSessions,
+        saved::UnreadableSessions,
         server::Origin,
         status::ClientStatus,
     };

@@ -1,4 +1,4 @@
-//! Carries lasting sessions to another node, and over a restart. Both use one format, a [`Packer`]'s parcel.
+//! Carries lasting sessions to another node, each as a [`Packer`]'s parcel. The [file of sessions](crate::saved) holds such parcels too.
 //!
 //! The node to which a client connects *fetches* the session: it asks the holder for the parcel, piece by piece. The holder
 //! gives the session up with the first piece. If a later piece fails, the session is lost, and the client is told so by CONNACK.
@@ -15,22 +15,18 @@ use bytes::Bytes;
 
 use crate::{
     Server,
+    access::User,
     record::{self, Record},
     session::{Delivery, Session, Subscription},
 };
 
-/// The beginning of a file of sessions, and of a parcel for another node.
+/// The beginning of a parcel for another node, and of the file of sessions of version 0.2.0.
 const HEADER: &[u8] = b"banyan-sessions 2\n";
 /// The size of the first piece and the wait for it, then those of the others. A client waits meanwhile, and the holder may have
 /// died a moment ago.
 const PIECES: [(usize, Duration); 2] = [(32 << 10, Duration::from_secs(2)), (512 << 10, Duration::from_secs(10))];
 /// No further session is given or fetched while the parcels in that direction have this many bytes.
 const PARCELS_BYTES_MAX: usize = 256 << 20;
-
-/// The error for saved sessions that cannot be read. None of them is restored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("it is damaged, or a newer version of Banyan has written it")]
-pub struct UnreadableSessions;
 
 /// The sessions that are on their way between this node and another.
 #[derive(Debug, Default)]
@@ -135,7 +131,7 @@ impl Server {
             let given: usize = self.moves.given.values().map(|(parcel, _)| parcel.len()).sum();
             self.sessions.get(client).filter(|session| session.expiry_s > 0 && given < PARCELS_BYTES_MAX)?;
             self.take_shares(topics, now, client, true);
-            let parcel = self.pack(topics, now, &[client.into()], asked.from);
+            let parcel = self.sessions.get(client)?.seal(topics, now, asked.from);
             self.sessions.get_mut(client)?.in_flight.clear();
             self.abandon(topics, now, client);
             // If the asker never claims the client, its will is still due.
@@ -171,10 +167,12 @@ impl Server {
             return (others + fetch.bytes.len() < PARCELS_BYTES_MAX)
                 .then(|| self.ask_piece(topics, now, client, fetch.from, fetch.bytes));
         }
-        let (_, body) = open(&fetch.bytes).ok()?;
+        let (_, body) = open(&fetch.bytes)?;
         let mut parcel = Unpacker::new(body, Duration::ZERO);
         parcel.text().filter(|name| *name == &**client)?;
-        self.unpack_session(topics, now, (client, fetch.from), Duration::ZERO, &mut parcel)?;
+        let unpacked = Unpacked::read(topics, now, (client, fetch.from), Duration::ZERO, &mut parcel)?;
+        let user = User::unpack(&mut parcel).unwrap_or(User::Unknown);
+        self.adopt(topics, now, unpacked, user)?;
         // The client may have given up waiting. Then it must find the session here next time, and its last will is still due.
         let session = self.sessions.get_mut(client)?;
         let last = topics.value(&record::topic(client)).and_then(|value| Record::read(topics, value));
@@ -185,74 +183,74 @@ impl Server {
         Some(())
     }
 
-    /// Packs the sessions of `clients` for the node `to`: the header, the hash of the rest, the time of day, and the sessions.
-    pub(crate) fn pack(&self, topics: &mut Topics, now: Now, clients: &[Arc<str>], to: PeerId) -> Vec<u8> {
-        let mut parcel = Packer::default();
-        for (client, session) in clients.iter().filter_map(|client| self.sessions.get_key_value(client)) {
-            parcel.bytes(&**client);
-            session.pack(topics, now, to, &mut parcel);
+    /// Makes an unpacked session one of this server. Returns `None` if a limit or a rule forbids the session.
+    pub(crate) fn adopt(&mut self, topics: &mut Topics, now: Now, unpacked: Unpacked, user: User) -> Option<()> {
+        let Unpacked { mut session, shared, age, is_whole } = unpacked;
+        let client = Arc::clone(&session.client);
+        if !is_whole || self.sessions.contains_key(&client) || self.make_room(topics, now).is_err() {
+            topics.remove_listener(now, session.listener);
+            return None;
         }
-        let rest = [&now.unix_us.to_be_bytes()[..], &parcel.finish()].concat();
-        [HEADER, blake3::hash(&rest).as_bytes(), &rest].concat()
-    }
-
-    /// Continues the sessions that [`Server::suspend`] has returned. The same bytes must never be restored twice: their
-    /// messages would be delivered again.
-    ///
-    /// # Errors
-    /// [`UnreadableSessions`].
-    pub fn restore(&mut self, topics: &mut Topics, now: Now, saved: &[u8]) -> Result<(), UnreadableSessions> {
-        let (unix_us, body) = open(saved)?;
-        let age = Duration::from_micros(now.unix_us.saturating_sub(unix_us));
-        let mut parcel = Unpacker::new(body, age);
-        while let Some(client) = parcel.text().map(Arc::<str>::from) {
-            if self.unpack_session(topics, now, (&client, topics.me().0), age, &mut parcel).is_none() {
-                self.warn(format!("the session of client {client:?} and those after it are dropped: a limit or a rule forbids them now"));
-                break;
+        session.set_user(topics, &self.access, user);
+        self.insert_session(&client, session);
+        for (name, subscription) in shared {
+            if let Err(error) = self.join_group(topics, now, &client, (&name, subscription), age) {
+                self.warn(format!("client {client:?} has lost its subscription to {name:?}: {error}"));
             }
-            self.review_session(topics, now, &record::topic(&client));
         }
-        Ok(())
+        self.expire(topics, now, &client);
+        Some(())
     }
+}
 
-    fn unpack_session(
-        &mut self,
+/// A session that has been read from a parcel. It has a listener already, so it must be given to [`Server::adopt`].
+pub(crate) struct Unpacked {
+    session: Session,
+    /// The shared subscriptions, which are still to be joined.
+    shared: Vec<(String, Subscription)>,
+    age: Duration,
+    /// Whether the limits and rules of this node allow all its subscriptions.
+    is_whole: bool,
+}
+
+impl Unpacked {
+    /// Reads what [`Session::pack`] has written `age` ago on the node `from`. Returns `None` if the parcel is malformed.
+    pub(crate) fn read(
         topics: &mut Topics,
         now: Now,
         (client, from): (&Arc<str>, PeerId),
         age: Duration,
         parcel: &mut Unpacker<'_>,
-    ) -> Option<()> {
-        if self.sessions.contains_key(client) || self.make_room(topics, now).is_err() {
-            return None;
-        }
-        let (listener, handles) = topics.unpack_listener(now, from, parcel)?;
-        let mut session = Session::new(listener, now.at);
+    ) -> Option<Self> {
+        let (listener, handles) = topics.unpack_allowed(now, from, parcel)?;
+        let mut session = Session::new(Arc::clone(client), listener, now.at);
         let Some(shared) = session.unpack(topics, from, age, &handles, parcel) else {
             topics.remove_listener(now, listener);
             return None;
         };
-        self.insert_session(client, session);
-        for (name, subscription) in shared {
-            if let Err(error) = self.join_group(topics, now, client, (&name, subscription), age) {
-                self.warn(format!("client {client:?} has lost its subscription to {name:?}: {error}"));
-            }
-        }
-        self.expire(topics, now, client);
-        Some(())
+        Some(Self { session, shared, age, is_whole: handles.values().all(Option::is_some) })
     }
 }
 
-/// Checks what [`Server::pack`] has returned. Returns its time of day and its sessions.
-fn open(bytes: &[u8]) -> Result<(u64, &[u8]), UnreadableSessions> {
-    let (hash, rest) =
-        bytes.strip_prefix(HEADER).and_then(<[u8]>::split_first_chunk::<32>).ok_or(UnreadableSessions)?;
-    let (time, body) = rest.split_first_chunk().filter(|_| blake3::hash(rest) == *hash).ok_or(UnreadableSessions)?;
-    Ok((u64::from_be_bytes(*time), body))
+/// Checks what [`Session::seal`] has returned. Returns its time of day and the rest.
+pub(crate) fn open(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (hash, rest) = bytes.strip_prefix(HEADER)?.split_first_chunk::<32>()?;
+    let (time, body) = rest.split_first_chunk()?;
+    (blake3::hash(rest) == *hash).then_some((u64::from_be_bytes(*time), body))
 }
 
 impl Session {
-    fn pack(&self, topics: &mut Topics, now: Now, to: PeerId, out: &mut Packer) {
+    /// The session for the node `to`: the header, the hash of the rest, the time of day, the client id, the session and its user.
+    fn seal(&self, topics: &mut Topics, now: Now, to: PeerId) -> Vec<u8> {
+        let mut parcel = Packer::default();
+        parcel.bytes(&*self.client);
+        self.pack(topics, now, to, &mut parcel);
+        self.user.pack(&mut parcel);
+        let rest = [&now.unix_us.to_be_bytes()[..], &parcel.finish()].concat();
+        [HEADER, blake3::hash(&rest).as_bytes(), &rest].concat()
+    }
+
+    pub(crate) fn pack(&self, topics: &mut Topics, now: Now, to: PeerId, out: &mut Packer) {
         topics.pack_listener(now, self.listener, to, out);
         let away_s = if self.connection.is_some() { 0 } else { now.at.saturating_duration_since(self.since).as_secs() };
         out.number(self.expiry_s).number(away_s).number(self.claimed).number(self.serial);
@@ -286,7 +284,7 @@ impl Session {
         topics: &Topics,
         from: PeerId,
         age: Duration,
-        handles: &BTreeMap<Handle, Handle>,
+        handles: &BTreeMap<Handle, Option<Handle>>,
         input: &mut Unpacker<'_>,
     ) -> Option<Vec<(String, Subscription)>> {
         let (expiry_s, away_s): (u32, u64) = (input.number()?, input.number()?);
@@ -305,8 +303,8 @@ impl Session {
                 Subscription { handle, qos, no_local, retain_as_published, id: Some(id).filter(identifier) };
             if crate::shared::split(filter).is_some() {
                 shared.push((filter.to_owned(), subscription));
-            } else {
-                let subscription = Subscription { handle: *handles.get(&handle)?, ..subscription };
+            } else if let Some(handle) = *handles.get(&handle)? {
+                let subscription = Subscription { handle, ..subscription };
                 self.subscriptions(filter).insert(Filter::new(filter).ok()?, subscription);
             }
         }

@@ -4,9 +4,13 @@
 //! multiple of [`STAMP_STEP`]. What later happens to that connection is written just above this stamp, and so never beats the
 //! claim of a later connection, whichever node writes it and when.
 
+use std::sync::Arc;
+
 use banyan_gossip::PeerId;
 use banyan_topics::{Draft, Message, Now, Packer, RECORDS, STAMP_STEP, Topic, TopicError, Topics, Unpacker};
 use bytes::Bytes;
+
+use crate::access::User;
 
 /// The version of the format, and its first number. Fields may be added at the end.
 const VERSION: u64 = 2;
@@ -25,6 +29,8 @@ pub(crate) struct Record {
     pub(crate) lasts: bool,
     /// The will, and its delay in seconds.
     pub(crate) will: Option<(Draft, u32)>,
+    /// The client id and the user whose rights the will needs. Nodes of version 0.2.0 write neither.
+    pub(crate) author: Option<(Arc<str>, User)>,
 }
 
 /// The beginning of the topics of all records of clients.
@@ -94,6 +100,9 @@ impl Record {
                 .number(will.retain)
                 .number(will.qos);
             out.number(will.expiry_s.map_or(0, |seconds| u64::from(seconds) + 1)).number(*delay_s);
+            if let Some((client, user)) = &self.author {
+                user.pack(out.bytes(&**client));
+            }
         }
         out.finish().into()
     }
@@ -110,7 +119,7 @@ impl Record {
         let mut input = Unpacker::new(message.payload(), Default::default());
         input.number().filter(|version: &u64| *version == VERSION)?;
         let holder = (PeerId::from_key_bytes(input.bytes()?.try_into().ok()?), input.number()?);
-        let mut record = Self { holder, is_open: input.flag()?, lasts: input.flag()?, will: None };
+        let mut record = Self { holder, is_open: input.flag()?, lasts: input.flag()?, will: None, author: None };
         if input.flag()? {
             let plain = Draft::new(input.text()?.parse().ok()?, Bytes::copy_from_slice(input.bytes()?));
             let will = Draft {
@@ -121,6 +130,9 @@ impl Record {
                 ..plain
             };
             record.will = Some((will, input.number()?));
+            if !input.is_empty() {
+                record.author = Some((input.text()?.into(), User::unpack(&mut input)?));
+            }
         }
         Some(record)
     }

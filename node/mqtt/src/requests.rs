@@ -171,14 +171,6 @@ fn too_large(policy: &Policy) -> String {
     format!("it has more than the {} bytes of --mqtt-max-message", policy.payload_bytes)
 }
 
-impl Session {
-    /// Whether the client may write `topic`. Below `$SYS` only bridges write, to say whether they are connected.
-    pub(crate) fn may_write(&self, topic: &Topic) -> bool {
-        self.rights.may_write(topic)
-            && topic.as_str().strip_prefix("$SYS/").is_none_or(|rest| rest.starts_with("broker/connection/"))
-    }
-}
-
 impl Request<'_> {
     /// Returns the reason if the message is refused, for the node's log.
     fn publish(&mut self, mut publish: Incoming) -> Result<Option<String>, Reason> {
@@ -202,7 +194,7 @@ impl Request<'_> {
         }
         let written = match topic {
             _ if is_repeated => Ok(()),
-            Ok(topic) if !self.session.may_write(&topic) => {
+            Ok(topic) if !self.session.rights.may_write(&topic) => {
                 Err((Verdict::Forbidden, format!("it may not write {:?}", topic.as_str())))
             }
             Ok(_) if publish.payload.len() > self.policy.payload_bytes => {

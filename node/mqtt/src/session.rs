@@ -13,7 +13,7 @@ use mqtt_proto::{Protocol, v5::Packet};
 
 use crate::{
     ConnectionId,
-    access::{Login, Rights},
+    access::{Login, Rights, User},
     acks::Acks,
     codec,
     server::Origin,
@@ -122,12 +122,15 @@ impl Connection {
 
 #[derive(Debug)]
 pub(crate) struct Session {
+    pub(crate) client: Arc<str>,
     pub(crate) listener: Handle,
     pub(crate) connection: Option<ConnectionId>,
     /// Seconds for which the session outlives its connection; `u32::MAX` means forever.
     pub(crate) expiry_s: u32,
     /// When the client last connected or disconnected.
     pub(crate) since: Instant,
+    pub(crate) user: User,
+    /// The present rights of `user`.
     pub(crate) rights: Rights,
     /// The topic of the client's record; `None` without failover.
     pub(crate) record: Option<Topic>,
@@ -182,13 +185,15 @@ pub(crate) struct Delivery {
 }
 
 impl Session {
-    pub(crate) const fn new(listener: Handle, since: Instant) -> Self {
+    pub(crate) const fn new(client: Arc<str>, listener: Handle, since: Instant) -> Self {
         Self {
+            client,
             listener,
             connection: None,
             expiry_s: 0,
             since,
-            rights: Rights::ALL,
+            user: User::Unknown,
+            rights: Rights::All,
             record: None,
             claimed: 0,
             visits: Visits::new(),

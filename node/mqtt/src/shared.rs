@@ -40,6 +40,18 @@ pub(crate) struct Group {
 
 pub(crate) type Groups = BTreeMap<Arc<str>, Group>;
 
+/// Who gets a message that has fallen to this node.
+enum Choice {
+    /// The connected member with this client id.
+    Connected(Arc<str>),
+    /// The absent member with this listener. No connected member may read the message, and none is to wait behind it.
+    Absent(Handle),
+    /// The message waits for a member to connect, or to have room.
+    Later,
+    /// No member may read the message.
+    Nobody,
+}
+
 /// The filter of a shared subscription; `None` if `name` is an ordinary filter.
 pub(crate) fn split(name: &str) -> Option<&str> {
     Some(name.strip_prefix("$share/")?.split_once('/').map_or("", |(_, filter)| filter))
@@ -94,11 +106,16 @@ impl Server {
         self.count_members(topics, now, name);
     }
 
-    /// Takes an ended session out of its groups. The other members here get what it has not acknowledged, unless that has QoS 2
-    /// and may have arrived.
+    /// Takes an ended session out of its groups.
     pub(crate) fn leave_groups(&mut self, topics: &mut Topics, now: Now, client: &str, session: &Session) {
+        self.return_to_groups(&session.in_flight);
+        session.shared.keys().for_each(|name| self.leave_group(topics, now, client, name));
+    }
+
+    /// Gives a member's unacknowledged `deliveries` to the other members here, except those that have QoS 2 and may have arrived.
+    pub(crate) fn return_to_groups(&mut self, deliveries: &VecDeque<Delivery>) {
         for Delivery { message, group, .. } in
-            session.in_flight.iter().rev().filter(|delivery| delivery.qos < 2 || !delivery.dup)
+            deliveries.iter().rev().filter(|delivery| delivery.qos < 2 || !delivery.dup)
         {
             if let Some((message, group)) =
                 message.as_ref().zip(group.as_ref().and_then(|name| self.groups.get_mut(name)))
@@ -106,7 +123,13 @@ impl Server {
                 group.due.push_front(Arc::clone(message));
             }
         }
-        session.shared.keys().for_each(|name| self.leave_group(topics, now, client, name));
+    }
+
+    /// Updates all groups, because the rights of their members have changed.
+    pub(crate) fn review_all_members(&mut self, topics: &mut Topics, now: Now) {
+        for name in self.groups.keys().cloned().collect::<Vec<_>>() {
+            self.count_members(topics, now, &name);
+        }
     }
 
     /// Updates the groups of a client that has connected or disconnected.
@@ -125,6 +148,7 @@ impl Server {
     fn count_members(&mut self, topics: &mut Topics, now: Now, name: &str) {
         let Some(group) = self.groups.get_mut(name) else { return };
         let members = group.members.iter().filter_map(|client| self.sessions.get(client));
+        topics.set_scopes(group.listener, members.clone().map(|session| session.rights.read_scope()).collect());
         let connected = members.filter(|session| session.connection.is_some()).count();
         let is_empty = group.members.is_empty();
         group.due.extend(group.seats.review(topics, now, &group.prefix));
@@ -183,25 +207,18 @@ impl Server {
         let Some(group) = self.groups.get_mut(name) else { return };
         group.due.extend(group.seats.review(topics, now, &group.prefix));
         while let Some(message) = group.next(topics, now, skipped_max) {
-            let in_turn = group.members.range::<str, _>((Bound::Excluded(&*group.last), Bound::Unbounded));
-            let mut readers = in_turn.chain(&group.members).filter_map(|client| self.sessions.get_key_value(client));
-            let mut readers =
-                readers.by_ref().filter(|(_, session)| session.rights.may_read(message.topic())).peekable();
-            if readers.peek().is_none() {
-                continue;
-            }
-            let has_room = |session: &Session| {
-                session.in_flight.iter().rev().take_while(|delivery| !delivery.sent).count() < UNSENT_MAX
-            };
-            let Some((client, _)) = readers.find(|(_, session)| session.connection.is_some() && has_room(session))
-            else {
-                return group.due.push_front(message);
-            };
-            group.last = Arc::clone(client);
-            if let Some(session) = self.sessions.get_mut(&group.last) {
-                let is_late = self.policy.is_late(topics, &message);
-                session.enqueue_shared(message, name, is_late);
-                self.woken.extend(session.connection);
+            match group.choose(&self.sessions, &message) {
+                Choice::Connected(client) => {
+                    if let Some(session) = self.sessions.get_mut(&client) {
+                        let is_late = self.policy.is_late(topics, &message);
+                        session.enqueue_shared(message, name, is_late);
+                        self.woken.extend(session.connection);
+                    }
+                    group.last = client;
+                }
+                Choice::Absent(listener) => topics.requeue(listener, &message),
+                Choice::Later => return group.due.push_front(message),
+                Choice::Nobody => {}
             }
         }
     }
@@ -219,6 +236,31 @@ impl Server {
 }
 
 impl Group {
+    fn choose(&self, sessions: &BTreeMap<Arc<str>, Session>, message: &Message) -> Choice {
+        let in_turn = self.members.range::<str, _>((Bound::Excluded(&*self.last), Bound::Unbounded));
+        let mut absent_reader = None;
+        let mut has_busy_reader = false;
+        let mut has_connected = false;
+        for session in in_turn.chain(&self.members).filter_map(|client| sessions.get(client)) {
+            has_connected |= session.connection.is_some();
+            if !session.rights.may_read(message.topic()) {
+                continue;
+            }
+            if session.connection.is_none() {
+                absent_reader.get_or_insert(session.listener);
+            } else if session.in_flight.iter().rev().take_while(|delivery| !delivery.sent).count() < UNSENT_MAX {
+                return Choice::Connected(Arc::clone(&session.client));
+            } else {
+                has_busy_reader = true;
+            }
+        }
+        match absent_reader {
+            _ if has_busy_reader || !has_connected => Choice::Later,
+            Some(listener) => Choice::Absent(listener),
+            None => Choice::Nobody,
+        }
+    }
+
     /// The next message that falls to this node.
     fn next(&mut self, topics: &mut Topics, now: Now, skipped_max: usize) -> Option<Arc<Message>> {
         self.due.pop_front().or_else(|| {

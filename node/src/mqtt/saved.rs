@@ -19,7 +19,7 @@ pub(super) fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("sessions")
 }
 
-/// Restores the sessions in `file`, if it exists. A file that cannot be read is kept under another name.
+/// Restores the sessions in `file`, if it exists. A file that cannot be read to its end is kept under another name.
 pub(super) async fn restore(port: &Port, file: &Path) {
     let (from, aside) = (file.to_owned(), file.with_extension("damaged"));
     let taken = file.with_extension("taken");
@@ -39,7 +39,7 @@ pub(super) async fn restore(port: &Port, file: &Path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => {
             let _ = tokio::fs::rename(taken, &aside).await;
-            tracing::warn!(%error, copy = %aside.display(), "MQTT: the saved sessions cannot be read, and are lost");
+            tracing::warn!(%error, copy = %aside.display(), "MQTT: saved sessions cannot be read, and are lost");
         }
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-use crate::{Handle, Message, Micros, TIME_MAX, Topic};
+use crate::{Handle, Message, Micros, TIME_MAX, Topic, scope::Scope};
 
 /// Memory per queue entry, including the queue's spare capacity.
 const ENTRY_BYTES: usize = 96;
@@ -112,6 +112,8 @@ pub(crate) struct Queue {
     pub(crate) unlisted: BTreeMap<u64, bool>,
     /// Whether the listener's client is disconnected. If so, only messages for reliable subscriptions are queued.
     pub(crate) away: bool,
+    /// If set, a message is queued only if one of these scopes has its topic.
+    pub(crate) scopes: Option<Vec<Arc<Scope>>>,
     /// Whether a message for a reliable subscription was lost.
     pub(crate) broken: bool,
     pub(crate) doubt: Doubt,
@@ -153,7 +155,7 @@ impl Inbox {
     ) {
         let (share, before) = ((listeners.len() > 1).then(Share::default), self.bytes);
         for (listener, reliable) in listeners {
-            if let Some(queue) = self.queues.get_mut(&listener).filter(|queue| reliable || !queue.away) {
+            if let Some(queue) = self.queues.get_mut(&listener).filter(|queue| queue.takes(message, reliable)) {
                 queue.bytes += ENTRY_BYTES + message.weight();
                 queue.entries.push_back(Entry::Message(Arc::clone(message), reliable, share.clone()));
                 self.bytes += ENTRY_BYTES;
@@ -231,6 +233,16 @@ impl Inbox {
 }
 
 impl Queue {
+    fn takes(&self, message: &Message, reliable: bool) -> bool {
+        if self.away && !reliable {
+            return false;
+        }
+        match &self.scopes {
+            Some(scopes) => scopes.iter().any(|scope| scope.contains(message.topic())),
+            None => true,
+        }
+    }
+
     fn pop(&mut self, total_bytes: &mut usize) -> Option<Entry> {
         let entry = self.entries.pop_front()?;
         if self.entries.is_empty() {

@@ -15,6 +15,7 @@ mod log;
 mod machine;
 mod message;
 mod name;
+mod scope;
 mod shelf;
 mod trie;
 mod values;
@@ -29,6 +30,12 @@ pub use machine::{
 };
 pub use message::{Draft, Message, MessageId};
 pub use name::{Filter, Topic, is_plain_text};
+
+/// The types that only other crates of Banyan need.
+#[doc(hidden)]
+pub mod unstable {
+    pub use crate::{machine::SharedMessages, scope::Scope};
+}
 
 /// Microseconds on the monotonic clock of one node, since its start. Earlier times are negative.
 type Micros = i64;

@@ -3,9 +3,9 @@
 //! `topic ACCESS FILTER` applies to the user of the last `user NAME` line, or before the first to clients without a user.
 //! `pattern ACCESS FILTER` applies to all clients, with `%c` for the client id and `%u` for the user.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
-use banyan_topics::{Filter, Topic};
+use banyan_topics::{Filter, Topic, unstable::Scope};
 
 use super::{LineError, lines};
 
@@ -24,9 +24,12 @@ enum Grant {
     Deny,
 }
 
-/// The rights of one client; `None` stands for all.
+/// The rights of one client.
 #[derive(Debug, Clone)]
-pub(crate) struct Rights(Option<Vec<(Grant, Filter)>>);
+pub(crate) enum Rights {
+    All,
+    Limited { read: Arc<Scope>, write: Scope },
+}
 
 impl Acl {
     /// Reads the text of an ACL file.
@@ -54,41 +57,73 @@ impl Acl {
             match fill(pattern.as_str(), client, user.unwrap_or_default()) {
                 Some(filter) => entries.push((*grant, filter)),
                 // A name that cannot be filled in must not be a way around a denial.
-                None if *grant == Grant::Deny => return Rights(Some(Vec::new())),
+                None if *grant == Grant::Deny => return Rights::none(),
                 None => {}
             }
         }
-        Rights(Some(entries))
+        Rights::of(entries)
     }
 }
 
 impl Rights {
-    pub(crate) const ALL: Self = Self(None);
+    pub(crate) fn none() -> Self {
+        Self::of(Vec::new())
+    }
+
+    fn of(entries: Vec<(Grant, Filter)>) -> Self {
+        let mut read = Scope::default();
+        let mut write = Scope::default();
+        for (grant, filter) in entries {
+            match grant {
+                Grant::Read => read.allowed.push(filter),
+                Grant::Write => write.allowed.push(filter),
+                Grant::ReadWrite => {
+                    read.allowed.push(filter.clone());
+                    write.allowed.push(filter);
+                }
+                Grant::Deny => {
+                    read.denied.push(filter.clone());
+                    write.denied.push(filter);
+                }
+            }
+        }
+        Self::Limited { read: Arc::new(read), write }
+    }
+
+    /// The topics that the client may read; `None` stands for all.
+    pub(crate) fn read_scope(&self) -> Option<Arc<Scope>> {
+        match self {
+            Self::All => None,
+            Self::Limited { read, .. } => Some(Arc::clone(read)),
+        }
+    }
 
     pub(crate) fn may_read(&self, topic: &Topic) -> bool {
-        self.allows(Grant::Read, topic)
+        match self {
+            _ if topic.is_record() => false,
+            Self::All => true,
+            Self::Limited { read, .. } => read.contains(topic),
+        }
     }
 
     /// Whether some topic of `filter` may be readable. A denial is not considered.
     pub(crate) fn may_read_some(&self, filter: &str) -> bool {
-        let overlaps = |own: &Filter| {
+        let Self::Limited { read, .. } = self else { return true };
+        read.allowed.iter().any(|own| {
             let levels = own.as_str().split('/').zip(filter.split('/'));
             levels.take_while(|(a, b)| *a != "#" && *b != "#").all(|(a, b)| a == b || a == "+" || b == "+")
-        };
-        let reads = |(grant, own): &(Grant, Filter)| matches!(grant, Grant::Read | Grant::ReadWrite) && overlaps(own);
-        self.0.as_ref().is_none_or(|entries| entries.iter().any(reads))
+        })
     }
 
+    /// Whether the client may write `topic`. Below `$SYS` only bridges write, to say whether they are connected.
     pub(crate) fn may_write(&self, topic: &Topic) -> bool {
-        self.allows(Grant::Write, topic)
-    }
-
-    fn allows(&self, wanted: Grant, topic: &Topic) -> bool {
-        let Some(entries) = &self.0 else { return !topic.is_record() };
-        let grants = || entries.iter().filter(|(_, filter)| filter.matches(topic)).map(|(grant, _)| *grant);
-        !topic.is_record()
-            && grants().any(|grant| grant == wanted || grant == Grant::ReadWrite)
-            && grants().all(|grant| grant != Grant::Deny)
+        let is_status =
+            topic.as_str().strip_prefix("$SYS/").is_some_and(|rest| !rest.starts_with("broker/connection/"));
+        match self {
+            _ if is_status || topic.is_record() => false,
+            Self::All => true,
+            Self::Limited { write, .. } => write.contains(topic),
+        }
     }
 }
 

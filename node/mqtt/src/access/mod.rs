@@ -5,12 +5,13 @@ mod passwords;
 
 use std::sync::Arc;
 
+use banyan_topics::{Packer, Unpacker};
 use mqtt_proto::v5::ConnectReasonCode as Code;
 
 pub(crate) use self::acl::Rights;
 pub use self::{acl::Acl, passwords::Passwords};
 
-/// The error for a line of a password file or ACL file. The file is not used.
+/// The error for a line of a password file or ACL file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {reason}")]
 pub struct LineError {
@@ -40,6 +41,38 @@ pub(crate) struct Login {
     pub(crate) password: Option<bytes::Bytes>,
 }
 
+/// The user whose rights a client has. A session keeps it, so that the rights follow the files while the client is away.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum User {
+    /// A node of version 0.2.0 has admitted the client, and has not passed its user on.
+    Unknown,
+    /// The client has proved no name.
+    Nameless,
+    Named(Arc<str>),
+}
+
+impl User {
+    /// Appends the user to a parcel or a record. It must be the last field: nodes of version 0.2.0 stop reading before it.
+    pub(crate) fn pack(&self, out: &mut Packer) {
+        match self {
+            Self::Unknown => {}
+            Self::Nameless => _ = out.number(false),
+            Self::Named(name) => _ = out.number(true).bytes(&**name),
+        }
+    }
+
+    /// Reads what [`User::pack`] has written.
+    pub(crate) fn unpack(input: &mut Unpacker<'_>) -> Option<Self> {
+        if input.is_empty() {
+            Some(Self::Unknown)
+        } else if input.flag()? {
+            Some(Self::Named(input.text()?.into()))
+        } else {
+            Some(Self::Nameless)
+        }
+    }
+}
+
 impl Access {
     /// The settings with one `password` for all clients. An empty one counts as none.
     #[must_use]
@@ -54,8 +87,8 @@ impl Access {
         self.password.is_some() || self.users.is_some()
     }
 
-    /// Returns the rights of a client, or the code and the reason of its refusal.
-    pub(crate) fn admit(&self, client: &str, login: &Login, is_local: bool) -> Result<Rights, (Code, &'static str)> {
+    /// Returns the user of a client, or the code and the reason of its refusal.
+    pub(crate) fn admit(&self, login: &Login, is_local: bool) -> Result<User, (Code, &'static str)> {
         let (name, given) = (login.user.as_deref(), login.password.as_deref());
         let own = self.users.as_ref().zip(name).and_then(|(users, name)| users.verify(name, given));
         let user = match own {
@@ -77,7 +110,20 @@ impl Access {
             None if name.is_none() => return Err((Code::NotAuthorized, "it gives no user name")),
             None => return Err((Code::BadUserNameOrPassword, "its user is not in the password file")),
         };
-        Ok(self.acl.as_ref().map_or(Rights::ALL, |acl| acl.rights(client, user)))
+        Ok(user.map_or(User::Nameless, |name| User::Named(name.into())))
+    }
+
+    /// The present rights of `client` as `user`. A user that could not connect any more has none.
+    pub(crate) fn rights(&self, client: &str, user: &User) -> Rights {
+        let name = match (user, &self.users) {
+            // Nothing may be lost on a guess. The queue is checked when the client is back.
+            (User::Unknown, _) => return Rights::All,
+            (User::Named(name), Some(users)) if !users.contains(name) => return Rights::none(),
+            (User::Nameless, Some(_)) if !self.anonymous && self.password.is_none() => return Rights::none(),
+            (User::Named(name), _) => Some(&**name),
+            (User::Nameless, _) => None,
+        };
+        self.acl.as_ref().map_or(Rights::All, |acl| acl.rights(client, name))
     }
 }
 

@@ -38,6 +38,10 @@ impl Passwords {
         users.collect::<Result<_, _>>().map(Self)
     }
 
+    pub(super) fn contains(&self, user: &str) -> bool {
+        self.0.contains_key(user)
+    }
+
     /// Whether `password` is that of `user`; `None` if there is no such user.
     pub(super) fn verify(&self, user: &str, password: Option<&[u8]>) -> Option<bool> {
         let Hashed { rounds, salt, hash } = self.0.get(user)?;

@@ -9,7 +9,7 @@ use mqtt_proto::{
 use crate::kit::{Bench, REMOTE, connect, payloads, publish};
 
 /// Written by `mosquitto_passwd`, with `-H sha512` for the second. Each password is its user's name and `-pw`.
-const USERS: &str = "\
+pub(crate) const USERS: &str = "\
 anna:$7$101$EnmvbSlu+OfkPGN2$91Um8KBMADLVvVn0lOnqvwsTd0VoHsR/chopWjHQoweXFR2iajQzdEmITxt8vG9chmcBXRXY7TxO9ipMQbQ8+g==
 ben:$6$GgZ9Sb2up1+lgOP+$GXMAOdOy/uKxHHsUXixH2n/tGFyxSTj/gg9iJbUNsvR6t3qOjPuXJXNo24GXahc0RLiNogZLWJizjL+bH4MUJw==
 ";
@@ -27,7 +27,7 @@ fn bench(anonymous: bool) -> Bench {
     bench
 }
 
-fn login(client: &str, user: &str, password: &str) -> v5::Connect {
+pub(crate) fn login(client: &str, user: &str, password: &str) -> v5::Connect {
     let (username, password) = (Some(user.into()), Some(password.as_bytes().to_vec().into()));
     if user.is_empty() { connect(client, 0) } else { v5::Connect { username, password, ..connect(client, 0) } }
 }

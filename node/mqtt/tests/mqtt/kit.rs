@@ -10,7 +10,7 @@ use banyan_mqtt::{
     ConnectionId, Limits, Server,
     unstable::{Access, Origin, Policy},
 };
-use banyan_topics::{Config, Now, Topics};
+use banyan_topics::{Config, Draft, Now, Topics};
 use mqtt_proto::{
     Pid, QoS, QosPid,
     v5::{self, Packet},
@@ -92,6 +92,20 @@ impl Bench {
         let filter = (filter.try_into().expect("a filter"), v5::SubscriptionOptions::new(qos));
         self.send(id, v5::Subscribe::new(Pid::default(), vec![filter]));
         self.read(id)
+    }
+
+    /// Writes a message as a program of the node does.
+    pub(crate) fn put(&mut self, topic: &str, payload: &str) {
+        let draft = Draft { qos: 1, ..Draft::new(topic.parse().expect("a topic"), payload.as_bytes().to_vec().into()) };
+        self.topics.put(self.now, draft).expect("it is written");
+        self.server.handle_woken(&mut self.topics, self.now);
+    }
+
+    /// Leaves a lasting session that has subscribed to `filter`.
+    pub(crate) fn leave_session(&mut self, connect: v5::Connect, filter: &str) {
+        let id = self.open(connect).0;
+        self.subscribe(id, filter, QoS::Level1);
+        self.drop_connection(id);
     }
 
     pub(crate) fn drop_connection(&mut self, id: ConnectionId) {

@@ -8,4 +8,6 @@ mod groups;
 mod kit;
 mod mesh;
 mod random;
+mod rights;
+mod saved;
 mod sessions;

@@ -15,6 +15,7 @@ use crate::{
     inbox::{Entry, Queue},
     message::Source,
     micros,
+    scope::Scope,
     wire::Frame,
 };
 
@@ -239,6 +240,15 @@ impl Topics {
     pub fn set_away(&mut self, listener: Handle, away: bool) {
         if let Some(queue) = self.inbox.queues.get_mut(&listener) {
             queue.away = away;
+        }
+    }
+
+    /// Limits the messages that are queued for `listener` from now on to those in any of `scopes`; `None` lifts the limit.
+    /// Other messages are left out without a gap. Last values are not concerned.
+    #[doc(hidden)]
+    pub fn set_scopes(&mut self, listener: Handle, scopes: Option<Vec<Arc<Scope>>>) {
+        if let Some(queue) = self.inbox.queues.get_mut(&listener) {
+            queue.scopes = scopes;
         }
     }
 

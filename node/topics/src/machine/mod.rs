@@ -27,6 +27,7 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_tree::{Right, Rules};
 
+pub use self::parcel::SharedMessages;
 pub use self::{
     io::{Handle, Now, Output, PeerRow, Presence, Stats, StreamId, Tags},
     listeners::Subscription,

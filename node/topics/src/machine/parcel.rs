@@ -37,9 +37,28 @@ pub struct Packer {
     out: Vec<u8>,
     /// The messages written so far, each with its index. A message that waits for many listeners is written once.
     written: BTreeMap<MessageId, u64>,
+    /// If set, a parcel has only the indexes of its messages, and the messages are collected here.
+    apart: Option<Vec<(u64, Vec<u8>)>>,
 }
 
+/// The messages of a parcel, or of several parcels that refer to them, each with the count of its queues.
+#[derive(Debug, Default)]
+pub struct SharedMessages(BTreeMap<u64, (Arc<Message>, Weak<()>)>);
+
 impl Packer {
+    /// A packer of several parcels that can each be read without the others. Their messages are kept apart from them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_messages_apart() -> Self {
+        Self { apart: Some(Vec::new()), ..Self::default() }
+    }
+
+    /// Ends a parcel, and begins the next. Returns the parcel, and with their indexes the messages that no earlier one has had.
+    #[doc(hidden)]
+    pub fn take_parcel(&mut self) -> (Vec<u8>, Vec<(u64, Vec<u8>)>) {
+        (std::mem::take(&mut self.out), self.apart.as_mut().map(std::mem::take).unwrap_or_default())
+    }
+
     /// Appends a number.
     pub fn number(&mut self, number: impl Into<u64>) -> &mut Self {
         number.into().put(&mut self.out, 0);
@@ -64,15 +83,30 @@ impl Packer {
 pub struct Unpacker<'a> {
     input: &'a [u8],
     age: Micros,
-    /// The messages read so far, each with the count of its queues.
-    read: Vec<(Arc<Message>, Weak<()>)>,
+    read: SharedMessages,
+    /// Whether the parcel has only the indexes of its messages.
+    has_messages_apart: bool,
 }
 
 impl<'a> Unpacker<'a> {
     /// Reads `input`, which was packed `age` ago.
     #[must_use]
     pub fn new(input: &'a [u8], age: Duration) -> Self {
-        Self { input, age: micros(age), read: Vec::new() }
+        Self { input, age: micros(age), read: SharedMessages::default(), has_messages_apart: false }
+    }
+
+    /// Reads a parcel of [`Packer::with_messages_apart`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_messages(input: &'a [u8], age: Duration, messages: SharedMessages) -> Self {
+        Self { input, age: micros(age), read: messages, has_messages_apart: true }
+    }
+
+    /// Returns the messages, for the next parcel.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn into_messages(self) -> SharedMessages {
+        self.read
     }
 
     /// The next number.
@@ -105,13 +139,13 @@ impl<'a> Unpacker<'a> {
         T::take(&mut self.input, 0)
     }
 
-    /// Reads a message, and returns its index in `read`.
-    fn message(&mut self, now: Micros) -> Option<usize> {
+    /// Reads a message, and returns it with the count of its queues.
+    fn message(&mut self, now: Micros) -> Option<&mut (Arc<Message>, Weak<()>)> {
         let index = self.number()?;
-        if index == self.read.len() {
-            self.read.push((Field::take(&mut self.input, now - self.age)?, Weak::new()));
+        if !self.has_messages_apart && index == self.read.0.len() as u64 {
+            self.read.0.insert(index, (Field::take(&mut self.input, now - self.age)?, Weak::new()));
         }
-        (index < self.read.len()).then_some(index)
+        self.read.0.get_mut(&index)
     }
 }
 
@@ -135,14 +169,38 @@ impl Topics {
         let next = packer.written.len() as u64;
         let index = *packer.written.entry(message.id).or_insert(next);
         packer.number(index);
-        if index == next {
-            message.put(&mut packer.out, self.now);
+        if index != next {
+            return;
+        }
+        match &mut packer.apart {
+            Some(apart) => {
+                let mut bytes = Vec::new();
+                message.put(&mut bytes, self.now);
+                apart.push((index, bytes));
+            }
+            None => message.put(&mut packer.out, self.now),
+        }
+    }
+
+    /// Adds a message of [`Packer::take_parcel`], which was packed `age` ago, to `messages`. A malformed one is left out.
+    #[doc(hidden)]
+    pub fn unpack_apart(
+        &mut self,
+        now: Now,
+        age: Duration,
+        index: u64,
+        mut bytes: &[u8],
+        messages: &mut SharedMessages,
+    ) {
+        self.advance(now);
+        if let Some(message) = Field::take(&mut bytes, self.now - micros(age)) {
+            messages.0.insert(index, (message, Weak::new()));
         }
     }
 
     /// Reads what [`Topics::pack_message`] has written.
     pub fn unpack_message(&self, parcel: &mut Unpacker<'_>) -> Option<Arc<Message>> {
-        parcel.message(self.now).map(|index| Arc::clone(&parcel.read[index].0))
+        parcel.message(self.now).map(|(message, _)| Arc::clone(message))
     }
 
     /// Appends `listener` to a parcel for the node `to`. That is this node itself if it is about to restart.
@@ -229,6 +287,23 @@ impl Topics {
         from: PeerId,
         parcel: &mut Unpacker<'_>,
     ) -> Option<(Handle, BTreeMap<Handle, Handle>)> {
+        let (listener, handles) = self.unpack_allowed(now, from, parcel)?;
+        let handles: Option<_> = handles.into_iter().map(|(old, new)| Some((old, new?))).collect();
+        if handles.is_none() {
+            self.remove_listener(now, listener);
+        }
+        Some((listener, handles?))
+    }
+
+    /// Like [`Topics::unpack_listener`], but reads on behind a subscription that a limit or a rule forbids. Such a subscription
+    /// has no new handle.
+    #[doc(hidden)]
+    pub fn unpack_allowed(
+        &mut self,
+        now: Now,
+        from: PeerId,
+        parcel: &mut Unpacker<'_>,
+    ) -> Option<(Handle, BTreeMap<Handle, Option<Handle>>)> {
         self.advance(now);
         let listener = self.add_listener();
         let handles = self.unpack_queue(listener, from, parcel).and_then(|()| {
@@ -251,8 +326,7 @@ impl Topics {
             let entry = match parcel.number()? {
                 END => break,
                 kind @ (MESSAGE | RELIABLE_MESSAGE) => {
-                    let index = parcel.message(self.now)?;
-                    let (message, shared) = &mut parcel.read[index];
+                    let (message, shared) = parcel.message(self.now)?;
                     // Messages are not signed, so the same holds as for copies.
                     if !self.trusts(&from, message.topic()) {
                         broken |= kind == RELIABLE_MESSAGE;
@@ -282,22 +356,28 @@ impl Topics {
         Some(())
     }
 
-    /// Returns the old and the new handle.
-    fn unpack_subscription(&mut self, listener: Handle, parcel: &mut Unpacker<'_>) -> Option<(Handle, Handle)> {
+    /// Returns the old handle, and the new one unless a limit or a rule forbids the subscription.
+    fn unpack_subscription(&mut self, listener: Handle, parcel: &mut Unpacker<'_>) -> Option<(Handle, Option<Handle>)> {
         let (old, values, reliable, is_holding) = (parcel.number()?, parcel.flag()?, parcel.flag()?, parcel.flag()?);
         let filters: Vec<Filter> = parcel.field()?;
         let since = Duration::from_micros((parcel.field::<Micros>()?.max(0) + parcel.age).unsigned_abs());
-        let id = self.add_interest(listener, Subscription { filters, since, values, synced: false, reliable }).ok()?;
+        let mut places = BTreeMap::new();
+        for _ in 0..parcel.number::<usize>()? {
+            let (source, is_closed, next) = (parcel.field()?, parcel.flag()?, parcel.number::<u64>()?.checked_sub(1));
+            // `add_interest` advances the clock by 1.
+            let span = next.map(|next| Span { start: next, next, since: self.now + 1 });
+            places.insert(source, Place::inherited(span, is_closed));
+        }
+        let Ok(id) = self.add_interest(listener, Subscription { filters, since, values, synced: false, reliable })
+        else {
+            return Some((old, None));
+        };
         let interest = self.interests.get_mut(&id)?;
+        interest.places = places;
         if !is_holding {
             interest.phase = Phase::Released;
             self.inbox.queues.get_mut(&listener)?.holding -= 1;
         }
-        for _ in 0..parcel.number::<usize>()? {
-            let (source, is_closed, next) = (parcel.field()?, parcel.flag()?, parcel.number::<u64>()?.checked_sub(1));
-            let span = next.map(|next| Span { start: next, next, since: self.now });
-            interest.places.insert(source, Place::inherited(span, is_closed));
-        }
-        Some((old, id))
+        Some((old, Some(id)))
     }
 }
