@@ -84,7 +84,8 @@ fn the_settings_from_mosquitto_admit_its_users_with_their_rights_and_follow_its_
     let at = folder.path();
     output(at, &format!("{CERTIFICATE}; mosquitto_passwd -c -b passwd anna pw; mosquitto_passwd -b passwd plug pw"));
     fs::write(at.join("acl"), "user anna\ntopic #\ntopic read $SYS/#\npattern dev/%u/#\n").expect("it is written");
-    let mut settings = example("# /etc/banyan/default.toml").replace("/etc/banyan/", &format!("{}/", at.display()));
+    let mut settings =
+        example("# /etc/banyan/default.toml, in the end").replace("/etc/banyan/", &format!("{}/", at.display()));
     for port in [1883, 8883, 9001] {
         settings = settings.replace(&format!("0.0.0.0:{port}"), "127.0.0.1:0");
     }
@@ -106,9 +107,47 @@ fn the_settings_from_mosquitto_admit_its_users_with_their_rights_and_follow_its_
 
     output(at, &format!("{CERTIFICATE}; mosquitto_passwd -b passwd plug new"));
     until("the new certificate and password hold", || publish(&format!("{tls} -u plug -P new")));
+    output(at, "cp passwd passwd.good");
     fs::write(at.join("passwd"), "damaged").expect("it is written");
     broker.line("passwd: line 1");
     assert!(publish(&format!("{tls} -u plug -P new")));
+
+    // Neither a bad line of its own file nor an error in the other one keeps a removed user in.
+    output(at, "echo 'topic raed a' >> acl; { grep ^anna passwd.good; echo lamp:plain; } > passwd");
+    until("the removed user is refused", || !publish(&format!("{plain} -u plug -P new")));
+    assert!(publish(&format!("{plain} -u anna -P pw")) && broker.line("skipped in").contains("passwd: line 2"));
+}
+
+#[test]
+fn the_guide_copies_the_values_of_mosquitto_and_leaves_its_database_alone() {
+    if !["mosquitto", "mosquitto_pub"].into_iter().all(has) {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let at = folder.path();
+    let settings = example("# /etc/banyan/default.toml, at first").replace(":1885", ":0");
+    let settings: Vec<_> = settings.lines().filter(|line| !line.starts_with("key-file")).collect();
+    fs::write(at.join("a.toml"), settings.join("\n")).expect("it is written");
+    let broker = Broker::start(at, "a", "--config a.toml");
+    let old = format!(
+        "user root\nlistener 0 {0}/old.sock\nallow_anonymous true\npersistence true\npersistence_location {0}/\n",
+        at.display()
+    );
+    fs::write(at.join("old.conf"), old).expect("it is written");
+    let publish = "mosquitto_pub --unix old.sock -q 1 -r -t lamp -m on";
+    output(
+        at,
+        &format!(
+            "timeout 60 mosquitto -c old.conf & timeout 50 sh -c 'until {publish}; do sleep 0.1; done'; kill $!; wait"
+        ),
+    );
+    let database = fs::read(at.join("mosquitto.db")).expect("mosquitto has saved its values");
+    let copy = example("# The retained values")
+        .replace("/var/lib/mosquitto/", "./")
+        .replace("1885", &broker.port_after("mqtt       "));
+    sh(at, &copy.replace("listener 1884 127.0.0.1", "listener 0 copy.sock"));
+    assert_eq!(said(&broker.node, &["listen", "#", "--once"]).1, "lamp on\n");
+    assert_eq!(fs::read(at.join("mosquitto.db")).ok(), Some(database));
 }
 
 #[test]

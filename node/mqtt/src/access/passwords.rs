@@ -15,7 +15,10 @@ const ROUNDS_MAX: u32 = 20_000;
 
 /// Users, each with the hash of its password.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Passwords(BTreeMap<String, Hashed>);
+pub struct Passwords {
+    users: BTreeMap<String, Hashed>,
+    skipped: Vec<LineError>,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Hashed {
@@ -26,25 +29,42 @@ struct Hashed {
 }
 
 impl Passwords {
-    /// Reads the text of a password file.
+    /// Reads the text of a password file. A bad line is skipped, as mosquitto does: it admits nobody, and so must not keep the
+    /// removal of another user from taking effect.
     ///
     /// # Errors
-    /// [`LineError`].
+    /// [`LineError`], if the file has only bad lines.
     pub fn parse(text: &str) -> Result<Self, LineError> {
-        let users = lines(text).map(|(line, error)| {
-            let (user, hashed) = line.split_once(':').ok_or_else(|| error("a line is USER:HASH"))?;
-            Ok((user.trim().to_owned(), Hashed::parse(hashed.trim()).map_err(error)?))
-        });
-        users.collect::<Result<_, _>>().map(Self)
+        let mut passwords = Self::default();
+        for (line, error) in lines(text) {
+            let Some((user, hashed)) = line.split_once(':') else {
+                passwords.skipped.push(error("a line is USER:HASH"));
+                continue;
+            };
+            match Hashed::parse(hashed.trim()) {
+                Ok(hashed) => _ = passwords.users.insert(user.trim().to_owned(), hashed),
+                Err(reason) => passwords.skipped.push(error(reason)),
+            }
+        }
+        match passwords.skipped.first() {
+            Some(error) if passwords.users.is_empty() => Err(error.clone()),
+            _ => Ok(passwords),
+        }
+    }
+
+    /// The lines that were skipped.
+    #[must_use]
+    pub fn skipped(&self) -> &[LineError] {
+        &self.skipped
     }
 
     pub(super) fn contains(&self, user: &str) -> bool {
-        self.0.contains_key(user)
+        self.users.contains_key(user)
     }
 
     /// Whether `password` is that of `user`; `None` if there is no such user.
     pub(super) fn verify(&self, user: &str, password: Option<&[u8]>) -> Option<bool> {
-        let Hashed { rounds, salt, hash } = self.0.get(user)?;
+        let Hashed { rounds, salt, hash } = self.users.get(user)?;
         Some(password.is_some_and(|password| match rounds {
             Some(rounds) => pbkdf2::verify(pbkdf2::PBKDF2_HMAC_SHA512, *rounds, salt, password, hash).is_ok(),
             // BLAKE3 hashes are compared in constant time.
@@ -64,9 +84,12 @@ impl Hashed {
                 (Some(rounds.ok_or("the number of rounds is not 1 to 20000")?), salt, hash)
             }
             ["", _, _, ..] => {
-                return Err("this kind of hash is not read; set the password with mosquitto_passwd -H sha512-pbkdf2");
+                return Err(
+                    "this kind of hash is not read; remove the line, and run mosquitto_passwd -H sha512-pbkdf2 FILE USER",
+                );
             }
-            _ => return Err("the password is not hashed; mosquitto_passwd -U hashes a file of plain passwords"),
+            // The option -U is no advice: it would hash the hashes of all other users again.
+            _ => return Err("the password is not hashed; remove the line, and run mosquitto_passwd FILE USER"),
         };
         let decode = |text: &str| BASE64.decode(text.as_bytes()).map_err(|_| "the salt or the hash is not Base64");
         Ok(Self { rounds, salt: decode(salt)?, hash: decode(hash)?.try_into().map_err(|_| "the hash is cut off")? })

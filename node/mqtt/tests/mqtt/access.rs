@@ -125,3 +125,17 @@ fn a_bad_line_is_named() {
         assert_eq!(Acl::parse(&format!("\n{bad}")).map_err(|error| error.line), Err(2), "{bad}");
     }
 }
+
+#[test]
+fn a_bad_line_beside_good_ones_is_skipped_and_its_advice_spares_them() {
+    let users = Passwords::parse(&format!("lamp:plain\n{USERS}no colon")).expect("it has users");
+    assert_eq!(users.skipped().iter().map(|error| error.line).collect::<Vec<_>>(), [1, 4]);
+    assert!(users.skipped().iter().all(|error| !error.reason.contains("-U") && !error.reason.contains("-c")));
+    let mut bench = Bench::plain();
+    bench.server.set_access(&mut bench.topics, bench.now, Access { users: Some(users), ..Access::default() });
+    bench.open(login("a", "ben", "ben-pw"));
+    let id = bench.accept(REMOTE);
+    bench.send(id, login("b", "lamp", "plain"));
+    bench.wait(1.0);
+    assert!(matches!(&bench.read(id)[..], [Packet::Connack(connack)] if connack.reason_code != Code::Success));
+}
