@@ -129,6 +129,16 @@ impl Segments {
         self.open.begin = None;
     }
 
+    /// Deletes all segments, because the source has taken back what it has shown. The numbering goes on.
+    pub fn clear(&mut self) {
+        self.is_discontinuity |= self.is_ready();
+        self.discontinuities +=
+            self.kept.range(self.unlisted..).filter(|segment| segment.is_discontinuity).count() as u64;
+        self.kept.clear();
+        self.unlisted = 0;
+        self.open = OpenSegment::default();
+    }
+
     /// Ends the playlist, because the track has ended.
     pub fn end(&mut self) {
         self.flush();
@@ -139,7 +149,7 @@ impl Segments {
         match event {
             Event::Streams(streams) => {
                 self.flush();
-                self.is_discontinuity = self.is_ready();
+                self.is_discontinuity |= self.is_ready();
                 self.writer = Some(Writer::new(self.writer.take(), streams, geometry, self.next));
             }
             Event::Sample(sample) => {
@@ -362,6 +372,22 @@ mod tests {
 
     fn listed(playlist: &str) -> Vec<&str> {
         playlist.lines().filter(|line| !line.starts_with('#')).collect()
+    }
+
+    #[test]
+    fn cleared_playlist_has_no_old_picture_and_goes_on_behind_a_discontinuity() {
+        let mut segments = Segments::new(0);
+        segments.handle_event(streams(Codec::H264), Geometry::default());
+        pictures(&mut segments, 0..50, 10);
+        assert_eq!(listed(&segments.playlist("s", "")), ["s/0.ts", "s/1.ts", "s/2.ts"]);
+        segments.clear();
+        segments.flush();
+        assert!(!segments.is_ready() && segments.file("2.ts").is_none());
+        segments.handle_event(streams(Codec::H264), Geometry::default());
+        pictures(&mut segments, 60..80, 10);
+        let playlist = segments.playlist("s", "");
+        assert_eq!(listed(&playlist), ["s/3.ts"]);
+        assert!(playlist.contains("#EXT-X-MEDIA-SEQUENCE:3\n") && playlist.contains("#EXT-X-DISCONTINUITY\n"));
     }
 
     #[test]

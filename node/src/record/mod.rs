@@ -71,6 +71,11 @@ impl Recorder {
         let (mut follower, mut has_objects) = (Follower::default(), false);
         loop {
             let event = stop.run_until_cancelled(source.next()).await.unwrap_or(SourceEvent::End);
+            // A recording is no screen: it keeps what was shown, and needs no black end.
+            if matches!(event, SourceEvent::Clear) {
+                has_objects = true;
+                continue;
+            }
             let mut cuts = Vec::new();
             if let Err(error) = event.feed(&mut follower) {
                 self.complain(error.to_string());
@@ -78,7 +83,7 @@ impl Recorder {
             self.reel.take_from(&mut follower, &mut cuts);
             match event {
                 SourceEvent::Object(_) => has_objects = true,
-                SourceEvent::Gap => {}
+                SourceEvent::Gap | SourceEvent::Clear => {}
                 SourceEvent::Pause | SourceEvent::Restart | SourceEvent::End => self.reel.end(&mut cuts),
             }
             self.store(cuts).await;

@@ -59,6 +59,20 @@ impl Publication {
         let _ = self.publisher.pause().await;
     }
 
+    /// Like [`Self::end`], and takes back what was shown: another publication follows, of one empty object. It replaces the stored
+    /// objects on every node, and players [clear their screens](crate::api::live::follow::SourceEvent::Clear) at it.
+    ///
+    /// # Errors
+    /// [`NodeError`], above all if another source has the track by now.
+    pub(crate) async fn end_and_clear(mut self, node: &Node) -> Result<(), NodeError> {
+        // Recorders want the last frames.
+        self.finish().await?;
+        self.publisher.pause().await?;
+        let mut clearing = node.publish(self.track, PublishOptions::default()).await?;
+        clearing.send(Bytes::new()).await?;
+        clearing.pause().await
+    }
+
     /// Flushes the remuxer and publishes the remaining output.
     async fn finish(&mut self) -> Result<(), NodeError> {
         self.pushed.flush();

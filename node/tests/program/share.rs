@@ -2,14 +2,18 @@
 
 #![cfg(feature = "video")]
 
-use std::{io::Read, process::Command};
+use std::{
+    io::{Read, Write},
+    net::TcpStream,
+    process::Command,
+};
 
 use banyan_node::media::remux::{Codec, Kind};
 
 use crate::kit::{
     fleet::has,
-    process::{banyan, until},
-    stage::{Stage, ask, read},
+    process::{LIMIT, banyan, until},
+    stage::{Source, Stage, ask, read},
     webdriver::Browser,
 };
 
@@ -38,7 +42,7 @@ fn still_screen_becomes_a_track_with_key_frames_and_sound() {
     browser.go(&page_of(&stage));
     until("the page is ready", || browser.run("return document.getElementById('track').value") == "room/1");
     browser.run("document.getElementById('screen-button').click()");
-    until("it shares", || browser.run("return document.body.innerText.includes('You are sharing.')") == true);
+    until("it shares", || browser.run(SHARES) == true);
     let (mut subscriber, mut output) = stage.node.follow(&["subscribe", "room/1"]);
     let mut stream = Vec::new();
     until("two key frames", || {
@@ -53,6 +57,139 @@ fn still_screen_becomes_a_track_with_key_frames_and_sound() {
     assert!(sound.len() > 10 && sound.windows(2).all(|pair| pair[0].end() == pair[1].time));
     let errors = browser.errors();
     assert!(errors.is_empty(), "{errors:?}");
+}
+
+const SHARES: &str = "return document.body.innerText.includes('You are sharing.')";
+const SHOWS: &str = "const video = document.querySelector('video'); return Boolean(video?.videoWidth || video?.poster)";
+
+fn click_share(browser: &mut Browser, stage: &Stage) {
+    browser.go("about:blank");
+    browser.go(&page_of(stage));
+    until("the page is ready", || browser.run("return document.getElementById('track').value") == "room/1");
+    browser.run("document.getElementById('screen-button').click()");
+}
+
+#[test]
+fn every_way_to_stop_clears_the_page_of_a_viewer_at_another_node() {
+    if !has("chromedriver") || !has("chromium") {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let desk = Stage::start(folder.path(), "a", &[]);
+    let other = Stage::start(folder.path(), "b", &["--bootstrap", &desk.node.address()]);
+    let mut teacher = Browser::open(900, 700);
+    teacher.run_before_pages(DEVICES);
+    let mut pupil = Browser::open(900, 700);
+    pupil.go(&format!("http://{}/watch/room/1", other.address("http")));
+    for (stop, is_paused) in [
+        ("document.getElementById('stop').click()", false),
+        ("document.getElementById('preview').srcObject.getTracks()[0].dispatchEvent(new Event('ended'))", true),
+        ("location.href = 'about:blank'", false),
+    ] {
+        click_share(&mut teacher, &desk);
+        until("it shares", || teacher.run(SHARES) == true);
+        until(&format!("the pupil sees it before {stop}"), || {
+            pupil.run("return document.querySelector('video')?.videoWidth") == 160
+        });
+        if is_paused {
+            pupil.run("document.querySelector('video').pause()");
+        }
+        teacher.run(stop);
+        until(stop, || {
+            pupil.run(SHOWS) == false && pupil.run("return document.body.innerText.includes('has ended')") == true
+        });
+    }
+    pupil.shoot("share-stopped");
+    let errors = pupil.errors();
+    assert!(errors.is_empty(), "{errors:?}");
+}
+
+#[test]
+fn page_that_finds_its_name_taken_gives_up_its_capture() {
+    if !has("chromedriver") || !has("chromium") {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let stage = Stage::start(folder.path(), "a", &[]);
+    let first = Source::start(&stage.node, "room/1");
+    until("the name is taken", || {
+        stage.node.json(&["tracks"]).is_some_and(|view| view["tracks"][0]["state"] == "live")
+    });
+    let mut browser = Browser::open(900, 700);
+    browser.run_before_pages(DEVICES);
+    click_share(&mut browser, &stage);
+    until("it is told", || browser.run("return document.body.innerText.includes('Somebody else')") == true);
+    assert_eq!(browser.run("return document.getElementById('preview').srcObject === null"), true);
+    drop(first);
+    until("the name is free", || stage.node.json(&["tracks"]).is_some_and(|view| view["tracks"][0]["state"] != "live"));
+    browser.run("document.getElementById('screen-button').click()");
+    until("it shares when it is asked again", || browser.run(SHARES) == true);
+}
+
+/// Reads a response until `is_enough` holds for what has come.
+fn body_until(stream: &mut TcpStream, is_enough: impl Fn(&[u8]) -> bool) {
+    let mut body = Vec::new();
+    let mut buffer = [0; 4096];
+    while !is_enough(&body) {
+        let length = stream.read(&mut buffer).expect("more comes");
+        assert!(length > 0, "the response has ended");
+        body.extend_from_slice(&buffer[..length]);
+    }
+}
+
+/// Requests an endless response, and reads its head.
+fn open_stream(address: &str, path: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(address).expect("it listens");
+    stream.set_read_timeout(Some(LIMIT)).expect("it is not zero");
+    write!(stream, "GET {path} HTTP/1.0\r\nhost: {address}\r\n\r\n").expect("it is taken");
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(0);
+        stream.read_exact(head.last_mut().map(std::slice::from_mut).expect("it has a byte")).expect("it is answered");
+    }
+    assert_eq!(&head[9..12], b"200", "{path}");
+    stream
+}
+
+#[test]
+fn stopped_share_leaves_players_black_and_no_node_a_picture() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let desk = Stage::start(folder.path(), "a", &[]);
+    let other = Stage::start(folder.path(), "b", &["--bootstrap", &desk.node.address()]);
+    until("the nodes have met", || other.node.run(&["wait", "peers=1"]).status.success());
+    let page = page_of(&desk);
+    let (port, ticket) = page["http://".len()..].split_once("/?track=room/1#").expect("it has a track and a ticket");
+    let redeemed = ask(port, "POST /session", "", format!(r#"{{"ticket":"{ticket}"}}"#).as_bytes()).1;
+    let token = redeemed.split("\"token\":\"").nth(1).and_then(|rest| rest.split('"').next()).expect("a token");
+    let bearer = format!("authorization: Bearer {token}\r\n");
+    // The file's header and its first tag, which is metadata, are left out.
+    let file = &include_bytes!("../media/h264-aac.flv")[13..];
+    let tags = &file[15 + usize::from(u16::from_be_bytes([file[2], file[3]]))..];
+    assert_eq!(ask(port, "POST /sharing/t?session=1&number=0", &bearer, tags).0, 204);
+
+    let addresses = [desk.address("http"), other.address("http")];
+    let mut watching = Vec::new();
+    for (address, number) in addresses.iter().zip(1..) {
+        let playlist = ask(address, "GET /live/t.m3u8", "", b"").1;
+        let segment = playlist.lines().find_map(|line| line.strip_prefix("..")).expect("it lists a segment").to_owned();
+        watching.push((address, open_stream(address, "/live/t.ts"), segment));
+        assert_eq!(ask(port, &format!("POST /sharing/t?session=1&number={number}"), &bearer, b"").0, 204);
+    }
+    assert_eq!(ask(port, "DELETE /sharing/t?session=1", &bearer, b"").0, 204);
+
+    for (address, mut player, segment) in watching {
+        body_until(&mut player, |body| {
+            body.len() > 188 * 4 && read(body, Kind::Video).0.video.is_some_and(|video| video.size == (320, 180))
+        });
+        until("the segment is gone", || ask(address, &format!("HEAD {segment}"), "", b"").0 == 404);
+        assert_eq!(ask(address, "GET /live/t.m3u8", "", b"").1.matches("#EXTINF").count(), 1);
+        // A late subscriber gets object 0, which is empty.
+        let mut late = open_stream(address, "/v1/tracks/t/subscribe?from=oldest&framing=length");
+        let mut head = [1; 12];
+        late.read_exact(&mut head).expect("an object comes");
+        assert_eq!(head, [0; 12]);
+    }
+    assert_eq!(ask(port, "POST /sharing/t?session=2&number=0", &bearer, b"").0, 204);
 }
 
 #[test]

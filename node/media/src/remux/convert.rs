@@ -131,6 +131,14 @@ impl Converter {
         }
     }
 
+    /// Restarts, and writes black video to `out`; see [`Follower::black_out`].
+    pub fn black_out(&mut self, out: &mut Vec<u8>) {
+        self.restart(out);
+        self.follower.black_out();
+        // The restart has left the route undecided, and events are remuxed meanwhile. H.264 fits both containers.
+        let _ = self.flush(out);
+    }
+
     /// The names of the source's streams that are left out.
     #[must_use]
     pub fn left_out(&self) -> Vec<String> {

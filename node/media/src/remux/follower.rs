@@ -2,7 +2,11 @@
 
 use std::collections::VecDeque;
 
-use super::{Event, Reader, RemuxError, Streams, Timeline, geometry::Geometry};
+use super::{Codec, Event, Reader, RemuxError, Streams, Timeline, geometry::Geometry};
+
+/// One second of black H.264, more pictures than a decoder holds back. Made by
+/// `ffmpeg -f lavfi -i color=black:s=320x180:r=25 -t 1 -c:v libx264 -profile:v baseline -qp 40 -bsf:v filter_units=remove_types=6`.
+const BLACK: &[u8] = include_bytes!("black.flv");
 
 /// Why a track cannot be played. Its source is at fault.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -64,6 +68,26 @@ impl Follower {
     pub fn restart(&mut self) {
         let _ = self.flush();
         self.reader = Reader::default();
+        self.retimer.restart();
+    }
+
+    /// Restarts, and emits a second of black video, which replaces the last picture on a player's screen. The sound stream stays
+    /// announced. Emits nothing unless the video so far was H.264: few players follow a change of the codec.
+    pub fn black_out(&mut self) {
+        self.restart();
+        let Some(Streams { video: Some(video), sound }) = self.retimer.streams.clone() else { return };
+        if video.codec != Codec::H264 {
+            return;
+        }
+        let mut black = Reader::default();
+        black.push(BLACK).expect("it is FLV");
+        black.flush();
+        while let Some(mut event) = black.next() {
+            if let Event::Streams(streams) = &mut event {
+                streams.sound.clone_from(&sound);
+            }
+            self.events.extend(self.retimer.place(event).map(|event| (event, Geometry::default())));
+        }
         self.retimer.restart();
     }
 

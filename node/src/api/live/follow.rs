@@ -40,6 +40,8 @@ pub(crate) enum SourceEvent {
     Pause,
     /// Another publication begins.
     Restart,
+    /// The source has taken back all that it has shown: the publication begins with an empty object.
+    Clear,
     End,
 }
 
@@ -51,6 +53,7 @@ impl SourceEvent {
             Self::Pause | Self::End => return follower.flush(),
             Self::Gap => follower.lose(),
             Self::Restart => follower.restart(),
+            Self::Clear => follower.black_out(),
         }
         Ok(())
     }
@@ -81,6 +84,10 @@ impl Source {
                 }
             };
             match item {
+                Item::Object { id: 0, payload } if payload.is_empty() => {
+                    self.has_new_objects = false;
+                    return SourceEvent::Clear;
+                }
                 Item::Object { payload, .. } => {
                     self.publisher_lost_at = self.publisher_lost_at.map(|_| Instant::now());
                     self.has_new_objects = true;

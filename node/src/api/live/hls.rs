@@ -100,11 +100,14 @@ impl Playlist {
                 self.ready.send_replace(true);
                 return;
             }
+            if matches!(event, SourceEvent::Clear) {
+                state.segments.clear();
+            }
             state.segments.take_from(&mut follower);
             if state.left_out != follower.left_out() {
                 state.left_out = follower.left_out().to_vec();
             }
-            if matches!(event, SourceEvent::Pause) {
+            if matches!(event, SourceEvent::Pause | SourceEvent::Clear) {
                 state.segments.flush();
             }
             if matches!(event, SourceEvent::End) {

@@ -21,6 +21,8 @@ use crate::{Start, media::Container};
 
 /// A page gets the newest picture after the source has been silent for this long.
 const STILL_TIMEOUT: Duration = Duration::from_millis(700);
+/// Tells a page to clear its screen, also if its viewer has paused: two empty boxes of MP4 that players skip.
+const CLEAR_MARK: &[u8] = b"\0\0\0\x08skip\0\0\0\x08skip";
 
 /// The container that a player asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -152,6 +154,12 @@ impl Progressive {
                 (Writer::Converted(_, converter), SourceEvent::Object(payload)) => converter.push(out, &payload)?,
                 (Writer::Converted(_, converter), SourceEvent::Gap) => converter.lose(),
                 (Writer::Converted(_, converter), SourceEvent::Restart) => converter.restart(out),
+                (Writer::Converted(form, converter), SourceEvent::Clear) => {
+                    converter.black_out(out);
+                    if self.is_page && *form != Form::Ts {
+                        out.extend_from_slice(CLEAR_MARK);
+                    }
+                }
                 (Writer::Converted(_, converter), SourceEvent::Pause | SourceEvent::End) => converter.flush(out)?,
                 (Writer::WebM(known), SourceEvent::Object(payload)) => {
                     if known.is_none() {

@@ -36,6 +36,7 @@ export class Player {
     this.video.muted = true; // or the browser would not start it by itself
     this.video.disableRemotePlayback = true; // or a managed media source would not open
     this.reserve = new Reserve();
+    this.clearings = 0;
     [this.header, this.buffer, this.isPaused, this.hasPlayed] = [null, null, false, false];
     this.video.addEventListener('error', () => this.fail());
     this.video.addEventListener('waiting', () => { this.hasStalled ||= this.isRunning && !this.video.seeking; });
@@ -50,10 +51,12 @@ export class Player {
     screen.replaceChildren(this.video);
   }
 
-  /** Takes a header `{data, container, codecs}` or a fragment `{data, kinds, isKey}`. */
+  /** Takes a header `{data, container, codecs}`, a fragment `{data, kinds, isKey}`, or `{clears}`. */
   push(part) {
     this.lastData = clock();
-    if (part.codecs) this.begin(part);
+    this.isCleared = Boolean(part.clears);
+    if (part.clears) this.clear();
+    else if (part.codecs) this.begin(part);
     else if (this.header) this.add(part);
   }
 
@@ -153,9 +156,10 @@ export class Player {
     if (!video.videoWidth || video.readyState < video.HAVE_CURRENT_DATA) return;
     const canvas = element('canvas', { width: video.videoWidth, height: video.videoHeight });
     canvas.getContext('2d').drawImage(video, 0, 0);
+    const { clearings } = this;
     canvas.toBlob((blob) => {
       URL.revokeObjectURL(video.poster);
-      if (blob && this.timer) video.poster = URL.createObjectURL(blob);
+      if (blob && this.clearings === clearings) video.poster = URL.createObjectURL(blob);
     }, 'image/jpeg');
   }
 
@@ -226,12 +230,20 @@ export class Player {
     else if (behind > 0 === video.playbackRate < 1) video.playbackRate = 1;
   }
 
+  /** Removes every picture: the one on the screen, the poster, and those that are buffered or kept. A pause ends too. */
+  clear() {
+    this.drop();
+    [this.kept, this.isPaused] = [null, false];
+    this.clearings += 1;
+    for (const name of ['src', 'poster']) {
+      URL.revokeObjectURL(this.video[name]);
+      this.video.removeAttribute(name);
+    }
+    this.video.load();
+  }
+
   close() {
     clearInterval(this.timer);
-    this.timer = null;
-    this.drop();
-    [this.video.src, this.video.poster].forEach((url) => URL.revokeObjectURL(url));
-    this.video.removeAttribute('src');
-    this.video.load();
+    this.clear();
   }
 }

@@ -62,6 +62,8 @@ class Viewer extends Watch {
         hasShown = true;
       } catch (error) {
         if (signal.aborted) return;
+        // The viewer may have missed the end, and with it the order to clear the screen.
+        hasShown = false;
         // The source may have restarted with another container.
         if (error.code === 'unplayable') throw error;
         if (error.code !== 'unknown_track' || state === 'live') this.seats.fail(seat);
@@ -99,12 +101,13 @@ class Viewer extends Watch {
     const { player } = this;
     let words = '';
     if (this.isUnplayable || player?.refuses?.('video')) words = 'This cannot be shown here';
+    else if (player?.isCleared) words = 'This has ended';
     else if (player?.isPaused) words = 'Paused';
     else if (!this.lastData) words = 'Waiting for the picture';
     else if (player && this.isQuietFor(AGAIN_MS)) words = this.isOver ? 'This has ended' : 'No picture at the moment';
     else if (player?.refuses?.('sound') || this.leftOut.includes('sound')) words = 'Without sound';
     if (this.sum.textContent !== words) this.sum.textContent = words;
-    at('sound').hidden = !player?.video.muted || player.hasSound?.() === false;
+    at('sound').hidden = !player?.video.muted || player.isCleared || player.hasSound?.() === false;
   }
 
   complain(error) {

@@ -179,7 +179,7 @@ export class Watch {
     const refused = ['video', 'sound'].filter((kind) => this.player?.refuses?.(kind));
     const lacks = [...refused.map((kind) => `its ${kind}, which this browser cannot play`), this.leftOut].filter(Boolean).join(', ');
     let words = [this.kind, this.speed, lacks && `without ${lacks}`];
-    if (this.hasEnded) words = ['the track has ended'];
+    if (this.hasEnded || this.player?.isCleared) words = ['the track has ended'];
     else if (!this.lastData) words = [this.kind || 'waiting for the first object'];
     else if (this.isQuietFor(QUIET_MS)) words = [this.kind, 'nothing comes at the moment; it goes on by itself'];
     this.sum.textContent = words.filter(Boolean).join(' · ');

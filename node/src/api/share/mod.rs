@@ -9,7 +9,7 @@
 //! | `GET /`, `/share/…`, `/page/…` | the page, the same for everybody |
 //! | `GET /sharing` | a name for the track, and where viewers can watch |
 //! | `POST /sharing/{track}?session=&number=` | publishes the next tags; number 0 begins a session |
-//! | `DELETE /sharing/{track}?session=` | ends a session |
+//! | `DELETE /sharing/{track}?session=` | ends a session, and clears the screens of its viewers |
 //!
 //! The routes of `/sharing` need a secret in the header `Authorization`. No browser adds that header by itself, so other
 //! sites can do nothing here, whatever host name they use.
@@ -121,7 +121,7 @@ async fn take(State(desk): State<Desk>, method: Method, uri: Uri, body: Body) ->
         })
     };
     if method == Method::DELETE {
-        desk.sessions.end(&track, number("session")?);
+        desk.sessions.end(&track, number("session")?).await;
     } else {
         let (session, number) = (number("session")?, number("number")?);
         let too_large = || {

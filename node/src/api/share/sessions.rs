@@ -1,6 +1,7 @@
 //! The running shares. Each is a task that publishes the bodies of a page's requests in their order.
 //!
 //! A page repeats a request whose answer it has not got, so requests are numbered, and a repeated one is only confirmed.
+//! However a session ends, its pictures are taken back: the node cannot tell a closed tab from one that is cut off.
 
 use std::{
     collections::BTreeMap,
@@ -15,6 +16,7 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
+use tokio_util::sync::CancellationToken;
 
 use super::super::error::ApiError;
 use crate::{Node, media::remux::Kind, net::system::lock, rtmp::publication::Publication};
@@ -32,9 +34,16 @@ type Delivery = (u64, Bytes, oneshot::Sender<Result<(), ApiError>>);
 
 /// The sessions of a port, by track and id.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Sessions(Arc<Mutex<Inboxes>>);
+pub(super) struct Sessions(Arc<Mutex<BTreeMap<(TrackName, u64), Session>>>);
 
-type Inboxes = BTreeMap<(TrackName, u64), mpsc::Sender<Delivery>>;
+/// The handle of a session's task.
+#[derive(Debug, Clone)]
+struct Session {
+    inbox: mpsc::Sender<Delivery>,
+    stop: CancellationToken,
+    /// Cancelled when the task has ended, and its track is free.
+    ended: CancellationToken,
+}
 
 impl Sessions {
     /// Publishes `tags` as request `number` of `session`.
@@ -47,7 +56,7 @@ impl Sessions {
     ) -> Result<(), ApiError> {
         let inbox = {
             let (mut sessions, key) = (lock(&self.0), (track, session));
-            sessions.retain(|_, inbox| !inbox.is_closed());
+            sessions.retain(|_, session| !session.ended.is_cancelled());
             if number == 0 && !sessions.contains_key(&key) {
                 if sessions.len() >= SESSIONS_MAX {
                     let (message, hint) =
@@ -55,25 +64,41 @@ impl Sessions {
                     return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", message, hint));
                 }
                 let (inbox, deliveries) = mpsc::channel(1);
-                tokio::spawn(publish(node.clone(), key.0.clone(), deliveries));
-                sessions.insert(key.clone(), inbox);
+                let session = Session { inbox, stop: CancellationToken::new(), ended: CancellationToken::new() };
+                let task = publish(node.clone(), key.0.clone(), deliveries, session.stop.clone());
+                let ended = session.ended.clone().drop_guard();
+                tokio::spawn(async move {
+                    task.await;
+                    drop(ended);
+                });
+                sessions.insert(key.clone(), session);
             }
-            sessions.get(&key).cloned().ok_or_else(over)?
+            sessions.get(&key).ok_or_else(over)?.inbox.clone()
         };
         let (reply, result) = oneshot::channel();
         inbox.send((number, tags, reply)).await.map_err(|_| over())?;
         result.await.map_err(|_| over())?
     }
 
-    pub(super) fn end(&self, track: &TrackName, session: u64) {
-        lock(&self.0).remove(&(track.clone(), session));
+    /// Ends a session, and waits until its track is free. So if the page's next session is refused, somebody else has the track.
+    pub(super) async fn end(&self, track: &TrackName, session: u64) {
+        let Some(session) = lock(&self.0).get(&(track.clone(), session)).cloned() else { return };
+        session.stop.cancel();
+        session.ended.cancelled().await;
     }
 }
 
-async fn publish(node: Node, track: TrackName, mut deliveries: mpsc::Receiver<Delivery>) {
+async fn publish(node: Node, track: TrackName, mut deliveries: mpsc::Receiver<Delivery>, stop: CancellationToken) {
     let mut begun = Publication::begin(&node, track.clone()).await.map_err(ApiError::from);
     let mut next = 0;
-    while let Ok(Some((number, tags, reply))) = timeout(SILENCE_TIMEOUT, deliveries.recv()).await {
+    loop {
+        let delivery = tokio::select! {
+            // Requests that wait behind the stop are not published any more.
+            biased;
+            () = stop.cancelled() => break,
+            delivery = timeout(SILENCE_TIMEOUT, deliveries.recv()) => delivery,
+        };
+        let Ok(Some((number, tags, reply))) = delivery else { break };
         let result = match &mut begun {
             Err(error) => Err(error.clone()),
             Ok(_) if number < next => Ok(()),
@@ -91,8 +116,10 @@ async fn publish(node: Node, track: TrackName, mut deliveries: mpsc::Receiver<De
         }
     }
     drop(deliveries);
-    if let Ok(publication) = begun {
-        publication.end().await;
+    if let Ok(publication) = begun
+        && let Err(error) = publication.end_and_clear(&node).await
+    {
+        tracing::info!(%track, %error, "a share has ended, and its viewers' screens are not cleared");
     }
 }
 

@@ -218,3 +218,20 @@ proptest! {
         let _ = Converter::to_mp4().push(&mut Vec::new(), &file);
     }
 }
+
+#[test]
+fn black_follows_h264_on_its_time_line_and_keeps_the_sound_announced() {
+    for (source, count) in [(TS, 25), (SAMPLES[1].1, 0), (SAMPLES[2].1, 0), (&[][..], 0)] {
+        let mut follower = Follower::default();
+        follower.push(source).expect("it is known");
+        follower.restart();
+        let (streams, shown) = parted(std::iter::from_fn(|| follower.next()).map(|(event, _)| event).collect());
+        follower.black_out();
+        let (changed, black) = parted(std::iter::from_fn(|| follower.next()).map(|(event, _)| event).collect());
+        assert_eq!(black.len(), count);
+        if let Some(first) = black.first() {
+            assert!(first.key && shown.iter().all(|sample| sample.kind == Kind::Sound || sample.time < first.time));
+            assert_eq!(changed.sound, streams.sound);
+        }
+    }
+}

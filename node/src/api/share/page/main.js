@@ -5,8 +5,13 @@ import { Encoder, FRAME_MS, SAMPLE_RATE, abilities } from './encoder.js';
 import { Uplink, ask } from './uplink.js';
 
 const AGAIN_MS = 1000;
+/** A page that waited for the name would go on air when nobody expects it. */
+const TAKEN = 'Somebody else shares under this name, so you are not sharing. Choose another name, or try again later.';
 /** What ends a share for good, by the node's error code. After other errors the page begins a new session. */
 const REFUSALS = {
+  already_published: TAKEN,
+  conflict: TAKEN,
+  taken_over: TAKEN,
   denied: 'This page is no longer admitted. Open it anew.',
   forbidden: 'This node may not share under this name.',
   invalid_name: 'A name has letters, digits, dots, hyphens and slashes, and no spaces.',
@@ -62,7 +67,6 @@ class Share {
     this.endSession();
     this.retryAt = performance.now() + AGAIN_MS;
     if (REFUSALS[error.refusal]) this.stop(REFUSALS[error.refusal]);
-    else if (['already_published', 'conflict', 'taken_over'].includes(error.refusal)) say('Somebody else shares under this name. Waiting for them to stop.');
     else say(`Interrupted, trying again (${error.message})`);
   }
 
@@ -91,6 +95,11 @@ async function begin(capture) {
     if (at('microphone').checked && can.sound) streams.push(...await navigator.mediaDevices.getUserMedia({ audio: true }).then((stream) => [stream], () => []));
     share?.stop('');
     share = new Share(track, streams);
+    // The browser's own "stop sharing" may have come while it asked for the microphone.
+    if (streams[0].getVideoTracks()[0].readyState === 'ended') {
+      share.stop('');
+      return;
+    }
   } catch (error) {
     say(error.name === 'NotAllowedError' ? 'The browser was not allowed to share.' : `Nothing to share: ${error.message}`);
     return;

@@ -18,10 +18,19 @@ export async function ask(secret, path, options = {}) {
   return data;
 }
 
+/** The paths of this page's closed sessions that the node may still have. */
+const unended = new Set();
+
+async function end(secret, path) {
+  // A session that the node refuses to end, as for its name, has never begun.
+  await ask(secret, path, { method: 'DELETE', keepalive: true }).catch((error) => { if (!error.refusal) throw error; });
+  unended.delete(path);
+}
+
 export class Uplink {
   /** `failed` gets the error that has ended the session. */
   constructor(secret, track, failed) {
-    Object.assign(this, { secret, failed, queue: [], number: 0, isDue: false, isBusy: false, isClosed: false });
+    Object.assign(this, { secret, failed, queue: [], number: 0, isDue: false, isBusy: false, isClosed: false, hasPosted: false });
     this.path = `sharing/${encodeURIComponent(track)}?session=${crypto.getRandomValues(new Uint32Array(1))[0]}`;
   }
 
@@ -65,7 +74,14 @@ export class Uplink {
   async post(body) {
     for (;;) {
       try {
-        return await ask(this.secret, `${this.path}&number=${this.number}`, { method: 'POST', body });
+        // An earlier session of this page would look like somebody else's.
+        if (this.number === 0) await Promise.all([...unended].map((path) => end(this.secret, path)));
+        if (this.isClosed) return;
+        this.hasPosted = true;
+        await ask(this.secret, `${this.path}&number=${this.number}`, { method: 'POST', body });
+        // The first request may have been overtaken by the end of its session.
+        if (this.isClosed && this.number === 0) this.close();
+        return;
       } catch (error) {
         if (error.refusal || this.isClosed || this.backlog() > GIVE_UP_MS) throw error;
         await new Promise((done) => setTimeout(done, AGAIN_MS));
@@ -75,7 +91,9 @@ export class Uplink {
 
   close() {
     this.isClosed = true;
+    if (!this.hasPosted) return;
+    unended.add(this.path);
     // If this is lost, the session times out.
-    ask(this.secret, this.path, { method: 'DELETE', keepalive: true }).catch(() => {});
+    end(this.secret, this.path).catch(() => {});
   }
 }
