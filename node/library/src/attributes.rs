@@ -2,13 +2,14 @@
 //!
 //! Attributes are not part of a manifest, so they do not change a package's id. They are sent separately and are not
 //! verified. Wrong attributes can only give files a wrong date or make them private. Only the node that pushes a sending
-//! can give it exact modes.
+//! can give it exact modes, or allow it removals that a receiver would refuse.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
+    changes::{Changes, Removal, Terms},
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX},
     manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
     path::PackagePath,
@@ -16,6 +17,9 @@ use super::{
     store::{Kind, Store, StoreError, parent, path_of},
     transaction::modified_ns,
 };
+
+/// Room for the fields that a receiver adds before it saves attributes, in bytes.
+const RECEIVER_BYTES_MAX: usize = 128;
 
 /// The attributes of a package's files and folders.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +48,15 @@ pub struct Attributes {
     /// Of a sending from Unix: its folders and symbolic links, each as (path, mode, modification time).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) exact_entries: Vec<(String, u32, i64)>,
+    /// Of a sending, unless its sender has version 0.2.0 or older.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) terms: Option<Terms>,
+    /// Set by the receiver of a sending: whether it has these attributes from the node that pushed it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) pushed: bool,
+    /// Set by the receiver of a sending, in its receipt: what the sending has changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) changes: Option<Changes>,
 }
 
 /// Whether permission bits keep the group or others from reading.
@@ -159,6 +172,46 @@ impl Attributes {
             .map(|mode| Some(u32::from(u16::from_be_bytes(*mode))).filter(|mode| *mode != 0))
     }
 
+    /// Adds the sender's terms.
+    #[must_use]
+    pub fn with_terms(self, terms: Terms) -> Self {
+        Self { terms: Some(terms), ..self }
+    }
+
+    /// The sender's terms, if it has named any.
+    #[must_use]
+    pub const fn terms(&self) -> Option<Terms> {
+        self.terms
+    }
+
+    /// What a receiver of the sending may remove.
+    #[must_use]
+    pub fn removal(&self) -> Removal {
+        self.terms.map(|terms| terms.removal).unwrap_or_default()
+    }
+
+    /// These attributes as a receiver saves them that has them from the node that pushes the sending.
+    #[must_use]
+    pub fn into_pushed(self) -> Self {
+        Self { pushed: true, changes: None, ..self }
+    }
+
+    /// These attributes for, or from, a node that only passes the package on. A sender allows removals only to those whom it
+    /// sends to.
+    #[must_use]
+    pub fn into_second_hand(mut self) -> Self {
+        if let Some(Terms { removal: removal @ Removal::Allowed, .. }) = &mut self.terms {
+            *removal = Removal::Guarded;
+        }
+        Self { pushed: false, changes: None, ..self }
+    }
+
+    /// Whether this node has the attributes from the node that pushed the sending.
+    #[must_use]
+    pub const fn was_pushed(&self) -> bool {
+        self.pushed
+    }
+
     /// Whether a sending was for all nodes.
     #[must_use]
     pub const fn is_for_all(&self) -> bool {
@@ -217,7 +270,7 @@ impl Attributes {
     pub fn decode(bytes: &[u8], manifest: &Manifest) -> Option<Self> {
         let files = manifest.files();
         // Check the size first: a decoded number takes up to sixteen times its encoded size.
-        if bytes.len() > Self::exact_bytes_max(manifest) {
+        if bytes.len() > Self::exact_bytes_max(manifest) + RECEIVER_BYTES_MAX {
             return None;
         }
         let attributes: Self = ciborium::de::from_reader_with_recursion_limit(bytes, 8).ok()?;
@@ -302,6 +355,24 @@ mod tests {
         assert_eq!(Attributes::decode(&exact.encode(), &manifest).map(|it| it.exact_entries.len()), Some(21));
         let for_any = exact.encode_for_any(&manifest);
         assert!(for_any.len() <= Attributes::bytes_max(&manifest) && for_any == plain.encode());
+    }
+
+    #[test]
+    fn terms_fit_beside_the_largest_attributes_and_only_the_sender_allows_removals() {
+        for count in [1, 30, 300] {
+            let file = |number| FileEntry::empty_folder(&format!("{number}")).expect("short enough");
+            let manifest = Manifest::new((0..=count).map(file).collect()).expect("valid");
+            // The sentinel has neither date nor mode.
+            let files = (0..=count).map(|number| (number > 0).then_some((i64::MAX, 0o400)));
+            let folders = (0..=count).map(|number| number.to_string()).chain([String::new()]);
+            let attributes = Attributes::of_sending(files, folders.map(|path| (path, 0o700)), true)
+                .with_single_file(true)
+                .with_stored_bytes(Some(u64::MAX))
+                .with_terms(Terms { removal: Removal::Allowed, source: u64::MAX, serial: u32::MAX });
+            assert!(attributes.encode_for_any(&manifest).len() <= Attributes::bytes_max(&manifest), "{count}");
+            let passed_on = attributes.into_pushed().into_second_hand();
+            assert_eq!((passed_on.removal(), passed_on.was_pushed()), (Removal::Guarded, false));
+        }
     }
 
     proptest! {

@@ -20,6 +20,7 @@ pub mod bitfield;
 pub mod cancel;
 pub mod catalog;
 mod cbor;
+mod changes;
 pub mod download;
 pub mod journal;
 mod link_list;
@@ -41,6 +42,7 @@ pub mod wire;
 /// Items for the other crates of this workspace only. They may change in any release.
 #[doc(hidden)]
 pub mod unstable {
+    pub use crate::changes::{Changes, Doubt, Estimate, REFUSAL_PREFIX, Refusal, Removal, Terms};
     pub use crate::download::seeders::{CongestedSeeders, Swarm};
     pub use crate::download::surroundings::{Position, Surroundings};
     pub use crate::link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, substitute};
@@ -54,4 +56,5 @@ pub mod unstable {
         ops::{is_zero, stretches},
         raw_names,
     };
+    pub use crate::transaction::review::Approval;
 }

@@ -28,6 +28,7 @@ mod power_cut;
 mod recorders;
 mod rtmp;
 mod send;
+mod send_removals;
 mod sending;
 mod settings;
 mod share;

@@ -19,28 +19,28 @@ use tempfile::TempDir;
 use crate::kit::process::{Process, banyan, until};
 
 /// A node `desk` without a library, and the folder for all files.
-struct Lab {
-    desk: Process,
-    folder: TempDir,
+pub(crate) struct Lab {
+    pub(crate) desk: Process,
+    pub(crate) folder: TempDir,
 }
 
 impl Lab {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
         Self { desk: Process::start(folder.path(), "desk", &[]), folder }
     }
 
-    fn at(&self, path: &str) -> PathBuf {
+    pub(crate) fn at(&self, path: &str) -> PathBuf {
         self.folder.path().join(path)
     }
 
-    fn write(&self, path: &str, bytes: impl AsRef<[u8]>) {
+    pub(crate) fn write(&self, path: &str, bytes: impl AsRef<[u8]>) {
         fs::create_dir_all(self.at(path).parent().expect("is in a folder")).expect("makes");
         fs::write(self.at(path), bytes).expect("writes");
     }
 
     /// Writes a file of 16 MiB that does not compress into holes, and returns its content.
-    fn image(&self) -> Vec<u8> {
+    pub(crate) fn image(&self) -> Vec<u8> {
         let mut bytes = vec![0; 16 << 20];
         fastrand::Rng::with_seed(1).fill(&mut bytes);
         self.write("image", &bytes);
@@ -48,14 +48,14 @@ impl Lab {
     }
 
     /// Starts a node that takes everything into the folder `NAME.lib`, and waits until the desk can send to it.
-    fn taker(&self, name: &str) -> Process {
+    pub(crate) fn taker(&self, name: &str) -> Process {
         let node = self.start(name);
         self.write("hello", "hello");
         until("it takes something", || self.send(&["hello", "--to", name]).0 == Some(0));
         node
     }
 
-    fn start(&self, name: &str) -> Process {
+    pub(crate) fn start(&self, name: &str) -> Process {
         self.start_with(name, &[])
     }
 
@@ -67,14 +67,14 @@ impl Lab {
         Process::start(self.folder.path(), name, &[&flags, more].concat())
     }
 
-    fn command(&self, words: &[&str]) -> Command {
+    pub(crate) fn command(&self, words: &[&str]) -> Command {
         let mut command = banyan(&[&["send"], words].concat());
         command.env("BANYAN_SOCKET", &self.desk.socket).current_dir(self.folder.path());
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
 
-    fn send(&self, words: &[&str]) -> (Option<i32>, String) {
+    pub(crate) fn send(&self, words: &[&str]) -> (Option<i32>, String) {
         ended(self.command(words).spawn().expect("it starts"))
     }
 
@@ -90,7 +90,7 @@ impl Lab {
 }
 
 /// The exit code, and what was printed.
-fn ended(child: Child) -> (Option<i32>, String) {
+pub(crate) fn ended(child: Child) -> (Option<i32>, String) {
     let output = child.wait_with_output().expect("it ends");
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
@@ -99,11 +99,11 @@ fn signal(child: &Child, signal: &str) {
     assert!(Command::new("kill").args(["-s", signal, &child.id().to_string()]).status().expect("it runs").success());
 }
 
-fn newest_job(node: &Process) -> Value {
+pub(crate) fn newest_job(node: &Process) -> Value {
     node.json(&["library", "jobs"]).unwrap_or_default()["jobs"][0].take()
 }
 
-fn has_line(text: &str, node: &str, outcome: &str) -> bool {
+pub(crate) fn has_line(text: &str, node: &str, outcome: &str) -> bool {
     text.lines().any(|line| line.starts_with(node) && line.contains(outcome))
 }
 
@@ -434,7 +434,7 @@ fn single_files_land_in_the_inbox_and_replace_only_their_own_earlier_selves() {
         lab.write("folder/folder", "no single file");
         until("it takes something", || lab.send(&["folder"]).0 == Some(0));
         fs::write(at("own.txt"), "mine").expect("writes");
-        assert!(send("own.txt", "first").trim_end().ends_with("/own (2).txt"));
+        assert!(send("own.txt", "first").lines().any(|line| line.trim_end().ends_with("/own (2).txt")));
         send("own.txt", "second");
         assert_eq!([read("own.txt"), read("own (2).txt")], ["mine", "second"]);
 

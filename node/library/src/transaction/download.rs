@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use super::{
     Area, Cancel, Claim, Depth, Intent, Library, Listing, PACKAGE_MARKER, Receipt, Report, TransactionError, Work,
-    home, intent::Target, inventory, layout, receipt::RECEIPT,
+    home, intent::Target, inventory, layout, leftovers, receipt::RECEIPT, review::Approval,
 };
 use crate::{
     attributes::{Attributes, is_private},
@@ -54,6 +54,8 @@ pub struct Download<S: Store> {
     checkpoint: Checkpoint,
     /// Whether the disk stores the executable bit.
     keeps_modes: bool,
+    /// Set once a sending has been reviewed.
+    approval: Option<Approval>,
     broken: bool,
 }
 
@@ -107,6 +109,7 @@ impl<S: Store> Library<S> {
             open: None,
             checkpoint: Checkpoint::new(),
             keeps_modes: true,
+            approval: None,
             broken: false,
         };
         download.open()?;
@@ -183,8 +186,13 @@ impl<S: Store> Download<S> {
     /// The disk fails.
     #[doc(hidden)]
     pub fn attributes(&self) -> Result<Option<Attributes>, TransactionError> {
-        let bytes = read_all(self.store(), &self.work.attributes(), MANIFEST_BYTES_MAX as u64)?;
-        Ok(bytes.and_then(|bytes| Attributes::decode(&bytes, &self.manifest)))
+        self.claim.library.paused_attributes(&self.work.name, &self.manifest)
+    }
+
+    /// Lets the commit keep and record what [`Library::review`] has decided.
+    #[doc(hidden)]
+    pub fn approve(&mut self, approval: Approval) {
+        self.approval = Some(approval);
     }
 
     /// Saves `attributes`. Private modes are applied at once, and modification times at the commit.
@@ -440,11 +448,17 @@ impl<S: Store> Download<S> {
         store.rename(&path_of(&new, layout::SENTINEL_STAGED), &sentinel)?;
         library.make_links(&work, &self.manifest, attributes.as_ref())?;
         let text = read_all(store, &sentinel, SENTINEL_BYTES_MAX as u64)?.unwrap_or_default();
+        let (changes, leftovers) = match self.approval.take() {
+            Some(Approval { changes, leftovers }) => (Some(changes), leftovers),
+            None if old.is_some() => (None, leftovers::read(store, &name)?),
+            None => Default::default(),
+        };
+        leftovers::write(store, &new, &leftovers)?;
         let receipt = Receipt {
             manifest: Arc::clone(&self.manifest),
             title: Title::read(&text, title).ok(),
             authors,
-            attributes,
+            attributes: attributes.map(|attributes| Attributes { changes, ..attributes }),
         };
         remove_tree(store, &path_of(&new, RECEIPT))?;
         write_new(store, &path_of(&new, RECEIPT), &receipt.encode())?;
@@ -474,7 +488,9 @@ impl<S: Store> Download<S> {
         if cancel.is_cancelled() {
             return Err(TransactionError::Cancelled);
         }
-        Ok(Report { remarks, ..library.decide(&work, Intent { target: Target::Package, old, new: Some(package) })? })
+        let intent = Intent { target: Target::Package, old, new: Some(package) };
+        let download = receipt.attributes.as_ref().map(|attributes| (&*self.manifest, attributes));
+        Ok(Report { remarks, ..library.decide_with(&work, intent, download)? })
     }
 
     fn store(&self) -> &S {

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use super::{Library, Listing, TransactionError, Work, inventory::look, layout};
 use crate::{
     attributes::{Attributes, folders_of},
+    changes::Changes,
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, Link, LinkList},
     manifest::Manifest,
     sending,
@@ -130,8 +131,8 @@ impl<S: Store> Library<S> {
     }
 
     /// Gives the sending in the folder `name` the exact modes, and its folders and links the dates, that `attributes`
-    /// has. This comes after the commit, which changes the dates of folders, and is not durable. The owner keeps the
-    /// rights that the library needs to serve and to replace the package.
+    /// has. This comes after the renames of a commit, which change the dates of folders, and is not synced. The owner keeps
+    /// the rights that the library needs to serve and to replace the package. Returns how many modes have changed.
     ///
     /// # Errors
     /// The name is not valid, or the disk fails.
@@ -141,19 +142,19 @@ impl<S: Store> Library<S> {
         name: &str,
         manifest: &Manifest,
         attributes: &Attributes,
-    ) -> Result<(), TransactionError> {
+    ) -> Result<Changes, TransactionError> {
         layout::check_name(name)?;
-        let store = &self.store;
+        let (store, mut changes) = (&self.store, Changes::default());
         let set_mode = |place: &str, mode: u32| match store.mode(place)? {
-            Some(found) if found != mode & 0o777 => store.set_mode(place, mode & 0o777),
-            _ => Ok(()),
+            Some(found) if found != mode & 0o777 => store.set_mode(place, mode & 0o777).map(|()| 1),
+            _ => Ok(0),
         };
         let seen = glance(store, name, manifest.files().iter().map(|file| file.path.as_str()));
         for ((file, mode), seen) in manifest.files().iter().zip(attributes.exact_modes()).zip(seen) {
             if let Some(mode) = mode.filter(|mode| mode & 0o100 == file.mode & 0o100)
                 && seen.is_none_or(|(_, found)| found != mode | 0o400)
             {
-                set_mode(&path_of(name, file.path.as_str()), mode | 0o400)?;
+                changes.changed += set_mode(&path_of(name, file.path.as_str()), mode | 0o400)?;
             }
         }
         let LinkList(links) = read(store, name)?.unwrap_or_default();
@@ -170,13 +171,13 @@ impl<S: Store> Library<S> {
             } else if own.contains(&**path) && !seen.is_some_and(is_right) {
                 let place = path_of(name, path);
                 match look(store, &place)?.map(|found| found.kind) {
-                    Some(Kind::Dir) => set_mode(&place, mode | 0o700)?,
+                    Some(Kind::Dir) => changes.folders += set_mode(&place, mode | 0o700)?,
                     Some(Kind::Other) => {}
                     Some(Kind::File) | None => continue,
                 }
                 store.set_time(&place, *modified_ns);
             }
         }
-        Ok(())
+        Ok(changes)
     }
 }

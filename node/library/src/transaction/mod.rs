@@ -8,6 +8,7 @@
 //!     .banyan-home               NAME: under another name the folder is the user's
 //!     .banyan-receipt            what was fetched, and who made it
 //!     .banyan-unpacked           inventory of the fetched files: all else in the folder is the user's
+//!     .banyan-leftovers          files of earlier sendings that a later one has left in place
 //!     .banyan-manifest           its manifest, if the disk does not keep modes
 //!     local/                     what was unpacked; its being there says: installed
 //!       .banyan-installed        marker: unpacked by this library
@@ -49,11 +50,13 @@ mod install;
 mod intent;
 mod inventory;
 mod layout;
+mod leftovers;
 mod links;
 mod rebase;
 mod receipt;
 mod recovery;
 mod report;
+pub(crate) mod review;
 mod unchanged;
 
 #[cfg(test)]

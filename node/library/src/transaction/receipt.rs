@@ -12,6 +12,7 @@ use super::{
     home::HOME,
     inventory::{self, INVENTORY, Written},
     layout::{self, PACKAGE_MARKER},
+    leftovers::LEFTOVERS,
 };
 use crate::{
     attributes::Attributes,
@@ -125,7 +126,7 @@ impl<S: Store> Library<S> {
     #[doc(hidden)]
     pub fn disown(self: &Arc<Self>, name: &str) -> Result<(), TransactionError> {
         let _claim = self.claim(name, "a change of owner")?;
-        for record in [PACKAGE_MARKER, HOME, RECEIPT, INVENTORY] {
+        for record in [PACKAGE_MARKER, HOME, RECEIPT, INVENTORY, LEFTOVERS] {
             remove_tree(&self.store, &path_of(name, record))?;
             self.store.sync_dir(name)?;
         }

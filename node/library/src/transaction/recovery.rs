@@ -6,9 +6,11 @@ use super::{
     intent,
     intent::Target,
     layout,
+    leftovers::{self, Leftovers},
 };
 use crate::{
-    manifest::{MANIFEST_BYTES_MAX, PackageId},
+    attributes::Attributes,
+    manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
     sending,
     sentinel::SENTINEL_BYTES_MAX,
     store::{Kind, Store, StoreError, parent, path_of, read_all, remove_tree},
@@ -64,7 +66,8 @@ impl<S: Store> Library<S> {
             Some(_) => return Err(TransactionError::NotOwned(work.dir.clone())),
         }
         if let Some(intent) = intent::read(&self.store, &work.intent())? {
-            self.finish(work, intent, true)?;
+            let saved = self.saved_attributes(work)?;
+            self.finish(work, intent, saved.as_ref().map(|(manifest, attributes)| (manifest, attributes)), true)?;
             return Ok(Some(Recovery::Finished(intent)));
         }
         if self.store.metadata(&work.old())?.is_some() {
@@ -81,8 +84,28 @@ impl<S: Store> Library<S> {
         Ok(Some(Recovery::Undone))
     }
 
+    /// The manifest and the attributes of the download in `work`, if it still has both.
+    fn saved_attributes(&self, work: &Work) -> Result<Option<(Manifest, Attributes)>, TransactionError> {
+        if work.area != Area::Get {
+            return Ok(None);
+        }
+        let manifest = self.download_manifest(work)?.and_then(|bytes| Manifest::decode(&bytes).ok());
+        let Some(manifest) = manifest else { return Ok(None) };
+        Ok(self.paused_attributes(&work.name, &manifest)?.map(|attributes| (manifest, attributes)))
+    }
+
     /// Commits `intent` and carries it out.
     pub(super) fn decide(&self, work: &Work, intent: Intent) -> Result<Report, TransactionError> {
+        self.decide_with(work, intent, None)
+    }
+
+    /// As [`Library::decide`], for a `download` with this manifest and these attributes.
+    pub(super) fn decide_with(
+        &self,
+        work: &Work,
+        intent: Intent,
+        download: Option<(&Manifest, &Attributes)>,
+    ) -> Result<Report, TransactionError> {
         if intent.old.is_some() {
             // Check before the commit: an entry that cannot be moved or removed would block recovery forever.
             carry::check_movable(&self.store, &intent.place(&work.name), &work.probe()).map_err(
@@ -93,12 +116,18 @@ impl<S: Store> Library<S> {
             )?;
         }
         intent::write(&self.store, &work.intent(), &intent)?;
-        self.finish(work, intent, false)
+        self.finish(work, intent, download, false)
     }
 
     /// Carries out the remaining steps of `intent`. `again` means that an earlier attempt may have done steps without
     /// syncing them.
-    fn finish(&self, work: &Work, intent: Intent, again: bool) -> Result<Report, TransactionError> {
+    fn finish(
+        &self,
+        work: &Work,
+        intent: Intent,
+        download: Option<(&Manifest, &Attributes)>,
+        again: bool,
+    ) -> Result<Report, TransactionError> {
         let mut report = Report::default();
         let target = intent.place(&work.name);
         let above = parent(&target);
@@ -117,8 +146,16 @@ impl<S: Store> Library<S> {
             self.store.sync_dir(above)?;
             self.store.sync_dir(&work.dir)?;
         }
+        // Exact modes are set while the intent is there, so that recovery sets them too. A mode that cannot be set must
+        // not block recovery forever.
+        let exact = match download {
+            Some((manifest, attributes)) if attributes.was_pushed() && self.owned(&work.name)? == intent.new => {
+                self.apply_exact(&work.name, manifest, attributes).map(drop)
+            }
+            _ => Ok(()),
+        };
         self.clean(work)?;
-        Ok(report)
+        exact.map(|()| report)
     }
 
     /// Moves users' files from `old/` to `new/`. If both folders hold the same package, the operation is a repair. A
@@ -150,19 +187,27 @@ impl<S: Store> Library<S> {
         let is_folder = |dir| Ok::<_, StoreError>(self.store.metadata(dir)?.is_some_and(|it| it.kind == Kind::Dir));
         let has_local = is_folder(&old_local)? && is_folder(&new_local)?;
         let sentinel = &*self.sentinel;
-        let package =
-            Move { old: &old, new: &new, report_prefix: "", stay: in_package, sentinel, skips_local: has_local, again };
+        let leftovers = &leftovers::read(&self.store, &new)?;
+        let package = Move {
+            old: &old,
+            new: &new,
+            report_prefix: "",
+            stay: in_package,
+            sentinel,
+            leftovers,
+            skips_local: has_local,
+            again,
+        };
         if intent.target == Target::Package {
-            carry::remove_links(&self.store, &old)?;
+            leftovers::remove(&self.store, &old, leftovers)?;
+            carry::remove_links(&self.store, &old, leftovers)?;
             carry::carry_over(&self.store, package, report)?;
         }
         if has_local {
             let (old, new, report_prefix) = (&*old_local, &*new_local, layout::INSTALLED_DIR);
-            carry::carry_over(
-                &self.store,
-                Move { old, new, report_prefix, stay: in_local, skips_local: false, ..package },
-                report,
-            )?;
+            let leftovers = &Leftovers::new();
+            let local = Move { old, new, report_prefix, stay: in_local, leftovers, skips_local: false, ..package };
+            carry::carry_over(&self.store, local, report)?;
         }
         Ok(())
     }
@@ -182,8 +227,17 @@ impl<S: Store> Library<S> {
         }
         let report_prefix = if intent.target == Target::Package { "" } else { layout::INSTALLED_DIR };
         let (new, sentinel) = (&*work.fresh(), &*self.sentinel);
-        let stray =
-            Move { old: target, new, report_prefix, stay: KeepRule::None, sentinel, skips_local: false, again: true };
+        let leftovers = &Leftovers::new();
+        let stray = Move {
+            old: target,
+            new,
+            report_prefix,
+            stay: KeepRule::None,
+            sentinel,
+            leftovers,
+            skips_local: false,
+            again: true,
+        };
         carry::carry_over(&self.store, stray, report)?;
         remove_tree(&self.store, target)?;
         Ok(self.store.sync_dir(parent(target))?)

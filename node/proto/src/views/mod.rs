@@ -16,6 +16,8 @@ pub mod repairs;
 pub mod reports;
 pub mod schemas;
 #[doc(hidden)]
+pub mod sending;
+#[doc(hidden)]
 pub mod sites;
 #[doc(hidden)]
 pub mod topics;

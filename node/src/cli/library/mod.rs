@@ -19,6 +19,7 @@ use super::{
 use crate::views::{
     View,
     library::{ExplainView, JobView, JobsView, LibraryView, PackageView, RootRequest, StartRequest, TitleView},
+    sending::JobReport,
 };
 
 pub(crate) use args::Library;
@@ -91,10 +92,11 @@ async fn send_folder_request(method: Method, what: &str, Root { path, show }: Ro
 }
 
 async fn jobs(Jobs { id, read: how }: Jobs) -> Outcome {
-    let line = |job: &JobView| items(JobView::SCHEMA, std::slice::from_ref(job));
+    let line = |report: &JobReport| items(JobReport::SCHEMA, std::slice::from_ref(report));
+    let table = |style, report: &JobReport| render::job(style, &report.job) + &render::changes(&report.receivers);
     let lines = |jobs: &JobsView| items(JobView::SCHEMA, &jobs.jobs);
     match id {
-        Some(id) => read(&how, &format!("/v1/library/jobs/{id}"), render::job, line).await,
+        Some(id) => read(&how, &format!("/v1/library/jobs/{id}"), table, line).await,
         None => read(&how, "/v1/library/jobs", render::jobs, lines).await,
     }
 }

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_library::unstable::Sender;
+use banyan_library::unstable::{Removal, Sender};
 use clap::Args;
 use hyper::Method;
 
@@ -31,7 +31,7 @@ use crate::{
     net::library::{LibraryError, Links, Listing, Order},
     platform::{Signal, files::canonical},
     text::{self, some_of},
-    views::{View, library::JobView},
+    views::{View, sending::JobReport},
 };
 
 /// The lowest rate limit, in bytes a second. Below it, receivers would take the sender for stalled.
@@ -67,6 +67,12 @@ pub(crate) struct Send {
     /// Send symbolic and hard links within a folder as copies, for disks that cannot hold links
     #[arg(long)]
     copy_links: bool,
+    /// Remove sent files that the source lacks, even if it is empty, is another one, or has lost most of its files
+    #[arg(long)]
+    delete: bool,
+    /// Remove nothing at the receivers
+    #[arg(long, conflicts_with = "delete")]
+    no_delete: bool,
     /// Do not wait for the receivers: the node goes on by itself
     #[arg(long)]
     detach: bool,
@@ -113,7 +119,7 @@ pub(crate) async fn send(args: Send) -> Outcome {
             if let Some(id) = begun {
                 let job = client.send(Method::POST, &format!("/v1/library/jobs/{id}/cancel"), None::<&()>).await?;
                 if let Ok(Ok(job)) = tokio::time::timeout(CANCEL_TIME, wait::follow(&client, job, Format::Json)).await {
-                    print_outcome(args.show.format, &job, &place)?;
+                    print_outcome(args.show.format, &report(&client, job.id).await?, &place)?;
                 }
             }
             return Err(Failure::new(
@@ -182,17 +188,23 @@ async fn send_one(
 ) -> Outcome {
     let (place, format) = (listing.place.clone(), args.show.format);
     let Send { keep_offering, rate, detach, .. } = *args;
+    let removal = if args.delete {
+        Removal::Allowed
+    } else if args.no_delete {
+        Removal::Never
+    } else {
+        Removal::Guarded
+    };
+    let serial = fastrand::u32(..);
     let begin = async |listing: Listing, can_copy_links| {
         if !listing.copied_links.is_empty() {
             let links = one_line(&some_of(&listing.copied_links, LINKS_NAMED_MAX, ", "));
             // The terminal may be gone.
             let _ = writeln!(io::stderr(), "warning: symbolic links arrive as copies of what they lead to: {links}");
         }
-        dialogue::begin(
-            client,
-            Order { listing, to: args.to.clone(), timeout, keep_offering, rate, detach, can_copy_links },
-        )
-        .await
+        let to = args.to.clone();
+        let order = Order { listing, to, timeout, keep_offering, rate, detach, can_copy_links, removal, serial };
+        dialogue::begin(client, order).await
     };
     let with_links = listing.has_links().then(|| listing.clone());
     let (job, _reader) = match (begin(listing, true).await, with_links) {
@@ -208,14 +220,20 @@ async fn send_one(
     }
     *begun = Some(job.id);
     let job = wait::follow(client, job, format).await?;
-    print_outcome(format, &job, &place)?;
-    verdict(&job, args.expect)
+    let report = report(client, job.id).await?;
+    print_outcome(format, &report, &place)?;
+    verdict(&report, args.expect)
+}
+
+/// The job `id`, with what it has changed at each receiver.
+async fn report(client: &Client, id: u64) -> Outcome<JobReport> {
+    client.view(&format!("/v1/library/jobs/{id}")).await
 }
 
 /// Prints how far the ended `job` has come at each node. `place` is the path of what was sent within its package.
-fn print_outcome(format: Format, job: &JobView, place: &str) -> Outcome {
+fn print_outcome(format: Format, job: &JobReport, place: &str) -> Outcome {
     match format {
-        Format::Jsonl => print(&items(JobView::SCHEMA, std::slice::from_ref(job))),
+        Format::Jsonl => print(&items(JobReport::SCHEMA, std::slice::from_ref(job))),
         _ => print_view(format, job.clone(), |style, job| deliveries(style, job, |folder| place_in(folder, place))),
     }
 }
@@ -226,8 +244,8 @@ fn place_in(folder: &str, place: &str) -> String {
     place.split_terminator('/').fold(folder.to_owned(), |path, name| path + separator + name)
 }
 
-/// Fails unless every node that was meant has what the ended `job` has sent, and they are as many as `expected`.
-fn verdict(job: &JobView, expected: Option<usize>) -> Outcome {
+/// Fails unless every node that was meant has what the ended job has sent, and they are as many as `expected`.
+fn verdict(JobReport { job, receivers, .. }: &JobReport, expected: Option<usize>) -> Outcome {
     let count = |state: &str| job.sources.iter().filter(|target| target.state.starts_with(state)).count();
     let (have, all) = (count("done"), job.sources.len().max(expected.unwrap_or(0)));
     if job.state == "done" && have == all {
@@ -241,10 +259,12 @@ fn verdict(job: &JobView, expected: Option<usize>) -> Outcome {
         }
         None => {
             let unknown = job.sources.iter().filter(|target| target.peer_id.is_empty()).count();
+            let guarded = receivers.iter().filter(|receiver| receiver.needs_delete).count();
             let hints = [
+                (guarded > 0, "if the source is right, --delete removes those files and --no-delete keeps them"),
                 (count("failed") + count("quarantined") > 0, "where it has failed, mend the cause and send it again"),
                 (
-                    count("refused") > 0,
+                    count("refused") > guarded,
                     "a node takes it if it runs with --library DIR --library-accept all; --to leaves nodes out",
                 ),
                 (unknown > 0, "`banyan peers` shows the names"),

@@ -19,6 +19,11 @@ impl Shared {
     /// a failed delivery.
     pub(super) async fn deliver_again(self: &Arc<Self>, job: &Arc<Job>, folder: PathBuf) -> Result<(), LibraryError> {
         if self.deliver(job).await? {
+            if let Some((_, changes)) = &mut *lock(&job.changes)
+                && !changes.is_any()
+            {
+                changes.added = 1;
+            }
             self.run_on_arrival(job, folder).await;
         }
         Ok(())

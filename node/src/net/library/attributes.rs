@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use banyan_gossip::PeerId;
 use tokio::time::timeout;
 
-use super::{Job, LibraryError, Shared, held::Held, root::Content, source::BlobKind};
+use super::{Job, LibraryError, Shared, held::Held, lock, root::Content, source::BlobKind};
 use crate::library::{
     attributes::{Attributes, exact_request_id, request_id},
     author::Author,
@@ -22,8 +22,8 @@ impl Shared {
     /// The response to a request for attributes. Such a request is a manifest request whose id, `request`, is derived
     /// from the package's id. `None` if `request` matches no package here, or the attributes are unknown.
     pub(super) async fn attributes_blob(&self, request: PackageId) -> Option<Vec<u8>> {
-        let for_any = self.held(request_id(request));
-        let (is_exact, held) = (for_any.is_none(), for_any.or_else(|| self.held(exact_request_id(request)))?);
+        let for_any = self.sent_or_held(request_id(request));
+        let (is_exact, held) = (for_any.is_none(), for_any.or_else(|| self.sent_or_held(exact_request_id(request)))?);
         let manifest = Arc::clone(held.manifest());
         let encoded = move |it: &Attributes| if is_exact { it.encode() } else { it.encode_for_any(&manifest) };
         let encode = move || match &held {
@@ -32,12 +32,18 @@ impl Shared {
                     let read = || Attributes::read(root.library.store(), folder, manifest).ok().map(|it| it.encode());
                     known.get_or_init(read).clone()
                 }
-                _ => local.receipt()?.attributes.as_ref().map(encoded),
+                _ => Some(encoded(&local.receipt()?.attributes.clone()?.into_second_hand())),
             },
-            Held::Partial(partial) => partial.attributes.as_ref().map(encoded),
+            Held::Partial(partial) => Some(encoded(&partial.attributes.clone()?.into_second_hand())),
             Held::Sent(parcel) => Some(encoded(&parcel.attributes)),
         };
         self.spawn_blocking(encode).await.ok()?.filter(|bytes| bytes.len() <= MANIFEST_BYTES_MAX)
+    }
+
+    /// The running sending of `package`, whose terms are the newest, or else this node's copy.
+    fn sent_or_held(&self, package: PackageId) -> Option<Held> {
+        let parcel = lock(&self.state).sendings.get(&package).map(|sending| Arc::clone(&sending.parcel));
+        parcel.map(Held::Sent).or_else(|| self.held(package))
     }
 
     /// Requests from `peers` the metadata that the manifest lacks: the package's authors and its attributes.
@@ -53,11 +59,13 @@ impl Shared {
             informed.sort_by_key(|peer| !authors.iter().any(|author| author.peer == *peer));
             for (attempt, peer) in (1..=ATTEMPTS_MAX).zip(informed.into_iter().cycle()) {
                 // An older node that pushes a sending on knows only the other request.
-                let is_exact = job.is_sending() && job.pushed.is_some() && attempt < ATTEMPTS_MAX;
+                let is_pushed = job.is_sending() && job.pusher() == Some(peer);
+                let is_exact = is_pushed && attempt < ATTEMPTS_MAX;
                 let request = if is_exact { exact_request_id(job.package) } else { request_id(job.package) };
                 let asked = timeout(TIMEOUT, self.question(peer, BlobKind::Manifest(request)));
                 let (Ok(Some(Ok(bytes))), manifest) = (asked.await, Arc::clone(manifest)) else { continue };
                 if let Ok(Some(attributes)) = self.spawn_blocking(move || Attributes::decode(&bytes, &manifest)).await {
+                    let attributes = if is_pushed { attributes.into_pushed() } else { attributes.into_second_hand() };
                     return (authors, Some(attributes));
                 }
             }

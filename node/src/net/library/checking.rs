@@ -7,6 +7,7 @@ use super::{
     root::{Content, Local, differences, list_paths, now_ns},
 };
 use crate::library::{
+    attributes::Attributes,
     manifest::Manifest,
     transaction::{Audit, Depth, Report},
     unpack::{Archives, Installer, Limits, Unpacker},
@@ -72,20 +73,27 @@ impl Shared {
     }
 
     /// The local copy of the job's package, if that is sent again and has to be made anew: it lacks a link or a folder, or
-    /// has other dates or private modes. Otherwise gives it the exact modes that it has at the sender now.
-    async fn outdated_sending(self: &Arc<Self>, job: &Job) -> Result<Option<Local>, LibraryError> {
+    /// has other dates or private modes, or leftovers to remove. Otherwise gives it the exact modes that it has at the sender now.
+    async fn outdated_sending(self: &Arc<Self>, job: &Arc<Job>) -> Result<Option<Local>, LibraryError> {
         let Some(pushed) = job.pushed.as_ref().filter(|_| job.is_sending()) else { return Ok(None) };
         let (root, folder, local) = self.find_local(job.package)?;
         let Some(receipt) = local.receipt().filter(|_| local.fetched) else { return Ok(None) };
         let (_, now) = self.fetch_metadata(job, &receipt.manifest, &[pushed.by]).await?;
         let now = now.ok_or_else(|| LibraryError::NoSource(format!("the modes of {}", job.name)))?;
-        let (is_alike, manifest) =
-            (receipt.attributes.as_ref().is_some_and(|before| before.is_alike(&now)), Arc::clone(&receipt.manifest));
+        let (receipt, job) = (receipt.clone(), Arc::clone(job));
         self.blocking(move || {
-            if !is_alike || !root.library.has_its_links(&folder, &manifest)? {
+            let is_alike = receipt.attributes.as_ref().is_some_and(|before| before.is_alike(&now));
+            if !is_alike || !root.library.has_its_links(&folder, &receipt.manifest)? {
                 return Ok(Some(local));
             }
-            Ok(root.library.apply_exact(&folder, &manifest, &now).map(|()| None)?)
+            let Some(changes) = root.library.repeat(&folder, &receipt, &now)? else { return Ok(Some(local)) };
+            let source = |attributes: &Attributes| attributes.terms().map(|terms| terms.source);
+            if source(&now).is_some() && receipt.attributes.as_ref().and_then(source) != source(&now) {
+                // The receipt names the new source now.
+                root.record_arrival(&folder, job.package)?;
+            }
+            job.note_changes(&now, changes);
+            Ok(None)
         })
         .await
     }

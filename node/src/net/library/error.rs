@@ -75,6 +75,10 @@ pub enum LibraryError {
     #[error("{0}")]
     #[doc(hidden)]
     TimedOut(String),
+    /// A sending would remove files that its sender may not mean to lose.
+    #[error("{0}")]
+    #[doc(hidden)]
+    Removal(String),
     /// The node has stopped.
     #[error("the library has stopped")]
     Unavailable,
@@ -87,7 +91,7 @@ impl LibraryError {
         match self {
             Self::NotFound(_) | Self::NoTarget(_) => "not_found",
             Self::BadSource(_) => "invalid_argument",
-            Self::NoLinks => "conflict",
+            Self::NoLinks | Self::Removal(_) => "conflict",
             Self::TimedOut(_) => "timeout",
             Self::Ambiguous { .. } => "ambiguous",
             Self::Busy(_) => "busy",
@@ -128,6 +132,7 @@ impl LibraryError {
             Self::BadSource(_) => "change that, and send it again",
             Self::NoTarget(_) => "banyan peers shows who is there; --keep-offering waits for others",
             Self::NoLinks => "send it with --copy-links",
+            Self::Removal(_) => "if the source is right, send it with --delete or --no-delete",
             Self::TimedOut(_) => "send it again: what has arrived stays",
             Self::Unavailable => "start the node again with `banyan run`",
         }

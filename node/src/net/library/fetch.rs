@@ -8,7 +8,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Sender;
+use banyan_library::unstable::{Removal, Sender};
 use tokio::time::sleep;
 
 use super::{
@@ -19,7 +19,7 @@ use super::{
     jobs::{HOLDING, Job},
     lock,
     placing::Paused,
-    reuse, room,
+    receiving, reuse, room,
     root::{Local, Purpose, Root},
     transfer::TICK_INTERVAL,
 };
@@ -30,7 +30,7 @@ use crate::library::{
     manifest::Manifest,
     sentinel::Title,
     store::StoreError,
-    transaction::{Receipt, Report, TransactionError},
+    transaction::{Report, TransactionError},
 };
 
 /// A pushed job that waits for permission to install fails if the pushing peer is disconnected for this long.
@@ -82,9 +82,13 @@ impl Shared {
         let receipt = damaged.as_ref().and_then(Local::receipt).filter(|receipt| !receipt.authors.is_empty());
         // A repeated sending may have other dates or modes.
         let is_sent_now = job.is_sending() && job.pushed.is_some();
-        let (authors, attributes) = match receipt.filter(|_| !is_sent_now) {
-            Some(receipt) => (receipt.authors.clone(), receipt.attributes.clone()),
-            None => self.fetch_metadata(job, &manifest, &self.metadata_sources(job, &liars)).await?,
+        let (authors, attributes) = match (receipt, &paused) {
+            // The authors are saved with the download.
+            (_, Some(paused)) if job.is_sending() && !is_sent_now => {
+                (Vec::new(), self.resumed_attributes(job, paused).await?)
+            }
+            (Some(receipt), _) if !is_sent_now => (receipt.authors.clone(), receipt.attributes.clone()),
+            _ => self.fetch_metadata(job, &manifest, &self.metadata_sources(job, &liars)).await?,
         };
         if is_sent_now && attributes.is_none() && !job.cancelled.is_cancelled() {
             // Private files would arrive readable for all.
@@ -95,6 +99,9 @@ impl Shared {
             Some(paused) => paused.root,
             None => self.root_for(roots, title.name.clone(), sender.clone()).await?,
         };
+        if is_sent_now && let Some((sender, attributes)) = sender.clone().zip(attributes.as_ref()) {
+            self.refuse_early(job, &root, sender, (&manifest, attributes)).await?;
+        }
         let purpose = Purpose {
             package: job.package,
             name: title.name.clone(),
@@ -104,6 +111,7 @@ impl Shared {
             had_by: lock(&job.past_holders).iter().copied().collect(),
             authors,
             sender,
+            was_pushed: job.pushed.is_some(),
             withdrawn_s: None,
         };
         let (folder, Purpose { had_by, authors, .. }, opened) =
@@ -135,11 +143,12 @@ impl Shared {
         let result = async {
             let download = self.fetch_pieces(job, opened, &partial, liars).await?;
             self.wait_for_pusher(job).await?;
+            let download = self.renew_attributes(job, download).await?;
             self.put_in_place(job, &root, &folder, Some(download), authors, install).await
         };
         let result = result.await;
         lock(&self.state).partials.remove(&job.package);
-        if job.is_withdrawn() && result.is_err() {
+        if (job.is_withdrawn() && result.is_err()) || matches!(result, Err(LibraryError::Removal(_))) {
             self.shelve(&root, folder.clone(), job.package).await?;
         } else if job.cancelled.is_cancelled() && result.is_err() {
             self.abandon(&root, folder.clone()).await?;
@@ -152,10 +161,10 @@ impl Shared {
     }
 
     /// The peers to ask for the authors of the job's package: the pushing peer, or else all holders that are not in `liars`.
-    fn metadata_sources(&self, job: &Job, liars: &BTreeSet<PeerId>) -> Vec<PeerId> {
+    pub(super) fn metadata_sources(&self, job: &Job, liars: &BTreeSet<PeerId>) -> Vec<PeerId> {
         let mut holders: Vec<PeerId> = self.holders(job).difference(liars).copied().collect();
         fastrand::shuffle(&mut holders);
-        job.pushed.as_ref().map_or(holders, |pushed| vec![pushed.by])
+        job.pusher().map_or(holders, |pusher| vec![pusher])
     }
 
     /// Reserves a folder, starts or resumes the download there, and copies the pieces that exist locally. Returns the
@@ -259,7 +268,10 @@ impl Shared {
             }
             let report = match download {
                 // An existing installation is updated together with the package.
-                Some(download) => {
+                Some(mut download) => {
+                    if job.is_sending() {
+                        receiving::approve(root, &folder, &job, &mut download)?;
+                    }
                     let unpacker = (install || installed.is_some()).then(unpacker);
                     download.commit_reporting(&job.name, authors, unpacker, &job.cancel).inspect_err(|error| {
                         if matches!(error, TransactionError::Incomplete(_)) {
@@ -276,18 +288,18 @@ impl Shared {
             if let Err(error) = root.save_sources(&folder, job.package, sources) {
                 tracing::warn!(name = job.name, %error, "will not know later where a package has come from");
             }
-            if let Some(remark) = report.renamed.after("what was changed there is now") {
-                job.add_remark(remark);
-            }
             job.note_outcome(before.and_then(|before| replacement_note(&job, &before)), &report);
             root.record_arrival(&folder, job.package)?;
-            let local = root.packages().get(&folder).cloned().filter(|_| job.is_sending() && job.pusher().is_some());
-            match local.as_ref().and_then(Local::receipt) {
-                Some(Receipt { manifest, attributes: Some(exact), .. }) => {
-                    Ok(root.library.apply_exact(&folder, manifest, exact)?)
-                }
-                _ => Ok(()),
+            let local = root.packages().get(&folder).cloned();
+            let attributes = local.as_ref().and_then(|local| local.receipt()?.attributes.as_ref());
+            let lead = match attributes.map(Attributes::removal) {
+                Some(Removal::Never) => "what was changed there, or in the way, is now",
+                _ => "what was changed there is now",
+            };
+            if let Some(remark) = report.renamed.after(lead) {
+                job.add_remark(remark);
             }
+            Ok(())
         })
         .await
     }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Sender;
+use banyan_library::unstable::{Changes, Sender};
 use tokio_util::sync::CancellationToken;
 
 use super::{LibraryError, lock, port::Port};
@@ -23,6 +23,7 @@ use crate::{
     views::{
         Event,
         library::{ExplainView, JobView, SourceView},
+        sending::ReceiverView,
     },
 };
 
@@ -117,6 +118,10 @@ pub(super) struct Job {
     pub(super) first_offer: OnceLock<PeerId>,
     /// The place in the inbox at which the job has put a file that was sent.
     pub(super) delivered: OnceLock<std::path::PathBuf>,
+    /// At a receiver: the serial of the sending, and what it has changed here.
+    pub(super) changes: Mutex<Option<(u32, Changes)>>,
+    /// At a sender: the nodes that are meant, and what has changed at each.
+    pub(super) receivers: Mutex<Vec<ReceiverView>>,
     /// Remarks for the pushing peer beside the outcome, such as users' files that had to make way.
     remarks: Mutex<Vec<String>>,
     is_withdrawn: AtomicBool,
@@ -423,6 +428,8 @@ impl Jobs {
             offered_by: Mutex::default(),
             first_offer: OnceLock::new(),
             delivered: OnceLock::new(),
+            changes: Mutex::default(),
+            receivers: Mutex::default(),
             remarks: Mutex::default(),
             is_withdrawn: AtomicBool::new(false),
             may_link: AtomicBool::new(true),

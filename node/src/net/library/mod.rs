@@ -25,6 +25,7 @@ mod placing;
 pub(crate) mod port;
 mod push;
 mod pushed;
+mod receiving;
 mod reuse;
 mod room;
 mod root;
@@ -72,7 +73,10 @@ use crate::{
         manifest::PackageId,
         push::{Accept, Offers, Targets},
     },
-    views::library::{ExplainView, JobView, JobsView, LibraryView, PackageView},
+    views::{
+        library::{ExplainView, JobView, JobsView, LibraryView, PackageView},
+        sending::JobReport,
+    },
 };
 use buffers::Buffers;
 use folders::Folder;
@@ -83,7 +87,7 @@ pub(crate) use jobs::Kind;
 use jobs::{Job, Jobs};
 use port::{LibraryHandle, Port};
 use root::Root;
-use send::{Hashes, Roster, Sending};
+use send::{Hashes, Ledger, Roster, Sending};
 use serving::Serving;
 use source::Sources;
 
@@ -108,6 +112,7 @@ struct Shared {
     data_dir: Option<PathBuf>,
     sent_hashes: Hashes,
     roster: Mutex<Roster>,
+    ledger: Mutex<Ledger>,
     started: Instant,
     sources: Sources,
     serving: Serving,
@@ -242,6 +247,7 @@ impl Library {
             data_dir: data_dir.map(Path::to_owned),
             sent_hashes: Hashes::default(),
             roster: Roster::load(data_dir).into(),
+            ledger: Ledger::load(data_dir).into(),
             started: Instant::now(),
             sources: Sources::default(),
             serving: Serving::default(),
@@ -391,6 +397,15 @@ impl Library {
     /// [`LibraryError::NotFound`], [`LibraryError::Unavailable`].
     pub async fn job(&self, id: u64) -> Result<JobView, LibraryError> {
         Ok(self.find(id)?.view())
+    }
+
+    /// One job, with what it has changed at each receiver if it is a sending.
+    pub(crate) fn report(&self, id: u64) -> Result<JobReport, LibraryError> {
+        let job = self.find(id)?;
+        // The job is read first: once it has ended, its receivers are final.
+        let view = job.view();
+        let receivers = lock(&job.receivers).clone();
+        Ok(JobReport::new(view, receivers))
     }
 
     /// Explains what limits the speed of a job.

@@ -1,6 +1,7 @@
 //! Operations on a simulated disk.
 
 mod crash;
+mod removals;
 mod rules;
 mod users;
 

@@ -1,5 +1,7 @@
 //! Rendering the library's views.
 
+use std::collections::BTreeMap;
+
 use banyan_library::unstable::Sender;
 
 use super::{
@@ -10,6 +12,7 @@ use super::{
 use crate::{
     cli::exit::one_line,
     views::library::{ExplainView, JobView, JobsView, LibraryView, PackageView, SourceView, TitleView, VersionView},
+    views::sending::{FileCounts, JobReport, ReceiverView},
 };
 
 /// Number of digits of a package id shown in tables.
@@ -171,14 +174,31 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
 }
 
 /// The outcome of a push at each target, and the job's note. `place` maps a target's package folder to the path of the sent file.
-pub(crate) fn deliveries(style: Style, job: &JobView, place: impl Fn(&str) -> String) -> String {
+pub(crate) fn deliveries(style: Style, report: &JobReport, place: impl Fn(&str) -> String) -> String {
+    let job = &report.job;
     let row = |target: &SourceView| {
         vec![target.label.clone().unwrap_or_else(|| short(&target.peer_id).to_owned()), delivery(target, &place)]
     };
     let mut rows: Vec<_> = job.sources.iter().map(row).collect();
     rows.sort();
     let note = job.note.as_ref().map(|note| one_line(note) + "\n").unwrap_or_default();
-    table(style, &["NODE", "OUTCOME"], &rows) + &note
+    table(style, &["NODE", "OUTCOME"], &rows) + &changes(&report.receivers) + &note
+}
+
+/// What a sending has changed, with one line for all `receivers` that have the same counts.
+pub(crate) fn changes(receivers: &[ReceiverView]) -> String {
+    let mut groups: BTreeMap<FileCounts, Vec<&str>> = BTreeMap::new();
+    for receiver in receivers {
+        if let Some(files) = receiver.files {
+            groups.entry(files).or_default().push(receiver.label.as_deref().unwrap_or(short(&receiver.peer_id)));
+        }
+    }
+    let line = |(FileCounts { added, changed, removed, kept }, mut names): (FileCounts, Vec<&str>)| {
+        names.sort_unstable();
+        let kept = if kept > 0 { format!(", {kept} kept") } else { String::new() };
+        format!("files at {}: {added} added, {changed} changed, {removed} removed{kept}\n", one_line(&names.join(", ")))
+    };
+    groups.into_iter().map(line).collect()
 }
 
 /// How far a sending has come at `target`.

@@ -11,7 +11,11 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_library::unstable::Surroundings;
-use futures::future::{join, join_all};
+use futures::{
+    StreamExt,
+    future::{join, join_all},
+    stream::FuturesUnordered,
+};
 use tokio::{
     sync::mpsc,
     time::{MissedTickBehavior, interval, timeout},
@@ -176,8 +180,7 @@ impl Push {
         let offers = Offers::new(self.manifest.piece_sizes(), ahead_bytes, self.pending());
         lock(&self.shared.state).pushes.insert(self.job.package, offers);
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
-        self.attach(&events);
-        let result = self.follow(&mut inbox).await;
+        let result = self.follow(&events, &mut inbox).await;
         drop(inbox);
         let mut served = Vec::new();
         for (peer, target) in self.targets.iter_mut().filter(|(_, target)| target.commands.is_some()) {
@@ -192,13 +195,20 @@ impl Push {
             self.targets.iter_mut().for_each(|(peer, target)| target.bytes = offers.have_bytes(peer));
         }
         if self.asks_for_paths {
-            self.ask_for_paths(served).await;
+            let (paths, changes) = (self.ask_for_paths(&served), self.ask_for_changes(&served));
+            let (paths, changes) = join(paths, changes).await;
+            for ((peer, answers), changes) in paths.into_iter().zip(changes) {
+                if let Some(target) = self.targets.get_mut(&peer) {
+                    (target.place, target.remark) = answers;
+                    target.changes = changes;
+                }
+            }
         }
         result
     }
 
     /// Asks the `served` targets where they have stored the package, and what had to make way.
-    async fn ask_for_paths(&mut self, served: Vec<PeerId>) {
+    async fn ask_for_paths(&self, served: &[PeerId]) -> Vec<(PeerId, (Option<String>, Option<String>))> {
         let (shared, package) = (&self.shared, self.job.package);
         let text = |peer, what| async move {
             let bytes = timeout(PATH_TIMEOUT, shared.question(peer, what)).await.ok()??.ok()?;
@@ -207,36 +217,46 @@ impl Push {
         let ask = |peer| async move {
             (peer, join(text(peer, BlobKind::Place(package)), text(peer, BlobKind::Remark(package))).await)
         };
-        for (peer, answers) in join_all(served.into_iter().map(ask)).await {
-            if let Some(target) = self.targets.get_mut(&peer) {
-                (target.place, target.remark) = answers;
-            }
+        join_all(served.iter().copied().map(ask)).await
+    }
+
+    /// Offers the package to the target `peer`.
+    fn attach(&mut self, peer: PeerId, events: &mpsc::Sender<(PeerId, SourceEvent)>) {
+        // List the targets that follow this one, wrapping around.
+        // Each target then appears in about the same number of offers.
+        let others = self.targets.range(peer..).skip(1).chain(self.targets.range(..peer));
+        let offer = Offer {
+            package: self.job.package,
+            name: self.job.name.clone(),
+            version: self.job.version.clone(),
+            install: self.activate_when.is_some(),
+            peers: others.filter(|(_, it)| it.can_succeed()).map(|(other, _)| *other).take(OFFER_PEERS_MAX).collect(),
+        };
+        let attached = Attachment::new(Arc::clone(&self.manifest), events.clone()).pushing(Arc::new(offer));
+        let commands = self.shared.source(peer);
+        if commands.try_send(Command::Attach(self.job.id, attached)).is_ok()
+            && let Some(target) = self.targets.get_mut(&peer)
+        {
+            target.commands = Some(commands);
         }
     }
 
-    fn attach(&mut self, events: &mpsc::Sender<(PeerId, SourceEvent)>) {
-        let all: Vec<PeerId> = self.targets.iter().filter(|(_, it)| it.can_succeed()).map(|(peer, _)| *peer).collect();
-        let targets = self.targets.iter_mut().filter(|(_, it)| it.can_succeed()).enumerate();
-        for (at, (peer, target)) in targets.filter(|(_, (_, it))| it.is_pending()) {
-            // List the targets that follow this one, wrapping around.
-            // Each target then appears in about the same number of offers.
-            let others = all[at + 1..].iter().chain(&all[..at]);
-            let offer = Offer {
-                package: self.job.package,
-                name: self.job.name.clone(),
-                version: self.job.version.clone(),
-                install: self.activate_when.is_some(),
-                peers: others.take(OFFER_PEERS_MAX).copied().collect(),
-            };
-            let attached = Attachment::new(Arc::clone(&self.manifest), events.clone()).pushing(Arc::new(offer));
-            let commands = self.shared.source(*peer);
-            if commands.try_send(Command::Attach(self.job.id, attached)).is_ok() {
-                target.commands = Some(commands);
+    async fn follow(
+        &mut self,
+        events: &mpsc::Sender<(PeerId, SourceEvent)>,
+        inbox: &mut mpsc::Receiver<(PeerId, SourceEvent)>,
+    ) -> Result<(), LibraryError> {
+        // A sending is offered to each target as soon as that one is cleared, so that a silent one delays no other.
+        let mut clearing = FuturesUnordered::new();
+        for peer in self.pending().collect::<Vec<_>>() {
+            match self.sending.clone() {
+                Some(sending) => {
+                    let cleared = Arc::clone(&self.shared).clear(peer, sending);
+                    clearing.push(async move { (peer, cleared.await) });
+                }
+                None => self.attach(peer, events),
             }
         }
-    }
-
-    async fn follow(&mut self, inbox: &mut mpsc::Receiver<(PeerId, SourceEvent)>) -> Result<(), LibraryError> {
         let mut look = interval(TICK_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.exempt_far().await;
@@ -244,6 +264,7 @@ impl Push {
             tokio::select! {
                 () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
                 () = self.shared.stop.cancelled() => return Err(LibraryError::Unavailable),
+                Some((peer, clearance)) = clearing.next() => self.on_clearance(peer, clearance, events),
                 Some((peer, event)) = inbox.recv() => {
                     self.on_event(peer, event);
                     for _ in 0..EVENT_BATCH_MAX {
@@ -374,8 +395,10 @@ impl Push {
         let pushed = (has_succeeded && !lacking.is_empty())
             .then(|| format!("pushed {name} {version} to {done} of {}{lacking}", all + self.excused.len()));
         let remarks = self.targets.iter().filter_map(|(peer, target)| {
-            let remark = target.remark.as_ref().filter(|remark| !remark.is_empty())?;
-            Some(format!("{}: {remark}", target.label.clone().unwrap_or_else(|| peer.to_string())))
+            let said = [target.remark.as_deref(), if target.is_done() { target.caveat } else { None }];
+            let said: Vec<&str> = said.into_iter().flatten().filter(|text| !text.is_empty()).collect();
+            let name = target.label.clone().unwrap_or_else(|| peer.to_string());
+            (!said.is_empty()).then(|| format!("{name}: {}", said.join(", and ")))
         });
         let clauses: Vec<String> = pushed.into_iter().chain(remarks).collect();
         if !clauses.is_empty() {
@@ -421,6 +444,7 @@ impl Push {
         };
         let targets: Vec<SourceView> = self.targets.iter().map(view).chain(self.unknown.iter().map(unknown)).collect();
         drop(state);
+        self.report_receivers(&targets);
         // While a round of a sending runs, targets that have dropped out do not count.
         let is_round = self.sending.is_some() && self.pending().next().is_some();
         let counted = || self.targets.values().zip(&targets).filter(|(target, _)| !is_round || target.can_succeed());

@@ -7,7 +7,12 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use tokio::time::sleep;
+use banyan_library::unstable::Changes;
+use futures::future::join_all;
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 
 use super::{
     Push, TARGETS_MAX,
@@ -16,11 +21,19 @@ use super::{
 use crate::library::wire::PushState;
 use crate::net::library::{
     Job, LibraryError, Shared, lock,
-    send::{Known, Sending, Standing},
+    receiving::changes_id,
+    send::{Clearance, Known, Sending, Standing},
+    source::{BlobKind, SourceEvent},
+};
+use crate::views::{
+    library::SourceView,
+    sending::{FileCounts, ReceiverView},
 };
 
 /// The interval between checks for nodes that have come on.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// Timeout for a target to tell its changes.
+const CHANGES_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Shared {
     /// Carries out the job of a sending, and ends it.
@@ -68,6 +81,9 @@ impl Push {
                     self.fail(&unsure, "it has the files, but does not confirm their links");
                 }
                 self.save_done().await;
+                let is_unguarded = |target: &Target| target.is_done() && target.caveat.is_some();
+                let unguarded = asked.iter().copied().filter(|peer| self.targets.get(peer).is_some_and(is_unguarded));
+                self.shared.note_unguarded(sending, unguarded.collect()).await;
                 // One that has failed or was cut off is meant tomorrow, too.
                 let took = asked.into_iter().filter(|peer| self.targets.get(peer).is_some_and(|it| !it.has_refused()));
                 let took = took.filter_map(|peer| Some((peer, known.get(&peer)?.0.clone()))).collect();
@@ -91,6 +107,59 @@ impl Push {
                 () = sleep(LOOK_INTERVAL) => self.check_sending()?,
             }
         }
+    }
+
+    /// Offers the sending to `peer`, or leaves that target out.
+    pub(super) fn on_clearance(
+        &mut self,
+        peer: PeerId,
+        clearance: Clearance,
+        events: &mpsc::Sender<(PeerId, SourceEvent)>,
+    ) {
+        let Some(target) = self.targets.get_mut(&peer).filter(|target| target.is_pending()) else { return };
+        match clearance {
+            Clearance::Guarded => {}
+            Clearance::Unguarded(caveat) => target.caveat = Some(caveat),
+            Clearance::Withheld(reason) => return self.on_event(peer, SourceEvent::Push(PushState::Failed(reason))),
+        }
+        self.attach(peer, events);
+    }
+
+    /// Asks each of the `served` targets what the sending has changed there.
+    pub(super) async fn ask_for_changes(&self, served: &[PeerId]) -> Vec<Option<Changes>> {
+        let ask = |peer: PeerId| async move {
+            let serial = self.sending.as_ref()?.parcel.terms.serial;
+            let asked = self.shared.question(peer, BlobKind::Catalog(changes_id(self.job.package).0));
+            let bytes = timeout(CHANGES_TIMEOUT, asked).await.ok()??.ok()?;
+            let (told, changes): (u32, Changes) = ciborium::de::from_reader_with_recursion_limit(&bytes[..], 8).ok()?;
+            (told == serial).then_some(changes)
+        };
+        join_all(served.iter().copied().map(ask)).await
+    }
+
+    /// Updates the job's receivers, if this is the push of a sending. `views` has the targets, then the unknown choices.
+    pub(super) fn report_receivers(&self, views: &[SourceView]) {
+        if self.sending.is_none() {
+            return;
+        }
+        let mut targets = self.targets.values();
+        let receiver = |view: &SourceView| {
+            let target = targets.next();
+            let changes = target.and_then(|target| target.changes);
+            ReceiverView {
+                peer_id: view.peer_id.clone(),
+                label: view.label.clone(),
+                changed: if target.is_some_and(Target::is_done) { changes.map(|it| it.is_any()) } else { Some(false) },
+                files: changes.map(|Changes { added, changed, removed, kept, .. }| FileCounts {
+                    added,
+                    changed,
+                    removed,
+                    kept,
+                }),
+                needs_delete: target.is_some_and(Target::needs_delete),
+            }
+        };
+        *lock(&self.job.receivers) = views.iter().map(receiver).collect();
     }
 
     fn fail(&mut self, peers: &[PeerId], reason: &str) {

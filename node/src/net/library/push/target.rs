@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use banyan_library::unstable::{Changes, REFUSAL_PREFIX};
 use tokio::sync::mpsc;
 
 use crate::{
@@ -28,6 +29,10 @@ pub(super) struct Target {
     pub(super) place: Option<String>,
     /// The target's remark on files that had to make way.
     pub(super) remark: Option<String>,
+    /// What a sending has changed at the target, if the target has told it.
+    pub(super) changes: Option<Changes>,
+    /// Set if the target of a sending cannot guard its files: what the user has to know of that.
+    pub(super) caveat: Option<&'static str>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +51,17 @@ impl State {
 
 impl Target {
     pub(super) fn new(state: State, label: Option<String>) -> Self {
-        Self { commands: None, state, away_since: Some(Instant::now()), label, bytes: 0, place: None, remark: None }
+        Self {
+            commands: None,
+            state,
+            away_since: Some(Instant::now()),
+            label,
+            bytes: 0,
+            place: None,
+            remark: None,
+            changes: None,
+            caveat: None,
+        }
     }
 
     pub(super) fn absent(Absent { label, why, .. }: Absent) -> Self {
@@ -72,6 +87,12 @@ impl Target {
         matches!(self.state, State::Reported(PushState::Refused(_)))
     }
 
+    /// Whether a sending was refused because of what it would remove. That travels as a failure: the target takes other
+    /// things, and older senders would advise `--library-accept`.
+    pub(super) fn needs_delete(&self) -> bool {
+        matches!(&self.state, State::Reported(PushState::Failed(reason)) if reason.starts_with(REFUSAL_PREFIX))
+    }
+
     pub(super) const fn is_done(&self) -> bool {
         matches!(self.state, State::Reported(PushState::Done))
     }
@@ -93,6 +114,7 @@ impl Target {
                 },
             },
             State::Reported(PushState::Refused(reason)) => format!("refused: {reason}"),
+            State::Reported(PushState::Failed(reason)) if self.needs_delete() => format!("refused: {reason}"),
             State::Reported(PushState::Failed(reason)) => format!("failed: {reason}"),
             State::Lost => "lost".to_owned(),
             State::Misbehaved(reason) => format!("quarantined: {reason}"),

@@ -42,6 +42,9 @@ pub(in crate::net::library) struct Purpose {
     /// The node that has sent the package; `None` if it is no sending.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::net::library) sender: Option<Sender>,
+    /// Whether a peer has pushed the package, and nobody at this node has asked for it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::net::library) was_pushed: bool,
     /// The Unix time in seconds at which the sender withdrew the package. The download then waits for a repeat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::net::library) withdrawn_s: Option<u64>,
@@ -70,6 +73,7 @@ impl Root {
         let before = self.saved_purposes().remove(&folder).filter(|before| before.package == purpose.package);
         if let Some(before) = before {
             author::merge(&mut purpose.authors, before.authors);
+            purpose.was_pushed |= before.was_pushed;
             if purpose.had_by.is_empty() {
                 purpose.had_by = before.had_by;
             }

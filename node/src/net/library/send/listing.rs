@@ -140,6 +140,17 @@ impl Listing {
         !self.links.0.is_empty()
     }
 
+    /// The number of files and symbolic links. Further names of a file do not count.
+    pub(super) const fn file_count(&self) -> u32 {
+        (self.files.len() + self.link_times.len()) as u32
+    }
+
+    /// A number that tells the source from others of its name: a hash of its path.
+    pub(super) fn source_id(&self) -> u64 {
+        let hash = blake3::hash(self.source.as_os_str().as_encoded_bytes());
+        u64::from_be_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
+    }
+
     /// The absolute path of the file with the index `file`.
     pub(super) fn path_of(&self, file: usize) -> PathBuf {
         let parts = self.files.get(file).into_iter().flat_map(|file| file.path.split_terminator('/'));

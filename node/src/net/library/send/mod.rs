@@ -7,6 +7,7 @@ mod parcel;
 mod read_ahead;
 mod roster;
 mod saved;
+mod unguarded;
 mod walk;
 
 use std::{
@@ -16,7 +17,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Sender;
+use banyan_library::unstable::{Removal, Sender, Terms};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -31,6 +32,7 @@ pub(super) use self::{
     hashing::Hashes,
     parcel::{Parcel, ParcelFile},
     roster::Roster,
+    unguarded::{Clearance, Ledger},
 };
 pub(crate) use self::{listing::Listing, parcel::Errand};
 #[cfg(feature = "net")]
@@ -56,7 +58,8 @@ const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Order {
     pub(crate) listing: Listing,
-    /// The choices of an [`Audience`].
+    /// The choices of an [`Audience`]. A node of version 0.2.0 misses `to` and refuses the order, instead of ignoring `removal`.
+    #[serde(rename = "choices", alias = "to")]
     pub(crate) to: Vec<String>,
     /// The sending fails if it has not ended after this time.
     pub(crate) timeout: Option<Duration>,
@@ -68,6 +71,12 @@ pub(crate) struct Order {
     pub(crate) detach: bool,
     /// Whether the command can list the links as copies instead, if a receiver cannot hold them.
     pub(crate) can_copy_links: bool,
+    /// What receivers may remove.
+    #[serde(default)]
+    pub(crate) removal: Removal,
+    /// A random number that tells this order from a repeat.
+    #[serde(default)]
+    pub(crate) serial: u32,
 }
 
 /// A running sending.
@@ -133,8 +142,9 @@ impl Shared {
     ) -> Result<Sending, LibraryError> {
         let after = |time: Duration| Instant::now() + time.min(TIME_MAX);
         let (audience, deadline) = (Audience::new(&order.to), order.timeout.map(after));
+        let terms = Terms { removal: order.removal, source: order.listing.source_id(), serial: order.serial };
         let files = parcel::Files { listing: order.listing, command };
-        let parcel = Arc::new(self.pack(files, (audience.is_everybody(), order.rate), deadline).await?);
+        let parcel = Arc::new(self.pack(files, (audience.is_everybody(), order.rate, terms), deadline).await?);
         Ok(Sending { parcel, audience, deadline, offered_until: order.keep_offering.map(after), saved })
     }
 
@@ -167,7 +177,7 @@ impl Shared {
     async fn pack(
         self: &Arc<Self>,
         files: parcel::Files,
-        how: (bool, Option<u64>),
+        how: (bool, Option<u64>, Terms),
         deadline: Option<Instant>,
     ) -> Result<Parcel, LibraryError> {
         let (shared, unwanted): (_, CancellationToken) = (Arc::clone(self), self.stop.child_token());
@@ -256,23 +266,26 @@ impl Shared {
         Ok(known)
     }
 
-    /// Those of `peers` that carry out no link lists: nodes of version 0.1.1 or older, and those on Windows. They do not
-    /// know the question, but answer another one. A peer that does not answer at all is not among them.
+    /// Those of `peers` that carry out no link lists: nodes of version 0.1.1 or older, and those on Windows. A peer
+    /// that does not answer at all is not among them.
     pub(super) async fn without_links(self: &Arc<Self>, peers: Vec<PeerId>) -> Vec<PeerId> {
-        let is_without = |peer| async move {
-            while !self.holds_links(peer).await {
-                let catalog = self.port.rows(None).await?.rows.into_iter().find(|row| row.peer == peer)?.library?;
-                if self.question(peer, BlobKind::Catalog(catalog.digest)).await.is_some() {
-                    // The first question may have been lost with a stream.
-                    return (!self.holds_links(peer).await).then_some(peer);
-                }
-                // Its catalog may have just changed, as by an earlier sending.
-                sleep(POLL_INTERVAL).await;
-            }
-            None
-        };
+        let is_without = |peer| async move { (!self.knows(peer, LINKS_QUESTION).await?).then_some(peer) };
         let asked = join_all(peers.into_iter().map(|peer| timeout(QUESTION_TIMEOUT, is_without(peer)))).await;
         asked.into_iter().filter_map(|answer| answer.ok().flatten()).collect()
+    }
+
+    /// Whether `peer` knows `question`. It does not if it answers only another one. `None` if it has no library or is gone.
+    async fn knows(self: &Arc<Self>, peer: PeerId, question: [u8; 32]) -> Option<bool> {
+        while self.question(peer, BlobKind::Catalog(question)).await.is_none() {
+            let catalog = self.port.rows(None).await?.rows.into_iter().find(|row| row.peer == peer)?.library?;
+            if self.question(peer, BlobKind::Catalog(catalog.digest)).await.is_some() {
+                // The first question may have been lost with a stream.
+                return Some(self.question(peer, BlobKind::Catalog(question)).await.is_some());
+            }
+            // Its catalog may have just changed, as by an earlier sending.
+            sleep(POLL_INTERVAL).await;
+        }
+        Some(true)
     }
 
     /// Those of `peers` that do not confirm in time that they carry out link lists.

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_library::unstable::{LINK_LIST, LINKS_DIR, Sender};
+use banyan_library::unstable::{LINK_LIST, LINKS_DIR, Sender, Terms};
 use bytes::Bytes;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -62,6 +62,7 @@ pub(in crate::net::library) struct Parcel {
     pub(in crate::net::library) title: Title,
     pub(in crate::net::library) manifest: Arc<Manifest>,
     pub(in crate::net::library) attributes: Attributes,
+    pub(in crate::net::library) terms: Terms,
     /// The paths and contents of the files that lie on no disk: the sentinel, and the link list.
     made: Vec<(&'static str, Bytes)>,
     files: Files,
@@ -129,7 +130,7 @@ impl Parcel {
     pub(super) fn pack(
         files: Files,
         (sender, hashes): (&Sender, &Hashes),
-        (is_for_all, rate): (bool, Option<u64>),
+        (is_for_all, rate, terms): (bool, Option<u64>, Terms),
         keep_going: KeepGoing<'_>,
     ) -> Result<Self, LibraryError> {
         let bad = |error: &dyn std::error::Error| LibraryError::BadSource(format!("it cannot be sent: {error}"));
@@ -161,9 +162,19 @@ impl Parcel {
         let index_of: HashMap<&PackagePath, usize> = paths.iter().zip(0..).collect();
         let listed: Vec<Option<usize>> =
             manifest.files().iter().map(|file| index_of.get(&file.path).copied()).collect();
-        let attributes = attributes(listing, &manifest, &listed, is_for_all);
+        let attributes = attributes(listing, &manifest, &listed, (is_for_all, terms));
         let pace = rate.map(|rate| (rate.max(1), Mutex::new(Instant::now())));
-        Ok(Self { title, manifest: Arc::new(manifest), attributes, made, files, listed, fault: OnceLock::new(), pace })
+        Ok(Self {
+            title,
+            manifest: Arc::new(manifest),
+            attributes,
+            terms,
+            made,
+            files,
+            listed,
+            fault: OnceLock::new(),
+            pace,
+        })
     }
 
     pub(super) const fn listing(&self) -> &Listing {
@@ -217,7 +228,12 @@ impl Parcel {
 }
 
 /// The dates and modes of what is listed. `listed` has the index in the listing of each file of `manifest`.
-fn attributes(listing: &Listing, manifest: &Manifest, listed: &[Option<usize>], is_for_all: bool) -> Attributes {
+fn attributes(
+    listing: &Listing,
+    manifest: &Manifest,
+    listed: &[Option<usize>],
+    (is_for_all, terms): (bool, Terms),
+) -> Attributes {
     let files = || listed.iter().map(|index| index.and_then(|index| listing.files.get(index)));
     let plain =
         listing.folders.iter().filter(|folder| folder.is_plain).map(|folder| (folder.path.clone(), folder.mode));
@@ -228,6 +244,7 @@ fn attributes(listing: &Listing, manifest: &Manifest, listed: &[Option<usize>], 
     let folders = listing.folders.iter().filter(|it| it.mode != 0).map(|it| (it.path.clone(), it.mode, it.modified_ns));
     let links = listing.link_times.iter().map(|(path, modified_ns)| (path.clone(), 0, *modified_ns));
     let stored_bytes = (listing.hole_bytes > 0).then(|| manifest.bytes().saturating_sub(listing.hole_bytes));
+    let attributes = attributes.with_terms(terms);
     attributes.with_single_file(listing.folders.is_empty()).with_stored_bytes(stored_bytes).with_exact(
         manifest,
         files().map(|file| file.map_or(0, |file| file.mode)),
@@ -252,7 +269,8 @@ mod tests {
         let sender = Sender::of_peer(PeerId::from_key_bytes([1; 32]));
         let pack = |listing: &Listing, command| {
             let files = Files { listing: listing.clone(), command };
-            Parcel::pack(files, (&sender, &Hashes::default()), (true, None), &|| true)
+            let terms = Terms { removal: Default::default(), source: 0, serial: 0 };
+            Parcel::pack(files, (&sender, &Hashes::default()), (true, None, terms), &|| true)
         };
         let id = pack(&listing, None).expect("packs").manifest.id();
         assert!(matches!(pack(&hidden, None), Err(LibraryError::BadSource(text)) if text.contains("service")));

@@ -182,7 +182,17 @@ mod tests {
         let left = |timeout: Option<u64>, offered: Option<u64>, age_s: u64| {
             let [timeout, keep_offering] = [timeout, offered].map(|time| time.map(Duration::from_secs));
             let (listing, to) = (listing.clone(), Vec::new());
-            let order = Order { listing, to, timeout, keep_offering, rate: None, detach: true, can_copy_links: false };
+            let order = Order {
+                listing,
+                to,
+                timeout,
+                keep_offering,
+                rate: None,
+                detach: true,
+                can_copy_links: false,
+                removal: Default::default(),
+                serial: 0,
+            };
             let order = SavedOrder { order, begun_s: 7, awaited: Vec::new() }.remainder(7 + age_s)?;
             Some([order.timeout, order.keep_offering].map(|time| time.map(|time| time.as_secs())))
         };

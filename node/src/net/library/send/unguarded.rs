@@ -1,0 +1,249 @@
+//! Protects *unguarded* receivers: nodes of version 0.2.0 or older, which remove whatever a source has lost.
+//!
+//! The sender decides in their place, and makes no offer if it refuses. It learns what such a node holds from the node's
+//! catalog, or else from its own *ledger* of what it has sent there.
+
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io::{self, BufReader, Read},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use banyan_gossip::PeerId;
+use banyan_library::unstable::{Doubt, Estimate, REFUSAL_PREFIX, Refusal, Removal};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use super::{POLL_INTERVAL, Sending};
+use crate::{
+    library::{catalog::Holding, manifest::PackageId},
+    net::library::{Shared, lock, receiving::TERMS_QUESTION},
+    platform::files::write_private,
+};
+
+const FILE: &str = "sent-to-older";
+/// Maximum number of entries in the ledger. Beyond it the oldest is forgotten.
+const ENTRIES_MAX: usize = 4096;
+/// Size limit for reading the file; enough for a full ledger.
+const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// Whether a sending may be offered to a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::net::library) enum Clearance {
+    /// The node guards its files itself.
+    Guarded,
+    /// The node is unguarded, and the sender has no objection. The text tells the user how far that was checked.
+    Unguarded(&'static str),
+    /// The node is unguarded, and is not offered the sending for this reason.
+    Withheld(String),
+}
+
+/// The last sending of each name to each unguarded receiver, oldest first.
+#[derive(Debug, Default)]
+pub(in crate::net::library) struct Ledger {
+    /// `None`: the node has no data directory.
+    file: Option<PathBuf>,
+    entries: Vec<Entry>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Entry {
+    peer: PeerId,
+    name: String,
+    package: PackageId,
+    outline: Outline,
+}
+
+/// What the ledger knows of a sending without its manifest.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct Outline {
+    source: u64,
+    /// The number of files and symbolic links.
+    files: u32,
+}
+
+impl Ledger {
+    /// Loads the ledger from `data_dir`. An unreadable file gives an empty one.
+    pub(in crate::net::library) fn load(data_dir: Option<&Path>) -> Self {
+        let file = data_dir.map(|dir| dir.join(FILE));
+        let opened = file.as_ref().and_then(|file| File::open(file).ok());
+        let entries = opened.and_then(|it| ciborium::from_reader(BufReader::new(it.take(FILE_BYTES_MAX))).ok());
+        Self { file, entries: entries.unwrap_or_default() }
+    }
+
+    fn entry(&self, peer: PeerId, name: &str) -> Option<&Entry> {
+        self.entries.iter().find(|entry| entry.peer == peer && entry.name == name)
+    }
+
+    fn note(&mut self, entry: Entry) {
+        self.entries.retain(|known| known.peer != entry.peer || known.name != entry.name);
+        self.entries.push(entry);
+        self.entries.drain(..self.entries.len().saturating_sub(ENTRIES_MAX));
+    }
+
+    /// Blocks.
+    fn save(&self) -> io::Result<()> {
+        let Some(file) = &self.file else { return Ok(()) };
+        let mut bytes = Vec::new();
+        ciborium::into_writer(&self.entries, &mut bytes).map_err(io::Error::other)?;
+        write_private(file, &bytes)
+    }
+}
+
+impl Sending {
+    fn outline(&self) -> Outline {
+        Outline { source: self.parcel.terms.source, files: self.parcel.listing().file_count() }
+    }
+}
+
+impl Shared {
+    /// Decides whether `sending` may be offered to `peer`. Waits for as long as the peer does not answer.
+    pub(in crate::net::library) async fn clear(self: Arc<Self>, peer: PeerId, sending: Arc<Sending>) -> Clearance {
+        loop {
+            match self.knows(peer, TERMS_QUESTION).await {
+                Some(true) => return Clearance::Guarded,
+                Some(false) => break,
+                None => sleep(POLL_INTERVAL).await,
+            }
+        }
+        let (parcel, removal) = (&sending.parcel, sending.parcel.terms.removal);
+        if removal == Removal::Allowed {
+            return Clearance::Unguarded("its version does not count what it changes and removes");
+        }
+        let noted = lock(&self.ledger).entry(peer, &parcel.title.name).cloned();
+        let mut estimate = None;
+        for package in self.listed_at(peer, &sending).into_iter().chain(noted.as_ref().map(|entry| entry.package)) {
+            // A node serves no manifest of a copy in which its user has changed a file.
+            if let Some(earlier) = self.manifest_of_any(vec![peer], package, &mut BTreeSet::new()).await {
+                let coming = Arc::clone(&parcel.manifest);
+                estimate = self.spawn_blocking(move || Estimate::new(&earlier, &coming)).await.ok();
+                break;
+            }
+        }
+        let is_file = parcel.attributes.is_single_file();
+        decide(removal, (sending.outline(), is_file), noted.map(|entry| entry.outline), estimate.as_ref())
+    }
+
+    /// The package that the catalog of `peer` lists under the title of `sending`.
+    fn listed_at(&self, peer: PeerId, sending: &Sending) -> Option<PackageId> {
+        let (state, title) = (lock(&self.state), &sending.parcel.title);
+        let named = state.titles().into_iter().filter(|(_, listed)| listed.name == title.name);
+        let versions = named.flat_map(|(_, listed)| listed.versions).filter(|it| it.version == title.version);
+        let is_there = |package: &PackageId| {
+            state.merged.holders(*package).any(|(holder, holding)| holder == peer && holding > Holding::Partial)
+        };
+        versions.map(|version| version.package).find(is_there)
+    }
+
+    /// Notes in the ledger that the unguarded `receivers` have `sending`.
+    pub(in crate::net::library) async fn note_unguarded(self: &Arc<Self>, sending: &Sending, receivers: Vec<PeerId>) {
+        if receivers.is_empty() {
+            return;
+        }
+        let name = sending.parcel.title.name.clone();
+        let package = sending.parcel.manifest.id();
+        let outline = sending.outline();
+        let shared = Arc::clone(self);
+        let save = move || {
+            let mut ledger = lock(&shared.ledger);
+            for peer in receivers {
+                ledger.note(Entry { peer, name: name.clone(), package, outline });
+            }
+            if let Err(error) = ledger.save() {
+                tracing::warn!(%error, "cannot note what older nodes were sent");
+            }
+        };
+        // A panic shows in the log.
+        let _ = self.spawn_blocking(save).await;
+    }
+}
+
+/// Decides on the sending `now` for an unguarded receiver, by the ledger's entry and by an `estimate` if there are any.
+fn decide(
+    removal: Removal,
+    (now, is_file): (Outline, bool),
+    noted: Option<Outline>,
+    estimate: Option<&Estimate>,
+) -> Clearance {
+    let is_other_source = noted.is_some_and(|noted| noted.source != now.source);
+    if removal == Removal::Never && estimate.is_none_or(Estimate::may_remove) {
+        return Clearance::Withheld("its version cannot keep to --no-delete: upgrade it".to_owned());
+    }
+    if let Some(estimate) = estimate {
+        return match estimate.refusal(is_other_source) {
+            Some(refusal) => Clearance::Withheld(refusal.to_string()),
+            None => Clearance::Unguarded("its version does not count its changes; the sender has checked the removals"),
+        };
+    }
+    let unknown = |why| Clearance::Withheld(format!("{REFUSAL_PREFIX}what it has of that name unchecked, and {why}"));
+    match noted {
+        _ if now.files == 0 => unknown("the source is empty"),
+        // One file takes the place of another.
+        Some(noted) if is_file && noted.files == 1 => Clearance::Unguarded("its version does not count its changes"),
+        Some(_) if is_other_source => unknown("that came from another source"),
+        Some(Outline { files: sent, .. }) if sent.saturating_sub(now.files) > sent / 2 => {
+            Clearance::Withheld(Refusal { files: sent - now.files, doubt: Doubt::MostLost { sent } }.to_string())
+        }
+        _ => Clearance::Unguarded("its version removes what the source lacks, unchecked and uncounted: upgrade it"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::library::{
+        manifest::{FileEntry, MODE_FILE, Manifest},
+        piece::FileHasher,
+    };
+
+    /// A manifest with a file for each letter of `names`.
+    fn manifest(names: &str) -> Manifest {
+        let file = |name: char| {
+            let mut hasher = FileHasher::new();
+            hasher.update(name.to_string().as_bytes());
+            FileEntry::new(name.to_string().parse().expect("valid"), MODE_FILE, hasher.finish())
+        };
+        Manifest::new(names.chars().map(file).collect()).expect("valid")
+    }
+
+    #[test]
+    fn sender_withholds_from_older_receivers_what_a_guard_would_refuse() {
+        let noted = |source| Some(Outline { source, files: 3 });
+        for (removal, names, noted, is_served, is_withheld) in [
+            (Removal::Guarded, "ab", noted(1), true, false),
+            (Removal::Guarded, "ab", noted(2), true, true),
+            (Removal::Guarded, "abcd", noted(2), true, false),
+            (Removal::Guarded, "xyz", None, true, true),
+            (Removal::Guarded, "", None, false, true),
+            (Removal::Guarded, "a", None, false, false),
+            (Removal::Guarded, "a", noted(1), false, true),
+            (Removal::Guarded, "ab", noted(1), false, false),
+            (Removal::Guarded, "ab", noted(2), false, true),
+            (Removal::Never, "abcd", None, true, false),
+            (Removal::Never, "ab", None, true, true),
+            (Removal::Never, "abcd", noted(1), false, true),
+        ] {
+            let estimate = is_served.then(|| Estimate::new(&manifest("abc"), &manifest(names)));
+            let now = Outline { source: 1, files: names.len() as u32 };
+            let clearance = decide(removal, (now, false), noted, estimate.as_ref());
+            let case = format!("{removal:?} {names} {noted:?} {is_served}: {clearance:?}");
+            assert_eq!(matches!(clearance, Clearance::Withheld(_)), is_withheld, "{case}");
+        }
+    }
+
+    #[test]
+    fn ledger_outlives_a_restart_and_forgets_the_oldest() {
+        let (dir, peer) = (tempfile::tempdir().expect("a folder"), PeerId::from_key_bytes([1; 32]));
+        let mut ledger = Ledger::load(Some(dir.path()));
+        for number in 0..=ENTRIES_MAX {
+            let outline = Outline { source: u64::MAX, files: u32::MAX };
+            ledger.note(Entry { peer, name: format!("{number:0>255}"), package: PackageId([9; 32]), outline });
+        }
+        ledger.save().expect("writes");
+        let ledger = Ledger::load(Some(dir.path()));
+        let knows = [0, 1, ENTRIES_MAX].map(|number| ledger.entry(peer, &format!("{number:0>255}")).is_some());
+        assert_eq!(knows, [false, true, true]);
+    }
+}

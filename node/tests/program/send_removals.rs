@@ -1,0 +1,168 @@
+//! What a sending removes at its receivers, what it says of that, and modes after a crash.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::fs::{MetadataExt, PermissionsExt, symlink},
+};
+
+use banyan_node::library::manifest::PackageId;
+use ciborium::cbor;
+use serde_json::{Value, json};
+
+use crate::{
+    kit::process::{Process, until},
+    sending::{Lab, ended, has_line, newest_job},
+};
+
+impl Lab {
+    /// Writes files that hold their own names into `dir`.
+    fn fill(&self, dir: &str, names: &[&str]) {
+        names.iter().for_each(|name| self.write(&format!("{dir}/{name}"), name));
+    }
+
+    fn holds(&self, dir: &str, names: &[&str]) -> bool {
+        names.iter().all(|name| self.at(dir).join(name).symlink_metadata().is_ok())
+    }
+
+    /// Sends, and expects the exit `code` and `part` in the output.
+    #[track_caller]
+    fn expect(&self, words: &[&str], code: i32, part: &str) {
+        let (found, text) = self.send(words);
+        assert!(found == Some(code) && text.contains(part), "{found:?} {text}");
+    }
+
+    fn report(&self, words: &[&str]) -> Value {
+        let output = self.command(&[words, &["--format", "json"]].concat()).output().expect("it runs");
+        serde_json::from_slice::<Value>(&output.stdout).expect("it is JSON")["data"].take()
+    }
+}
+
+#[test]
+fn doubtful_source_removes_nothing_until_it_is_confirmed() {
+    let lab = Lab::new();
+    let (_pc, names) = (lab.taker("pc"), ["a", "part/b", "part/c", "part/d"]);
+    lab.fill("data", &names);
+    lab.expect(&["data"], 0, "files at pc: 4 added, 0 changed, 0 removed");
+    lab.write("pc.lib/data/part/mine", "mine");
+
+    fs::rename(lab.at("data"), lab.at("share")).expect("renames");
+    fs::create_dir_all(lab.at("data/lost+found")).expect("makes");
+    for _ in 0..2 {
+        lab.expect(&["data"], 9, "refuses: it would remove 4 files, and the source is empty");
+    }
+    lab.fill("data", &["a"]);
+    lab.expect(&["data"], 9, "3 files of 4: the source has lost most");
+    lab.fill("other/data", &names[1..]);
+    lab.expect(&["other/data"], 9, "1 file that came from another source");
+    let refused = lab.report(&["other/data"]);
+    assert_eq!([&refused["changed"], &refused["receivers"][0]["needs_delete"]], [false, true]);
+    assert!(lab.holds("pc.lib/data", &names) && !lab.at("pc.lib/data/lost+found").exists());
+
+    // Files that have moved are not lost.
+    fs::rename(lab.at("share/part"), lab.at("data/renamed")).expect("renames");
+    lab.write("data/a", "new");
+    let moved = lab.report(&["data"]);
+    assert_eq!(moved["receivers"][0]["files"], json!({"added": 3, "changed": 1, "removed": 3, "kept": 0}));
+    assert_eq!([&moved["changed"], &lab.report(&["data"])["changed"]], [true, false]);
+    fs::set_permissions(lab.at("data/a"), fs::Permissions::from_mode(0o666)).expect("sets it");
+    lab.expect(&["data"], 0, "0 added, 1 changed, 0 removed");
+    lab.expect(&["other/data", "--delete"], 0, "3 added, 0 changed, 4 removed");
+    assert!(lab.holds("pc.lib/data", &["part/mine"]) && !lab.holds("pc.lib/data", &["renamed"]));
+    lab.expect(&["data", "--delete", "--no-delete"], 2, "cannot be used with");
+}
+
+#[test]
+fn no_delete_keeps_files_links_and_private_folders_until_delete_is_given() {
+    let lab = Lab::new();
+    let (_pc, old) = (lab.taker("pc"), ["secret/key", "aux.c", "link", "empty"]);
+    lab.fill("data", &["secret/key", "aux.c", "turns"]);
+    fs::set_permissions(lab.at("data/secret"), fs::Permissions::from_mode(0o700)).expect("sets it");
+    symlink("aux.c", lab.at("data/link")).expect("links");
+    fs::create_dir(lab.at("data/empty")).expect("makes");
+    lab.expect(&["data"], 0, "4 added");
+    fs::remove_dir_all(lab.at("data")).expect("removes");
+    lab.fill("data", &["turns/folder"]);
+    // With a link list the refusal comes after the download.
+    symlink("turns", lab.at("data/latest")).expect("links");
+    lab.expect(&["data"], 9, "4 files of 4");
+    lab.expect(&["data", "--no-delete"], 0, "2 added, 0 changed, 0 removed, 4 kept");
+    lab.expect(&["data"], 0, "0 added, 0 changed, 0 removed, 3 kept");
+    lab.fill("data", &["more"]);
+    lab.expect(&["data"], 0, "1 added, 0 changed, 0 removed, 3 kept");
+    assert!(lab.holds("pc.lib/data", &old) && lab.holds("pc.lib/data", &["turns.old", "turns/folder"]));
+    assert_eq!(lab.at("pc.lib/data/secret").metadata().expect("looks").mode() & 0o077, 0);
+    lab.expect(&["data", "--delete"], 0, "0 added, 0 changed, 3 removed\n");
+    assert!(old.iter().chain(&["secret"]).all(|name| !lab.holds("pc.lib/data", &[name])));
+}
+
+#[test]
+fn each_receiver_judges_by_its_own_files_also_late_in_a_resumed_sending() {
+    let mut lab = Lab::new();
+    let (early, mut late) = (lab.taker("pc1"), lab.taker("pc2"));
+    lab.fill("data", &["a", "b", "c", "d"]);
+    lab.expect(&["data"], 0, "files at pc1, pc2: 4 added");
+    late.signal("TERM");
+    late.ended();
+    ["c", "d"].iter().for_each(|name| fs::remove_file(lab.at("data").join(name)).expect("removes"));
+    lab.expect(&["data", "--to", "pc1"], 0, "2 removed");
+    fs::remove_file(lab.at("data/b")).expect("removes");
+    lab.expect(&["data", "--to", "pc1,pc2", "--keep-offering", "1h", "--detach"], 0, "has begun");
+    until("it waits for the other", || newest_job(&lab.desk)["state"] == "waiting");
+    lab.desk.signal("KILL");
+    lab.desk.ended();
+    lab.desk = Process::start(lab.folder.path(), "desk", &["--bootstrap", &early.address()]);
+    let _late = lab.start("pc2");
+    until("the other refuses", || {
+        let report = lab.desk.json(&["library", "jobs", "1"]).unwrap_or_default();
+        report["receivers"].as_array().is_some_and(|all| all.iter().any(|it| it["needs_delete"] == true))
+    });
+    assert!(lab.holds("pc2.lib/data", &["b", "c", "d"]) && !lab.holds("pc1.lib/data", &["b"]));
+    let (code, text) = lab.send(&["data", "--to", "pc1,pc2", "--delete"]);
+    assert!(code == Some(0) && has_line(&text, "files at pc2", "3 removed"), "{code:?} {text}");
+}
+
+#[test]
+fn modes_arrive_although_the_receiver_died_before_it_had_saved_them() {
+    let lab = Lab::new();
+    let (pc, image) = (lab.taker("pc"), lab.image());
+    fs::set_permissions(lab.at("image"), fs::Permissions::from_mode(0o620)).expect("sets it");
+    let child = lab.command(&["image", "--to", "pc", "--rate", "2M"]).spawn().expect("it starts");
+    let saved = lab.at("pc.lib/.banyan/get/image/attributes");
+    until("the download has begun", || saved.exists());
+    drop(pc);
+    fs::remove_file(saved).expect("removes");
+    let _pc = lab.start("pc");
+    let (code, text) = ended(child);
+    assert!(code == Some(0) && text.contains("1 added"), "{code:?} {text}");
+    assert!(fs::read(lab.at("pc.lib/image/image")).expect("reads") == image);
+    assert_eq!(lab.at("pc.lib/image/image").metadata().expect("looks").mode() & 0o777, 0o620);
+}
+
+#[test]
+fn recovery_sets_the_exact_modes_without_the_sender() {
+    let lab = Lab::new();
+    let pc = lab.taker("pc");
+    let set_mode = |path, mode| fs::set_permissions(lab.at(path), fs::Permissions::from_mode(mode)).expect("sets it");
+    lab.fill("data", &["shared"]);
+    set_mode("data/shared", 0o666);
+    lab.expect(&["data"], 0, "1 added");
+    drop(pc);
+
+    // The disk as it is after the last rename of a commit.
+    set_mode("pc.lib/data/shared", 0o644);
+    let receipt = fs::read(lab.at("pc.lib/data/.banyan-receipt")).expect("reads");
+    let receipt: BTreeMap<String, ciborium::Value> = ciborium::from_reader(&receipt[..]).expect("decodes");
+    let part = |name: &str| receipt[name].as_bytes().expect("is bytes");
+    let package = PackageId::of(part("manifest"));
+    let mut intent = Vec::new();
+    let record = cbor!({"target" => "package", "old" => null, "new" => package}).expect("encodes");
+    ciborium::into_writer(&record, &mut intent).expect("encodes");
+    lab.write("pc.lib/.banyan/get/data/intent", [blake3::hash(&intent).as_bytes(), &intent[..]].concat());
+    for name in ["manifest", "attributes"] {
+        lab.write(&format!("pc.lib/.banyan/get/data/{name}"), part(name));
+    }
+    let _pc = lab.start("pc");
+    until("it has recovered", || !lab.at("pc.lib/.banyan/get/data").exists());
+    assert_eq!(lab.at("pc.lib/data/shared").metadata().expect("looks").mode() & 0o777, 0o666);
+}
