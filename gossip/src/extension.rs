@@ -28,6 +28,8 @@ pub struct RowExtension {
     is_unwired: bool,
     #[serde(rename = "t", default, with = "serde_bytes", skip_serializing_if = "Vec::is_empty")]
     topics: Vec<u8>,
+    #[serde(rename = "h", default, skip_serializing_if = "std::ops::Not::not")]
+    serves_history: bool,
 }
 
 impl RowExtension {
@@ -97,6 +99,20 @@ impl RowExtension {
         (!self.topics.is_empty()).then_some(&self.topics)
     }
 
+    /// The same extension, of a node that [serves history](Self::serves_history).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_history(self) -> Self {
+        Self { serves_history: true, ..self }
+    }
+
+    /// Whether the owner understands the messages about the kept objects of tracks. Other nodes would close the link.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn serves_history(&self) -> bool {
+        self.serves_history
+    }
+
     /// Whether the owner may follow or relay tracks that neither its row nor its digest names.
     #[must_use]
     pub const fn is_sparse(&self) -> bool {
@@ -161,6 +177,7 @@ mod tests {
             .with_egress(Some(u64::MAX))
             .with_prefers_leaf(true)
             .with_unwired(true)
+            .with_history()
             .with_topics(&[7; 200])
             .encode_with(&row);
         let plain = Op::Row(row);

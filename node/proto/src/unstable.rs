@@ -12,6 +12,16 @@ pub use crate::{
     relay::track::backlog::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL},
 };
 
+/// The [history](crate::relay::history) of tracks, for the drivers.
+pub mod history {
+    pub use crate::relay::{
+        history::{
+            Fetch, Follow, Followed, HistoryMessage, Holdings, Keep, Lending, Losses, Position, PositionError, Replay,
+        },
+        memory::history_share,
+    };
+}
+
 /// A duration as views show it: milliseconds with three decimals.
 pub fn ms(duration: Duration) -> f64 {
     (duration.as_secs_f64() * 1e6).round() / 1e3
@@ -23,6 +33,7 @@ pub trait SharedLine {
     fn with<T>(&self, act: impl FnOnce(&mut Track) -> T) -> T;
     fn open(&self, now: Instant, start: Start) -> ReaderId;
     fn close(&self, now: Instant, reader: ReaderId);
+    fn ack(&self, now: Instant, reader: ReaderId, id: u64);
 }
 
 impl<L: SharedLine> Line for Arc<L> {
@@ -40,6 +51,10 @@ impl<L: SharedLine> Line for Arc<L> {
 
     fn close(&self, now: Instant, reader: ReaderId) {
         L::close(self, now, reader);
+    }
+
+    fn ack(&self, now: Instant, reader: ReaderId, id: u64) {
+        L::ack(self, now, reader, id);
     }
 }
 pub use crate::relay::allowance::Allowance;

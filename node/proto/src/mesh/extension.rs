@@ -12,6 +12,7 @@ use super::{
     history::Ages,
     message::{self, ControlError},
 };
+use crate::relay::history::HistoryMessage;
 
 /// The prefix of each extension message: a CBOR map of one entry whose key is `x`.
 const PREFIX: [u8; 3] = [0xA1, 0x61, b'x'];
@@ -49,6 +50,9 @@ pub enum Extension {
     /// through.
     #[serde(rename = "n")]
     Narrow(TrackName, [PeerId; 2], u64),
+    /// A message about the kept objects of a track. The driver passes it to the track's [`Replica`](super::replica::Replica).
+    #[serde(rename = "k")]
+    Kept(TrackName, HistoryMessage),
 }
 
 impl Extension {
@@ -86,7 +90,7 @@ impl Mesh {
             Extension::Returns(id, returns, last) => self.on_returns(now, from, id, returns, last),
             Extension::Starving(track) => self.on_starving(now, from, &track),
             Extension::Vacate => self.on_vacate(now, from),
-            Extension::History(_) => {}
+            Extension::History(_) | Extension::Kept(..) => {}
             Extension::Echo(round, hops) => self.on_echo(now, from, round, hops),
             Extension::Echoed(round, floor_us, idle_us, _) => {
                 self.sites.on_echoed(now, from, round, [floor_us, idle_us])

@@ -21,6 +21,7 @@ mod inputs;
 mod io;
 mod links;
 pub mod message;
+mod replica;
 mod requests;
 mod rows;
 mod settle;
@@ -74,6 +75,7 @@ pub mod unstable {
         },
         extension::Extension,
         history::{Ages, History},
+        replica::{Replica, Tended},
         sites::Notice,
         uplink::lag::behind_if_blocked,
     };
@@ -100,6 +102,8 @@ pub struct Mesh {
     offload: BTreeMap<TrackName, Offload>,
     /// The incarnation that this node started with.
     life: u64,
+    /// When this node started.
+    started: Instant,
     /// The epoch of this node's last publication.
     last_epoch: u64,
     slots: SlotPool,
@@ -164,6 +168,7 @@ impl Mesh {
             deeds: BTreeMap::new(),
             offload: BTreeMap::new(),
             life,
+            started: now,
             last_epoch: 0,
             slots: SlotPool::new(capacity),
             sites: Sites::default(),

@@ -26,35 +26,74 @@ impl Mesh {
     /// # Errors
     /// [`RequestError`]: nothing has changed.
     pub fn publish(&mut self, now: Instant, track: &TrackName, terms: Terms) -> Result<u64, RequestError> {
-        self.check_not_leaving()?;
-        self.check_right(Right::Publish, track)?;
-        if self.own_entry(track).is_some_and(|entry| entry.role == Role::Origin) {
-            return Err(RequestError::AlreadyPublished);
-        }
-        let others = || self.table().iter_live().filter_map(|row| Some((row.peer, row.tracks.get(track)?)));
-        let publishes = |peer: &PeerId, entry: &TrackEntry| {
-            *peer != self.me && entry.role == Role::Origin && self.allows(Right::Publish, track, peer)
-        };
-        if let Some((peer, _)) = others().find(|(peer, entry)| publishes(peer, entry)) {
-            return Err(RequestError::PublishedBy(peer));
-        }
+        self.check_may_publish(track)?;
         // The epoch must exceed all known ones and this node's earlier ones, even across a restart. The random step keeps two
         // nodes that publish at once from choosing the same epoch: rings and resumed streams identify a publication by its
         // epoch alone.
-        let seen = others().map(|(_, entry)| entry.epoch).filter(|epoch| *epoch > self.last_epoch);
+        let entries = self.table().iter_live().filter_map(|row| row.tracks.get(track));
+        let seen = entries.map(|entry| entry.epoch).filter(|epoch| *epoch > self.last_epoch);
         let seen = seen.filter(|epoch| *epoch < EPOCH_SEEN_MAX).max().unwrap_or(0);
         let above = seen + self.rng.u64(1..=EPOCH_STEP_MAX);
         // Add only 1 to this node's last epoch. Epochs must stay near the clock, because a restarted node begins from the
         // clock.
         let epoch = self.incarnation().max(above).max(self.last_epoch + 1);
-        self.open_tree(now, track)?;
+        self.begin_publication(now, track, epoch, terms, Duration::ZERO)?;
         self.last_epoch = epoch;
-        self.sign_deed(now, track, epoch, terms, Duration::ZERO);
+        Ok(epoch)
+    }
+
+    /// Becomes the origin of a publication that began `age` ago, before this node's restart. Its members attach again, and
+    /// continue with their next objects.
+    ///
+    /// # Errors
+    /// [`RequestError`]: nothing has changed.
+    #[doc(hidden)]
+    pub fn resume(
+        &mut self,
+        now: Instant,
+        track: &TrackName,
+        epoch: u64,
+        terms: Terms,
+        age: Duration,
+    ) -> Result<(), RequestError> {
+        self.check_may_publish(track)?;
+        self.begin_publication(now, track, epoch, terms, age)?;
+        if epoch < EPOCH_SEEN_MAX {
+            self.last_epoch = self.last_epoch.max(epoch);
+        }
+        Ok(())
+    }
+
+    fn check_may_publish(&self, track: &TrackName) -> Result<(), RequestError> {
+        self.check_not_leaving()?;
+        self.check_right(Right::Publish, track)?;
+        if self.own_entry(track).is_some_and(|entry| entry.role == Role::Origin) {
+            return Err(RequestError::AlreadyPublished);
+        }
+        for row in self.table().iter_live().filter(|row| row.peer != self.me) {
+            let is_origin = row.tracks.get(track).is_some_and(|entry| entry.role == Role::Origin);
+            if is_origin && self.allows(Right::Publish, track, &row.peer) {
+                return Err(RequestError::PublishedBy(row.peer));
+            }
+        }
+        Ok(())
+    }
+
+    fn begin_publication(
+        &mut self,
+        now: Instant,
+        track: &TrackName,
+        epoch: u64,
+        terms: Terms,
+        age: Duration,
+    ) -> Result<(), RequestError> {
+        self.open_tree(now, track)?;
+        self.sign_deed(now, track, epoch, terms, age);
         self.note_recent(track);
         self.tree_input(now, track, banyan_tree::Input::Publish { epoch });
         self.with_tree(track, |tree, _| tree.set_reliable(terms.mode == Mode::Reliable));
         self.settle(now);
-        Ok(epoch)
+        Ok(())
     }
 
     /// Serves one of this node's publications again after it has ended and was withdrawn. `age` is the time since it began.
@@ -85,6 +124,16 @@ impl Mesh {
             let counts = |role| role == Role::Origin || (role == Role::Ended && entry.role == Role::Ended);
             other.is_some_and(|other| counts(other.role) && other.epoch == epoch)
                 && self.allows(Right::Publish, track, &origin)
+        })
+    }
+
+    /// Whether a live peer serves a publication of `track`, ended or not, whose epoch is greater than this node's.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_greater_publication(&self, track: &TrackName) -> bool {
+        let Some(entry) = self.own_entry(track) else { return false };
+        self.table().publications(track).any(|(epoch, origin, publication)| {
+            epoch > entry.epoch && publication.is_published() && self.allows(Right::Publish, track, &origin)
         })
     }
 

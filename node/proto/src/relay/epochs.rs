@@ -10,7 +10,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Mode, Start, Track, track::ReaderId};
+use super::{
+    Mode, Start, Track,
+    history::{Archive, Position},
+    memory::RINGS_BYTES_MAX,
+    ring::RingConfig,
+    track::ReaderId,
+};
 
 /// Maximum number of epochs queued for a slow subscriber. Each keeps its ring in memory.
 const LINES_MAX: usize = 4;
@@ -32,6 +38,11 @@ pub trait Line: Clone {
     fn open(&self, now: Instant, start: Start) -> ReaderId;
     /// Removes a local reader, which may advance the acknowledgement.
     fn close(&self, now: Instant, reader: ReaderId);
+    /// Records that a local reader has consumed the objects below `id`, which may advance the acknowledgement.
+    #[doc(hidden)]
+    fn ack(&self, now: Instant, reader: ReaderId, id: u64) {
+        self.with(|track| track.ack(now, reader, id));
+    }
 }
 
 /// The facts about a publication that are known before its first object arrives.
@@ -69,6 +80,9 @@ struct LocalSubscriber<L> {
     lines: VecDeque<(L, ReaderId)>,
     /// The number of epochs that the subscriber did not read to their end.
     cut_short: u64,
+    /// Whether the subscriber is a follower with a position. It opens its own readers. `lines` then only holds the beginnings
+    /// of new publications for it.
+    has_position: bool,
 }
 
 /// The epochs of a track at one node.
@@ -79,13 +93,27 @@ pub struct Epochs<L> {
     following: Option<(Publication, Instant)>,
     /// Whether a young publication is pulled from its beginning only for local subscribers, and not for future children.
     skips_beginning: bool,
+    /// Whether followers can fetch from members what the next pull does not bring.
+    may_fetch: bool,
+    pub(crate) archive: Archive<L>,
+    /// The memory for the track's rings: the ordinary share, and the extra for kept publications.
+    room: (usize, usize),
     places: BTreeMap<PlaceId, LocalSubscriber<L>>,
     next_place: u64,
 }
 
 impl<L> Default for Epochs<L> {
     fn default() -> Self {
-        Self { line: None, following: None, skips_beginning: false, places: BTreeMap::new(), next_place: 0 }
+        Self {
+            line: None,
+            following: None,
+            skips_beginning: false,
+            may_fetch: false,
+            archive: Archive::default(),
+            room: (RingConfig::default().bytes_max, RINGS_BYTES_MAX),
+            places: BTreeMap::new(),
+            next_place: 0,
+        }
     }
 }
 
@@ -141,6 +169,7 @@ impl<L: Line> Epochs<L> {
         let ended = self.following.is_some_and(|(publication, _)| publication.ended);
         let seen_another = !place.lines.is_empty();
         let start = match place.wants {
+            _ if place.has_position => self.joined_before_start(place).then_some(Start::Id(0))?,
             Start::Id(id) if !seen_another => Start::Id(id),
             // Start at 0 even if no node still has the first objects. Missing objects are reported as a gap.
             _ if self.joined_before_start(place) => Start::Id(0),
@@ -166,6 +195,8 @@ impl<L: Line> Epochs<L> {
         let wanted = self.places.values().map(|place| match place.wants {
             // A subscriber that has read an earlier epoch gets the next epoch from its beginning.
             _ if young || !place.lines.is_empty() => Start::Oldest,
+            _ if place.has_position && (!self.may_fetch || self.joined_before_start(place)) => Start::Oldest,
+            _ if place.has_position => Start::Stable,
             Start::Latest | Start::Newest if self.joined_before_start(place) => Start::Oldest,
             Start::Latest => Start::Stable,
             // Do not start at the requested id: it may be in the future, and other readers would have to wait for it.
@@ -201,6 +232,14 @@ impl<L: Line> Epochs<L> {
         self.set_current_line(now, line, Late::default());
     }
 
+    /// Continues an epoch that this node has published before its restart, and that began `age` ago.
+    #[doc(hidden)]
+    pub fn resume(&mut self, now: Instant, line: L, age: Duration) {
+        let next = line.with(|track| track.newest());
+        self.follow(now, Publication { epoch: line.epoch(), age: Some(age), ended: false });
+        self.set_current_line(now, line, Late { latest: next, newest: next.saturating_sub(1) });
+    }
+
     /// Makes `line` the current epoch, and opens readers on it for the local subscribers.
     fn set_current_line(&mut self, now: Instant, line: L, late: Late) {
         let mode = line.with(|track| track.mode());
@@ -216,7 +255,67 @@ impl<L: Line> Epochs<L> {
             }
             place.lines.push_back((line.clone(), line.open(now, start)));
         }
-        self.line = Some(line);
+        self.archive.forget(line.epoch());
+        if let Some(former) = self.line.replace(line) {
+            self.archive.store(former);
+        }
+        self.set_room(now, self.room.0, self.room.1);
+    }
+
+    // --- History -----------------------------------------------------------------------------
+
+    /// Sets whether members will serve the objects that followers lack. If not, the next pull asks for all that the parent has.
+    #[doc(hidden)]
+    pub const fn set_may_fetch(&mut self, may_fetch: bool) {
+        self.may_fetch = may_fetch;
+    }
+
+    /// The ring of the current or of an earlier publication.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stored(&self, epoch: u64) -> Option<&L> {
+        match &self.line {
+            Some(line) if line.epoch() == epoch => Some(line),
+            _ => self.archive.line(epoch),
+        }
+    }
+
+    /// Stores the ring of a publication that had ended before this node took part in the track again.
+    #[doc(hidden)]
+    pub fn remember(&mut self, line: L) {
+        if self.stored(line.epoch()).is_none() {
+            self.archive.store(line);
+        }
+    }
+
+    /// The memory of the track's rings, and whether any of them is of a kept publication.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn memory(&self) -> (usize, bool) {
+        let current = self.line.as_ref().map(|line| line.with(|track| (track.ring().memory(), track.keep().is_some())));
+        let (memory, is_kept) = current.unwrap_or_default();
+        (memory + self.archive.memory(), is_kept || self.archive.keeps_any())
+    }
+
+    /// Limits all rings of the track together to `share` bytes, and to `extra` more for kept publications. Earlier
+    /// publications give way first.
+    #[doc(hidden)]
+    pub fn set_room(&mut self, now: Instant, share: usize, extra: usize) {
+        self.room = (share, extra);
+        if let Some(line) = &self.line {
+            line.with(|track| track.set_room(share.saturating_add(extra), 0));
+        }
+        self.archive.trim(now, self.line.as_ref(), share, extra);
+    }
+
+    /// Protects the objects from `position` on in their ring, for a follower that is about to read them.
+    pub(crate) fn set_wanted(&mut self, position: Option<Position>) {
+        let before = std::mem::replace(&mut self.archive.wanted, position);
+        for (position, id) in [(before, None), (position, position.and_then(|position| position.id()))] {
+            if let Some(line) = position.and_then(|position| self.stored(position.epoch())) {
+                line.with(|track| track.set_wanted(id));
+            }
+        }
     }
 
     // --- Local subscribers -------------------------------------------------------------------
@@ -228,14 +327,52 @@ impl<L: Line> Epochs<L> {
             (wants != Start::Latest || !ended).then(|| from_zero_if_finite(wants, mode, ended))
         };
         let lines = self.line.iter().filter_map(|line| Some((line.clone(), line.open(now, late(line)?)))).collect();
+        self.add_place(LocalSubscriber { wants, joined: now, published, lines, cut_short: 0, has_position: false })
+    }
+
+    /// Adds a follower that has a position.
+    pub(crate) fn join_at_position(&mut self, now: Instant, published: bool) -> PlaceId {
+        let lines = VecDeque::new();
+        let wants = Start::Latest;
+        self.add_place(LocalSubscriber { wants, joined: now, published, lines, cut_short: 0, has_position: true })
+    }
+
+    fn add_place(&mut self, place: LocalSubscriber<L>) -> PlaceId {
         let id = PlaceId(self.next_place);
         self.next_place += 1;
-        self.places.insert(id, LocalSubscriber { wants, joined: now, published, lines, cut_short: 0 });
+        self.places.insert(id, place);
         id
+    }
+
+    /// Records that a follower has found its first position.
+    pub(crate) fn set_has_position(&mut self, id: PlaceId) {
+        if let Some(place) = self.places.get_mut(&id) {
+            place.has_position = true;
+        }
+    }
+
+    /// Hands a follower's first reader over to the follower.
+    pub(crate) fn take_reader(&mut self, id: PlaceId) -> Option<(L, ReaderId)> {
+        self.places.get_mut(&id)?.lines.pop_front()
+    }
+
+    /// Whether a reader waits for a follower at the beginning of `epoch`.
+    pub(crate) fn has_reader(&self, id: PlaceId, epoch: u64) -> bool {
+        self.places.get(&id).is_some_and(|place| place.lines.iter().any(|(line, _)| line.epoch() == epoch))
+    }
+
+    /// Closes the readers that wait for a follower, up to that of `epoch`.
+    pub(crate) fn close_readers_up_to(&mut self, now: Instant, id: PlaceId, epoch: u64) {
+        while self.has_reader(id, epoch)
+            && let Some((line, reader)) = self.take_reader(id)
+        {
+            line.close(now, reader);
+        }
     }
 
     /// Removes a local subscriber.
     pub fn part(&mut self, now: Instant, id: PlaceId) {
+        self.archive.remove_waiter(id);
         for (line, reader) in self.places.remove(&id).into_iter().flat_map(|place| place.lines) {
             line.close(now, reader);
         }

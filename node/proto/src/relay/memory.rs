@@ -63,6 +63,18 @@ impl Shares {
     }
 }
 
+/// The memory that each kept track may take beyond its share. `kept` is what each takes now, and `others` is the memory of
+/// the remaining tracks. Repairs need the ordinary share of `bytes_max`, so history gets only what those shares leave.
+#[doc(hidden)]
+#[must_use]
+pub fn history_share(kept: &[usize], others: usize, bytes_max: usize, total_max: usize) -> usize {
+    let ordinary: usize = kept.iter().map(|memory| bytes_max.min(*memory)).sum();
+    let left = total_max.saturating_sub(others + ordinary);
+    // A track that has filled its ordinary share is taken to want one more, so that it can grow until the next call.
+    let wishes = kept.iter().filter(|memory| **memory >= bytes_max / 2).copied().collect();
+    fair_share(wishes, left).min(left)
+}
+
 /// The greatest per-ring limit, at least [`SHARE_BYTES_MIN`], that keeps the sum of `wishes` within `total`.
 fn fair_share(mut wishes: Vec<usize>, total: usize) -> usize {
     if wishes.iter().sum::<usize>() <= total {
@@ -113,6 +125,24 @@ mod tests {
         assert!(held[..20].iter().all(|bytes| *bytes == 8 * MIB));
         assert!(held[20..120].iter().all(|bytes| *bytes < MIB));
         assert!(held[120..].iter().all(|bytes| *bytes == 10_000));
+    }
+
+    #[test]
+    fn kept_tracks_share_what_the_others_leave() {
+        let (seed, total) = (fastrand::u64(..), 256 * MIB);
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let others = rng.usize(..128 * MIB);
+        let wanted: Vec<usize> = (0..rng.usize(1..12)).map(|_| 1 << rng.usize(10..30)).collect();
+        let mut kept = vec![0; wanted.len()];
+        for _ in 0..200 {
+            let room = 8 * MIB + history_share(&kept, others, 8 * MIB, total);
+            for (memory, wanted) in kept.iter_mut().zip(&wanted) {
+                *memory = (*memory + 2 * MIB).min(*wanted).min(room);
+            }
+        }
+        let (held, wished) = (kept.iter().sum::<usize>(), wanted.iter().sum::<usize>());
+        assert!(held + others <= total, "seed {seed}: {kept:?}");
+        assert!(held >= wished.min((total - others) / 2), "seed {seed}: {kept:?} of {wanted:?}");
     }
 
     proptest! {

@@ -11,6 +11,7 @@ mod delays;
 pub mod epochs;
 pub mod feed;
 pub mod frame;
+pub(crate) mod history;
 pub mod marks;
 pub mod memory;
 pub mod opening;

@@ -171,6 +171,10 @@ impl SharedLine for Line {
     fn close(&self, now: Instant, reader: ReaderId) {
         self.acking(|track| track.close_reader(now, reader, false));
     }
+
+    fn ack(&self, now: Instant, reader: ReaderId, id: u64) {
+        self.acking(|track| track.ack(now, reader, id));
+    }
 }
 
 #[derive(Debug, Default)]

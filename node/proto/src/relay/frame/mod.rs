@@ -189,6 +189,15 @@ impl Chunk {
         Self { id, count: self.count - before, wire, ..*self }
     }
 
+    /// The part of a run before object `id`. Returns the whole chunk unless `id` lies inside a run.
+    pub(super) fn ending_before(&self, id: u64) -> Self {
+        if id <= self.id || id >= self.end() {
+            return self.clone();
+        }
+        let count = u32::try_from(id - self.id).expect("it is less than the count");
+        Self { count, wire: self.wire.slice(..self.offset_of(id, 0)), ..*self }
+    }
+
     /// Splits off leading objects of up to `bytes_max` in total. Always takes at least one and leaves at least one.
     pub(super) fn split_front(&mut self, bytes_max: usize) -> Self {
         let (mut count, mut offset) = (1, self.frame_end(0));

@@ -63,6 +63,11 @@ impl Ring {
     /// Whether entries were evicted before `cursor` read them.
     #[must_use]
     pub fn has_lost(&self, cursor: &Cursor) -> bool {
-        cursor.entry < self.evicted || self.oldest() > cursor.id
+        self.has_overrun(cursor) || self.oldest() > cursor.id
+    }
+
+    /// Whether the entry at which `cursor` stood was evicted. A cursor that was opened before the oldest object is not overrun.
+    pub(in crate::relay) const fn has_overrun(&self, cursor: &Cursor) -> bool {
+        cursor.entry < self.evicted
     }
 }

@@ -19,12 +19,16 @@ use super::{
     frame::{self, Chunk, HEADER_BYTES},
 };
 pub use cursor::Cursor;
+pub(super) use retention::Retention;
 pub use seals::Cut;
+pub(super) use splice::Shift;
 
 mod cursor;
 mod look;
 mod open;
+mod retention;
 mod seals;
+mod splice;
 #[cfg(test)]
 mod tests;
 
@@ -39,7 +43,8 @@ const RUN_DIVISOR: usize = 16;
 /// one run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RingConfig {
-    /// Objects younger than this are kept, within `bytes_max`. A reliable track keeps them twice as long.
+    /// Objects younger than this are kept, within `bytes_max`. A reliable track keeps them twice as long. A track without
+    /// start points keeps small objects regardless of their age.
     pub age_min: Duration,
     /// This many objects are kept even when older, within `bytes_max`.
     pub objects_min: usize,
@@ -97,7 +102,7 @@ pub enum Push {
 #[derive(Debug)]
 struct Entry {
     at: Instant,
-    /// Total bytes appended to the ring before this entry.
+    /// Total bytes appended to the ring before this entry. It wraps below 0 for entries that were spliced in.
     before: u64,
     /// The index of this chunk within its object.
     index: u32,
@@ -170,6 +175,9 @@ pub struct Ring {
     appended: u64,
     /// The number of stored objects, complete or partial, plus gaps.
     objects: usize,
+    /// The number of stored gaps.
+    gaps: usize,
+    retention: Retention,
     /// No reader needs the objects below this id.
     keep_from: u64,
     /// The id of the newest start point. Objects from there on are kept, unless the node is short of ring memory.
@@ -202,6 +210,8 @@ impl Ring {
             bytes: 0,
             appended: 0,
             objects: 0,
+            gaps: 0,
+            retention: Retention::Recent,
             keep_from: u64::MAX,
             start: u64::MAX,
             share: config.bytes_max,
@@ -238,11 +248,13 @@ impl Ring {
     pub fn bytes_from(&self, id: u64) -> usize {
         let start = self.entries.partition_point(|entry| entry.content.last_id() < id);
         let before = self.entries.get(start).map_or(self.appended, |entry| match &entry.content {
-            Content::Chunk(chunk) if chunk.id < id => entry.before + chunk.offset_of(id, 0) as u64,
-            Content::Open(open) if open.id < id => entry.before + frame::offset_of(&open.wire, id, 0) as u64,
+            Content::Chunk(chunk) if chunk.id < id => entry.before.wrapping_add(chunk.offset_of(id, 0) as u64),
+            Content::Open(open) if open.id < id => {
+                entry.before.wrapping_add(frame::offset_of(&open.wire, id, 0) as u64)
+            }
             _ => entry.before,
         });
-        usize::try_from(self.appended - before).expect("no more than is held")
+        usize::try_from(self.appended.wrapping_sub(before)).expect("no more than is held")
     }
 
     /// The total number of bytes ever appended, headers included.
@@ -309,6 +321,7 @@ impl Ring {
         self.close_open_run();
         let (before, (bytes, objects)) = (self.appended, content.size());
         self.add_to_totals(bytes, objects);
+        self.gaps += usize::from(matches!(content, Content::Gap { .. }));
         self.entries.push_back(Entry { at: now, before, index, content });
     }
 
@@ -342,11 +355,10 @@ impl Ring {
     /// Evicts entries that are beyond the size or age limits. Cheap when there are none.
     pub fn evict(&mut self, now: Instant) {
         while let Some(front) = self.entries.front() {
-            let others = self.objects.checked_sub(front.content.size().1.max(1));
-            let over = self.bytes > self.share
-                || (others.is_some_and(|others| others >= self.config.objects_min)
-                    && now.saturating_duration_since(front.at) > self.config.age_min);
-            let Some(last) = Some(()).filter(|()| over).and_then(|()| self.front_group()) else {
+            if !self.is_surplus(now, front) {
+                return;
+            }
+            let Some(last) = self.front_group() else {
                 return;
             };
             // Keep the newest object even if it exceeds the ring's limit: no reader has had time to read it.
@@ -354,7 +366,7 @@ impl Ring {
             let large = matches!(&front.content, Content::Chunk(chunk) if !chunk.last);
             let start = last >= self.start && self.share == self.config.bytes_max;
             let kept = last >= self.keep_from || start || newest && large;
-            if kept && self.bytes <= self.config.bytes_hard_max() || last == self.next.id {
+            if kept && self.bytes <= self.bytes_hard_max() || last == self.next.id {
                 return;
             }
             self.evict_front_object();
@@ -395,5 +407,6 @@ impl Ring {
         let (bytes, objects) = content.size();
         self.bytes -= bytes;
         self.objects -= objects;
+        self.gaps -= usize::from(matches!(content, Content::Gap { .. }));
     }
 }

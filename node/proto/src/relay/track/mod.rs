@@ -21,13 +21,14 @@ use super::{
     Integrity, Mode,
     frame::{self, Chunk},
     marks::{Marks, StartPoint},
-    ring::{Position, Push, Ring, RingConfig},
+    ring::{Position, Push, Retention, Ring, RingConfig},
     seal::Seal,
     window::Window,
 };
 pub use readers::{Owner, Read, ReaderId, ReaderKind, Start};
 
 pub(crate) mod backlog;
+mod history;
 mod origin;
 mod readers;
 
@@ -120,6 +121,8 @@ pub struct Track {
     next_reader: u64,
     /// Claims of lost readers.
     lost_claims: Vec<LostClaim>,
+    /// The object at which a follower waits for a fetch.
+    wanted: Option<u64>,
     stable: u64,
     /// Bytes that the origin has published below `stable`, headers included.
     stable_bytes: u64,
@@ -169,10 +172,11 @@ impl Track {
     fn with_role(config: TrackConfig, mode: Mode, integrity: Integrity, from: u64, origin: bool) -> Self {
         let age_min = config.ring.age_min.saturating_mul(if mode == Mode::Reliable { RELIABLE_AGE_FACTOR } else { 1 });
         let ring = RingConfig { age_min, ..config.ring };
-        let ring = match integrity {
+        let mut ring = match integrity {
             Integrity::Signed => Ring::new_signed(ring, from),
             Integrity::None => Ring::new(ring, from),
         };
+        ring.set_retention(Retention::Small);
         let mut track = Self {
             config,
             mode,
@@ -190,6 +194,7 @@ impl Track {
             readers: BTreeMap::new(),
             next_reader: 0,
             lost_claims: Vec::new(),
+            wanted: None,
             stable: from,
             stable_bytes: 0,
             window: Window::new(config.window_bytes),
@@ -426,7 +431,7 @@ impl Track {
             Mode::Reliable => self.stable.min(acked),
             Mode::Live => u64::MAX,
         };
-        self.ring.keep_from(from);
+        self.ring.keep_from(from.min(self.needed_for_catching_up()));
         self.ring.set_start(self.marks.newest(&self.ring).unwrap_or(u64::MAX));
     }
 }

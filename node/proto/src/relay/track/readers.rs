@@ -11,7 +11,7 @@ use super::{Integrity, Mode, StartPoint, Track, backlog::Backlog};
 use crate::relay::{
     frame::{Chunk, Frame},
     marks::Marks,
-    ring::{Cursor, Position, Ring},
+    ring::{Cursor, Position, Ring, Shift},
 };
 
 /// Maximum number of claims kept for lost readers; the oldest is evicted.
@@ -93,6 +93,9 @@ pub(super) struct Reader {
     cut_off: bool,
     /// Whether the reader's claim is suspended, because the child has been silent for too long.
     lapsed: bool,
+    /// Whether the reader has begun in the history of a kept publication, and has not reached the newest object yet. Until then
+    /// it has no claim: the publisher and the other readers do not wait for it.
+    is_catching_up: bool,
     /// Whether the reader has low priority, and gets only the bandwidth that the other children leave.
     deferred: bool,
     /// The position of a retraction that must still be sent to the reader.
@@ -123,7 +126,7 @@ pub(super) struct LostClaim {
 
 impl Reader {
     const fn has_claim(&self) -> bool {
-        !self.cut_off && !self.lapsed
+        !self.cut_off && !self.lapsed && !self.is_catching_up
     }
 
     /// Whether the reader has moved to another parent, and nothing more is sent to it.
@@ -218,6 +221,10 @@ impl Track {
             (ReaderKind::Child, Mode::Reliable) => id.min(self.stable),
             _ => id,
         };
+        let history_end = match self.mode {
+            Mode::Reliable => self.announced_stable(),
+            Mode::Live => newest,
+        };
         let reader = Reader {
             kind,
             owner: None,
@@ -231,6 +238,7 @@ impl Track {
             progress_at: now,
             cut_off: false,
             lapsed: false,
+            is_catching_up: self.keep().is_some() && id < history_end,
             deferred: false,
             retract: None,
             wants_header: kind == ReaderKind::Local && !matches!(start, Start::Id(_)),
@@ -245,6 +253,29 @@ impl Track {
         self.first_child_deadline.take_if(|_| kind == ReaderKind::Child);
         self.update_retention(self.acked());
         (name, id)
+    }
+
+    /// The id of a reader's next object.
+    pub(crate) fn reader_id(&self, name: ReaderId) -> u64 {
+        self.readers.get(&name).map_or(0, |reader| reader.cursor.id())
+    }
+
+    /// The first object that the ring must keep for readers without a claim: those that catch up, or are about to.
+    pub(super) fn needed_for_catching_up(&self) -> u64 {
+        let mut needed = self.wanted.unwrap_or(u64::MAX);
+        if self.keep().is_some() {
+            for reader in self.readers.values().filter(|reader| reader.is_catching_up && !reader.cut_off) {
+                needed = needed.min(reader.cursor.id());
+            }
+        }
+        needed
+    }
+
+    /// Keeps every reader at its object after a hole of the ring was filled.
+    pub(super) fn shift_cursors(&mut self, shift: Shift) {
+        for reader in self.readers.values_mut() {
+            reader.cursor.shift(shift);
+        }
     }
 
     /// The start for [`Start::Oldest`]: the oldest start point of a live track whose beginning is evicted, otherwise
@@ -416,6 +447,7 @@ impl Track {
             _ => self.ring.read(&mut reader.cursor),
         };
         let frame = if reader.wants_header { reader.with_header(frame, &self.marks) } else { frame };
+        reader.is_catching_up &= frame.is_some();
         match frame {
             Some(frame) => {
                 match &frame {

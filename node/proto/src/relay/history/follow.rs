@@ -1,0 +1,308 @@
+//! A follower: a subscriber that has a [`Position`], and reads on from there through all publications of a track.
+//!
+//! While the follower reads a ring, it is an ordinary local reader. At every hole and at every end it looks up its position
+//! anew. It reports objects as missing, and passes to the next publication, only after other members were searched.
+
+use std::{collections::VecDeque, time::Instant};
+
+use bytes::Bytes;
+
+use super::{Ending, Need, Position};
+use crate::relay::{
+    Epochs, Frame, Mode, Start,
+    epochs::{Line, PlaceId},
+    track::{Assembler, Read, ReaderId},
+};
+
+/// Number of publications for which a follower remembers where it left them.
+const LEFT_MAX: usize = 16;
+
+/// What a follower gets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Followed {
+    /// The follower is in this publication from now on.
+    Publication(u64),
+    /// An object, with its id.
+    Object(u64, Bytes),
+    /// The objects `from..to` are missing and will not come.
+    Gap(u64, u64),
+    /// The publication has come to its end.
+    Complete,
+    /// The publisher was interrupted, or its node vanished and the track was published anew. An unknown number of objects
+    /// may be missing.
+    BrokenOff,
+}
+
+/// The result of one step of a follower.
+enum Step {
+    Give(Followed),
+    Again,
+    Wait(Option<Need>),
+}
+
+/// The state of one follower. Pass the same [`Epochs`] to every call.
+#[derive(Debug)]
+pub struct Follow<L> {
+    place: PlaceId,
+    /// The next object to give; `None` until a follower that started without a position has found a publication.
+    next: Option<Position>,
+    /// The publication that was last announced by [`Followed::Publication`].
+    announced: Option<u64>,
+    /// Whether the follower wants the oldest object that is kept. Earlier objects are then no gap.
+    wants_oldest: bool,
+    /// Where the follower left recent publications. The tree returns to one if the origin of a greater epoch dies.
+    left: VecDeque<Position>,
+    reading: Option<(L, ReaderId)>,
+    assembler: Assembler,
+    /// Objects that were taken from the ring, and not given yet.
+    ahead: VecDeque<(u64, Bytes)>,
+    /// Whether the follower has begun a wait that needs other members.
+    needs_search: bool,
+}
+
+impl<L: Line> Follow<L> {
+    /// Adds a follower that begins at `position`, or else as a subscriber with `start` does. `published`: whether anybody
+    /// publishes the track, as far as this node knows.
+    pub fn join(
+        now: Instant,
+        epochs: &mut Epochs<L>,
+        position: Option<Position>,
+        start: Start,
+        published: bool,
+    ) -> Self {
+        let wants_oldest = position.is_none() && start == Start::Oldest;
+        let next = if wants_oldest { Some(Position::FIRST) } else { position };
+        let place = match next {
+            Some(_) => epochs.join_at_position(now, published),
+            None => epochs.join(now, start, published),
+        };
+        Self {
+            place,
+            next,
+            announced: None,
+            wants_oldest,
+            left: VecDeque::new(),
+            reading: None,
+            assembler: Assembler::default(),
+            ahead: VecDeque::new(),
+            needs_search: false,
+        }
+    }
+
+    /// The follower's id among the local subscribers.
+    #[must_use]
+    pub const fn place(&self) -> PlaceId {
+        self.place
+    }
+
+    /// The position after everything that was given.
+    #[must_use]
+    pub fn position(&self) -> Position {
+        self.next.unwrap_or(Position::FIRST)
+    }
+
+    /// The ring that the follower reads, and whose new objects it waits for.
+    #[must_use]
+    pub fn line(&self) -> Option<&L> {
+        self.reading.as_ref().map(|(line, _)| line)
+    }
+
+    /// Returns and clears whether the [`Replica`](crate::mesh::unstable::Replica) has new work for this follower.
+    pub fn take_needs_search(&mut self) -> bool {
+        std::mem::take(&mut self.needs_search)
+    }
+
+    /// Removes the follower.
+    pub fn part(&mut self, now: Instant, epochs: &mut Epochs<L>) {
+        self.close_reader(now);
+        epochs.part(now, self.place);
+    }
+
+    /// The next object that was already taken from the ring. Cheaper than [`Follow::next`].
+    pub fn next_ahead(&mut self) -> Option<Followed> {
+        let (id, payload) = self.ahead.pop_front()?;
+        self.advance(id.saturating_add(1));
+        self.wants_oldest = false;
+        Some(Followed::Object(id, payload))
+    }
+
+    /// The next item; `None` if the follower must wait. Everything that was given before counts as consumed.
+    pub fn next(&mut self, now: Instant, epochs: &mut Epochs<L>) -> Option<Followed> {
+        loop {
+            let step = match self.next_ahead() {
+                Some(object) => Step::Give(object),
+                None => self.step(now, epochs),
+            };
+            match step {
+                Step::Give(followed) => {
+                    epochs.archive.set_wait(self.place, None);
+                    return Some(followed);
+                }
+                Step::Again => {}
+                Step::Wait(need) => {
+                    self.needs_search |= epochs.archive.set_wait(self.place, need.zip(self.next));
+                    return None;
+                }
+            }
+        }
+    }
+
+    fn step(&mut self, now: Instant, epochs: &mut Epochs<L>) -> Step {
+        let Some(at) = self.next else {
+            return self.begin(epochs);
+        };
+        let Some(id) = at.id() else {
+            return self.pass_to_successor(epochs, at);
+        };
+        if self.announced.replace(at.epoch) != Some(at.epoch) {
+            return Step::Give(Followed::Publication(at.epoch));
+        }
+        match self.reading.clone() {
+            Some((line, reader)) => self.read(now, epochs, &line, reader, id),
+            None => self.look_up(now, epochs, at),
+        }
+    }
+
+    /// Finds the first position of a follower that started without one.
+    fn begin(&mut self, epochs: &mut Epochs<L>) -> Step {
+        if let Some((line, reader)) = epochs.take_reader(self.place) {
+            self.next = Some(Position::new(line.epoch(), line.with(|track| track.reader_id(reader))));
+            self.reading = Some((line, reader));
+        } else if let Some(ended) = epochs.line() {
+            self.next = Some(Position::after(ended.epoch()));
+        } else {
+            return Step::Wait(None);
+        }
+        epochs.set_has_position(self.place);
+        Step::Again
+    }
+
+    fn read(&mut self, now: Instant, epochs: &Epochs<L>, line: &L, reader: ReaderId, id: u64) -> Step {
+        line.ack(now, reader, id);
+        let (read, skips) =
+            line.with(|track| (track.read(reader), track.mode() == Mode::Live && track.keep().is_none()));
+        match read {
+            Read::Frame(Frame::Chunk(chunk)) => self.ahead.extend(self.assembler.take(&chunk)),
+            // On a plain live track a follower skips as every subscriber does.
+            Read::Frame(Frame::Gap { from, to }) if skips && line.with(|track| track.end() != Some(to)) => {
+                self.advance(to);
+                return Step::Give(Followed::Gap(from, to));
+            }
+            Read::Wait if Self::may_grow(epochs, line, id) => return Step::Wait(Some(Need::Newer)),
+            Read::Frame(Frame::Gap { .. }) | Read::Wait | Read::Ended | Read::CutOff => self.close_reader(now),
+            Read::Frame(_) => {}
+        }
+        Step::Again
+    }
+
+    /// Whether the tree may still bring object `id` of `line`.
+    fn may_grow(epochs: &Epochs<L>, line: &L, id: u64) -> bool {
+        if epochs.line().is_none_or(|current| current.epoch() != line.epoch()) {
+            return false;
+        }
+        let extent = epochs.archive.extent(line.epoch(), Some(line));
+        extent.ending.is_none() || id < extent.next
+    }
+
+    /// Decides what follows at `at`, which lies within a publication.
+    fn look_up(&mut self, now: Instant, epochs: &mut Epochs<L>, at: Position) -> Step {
+        let line = epochs.stored(at.epoch).cloned();
+        let extent = epochs.archive.extent(at.epoch, line.as_ref());
+        let mut resumes_at = extent.next;
+        if let Some(line) = line {
+            let (held, ring_next) = line.with(|track| (track.first_held(at.id), track.ring().verified().id));
+            let may_grow = Self::may_grow(epochs, &line, at.id);
+            if held == Some(at.id) || may_grow && at.id >= ring_next {
+                let reader = line.open(now, Start::Id(at.id));
+                epochs.close_readers_up_to(now, self.place, at.epoch);
+                self.reading = Some((line, reader));
+                return Step::Again;
+            }
+            match held {
+                Some(held) => resumes_at = held,
+                None if may_grow => resumes_at = resumes_at.min(ring_next),
+                None => {}
+            }
+        }
+        if at.id < resumes_at {
+            return self.pass_hole(epochs, at, resumes_at);
+        }
+        let followed = match extent.ending {
+            Some(Ending::Complete) => Followed::Complete,
+            Some(Ending::Interrupted) => Followed::BrokenOff,
+            None => match self.successor(epochs, at.epoch) {
+                Ok(_) => Followed::BrokenOff,
+                Err(need) => return Step::Wait(Some(need)),
+            },
+        };
+        epochs.close_readers_up_to(now, self.place, at.epoch);
+        self.leave(if extent.ending.is_some() { Position::after(at.epoch) } else { at });
+        if self.wants_oldest { Step::Again } else { Step::Give(followed) }
+    }
+
+    /// Reports the objects from `at` to `resumes_at` as missing, once no other member has them either.
+    fn pass_hole(&mut self, epochs: &Epochs<L>, at: Position, resumes_at: u64) -> Step {
+        if !epochs.archive.is_searched(self.place, Position::new(at.epoch, resumes_at)) {
+            return Step::Wait(Some(Need::Hole));
+        }
+        self.advance(resumes_at);
+        if self.wants_oldest { Step::Again } else { Step::Give(Followed::Gap(at.id, resumes_at)) }
+    }
+
+    fn pass_to_successor(&mut self, epochs: &mut Epochs<L>, at: Position) -> Step {
+        let next = match self.successor(epochs, at.epoch) {
+            Ok(next) => next,
+            Err(need) => return Step::Wait(Some(need)),
+        };
+        if next < at {
+            epochs.archive.remove_waiter(self.place);
+        }
+        // A publication that began after the follower had come is owed whole.
+        if epochs.has_reader(self.place, next.epoch) {
+            self.wants_oldest = false;
+        }
+        self.next = Some(next);
+        Step::Again
+    }
+
+    /// Where the follower continues after the publication `epoch`, or what it must wait for first.
+    fn successor(&self, epochs: &Epochs<L>, epoch: u64) -> Result<Position, Need> {
+        let current = epochs.line().filter(|line| line.epoch() != epoch);
+        let known = [epochs.archive.after(epoch), current.map(Line::epoch)];
+        if let Some(later) = known.into_iter().flatten().filter(|known| *known > epoch).min() {
+            if !epochs.archive.is_searched(self.place, Position::new(later, 0)) {
+                return Err(Need::Successor);
+            }
+            return Ok(self.entry_of(later));
+        }
+        // A smaller epoch is the newer publication if it is running, or began while this follower was there.
+        let Some(smaller) = current else { return Err(Need::Newer) };
+        let is_newer = smaller.with(|track| track.end().is_none()) || epochs.has_reader(self.place, smaller.epoch());
+        let entry = self.entry_of(smaller.epoch());
+        if is_newer && entry.id().is_some() { Ok(entry) } else { Err(Need::Newer) }
+    }
+
+    /// The first object of a publication that this follower has not had.
+    fn entry_of(&self, epoch: u64) -> Position {
+        self.left.iter().find(|left| left.epoch == epoch).copied().unwrap_or(Position::new(epoch, 0))
+    }
+
+    fn leave(&mut self, at: Position) {
+        self.left.push_front(at);
+        self.left.truncate(LEFT_MAX);
+        self.next = Some(Position::after(at.epoch));
+    }
+
+    /// Moves the position to `id`, but never back: the header of a video has smaller ids than its first picture.
+    fn advance(&mut self, id: u64) {
+        if let Some(next) = &mut self.next {
+            next.id = next.id.max(id);
+        }
+    }
+
+    fn close_reader(&mut self, now: Instant) {
+        if let Some((line, reader)) = self.reading.take() {
+            line.close(now, reader);
+        }
+    }
+}

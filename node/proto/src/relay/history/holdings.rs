@@ -1,0 +1,119 @@
+//! The messages in which members tell each other what they keep of a track.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Keep;
+use crate::relay::Mode;
+
+/// Maximum number of publications that a node remembers of one track, and lists in [`Holdings`].
+pub(super) const PUBLICATIONS_MAX: usize = 1024;
+/// Maximum number of spans and age samples in one [`Holdings`]. With the publications they fit into a control message.
+pub(super) const PAIRS_MAX: usize = 4096;
+
+/// A message about the history of one track. Sent only to peers whose rows say that they serve history.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HistoryMessage {
+    /// Parent to child: the members keep this much of the publication with this epoch.
+    #[serde(rename = "k")]
+    Keep(u64, Keep),
+    /// Asks for the receiver's holdings.
+    #[serde(rename = "a")]
+    Ask,
+    /// The answer to [`HistoryMessage::Ask`].
+    #[serde(rename = "h")]
+    Holdings(Holdings),
+}
+
+/// The publications of a track that a node remembers, and the objects that the node holds of each.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Holdings(pub(crate) Vec<Held>);
+
+impl Holdings {
+    pub(crate) fn is_bounded(&self) -> bool {
+        let pairs: usize = self.0.iter().map(|held| held.spans.len() + held.ages_ms.len()).sum();
+        self.0.len() <= PUBLICATIONS_MAX && pairs <= PAIRS_MAX
+    }
+}
+
+/// One publication in [`Holdings`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Held {
+    #[serde(rename = "e")]
+    pub(crate) epoch: u64,
+    #[serde(rename = "x")]
+    pub(crate) extent: Extent,
+    #[serde(rename = "m")]
+    pub(crate) mode: Mode,
+    #[serde(rename = "k", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) keep: Option<Keep>,
+    /// The half-open ranges of the objects that are held whole, in order.
+    #[serde(rename = "s", default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) spans: Vec<(u64, u64)>,
+    /// Samples `(id, age)` in order: the objects below the id are at least that old.
+    #[serde(rename = "a", default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) ages_ms: Vec<(u64, u64)>,
+}
+
+impl Held {
+    /// A lower bound on the age of the objects below `id`. Copies inherit it, so copying does not prolong their life.
+    pub(crate) fn age_below(&self, id: u64) -> Duration {
+        match self.ages_ms.iter().find(|(below, _)| id <= *below) {
+            Some((_, age_ms)) => Duration::from_millis(*age_ms),
+            None => Duration::ZERO,
+        }
+    }
+}
+
+/// The known length of a publication.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct Extent {
+    /// The id after the newest object that is known to exist.
+    #[serde(rename = "n")]
+    pub(crate) next: u64,
+    /// How the publication ended; `None` while more objects may exist.
+    #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ending: Option<Ending>,
+}
+
+impl Extent {
+    /// Combines what two nodes know. An ending is final.
+    pub(crate) fn merge(self, other: Self) -> Self {
+        match (self.ending, other.ending) {
+            (Some(_), _) => self,
+            (None, Some(_)) => other,
+            (None, None) => Self { next: self.next.max(other.next), ending: None },
+        }
+    }
+}
+
+/// How a publication ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Ending {
+    /// The publisher came to its end, or paused.
+    #[serde(rename = "c")]
+    Complete,
+    /// The publisher was interrupted.
+    #[serde(rename = "i")]
+    Interrupted,
+}
+
+/// The parts of `range` outside of `spans`, which are sorted half-open ranges.
+pub(crate) fn without(range: (u64, u64), spans: impl IntoIterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
+    let (mut from, to) = range;
+    let mut rest = Vec::new();
+    for (first, end) in spans {
+        if first >= to {
+            break;
+        }
+        if first > from {
+            rest.push((from, first));
+        }
+        from = from.max(end);
+    }
+    if from < to {
+        rest.push((from, to));
+    }
+    rest
+}

@@ -1,0 +1,140 @@
+//! The history of a track: the objects that its members keep for subscribers that come back.
+//!
+//! Every member of a tree stores the track in a ring, so every member is a replica. A publication with a [`Keep`] only makes
+//! those rings longer. Three parts build on that:
+//!
+//! | part | job |
+//! |---|---|
+//! | [`Follow`] | reads a track from a [`Position`] on, through all publications, and waits where this node lacks objects |
+//! | [`Replica`](crate::mesh::unstable::Replica) | asks other members what they hold, fills the holes of this node's rings by a [`Fetch`], and decides when a hole is a gap |
+//! | [`Replay`] | lets a publisher continue its epoch on a restarted node. Ids stay the same, so rings drop what they already have |
+
+mod archive;
+mod fetch;
+mod follow;
+mod holdings;
+mod losses;
+mod replay;
+#[cfg(test)]
+mod tests;
+
+use std::{fmt, str::FromStr, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::{
+    archive::{Archive, Need},
+    holdings::{Ending, Extent, Held, without},
+};
+pub use self::{
+    fetch::{Fetch, Lending},
+    follow::{Follow, Followed},
+    holdings::{HistoryMessage, Holdings},
+    losses::Losses,
+    replay::Replay,
+};
+
+/// How much of a publication its members keep. The node's memory budget for rings is a further limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Keep {
+    #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
+    time_ms: Option<u64>,
+    #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
+    bytes: Option<u64>,
+}
+
+impl Keep {
+    /// Keeps each object for `time`.
+    #[must_use]
+    pub fn for_time(time: Duration) -> Self {
+        Self { time_ms: Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)), bytes: None }
+    }
+
+    /// Keeps the newest objects whose payloads add up to `bytes`.
+    #[must_use]
+    pub const fn for_bytes(bytes: u64) -> Self {
+        Self { time_ms: None, bytes: Some(bytes) }
+    }
+
+    /// The time for which an object is kept; `None` if only the size counts.
+    #[must_use]
+    pub fn time(&self) -> Option<Duration> {
+        self.time_ms.map(Duration::from_millis)
+    }
+
+    /// The payload bytes that are kept; `None` if only the time counts.
+    #[must_use]
+    pub const fn bytes(&self) -> Option<u64> {
+        self.bytes
+    }
+
+    /// Whether an object of this `age` may go, if the objects after it have `newer_bytes` of payload.
+    pub(crate) fn has_expired(&self, age: Duration, newer_bytes: usize) -> bool {
+        self.time().is_some_and(|time| age > time) || self.bytes.is_some_and(|bytes| newer_bytes as u64 >= bytes)
+    }
+}
+
+/// A place in a track: a publication, and the next object to read in it. Its text is `EPOCH:ID`, or `EPOCH:end` after the
+/// publication's last object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    epoch: u64,
+    id: u64,
+}
+
+impl Position {
+    /// The place before every publication.
+    pub const FIRST: Self = Self::after(0);
+
+    /// The place before object `id` of the publication `epoch`.
+    #[must_use]
+    pub const fn new(epoch: u64, id: u64) -> Self {
+        Self { epoch, id }
+    }
+
+    /// The place after the end of the publication `epoch`.
+    #[must_use]
+    pub const fn after(epoch: u64) -> Self {
+        Self { epoch, id: u64::MAX }
+    }
+
+    /// The publication.
+    #[must_use]
+    pub const fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// The id of the next object; `None` after the publication's end.
+    #[must_use]
+    pub const fn id(&self) -> Option<u64> {
+        if self.id == u64::MAX { None } else { Some(self.id) }
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.id() {
+            Some(id) => write!(f, "{}:{id}", self.epoch),
+            None => write!(f, "{}:end", self.epoch),
+        }
+    }
+}
+
+/// The error for a text that is no [`Position`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("a position is EPOCH:ID or EPOCH:end")]
+#[non_exhaustive]
+pub struct PositionError;
+
+impl FromStr for Position {
+    type Err = PositionError;
+
+    fn from_str(text: &str) -> Result<Self, PositionError> {
+        let (epoch, id) = text.split_once(':').ok_or(PositionError)?;
+        let epoch = epoch.parse().map_err(|_| PositionError)?;
+        if id == "end" {
+            return Ok(Self::after(epoch));
+        }
+        Ok(Self::new(epoch, id.parse().map_err(|_| PositionError)?))
+    }
+}

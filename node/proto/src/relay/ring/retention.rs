@@ -1,0 +1,78 @@
+//! The rule for how long a ring holds objects that no reader needs.
+
+use std::time::Instant;
+
+use super::{Entry, Ring, open::OPEN_OBJECT_BYTES_MAX};
+use crate::relay::{frame::HEADER_BYTES, history::Keep};
+
+/// The memory that an entry takes besides its frames: its place in the queue, and an allocation at the origin.
+const ENTRY_BYTES: usize = 128;
+
+/// Which objects a ring holds although no reader needs them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::relay) enum Retention {
+    /// The objects within the limits of the [`RingConfig`](super::RingConfig).
+    Recent,
+    /// Also older objects if they are small, as long as the ring has room. Minutes of a feed fit into one ring.
+    Small,
+    /// The objects that the publication keeps, in at most `room` bytes of memory. Newer publications of the track have
+    /// `newer_bytes` of payload, which count towards a kept size.
+    Kept { keep: Keep, room: usize, newer_bytes: usize },
+}
+
+impl Ring {
+    pub(in crate::relay) const fn retention(&self) -> Retention {
+        self.retention
+    }
+
+    /// Sets the rule. Takes effect at the next push or [`Ring::evict`].
+    pub(in crate::relay) const fn set_retention(&mut self, retention: Retention) {
+        self.retention = retention;
+    }
+
+    /// The memory that the ring takes, roughly.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        self.bytes + self.entries.len() * ENTRY_BYTES
+    }
+
+    /// The payload bytes of the stored objects, roughly: a large object has more than one frame header.
+    pub(in crate::relay) const fn payload_bytes(&self) -> usize {
+        self.bytes.saturating_sub(self.objects * HEADER_BYTES)
+    }
+
+    /// The arrival time of the newest object.
+    pub(in crate::relay) fn newest_arrival(&self) -> Option<Instant> {
+        self.entries.back().map(|entry| entry.at)
+    }
+
+    /// Whether the oldest entry, `front`, is beyond what the ring holds without need.
+    pub(super) fn is_surplus(&self, now: Instant, front: &Entry) -> bool {
+        let (bytes, objects) = front.content.size();
+        let others = self.objects.saturating_sub(objects.max(1));
+        let age = now.saturating_duration_since(front.at);
+        let is_old = others >= self.config.objects_min && age > self.config.age_min;
+        match self.retention {
+            Retention::Small if bytes <= objects * OPEN_OBJECT_BYTES_MAX && self.start == u64::MAX => {
+                self.bytes > self.share || is_old && self.memory() > self.share
+            }
+            Retention::Recent | Retention::Small => self.bytes > self.share || is_old,
+            Retention::Kept { keep, room, newer_bytes } => {
+                let after_front = (self.payload_bytes() + objects * HEADER_BYTES).saturating_sub(bytes);
+                self.memory() > room || others > 0 && keep.has_expired(age, newer_bytes + after_front)
+            }
+        }
+    }
+
+    /// The limit on the ring's bytes, including the objects that readers still need.
+    pub(super) fn bytes_hard_max(&self) -> usize {
+        let history = match self.retention {
+            Retention::Recent | Retention::Small => 0,
+            Retention::Kept { keep, room, .. } => {
+                keep.bytes().and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(room).min(room)
+            }
+        };
+        self.config.bytes_hard_max().saturating_add(history)
+    }
+}
