@@ -69,11 +69,13 @@ mod text;
 pub mod topics;
 
 pub use banyan_gossip::{Label, MeshName, PeerId, RelayPolicy, TrackName};
+pub use banyan_proto::unstable::history::{Keep, Position, PositionError};
 pub use banyan_tree::{Right, Rule, RuleError, Rules};
 pub use library::push::{Accept, Targets};
 #[cfg(feature = "embed")]
 pub use net::{
     event_log::Since,
+    follower::{FollowFrom, Followed, Follower},
     handle::{
         admission::Admission,
         builder::Builder,
@@ -83,6 +85,7 @@ pub use net::{
     },
     library::{Library, LibraryError, Selector},
     publisher::Publisher,
+    resumable::ResumablePublisher,
     streams::StreamHandle,
     subscriber::Subscriber,
     types::{

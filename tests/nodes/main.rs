@@ -1,6 +1,7 @@
 //! Meshes of real nodes in one process, through the API for Rust programs.
 
 mod delivery;
+mod feeds;
 mod identity;
 mod kit;
 mod many_tracks;

@@ -35,7 +35,7 @@ impl ApiError {
 
     pub(super) fn unknown_route(path: &str) -> Self {
         let path: String = path.chars().take(160).collect();
-        let hint = "there are /v1/status, /v1/peers, /v1/tracks, /v1/events, /v1/topics, /v1/library and /v1/tracks/{track}/tree, publish, subscribe";
+        let hint = "there are /v1/status, /v1/peers, /v1/tracks, /v1/events, /v1/topics, /v1/library and /v1/tracks/{track}/tree, publish, subscribe, follow";
         Self::new(StatusCode::NOT_FOUND, "unknown_route", format!("no such route: {path}"), hint)
     }
 
@@ -175,6 +175,7 @@ impl From<NodeError> for ApiError {
                 (StatusCode::FORBIDDEN, "forbidden", "see the rules of this node with `banyan config show`")
             }
             NodeError::NotHandedOver(_) => (StatusCode::BAD_GATEWAY, "partial", "publish it again"),
+            NodeError::NotResumable(_) => (StatusCode::CONFLICT, "already_published", "publish the track anew"),
             NodeError::Shutdown => {
                 (StatusCode::SERVICE_UNAVAILABLE, "shutting_down", "start it again with `banyan run`")
             }

@@ -108,7 +108,9 @@ fn register_mesh(registry: &mut Registry, figures: &Figures) {
     gauges.counter("sent_objects", "Objects sent, each counted for every child", None, |here| here.sent_objects);
     gauges.counter("sent", "Payload bytes sent, counted for every child", Some(Unit::Bytes), |here| here.sent_bytes);
     gauges.counter("duplicate_objects", "Objects that came again", None, |here| here.duplicates);
-    gauges.counter("missing_objects", "Objects that no ring in reach held any more", None, |here| here.missing);
+    gauges.counter("missing_objects", "Objects that this node or one of its subscribers has missed", None, |here| {
+        here.missing
+    });
 }
 
 /// A helper that registers per-track metrics.

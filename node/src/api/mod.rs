@@ -26,8 +26,9 @@
 //! | `GET /watch`, `/watch/{track}` | pages for viewers |
 //! | `GET /v1/openapi.json` | all of this as an OpenAPI document |
 //! | `GET /v1/config` | the settings, and where each comes from |
-//! | `PUT` or `POST /v1/tracks/{track}/publish?framing=&mode=&object_size=&receivers=` | the body becomes the track |
+//! | `PUT` or `POST /v1/tracks/{track}/publish?framing=&mode=&object_size=&receivers=&keep=&reconnect=` | the body becomes the track |
 //! | `GET /v1/tracks/{track}/subscribe?from=&framing=&timeout=` | the track becomes the body |
+//! | `GET /v1/tracks/{track}/follow?from=&position=` | the objects of all publications, with notices between them |
 //! | `POST` or `DELETE /v1/topics/{topic}?retain=&wait=&timeout=` | writes the body to a topic; removes its last value |
 //! | `GET /v1/topics?filter=&since=&once=` | last values and messages, as JSON lines |
 //! | `POST /v1/questions/{name}?to=&timeout=` | sends a question to nodes; returns one JSON line per node |
@@ -55,8 +56,10 @@ mod body;
 pub(crate) mod clients;
 pub mod control;
 mod cut;
+pub(crate) mod cutter;
 mod error;
 mod events;
+mod follow;
 pub mod framing;
 mod health;
 pub mod http;
@@ -72,10 +75,11 @@ mod open;
 pub mod openapi;
 mod page;
 mod password;
-mod publish;
+pub(crate) mod publish;
 pub(crate) mod query;
 mod questions;
 pub(crate) mod receivers;
+pub(crate) mod records;
 pub(crate) mod send;
 mod server;
 #[cfg(feature = "video")]
@@ -194,14 +198,26 @@ async fn track(
             Ok(json_view(shared.node.sites(Some(&track)).await?))
         }
         (Action::Subscribe, Method::GET) => {
-            subscribe::subscribe(&shared.node, track, &uri, cut::is_needed(version, &headers), body).await
+            let form = subscribe::Form {
+                aborts_on_loss: cut::is_needed(version, &headers),
+                has_records: header_contains(&headers, header::ACCEPT, records::MEDIA_TYPE),
+            };
+            subscribe::subscribe(&shared.node, track, &uri, form, body).await
         }
+        (Action::Follow, Method::GET) => follow::follow(&shared.node, track, &uri).await,
         (Action::Publish, Method::PUT | Method::POST) => {
             Ok(publish::publish(&shared.node, track, &uri, &headers, body).await)
         }
-        (Action::Tree | Action::Offload | Action::Sites | Action::Subscribe, _) => Ok(not_allowed("GET")),
+        (Action::Tree | Action::Offload | Action::Sites | Action::Subscribe | Action::Follow, _) => {
+            Ok(not_allowed("GET"))
+        }
         (Action::Publish, _) => Ok(not_allowed("PUT, POST")),
     }
+}
+
+/// The error that a node would give for a stream that cannot be cut into objects.
+pub(crate) fn framing_failure(error: framing::FramingError) -> crate::views::ErrorView {
+    ApiError::from(error).view
 }
 
 fn json_view(view: impl View) -> Response {

@@ -5,64 +5,133 @@
 //!
 //! The publication is interrupted if the body breaks off or cannot be cut into objects. Subscribers are then told that the
 //! rest is missing. The trailer `banyan-end: interrupted` has the same effect, except that live video or audio is paused.
+//!
+//! With `reconnect`, the response begins as soon as the publication has, and names its epoch. The node's shutdown then leaves
+//! the publication open, and the client continues it on the next node with `resume`.
 
-use std::time::{Duration, Instant};
+use std::{
+    convert::Infallible,
+    time::{Duration, Instant},
+};
 
 use axum::{
     Json,
     body::Body,
-    http::{HeaderMap, Uri},
+    http::{HeaderMap, HeaderName, HeaderValue, Uri, header},
     response::{IntoResponse, Response},
 };
 use banyan_gossip::TrackName;
 use bytes::Bytes;
+use futures::stream;
 use http_body_util::BodyExt;
 
 use super::{
+    cutter::Cutter,
     error::ApiError,
-    framing::{self, Framing, FramingError, OBJECT_BYTES_DEFAULT},
     query,
     receivers::Report,
     subscribe::{END_TRAILER, INTERRUPTED},
 };
 use crate::{
-    Node, Publisher, media,
-    relay::{Mark, Mode},
+    Node, Publisher,
+    net::resumable::{Publishing, Resumption},
+    relay::{Mark, Mode, Terms},
     views::{Published, View, delivery::Delivered},
 };
 
+/// The response header with the epoch of a publication that its client may resume.
+pub(crate) const EPOCH_HEADER: HeaderName = HeaderName::from_static("banyan-epoch");
+
 /// How long the body of a rejected request is drained, so that the client can read the error response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// A stream shorter than this does not count as live.
+const LIVE_DURATION_MIN: Duration = Duration::from_secs(2);
 
 /// Publishes a request body.
-pub(super) async fn publish(node: &Node, track: TrackName, uri: &Uri, headers: &HeaderMap, mut body: Body) -> Response {
-    match run(node, track, uri, headers, &mut body).await {
-        Ok(published) => Json(published.enveloped()).into_response(),
-        Err(error) => {
-            tokio::spawn(tokio::time::timeout(
-                DRAIN_TIMEOUT,
-                async move { while let Some(Ok(_)) = body.frame().await {} },
-            ));
-            error.into_response()
-        }
+pub(super) async fn publish(node: &Node, track: TrackName, uri: &Uri, headers: &HeaderMap, body: Body) -> Response {
+    let arguments = match query::publish(uri) {
+        Ok(arguments) => arguments,
+        Err(error) => return refuse(body, error).into_response(),
+    };
+    let report = Report::new(&arguments, headers);
+    let mut source = Source::new(&arguments, body);
+    let publisher = match begin(node, &track, &arguments, report, &mut source).await {
+        // Interrupt the track even if this task is dropped because the client disconnected during a blocked send.
+        Ok(publisher) => publisher.interrupt_on_drop(),
+        Err(error) => return refuse(source.body, error).into_response(),
+    };
+    let epoch = publisher.epoch();
+    let objects = arguments.resume.as_ref().map_or(0, query::Resume::end);
+    let published = Published { track: track.to_string(), epoch, objects, bytes: 0 };
+    let delivered = async move {
+        let delivered = deliver(publisher, report, &mut source, published).await;
+        delivered.map_err(|error| refuse(source.body, error))
+    };
+    if !arguments.reconnect {
+        return match delivered.await {
+            Ok(delivered) => Json(delivered.enveloped()).into_response(),
+            Err(error) => error.into_response(),
+        };
     }
+    let answer = stream::once(async move {
+        let answer = match delivered.await {
+            Ok(delivered) => serde_json::to_vec(&delivered.enveloped()),
+            Err(error) => serde_json::to_vec(&error.view.enveloped()),
+        };
+        Ok::<_, Infallible>(answer.expect("views have text keys"))
+    });
+    let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json")), (EPOCH_HEADER, epoch.into())];
+    (headers, Body::from_stream(answer)).into_response()
 }
 
-async fn run(
+/// Drains the rest of `body` in the background, and returns `error`.
+fn refuse(mut body: Body, error: ApiError) -> ApiError {
+    tokio::spawn(tokio::time::timeout(DRAIN_TIMEOUT, async move { while let Some(Ok(_)) = body.frame().await {} }));
+    error
+}
+
+async fn begin(
     node: &Node,
-    track: TrackName,
-    uri: &Uri,
-    headers: &HeaderMap,
-    body: &mut Body,
+    track: &TrackName,
+    arguments: &query::Publish,
+    report: Report,
+    source: &mut Source,
+) -> Result<Publisher, ApiError> {
+    let mut publishing = Publishing {
+        terms: Terms { mode: arguments.mode, integrity: arguments.integrity },
+        keep: arguments.keep,
+        is_resumable: arguments.reconnect,
+        resumption: None,
+    };
+    if let Some(resume) = &arguments.resume {
+        let mut ring = node.resumed_track(arguments.mode, arguments.keep, resume.first()).await?;
+        for &(first, count) in &resume.stretches {
+            for id in first..first + count {
+                let Some((payload, mark)) = source.next_object().await? else {
+                    return Err(ApiError::bad_argument("the body ends within the replay", "send what `replay` names"));
+                };
+                ring.replay(Instant::now(), id, &payload, mark);
+            }
+        }
+        publishing.resumption = Some(Box::new(Resumption { epoch: resume.epoch, age: resume.age, track: ring }));
+    }
+    report.begin(node, track, arguments, publishing).await
+}
+
+/// Publishes the rest of the body, and ends the publication.
+async fn deliver(
+    mut publisher: Publisher,
+    report: Report,
+    source: &mut Source,
+    mut published: Published,
 ) -> Result<Delivered, ApiError> {
-    let arguments = query::publish(uri)?;
-    let report = Report::new(&arguments, headers);
-    // Interrupt the track even if this task is dropped because the client disconnected during a blocked send.
-    let mut publisher = report.begin(node, &track, &arguments).await?.interrupt_on_drop();
-    let mut published = Published { track: track.to_string(), epoch: publisher.epoch(), objects: 0, bytes: 0 };
-    let mut source = Source::new(&arguments);
     let sent = async {
-        send_body(&mut publisher, &mut source, body, &mut published).await?;
+        while let Some((payload, mark)) = source.next_object().await? {
+            let length = payload.len();
+            publisher.send_marked(payload, mark).await?;
+            published.objects += 1;
+            published.bytes += length as u64;
+        }
         let pauses = source.may_come_back();
         if !source.failed {
             return report.end(publisher, pauses).await;
@@ -81,118 +150,73 @@ async fn run(
 
 /// A body that is cut into objects.
 struct Source {
+    body: Body,
     cutter: Cutter,
+    has_ended: bool,
     live: bool,
+    /// Whether the client cuts video itself, as one that reconnects must, and has marked a start point.
+    is_cut_video: bool,
+    reconnects: bool,
     /// Whether the client reported that its source failed.
     failed: bool,
-    started_at: Instant,
+    /// When the first object was asked for.
+    started_at: Option<Instant>,
     /// The total time spent waiting for the body.
     waited: Duration,
 }
 
-enum Cutter {
-    Framed(framing::Cutter),
-    /// A cutter for unframed bytes that may be video or audio.
-    Media(media::Cutter),
-    /// The body has ended, and all its objects have been returned.
-    Ended,
-}
-
-/// A stream shorter than this does not count as live.
-const LIVE_DURATION_MIN: Duration = Duration::from_secs(2);
-
 impl Source {
-    fn new(arguments: &query::Publish) -> Self {
-        let cutter = match (arguments.framing, arguments.object_bytes) {
-            (Framing::Bytes, None) => Cutter::Media(media::Cutter::new(OBJECT_BYTES_DEFAULT)),
-            (framing, bytes) => Cutter::Framed(framing::Cutter::new(framing, bytes.unwrap_or(OBJECT_BYTES_DEFAULT))),
-        };
+    fn new(arguments: &query::Publish, body: Body) -> Self {
         Self {
-            cutter,
+            body,
+            cutter: Cutter::new(arguments.framing, arguments.object_bytes),
+            has_ended: false,
             live: arguments.mode == Mode::Live,
+            is_cut_video: false,
+            reconnects: arguments.reconnect,
             failed: false,
-            started_at: Instant::now(),
+            started_at: None,
             waited: Duration::ZERO,
         }
-    }
-
-    async fn wait_for<T>(&mut self, body: impl Future<Output = T>) -> T {
-        let since = Instant::now();
-        let result = body.await;
-        self.waited += since.elapsed();
-        result
     }
 
     /// Whether the body was live video or audio, whose source may restart. A body counts as live if the node spent at least
     /// half of the time waiting for data.
     fn may_come_back(&self) -> bool {
-        let lasted = self.started_at.elapsed();
-        let media = matches!(&self.cutter, Cutter::Media(cutter) if cutter.container().is_some());
-        self.live && media && lasted >= LIVE_DURATION_MIN && 2 * self.waited >= lasted
+        let lasted = self.started_at.map(|at| at.elapsed()).unwrap_or_default();
+        let is_media = self.cutter.is_media() || self.is_cut_video;
+        self.live && is_media && lasted >= LIVE_DURATION_MIN && 2 * self.waited >= lasted
     }
 
-    fn push(&mut self, chunk: Bytes) {
-        match &mut self.cutter {
-            Cutter::Framed(cutter) => cutter.push(chunk),
-            Cutter::Media(cutter) => cutter.push(chunk),
-            Cutter::Ended => {}
+    /// The next object; `None` after the last one.
+    async fn next_object(&mut self) -> Result<Option<(Bytes, Mark)>, ApiError> {
+        while !self.has_ended {
+            if let Some((payload, mark)) = self.cutter.next_object()? {
+                self.is_cut_video |= self.reconnects && mark == Mark::Start;
+                return Ok(Some((payload, mark)));
+            }
+            self.read().await?;
         }
+        Ok(self.cutter.finish()?)
     }
 
-    fn next_object(&mut self) -> Result<Option<(Bytes, Mark)>, FramingError> {
-        Ok(match &mut self.cutter {
-            Cutter::Framed(cutter) => cutter.next_object()?.map(|object| (object, cutter.mark())),
-            Cutter::Media(cutter) => cutter.next_piece().map(|piece| (piece.payload, piece.mark)),
-            Cutter::Ended => None,
-        })
-    }
-
-    /// Returns the next remaining object after the body has ended. Call it until it returns `None`.
-    fn finish(&mut self) -> Result<Option<(Bytes, Mark)>, FramingError> {
-        if let Cutter::Media(cutter) = &mut self.cutter {
-            return Ok(cutter.finish().map(|piece| (piece.payload, piece.mark)));
-        }
-        let Cutter::Framed(cutter) = std::mem::replace(&mut self.cutter, Cutter::Ended) else { return Ok(None) };
-        Ok(cutter.finish()?.map(|object| (object, Mark::Plain)))
-    }
-}
-
-async fn send_body(
-    publisher: &mut Publisher,
-    source: &mut Source,
-    body: &mut Body,
-    published: &mut Published,
-) -> Result<(), ApiError> {
-    while let Some(frame) = source.wait_for(body.frame()).await {
-        let Ok(chunk) = frame else {
-            tracing::info!(track = published.track, "a publishing client is gone without ending its stream");
-            return Err(ApiError::bad_argument("the stream broke off", "end it cleanly"));
-        };
-        match chunk.into_data() {
-            Ok(chunk) => source.push(chunk),
-            Err(last) => {
+    async fn read(&mut self) -> Result<(), ApiError> {
+        let since = Instant::now();
+        self.started_at.get_or_insert(since);
+        let frame = self.body.frame().await;
+        self.waited += since.elapsed();
+        match frame.map(|frame| frame.map(hyper::body::Frame::into_data)) {
+            None => self.has_ended = true,
+            Some(Ok(Ok(chunk))) => self.cutter.push(chunk),
+            Some(Ok(Err(last))) => {
                 let end = last.trailers_ref().and_then(|trailers| trailers.get(END_TRAILER));
-                source.failed = end.is_some_and(|end| end == INTERRUPTED);
+                self.failed = end.is_some_and(|end| end == INTERRUPTED);
+            }
+            Some(Err(_)) => {
+                tracing::info!("a publishing client is gone without ending its stream");
+                return Err(ApiError::bad_argument("the stream broke off", "end it cleanly"));
             }
         }
-        while let Some(object) = source.next_object()? {
-            send(publisher, object, published).await?;
-        }
+        Ok(())
     }
-    while let Some(object) = source.finish()? {
-        send(publisher, object, published).await?;
-    }
-    Ok(())
-}
-
-async fn send(
-    publisher: &mut Publisher,
-    (object, mark): (Bytes, Mark),
-    published: &mut Published,
-) -> Result<(), ApiError> {
-    let length = object.len();
-    publisher.send_marked(object, mark).await?;
-    published.objects += 1;
-    published.bytes += length as u64;
-    Ok(())
 }

@@ -9,7 +9,7 @@ use axum::{
 
 use super::{error::ApiError, framing::Framing};
 use crate::{
-    From, Since,
+    FollowFrom, From, Keep, Since,
     mesh::unstable::RECEIVERS_MAX,
     relay::{Integrity, Mode, OBJECT_BYTES_MAX},
     text,
@@ -18,11 +18,16 @@ use crate::{
 /// The maximum `timeout` that a client may request: one year.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86400);
 
+/// The age of a resumed publication whose client tells none: older than any subscription that waits for a beginning.
+const RESUMED_AGE: Duration = TIMEOUT_MAX;
+/// The greatest id at which a publication is resumed. It leaves room for all further objects.
+const ID_MAX: u64 = 1 << 62;
+
 /// Longest name of a peer or track in a path, in bytes.
 const NAME_BYTES_MAX: usize = 512;
 
 /// The query parameters of a publish request.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Publish {
     pub(super) framing: Framing,
     pub(super) mode: Mode,
@@ -32,6 +37,32 @@ pub(super) struct Publish {
     /// The number of receivers to wait for; `timeout` limits that wait.
     pub(super) receivers: Option<usize>,
     pub(super) timeout: Option<Duration>,
+    pub(super) keep: Option<Keep>,
+    /// Whether the client continues the publication on the next node.
+    pub(super) reconnect: bool,
+    pub(super) resume: Option<Resume>,
+}
+
+/// The publication that a request continues.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Resume {
+    pub(super) epoch: u64,
+    /// The time since the publication began.
+    pub(super) age: Duration,
+    /// The objects at the beginning of the body that earlier nodes have had: `(first id, count)` of each stretch, ascending.
+    pub(super) stretches: Vec<(u64, u64)>,
+}
+
+impl Resume {
+    /// The id of the body's first object.
+    pub(super) fn first(&self) -> u64 {
+        self.stretches.first().map_or(0, |(first, _)| *first)
+    }
+
+    /// The id of the first object after the replay.
+    pub(super) fn end(&self) -> u64 {
+        self.stretches.last().map_or(0, |(first, count)| first + count)
+    }
 }
 
 /// The query parameters of a subscribe request.
@@ -45,14 +76,10 @@ pub(super) struct Subscribe {
 
 /// Parses the arguments of a publication.
 pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
-    let mut publish = Publish {
-        framing: Framing::default(),
-        mode: Mode::default(),
-        integrity: Integrity::default(),
-        object_bytes: None,
-        receivers: None,
-        timeout: None,
-    };
+    let mut publish = Publish::default();
+    let mut epoch = None;
+    let mut stretches = None;
+    let mut age = RESUMED_AGE;
     let pairs = pairs(uri)?;
     if pairs.iter().any(|(key, _)| key == "receivers") {
         publish.mode = Mode::Reliable;
@@ -80,10 +107,104 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
                 publish.timeout =
                     Some(parse_timeout(&value).map_err(|error| invalid_value(error, "timeout=5, for five seconds"))?);
             }
-            _ => return Err(unknown_parameter(&key, "framing, mode, integrity, object_size, receivers and timeout")),
+            "keep" => publish.keep = Some(parse_keep(&value).map_err(|error| invalid_value(error, "keep=10m"))?),
+            "reconnect" => {
+                let wrong = |_| invalid_value(format!("reconnect is no {}", quoted(&value)), "reconnect=true");
+                publish.reconnect = value.parse().map_err(wrong)?;
+            }
+            "resume" => {
+                let wrong =
+                    |_| invalid_value(format!("{} is no epoch", quoted(&value)), "the banyan-epoch of the answer");
+                epoch = Some(value.parse().map_err(wrong)?);
+            }
+            "replay" => {
+                let wrong = || invalid_value(format!("{} is no replay", quoted(&value)), "replay=FIRST_ID:COUNT");
+                stretches = Some(parse_stretches(&value).ok_or_else(wrong)?);
+            }
+            "age" => age = parse_timeout(&value).map_err(|error| invalid_value(error, "age=90s"))?,
+            _ => {
+                let known = "framing, mode, integrity, object_size, receivers, timeout, keep, reconnect, resume, replay and age";
+                return Err(unknown_parameter(&key, known));
+            }
         }
     }
+    publish.resume = match (epoch, stretches) {
+        (Some(epoch), Some(stretches)) => Some(Resume { epoch, age, stretches }),
+        (None, None) => None,
+        _ => {
+            return Err(ApiError::bad_argument("resume and replay belong together", "write resume=EPOCH&replay=0:100"));
+        }
+    };
+    publish.reconnect |= publish.resume.is_some();
+    if publish.reconnect {
+        check_reconnect(&publish)?;
+    }
     Ok(publish)
+}
+
+fn check_reconnect(publish: &Publish) -> Result<(), ApiError> {
+    if publish.framing == Framing::Bytes {
+        let message = "with reconnect a replay must give the same objects, and bytes framing does not";
+        return Err(ApiError::bad_argument(message, "write framing=lines or framing=length"));
+    }
+    if publish.integrity == Integrity::Signed || publish.receivers.is_some() {
+        let message = "a publication that is signed, or counts its receivers, cannot be resumed";
+        return Err(ApiError::bad_argument(message, "leave out reconnect, or integrity and receivers"));
+    }
+    Ok(())
+}
+
+/// Parses `FIRST:COUNT`, or two such stretches with a comma: a header, and the objects after a gap.
+fn parse_stretches(text: &str) -> Option<Vec<(u64, u64)>> {
+    let mut stretches = Vec::new();
+    let mut end = 0;
+    for stretch in text.splitn(2, ',') {
+        let (first, count) = stretch.split_once(':')?;
+        let first: u64 = first.parse().ok()?;
+        let count: u64 = count.parse().ok()?;
+        if first < end || count == 0 && text.contains(',') {
+            return None;
+        }
+        end = first.checked_add(count).filter(|end| *end <= ID_MAX)?;
+        stretches.push((first, count));
+    }
+    Some(stretches)
+}
+
+/// Parses where a follower begins. A position outranks `from`.
+pub(super) fn follow(uri: &Uri) -> Result<FollowFrom, ApiError> {
+    let mut from = From::default();
+    let mut position = None;
+    for (key, value) in pairs(uri)? {
+        match key.as_str() {
+            "from" => from = parse_from(&value).map_err(|error| invalid_value(error, "from=latest or from=oldest"))?,
+            "position" => {
+                let wrong = |_| invalid_value(format!("{} is no position", quoted(&value)), "position=EPOCH:ID");
+                position = Some(value.parse().map_err(wrong)?);
+            }
+            _ => return Err(unknown_parameter(&key, "from and position")),
+        }
+    }
+    Ok(position.map_or(FollowFrom::Start(from), FollowFrom::Position))
+}
+
+/// Parses how much of a track is kept: a time (`10m`) or a size (`100MB`, `64MiB`), with its unit.
+pub(crate) fn parse_keep(text: &str) -> Result<Keep, String> {
+    let wrong =
+        || format!("{} is no time or size to keep: write it with a unit, as in 10m, 2h, 100MB or 64MiB", quoted(text));
+    if !text.trim_end().ends_with(|last: char| last.is_ascii_alphabetic()) {
+        return Err(wrong());
+    }
+    if let Some(time) = text::duration(text) {
+        return if time.as_millis() == 0 || time > TIMEOUT_MAX { Err(wrong()) } else { Ok(Keep::for_time(time)) };
+    }
+    let mut bytes = text::bytes(text);
+    for (unit, factor) in [("kB", 1e3), ("KB", 1e3), ("MB", 1e6), ("GB", 1e9)] {
+        if let Some(Ok(number)) = text.trim().strip_suffix(unit).map(|number| number.trim().parse::<f64>()) {
+            bytes = (number * factor < 1e18).then_some((number * factor) as u64);
+        }
+    }
+    bytes.filter(|bytes| *bytes > 0).map(Keep::for_bytes).ok_or_else(wrong)
 }
 
 /// Parses the arguments of a subscription.
@@ -288,8 +409,7 @@ mod tests {
     #[test]
     fn arguments_have_defaults() {
         let (mode, integrity) = (Mode::Live, Integrity::None);
-        let expected =
-            Publish { framing: Framing::Bytes, mode, integrity, object_bytes: None, receivers: None, timeout: None };
+        let expected = Publish { framing: Framing::Bytes, mode, integrity, ..Publish::default() };
         assert_eq!(publish(&"/v1/tracks/a/publish".parse().expect("it is a URI")), Ok(expected));
         let expected = Subscribe { from: From::Latest, framing: Framing::Bytes, timeout: None };
         assert_eq!(subscribe(&uri("")), Ok(expected));
@@ -299,7 +419,7 @@ mod tests {
     fn arguments_are_understood() {
         let (mode, integrity) = (Mode::Reliable, Integrity::Signed);
         let expected =
-            Publish { framing: Framing::Lines, mode, integrity, object_bytes: Some(1), receivers: None, timeout: None };
+            Publish { framing: Framing::Lines, mode, integrity, object_bytes: Some(1), ..Publish::default() };
         assert_eq!(publish(&uri("framing=lines&mode=reliable&integrity=signed&object_size=1")), Ok(expected));
         let expected =
             Subscribe { from: From::Id(7), framing: Framing::Length, timeout: Some(Duration::from_millis(1500)) };
@@ -308,6 +428,14 @@ mod tests {
             assert_eq!(subscribe(&uri(&query)).as_ref(), Ok(&expected), "{timeout}");
         }
         assert_eq!(publish(&uri("object_size=64KiB")).map(|publish| publish.object_bytes), Ok(Some(65536)));
+    }
+
+    #[test]
+    fn a_small_m_keeps_minutes_and_a_capital_one_bytes() {
+        assert_eq!(parse_keep("10m"), Ok(Keep::for_time(Duration::from_secs(600))));
+        for (text, bytes) in [("10M", 10 << 20), ("10MiB", 10 << 20), ("10MB", 10_000_000), ("1.5 GB", 1_500_000_000)] {
+            assert_eq!(parse_keep(text), Ok(Keep::for_bytes(bytes)), "{text}");
+        }
     }
 
     #[test]
@@ -322,6 +450,17 @@ mod tests {
             "frming=x",
             "receivers=0",
             "receivers=4097",
+            "keep=10",
+            "keep=0s",
+            "keep=-1MB",
+            "keep=NaNMB",
+            "keep=soon",
+            "reconnect=true",
+            "reconnect=true&framing=lines&integrity=signed",
+            "reconnect=true&framing=lines&receivers=2",
+            "framing=lines&resume=7",
+            "framing=lines&resume=7&replay=5:2,6:1",
+            "framing=lines&resume=7&replay=18446744073709551615:1",
         ];
         let subscribed =
             ["from=yesterday", "from=-1", "timeout=0", "timeout=NaN", "timeout=inf", "timeout=", "mode=live"];

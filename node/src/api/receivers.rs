@@ -8,8 +8,8 @@ use tokio::time::timeout;
 
 use super::{error::ApiError, query};
 use crate::{
-    Condition, Mode, Node, PublishOptions, Publisher,
-    net::publisher::DELIVERY_PATIENCE,
+    Condition, Mode, Node, Publisher,
+    net::{publisher::DELIVERY_PATIENCE, resumable::Publishing},
     text::some_of,
     views::delivery::{Delivery, Receiver, ReceiverState},
 };
@@ -39,6 +39,10 @@ pub(super) enum Report {
 
 impl Report {
     pub(super) fn new(arguments: &query::Publish, headers: &HeaderMap) -> Self {
+        // The answer says that the publication is safe from the node's restart, so it waits for the receivers in either mode.
+        if arguments.reconnect {
+            return Self::List(STALL_TIMEOUT);
+        }
         match (arguments.receivers, super::header_contains(headers, PREFER, PREFER_RECEIVERS)) {
             (Some(_), false) => Self::RequireComplete,
             (Some(_), true) => Self::List(DELIVERY_PATIENCE),
@@ -52,8 +56,8 @@ impl Report {
         node: &Node,
         track: &TrackName,
         arguments: &query::Publish,
+        publishing: Publishing,
     ) -> Result<Publisher, ApiError> {
-        let options = PublishOptions { mode: arguments.mode, integrity: arguments.integrity };
         let wanted = arguments.receivers.unwrap_or(0);
         let Ok(waiting) =
             timeout(arguments.timeout.unwrap_or(SUBSCRIBE_TIMEOUT), node.wait_for_receivers(track, wanted)).await
@@ -68,7 +72,7 @@ impl Report {
             ));
         };
         let waiting = waiting?;
-        let publisher = node.publish(track.clone(), options).await?;
+        let publisher = node.publish_as(track.clone(), publishing).await?;
         Ok(if matches!(self, Self::None) { publisher } else { publisher.observe(waiting) })
     }
 

@@ -7,6 +7,8 @@
 //! A request may have a body, whose content is ignored. Delivery is acknowledged to the publisher only after that body has
 //! ended, so a client can first write the received data to disk.
 //!
+//! A client that accepts [records](super::records) gets each gap as a notice between the objects, when it happens.
+//!
 //! Without a timeout, the subscription ends with the track, or when an interrupted publisher does not return. If the source
 //! of a live stream stops, the subscription continues provided that the track is published again within a minute.
 
@@ -33,6 +35,7 @@ use super::{
     error::ApiError,
     framing::{self, Framing},
     query,
+    records::{self, Notice, NoticeKind},
 };
 use crate::{End, From, Item, Node, SubscribeOptions, Subscriber, net::delivery::ledger::Account};
 
@@ -50,7 +53,7 @@ pub(crate) const SKIPPED_TRAILER: HeaderName = HeaderName::from_static("banyan-s
 pub(super) const TRAILERS: &str = "banyan-end, banyan-missing";
 
 /// Available objects are batched into one chunk up to this size, in bytes.
-const BATCH_BYTES: usize = 64 * 1024;
+pub(super) const BATCH_BYTES: usize = 64 * 1024;
 /// Payloads of more than this many bytes are sent without being copied.
 const COPY_BYTES_MAX: usize = 8 * 1024;
 
@@ -61,12 +64,21 @@ const REPUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The subscription then waits for the next publication.
 const LATE_END_WINDOW: Duration = Duration::from_secs(1);
 
-/// Subscribes to a track. `aborts_on_loss` means that the client can learn of a loss only from an aborted response.
+/// How a client learns of a loss.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Form {
+    /// Whether the client accepts no trailers, so that an incomplete response must be aborted.
+    pub(super) aborts_on_loss: bool,
+    /// Whether the client accepts records, which tell each gap in its place.
+    pub(super) has_records: bool,
+}
+
+/// Subscribes to a track.
 pub(super) async fn subscribe(
     node: &Node,
     track: TrackName,
     uri: &Uri,
-    aborts_on_loss: bool,
+    Form { aborts_on_loss, has_records }: Form,
     request: Body,
 ) -> Result<Response, ApiError> {
     let query::Subscribe { from, framing, timeout } = query::subscribe(uri)?;
@@ -79,6 +91,8 @@ pub(super) async fn subscribe(
         from,
         account_sender,
         framing,
+        has_records,
+        cut_short: 0,
         timeout,
         last_object_at: Instant::now(),
         awaits_first_item: from == From::Latest,
@@ -88,8 +102,9 @@ pub(super) async fn subscribe(
         missing: 0,
         end: None,
     };
+    let media_type = if has_records { records::MEDIA_TYPE } else { "application/octet-stream" };
     let headers = [
-        (header::CONTENT_TYPE, HeaderValue::from_static("application/octet-stream")),
+        (header::CONTENT_TYPE, HeaderValue::from_static(media_type)),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
         (header::TRAILER, HeaderValue::from_static("banyan-end, banyan-missing, banyan-skipped")),
     ];
@@ -133,7 +148,11 @@ struct Feed {
     from: From,
     /// When the subscription ends, this sends the subscriber's delivery record to the task that runs `confirm`.
     account_sender: oneshot::Sender<Account>,
+    /// The framing of the client's output. With `has_records` the client applies it.
     framing: Framing,
+    has_records: bool,
+    /// The number of publications that were left before their end, as far as the client was told.
+    cut_short: u64,
     timeout: Option<Duration>,
     /// When the last object arrived; initially, when the subscription started.
     last_object_at: Instant,
@@ -223,18 +242,39 @@ impl Feed {
             Item::Gap { from, to } => {
                 self.publisher_lost_at = self.publisher_lost_at.map(|_| Instant::now());
                 self.missing = self.missing.saturating_add(to.saturating_sub(from));
+                let is_interrupted = self.subscriber.is_interrupted_at(to);
+                let to = to - u64::from(is_interrupted);
+                if from < to {
+                    self.notify(NoticeKind::Gap { from, to });
+                }
+                if is_interrupted {
+                    self.notify(NoticeKind::BrokenOff);
+                }
             }
-            Item::Epoch { .. } => self.publisher_lost_at = None,
+            Item::Epoch { .. } => {
+                self.publisher_lost_at = None;
+                let cut_short = self.subscriber.cut_short();
+                if std::mem::replace(&mut self.cut_short, cut_short) < cut_short {
+                    self.notify(NoticeKind::BrokenOff);
+                }
+            }
             Item::OriginLost(lost) => self.publisher_lost_at = lost.then(Instant::now),
             Item::End(end) => self.end = Some(end_name(end)),
         }
     }
 
+    fn notify(&mut self, kind: NoticeKind) {
+        if self.has_records {
+            Notice { kind, position: None }.encode(&mut self.batch);
+        }
+    }
+
     fn write(&mut self, id: u64, payload: Bytes) {
-        if self.framing == Framing::Length {
+        let framing = if self.has_records { Framing::Length } else { self.framing };
+        if framing == Framing::Length {
             self.batch.put_slice(&framing::head(id, payload.len()));
         }
-        let newline = (self.framing == Framing::Lines).then(|| Bytes::from_static(b"\n"));
+        let newline = (framing == Framing::Lines).then(|| Bytes::from_static(b"\n"));
         if payload.len() > COPY_BYTES_MAX {
             self.large_payload = [Some(payload), newline];
         } else {
@@ -288,7 +328,7 @@ pub(super) fn republish_deadline(subscriber: &Subscriber, lost: Option<Instant>)
     lost.filter(|_| subscriber.is_interrupted()).map(|lost| lost + REPUBLISH_TIMEOUT)
 }
 
-pub(super) async fn sleep_until_deadline(deadline: Option<Instant>) {
+pub(crate) async fn sleep_until_deadline(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
         None => pending().await,

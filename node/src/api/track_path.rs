@@ -24,6 +24,8 @@ pub(super) enum Action {
     Publish,
     /// Subscribe to the track.
     Subscribe,
+    /// Follow the track through all its publications.
+    Follow,
 }
 
 /// Splits a raw request path into track and action.
@@ -37,6 +39,7 @@ pub(super) fn parse(path: &str) -> Result<(TrackName, Action), ApiError> {
         "sites" => Action::Sites,
         "publish" => Action::Publish,
         "subscribe" => Action::Subscribe,
+        "follow" => Action::Follow,
         _ => return Err(unknown()),
     };
     let track = percent_decode(track).ok_or_else(|| ApiError::bad_encoding(track))?;

@@ -23,8 +23,9 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use super::exit::{Exit, Failure, Outcome};
 use crate::{
     api::{
+        publish::EPOCH_HEADER,
         receivers::{PREFER, PREFER_RECEIVERS},
-        socket,
+        records, socket,
         subscribe::{END_TRAILER, INTERRUPTED},
     },
     platform::local,
@@ -52,10 +53,16 @@ pub(crate) struct Client {
 #[derive(Debug)]
 pub(crate) struct Streamed {
     pub(crate) body: Incoming,
+    headers: HeaderMap,
     connection: AbortOnDropHandle<()>,
 }
 
 impl Streamed {
+    /// Whether the body consists of [records](records). A node of an earlier version sends none.
+    pub(crate) fn has_records(&self) -> bool {
+        self.headers.get(header::CONTENT_TYPE).is_some_and(|media_type| media_type == records::MEDIA_TYPE)
+    }
+
     /// Waits until the rest of the request is sent and the connection closes, for at most `CONFIRM_TIMEOUT`.
     pub(crate) async fn closed(self) {
         let _ = timeout(CONFIRM_TIMEOUT, self.connection).await;
@@ -67,22 +74,38 @@ impl Streamed {
 pub(crate) struct Publication<T = Published> {
     /// Used as a signal: the token is cancelled as soon as the node has accepted the publication.
     pub(crate) accepted: CancellationToken,
-    interrupted: CancellationToken,
-    failed: CancellationToken,
+    ends: Ends,
     answer: JoinHandle<Outcome<T>>,
 }
 
+/// The signals that say how the body of a [`Publication`] ends after its last chunk.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Ends {
+    pub(crate) interrupted: CancellationToken,
+    pub(crate) failed: CancellationToken,
+}
+
 impl<T> Publication<T> {
+    /// A publication that `run` carries out by itself.
+    pub(crate) fn spawn<F>(run: impl FnOnce(Ends) -> F) -> Self
+    where
+        F: Future<Output = Outcome<T>> + Send + 'static,
+        T: Send + 'static,
+    {
+        let ends = Ends::default();
+        Self { accepted: CancellationToken::new(), answer: tokio::spawn(run(ends.clone())), ends }
+    }
+
     /// Makes the request abort after the last chunk, so that the node does not end the track normally. Call this method
     /// before dropping the sender of the chunks.
     pub(crate) fn interrupt(&self) {
-        self.interrupted.cancel();
+        self.ends.interrupted.cancel();
     }
 
     /// Makes the request end with a trailer that reports a failed source. The node then treats live video or audio as
     /// paused, not as lost. Call this method before dropping the sender of the chunks.
     pub(crate) fn fail(&self) {
-        self.failed.cancel();
+        self.ends.failed.cancel();
     }
 
     /// Waits for the node's response, which arrives when the chunks have ended or the node rejects them. Cancel-safe.
@@ -183,6 +206,7 @@ impl Client {
         let broken = stream::once(confirmation).filter_map(async |sent| Some(Err(io::Error::other(sent.err()?))));
         let mut request = request(Method::GET, path, StreamBody::new(broken).boxed_unsync());
         request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(records::MEDIA_TYPE));
         self.open_stream(request).await
     }
 
@@ -191,7 +215,31 @@ impl Client {
         if !response.status().is_success() {
             return Err(self.read_error(response).await);
         }
-        Ok(Streamed { body: response.into_body(), connection })
+        let (head, body) = response.into_parts();
+        Ok(Streamed { body, headers: head.headers, connection })
+    }
+
+    /// Begins or resumes a publication with `reconnect`. Returns its epoch once the node has accepted it.
+    pub(crate) async fn publish_resumable(
+        &self,
+        path: &str,
+        frames: mpsc::Receiver<io::Result<Frame<Bytes>>>,
+    ) -> Outcome<(u64, Streamed)> {
+        let frames = stream::unfold(frames, async |mut frames| Some((frames.recv().await?, frames)));
+        let mut request = request(Method::PUT, path, StreamBody::new(frames).boxed_unsync());
+        request.headers_mut().insert(header::TRAILER, HeaderValue::from(END_TRAILER));
+        let stream = self.open_stream(request).await?;
+        let epoch = stream.headers.get(EPOCH_HEADER).and_then(|epoch| epoch.to_str().ok()?.parse().ok());
+        Ok((epoch.ok_or_else(|| self.not_understood())?, stream))
+    }
+
+    /// Reads a body that is the view `T`, or an error that came too late for the response's status.
+    pub(crate) async fn read_late_answer<T: View + DeserializeOwned>(&self, stream: Streamed) -> Outcome<T> {
+        let bytes = self.read(Response::new(stream.body)).await?;
+        match serde_json::from_slice::<Envelope<T>>(&bytes) {
+            Ok(envelope) if envelope.schema == T::SCHEMA => Ok(envelope.data),
+            _ => Err(self.parse_error(&bytes)),
+        }
     }
 
     /// Publishes the data from `chunks`. Nothing is read before the node has accepted.
@@ -220,10 +268,7 @@ impl Client {
                     yield_now().await;
                     Err(io::ErrorKind::Interrupted.into())
                 }
-                None if failed.is_cancelled() => {
-                    let end = (END_TRAILER, HeaderValue::from_static(INTERRUPTED));
-                    Ok(Frame::trailers(HeaderMap::from_iter([end])))
-                }
+                None if failed.is_cancelled() => Ok(failed_trailer()),
                 None => return None,
             };
             Some((frame, (tokens, chunks)))
@@ -239,7 +284,7 @@ impl Client {
             let (response, _connection) = client.request(request).await?;
             client.read_view(response).await
         });
-        Publication { accepted, interrupted, failed, answer }
+        Publication { accepted, ends: Ends { interrupted, failed }, answer }
     }
 
     /// The error for a lost connection to the node.
@@ -274,11 +319,14 @@ impl Client {
     }
 
     async fn read_error(&self, response: Response<Incoming>) -> Failure {
-        let bytes = match self.read(response).await {
-            Ok(bytes) => bytes,
-            Err(failure) => return failure,
-        };
-        match serde_json::from_slice::<Envelope<ErrorView>>(&bytes) {
+        match self.read(response).await {
+            Ok(bytes) => self.parse_error(&bytes),
+            Err(failure) => failure,
+        }
+    }
+
+    fn parse_error(&self, bytes: &[u8]) -> Failure {
+        match serde_json::from_slice::<Envelope<ErrorView>>(bytes) {
             Ok(envelope) => envelope.data.into(),
             Err(_) => self.not_understood(),
         }
@@ -310,10 +358,15 @@ impl Client {
         }
     }
 
-    fn not_understood(&self) -> Failure {
+    pub(crate) fn not_understood(&self) -> Failure {
         let message = format!("the answer on {} is not one of a node that this program knows", self.socket.display());
         Failure::internal(message, "use the same version of banyan for both")
     }
+}
+
+/// The last frame of a published body whose source has failed.
+pub(crate) fn failed_trailer() -> Frame<Bytes> {
+    Frame::trailers(HeaderMap::from_iter([(END_TRAILER, HeaderValue::from_static(INTERRUPTED))]))
 }
 
 fn full(body: Bytes) -> RequestBody {

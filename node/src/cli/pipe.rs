@@ -53,20 +53,29 @@ fn read_all(mut input: impl Read, chunks: &mpsc::Sender<Bytes>) -> io::Result<()
     }
 }
 
-/// Standard output.
+/// Standard output. A chunk may have a note of type `N`, which is handled as soon as the chunk is written.
 #[derive(Debug)]
-pub(crate) struct Stdout {
-    chunks: mpsc::Sender<Bytes>,
+pub(crate) struct Stdout<N = ()> {
+    chunks: mpsc::Sender<(Bytes, Option<N>)>,
     writer: JoinHandle<io::Result<()>>,
 }
 
 impl Stdout {
     pub(crate) fn new() -> Self {
-        let (chunks, mut queue) = mpsc::channel::<Bytes>(CHUNKS);
+        Self::noting(|()| Ok(()))
+    }
+}
+
+impl<N: Send + 'static> Stdout<N> {
+    pub(crate) fn noting(mut on_written: impl FnMut(N) -> io::Result<()> + Send + 'static) -> Self {
+        let (chunks, mut queue) = mpsc::channel::<(Bytes, Option<N>)>(CHUNKS);
         let writer = spawn_blocking(move || {
             let mut output = console::output()?;
-            while let Some(chunk) = queue.blocking_recv() {
+            while let Some((chunk, note)) = queue.blocking_recv() {
                 output.write_all(&chunk)?;
+                if let Some(note) = note {
+                    on_written(note)?;
+                }
             }
             Ok(())
         });
@@ -75,7 +84,12 @@ impl Stdout {
 
     /// Queues a chunk. Returns `false` if writing has failed; [`Stdout::finish`] then returns the error.
     pub(crate) async fn write(&self, chunk: Bytes) -> bool {
-        self.chunks.send(chunk).await.is_ok()
+        self.write_noted(chunk, None).await
+    }
+
+    /// As [`Stdout::write`], with a note.
+    pub(crate) async fn write_noted(&self, chunk: Bytes, note: Option<N>) -> bool {
+        self.chunks.send((chunk, note)).await.is_ok()
     }
 
     /// Waits until everything is written.

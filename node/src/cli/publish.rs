@@ -7,6 +7,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
+use bytes::Bytes;
 use clap::{Args, builder::ArgPredicate};
 use tokio::{
     sync::mpsc,
@@ -15,19 +16,20 @@ use tokio::{
 
 use super::{
     args::NodeSelector,
-    client::Client,
+    client::{Client, Publication},
     exit::{Exit, Failure, Outcome},
     play::Play,
     receivers::Receivers,
-    render,
+    reconnect, render,
     signals::Signals,
     source::{Source, is_permanent},
     uplink,
 };
 use crate::{
-    api::{framing::Framing, query},
+    Keep,
+    api::{cutter::Cutter, framing::Framing, query},
     logs,
-    relay::{Integrity, Mode},
+    relay::{Integrity, Mode, memory::RINGS_BYTES_MAX},
     views::{Published, delivery::Delivered},
 };
 
@@ -58,6 +60,13 @@ pub(crate) struct Publish {
     /// Largest object of bytes framing [default: 64KiB, where streams of video and sound are cut so that late viewers can begin]
     #[arg(long, value_name = "N", value_parser = query::parse_object_size)]
     pub(crate) object_size: Option<usize>,
+    /// Let the members of the track keep its objects for this long, or this much of them, for subscribers that come back:
+    /// 10m, 2h, 100MB
+    #[arg(long, value_name = "TIME|SIZE", value_parser = query::parse_keep)]
+    pub(crate) keep: Option<Keep>,
+    /// Go on after the node's restart, as the same publication; the command holds what it has read meanwhile
+    #[arg(long, conflicts_with = "receivers")]
+    pub(crate) reconnect: bool,
     #[command(flatten)]
     pub(crate) play: Play,
     #[command(flatten)]
@@ -71,6 +80,7 @@ const PUBLISH_EXAMPLES: &str = "EXAMPLES:
   banyan publish cam/front 'rtsp://user:password@camera/1'
   banyan publish cam/front -- ffmpeg -f v4l2 -i /dev/video0 -c:v libx264 -f mpegts -
   tail -f app.log | banyan publish logs/app --framing lines
+  tail -F app.log | banyan publish logs/app --framing lines --mode reliable --keep 10m --reconnect
   banyan publish models/new --mode reliable < model.bin
   banyan publish images/new disk.img --receivers 20
   curl --unix-socket \"$XDG_RUNTIME_DIR/banyan/default.sock\" -T - http://banyan/v1/tracks/cam/front/publish";
@@ -106,34 +116,68 @@ struct FailedRun {
 pub(crate) async fn publish(args: Publish) -> Outcome {
     let client = Client::new(args.at.path())?;
     let source = args.play.apply(Source::new(args.source.as_ref(), &args.program)?)?;
-    let mode = mode_name(args.mode);
-    let Publish { track, framing, object_size, .. } = &args;
-    let integrity = if args.integrity == Integrity::Signed { "signed" } else { "none" };
-    let object_size = object_size.map_or_else(String::new, |bytes| format!("&object_size={bytes}"));
-    let query = format!("framing={framing}&mode={mode}&integrity={integrity}{object_size}");
-    let path = format!("/v1/tracks/{track}/publish?{query}{}", args.delivery.query());
+    let track = &args.track;
+    if args.reconnect && args.integrity == Integrity::Signed {
+        return Err(Failure::usage(
+            "a signed publication cannot be resumed",
+            "leave out --reconnect or --integrity signed",
+        ));
+    }
+    if args.keep.and_then(|keep| keep.bytes()).is_some_and(|bytes| bytes > RINGS_BYTES_MAX as u64) {
+        eprintln!(
+            "warning: a node keeps at most {} of all its tracks together",
+            render::amount(RINGS_BYTES_MAX as u64)
+        );
+    }
     source.check_exists()?;
     args.delivery.wait(&client, track).await?;
     // A second run would begin from the start, and receivers would append it to the first.
     let may_resume = !(args.delivery.are_counted() && source.is_program());
     tokio::select! {
-        delivered = run_until_ended(&client, path, &source, may_resume) => {
+        delivered = run_until_ended(&client, &args, &source, may_resume) => {
             let delivered = delivered?;
             print_summary(&delivered.published);
+            if args.reconnect && args.mode == Mode::Live {
+                // Subscribers of a live track come and go, and none is owed the whole of it.
+                return Ok(());
+            }
             args.delivery.report(&delivered)
         }
         never = uplink::warn_of_overload(&client, track) => match never {},
     }
 }
 
+/// Begins one publication of the data from `chunks`.
+fn begin(client: &Client, args: &Publish, chunks: mpsc::Receiver<Bytes>) -> Publication<Delivered> {
+    let integrity = if args.integrity == Integrity::Signed { "signed" } else { "none" };
+    let mut path = format!("/v1/tracks/{}/publish?mode={}&integrity={integrity}", args.track, mode_name(args.mode));
+    match args.keep.map(|keep| (keep.time(), keep.bytes())) {
+        Some((Some(time), _)) => path += &format!("&keep={}ms", time.as_millis()),
+        Some((None, Some(bytes))) => path += &format!("&keep={bytes}B"),
+        Some((None, None)) | None => {}
+    }
+    if args.reconnect {
+        let cutter = Cutter::new(args.framing, args.object_size);
+        return reconnect::publish(
+            client.clone(),
+            path + "&framing=length&reconnect=true",
+            (cutter, args.keep),
+            chunks,
+        );
+    }
+    let object_size = args.object_size.map_or_else(String::new, |bytes| format!("&object_size={bytes}"));
+    client.deliver(&format!("{path}&framing={}{object_size}{}", args.framing, args.delivery.query()), chunks)
+}
+
 /// Publishes a source, restarting it after each failure if it is restartable. Unless `may_resume` is set, a failure
 /// after the first data is final.
-async fn run_until_ended(client: &Client, path: String, source: &Source, may_resume: bool) -> Outcome<Delivered> {
-    let (mut signals, mut backoff) = (Signals::listen()?, source.backoff());
+async fn run_until_ended(client: &Client, args: &Publish, source: &Source, may_resume: bool) -> Outcome<Delivered> {
+    let mut signals = if args.reconnect { Signals::listen_for_end()? } else { Signals::listen()? };
+    let mut backoff = source.backoff();
     let (mut has_run, mut last_error) = (false, String::new());
     loop {
         let begun = Instant::now();
-        let FailedRun { error, had_begun } = match run(client, &path, source, may_resume, &mut signals).await? {
+        let FailedRun { error, had_begun } = match run(client, args, source, may_resume, &mut signals).await? {
             Ok(delivered) => return Ok(delivered),
             Err(broken) => broken,
         };
@@ -172,7 +216,7 @@ fn cannot_read(error: &io::Error) -> Failure {
 /// Publishes one run of a source. The inner error means that the source should be restarted.
 async fn run(
     client: &Client,
-    path: &str,
+    args: &Publish,
     source: &Source,
     may_resume: bool,
     signals: &mut Signals,
@@ -191,7 +235,7 @@ async fn run(
         }
     }
     let (begun, (chunks, queue)) = (Instant::now(), mpsc::channel(1));
-    let mut publication = client.deliver(path, queue);
+    let mut publication = begin(client, args, queue);
     let forwarded = async {
         let mut next = first;
         loop {

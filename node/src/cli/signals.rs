@@ -9,7 +9,16 @@ pub(crate) struct Signals(platform::signals::Signals);
 
 impl Signals {
     pub(crate) fn listen() -> Outcome<Self> {
-        platform::signals::Signals::listen().map(Self).map_err(|error| {
+        Self::new(platform::signals::Signals::listen())
+    }
+
+    /// For a command that runs for days: `nohup` protects it from the closing of its terminal.
+    pub(crate) fn listen_for_end() -> Outcome<Self> {
+        Self::new(platform::signals::Signals::listen_for_end())
+    }
+
+    fn new(listening: std::io::Result<platform::signals::Signals>) -> Outcome<Self> {
+        listening.map(Self).map_err(|error| {
             let message = format!("cannot listen for signals: {error}");
             Failure::internal(message, "this is a bug; please report it")
         })

@@ -1,6 +1,6 @@
 //! `banyan subscribe`: track → standard output, or an [address](super::cast).
 
-use std::{fmt::Write as _, io, time::Duration};
+use std::{fmt::Write as _, path::PathBuf, time::Duration};
 
 use banyan_gossip::TrackName;
 use clap::Args;
@@ -12,13 +12,19 @@ use super::{
     args::NodeSelector,
     client::Client,
     ending::{subscription_outcome, warn_of_late_start},
-    exit::{Failure, Outcome},
-    pipe::Stdout,
+    exit::Outcome,
+    follow,
+    notices::Notices,
+    output::Output,
     waiting,
 };
 use crate::{
     From,
-    api::{framing::Framing, query},
+    api::{
+        framing::Framing,
+        query,
+        records::{Record, RecordReader},
+    },
 };
 
 #[derive(Debug, Args)]
@@ -29,7 +35,7 @@ pub(crate) struct Subscribe {
     /// Send it as MPEG-TS to this address instead of standard output: udp://IP:PORT, also multicast; add ?ttl=N to
     /// cross N networks [default: 1]
     #[cfg(feature = "video")]
-    #[arg(value_name = "TO", conflicts_with_all = ["from", "framing"], value_parser = super::cast::Target::new)]
+    #[arg(value_name = "TO", conflicts_with_all = ["from", "framing", "follow", "position"], value_parser = super::cast::Target::new)]
     pub(crate) to: Option<super::cast::Target>,
     #[command(flatten)]
     pub(crate) at: NodeSelector,
@@ -43,11 +49,18 @@ pub(crate) struct Subscribe {
     /// End after this long without an object: 10s, 500ms, 2m [default: wait for ever]
     #[arg(long, value_name = "TIME", value_parser = query::parse_timeout)]
     pub(crate) timeout: Option<Duration>,
+    /// Go on with the next object after the node's restart, and after the publisher's absence or end
+    #[arg(long)]
+    pub(crate) follow: bool,
+    /// Follow, and note in this file how far the output has come; the next run goes on from there, whatever --from says
+    #[arg(long, value_name = "FILE")]
+    pub(crate) position: Option<PathBuf>,
 }
 
 const SUBSCRIBE_EXAMPLES: &str = "EXAMPLES:
   banyan subscribe cam/front > video.ts
   banyan subscribe logs/app --framing lines | grep error
+  banyan subscribe logs/app --framing lines --position app.pos >> app.log
   banyan subscribe cam/front --from oldest --timeout 5
   banyan subscribe cam/front udp://239.0.0.1:5000
 
@@ -55,7 +68,8 @@ EXIT CODES:
   0 the publisher came to the end of the track and all was delivered,
   6 no object came within --timeout, 9 objects are missing (of a reliable
   track in bytes framing, also its beginning), or the publisher was
-  interrupted and did not come back";
+  interrupted and did not come back. With --follow a signal ends the
+  command: 0 nothing was missing, 9 something was";
 
 /// Writes a track to standard output until it ends.
 pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
@@ -64,46 +78,61 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
         return super::cast::cast(&args.at, &args.track, args.timeout, target).await;
     }
     let client = Client::new(args.at.path())?;
+    if args.follow || args.position.is_some() {
+        return follow::follow(&args, &client).await;
+    }
     let waiting = AbortOnDropHandle::new(tokio::spawn(waiting::print_hint(client.clone(), args.track.to_string())));
     let (written, confirmation) = oneshot::channel();
     let mut stream = client.stream_confirmed(&path(&args), confirmation).await?;
-    let stdout = Stdout::new();
+    // A node of an earlier version sends no records. Its chunks are in the framing already.
+    let has_records = stream.has_records();
+    let mut output = Output::new(if has_records { args.framing } else { Framing::Bytes }, None);
+    let mut notices = Notices::new(args.track.clone());
+    let mut records = RecordReader::default();
     let mut trailers = None;
-    while let Some(frame) = stream.body.frame().await {
+    while output.flush().await {
+        let frame = tokio::select! {
+            biased;
+            frame = stream.body.frame() => frame,
+            () = notices.say_when_due() => continue,
+        };
+        let Some(frame) = frame else { break };
         match frame.map_err(|error| client.connection_lost(&error))?.into_data() {
-            Ok(chunk) => {
-                waiting.abort();
-                if !stdout.write(chunk).await {
-                    break;
-                }
-            }
+            Ok(chunk) if has_records => records.push(chunk),
+            Ok(chunk) => output.write(0, chunk).await,
             Err(frame) => trailers = frame.into_trailers().ok(),
         }
-    }
-    match stdout.finish().await {
-        Ok(()) => {
-            let _ = written.send(());
-            stream.closed().await;
-            let trailers = trailers.unwrap_or_default();
-            warn_of_late_start(&trailers);
-            subscription_outcome(&trailers)
+        waiting.abort();
+        while let Some(record) = records.next_record().map_err(|_| client.not_understood())? {
+            match record {
+                Record::Object { id, payload } => output.write(id, payload).await,
+                Record::Notice(notice) => notices.tell(notice.kind),
+            }
         }
-        // The reader closed the pipe, which is a normal way to stop.
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        Err(error) => Err(Failure::internal(
-            format!("cannot write to standard output: {error}"),
-            "what was written is incomplete",
-        )),
     }
+    drop(notices);
+    if !output.finish().await? {
+        return Ok(());
+    }
+    let _ = written.send(());
+    stream.closed().await;
+    let trailers = trailers.unwrap_or_default();
+    warn_of_late_start(&trailers);
+    subscription_outcome(&trailers)
 }
 
-fn path(args: &Subscribe) -> String {
-    let from = match args.from {
+/// The value of `from` in a query.
+pub(super) fn from_name(from: From) -> String {
+    match from {
         From::Latest => "latest".to_owned(),
         From::Newest => "newest".to_owned(),
         From::Oldest => "oldest".to_owned(),
         From::Id(id) => id.to_string(),
-    };
+    }
+}
+
+fn path(args: &Subscribe) -> String {
+    let from = from_name(args.from);
     let mut path = format!("/v1/tracks/{}/subscribe?from={from}&framing={}", args.track, args.framing);
     if let Some(timeout) = args.timeout {
         write!(path, "&timeout={}", timeout.as_secs_f64()).expect("a string takes everything");

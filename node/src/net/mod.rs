@@ -6,6 +6,7 @@ pub(crate) mod core;
 mod data;
 pub(crate) mod delivery;
 pub(crate) mod event_log;
+pub(crate) mod follower;
 pub mod fs_store;
 #[cfg(feature = "net")]
 pub(crate) mod guessing;
@@ -15,6 +16,7 @@ pub mod library;
 pub(crate) mod meters;
 pub(crate) mod pace;
 pub mod publisher;
+pub(crate) mod resumable;
 mod seeds;
 mod side_by_side;
 pub(crate) mod state;

@@ -37,6 +37,8 @@ pub struct Publisher {
     /// Signs the published objects. `None` unless the track is signed.
     sealer: Option<Arc<Sealer>>,
     interrupt_on_drop: bool,
+    /// Whether the publication goes on after this node's shutdown.
+    is_resumable: bool,
     ended: bool,
     begun: Instant,
     canvasser: Canvasser,
@@ -72,11 +74,18 @@ impl Publisher {
             track,
             sealer,
             interrupt_on_drop: false,
+            is_resumable: false,
             ended: false,
             begun: Instant::now(),
             canvasser,
             observed: None,
         }
+    }
+
+    /// Sets whether the publication goes on after this node's shutdown, which then writes no end.
+    pub(crate) const fn resumable(mut self, is_resumable: bool) -> Self {
+        self.is_resumable = is_resumable;
+        self
     }
 
     /// Starts recording the track's receivers, in addition to those already in `waiting`.
@@ -246,9 +255,10 @@ impl Publisher {
             return;
         }
         let now = Instant::now();
-        // A track that was taken over continues in another epoch, so no end is written here.
-        let ends = !self.line.is_taken_over();
         let interrupted = how == Ending::Interrupted;
+        // No end is written if the track continues in another epoch, or this epoch on the next node.
+        let is_suspended = interrupted && self.is_resumable && self.line.is_shut();
+        let ends = !self.line.is_taken_over() && !is_suspended;
         if ends {
             self.line.ended.get_or_init(|| now);
         }

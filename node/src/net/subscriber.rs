@@ -204,6 +204,9 @@ impl Subscriber {
             }
             Item::Gap { from, to } => {
                 self.account.pass(*from, *to);
+                if let Some((line, _)) = &self.current {
+                    self.place.shared.note_gap(line.epoch, *from, *to);
+                }
                 Some(to - 1)
             }
             _ => None,
@@ -281,6 +284,11 @@ impl Subscriber {
         self.current.as_ref().is_some_and(|(line, _)| line.lock().is_interrupted())
     }
 
+    /// Whether a gap that ends at `to` includes the object that stands for an interruption.
+    pub(crate) fn is_interrupted_at(&self, to: u64) -> bool {
+        self.is_interrupted() && self.current.as_ref().is_some_and(|(line, _)| line.lock().end() == Some(to))
+    }
+
     /// Whether the current publication's source has paused and may come back.
     pub(crate) fn is_paused(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| line.lock().is_paused())
@@ -298,7 +306,15 @@ impl Subscriber {
 
     fn leave_line(&mut self) {
         self.pause_deadline = None;
-        if self.current.take().is_some() {
+        if let Some((line, _)) = self.current.take() {
+            let (has_end, next) = {
+                let track = line.lock();
+                (track.end().is_some(), track.ring().verified().id)
+            };
+            if !has_end {
+                // An unknown number of objects counts as one.
+                self.place.shared.note_gap(line.epoch, next, next.saturating_add(1));
+            }
             self.account.close();
             self.place.shared.lock().epochs.leave(Instant::now(), self.place.id);
         }

@@ -6,7 +6,7 @@ use banyan_gossip::{PeerId, TrackName, op::UserEventError};
 use banyan_tree::Right;
 use bytes::Bytes;
 
-use crate::relay::{Integrity, Mode, Terms};
+use crate::relay::{self, Integrity, Mode, Terms};
 
 /// The first object of a subscription. A publication that begins after the subscription is always delivered whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -22,6 +22,18 @@ pub enum Start {
     Oldest,
     /// The object with this id. Objects that are no longer held are reported as a gap.
     Id(u64),
+}
+
+impl Start {
+    /// The same start for a reader of a ring.
+    pub(crate) const fn in_ring(self) -> relay::Start {
+        match self {
+            Self::Latest => relay::Start::Latest,
+            Self::Newest => relay::Start::Newest,
+            Self::Oldest => relay::Start::Oldest,
+            Self::Id(id) => relay::Start::Id(id),
+        }
+    }
 }
 
 /// Deprecated: use [`Start`]. Importing this alias shadows the standard `From` trait.
@@ -215,6 +227,9 @@ pub enum NodeError {
     /// A newer epoch of the track appeared elsewhere.
     #[error("track {0} was taken over by another origin")]
     TakenOver(TrackName),
+    /// The publication to resume is still on this node, or has ended here.
+    #[error("this node has that publication of track {0} already, so it cannot be resumed here")]
+    NotResumable(TrackName),
     /// The node has no room for another track.
     #[error("too many tracks on this node: it may have a part in 2,048")]
     TooManyTracks,

@@ -10,6 +10,7 @@ mod delivery;
 mod delivery_kills;
 mod doors;
 mod error_codes;
+mod feeds;
 mod handles;
 mod http;
 mod insight;

@@ -231,6 +231,16 @@ pub fn head(object_id: u64, length: usize) -> [u8; HEAD_BYTES] {
     head
 }
 
+/// The length field of an object that is published in `length` framing.
+pub(crate) fn marked_length(length: usize, mark: Mark) -> u32 {
+    let length = u32::try_from(length).expect("objects are at most 16 MiB");
+    match mark {
+        Mark::Plain => length,
+        Mark::Start => length | START_BIT,
+        Mark::Header => length | HEADER_BIT,
+    }
+}
+
 /// Reads a subscription with `length` framing. Holds at most one incomplete object and one chunk.
 #[derive(Debug, Default)]
 pub struct ObjectReader {

@@ -52,8 +52,10 @@ pub(super) enum Purpose {
 impl Core {
     pub(super) fn on_extension(&mut self, from: PeerId, message: Extension) {
         let now = Instant::now();
-        if let Extension::History(ages) = &message {
-            self.compare_history(ages);
+        match message {
+            Extension::Kept(track, message) => return self.on_history_message(from, &track, message),
+            Extension::History(ref ages) => self.compare_history(ages),
+            _ => {}
         }
         let own = self.mesh.new_inquiry(&message).map(|inquiry| self.answer(now, inquiry));
         self.mesh.answer_inquiry(now, from, message, own.unwrap_or_default());

@@ -35,6 +35,7 @@ use std::{
 };
 
 use banyan_gossip::{Keys, PeerId, TrackName};
+use banyan_proto::unstable::history::Fetch;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task,
@@ -48,10 +49,12 @@ use super::{
         ledger::Ledger,
     },
     event_log::EventLog,
+    follower::{FollowFrom, Follower},
     host::{Host, HostEvent, Multiaddr, Stream},
     library::port::{LibraryHandle, LibraryRequest},
     meters::Meters,
     publisher::Publisher,
+    resumable::Publishing,
     state::data_dir::DataDir,
     streams::{session::Incoming, task::SessionId},
     subscriber::Subscriber,
@@ -60,7 +63,11 @@ use super::{
 };
 use crate::{
     mesh::{self, Mesh, inspect, message::Probed, repairs::RepairLog, unstable::Question},
-    relay::{Opening, Terms, TrackConfig, memory::Shares, pull::Begin},
+    relay::{
+        Opening, TrackConfig,
+        memory::{RINGS_BYTES_MAX, Shares},
+        pull::Begin,
+    },
     views::{
         Event, OffloadView, Peers, Status, Tracks, TreeView,
         repairs::Repairs,
@@ -93,11 +100,14 @@ use user_events::UserEvents;
 /// A request from a user of the node.
 #[derive(Debug)]
 pub(crate) enum Request {
-    Publish(TrackName, Terms, oneshot::Sender<Result<Publisher, NodeError>>),
+    Publish(TrackName, Publishing, oneshot::Sender<Result<Publisher, NodeError>>),
     /// Asks whether a track may be published now. There are two conditions: this node's previous publication has reached
     /// its subscribers, and no query to a peer that may already publish the track is pending.
     MayPublish(TrackName, oneshot::Sender<bool>),
     Subscribe(TrackName, From, oneshot::Sender<Result<Subscriber, NodeError>>),
+    Follow(TrackName, FollowFrom, oneshot::Sender<Result<Follower, NodeError>>),
+    /// Asks for the limits of this node's rings.
+    TrackConfig(oneshot::Sender<TrackConfig>),
     Status(oneshot::Sender<Status>),
     Peers(oneshot::Sender<Peers>),
     Tracks(oneshot::Sender<Tracks>),
@@ -155,8 +165,10 @@ pub(crate) enum FromTask {
     DialledBack { peer: PeerId, probed: Probed },
     /// It is time to ask this peer for a dial-back. The peer has had time to receive the addresses in this node's row.
     DialBackDue(PeerId),
-    /// The objects `from..to` of a track are missing.
-    Gap { track: TrackName, from: u64, to: u64 },
+    /// A parent has reported that this many objects of a track are missing.
+    Gap { track: TrackName, objects: u64 },
+    /// A fetch of a track's kept objects has ended.
+    Fetched { track: TrackName, fetch: Fetch },
     /// The handover (the delivery of remaining data at shutdown) has ended, so the node may leave.
     HandedOver,
 }
@@ -235,6 +247,8 @@ pub(crate) struct Core {
     tracks: BTreeMap<TrackName, LocalTrack>,
     /// The memory that each track's ring may use.
     shares: Shares,
+    /// The further memory that each track may use for kept publications.
+    history_share: usize,
     next_tick: Option<Instant>,
     traffic_sampled: Instant,
     spares: Spares,
@@ -325,6 +339,7 @@ pub(crate) async fn run(parts: Parts) {
         paths_reviewed: started,
         tracks: BTreeMap::new(),
         shares: Shares::default(),
+        history_share: RINGS_BYTES_MAX,
         next_tick: None,
         traffic_sampled: started,
         spares: Spares::default(),
@@ -484,12 +499,14 @@ impl Core {
         // A failed send means that the caller has gone. A publisher or subscriber in an undelivered reply is dropped
         // with the reply, which undoes its registration.
         match request {
-            Request::Publish(track, terms, reply) => drop(reply.send(self.publish(track, terms))),
+            Request::Publish(track, publishing, reply) => drop(reply.send(self.publish(track, publishing))),
             Request::MayPublish(track, reply) => {
                 let has_rivals = self.mesh.checks_rivals(Instant::now(), &track);
                 let _ = reply.send(self.may_republish(&track) && !has_rivals);
             }
             Request::Subscribe(track, from, reply) => drop(reply.send(self.subscribe(track, from))),
+            Request::Follow(track, from, reply) => drop(reply.send(self.follow(track, from))),
+            Request::TrackConfig(reply) => drop(reply.send(self.track_config)),
             Request::Status(reply) => drop(reply.send(self.status())),
             Request::Peers(reply) => drop(reply.send(self.peers())),
             Request::Tracks(reply) => drop(reply.send(self.track_views())),
@@ -551,10 +568,8 @@ impl Core {
             FromTask::DialledBack { peer, probed } => self.on_dialled_back(peer, probed),
             FromTask::DialBackDue(peer) => self.on_dial_back_due(peer),
             FromTask::HandedOver => self.leave(),
-            FromTask::Gap { track, from, to } => {
-                self.repairs.missing(Instant::now(), &track, to.saturating_sub(from));
-                self.emit(Event::Gap { track: track.to_string(), from, to });
-            }
+            FromTask::Gap { track, objects } => self.repairs.missing(Instant::now(), &track, objects),
+            FromTask::Fetched { track, fetch } => self.on_fetched(&track, fetch),
         }
     }
 

@@ -14,7 +14,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::SharedLine;
+use banyan_proto::unstable::{SharedLine, history::Losses};
 
 use super::bell::Bell;
 use crate::{
@@ -189,13 +189,15 @@ pub(crate) struct TrackState {
 pub(crate) struct SharedTrack {
     pub(crate) name: TrackName,
     state: Mutex<TrackState>,
+    /// It has a lock of its own, because gaps are found while a line is locked.
+    losses: Mutex<Losses>,
     /// Notifies when an epoch begins, the origin is lost or returns, a subscriber leaves, or the track closes.
     pub(crate) changed: Bell,
 }
 
 impl SharedTrack {
     pub(crate) fn new(name: TrackName) -> Self {
-        Self { name, state: Mutex::default(), changed: Bell::default() }
+        Self { name, state: Mutex::default(), losses: Mutex::default(), changed: Bell::default() }
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, TrackState> {
@@ -208,13 +210,18 @@ impl SharedTrack {
 
     /// Adds a local subscriber. `published`: whether anybody publishes the track, as far as this node knows.
     pub(crate) fn join(&self, now: Instant, from: From, published: bool) -> PlaceId {
-        let wants = match from {
-            From::Latest => Start::Latest,
-            From::Newest => Start::Newest,
-            From::Oldest => Start::Oldest,
-            From::Id(id) => Start::Id(id),
-        };
-        self.lock().epochs.join(now, wants, published)
+        self.lock().epochs.join(now, from.in_ring(), published)
+    }
+
+    pub(crate) fn losses(&self) -> MutexGuard<'_, Losses> {
+        lock(&self.losses)
+    }
+
+    /// Records that this node or one of its subscribers misses the objects `from..to`. The core task reports them.
+    pub(crate) fn note_gap(&self, epoch: u64, from: u64, to: u64) {
+        if self.losses().add(epoch, from, to) {
+            self.changed.ring();
+        }
     }
 
     /// Returns the line of `epoch`, creating it with `track` if needed. See [`Epochs::line_of`].
@@ -245,6 +252,13 @@ impl SharedTrack {
     pub(crate) fn begin(&self, now: Instant, line: &Arc<Line>) {
         let mut state = self.lock();
         state.epochs.begin(now, Arc::clone(line));
+        self.on_begun(state);
+    }
+
+    /// As [`SharedTrack::begin`], for a publication that began `age` ago.
+    pub(crate) fn resume(&self, now: Instant, line: &Arc<Line>, age: Duration) {
+        let mut state = self.lock();
+        state.epochs.resume(now, Arc::clone(line), age);
         self.on_begun(state);
     }
 

@@ -7,6 +7,7 @@ pub(super) mod bell;
 pub(super) mod borrow;
 pub(super) mod feed;
 pub(super) mod feeder;
+pub(super) mod fetch;
 pub(super) mod frames;
 pub(super) mod lend;
 pub(super) mod line;

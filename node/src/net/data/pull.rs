@@ -202,7 +202,10 @@ fn apply_frames<S: AsyncRead + Unpin>(
         let (now, mut next) = (Instant::now(), Some(first));
         while let Some(frame) = next {
             *unacked_bytes = unacked_bytes.saturating_add(frame.wire_bytes());
-            if let Some((from, to)) = pull.take(now, track, frame)? {
+            // Other members may have what a kept publication lacks here. Its gaps count when a subscriber gets them.
+            if let Some((from, to)) = pull.take(now, track, frame)?
+                && track.keep().is_none()
+            {
                 events.gap(from, to);
             }
             next = frames.ready()?;

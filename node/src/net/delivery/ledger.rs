@@ -50,6 +50,8 @@ struct Reading {
     is_ending: bool,
     /// Whether an origin will ask for the final receipt.
     is_watched: bool,
+    /// Whether the subscriber is a follower, which goes on to read every publication.
+    follows: bool,
 }
 
 #[derive(Debug, Default)]
@@ -87,6 +89,7 @@ impl Ledger {
             epoch: None,
             is_ending: false,
             is_watched: false,
+            follows: false,
         };
         books.open.insert(id, reading);
         Account { ledger: Arc::clone(self), id, counts, skipped: 0, needs_confirmation: false }
@@ -160,10 +163,11 @@ impl Reading {
             let track = line.lock();
             track.end().is_some() && !track.is_interrupted() && !track.is_paused()
         };
-        if !is_read && (self.is_ending || line.is_none() && current.as_ref().is_some_and(ends_subscription)) {
+        let may_miss = !is_read && !self.follows;
+        if may_miss && (self.is_ending || line.is_none() && current.as_ref().is_some_and(ends_subscription)) {
             return None;
         }
-        if !is_read && line.is_some() && current.is_none() {
+        if may_miss && line.is_some() && current.is_none() {
             // The publication had ended when this node found it, and the subscriber waits for the next one.
             return Some(Receipt { open: false, consumed: None, held: true, progress: 0 });
         }
@@ -207,6 +211,17 @@ impl Account {
             self.counts.consumed.store(0, Relaxed);
             self.counts.next.store(0, Relaxed);
         }
+    }
+
+    /// Records that the subscriber is a follower.
+    pub(crate) fn set_follows(&self) {
+        lock(&self.ledger.0).open.entry(self.id).and_modify(|reading| reading.follows = true);
+    }
+
+    /// Records that a follower has had the objects below `id` from an earlier subscription.
+    pub(crate) fn resume_at(&self, id: u64) {
+        self.counts.consumed.store(id, Relaxed);
+        self.counts.next.store(id, Relaxed);
     }
 
     /// Records that object `id` is delivered to the subscriber.

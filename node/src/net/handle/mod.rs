@@ -4,6 +4,7 @@ pub mod admission;
 pub mod builder;
 mod change;
 mod checkup;
+mod feeds;
 pub mod join;
 pub mod node;
 mod path;

@@ -23,6 +23,7 @@ use crate::{
         event_log::{EventLog, Since},
         library::{Library, LibraryError},
         meters::Meters,
+        resumable::Publishing,
         streams::{
             StreamHandle,
             session::{Incoming, OPEN_TIMEOUT, Session},
@@ -253,11 +254,15 @@ impl Node {
     /// [`NodeError::AlreadyPublished`], [`NodeError::Conflict`], [`NodeError::TooManyTracks`],
     /// [`NodeError::Shutdown`].
     pub async fn publish(&self, track: TrackName, options: PublishOptions) -> Result<Publisher, NodeError> {
+        self.publish_as(track, Publishing { terms: options.terms(), ..Publishing::default() }).await
+    }
+
+    pub(crate) async fn publish_as(&self, track: TrackName, publishing: Publishing) -> Result<Publisher, NodeError> {
         let deadline = Instant::now() + REPUBLISH_WAIT_MAX;
         while !self.ask(|reply| Request::MayPublish(track.clone(), reply)).await? && Instant::now() < deadline {
             sleep(REPUBLISH_POLL_INTERVAL).await;
         }
-        self.ask(|reply| Request::Publish(track, options.terms(), reply)).await?
+        self.ask(|reply| Request::Publish(track, publishing, reply)).await?
     }
 
     /// Waits until at least `receivers` nodes have a subscriber of the track, and then publishes it as [`Node::publish`] does.

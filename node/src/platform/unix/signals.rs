@@ -11,15 +11,20 @@ use crate::platform::Signal;
 pub(crate) struct Signals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
-    hangup: unix::Signal,
+    hangup: Option<unix::Signal>,
 }
 
 impl Signals {
     pub(crate) fn listen() -> io::Result<Self> {
+        Ok(Self { hangup: Some(signal(SignalKind::hangup())?), ..Self::listen_for_end()? })
+    }
+
+    /// As [`Signals::listen`], but SIGHUP keeps its effect: it ends the process, except under `nohup`.
+    pub(crate) fn listen_for_end() -> io::Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
-            hangup: signal(SignalKind::hangup())?,
+            hangup: None,
         })
     }
 
@@ -28,7 +33,7 @@ impl Signals {
         tokio::select! {
             _ = self.interrupt.recv() => Signal::End,
             _ = self.terminate.recv() => Signal::End,
-            _ = self.hangup.recv() => Signal::Hangup,
+            Some(()) = async { self.hangup.as_mut()?.recv().await } => Signal::Hangup,
         }
     }
 }

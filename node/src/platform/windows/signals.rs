@@ -23,6 +23,11 @@ impl Signals {
         Ok(Self { interrupt: ctrl_c()?, r#break: ctrl_break()?, close: ctrl_close()?, shutdown: ctrl_shutdown()? })
     }
 
+    /// The same as [`Signals::listen`]: Windows has no SIGHUP.
+    pub(crate) fn listen_for_end() -> io::Result<Self> {
+        Self::listen()
+    }
+
     /// Waits for the next signal. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Signal {
         tokio::select! {

@@ -1,5 +1,6 @@
 //! The tracks of the node: publishing and subscribing.
 
+mod history;
 mod loans;
 mod rest;
 mod retained;
@@ -17,6 +18,7 @@ use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
 use tokio::task::AbortHandle;
 
 use self::{
+    history::History,
     rest::IdleState,
     routes::{Feeding, Pulling},
 };
@@ -31,12 +33,14 @@ use crate::{
             sealer::Sealer,
         },
         delivery::canvass::Watch,
+        follower::{FollowFrom, Follower},
         host::Stream,
         publisher::Publisher,
+        resumable::Publishing,
         subscriber::Subscriber,
         types::{End, From, NodeError},
     },
-    relay::{Integrity, Mode, Opening, Terms, Track, epochs::YOUNG, pull::Begin, seal::Scope, track::Switch},
+    relay::{Integrity, Mode, Opening, Track, epochs::YOUNG, pull::Begin, seal::Scope, track::Switch},
     views::Tracks,
 };
 
@@ -61,6 +65,8 @@ pub(super) struct LocalTrack {
     published: Option<Arc<Line>>,
     /// When this node's publication ended.
     ended: Option<Instant>,
+    /// When this node resumed its publication; `None` if the publication began here.
+    resumed: Option<Instant>,
     /// How long the publication is served after its end.
     served_for: Duration,
     /// `(due, backoff)`: the time of the next search for a node that has the newest object, and the pause after that
@@ -98,10 +104,23 @@ pub(super) struct LocalTrack {
     pub(super) repair: Option<Repair>,
     /// The latest change of the parent that delivers the objects, and how long delivery paused.
     switch: Option<Switch>,
+    history: History,
+    memory: Memory,
     /// Set while the track is idle.
     rest: Option<IdleState>,
     /// `(time, bytes)`: when the track was last active, and the total bytes received until that time.
     active: (Instant, u64),
+}
+
+/// The memory of a track's rings, as of the last visit.
+#[derive(Debug, Default)]
+struct Memory {
+    bytes: usize,
+    is_live: bool,
+    /// Whether any of the rings is of a kept publication.
+    is_kept: bool,
+    /// Whether the user was told that the history fills its share.
+    was_full: bool,
 }
 
 /// A repair (a change of parent after a loss) that waits for the first object from the new parent.
@@ -118,6 +137,7 @@ impl LocalTrack {
             shared: Arc::new(SharedTrack::new(name)),
             published: None,
             ended: None,
+            resumed: None,
             served_for: ENDED_LINGER,
             newest_search: None,
             orphan_watch: Whereabouts::default(),
@@ -139,6 +159,8 @@ impl LocalTrack {
             provided: false,
             repair: None,
             switch: None,
+            history: History::default(),
+            memory: Memory::default(),
             rest: None,
             active: (now, 0),
         }
@@ -201,34 +223,61 @@ impl Core {
         }
     }
 
-    pub(super) fn publish(&mut self, track: TrackName, terms: Terms) -> Result<Publisher, NodeError> {
+    pub(super) fn publish(&mut self, track: TrackName, publishing: Publishing) -> Result<Publisher, NodeError> {
         if self.stopping {
             return Err(NodeError::Shutdown);
         }
         let now = Instant::now();
+        let Publishing { terms, keep, is_resumable, resumption } = publishing;
         let former = self.tracks.get(&track).and_then(|local| local.published.as_ref());
         if former.is_some_and(|line| line.lock().end().is_some()) {
             // The periodic work may not have noticed yet that the previous publication has ended, so tell the mesh now.
             self.mesh.end_publish(now, &track);
         }
-        let epoch = self.mesh.publish(now, &track, terms).map_err(|error| node_error(error, &track))?;
         let signed = terms.integrity == Integrity::Signed;
-        let new = if signed { Track::new_signing_origin } else { Track::new_origin };
-        let line = Arc::new(Line::new(epoch, new(self.track_config, terms.mode)));
+        let age = resumption.as_ref().map(|resumption| resumption.age);
+        let (epoch, mut state) = match resumption {
+            Some(resumption) => {
+                let current = self.tracks.get(&track).and_then(|local| local.shared.line());
+                if current.is_some_and(|line| line.epoch == resumption.epoch) {
+                    return Err(NodeError::NotResumable(track));
+                }
+                let resumed = self.mesh.resume(now, &track, resumption.epoch, terms, resumption.age);
+                resumed.map_err(|error| node_error(error, &track))?;
+                (resumption.epoch, resumption.track)
+            }
+            None => {
+                let epoch = self.mesh.publish(now, &track, terms).map_err(|error| node_error(error, &track))?;
+                let new = if signed { Track::new_signing_origin } else { Track::new_origin };
+                (epoch, new(self.track_config, terms.mode))
+            }
+        };
+        state.set_keep(keep);
+        let line = Arc::new(Line::new(epoch, state));
         let scope = self.scope(&track, epoch, self.mesh.me());
         let sealer = signed.then(|| Sealer::start(Arc::clone(&line), scope, Arc::clone(&self.keys)));
         let (me, table) = (self.mesh.me(), self.mesh.table());
-        line.lock().set_awaited(table.iter_live().any(|row| row.peer != me));
-        if self.mesh.may_be_awaited(&track, epoch) {
+        line.lock().set_awaited(age.is_some() || table.iter_live().any(|row| row.peer != me));
+        if age.is_none() && self.mesh.may_be_awaited(&track, epoch) {
             line.lock().expect_child(now + GOSSIP_DELAY);
         }
+        let retained = self.retained.forget(&track);
         let local = self.local_track(&track);
-        local.shared.begin(now, &line);
+        if let Some(retained) = retained {
+            // A follower that was away learns from it how the former publication ended.
+            local.shared.lock().epochs.remember(retained);
+        }
+        match age {
+            Some(age) => local.shared.resume(now, &line, age),
+            None => local.shared.begin(now, &line),
+        }
         local.published = Some(Arc::clone(&line));
-        (local.ended, local.served_for, local.leaving) = (None, ENDED_LINGER, false);
-        self.retained.forget(&track);
+        local.resumed = age.map(|_| now);
+        // A kept size does not expire, so such a publication is served until the next one.
+        let kept_for = keep.map_or(Duration::ZERO, |keep| keep.time().unwrap_or(Duration::MAX));
+        (local.ended, local.served_for, local.leaving) = (None, ENDED_LINGER.max(kept_for), false);
         self.next_tick = Some(now + TRACK_TICK);
-        Ok(Publisher::new(track, line, sealer, self.canvasser.clone()))
+        Ok(Publisher::new(track, line, sealer, self.canvasser.clone()).resumable(is_resumable))
     }
 
     /// The publication that this node serves as the origin of a track.
@@ -273,29 +322,31 @@ impl Core {
     }
 
     pub(super) fn subscribe(&mut self, track: TrackName, from: From) -> Result<Subscriber, NodeError> {
+        let (shared, published) = self.take_part(&track, from == From::Newest)?;
+        let place = shared.join(Instant::now(), from, published);
+        Ok(Subscriber::new(shared, place, &self.ledger))
+    }
+
+    pub(super) fn follow(&mut self, track: TrackName, from: FollowFrom) -> Result<Follower, NodeError> {
+        let (shared, published) = self.take_part(&track, from == FollowFrom::Start(From::Newest))?;
+        Ok(Follower::new(shared, from, published, &self.ledger))
+    }
+
+    /// Makes this node a member of `track`. Returns the track, and whether anybody publishes it. The caller must add its
+    /// subscriber before the mesh's outputs are carried out, since a pull starts at the subscribers' position.
+    fn take_part(&mut self, track: &TrackName, wants_newest: bool) -> Result<(Arc<SharedTrack>, bool), NodeError> {
         if self.stopping {
             return Err(NodeError::Shutdown);
         }
         let now = Instant::now();
-        // Register the subscriber first: the tree may find a parent at once, and the pull starts at the subscriber's
-        // position.
-        let known = self.tracks.contains_key(&track);
-        let published = inspect::has_origin(&self.mesh, &track);
-        let shared = Arc::clone(&self.local_track(&track).shared);
-        let place = shared.join(now, from, published);
-        if let Err(error) = self.mesh.subscribe(now, &track) {
-            shared.lock().epochs.part(now, place);
-            if !known {
-                self.tracks.remove(&track);
-            }
-            return Err(node_error(error, &track));
-        }
-        let local = self.local_track(&track);
+        let published = inspect::has_origin(&self.mesh, track);
+        self.mesh.subscribe(now, track).map_err(|error| node_error(error, track))?;
+        let local = self.local_track(track);
         (local.unused_since, local.leaving) = (None, false);
-        if from == From::Newest {
+        if wants_newest {
             local.newest_search = Some((now, retained::SEARCH_PAUSE));
         }
-        Ok(Subscriber::new(shared, place, &self.ledger))
+        Ok((Arc::clone(&local.shared), published))
     }
 
     pub(super) fn close_tracks(&mut self) {
@@ -315,6 +366,7 @@ impl Core {
             let (sent, _) = local.forwarded();
             (here.sent_objects, here.sent_bytes) = (sent.objects, sent.bytes);
             here.subscribers = local.shared.lock().epochs.subscribers();
+            here.missing = local.shared.losses().total();
             let Some(line) = local.shared.line() else { continue };
             let track = line.lock();
             here.mode = Some(if track.mode() == Mode::Live { "live" } else { "reliable" }.to_owned());
@@ -324,7 +376,7 @@ impl Core {
             here.ring_bytes = track.ring().bytes() as u64;
             let counters = track.counters();
             (here.objects, here.bytes) = (counters.objects, counters.bytes);
-            (here.duplicates, here.missing) = (counters.duplicates, counters.missing);
+            here.duplicates = counters.duplicates;
         }
         views
     }

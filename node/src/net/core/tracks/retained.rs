@@ -48,8 +48,9 @@ struct RetainedPublication {
 }
 
 impl Retained {
-    pub(super) fn forget(&mut self, track: &TrackName) {
-        self.0.remove(track);
+    /// Forgets the publication of `track`, and returns its ring.
+    pub(super) fn forget(&mut self, track: &TrackName) -> Option<Arc<Line>> {
+        self.0.remove(track).map(|kept| kept.line)
     }
 
     /// Retains the newest object of a complete publication. Video tracks are skipped: a single object is of no use there.
@@ -60,6 +61,7 @@ impl Retained {
         if state.readers(ReaderKind::Local) == 0 {
             let (_, first) = state.ring().group_cursor(newest, false);
             let share = state.ring().bytes_from(first) + RUN_BYTES;
+            state.set_keep(None);
             state.set_share(share);
             state.handle_timeout(now);
         }

@@ -23,16 +23,16 @@ use crate::{
         data::{
             borrow::Loans,
             feed::{self, Child},
-            line::Line,
+            line::{Line, SharedTrack},
             pull::{self, Inputs, PullEvents, Wanted},
         },
         host::{Multiaddr, Stream},
     },
-    relay::{Opening, Terms, epochs, pull::Begin, track::ReaderId},
+    relay::{Integrity, Opening, Terms, epochs, pull::Begin, track::ReaderId},
 };
 
 /// The timeout for opening the data stream to a new parent.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The publication to request from a parent.
 #[derive(Debug, Clone, Copy)]
@@ -116,7 +116,9 @@ impl Core {
         let ended = ended.is_some_and(|entry| entry.role == Role::Ended && entry.epoch == epoch);
         // `may_skip_beginning` reads the whole table, and matters only for a young publication.
         let skips_beginning = age.is_some_and(|age| age < epochs::YOUNG) && self.mesh.may_skip_beginning(&track, epoch);
+        let may_fetch = self.mesh.serves_history(&parent) && publication.terms.integrity == Integrity::None;
         let mut state = self.local_track(&track).shared.lock();
+        state.epochs.set_may_fetch(may_fetch);
         state.epochs.follow(Instant::now(), epochs::Publication { epoch, age, ended });
         state.epochs.set_skips_beginning(skips_beginning);
         drop(state);
@@ -172,7 +174,7 @@ impl Core {
         let (loans, answers) = Loans::new(parent);
         let inputs = Inputs { leave: left, answers };
         let task = tokio::spawn(async move {
-            let report = Report { tasks: tasks.clone(), track: name.clone(), peer: parent, ticket };
+            let report = Report { tasks: tasks.clone(), shared: Arc::clone(&shared), epoch, peer: parent, ticket };
             let open = async {
                 match spare {
                     Some(stream) => Ok(stream),
@@ -244,6 +246,9 @@ impl Core {
     pub(in crate::net::core) fn on_child_opening(&mut self, peer: PeerId, stream: Stream, opening: Opening) {
         if opening.is_loan() {
             return self.on_loan_opening(peer, stream, &opening);
+        }
+        if opening.is_fetch() {
+            return self.on_fetch_opening(peer, stream, opening);
         }
         let (track, ticket) = (opening.track.clone(), opening.ticket);
         let Some(local) = self.tracks.get_mut(&track) else {
@@ -344,19 +349,21 @@ pub(super) fn addresses_of(mesh: &mesh::Mesh, peer: &PeerId) -> Vec<Multiaddr> {
 /// A report from a pull task to the core task.
 struct Report {
     tasks: mpsc::Sender<FromTask>,
-    track: TrackName,
+    shared: Arc<SharedTrack>,
+    epoch: u64,
     peer: PeerId,
     ticket: u64,
 }
 
 impl PullEvents for Report {
     async fn opened(&mut self, begin: Begin) {
-        let (track, peer, ticket) = (self.track.clone(), self.peer, self.ticket);
+        let (track, peer, ticket) = (self.shared.name.clone(), self.peer, self.ticket);
         let _ = self.tasks.send(FromTask::PullOpened { track, peer, ticket, begin }).await;
     }
 
     fn gap(&mut self, from: u64, to: u64) {
-        // This event is only informational and may be dropped; subscribers learn of the gap separately.
-        let _ = self.tasks.try_send(FromTask::Gap { track: self.track.clone(), from, to });
+        self.shared.note_gap(self.epoch, from, to);
+        // This message only adds to the log of repairs, and may be dropped.
+        let _ = self.tasks.try_send(FromTask::Gap { track: self.shared.name.clone(), objects: to - from });
     }
 }

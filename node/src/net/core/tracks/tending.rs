@@ -1,12 +1,9 @@
 //! Periodic work on tracks: evicting old objects, reporting each ring's bounds to its tree, and closing unused tracks.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use banyan_gossip::{TrackName, unstable::backoff};
-use banyan_proto::unstable::ms;
+use banyan_proto::unstable::{history::history_share, ms};
 use banyan_tree::{Tree, unstable::LIGHT_BYTES_PER_S};
 
 use super::{GOSSIP_DELAY, IdleState, LocalTrack, Repair};
@@ -14,11 +11,11 @@ use crate::{
     mesh::{self, inspect},
     net::{
         core::{Core, QUIET_TICK, TRACK_TICK},
-        data::line::Line,
         types::End,
     },
     relay::{
         Mode,
+        epochs::YOUNG,
         memory::{Holding, RINGS_BYTES_MAX, Shares},
     },
     views::Event,
@@ -92,14 +89,15 @@ impl Core {
         if self.tracks.len() * bytes_max <= RINGS_BYTES_MAX {
             self.shares = Shares::default();
         } else {
-            let held = |line: Arc<Line>| {
-                let track = line.lock();
-                Holding { bytes: track.ring().bytes(), live: track.mode() == Mode::Live }
-            };
-            let holdings: Vec<Holding> =
-                self.tracks.values().filter_map(|local| local.shared.line()).map(held).collect();
+            // What a kept track has beyond one ring is history, which has a share of its own.
+            let held =
+                |local: &LocalTrack| Holding { bytes: local.memory.bytes.min(bytes_max), live: local.memory.is_live };
+            let holdings: Vec<Holding> = self.tracks.values().map(held).collect();
             self.shares = self.shares.next(&holdings, bytes_max, RINGS_BYTES_MAX);
         }
+        let others = self.tracks.values().filter(|local| !local.memory.is_kept).map(|local| local.memory.bytes).sum();
+        let kept = self.tracks.values().filter(|local| local.memory.is_kept).map(|local| local.memory.bytes);
+        self.history_share = history_share(&kept.collect::<Vec<_>>(), others, bytes_max, RINGS_BYTES_MAX);
     }
 
     /// Whether the mesh may be too large for gossip to spread every row. Only then is Kademlia worth its cost of dozens
@@ -136,14 +134,17 @@ impl Core {
             let mut state = line.lock();
             finished = state.end().is_some();
             local.switch = state.take_switch().or(local.switch);
-            let share = self.shares.of(state.mode() == Mode::Live);
-            state.set_share(share);
+            local.memory.is_live = state.mode() == Mode::Live;
+            state.set_share(self.shares.of(local.memory.is_live));
             let mut news = local.orphan_watch.tend(now, &self.mesh, track, line.epoch, &mut state);
             news |= state.handle_timeout(now);
             if state.is_awaited() {
-                let awaited = match age {
+                // A resumed publication awaits its members as a new one does, but the node may not know its mesh yet.
+                let resumed_for = local.resumed.map(|at| now.saturating_duration_since(at));
+                let awaited = match resumed_for.or(age) {
                     Some(age) if age < state.await_max() => {
                         age < GOSSIP_DELAY + self.mesh.crowd_delay()
+                            || resumed_for.is_some() && age < YOUNG && self.mesh.table().live_len() <= 1
                             || state.awaits_first_ack()
                             || self.mesh.is_awaited(track, line.epoch)
                     }
@@ -186,6 +187,10 @@ impl Core {
             self.move_pulls_off_links(track);
         }
         self.tend_loans(track);
+        self.limit_memory(now, track);
+        if self.tend_history(now, track) {
+            (quiet, is_urgent) = (false, true);
+        }
         self.report_forwarded(now, track);
         self.report_repair(track);
         self.yield_if_overtaken(now, track);
@@ -206,6 +211,20 @@ impl Core {
             true => Urgency::Quiet,
             false if !is_urgent && self.mesh.is_slow_in_crowd(track) => Urgency::Slow,
             false => Urgency::Soon,
+        }
+    }
+
+    /// Holds all rings of `track` to the track's share of the memory, and notes what they take.
+    fn limit_memory(&mut self, now: Instant, track: &TrackName) {
+        let Some(local) = self.tracks.get_mut(track) else { return };
+        let share = self.shares.of(local.memory.is_live).min(self.track_config.ring.bytes_max);
+        let mut state = local.shared.lock();
+        state.epochs.set_room(now, share, self.history_share);
+        (local.memory.bytes, local.memory.is_kept) = state.epochs.memory();
+        let is_full = local.memory.is_kept && local.memory.bytes >= (share + self.history_share) / 16 * 15;
+        if is_full && !std::mem::replace(&mut local.memory.was_full, true) {
+            let bytes = local.memory.bytes;
+            tracing::warn!(%track, bytes, "the track's history fills its share of the memory; older objects are not kept");
         }
     }
 
@@ -247,7 +266,9 @@ impl Core {
         let Some(local) = self.tracks.get_mut(track).filter(|local| local.published.is_some()) else {
             return;
         };
-        if !self.mesh.is_overtaken(track) {
+        // Members stay with a publication that began while this one's node was away, even after its end.
+        let is_passed_over = local.resumed.is_some() && self.mesh.has_greater_publication(track);
+        if !self.mesh.is_overtaken(track) && !is_passed_over {
             return;
         }
         if let Some(line) = local.published.take() {
@@ -300,6 +321,7 @@ impl Core {
         if self.mesh.tree(track).is_none() {
             self.withdraw(Instant::now(), track);
         }
+        self.report_losses(Instant::now(), track);
         let Some(local) = self.tracks.get(track) else {
             return;
         };

@@ -1,0 +1,153 @@
+//! Records: a track's objects, with notices between them, in one byte stream.
+//!
+//! A record is `[id: u64 BE][length: u32 BE][payload]`, as an object in `length` framing. If the id is [`NOTICE_ID`], the
+//! payload is a [`Notice`] in JSON. So a client learns of a gap at the place and at the time where it happens.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+
+use super::framing::{self, FramingError, HEAD_BYTES};
+use crate::relay::OBJECT_BYTES_MAX;
+
+/// The media type of a stream of records.
+pub(crate) const MEDIA_TYPE: &str = "application/vnd.banyan.records";
+/// The id that marks a notice. No object has it.
+const NOTICE_ID: u64 = u64::MAX;
+
+/// Something that a subscriber must know besides the objects.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Notice {
+    #[serde(flatten)]
+    pub(crate) kind: NoticeKind,
+    /// For a follower: the position after this notice.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) position: Option<String>,
+}
+
+/// The kinds of notices.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "notice", rename_all = "snake_case")]
+pub(crate) enum NoticeKind {
+    /// The first record of a follower.
+    Start,
+    /// The next objects belong to the publication that the position names.
+    Publication,
+    /// The objects `from..to` are missing.
+    Gap { from: u64, to: u64 },
+    /// The publication has come to its end.
+    Complete,
+    /// The publication is over without an end, and an unknown number of objects may be missing.
+    BrokenOff,
+    /// The publisher's node is gone.
+    OriginLost,
+    /// The track has a publisher again.
+    OriginBack,
+    /// A notice of a later version.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Notice {
+    /// Appends the notice's record to `out`.
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        let json = serde_json::to_vec(self).expect("a notice has text keys");
+        out.put_slice(&framing::head(NOTICE_ID, json.len()));
+        out.put_slice(&json);
+    }
+}
+
+/// One whole record.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Record {
+    Object { id: u64, payload: Bytes },
+    Notice(Notice),
+}
+
+/// Reads records from the chunks of a stream. A payload that lies within one chunk is not copied.
+#[derive(Debug, Default)]
+pub(crate) struct RecordReader {
+    chunk: Bytes,
+    /// The id and length of the record whose payload comes next.
+    head: Option<(u64, usize)>,
+    /// The beginning of a head or payload that did not end in its chunk.
+    held: BytesMut,
+}
+
+impl RecordReader {
+    /// Adds the next chunk. All records of the previous chunk must have been taken.
+    pub(crate) fn push(&mut self, chunk: Bytes) {
+        self.chunk = chunk;
+    }
+
+    /// The next record that is complete.
+    pub(crate) fn next_record(&mut self) -> Result<Option<Record>, FramingError> {
+        let (id, length) = match self.head {
+            Some(head) => head,
+            None => {
+                let Some(mut head) = self.take(HEAD_BYTES) else { return Ok(None) };
+                *self.head.insert((head.get_u64(), head.get_u32() as usize))
+            }
+        };
+        if length > OBJECT_BYTES_MAX {
+            return Err(FramingError::TooLarge);
+        }
+        let Some(payload) = self.take(length) else { return Ok(None) };
+        self.head = None;
+        if id != NOTICE_ID {
+            return Ok(Some(Record::Object { id, payload }));
+        }
+        let unknown = Notice { kind: NoticeKind::Unknown, position: None };
+        Ok(Some(Record::Notice(serde_json::from_slice(&payload).unwrap_or(unknown))))
+    }
+
+    /// The next `length` bytes, once they have all come.
+    fn take(&mut self, length: usize) -> Option<Bytes> {
+        if self.held.is_empty() && self.chunk.len() >= length {
+            return Some(self.chunk.split_to(length));
+        }
+        let part = self.chunk.split_to(self.chunk.len().min(length - self.held.len()));
+        self.held.extend_from_slice(&part);
+        if self.held.len() < length { None } else { Some(self.held.split().freeze()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_are_the_same_however_the_stream_is_cut() {
+        let seed = fastrand::u64(..);
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut written = Vec::new();
+        let mut stream = BytesMut::new();
+        for id in 0..200 {
+            if rng.u8(..5) == 0 {
+                let notice =
+                    Notice { kind: NoticeKind::Gap { from: id, to: u64::MAX }, position: Some("7:end".into()) };
+                notice.encode(&mut stream);
+                written.push(Record::Notice(notice));
+            } else {
+                let payload = Bytes::from(vec![rng.u8(..); rng.usize(..40)]);
+                stream.put_slice(&framing::head(id, payload.len()));
+                stream.put_slice(&payload);
+                written.push(Record::Object { id, payload });
+            }
+        }
+        let mut reader = RecordReader::default();
+        let mut read = Vec::new();
+        while !stream.is_empty() {
+            reader.push(stream.split_to(rng.usize(1..100).min(stream.len())).freeze());
+            while let Some(record) = reader.next_record().expect("they are valid") {
+                read.push(record);
+            }
+        }
+        assert_eq!(read, written, "seed {seed}");
+    }
+
+    #[test]
+    fn a_notice_of_a_later_version_keeps_its_position() {
+        let notice: Notice = serde_json::from_str(r#"{"notice":"new","more":1,"position":"1:2"}"#).expect("is read");
+        assert_eq!(notice, Notice { kind: NoticeKind::Unknown, position: Some("1:2".into()) });
+    }
+}

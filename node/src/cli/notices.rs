@@ -1,0 +1,93 @@
+//! What `banyan subscribe` says on standard error while it runs: missing objects, and the fate of the publisher.
+
+use std::{future::pending, time::Duration};
+
+use banyan_gossip::TrackName;
+use tokio::time::{Instant, sleep_until};
+
+use crate::api::records::NoticeKind;
+
+/// The least time between two warnings of missing objects. A slow reader may skip at every read.
+const GAP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The notices of one subscription. Dropping the value prints what is still unsaid.
+#[derive(Debug)]
+pub(super) struct Notices {
+    track: TrackName,
+    /// The number of missing objects so far.
+    pub(super) missing: u64,
+    /// The number of publications that broke off.
+    pub(super) broken_off: u64,
+    unsaid: Option<Gaps>,
+    quiet_until: Instant,
+}
+
+/// Gaps that are told in one line.
+#[derive(Debug)]
+struct Gaps {
+    objects: u64,
+    /// The ids, if there is only one gap.
+    ids: Option<(u64, u64)>,
+}
+
+impl Notices {
+    pub(super) fn new(track: TrackName) -> Self {
+        Self { track, missing: 0, broken_off: 0, unsaid: None, quiet_until: Instant::now() }
+    }
+
+    pub(super) fn tell(&mut self, notice: NoticeKind) {
+        let track = &self.track;
+        match notice {
+            NoticeKind::Gap { from, to } => self.on_gap(from, to),
+            NoticeKind::BrokenOff => {
+                self.broken_off += 1;
+                eprintln!(
+                    "warning: a publication of {track} broke off before its end; its last objects may be missing"
+                );
+            }
+            NoticeKind::OriginLost => eprintln!("the publisher of {track} is gone; waiting for it"),
+            NoticeKind::OriginBack => eprintln!("{track} has a publisher again"),
+            NoticeKind::Start | NoticeKind::Publication | NoticeKind::Complete | NoticeKind::Unknown => {}
+        }
+    }
+
+    fn on_gap(&mut self, from: u64, to: u64) {
+        let objects = to.saturating_sub(from);
+        self.missing = self.missing.saturating_add(objects);
+        self.unsaid = Some(match self.unsaid.take() {
+            Some(earlier) => Gaps { objects: earlier.objects.saturating_add(objects), ids: None },
+            None => Gaps { objects, ids: Some((from, to)) },
+        });
+        if Instant::now() >= self.quiet_until {
+            self.say_gaps();
+        }
+    }
+
+    /// Waits until unsaid gaps are due, and tells them. Cancel-safe.
+    pub(super) async fn say_when_due(&mut self) {
+        if self.unsaid.is_none() {
+            return pending().await;
+        }
+        sleep_until(self.quiet_until).await;
+        self.say_gaps();
+    }
+
+    fn say_gaps(&mut self) {
+        let Some(gaps) = self.unsaid.take() else { return };
+        self.quiet_until = Instant::now() + GAP_INTERVAL;
+        let track = &self.track;
+        match (gaps.objects, gaps.ids) {
+            (1, Some((id, _))) => eprintln!("warning: 1 object of {track} is missing (id {id})"),
+            (objects, Some((from, to))) => {
+                eprintln!("warning: {objects} objects of {track} are missing (ids {from} to {})", to.saturating_sub(1));
+            }
+            (objects, None) => eprintln!("warning: {objects} objects of {track} are missing, in several gaps"),
+        }
+    }
+}
+
+impl Drop for Notices {
+    fn drop(&mut self) {
+        self.say_gaps();
+    }
+}

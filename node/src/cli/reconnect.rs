@@ -1,0 +1,255 @@
+//! `banyan publish --reconnect`: a publication that outlives its node.
+//!
+//! The command cuts its source into objects itself, and holds the recent ones. A restarted node gets them again, with their
+//! ids, and continues the same epoch. Members drop the objects that they already have.
+
+use std::{fmt::Write as _, io, time::Duration};
+
+use banyan_proto::unstable::history::Replay;
+use bytes::{BufMut, Bytes, BytesMut};
+use hyper::body::Frame;
+use tokio::{
+    sync::mpsc,
+    task::yield_now,
+    time::{Instant, sleep_until},
+};
+
+use super::{
+    client::{Client, Ends, Publication, failed_trailer},
+    exit::{Exit, Failure, Outcome, one_line},
+};
+use crate::{
+    Keep,
+    api::{
+        cutter::Cutter,
+        framing::{self, FramingError},
+    },
+    relay::Mark,
+    views::delivery::Delivered,
+};
+
+/// The pause between attempts to reach a node.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long a resumption is repeated while the track seems to have another publisher. That may be the killed node itself,
+/// if the new one has another identity.
+const CONFLICT_PATIENCE: Duration = Duration::from_secs(30);
+/// Objects are gathered into writes of this size, in bytes.
+const WRITE_BYTES: usize = 64 * 1024;
+
+/// The chunks of a request body.
+type BodySender = mpsc::Sender<io::Result<Frame<Bytes>>>;
+
+/// Tells the user, once each, that the node is away and that it is back.
+#[derive(Debug, Default)]
+pub(super) struct Absence {
+    is_told: bool,
+}
+
+impl Absence {
+    pub(super) fn begin(&mut self, failure: &Failure) {
+        if !std::mem::replace(&mut self.is_told, true) {
+            eprintln!("{}; waiting for the node", one_line(&failure.view.message));
+        }
+    }
+
+    pub(super) const fn is_told(&self) -> bool {
+        self.is_told
+    }
+
+    pub(super) fn end(&mut self) {
+        if std::mem::take(&mut self.is_told) {
+            eprintln!("the node is back");
+        }
+    }
+}
+
+/// Publishes the data from `chunks` as [`Client::deliver`] does, on one node after the other. `path` has the query.
+pub(super) fn publish(
+    client: Client,
+    path: String,
+    (cutter, keep): (Cutter, Option<Keep>),
+    chunks: mpsc::Receiver<Bytes>,
+) -> Publication<Delivered> {
+    Publication::spawn(|ends| {
+        let input = Input { chunks, cutter, replay: Replay::new(keep), bytes: 0, ended: None };
+        Publishing { client, path, input, ends, begun: None, absence: Absence::default(), conflict_since: None }.run()
+    })
+}
+
+/// The source, cut into objects.
+struct Input {
+    chunks: mpsc::Receiver<Bytes>,
+    cutter: Cutter,
+    replay: Replay,
+    /// The payload bytes of all objects.
+    bytes: u64,
+    /// Set once no more objects come: an error if the source cannot be cut.
+    ended: Option<Result<(), FramingError>>,
+}
+
+impl Input {
+    fn may_read(&self) -> bool {
+        self.ended.is_none() && self.replay.has_room()
+    }
+
+    /// Reads and cuts the next chunk. Cancel-safe.
+    async fn read(&mut self) {
+        let chunk = self.chunks.recv().await;
+        let is_last = chunk.is_none();
+        if let Some(chunk) = chunk {
+            self.cutter.push(chunk);
+        }
+        let now = std::time::Instant::now();
+        loop {
+            match if is_last { self.cutter.finish() } else { self.cutter.next_object() } {
+                Ok(Some((payload, mark))) => {
+                    self.bytes += payload.len() as u64;
+                    self.replay.push(now, payload, mark);
+                }
+                Ok(None) if !is_last => return,
+                other => return self.ended = Some(other.map(drop)),
+            }
+        }
+    }
+
+    /// The next write of objects that no node has had yet.
+    fn next_write(&mut self) -> Bytes {
+        let now = std::time::Instant::now();
+        let mut bytes = BytesMut::new();
+        while bytes.len() < WRITE_BYTES
+            && let Some((payload, mark)) = self.replay.next_unsent()
+        {
+            put_object(&mut bytes, &payload, mark);
+            self.replay.mark_sent(now);
+        }
+        bytes.freeze()
+    }
+}
+
+fn put_object(bytes: &mut BytesMut, payload: &[u8], mark: Mark) {
+    bytes.put_u32(framing::marked_length(payload.len(), mark));
+    bytes.put_slice(payload);
+}
+
+struct Publishing {
+    client: Client,
+    path: String,
+    input: Input,
+    ends: Ends,
+    /// The epoch and the start of the publication, once a node has accepted it.
+    begun: Option<(u64, Instant)>,
+    absence: Absence,
+    conflict_since: Option<Instant>,
+}
+
+impl Publishing {
+    async fn run(mut self) -> Outcome<Delivered> {
+        loop {
+            let failure = match self.publish_on_node().await {
+                Ok(mut delivered) => {
+                    delivered.published.bytes = self.input.bytes;
+                    return Ok(delivered);
+                }
+                Err(failure) => failure,
+            };
+            if let Some(Err(error)) = self.input.ended {
+                return Err(cannot_cut(error));
+            }
+            if !self.may_retry(&failure) {
+                return Err(failure);
+            }
+            self.absence.begin(&failure);
+            // The source is read on meanwhile, so that its writer does not have to wait.
+            let retry_at = Instant::now() + RETRY_PAUSE;
+            loop {
+                tokio::select! {
+                    biased;
+                    () = sleep_until(retry_at) => break,
+                    () = self.input.read(), if self.input.may_read() => {}
+                }
+            }
+        }
+    }
+
+    fn may_retry(&mut self, failure: &Failure) -> bool {
+        if self.ends.interrupted.is_cancelled() {
+            return false;
+        }
+        if failure.view.code == "conflict" && self.begun.is_some() {
+            return self.conflict_since.get_or_insert_with(Instant::now).elapsed() < CONFLICT_PATIENCE;
+        }
+        failure.exit == Exit::Unreachable
+    }
+
+    /// Begins or resumes the publication, and sends objects until the source ends or the node fails.
+    async fn publish_on_node(&mut self) -> Outcome<Delivered> {
+        let (body, frames) = mpsc::channel(1);
+        let client = self.client.clone();
+        let path = self.path_with_replay();
+        let (epoch, stream) = tokio::select! {
+            accepted = client.publish_resumable(&path, frames) => accepted?,
+            never = send_replay(&self.input.replay, &body) => match never {},
+        };
+        self.begun.get_or_insert((epoch, Instant::now()));
+        self.conflict_since = None;
+        self.absence.end();
+        tokio::select! {
+            answer = client.read_late_answer(stream) => answer,
+            never = self.send_objects(body) => match never {},
+        }
+    }
+
+    fn path_with_replay(&self) -> String {
+        let mut path = self.path.clone();
+        if let Some((epoch, at)) = self.begun {
+            let stretches = self.input.replay.stretches();
+            let stretches: Vec<String> = stretches.iter().map(|(first, count)| format!("{first}:{count}")).collect();
+            let age_ms = at.elapsed().as_millis().max(1);
+            write!(path, "&resume={epoch}&replay={}&age={age_ms}ms", stretches.join(","))
+                .expect("a string takes everything");
+        }
+        path
+    }
+
+    /// Sends the source's objects, and ends the body as the source has ended. Never returns: the node's answer ends the wait.
+    async fn send_objects(&mut self, body: BodySender) -> std::convert::Infallible {
+        while self.input.ended.is_none() || self.input.replay.unsent_len() > 0 {
+            tokio::select! {
+                biased;
+                permit = body.reserve(), if self.input.replay.unsent_len() > 0 => match permit {
+                    Ok(permit) => permit.send(Ok(Frame::data(self.input.next_write()))),
+                    Err(_) => return std::future::pending().await,
+                },
+                () = self.input.read(), if self.input.may_read() => {}
+            }
+        }
+        if self.ends.interrupted.is_cancelled() || self.input.ended != Some(Ok(())) {
+            // Yield, so that the earlier chunks are written before the request is aborted.
+            drop(body.reserve().await);
+            yield_now().await;
+            let _ = body.send(Err(io::ErrorKind::Interrupted.into())).await;
+        } else if self.ends.failed.is_cancelled() {
+            let _ = body.send(Ok(failed_trailer())).await;
+        }
+        drop(body);
+        std::future::pending().await
+    }
+}
+
+/// Sends the objects that earlier nodes have had. Never returns: the node accepts or refuses afterwards.
+async fn send_replay(replay: &Replay, body: &BodySender) -> std::convert::Infallible {
+    let mut bytes = BytesMut::new();
+    let mut objects = replay.sent().peekable();
+    while let Some((_, payload, mark)) = objects.next() {
+        put_object(&mut bytes, payload, mark);
+        let is_due = bytes.len() >= WRITE_BYTES || objects.peek().is_none();
+        if is_due && body.send(Ok(Frame::data(bytes.split().freeze()))).await.is_err() {
+            break;
+        }
+    }
+    std::future::pending().await
+}
+
+fn cannot_cut(error: FramingError) -> Failure {
+    crate::api::framing_failure(error).into()
+}

@@ -1,0 +1,150 @@
+//! The history of the node's tracks: drives each track's [`Replica`], serves fetches, and reports missing objects.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{PeerId, TrackName};
+use banyan_proto::unstable::history::{Fetch, HistoryMessage};
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::routes::OPEN_TIMEOUT;
+use crate::{
+    mesh::unstable::Replica,
+    net::{
+        core::{Core, FromTask},
+        data::{DataError, fetch, line::Line},
+        host::Stream,
+    },
+    relay::{Epochs, Opening},
+    views::Event,
+};
+
+/// Maximum number of fetches that this node serves on a track: in total, and to one peer. A refused peer tries again.
+const LENDINGS_MAX: usize = 64;
+const LENDINGS_OF_PEER_MAX: usize = 2;
+/// The least time between two reports of a track's missing objects. A slow subscriber may skip at every read.
+const LOSS_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The history of one track, and the tasks that move it.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    replica: Replica,
+    fetching: Option<AbortOnDropHandle<()>>,
+    lendings: Vec<(PeerId, AbortOnDropHandle<()>)>,
+    losses_reported: Option<Instant>,
+}
+
+impl Core {
+    /// Does the periodic work on the history of `track`. Returns whether more is pending.
+    pub(super) fn tend_history(&mut self, now: Instant, track: &TrackName) -> bool {
+        let Some(local) = self.tracks.get_mut(track) else { return false };
+        let shared = Arc::clone(&local.shared);
+        if let Some(line) = shared.line() {
+            let overrun = line.lock().overrun();
+            if let Some((from, to)) = overrun {
+                shared.note_gap(line.epoch, from, to);
+            }
+        }
+        let tended = local.history.replica.tend(now, &mut self.mesh, track, &mut shared.lock().epochs);
+        if tended.has_news {
+            shared.changed.ring();
+        }
+        let may_report = local.history.losses_reported.is_none_or(|at| now >= at + LOSS_REPORT_INTERVAL);
+        if let Some(fetch) = tended.fetch {
+            self.spawn_fetch(track, fetch);
+        }
+        if may_report {
+            self.report_losses(now, track);
+        }
+        tended.is_busy || shared.losses().has_unreported()
+    }
+
+    /// Emits the events and log lines for the objects that have gone missing since the last report.
+    pub(super) fn report_losses(&mut self, now: Instant, track: &TrackName) {
+        let Some(local) = self.tracks.get_mut(track) else { return };
+        let (gaps, further) = local.shared.losses().take_unreported();
+        if !gaps.is_empty() {
+            local.history.losses_reported = Some(now);
+        }
+        for (from, to) in gaps {
+            self.emit(Event::Gap { track: track.to_string(), from, to });
+        }
+        if further > 0 {
+            tracing::warn!(%track, objects = further, "further objects are missing");
+        }
+    }
+
+    pub(in crate::net::core) fn on_history_message(
+        &mut self,
+        from: PeerId,
+        track: &TrackName,
+        message: HistoryMessage,
+    ) {
+        let now = Instant::now();
+        let Some(local) = self.tracks.get_mut(track) else {
+            let none = &mut Epochs::<Arc<Line>>::default();
+            return Replica::default().on_message(now, &mut self.mesh, (track, none), from, message);
+        };
+        local.history.replica.on_message(now, &mut self.mesh, (track, &mut local.shared.lock().epochs), from, message);
+        local.shared.changed.ring();
+        self.tend_history(now, track);
+    }
+
+    fn spawn_fetch(&mut self, track: &TrackName, mut fetch: Fetch) {
+        let holder = fetch.holder();
+        let addresses = self.addresses_of(&holder);
+        let host = self.host.clone();
+        let tasks = self.tasks.clone();
+        let Some(local) = self.tracks.get_mut(track) else { return };
+        let track = track.clone();
+        let task = tokio::spawn(async move {
+            let fetched = match timeout(OPEN_TIMEOUT, host.open_data(holder, addresses)).await {
+                Ok(Ok(stream)) => {
+                    fetch::fetch(&mut fetch, track.clone(), stream).await.map_err(|error| error.to_string())
+                }
+                Ok(Err(error)) => Err(error.to_string()),
+                Err(_) => Err(DataError::TimedOut.to_string()),
+            };
+            if let Err(reason) = fetched {
+                tracing::debug!(%track, %holder, reason, "a fetch of kept objects broke off");
+            }
+            let _ = tasks.send(FromTask::Fetched { track, fetch }).await;
+        });
+        local.history.fetching = Some(AbortOnDropHandle::new(task));
+    }
+
+    pub(in crate::net::core) fn on_fetched(&mut self, track: &TrackName, fetch: Fetch) {
+        let now = Instant::now();
+        let Some(local) = self.tracks.get_mut(track) else { return };
+        let new_line = |epoch, track| Arc::new(Line::new(epoch, track));
+        local.history.replica.on_fetched(now, &mut local.shared.lock().epochs, fetch, (self.track_config, new_line));
+        local.shared.changed.ring();
+        if let Some(line) = local.shared.line() {
+            line.announce(now);
+        }
+        self.tend_history(now, track);
+    }
+
+    /// Starts sending kept objects to `peer` on `stream`, if the rules and the limits permit.
+    pub(super) fn on_fetch_opening(&mut self, peer: PeerId, stream: Stream, opening: Opening) {
+        let Some(local) = self.tracks.get_mut(&opening.track) else { return };
+        let lendings = &mut local.history.lendings;
+        lendings.retain(|(_, task)| !task.is_finished());
+        let of_peer = lendings.iter().filter(|(asker, _)| *asker == peer).count();
+        let has_room = lendings.len() < LENDINGS_MAX && of_peer < LENDINGS_OF_PEER_MAX;
+        if !has_room || !self.mesh.may_read_history(&opening.track, &peer) {
+            return;
+        }
+        let Some(line) = local.shared.lock().epochs.stored(opening.epoch).cloned() else { return };
+        let yields = (!stream.is_same_machine()).then(|| self.library.pace());
+        let task = tokio::spawn(async move {
+            if let Err(error) = fetch::lend_kept(&line, &opening, stream, yields).await {
+                tracing::debug!(track = %opening.track, asker = %peer, %error, "sending kept objects broke off");
+            }
+        });
+        lendings.push((peer, AbortOnDropHandle::new(task)));
+    }
+}

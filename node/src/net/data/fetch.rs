@@ -1,0 +1,59 @@
+//! The two ends of a stream that fetches kept objects; see [`Fetch`].
+
+use std::{sync::Arc, time::Duration};
+
+use banyan_gossip::TrackName;
+use banyan_proto::unstable::history::{Fetch, Lending};
+use bytes::BytesMut;
+use futures::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::time::timeout;
+
+use super::{DataError, frames::Frames, line::Line, write_flushed, write_opening};
+use crate::{
+    net::pace::SharedPace,
+    relay::{Decoder, Opening},
+};
+
+/// How long a fetch waits for the holder's next frame, and a holder for the asker to close the stream.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// The size of a holder's writes. Small ones let the holder's children go between them.
+const WRITE_BYTES: usize = 64 * 1024;
+
+/// Reads what the holder has into `fetch`. After an error, `fetch` has the objects that came before it.
+pub(crate) async fn fetch(
+    fetch: &mut Fetch,
+    track: TrackName,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+) -> Result<(), DataError> {
+    write_opening(&mut stream, &fetch.opening(track)).await?;
+    let mut frames = Frames::new(stream, Arc::default(), Decoder::with_runs());
+    loop {
+        let frame = timeout(SILENCE_MAX, frames.next()).await.map_err(|_| DataError::TimedOut)??;
+        if !fetch.take(frame)? {
+            return Ok(());
+        }
+    }
+}
+
+/// Answers a fetch from `line`. If `yields` holds a rate limiter, live tracks get priority.
+pub(crate) async fn lend_kept(
+    line: &Line,
+    opening: &Opening,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    yields: Option<SharedPace>,
+) -> Result<(), DataError> {
+    let mut lending = Lending::new(opening);
+    let mut bytes = BytesMut::new();
+    let mut has_more = true;
+    while has_more {
+        bytes.clear();
+        has_more = lending.fill(&mut line.lock(), WRITE_BYTES, |frame| frame.encode(&mut bytes));
+        if let Some(pace) = &yields {
+            pace.wait_for_live(bytes.len() as u64).await;
+        }
+        write_flushed(&mut stream, &bytes).await?;
+    }
+    // Dropping the stream would discard what the asker has not read yet.
+    let _ = timeout(SILENCE_MAX, stream.read(&mut [0])).await;
+    Ok(())
+}

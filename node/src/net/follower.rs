@@ -1,0 +1,190 @@
+//! A local follower's side of a track: a subscription with a position, which goes on through all publications.
+
+use std::{sync::Arc, time::Instant};
+
+use banyan_proto::unstable::history::{self, Follow, Position};
+use bytes::Bytes;
+
+use super::{
+    data::line::{Line, SharedTrack},
+    delivery::ledger::{Account, Ledger},
+    types::{NodeError, Start},
+};
+
+/// Where a follower begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FollowFrom {
+    /// Where a subscription would. [`Start::Oldest`] is the oldest object that any member holds, of any publication.
+    Start(Start),
+    /// At the [position](Follower::position) of an earlier follower, on this node or another.
+    Position(Position),
+}
+
+impl From<Start> for FollowFrom {
+    fn from(start: Start) -> Self {
+        Self::Start(start)
+    }
+}
+
+impl From<Position> for FollowFrom {
+    fn from(position: Position) -> Self {
+        Self::Position(position)
+    }
+}
+
+/// An item that a follower receives.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Followed {
+    /// The next objects belong to this publication.
+    Publication {
+        /// The publication's epoch.
+        epoch: u64,
+    },
+    /// The next object.
+    Object {
+        /// The object's id within its publication.
+        id: u64,
+        /// The object's bytes. They share a read buffer of up to 1 MiB, so copy them for long-term storage.
+        payload: Bytes,
+    },
+    /// The objects `from..to` are missing, and no member in reach has them.
+    Gap {
+        /// First missing id.
+        from: u64,
+        /// First id after the missing ones.
+        to: u64,
+    },
+    /// The publication has come to its end. The follower waits for the next one.
+    Complete,
+    /// The publication is over without an end: its publisher was interrupted, or its node vanished and the track was
+    /// published anew. An unknown number of objects may be missing.
+    BrokenOff,
+    /// `true` if the publisher's node is gone, `false` when the track has a publisher again.
+    OriginLost(bool),
+}
+
+/// Receives the objects of a track in order and once, through all its publications. Dropping it unsubscribes.
+#[derive(Debug)]
+pub struct Follower {
+    shared: Arc<SharedTrack>,
+    follow: Follow<Arc<Line>>,
+    account: Account,
+    /// The position that the follower was given.
+    resumed_at: Option<Position>,
+    /// Whether the follower was last told that the origin is lost.
+    reported_lost: bool,
+}
+
+impl Follower {
+    pub(crate) fn new(shared: Arc<SharedTrack>, from: FollowFrom, published: bool, ledger: &Arc<Ledger>) -> Self {
+        let (resumed_at, start) = match from {
+            FollowFrom::Start(start) => (None, start),
+            FollowFrom::Position(position) => (Some(position), Start::Latest),
+        };
+        let follow = Follow::join(Instant::now(), &mut shared.lock().epochs, resumed_at, start.in_ring(), published);
+        let account = ledger.open(Arc::clone(&shared), follow.place());
+        account.set_follows();
+        Self { shared, follow, account, resumed_at, reported_lost: false }
+    }
+
+    /// The place after the last item that was returned. A new follower that begins there gets each further object once.
+    #[must_use]
+    pub fn position(&self) -> Position {
+        self.follow.position()
+    }
+
+    /// The next item. Cancel-safe. Requesting an item marks the previous one as consumed.
+    ///
+    /// # Errors
+    /// [`NodeError::Shutdown`]: continue on the next node, from [`Follower::position`].
+    pub async fn next(&mut self) -> Result<Followed, NodeError> {
+        loop {
+            let changed = self.shared.changed.times();
+            let watched = self.follow.line().map(|line| (Arc::clone(line), line.data.times()));
+            if let Some(followed) = self.next_ready()? {
+                return Ok(followed);
+            }
+            match (self.follow.line(), watched) {
+                (Some(line), Some((watched, data))) if Arc::ptr_eq(line, &watched) => tokio::select! {
+                    () = line.data.rung_since(data) => {}
+                    () = self.shared.changed.rung_since(changed) => {}
+                },
+                // The follower has just opened the line: loop again to read its notifier's count before waiting.
+                (Some(_), _) => {}
+                (None, _) => self.shared.changed.rung_since(changed).await,
+            }
+        }
+    }
+
+    /// The next item, if one is available without waiting.
+    pub(crate) fn next_ready(&mut self) -> Result<Option<Followed>, NodeError> {
+        if let Some(object) = self.follow.next_ahead() {
+            return Ok(Some(self.record(object)));
+        }
+        let mut state = self.shared.lock();
+        if self.reported_lost && !state.origin_lost {
+            self.reported_lost = false;
+            return Ok(Some(Followed::OriginLost(false)));
+        }
+        let before = self.position();
+        let followed = self.follow.next(Instant::now(), &mut state.epochs);
+        let is_lost = state.origin_lost;
+        let is_closed = state.closed.is_some();
+        drop(state);
+        if self.follow.take_needs_search() {
+            self.shared.changed.ring();
+        }
+        if let (Some(history::Followed::BrokenOff), Some(id)) = (&followed, before.id()) {
+            // An unknown number of objects counts as one.
+            self.shared.note_gap(before.epoch(), id, id + 1);
+        }
+        match followed {
+            Some(followed) => Ok(Some(self.record(followed))),
+            None if is_closed => Err(NodeError::Shutdown),
+            None if is_lost && !self.reported_lost => {
+                self.reported_lost = true;
+                Ok(Some(Followed::OriginLost(true)))
+            }
+            None => Ok(None),
+        }
+    }
+
+    /// Enters an item into the node's receipts and losses.
+    fn record(&mut self, followed: history::Followed) -> Followed {
+        match followed {
+            history::Followed::Publication(epoch) => {
+                self.account.begin(epoch);
+                if let Some(position) = self.resumed_at.take().filter(|position| position.epoch() == epoch) {
+                    self.account.resume_at(position.id().unwrap_or_default());
+                }
+                Followed::Publication { epoch }
+            }
+            history::Followed::Object(id, payload) => {
+                self.account.take(id);
+                Followed::Object { id, payload }
+            }
+            history::Followed::Gap(from, to) => {
+                self.account.pass(from, to);
+                self.shared.note_gap(self.position().epoch(), from, to);
+                Followed::Gap { from, to }
+            }
+            history::Followed::Complete => {
+                self.account.close();
+                Followed::Complete
+            }
+            history::Followed::BrokenOff => {
+                self.account.close();
+                Followed::BrokenOff
+            }
+        }
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        self.follow.part(Instant::now(), &mut self.shared.lock().epochs);
+        self.shared.changed.ring();
+    }
+}

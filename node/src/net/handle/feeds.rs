@@ -1,0 +1,48 @@
+//! The part of a node's handle for feeds: tracks that are kept, resumed and followed.
+
+use banyan_gossip::TrackName;
+use banyan_proto::unstable::history::Keep;
+
+use super::node::Node;
+use crate::{
+    net::{
+        core::Request,
+        follower::{FollowFrom, Follower},
+        publisher::Publisher,
+        resumable::Publishing,
+        types::{NodeError, PublishOptions},
+    },
+    relay::{Mode, Track},
+};
+
+impl Node {
+    /// As [`Node::publish`], and the members of the track keep its objects for followers that come back.
+    ///
+    /// # Errors
+    /// As [`Node::publish`].
+    pub async fn publish_kept(
+        &self,
+        track: TrackName,
+        options: PublishOptions,
+        keep: Keep,
+    ) -> Result<Publisher, NodeError> {
+        self.publish_as(track, Publishing { terms: options.terms(), keep: Some(keep), ..Publishing::default() }).await
+    }
+
+    /// Follows a track through all its publications, from a [`Start`](crate::Start) or a [`Position`](crate::Position) on.
+    /// Objects that this node lacks are fetched from the members that hold them.
+    ///
+    /// # Errors
+    /// As [`Node::subscribe`].
+    pub async fn follow(&self, track: TrackName, from: impl Into<FollowFrom>) -> Result<Follower, NodeError> {
+        let from = from.into();
+        self.ask(|reply| Request::Follow(track, from, reply)).await?
+    }
+
+    /// An empty ring for a [`Resumption`](crate::net::resumable::Resumption) whose first object is `first`.
+    pub(crate) async fn resumed_track(&self, mode: Mode, keep: Option<Keep>, first: u64) -> Result<Track, NodeError> {
+        let mut track = Track::new_resumed_origin(self.ask(Request::TrackConfig).await?, mode, first);
+        track.set_keep(keep);
+        Ok(track)
+    }
+}

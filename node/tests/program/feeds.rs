@@ -1,0 +1,207 @@
+//! Feeds through restarts: `publish --keep` and `--reconnect`, `subscribe --follow` and `--position`, and gaps that are told.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{BufRead, BufReader, Write},
+    ops::Range,
+    path::{Path, PathBuf},
+    process::{Child, ChildStdin, Command, Stdio},
+};
+
+use crate::kit::process::{Process, banyan, until};
+
+/// A command that is killed when the test ends. Its standard error goes to a file.
+struct Running {
+    child: Child,
+    said: PathBuf,
+}
+
+impl Running {
+    fn start(node: &Process, words: &str, stdout: Stdio) -> Self {
+        let words: Vec<&str> = words.split(' ').collect();
+        let said = node.socket.with_extension(format!("{}.said", words[0]));
+        let mut command = banyan(&words);
+        command.args(["--framing", "lines", "--socket"]).arg(&node.socket);
+        command.current_dir(node.socket.parent().expect("it is in a folder"));
+        command.stdin(Stdio::piped()).stdout(stdout).stderr(File::create(&said).expect("it is writable"));
+        Self { child: command.spawn().expect("it runs"), said }
+    }
+
+    /// A subscriber that appends to the node's file of lines. Returns once the node has the subscriber.
+    fn subscribe(node: &Process, flags: &str) -> Self {
+        let output = OpenOptions::new().create(true).append(true).open(output_of(node)).expect("it is writable");
+        let running = Self::start(node, &format!("subscribe feed {flags}"), output.into());
+        until("the node has the subscriber", || here(node, "subscribers") == 1);
+        running
+    }
+
+    fn input(&mut self) -> ChildStdin {
+        self.child.stdin.take().expect("it is piped")
+    }
+
+    fn said(&self) -> String {
+        fs::read_to_string(&self.said).expect("it is text")
+    }
+
+    fn exit_code(&mut self) -> Option<i32> {
+        until("the command ends", || self.child.try_wait().expect("it is ours").is_some());
+        self.child.wait().expect("it has ended").code()
+    }
+
+    fn stop(&mut self) -> Option<i32> {
+        assert!(Command::new("kill").arg(self.child.id().to_string()).status().expect("it runs").success());
+        self.exit_code()
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// A number in the node's own part of the track `feed`.
+fn here(node: &Process, field: &str) -> u64 {
+    node.json(&["tracks"]).and_then(|tracks| tracks["tracks"][0]["here"][field].as_u64()).unwrap_or_default()
+}
+
+fn output_of(node: &Process) -> PathBuf {
+    node.socket.with_extension("got")
+}
+
+/// Numbered lines of 100 bytes.
+fn lines(numbers: Range<u64>) -> String {
+    numbers.map(|number| format!("{number:0100}\n")).collect()
+}
+
+/// The numbers of the node's whole lines, once the line before `end` has come.
+fn got_up_to(node: &Process, end: u64) -> Vec<u64> {
+    let read = || fs::read_to_string(output_of(node)).expect("it is text");
+    until(&format!("{} has line {}", node.socket.display(), end - 1), || read().ends_with(&lines(end - 1..end)));
+    read().lines().map(|line| line.parse().expect("a number")).collect()
+}
+
+fn publish(node: &Process, flags: &str, numbers: Range<u64>) {
+    let mut publisher = Running::start(node, &format!("publish feed {flags}"), Stdio::null());
+    publisher.input().write_all(lines(numbers).as_bytes()).expect("it is taken");
+    assert_eq!(publisher.exit_code(), Some(0), "{}", publisher.said());
+}
+
+fn join(folder: &Path, name: &str, known: &Process) -> Process {
+    let node = Process::start(folder, name, &["--bootstrap", &known.address()]);
+    assert!(node.run(&["wait", "peers=1", "--timeout", "30"]).status.success());
+    node
+}
+
+#[test]
+fn a_feed_outlives_the_stop_or_death_of_every_node() {
+    const NAMES: [&str; 3] = ["a", "b", "c"];
+    let seed = fastrand::u64(..);
+    println!("seed {seed}");
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut nodes = vec![Process::start(folder.path(), NAMES[0], &[])];
+    for name in &NAMES[1..] {
+        nodes.push(join(folder.path(), name, &nodes[0]));
+    }
+    let mut followers: Vec<Running> = nodes.iter().map(|node| Running::subscribe(node, "--follow")).collect();
+    let flags = ["--mode live", "--mode reliable", "--keep 10m", "--mode reliable --keep 10MB"][rng.usize(..4)];
+    let mut publisher = Running::start(&nodes[0], &format!("publish feed --reconnect {flags}"), Stdio::null());
+    let mut input = publisher.input();
+    let mut written = 0;
+    let mut write = || {
+        input.write_all(lines(written..written + 300).as_bytes()).expect("it is taken");
+        written += 300;
+        written
+    };
+    let mut order = [0, 1, 2];
+    rng.shuffle(&mut order);
+    let mut end = 0;
+    for at in order {
+        got_up_to(&nodes[at], write());
+        write();
+        nodes[at].signal(if rng.bool() { "TERM" } else { "KILL" });
+        write();
+        nodes[at].ended();
+        end = write();
+        nodes[at] = join(folder.path(), NAMES[at], &nodes[(at + 1) % NAMES.len()]);
+    }
+    drop(input);
+    assert_eq!(publisher.exit_code(), Some(0), "{}", publisher.said());
+    for (node, follower) in nodes.iter().zip(&mut followers) {
+        assert!(got_up_to(node, end).into_iter().eq(0..end), "{flags}: {}", follower.said());
+        assert_eq!(follower.stop(), Some(0), "{}", follower.said());
+    }
+}
+
+#[test]
+fn a_position_file_goes_on_through_the_publications_that_its_subscriber_was_away_for() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let source = Process::start(folder.path(), "source", &[]);
+    let sink = join(folder.path(), "sink", &source);
+    let mut follower = Running::subscribe(&sink, "--position feed.position");
+    publish(&source, "--keep 10m", 0..10);
+    got_up_to(&sink, 10);
+    assert_eq!(follower.stop(), Some(0), "{}", follower.said());
+    for first in [10, 20, 30] {
+        publish(&source, "--keep 10m", first..first + 10);
+    }
+    let mut follower = Running::subscribe(&sink, "--position feed.position");
+    publish(&source, "--keep 10m", 40..50);
+    assert!(got_up_to(&sink, 50).into_iter().eq(0..50), "{}", follower.said());
+    assert_eq!(follower.stop(), Some(0), "{}", follower.said());
+}
+
+#[test]
+fn a_subscriber_that_was_away_for_more_than_is_kept_is_told_one_exact_gap() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let source = Process::start(folder.path(), "source", &[]);
+    let sink = join(folder.path(), "sink", &source);
+    let mut follower = Running::subscribe(&sink, "--position feed.position");
+    let mut publisher = Running::start(&source, "publish feed --mode reliable --keep 100kB", Stdio::null());
+    let mut input = publisher.input();
+    input.write_all(lines(0..10).as_bytes()).expect("it is taken");
+    got_up_to(&sink, 10);
+    assert_eq!(follower.stop(), Some(0), "{}", follower.said());
+    until("the node has left the track", || {
+        sink.json(&["tracks"]).is_some_and(|all| all["tracks"][0]["here"].is_null())
+    });
+    input.write_all(lines(10..5_000).as_bytes()).expect("it is taken");
+    until("the oldest lines are gone", || here(&source, "ring_next") == 5_000 && here(&source, "ring_bytes") < 200_000);
+
+    let mut follower = Running::subscribe(&sink, "--position feed.position");
+    let got = got_up_to(&sink, 5_000);
+    let resumed = got[10];
+    assert!(resumed <= 4_000 && got.into_iter().eq((0..10).chain(resumed..5_000)));
+    let warning = format!("warning: {} objects of feed are missing (ids 10 to {})\n", resumed - 10, resumed - 1);
+    assert_eq!(follower.said(), warning);
+    assert_eq!(here(&sink, "missing"), resumed - 10);
+    assert_eq!(follower.stop(), Some(9));
+}
+
+#[test]
+fn what_a_stalled_reader_loses_is_counted_at_once_and_told_exactly() {
+    const LINES: u64 = 1_000;
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Process::start(folder.path(), "node", &[]);
+    let mut subscriber = Running::start(&node, "subscribe feed", Stdio::piped());
+    until("the node has the subscriber", || here(&node, "subscribers") == 1);
+    let mut publisher = Running::start(&node, "publish feed", Stdio::null());
+    let mut input = publisher.input();
+    for number in 0..LINES {
+        input.write_all(format!("{}{number}\n", "0".repeat(30_000)).as_bytes()).expect("it is taken");
+    }
+    until("the node counts the loss while the reader still stalls", || here(&node, "missing") > 0);
+
+    let output = BufReader::new(subscriber.child.stdout.take().expect("it is piped"));
+    let numbers = output.lines().map(|line| line.expect("it is text").parse::<u64>().expect("a number"));
+    let lost = LINES - 1 - numbers.take_while(|number| *number < LINES - 1).count() as u64;
+    let told = || subscriber.said().lines().filter_map(|line| line.split(' ').nth(1)?.parse::<u64>().ok()).sum::<u64>();
+    until("the command tells the loss while the track goes on", || told() == lost);
+    assert_eq!(here(&node, "missing"), lost);
+    until("the log has the loss", || {
+        let events = node.run(&["events", "--since", "all", "--no-follow", "--format", "jsonl"]);
+        String::from_utf8_lossy(&events.stdout).contains(r#""gap""#)
+    });
+}
