@@ -46,6 +46,7 @@
 
 mod candidates;
 mod config;
+mod directive;
 mod event;
 mod io;
 mod load;
@@ -71,6 +72,7 @@ pub use stripes::{LENDER_SLOTS, LENDERS_MAX, Stripes};
 #[doc(hidden)]
 pub mod unstable {
     pub use crate::{
+        directive::{Directive, Effect},
         load::LIGHT_BYTES_PER_S,
         machine::crowd::{DOUBLING, Offers},
     };

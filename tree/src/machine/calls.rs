@@ -17,7 +17,7 @@ use banyan_gossip::{
 };
 
 use super::{Tree, children::Shed, sites};
-use crate::{CALLED_MAX, Context, Load, Message, MoveReason, Output, ShedFor, Source, Stripes};
+use crate::{CALLED_MAX, Context, Load, Message, MoveReason, Output, ShedFor, Source, Stripes, directive::Effect};
 
 /// Duration of the call phase for each level of the tree. `CALL_PHASE_MAX` caps the total.
 const CALL_PHASE_PER_LEVEL: Duration = Duration::from_millis(300);
@@ -165,23 +165,22 @@ impl Tree {
 
     /// At the origin: rebuilds a tree that has just turned out to need a chain, or a chain whose sites are in the wrong order.
     /// The table must list all followers.
-    #[doc(hidden)]
-    pub fn regroup(&mut self, now: Instant, cx: &mut Context<'_>, live: bool) {
+    pub(super) fn regroup(&mut self, now: Instant, cx: &mut Context<'_>, live: bool) -> Effect {
         if !self.is_origin() || !self.is_chain() || self.is_calling() {
-            return;
+            return Effect::None;
         }
         let is_forked = !std::mem::replace(&mut self.regrouping.was_chain, true) && self.is_forked(cx);
         if !is_forked && !self.is_misordered(cx) {
             // An order that lasts only for moments must not reset the backoff.
             let tries = if self.calls.is_recent(now) { self.regrouping.tries } else { (0, 0) };
             self.regrouping = Regrouping { tries, was_chain: true, ..Regrouping::default() };
-            return;
+            return Effect::None;
         }
         let ((tries, sites_before), sites) = (self.regrouping.tries, cx.peers.sites().count());
         let tries = if sites == sites_before { tries } else { 0 };
         let wait = backoff(REGROUP_AFTER, tries);
         if !is_forked && now < *self.regrouping.since.get_or_insert(now) + wait {
-            return;
+            return Effect::None;
         }
         let chain = Stripes { lenders: NO_FORKS, live, calling: true, ..Stripes::default() };
         let stripes = self.load.stripes.map_or(chain, |stripes| Stripes { calling: true, ..stripes });
@@ -193,10 +192,9 @@ impl Tree {
             chain,
             shape: None,
         };
-        self.step_time = now;
         self.on_load(now, cx, Load { stripes: Some(stripes), ..self.load });
         self.call_all(now, cx, stripes.lenders);
-        self.settle(now, cx);
+        Effect::Acted
     }
 
     /// Whether the rows show relays with several children, although a chain would hold all followers of this paced track. Each

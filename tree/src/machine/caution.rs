@@ -4,17 +4,14 @@
 //! could have been wider costs a few milliseconds. So a node admits few children, unless
 //!
 //! - the track has proved light;
-//! - the driver [raises the limit](Tree::set_proven_children): the uplink is known to carry more, or a follower has no place;
+//! - the driver [raises the limit](crate::directive::Directive::ProvenChildren): the uplink is known to carry more, or a follower has no place;
 //! - none of its children is a good relay, so that a refused peer would find no better place below.
 //!
 //! The limit only admits children. It never sheds any.
 
-use std::time::Instant;
-
 use banyan_gossip::{PeerId, table::PeerTable, unstable::RowExtension};
 
 use super::Tree;
-use crate::Context;
 
 /// Whether a copy through `peer` would cross a shared medium twice: the peer is on Wi-Fi or behind a tunnel.
 pub(crate) fn is_unwired(peers: &PeerTable, peer: &PeerId) -> bool {
@@ -22,13 +19,6 @@ pub(crate) fn is_unwired(peers: &PeerTable, peer: &PeerId) -> bool {
 }
 
 impl Tree {
-    /// Sets the number of children that the uplink is known to carry. Without a call there is no such limit.
-    #[doc(hidden)]
-    pub fn set_proven_children(&mut self, now: Instant, cx: &mut Context<'_>, children: u16) {
-        (self.step_time, self.proven) = (now, children);
-        self.settle(now, cx);
-    }
-
     /// The number of children that the uplink is known to carry.
     #[doc(hidden)]
     #[must_use]

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use banyan_gossip::PeerId;
 
 use super::Tree;
-use crate::{Context, MoveReason};
+use crate::{Context, MoveReason, directive::Effect};
 
 /// The number of seekers that may dial doubles at this interval. It is long enough for a full peer's row to spread.
 pub const DOUBLING: Duration = Duration::from_millis(250);
@@ -67,6 +67,12 @@ pub(super) struct Restraint {
 }
 
 impl Crowd {
+    /// Records that `askers` of the `links` linked peers ask about the track. The ratio estimates how many nodes want it.
+    pub(super) fn set_demand(&mut self, askers: usize, links: usize) {
+        // Add half a peer to both counts: a few links without demand prove little about a large mesh.
+        self.demand = (askers as f64 + 0.5) / (links.max(askers) as f64 + 0.5);
+    }
+
     /// Records objects that arrived `pause` after the previous ones. Returns whether the track has just become fast.
     pub(super) fn on_objects(&mut self, now: Instant, pause: Duration) -> bool {
         self.streak = if pause <= FAST_GAP { self.streak.saturating_add(1) } else { 0 };
@@ -91,19 +97,6 @@ impl Tree {
         }
     }
 
-    /// Records that `askers` of the `links` linked peers ask about the track. The ratio estimates how many nodes want it.
-    #[doc(hidden)]
-    pub fn set_demand(&mut self, askers: usize, links: usize) {
-        // Add half a peer to both counts: a few links without demand prove little about a large mesh.
-        self.crowd.demand = (askers as f64 + 0.5) / (links.max(askers) as f64 + 0.5);
-    }
-
-    /// Records a new offer from the linked `peer`. If the peer had refused earlier, it may be asked again.
-    #[doc(hidden)]
-    pub fn note_offer(&mut self, peer: &PeerId) {
-        self.upstream.forget_refusal(peer);
-    }
-
     /// The parent that this node has lost; `None` once the node has a new parent.
     #[doc(hidden)]
     #[must_use]
@@ -112,16 +105,15 @@ impl Tree {
     }
 
     /// Tries to free this node's slot at its parent, by moving to a peer that already feeds this node on another track.
-    #[doc(hidden)]
-    pub fn vacate(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn vacate(&mut self, now: Instant, cx: &mut Context<'_>) -> Effect {
         let mut others: Vec<PeerId> = cx.links.feeders().to_vec();
         others.retain(|peer| self.parent() != Some(*peer));
         self.rng.shuffle(&mut others);
-        if self.upstream.attempt.is_none() && !others.is_empty() {
-            self.step_time = now;
-            self.seek_among(now, cx, MoveReason::MovedUp, others);
-            self.settle(now, cx);
+        if self.upstream.attempt.is_some() || others.is_empty() {
+            return Effect::None;
         }
+        self.seek_among(now, cx, MoveReason::MovedUp, others);
+        Effect::Acted
     }
 
     /// Whether the track is so busy that a pause of a few hundred milliseconds would be noticed.

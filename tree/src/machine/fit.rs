@@ -130,12 +130,6 @@ impl Tree {
         }
     }
 
-    /// Lets a child relay again that was taken for slow, because a link between sites has turned out to be the cause.
-    #[doc(hidden)]
-    pub fn clear_slow(&mut self, child: &PeerId) {
-        self.children.entry(*child).and_modify(|child| child.slow_until = None);
-    }
-
     /// Lets up to `count` children stay that were shed for lack of bandwidth.
     pub(super) fn keep_shed_children(&mut self, count: usize) {
         let shed = self.children.values_mut().filter(|child| child.is_shed_for(ShedFor::Link));

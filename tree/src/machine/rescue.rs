@@ -46,13 +46,6 @@ impl Tree {
         has_waited && has_no_surplus && self.has_spare_slot(cx)
     }
 
-    /// Sets whether the followed publication is reliable. Only then does this node rescue orphans, or wait for a place
-    /// without a gap.
-    #[doc(hidden)]
-    pub const fn set_reliable(&mut self, is_reliable: bool) {
-        self.is_reliable = is_reliable;
-    }
-
     /// On a live track a gap costs less than a surplus child, which would delay everybody below this node.
     fn is_tight_and_reliable(&self) -> bool {
         self.is_tight() && (self.is_reliable || self.load.takes_all())

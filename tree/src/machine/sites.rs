@@ -24,6 +24,7 @@ use super::{Tree, admission::Join, attempt::Attempt, choose::Constraints, upstre
 use crate::{
     Context, MoveReason, Source,
     candidates::{self, Chain},
+    directive::Effect,
 };
 
 /// How long an orphan searches only in its own site. Its claim (unacknowledged objects) is kept for only 1.5 s.
@@ -256,7 +257,7 @@ impl Tree {
             && Rank::near(peers, newcomer).is_well_before(&Rank::near(peers, child))
     }
 
-    /// Called when the path to the far `child` is too slow for the track. Returns whether the child is about to move.
+    /// Called when the path to the far `child` is too slow for the track.
     ///
     /// The bottleneck may be this site's own link, which all far children share. In that case another site should feed the
     /// child. So the child is sent to the site that precedes its own, by their `Rank` and then by their names. The sites
@@ -265,12 +266,18 @@ impl Tree {
     ///
     /// That order can fail, because the first site has no place or lags most. With `any_order`, the child is sent to any
     /// other site that this site feeds.
-    #[doc(hidden)]
-    pub fn relieve_narrow_link(&mut self, now: Instant, cx: &mut Context<'_>, child: PeerId, any_order: bool) -> bool {
-        let (peers, Some(source)) = (cx.peers, self.source) else { return false };
+    pub(super) fn on_narrow_path(
+        &mut self,
+        now: Instant,
+        cx: &mut Context<'_>,
+        child: PeerId,
+        any_order: bool,
+    ) -> Effect {
+        self.children.entry(child).and_modify(|child| child.slow_until = None);
+        let (peers, Some(source)) = (cx.peers, self.source) else { return Effect::None };
         // Skip a child whose site has another entry: one of the two is about to move anyway.
         let is_sole = self.stays(&child) && self.entries_near(peers, &child).iter().all(|entry| *entry == child);
-        let Some(site) = peers.site(&child).filter(|_| is_sole) else { return false };
+        let Some(site) = peers.site(&child).filter(|_| is_sole) else { return Effect::None };
         let is_beside = |entry: &PeerId| {
             let constraints = Constraints { avoid: Some(child), ..Constraints::any(source) };
             let is_above = self.root_path().iter().chain([&self.me]).any(|above| peers.is_near(above, entry));
@@ -295,11 +302,8 @@ impl Tree {
         // A child only moves towards its place in the order, or two sites would pass it back and forth.
         let own = peers.site(&self.me).filter(|_| !(is_relay && any_order) && peers.is_far(&self.me, &source.origin));
         let earlier = sites[..place].iter().rev().take_while(|(other, _)| Some(*other) != own).find_map(entry_of);
-        let Some(entry) = earlier.or_else(|| self.bypass(peers, &child)).or_else(later) else { return false };
-        self.step_time = now;
-        let may_move = self.redirect(now, child, entry);
-        self.settle(now, cx);
-        may_move
+        let Some(entry) = earlier.or_else(|| self.bypass(peers, &child)).or_else(later) else { return Effect::None };
+        if self.redirect(now, child, entry) { Effect::ChildMoves } else { Effect::Acted }
     }
 
     /// The ancestor that feeds this node's site, if the site of the far `child` belongs before this site.

@@ -15,27 +15,24 @@ use std::time::Instant;
 use banyan_gossip::{PeerId, table::PeerTable, unstable::RowExtension};
 
 use super::{Tree, sites::is_beyond_site};
-use crate::{Context, ShedFor};
+use crate::{Context, ShedFor, directive::Effect};
 
 impl Tree {
-    /// Sends this node's only child to the parent, if the rows show that the parent will take it. Returns whether it did so.
-    #[doc(hidden)]
-    pub fn step_aside(&mut self, now: Instant, cx: &mut Context<'_>) -> bool {
+    /// Sends this node's only child to the parent, if the rows show that the parent will take it.
+    pub(super) fn step_aside(&mut self, now: Instant, cx: &mut Context<'_>) -> Effect {
         let is_calm =
             self.upstream.attempt.is_none() && self.children.len() == 1 && self.prefers_leaf(cx.peers, &self.me);
         let child = self.children.iter().find(|(_, child)| is_calm && child.is_open() && child.shed.is_none());
-        let Some((parent, child)) = self.parent().zip(child.map(|(peer, _)| *peer)) else { return false };
-        let Some(row) = cx.peers.live(&parent).filter(|row| row.free > 0) else { return false };
+        let Some((parent, child)) = self.parent().zip(child.map(|(peer, _)| *peer)) else { return Effect::None };
+        let Some(row) = cx.peers.live(&parent).filter(|row| row.free > 0) else { return Effect::None };
         let children = row.tracks.get(&self.track).map_or(1, |entry| entry.children);
         let has_place =
             self.may_be_spur(cx, &self.me, &parent, children) || !is_beyond_site(cx.peers, &self.me, &child);
         if !has_place || self.prefers_leaf(cx.peers, &child) {
-            return false;
+            return Effect::None;
         }
-        self.step_time = now;
         self.shed_child(now, cx, child, vec![parent], ShedFor::Link);
-        self.settle(now, cx);
-        true
+        Effect::ChildMoves
     }
 
     /// Whether `parent`, with so many `children`, can feed one more if `spur` is among them. The spur's link limits the rate of
@@ -48,16 +45,14 @@ impl Tree {
     }
 
     /// Ends one spur that no longer fits. The estimates on which a spur rests may have been too low or too high.
-    #[doc(hidden)]
-    pub fn review_spurs(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(super) fn review_spurs(&mut self, now: Instant, cx: &mut Context<'_>) -> Effect {
         let others = self.staying().saturating_sub(1);
         let is_void = |peer: &PeerId| self.stays(peer) && !self.may_be_spur(cx, peer, &self.me, others);
         let void = self.children.iter().find(|(peer, child)| child.is_spur && is_void(peer)).map(|(peer, _)| *peer);
-        let Some(child) = void.and_then(|peer| self.children.get_mut(&peer)) else { return };
+        let Some(child) = void.and_then(|peer| self.children.get_mut(&peer)) else { return Effect::None };
         child.is_spur = false;
-        self.step_time = now;
         self.fit_children(now, cx);
-        self.settle(now, cx);
+        Effect::Acted
     }
 
     fn is_unpaced_chain(&self) -> bool {

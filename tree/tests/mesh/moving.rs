@@ -246,7 +246,7 @@ fn an_orphan_of_a_chain_takes_no_gap_while_a_full_node_holds_its_next_object() {
                 .rev()
                 .for_each(|number| world.input(number, Input::Fit { children_max: 1, uplink: Some(1_000_000) }));
         }
-        world.nodes.values_mut().for_each(|node| node.tree.set_reliable(true));
+        world.make_reliable();
         world.run(s(3));
         let at_depth = |depth| (1..=6).find(|number| world.depth(*number) == Some(depth)).expect("a chain");
         let [late, relay, orphan] = [3, 4, 5].map(at_depth);

@@ -237,7 +237,7 @@ fn a_shed_node_of_a_heavy_track_takes_a_gap_only_if_the_track_is_live() {
     for is_reliable in [true, false] {
         let mut solo = Solo::member(2, 4, Config::default());
         let parent = solo.tree.parent().expect("attached");
-        solo.tree.set_reliable(is_reliable);
+        solo.set_reliable(is_reliable);
         let load = Some(Load { rate: 600_000, uplink: Some(1_000_000), ..Load::default() });
         solo.message(parent, Message::Pulse { origin_age_ms: 0, load });
         solo.input(Input::Ring { oldest: 3, next: 17 });

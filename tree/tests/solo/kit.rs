@@ -11,7 +11,10 @@ use banyan_gossip::{
     op::{Op, SignedOp},
     table::PeerTable,
 };
-use banyan_tree::{Config, Context, Input, LinkSettings, Links, Message, Output, RefuseReason, SlotPool, Source, Tree};
+use banyan_tree::{
+    Config, Context, Input, LinkSettings, Links, Message, Output, RefuseReason, SlotPool, Source, Tree,
+    unstable::{Directive, Effect},
+};
 use ciborium::Value;
 
 /// Linked with everyone but these.
@@ -200,16 +203,24 @@ impl Solo {
         self.collect();
     }
 
+    fn direct(&mut self, directive: Directive) -> Effect {
+        let mut cx = Context { peers: &self.table, slots: &mut self.slots, links: &self.links };
+        self.tree.handle_directive(self.now, &mut cx, directive)
+    }
+
+    /// Tells the machine whether the track is reliable.
+    pub(crate) fn set_reliable(&mut self, is_reliable: bool) {
+        self.direct(Directive::Reliable(is_reliable));
+    }
+
     /// Tells the machine how many children its uplink is known to carry.
     pub(crate) fn prove(&mut self, children: u16) {
-        let mut cx = Context { peers: &self.table, slots: &mut self.slots, links: &self.links };
-        self.tree.set_proven_children(self.now, &mut cx, children);
+        self.direct(Directive::ProvenChildren(children));
     }
 
     /// Tells the machine that the path to the far `child` is too slow. Returns whether the child is about to move.
     pub(crate) fn relieve(&mut self, child: PeerId, any_order: bool) -> bool {
-        let mut cx = Context { peers: &self.table, slots: &mut self.slots, links: &self.links };
-        self.tree.relieve_narrow_link(self.now, &mut cx, child, any_order)
+        self.direct(Directive::NarrowPath { child, any_order }) == Effect::ChildMoves
     }
 
     pub(crate) fn message(&mut self, from: PeerId, message: Message) {

@@ -87,7 +87,7 @@ fn a_follower_leaves_a_site_that_has_no_place_for_it() {
 fn a_surplus_entry_that_lags_beyond_the_rings_gives_up_its_backlog_only_on_a_live_track() {
     for is_reliable in [false, true] {
         let mut solo = Solo::member(1, 5, Config::default());
-        solo.tree.set_reliable(is_reliable);
+        solo.set_reliable(is_reliable);
         solo.input(Input::Ring { oldest: 0, next: 7 });
         settle(&mut solo, "north", &[1]);
         settle(&mut solo, "south", &[10, 50]);
@@ -179,7 +179,7 @@ fn behind_a_full_link_a_far_peer_is_tried_only_after_a_long_pause() {
 fn a_child_that_is_redirected_again_and_again_gives_up_its_backlog_only_on_a_live_track() {
     for is_reliable in [false, true] {
         let mut solo = redirected_to_the_west();
-        solo.tree.set_reliable(is_reliable);
+        solo.set_reliable(is_reliable);
         let needs = [(); 3].map(|()| {
             let (_, _, need, _) = solo.asked(peer(20)).expect("each redirect is tried");
             solo.refused_by(peer(20), RefuseReason::Behind, &[]);

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::{State, StuckReason, Tree};
+use banyan_tree::{State, StuckReason, Tree, unstable::Directive};
 
 use super::{Mesh, extension::Extension};
 
@@ -84,7 +84,7 @@ impl Mesh {
         }
         let fed = self.trees.iter().filter(|(_, tree)| tree.parent() == Some(parent));
         for track in fed.map(|(track, _)| track.clone()).collect::<Vec<_>>() {
-            self.with_tree(&track, |tree, cx| tree.vacate(now, cx));
+            self.direct_tree(now, &track, Directive::Vacate);
         }
     }
 }

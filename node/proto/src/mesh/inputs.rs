@@ -127,7 +127,7 @@ impl Mesh {
                 }
             }
             Control::Report { track, report } => self.on_report(from, &track, report),
-            Control::Ask { more, less } => self.on_ask(from, &more, &less),
+            Control::Ask { more, less } => self.on_ask(now, from, &more, &less),
             Control::Parts(parts) => self.on_parts(now, from, parts),
             Control::Ping(nonce) => self.send(from, Control::Pong(nonce)),
             Control::Pong(nonce) => {

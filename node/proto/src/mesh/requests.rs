@@ -10,7 +10,7 @@ use banyan_gossip::{
     LibraryDigest, PeerId, Role, Row, TrackEntry, TrackName,
     op::{UserEvent, UserEventError},
 };
-use banyan_tree::{Right, Rules, Tree};
+use banyan_tree::{Right, Rules, Tree, unstable::Directive};
 
 use super::{CAPACITY_CEILING, Control, Mesh, Output, RequestError, TRACKS_MAX, links::connector::Dial};
 use crate::relay::{Mode, Terms};
@@ -91,7 +91,7 @@ impl Mesh {
         self.sign_deed(now, track, epoch, terms, age);
         self.note_recent(track);
         self.tree_input(now, track, banyan_tree::Input::Publish { epoch });
-        self.with_tree(track, |tree, _| tree.set_reliable(terms.mode == Mode::Reliable));
+        self.direct_tree(now, track, Directive::Reliable(terms.mode == Mode::Reliable));
         self.settle(now);
         Ok(())
     }
@@ -335,6 +335,6 @@ impl Mesh {
         let tree = Tree::new(self.me, track.clone(), self.config.tree.clone(), self.rng.fork(), now);
         self.trees.insert(track.clone(), tree);
         self.narrow_tree(now, track);
-        self.note_demand(track);
+        self.note_demand(now, track);
     }
 }

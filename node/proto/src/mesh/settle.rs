@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_gossip::{Offence, RowBody, TrackName};
-use banyan_tree::Source;
+use banyan_tree::{Source, unstable::Directive};
 
 use super::{ByeReason, Control, Event, Mesh, Output};
 use crate::relay::Mode;
@@ -99,7 +99,7 @@ impl Mesh {
             Tree::Open { parent, ticket, epoch, origin, depth, .. } => {
                 let source = Source { epoch, origin };
                 let (terms, age) = (self.terms_of(&track, source), self.age_of(now, &track, source));
-                self.with_tree(&track, |tree, _| tree.set_reliable(terms.mode == Mode::Reliable));
+                self.direct_tree(now, &track, Directive::Reliable(terms.mode == Mode::Reliable));
                 self.outputs.push_back(Output::Open { track, parent, ticket, epoch, origin, terms, age, depth });
             }
             Tree::Close { parent, ticket, owed } => {

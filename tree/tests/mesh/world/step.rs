@@ -3,11 +3,19 @@
 use std::collections::BTreeMap;
 
 use banyan_gossip::{PeerId, Presence, RelayPolicy, Row};
-use banyan_tree::{Context, Input, Output};
+use banyan_tree::{Context, Input, Output, unstable::Directive};
 
 use super::{Happening, World, ms_since, number, short, unsigned};
 
 impl World {
+    /// Tells every node that the track is reliable.
+    pub(crate) fn make_reliable(&mut self) {
+        for node in self.nodes.values_mut() {
+            let mut cx = Context { peers: &node.table, slots: &mut node.slots, links: &node.links };
+            node.tree.handle_directive(self.now, &mut cx, Directive::Reliable(true));
+        }
+    }
+
     pub(super) fn step(&mut self, at: PeerId, input: Option<Input>) {
         let Some(node) = self.nodes.get_mut(&at).filter(|node| !node.left) else {
             return;

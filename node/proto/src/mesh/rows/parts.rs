@@ -14,7 +14,10 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, Role, Said, TrackEntry, TrackName};
-use banyan_tree::{State, Tree, unstable::Offers};
+use banyan_tree::{
+    State, Tree,
+    unstable::{Directive, Offers},
+};
 
 use super::search::has_digest;
 use crate::mesh::{Control, Mesh};
@@ -191,7 +194,7 @@ impl Mesh {
         }
     }
 
-    pub(in crate::mesh) fn on_ask(&mut self, from: PeerId, more: &[TrackName], less: &[TrackName]) {
+    pub(in crate::mesh) fn on_ask(&mut self, now: Instant, from: PeerId, more: &[TrackName], less: &[TrackName]) {
         let link = self.parts.links.entry(from).or_default();
         for track in less {
             link.peer_queries.remove(track);
@@ -208,14 +211,14 @@ impl Mesh {
         let parts: Vec<Part> = more.iter().map(answer).collect();
         self.send_parts(from, &parts);
         for track in more.iter().chain(less) {
-            self.note_demand(track);
+            self.note_demand(now, track);
         }
     }
 
     /// Tells the tree of `track` how many linked peers ask about it.
-    pub(in crate::mesh) fn note_demand(&mut self, track: &TrackName) {
+    pub(in crate::mesh) fn note_demand(&mut self, now: Instant, track: &TrackName) {
         let (askers, links) = (self.parts.askers(track).count(), self.links.len());
-        self.with_tree(track, |tree, _| tree.set_demand(askers, links));
+        self.direct_tree(now, track, Directive::Demand { askers, links });
     }
 
     /// Whether a linked peer has asked about `track` and, as far as this node knows, has not yet joined the tree of `epoch`.
@@ -245,7 +248,7 @@ impl Mesh {
             match self.gossip.table().live(&from) {
                 Some(row) if part.is_none() => self.searches.note_absent(track, row),
                 Some(row) if !is_same_offer(row.tracks.get(track), part.as_ref()) => {
-                    self.with_tree(track, |tree, _| tree.note_offer(&from));
+                    self.direct_tree(now, track, Directive::Offer(from));
                 }
                 _ => {}
             }

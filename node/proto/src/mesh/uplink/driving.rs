@@ -3,7 +3,10 @@
 use std::time::Instant;
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::{Input, Right, State, Tree};
+use banyan_tree::{
+    Input, Right, State, Tree,
+    unstable::{Directive, Effect},
+};
 
 use super::{
     Action, Card, Context, Traffic, Uplink, estimate::Source, relief::NARROW_AFTER, widening::UNPROVEN_CHILDREN,
@@ -144,7 +147,7 @@ impl Mesh {
             self.tree_input(now, track, Input::Load(load));
         }
         if has_rows {
-            self.with_tree(track, |tree, cx| tree.regroup(now, cx, mode == Some(Mode::Live)));
+            self.direct_tree(now, track, Directive::Regroup { live: mode == Some(Mode::Live) });
         }
     }
 
@@ -171,25 +174,23 @@ impl Mesh {
             Action::Survey => self.survey_sites(now),
             Action::Tree(track, input) => self.tree_input(now, &track, input),
             Action::Admit(track, children) => {
-                self.with_tree(&track, |tree, cx| tree.set_proven_children(now, cx, children))
+                self.direct_tree(now, &track, Directive::ProvenChildren(children));
             }
-            Action::ReviewSpurs(track) => self.with_tree(&track, |tree, cx| tree.review_spurs(now, cx)),
+            Action::ReviewSpurs(track) => {
+                self.direct_tree(now, &track, Directive::ReviewSpurs);
+            }
             Action::StepAside(tracks) => {
                 let mut has_shed = false;
                 for track in &tracks {
-                    self.with_tree(track, |tree, cx| has_shed |= tree.step_aside(now, cx));
+                    has_shed |= self.direct_tree(now, track, Directive::StepAside) == Effect::ChildMoves;
                 }
                 if has_shed {
                     self.uplink.on_stepped_aside(now);
                 }
             }
             Action::Redirect(path) => {
-                let mut moves = false;
-                self.with_tree(&path.track, |tree, cx| {
-                    tree.clear_slow(&path.child);
-                    moves = tree.relieve_narrow_link(now, cx, path.child, path.lasted >= NARROW_AFTER);
-                });
-                if !moves {
+                let directive = Directive::NarrowPath { child: path.child, any_order: path.lasted >= NARROW_AFTER };
+                if self.direct_tree(now, &path.track, directive) != Effect::ChildMoves {
                     self.step_uplink(now, |uplink, cx| uplink.on_narrow_path(now, cx, path));
                 }
             }

@@ -1,0 +1,293 @@
+//! One step of the machine: an input or a timeout goes to the part that it concerns, and then all changes are reported.
+
+use std::time::Instant;
+
+use banyan_gossip::PeerId;
+
+use super::{Part, Tree, admission::Join, attempt, children::Child};
+use crate::{
+    Context, DetachReason, Event, Input, Message, MoveReason, Output, ShedFor, State, StuckReason,
+    directive::{Directive, Effect},
+    source::OriginAge,
+};
+
+impl Tree {
+    /// Processes one input.
+    pub fn handle_input(&mut self, now: Instant, cx: &mut Context<'_>, input: Input) {
+        if self.left {
+            return;
+        }
+        self.step_time = now;
+        match input {
+            Input::Publish { epoch } => self.on_publish(now, cx, epoch),
+            Input::EndPublish => {
+                if let Part::Origin { ended } = &mut self.part {
+                    *ended = true;
+                }
+            }
+            Input::Subscribe => {
+                self.volunteer = false;
+                self.on_subscribe(now, cx);
+            }
+            Input::Volunteer if self.part == Part::Idle => {
+                self.volunteer = true;
+                self.on_subscribe(now, cx);
+            }
+            Input::Volunteer => {}
+            Input::Unsubscribe if self.part == (Part::Origin { ended: false }) => {}
+            Input::Unsubscribe | Input::Leave => self.begin_leaving(now, cx),
+            Input::Ring { oldest, next } => self.on_ring(now, oldest, next),
+            Input::Brought { ticket, next } => self.on_brought(now, cx, ticket, next),
+            Input::Message { from, message } => match message.check(&from) {
+                Ok(()) => self.on_message(now, cx, from, message),
+                Err(_) => self.malformed += 1,
+            },
+            Input::LinkUp { peer } => {
+                self.resend_join(now, cx, peer);
+                self.on_link_up(now, cx, peer);
+                self.on_volunteer_linked(peer);
+            }
+            Input::LinkDown { peer } => {
+                self.end_child(cx, peer, DetachReason::LinkDown, false);
+                self.on_upstream_gone(now, cx, peer, DetachReason::LinkDown);
+                self.on_backup_lost(now, peer);
+            }
+            Input::ConnectFailed { peer } => {
+                self.on_backup_lost(now, peer);
+                self.on_connect_failed(now, cx, peer);
+                self.on_summons_failed(now, peer);
+                self.calls.mark_declined(peer);
+            }
+            Input::Silent { peer } => self.on_silent(now, cx, peer),
+            Input::Lost { peer } => {
+                self.on_upstream_gone(now, cx, peer, DetachReason::Silent);
+                self.on_backup_lost(now, peer);
+            }
+            Input::Heard { peer } => self.on_heard(now, cx, peer),
+            Input::ChildOpened { peer, ticket } => self.on_child_opened(now, cx, peer, ticket),
+            Input::ChildClosed { peer, ticket } => self.on_child_closed(cx, peer, ticket),
+            Input::ParentOpened { peer, ticket } => self.on_parent_opened(now, cx, peer, ticket),
+            Input::ParentClosed { peer, ticket, .. } => self.on_parent_closed(now, cx, peer, ticket),
+            Input::Lied { peer } => self.on_lied(now, cx, peer),
+            Input::TableChanged => self.on_table_changed(now, cx),
+            Input::CapacityChanged => self.on_capacity_changed(now, cx),
+            Input::Load(load) if self.is_origin() => self.on_own_load(now, cx, load),
+            Input::Load(_) => {}
+            Input::Fit { children_max, uplink } => self.on_fit(now, cx, children_max, uplink),
+            Input::SlowChild { peer } => self.on_slow_child(now, cx, peer),
+            Input::Rules(rules) => self.on_rules(now, cx, rules),
+        }
+        self.settle(now, cx);
+    }
+
+    /// Processes one directive.
+    #[doc(hidden)]
+    pub fn handle_directive(&mut self, now: Instant, cx: &mut Context<'_>, directive: Directive) -> Effect {
+        if self.left {
+            return Effect::None;
+        }
+        self.step_time = now;
+        let mut effect = Effect::None;
+        match directive {
+            Directive::Reliable(is_reliable) => self.is_reliable = is_reliable,
+            Directive::Demand { askers, links } => self.crowd.set_demand(askers, links),
+            Directive::Offer(peer) => self.upstream.forget_refusal(&peer),
+            Directive::ProvenChildren(children) => {
+                self.proven = children;
+                effect = Effect::Acted;
+            }
+            Directive::Vacate => effect = self.vacate(now, cx),
+            Directive::Regroup { live } => effect = self.regroup(now, cx, live),
+            Directive::StepAside => effect = self.step_aside(now, cx),
+            Directive::ReviewSpurs => effect = self.review_spurs(now, cx),
+            Directive::NarrowPath { child, any_order } => effect = self.on_narrow_path(now, cx, child, any_order),
+        }
+        if effect != Effect::None {
+            self.settle(now, cx);
+        }
+        effect
+    }
+
+    /// Runs the timers that are due.
+    pub fn handle_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
+        if self.left {
+            return;
+        }
+        self.step_time = now;
+        self.crowd.fast_until.take_if(|until| *until <= now);
+        self.expire_children(now, cx);
+        if self.next_pulse.is_some_and(|at| at <= now) {
+            self.pulse(now);
+        }
+        self.on_attempt_timeout(now, cx);
+        self.on_volunteer_timeout(now, cx);
+        if self.scan_at.is_some_and(|at| at <= now) {
+            self.scan_table(now, cx);
+        }
+        self.on_moves_timeout(now, cx);
+        self.on_pause_timeout(now, cx);
+        self.settle(now, cx);
+    }
+
+    /// The time at which [`Tree::handle_timeout`] must be called next.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        if self.left {
+            return None;
+        }
+        // The origin's age comes from the parent's pulses, so it has no deadline without a parent.
+        let ages = self.state == State::Attached && !self.vouched;
+        let stale_at = self.age.filter(|_| ages).map(|age| age.reaches(self.config.origin_fresh));
+        let attempt = self.upstream.attempt.as_ref().map(|attempt| attempt.phase.deadline());
+        let own = [
+            self.next_pulse,
+            self.leaving,
+            self.scan_at,
+            stale_at,
+            attempt,
+            self.moves.deadline(),
+            self.pauses.at,
+            self.summons.at,
+            self.calls.deadline(),
+            self.idle_until,
+            self.crowd.fast_until,
+        ];
+        own.into_iter().flatten().chain(self.children.values().filter_map(Child::deadline)).min()
+    }
+
+    /// Takes the next output.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    fn on_message(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, message: Message) {
+        match message {
+            Message::Join { request, source, height, need, repair, lost } => {
+                self.on_join(now, cx, from, Join { request, source, height, need, repair, lost });
+            }
+            Message::Accept { request, ticket, path, source, origin_age_ms, backups, settings } => {
+                let age = OriginAge::from_ms(now, origin_age_ms);
+                let deadline = now + self.config.open_timeout;
+                let opening = attempt::Opening {
+                    peer: from,
+                    ticket,
+                    path,
+                    source,
+                    age,
+                    siblings: backups,
+                    settings,
+                    deadline,
+                    trial: None,
+                    known: 0,
+                    has_delivered: false,
+                    shed: None,
+                    load: None,
+                    fresh: true,
+                };
+                self.on_accept(now, cx, request, opening);
+            }
+            Message::Refuse { request, reason, try_instead } => {
+                self.on_refuse(now, cx, from, request, reason, try_instead);
+            }
+            Message::Path { path, source, backups } => self.on_path(now, cx, from, path, source, backups),
+            Message::Pulse { origin_age_ms, load } => {
+                self.on_pulse(now, from, OriginAge::from_ms(now, origin_age_ms));
+                // A parent that was given up as silent may still feed this node, and thus its children.
+                let feeder = self.parent().or(self.upstream.given_up.map(|(peer, _)| peer));
+                if feeder == Some(from) {
+                    self.on_load(now, cx, load.unwrap_or_default());
+                } else if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {
+                    opening.load = load;
+                }
+            }
+            Message::Height { height, last } => {
+                if let Some(child) = self.children.get_mut(&from) {
+                    (child.height, child.last) = (height, last);
+                }
+            }
+            Message::Detach { ticket, reason } => self.on_detach(now, cx, from, ticket, reason),
+            Message::Shed { try_instead } => self.on_shed(now, cx, from, try_instead),
+            Message::Call { source, load, below } => self.on_call(now, cx, from, source, (load, below)),
+            Message::NotComing => self.calls.mark_declined(from),
+            Message::Summon { .. } => self.on_summon(from),
+            Message::Summoned { refused } => self.on_summoned(now, from, refused),
+        }
+    }
+
+    fn on_subscribe(&mut self, now: Instant, cx: &mut Context<'_>) {
+        if self.part == Part::Idle {
+            self.part = Part::Member;
+            self.scan_table(now, cx);
+            if self.upstream.attempt.is_none() && self.upstream.parent.is_none() {
+                self.seek(now, cx, MoveReason::Joined);
+            }
+        } else if self.leaving.take().is_some() {
+            // The node stays after all. Its shed children may still leave, but are no longer dropped at the deadline.
+            for child in self.children.values_mut() {
+                child.shed = child.shed.filter(|shed| shed.why != ShedFor::Leaving);
+            }
+            if self.upstream.parent.is_none() {
+                self.seek(now, cx, MoveReason::Joined);
+            }
+        }
+    }
+
+    fn on_table_changed(&mut self, now: Instant, cx: &mut Context<'_>) {
+        if self.part != Part::Member || self.leaving.is_some() {
+            return;
+        }
+        self.wake_upkeep(now);
+        let seeking = self.upstream.attempt.is_some();
+        let pause = if seeking { self.config.look_pause } else { 4 * self.config.look_pause };
+        let due = self.last_scan.map_or(now, |last| last + pause);
+        if due <= now {
+            self.scan_table(now, cx);
+        } else {
+            self.scan_at = Some(self.scan_at.map_or(due, |at| at.min(due)));
+        }
+    }
+
+    /// Scans the table for urgent changes: a newer publication, or a candidate for a waiting search.
+    pub(super) fn scan_table(&mut self, now: Instant, cx: &mut Context<'_>) {
+        self.scan_at = None;
+        self.last_scan = Some(now);
+        if self.part == Part::Member && self.leaving.is_none() {
+            self.follow_source(now, cx);
+            self.wake_attempt(now, cx);
+            self.merge_entries(now, cx);
+        }
+    }
+
+    /// Called at the end of every step: reports changes to the parent, the children and the driver.
+    fn settle(&mut self, now: Instant, cx: &mut Context<'_>) {
+        self.update_idle_timer(now);
+        self.finish_leaving_if_due(now, cx);
+        if self.left {
+            self.state = State::Idle;
+            if self.shown.take().is_some() {
+                self.push(Output::RowChanged);
+            }
+            return self.push(Output::Left);
+        }
+        self.update_calls(now, cx);
+        self.defer_children();
+        self.send_path_if_changed(cx);
+        self.send_height_if_changed();
+        self.update_lease(now);
+        self.update_pulses(now);
+        let state = self.current_state(now);
+        if state == State::Stalled && self.state != state {
+            self.event(Event::Stuck { reason: StuckReason::OriginSilent });
+            // This publication is silent: scan the table for an older one to follow.
+            self.scan_at = Some(now);
+        }
+        self.state = state;
+        self.update_stall_timer(now, cx);
+        self.update_trial_timer(cx);
+        let entry = self.current_entry(now, cx);
+        if entry != self.shown {
+            self.shown = entry;
+            self.push(Output::RowChanged);
+        }
+    }
+}
