@@ -56,6 +56,7 @@ mod rules;
 mod slots;
 mod source;
 mod stripes;
+mod wire;
 
 pub use config::{Config, LinkSettings};
 pub use event::{DetachReason, Event, MoveReason, ShedFor, State, StuckReason};

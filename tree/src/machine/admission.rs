@@ -11,7 +11,7 @@ use super::{
     children::{Child, Shed, Stage},
 };
 use crate::{
-    Context, DetachReason, LinkSettings, Message, RefuseReason, Right, ShedFor, Source,
+    Context, DetachReason, Message, RefuseReason, Right, ShedFor, Source,
     message::{PATH_MAX, TRY_INSTEAD_MAX},
 };
 
@@ -88,14 +88,14 @@ impl Tree {
     /// reserve places for calls, so their rows do not show this.
     fn is_spent(&self, row: &Row) -> bool {
         let is_full_leaf = |entry: &TrackEntry| entry.depth.is_some() && entry.free == 0 && entry.children == 0;
-        let is_plain = !self.load.takes_all() && self.load.stripes.is_none();
+        let is_plain = !self.shape.is_unpaced() && !self.shape.is_planned();
         is_plain && row.free > 0 && row.uplink.is_some() && row.tracks.get(&self.track).is_some_and(is_full_leaf)
     }
 
     /// Whether the uplink of `peer` can carry one child of this track, as far as is known.
     fn uplink_carries_child(&self, now: Instant, cx: &Context<'_>, peer: &PeerId) -> bool {
         let uplink = cx.peers.live(peer).and_then(|row| row.uplink);
-        uplink.is_none_or(|uplink| self.load.fits_alone(uplink)) && !self.is_slow(now, peer)
+        uplink.is_none_or(|uplink| self.shape.load.fits_alone(uplink)) && !self.is_slow(now, peer)
     }
 
     /// The child that the joining orphan may replace: its lost parent. That parent must be a silent child of this node,
@@ -184,7 +184,7 @@ impl Tree {
             return Err(RefuseReason::TooDeep);
         }
         // An empty ring cannot serve a repair. The exception is a chain that is still being built: it has no other place.
-        let oldest = self.ring.filter(|(_, next)| *next > 0 || self.load.takes_all()).map(|(oldest, _)| oldest);
+        let oldest = self.ring.filter(|(_, next)| *next > 0 || self.shape.is_unpaced()).map(|(oldest, _)| oldest);
         // Object ids of another publication cannot be compared with those in this ring.
         let behind = match (join.need.filter(|_| join.source == Some(source)), oldest) {
             (None, _) => false,
@@ -204,7 +204,7 @@ impl Tree {
         // Any other node would only be overbooked: the lost node has left no place there.
         let was_child = |peer: &PeerId| self.children.contains_key(peer) || self.former_child == Some(*peer);
         let stands_in = join.lost.is_some_and(|lost| was_child(&lost) && !self.stays(&lost))
-            && self.is_narrow()
+            && self.shape.is_narrow()
             && self.fitting > 0
             && self.staying() < 2;
         let is_expected = self.calls.awaits(&from) || stands_in && self.awaited_calls() == 0;
@@ -215,7 +215,7 @@ impl Tree {
     /// Whether the asker is [far ahead](super::progress) on a heavy paced track, and can stay with its present parent.
     fn is_outrun_by(&self, asker: &PeerId, join: &Join) -> bool {
         let is_optional = !join.repair && !self.calls.awaits(asker) && join.source == self.source;
-        let can_lag = self.part == Part::Member && !self.load.is_light() && !self.load.takes_all();
+        let can_lag = self.part == Part::Member && self.shape.can_lag();
         is_optional && can_lag && join.need.is_some_and(|need| self.progress.is_far_behind(need))
     }
 
@@ -269,7 +269,6 @@ impl Tree {
         let height = join.height;
         let backups = self.siblings_of(from);
         let leased = cx.peers.extension(&from).is_some();
-        let heartbeat_ms = if leased { 0 } else { self.config.settings.heartbeat_ms.max(1) };
         let child = Child {
             ticket,
             height,
@@ -295,10 +294,10 @@ impl Tree {
             source,
             origin_age_ms: self.origin_age_ms(now),
             backups,
-            settings: LinkSettings { heartbeat_ms, ..self.config.settings },
+            settings: self.config.settings.with_leases(leased),
         };
         self.send(from, message);
-        if self.is_tight() || self.load.rate > 0 {
+        if self.shape.is_tight() || self.shape.load.rate > 0 {
             // The child may get join requests as soon as it is fed, and must know by then how many children fit.
             self.send_pulse(now, from);
         }
@@ -332,7 +331,8 @@ impl Tree {
         }
         ranked.sort_unstable();
         // Suggest the last node of a chain directly. Otherwise each node would redirect the seeker to the next.
-        let last = self.last_below().filter(|last| self.admitted_max() == 1 && !self.is_narrow() && *last != from);
+        let last =
+            self.last_below().filter(|last| self.admitted_max() == 1 && !self.shape.is_narrow() && *last != from);
         // Do not suggest a last node in another site to a seeker from this site: the seeker belongs in this site's part
         // of the chain.
         let last = last.filter(|last| !cx.peers.is_near(&self.me, &from) || !cx.peers.is_far(&self.me, last));

@@ -275,7 +275,7 @@ impl Tree {
         let repair = self.is_repair(reason);
         let rtt = cx.links.rtt(&peer).unwrap_or(RTT_ASSUMED);
         let patience = match reason {
-            MoveReason::Shed if !self.load.is_light() => SHED_ANSWER_TIMEOUT + rtt,
+            MoveReason::Shed if !self.shape.is_light() => SHED_ANSWER_TIMEOUT + rtt,
             _ if repair => self.config.repair_timeout + rtt,
             _ => self.config.join_timeout,
         };

@@ -85,7 +85,7 @@ impl Tree {
                 let known = clean.contains(&peer) || doubtful.contains(&peer);
                 let is_outside = site.is_some() && cx.peers.site(&peer) != site && Some(peer) != grandparent;
                 // In a tight tree the grandparent may have the only place for an orphan, so it is worth a dial.
-                let linked_only = linked_only && !(self.is_tight() && Some(peer) == grandparent);
+                let linked_only = linked_only && !(self.shape.is_tight() && Some(peer) == grandparent);
                 let constraints = Constraints { linked_only, ..constraints };
                 match self.backup_chain(now, cx, constraints, peer).filter(|_| !known && !is_outside) {
                     Some(Chain::Clean) => clean.push(peer),

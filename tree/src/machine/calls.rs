@@ -17,7 +17,9 @@ use banyan_gossip::{
 };
 
 use super::{Tree, children::Shed, sites};
-use crate::{CALLED_MAX, Context, Load, Message, MoveReason, Output, ShedFor, Source, Stripes, directive::Effect};
+use crate::{
+    CALLED_MAX, Context, Load, Message, MoveReason, Output, ShedFor, Source, Stripes, directive::Effect, wire::Striping,
+};
 
 /// Duration of the call phase for each level of the tree. `CALL_PHASE_MAX` caps the total.
 const CALL_PHASE_PER_LEVEL: Duration = Duration::from_millis(300);
@@ -29,9 +31,6 @@ const SETTLED_AFTER: Duration = Duration::from_secs(1);
 
 /// Backoff before a chain that enters a site more than once is rebuilt: (first wait, longest wait).
 const REGROUP_AFTER: (Duration, Duration) = (Duration::from_millis(400), Duration::from_secs(300));
-/// A placeholder lender count. An unstriped chain sends it in [`Stripes`] while it is being rebuilt. No node has that
-/// many lenders, so no node becomes a fork.
-const NO_FORKS: u8 = u8::MAX;
 
 /// The calls (invitations to a new position in the tree) that this node has sent and received.
 #[derive(Debug, Default)]
@@ -109,12 +108,6 @@ impl Calls {
 }
 
 impl Tree {
-    /// Whether the followers are being called to their places in a striped tree.
-    #[must_use]
-    pub fn is_calling(&self) -> bool {
-        self.load.stripes.is_some_and(|stripes| stripes.calling)
-    }
-
     /// The number of places reserved for called peers that have not sent a join yet.
     pub(super) fn awaited_calls(&self) -> u16 {
         self.calls.pending.iter().filter(|call| !self.children.contains_key(&call.peer)).count() as u16
@@ -123,7 +116,7 @@ impl Tree {
     /// Applies the load that this node has measured as the origin.
     /// Starts to rebuild the tree if its shape is far from the one that the stripes need.
     pub(super) fn on_own_load(&mut self, now: Instant, cx: &mut Context<'_>, mut load: Load) {
-        let before = self.lenders_of_forks();
+        let before = self.shape.lenders_of_forks();
         let Some(stripes) = &mut load.stripes else {
             let goes_on = self.regrouping.chain.is_some()
                 && self.calls.until.is_some_and(|until| now < until)
@@ -156,17 +149,10 @@ impl Tree {
         is_in_order || now >= changed + SETTLED_AFTER
     }
 
-    /// The number of lenders that each fork needs, if the track is striped.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn lenders_of_forks(&self) -> Option<u8> {
-        self.load.stripes.map(|stripes| stripes.lenders).filter(|lenders| *lenders != NO_FORKS)
-    }
-
     /// At the origin: rebuilds a tree that has just turned out to need a chain, or a chain whose sites are in the wrong order.
     /// The table must list all followers.
     pub(super) fn regroup(&mut self, now: Instant, cx: &mut Context<'_>, live: bool) -> Effect {
-        if !self.is_origin() || !self.is_chain() || self.is_calling() {
+        if !self.is_origin() || !self.shape.is_chain() || self.shape.is_calling() {
             return Effect::None;
         }
         let is_forked = !std::mem::replace(&mut self.regrouping.was_chain, true) && self.is_forked(cx);
@@ -182,9 +168,9 @@ impl Tree {
         if !is_forked && now < *self.regrouping.since.get_or_insert(now) + wait {
             return Effect::None;
         }
-        let chain = Stripes { lenders: NO_FORKS, live, calling: true, ..Stripes::default() };
-        let stripes = self.load.stripes.map_or(chain, |stripes| Stripes { calling: true, ..stripes });
-        let chain = self.load.stripes.is_none().then_some(chain);
+        let chain = Striping::encode_chain_in_calls(live);
+        let stripes = self.shape.load.stripes.map_or(chain, |stripes| Stripes { calling: true, ..stripes });
+        let chain = (!self.shape.is_planned()).then_some(chain);
         self.regrouping = Regrouping {
             since: None,
             tries: (tries + u32::from(!is_forked), sites),
@@ -192,7 +178,7 @@ impl Tree {
             chain,
             shape: None,
         };
-        self.on_load(now, cx, Load { stripes: Some(stripes), ..self.load });
+        self.on_load(now, cx, Load { stripes: Some(stripes), ..self.shape.load });
         self.call_all(now, cx, stripes.lenders);
         Effect::Acted
     }
@@ -206,15 +192,15 @@ impl Tree {
                 .filter_map(|row| row.tracks.get(&self.track))
                 .filter(|entry| entry.role == Role::Member)
         };
-        self.load.stripes.is_none()
-            && !self.load.takes_all()
+        !self.shape.is_planned()
+            && !self.shape.is_unpaced()
             && members().count() <= self.config.max_depth.into()
             && members().any(|entry| entry.children > 1)
     }
 
     /// Whether the rows show a chain that passes through a site which should be its last.
     fn is_misordered(&self, cx: &Context<'_>) -> bool {
-        self.lenders_of_forks().is_none() && self.passes_narrow_site(cx.peers)
+        self.shape.lenders_of_forks().is_none() && self.passes_narrow_site(cx.peers)
     }
 
     fn call_all(&mut self, now: Instant, cx: &Context<'_>, lenders: u8) {
@@ -247,7 +233,8 @@ impl Tree {
         peers.retain(|peer| listed.insert(*peer) && cx.peers.live(peer).is_some_and(|row| row.more.is_some()));
         // Call this node's children early, which frees its uplink. The first of them need not move at all.
         peers.sort_by_key(|peer| (self.may_feed(now, cx, peer) != Some(true), !self.children.contains_key(peer)));
-        let places = if self.is_narrow() { self.narrow_children_max() } else { self.unstriped_children_max() };
+        let places =
+            if self.shape.is_narrow() { self.narrow_children_max() } else { self.shape.unstriped_children_max() };
         // Use at least one branch, even on a slow uplink: no other node would call these peers.
         let places = usize::from(places.max(1).min(cx.slots.capacity())).min(peers.len());
         self.calls = Calls { last: Some(now), ..Calls::default() };
@@ -285,7 +272,7 @@ impl Tree {
 
     /// Called after every step: sends the calls whose links are up, and replaces peers that decline or time out.
     pub(super) fn update_calls(&mut self, now: Instant, cx: &Context<'_>) {
-        let Some(source) = self.source.filter(|_| self.is_calling() && self.leaving.is_none()) else {
+        let Some(source) = self.source.filter(|_| self.shape.is_calling() && self.leaving.is_none()) else {
             return self.calls.pending.clear();
         };
         for mut call in
@@ -324,7 +311,7 @@ impl Tree {
         (load, below): (Load, Vec<PeerId>),
     ) {
         let is_call = self.source == Some(source) && load.stripes.is_some_and(|stripes| stripes.calling);
-        let feeds = cx.slots.capacity() > 0 && self.uplink.is_none_or(|uplink| load.fits_alone(uplink));
+        let feeds = cx.slots.capacity() > 0 && self.shape.uplink.is_none_or(|uplink| load.fits_alone(uplink));
         let is_in_the_way = !feeds && !below.is_empty();
         if !is_call
             || is_in_the_way
@@ -349,8 +336,11 @@ impl Tree {
     /// call lists. The others have moved above it, although their former sessions last until all objects are acknowledged.
     pub(super) fn height_after_move(&self) -> u8 {
         let is_called = self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason == MoveReason::Called);
-        let is_chain = |load: &Load| load.stripes.is_some_and(|stripes| stripes.lenders == NO_FORKS);
-        let call = self.calls.received.as_ref().filter(|call| is_called && is_chain(&call.load));
+        let call = self
+            .calls
+            .received
+            .as_ref()
+            .filter(|call| is_called && Striping::decode(&call.load) == Striping::ChainInCalls);
         self.height().min(call.and_then(|call| u8::try_from(call.below.len()).ok()).unwrap_or(u8::MAX))
     }
 

@@ -26,16 +26,9 @@ impl Tree {
         self.proven
     }
 
-    /// Whether the track's rate is known, and too low to load a link.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_proved_light(&self) -> bool {
-        self.load.rate > 0 && self.load.is_light()
-    }
-
     /// Whether the track may be heavy, and the uplink is not known to carry every child.
     pub(super) fn is_cautious(&self) -> bool {
-        self.proven < u16::MAX && !self.is_proved_light()
+        self.proven < u16::MAX && !self.shape.is_proved_light()
     }
 
     /// The limit for new children that follows from the lack of evidence.

@@ -142,7 +142,7 @@ impl Tree {
             self.send_shed(leaf, vec![peer], ShedFor::Newcomer);
         }
         // The children of a new fork must borrow at once.
-        self.next_pulse = self.next_pulse.filter(|_| !self.is_narrow()).or(Some(now));
+        self.next_pulse = self.next_pulse.filter(|_| !self.shape.is_narrow()).or(Some(now));
         self.push(Output::Serve { child: peer, ticket });
         self.event(Event::ChildJoined { child: peer });
         if is_surplus {
@@ -154,7 +154,7 @@ impl Tree {
     /// spare bandwidth. The remaining children thus receive every object, and can feed the shed ones.
     pub(super) fn defer_children(&mut self) {
         // A fork feeds both children at full priority until the shed child has left.
-        let carries_all = self.is_narrow() && !self.is_calling() && self.children.len() <= 2;
+        let carries_all = self.shape.is_narrow() && !self.shape.is_calling() && self.children.len() <= 2;
         let mut outputs = Vec::new();
         for (peer, child) in &mut self.children {
             let deferred = child.is_open() && child.is_shed_for(ShedFor::Link) && !carries_all;
@@ -176,7 +176,7 @@ impl Tree {
         let due = self.children.iter().filter(|(_, child)| child.deadline().is_some_and(|at| at <= now));
         for (peer, open) in due.map(|(peer, child)| (*peer, child.is_open())).collect::<Vec<_>>() {
             // A slow parent is better than none.
-            if self.children.len() <= 1 + usize::from(self.is_narrow())
+            if self.children.len() <= 1 + usize::from(self.shape.is_narrow())
                 && let Some(child) = self.children.get_mut(&peer)
                 && open
                 && child.is_shed_for(ShedFor::Link)

@@ -285,7 +285,7 @@ impl Tree {
         };
         let (only_better, is_shed) = (attempt.reason == MoveReason::MovedUp, attempt.reason == MoveReason::Shed);
         // If uplinks carry only one child, or the search stays in one site, most free places are below the shedding parent.
-        let goes_down = is_shed && (self.is_tight() || site.is_some());
+        let goes_down = is_shed && (self.shape.is_tight() || site.is_some());
         let constraints = Constraints {
             source,
             repair: self.is_repair(attempt.reason),

@@ -120,7 +120,7 @@ impl Tree {
     #[doc(hidden)]
     #[must_use]
     pub fn is_fast(&self) -> bool {
-        self.crowd.fast_until.is_some() || !self.load.is_light()
+        self.crowd.fast_until.is_some() || !self.shape.is_light()
     }
 
     /// Whether this node's row is sparse. If so, the rows of the other members usually are too.

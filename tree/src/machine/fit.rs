@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use banyan_gossip::PeerId;
 
 use super::Tree;
-use crate::{Context, Load, ShedFor};
+use crate::{Context, Load, ShedFor, wire::ChildLimit};
 
 /// Time for which a child with a slow link may not relay.
 const SLOW_CHILD_PERIOD: Duration = Duration::from_secs(60);
@@ -15,28 +15,11 @@ const SLOW_AFTER_MOVE: Duration = Duration::from_secs(4);
 const URGENT_WAIT: Duration = Duration::from_millis(500);
 
 impl Tree {
-    /// The track's rate and the limits that follow from it, as the origin reports them.
-    #[must_use]
-    pub const fn load(&self) -> Load {
-        self.load
-    }
-
-    /// Whether the track is *tight*: it takes most of the upload bandwidth of this node's ancestors.
-    pub(super) fn is_tight(&self) -> bool {
-        self.load.tight_uplink().is_some() || self.load.takes_all() || self.load.stripes.is_some()
-    }
-
-    /// Whether the tree must be a chain or striped, because a node may feed only one child with the whole track.
-    pub(super) fn is_chain(&self) -> bool {
-        let is_heavy = || self.uplink.max(self.load.uplink).is_some_and(|uplink| self.load.fitting_into(uplink) <= 1);
-        self.load.stripes.is_some() || self.own_children_max().map_or_else(is_heavy, |most| most == 1)
-    }
-
     /// Caps a search's `wait` if the track takes most of an uplink. The tree may then have only one free place, and
     /// finding it is urgent: meanwhile the parent's uplink is overloaded, or this node's claim on a reliable track is
     /// running out.
     pub(super) fn cap_if_urgent(&self, wait: Duration) -> Duration {
-        let is_urgent = self.is_tight() && (self.parent().is_some() || self.upstream.lost.is_some());
+        let is_urgent = self.shape.is_tight() && (self.parent().is_some() || self.upstream.lost.is_some());
         if is_urgent { wait.min(URGENT_WAIT) } else { wait }
     }
 
@@ -56,7 +39,7 @@ impl Tree {
     /// Applies a new load, which this node has measured as the origin or received from its parent.
     pub(super) fn on_load(&mut self, now: Instant, cx: &mut Context<'_>, load: Load) {
         let load = self.carry_over_ban(now, cx, load);
-        let before = std::mem::replace(&mut self.load, load);
+        let before = std::mem::replace(&mut self.shape.load, load);
         // Nobody knows yet how many children of this rate fit. Moves would gather children at the shallow nodes.
         if before.is_light() && !load.is_light() {
             self.pause_moves(now);
@@ -64,7 +47,7 @@ impl Tree {
             self.postpone_moves(now);
         }
         let was_calling = before.stripes.is_some_and(|stripes| stripes.calling);
-        if was_calling && !self.is_calling() {
+        if was_calling && !self.shape.is_calling() {
             self.end_calls();
         }
         if load.stripes.is_some() {
@@ -83,7 +66,7 @@ impl Tree {
     /// is far, the move may have left the true bottleneck behind.
     fn carry_over_ban(&mut self, now: Instant, cx: &Context<'_>, load: Load) -> Load {
         let Some(parent) = self.parent() else { return load };
-        if load.children_max == Some(0) {
+        if ChildLimit::decode(&load) == ChildLimit::Banned {
             self.upstream.banned = Some((parent, now));
             return load;
         }
@@ -102,18 +85,15 @@ impl Tree {
 
     /// The load to report to `child`.
     pub(super) fn load_for(&self, now: Instant, child: &PeerId) -> Option<Load> {
-        let (uplink, stripes) = (self.uplink.max(self.load.uplink), self.stripes_below());
-        let children_max = if self.is_slow(now, child) { Some(0) } else { self.own_children_max() };
-        let load = Load { children_max, uplink, stripes, ..self.load };
+        let (uplink, stripes) = (self.shape.best_uplink(), self.stripes_below());
+        let limit = match self.shape.child_limit() {
+            _ if self.is_slow(now, child) => ChildLimit::Banned,
+            // A ban concerns only this node's own link.
+            ChildLimit::Banned => ChildLimit::None,
+            limit => limit,
+        };
+        let load = Load { children_max: limit.encode(), uplink, stripes, ..self.shape.load };
         (load != Load::default()).then_some(load)
-    }
-
-    /// The child limit that this node passes on. A limit of 0 is not passed on: it concerns only this node's own slow link.
-    pub(super) const fn own_children_max(&self) -> Option<u16> {
-        match self.load.children_max {
-            Some(0) => None,
-            other => other,
-        }
     }
 
     /// Bars a child with a slow link from relaying for [`SLOW_CHILD_PERIOD`].
@@ -124,7 +104,7 @@ impl Tree {
         }
         self.pulse(now);
         // Shed children wait until the others have caught up, and a slow one never does. So choose again who stays.
-        if !self.is_calling() && self.children.values().any(|child| child.is_shed_for(ShedFor::Link)) {
+        if !self.shape.is_calling() && self.children.values().any(|child| child.is_shed_for(ShedFor::Link)) {
             self.keep_shed_children(usize::MAX);
             self.fit_children(now, cx);
         }
@@ -146,24 +126,27 @@ impl Tree {
     /// The maximum number of children on this track. Both the uplink's bandwidth and the origin's limit apply.
     #[must_use]
     pub fn children_max(&self) -> u16 {
-        if self.is_narrow() {
+        if self.shape.is_narrow() {
             return self.narrow_children_max();
         }
-        self.fitting.min(self.load.children_max.map_or(u16::MAX, |most| most.saturating_add(self.spurs())))
+        self.fitting.min(self.shape.load.children_max.map_or(u16::MAX, |most| most.saturating_add(self.spurs())))
     }
 
     /// The child limit for new joins. Until this node has its own limit or measurement, it assumes its ancestors' uplink.
     pub(super) fn admitted_max(&self) -> u16 {
-        let inherited =
-            self.load.uplink.filter(|_| self.fitting == u16::MAX && self.uplink.is_none() && !self.is_narrow());
+        let inherited = self
+            .shape
+            .load
+            .uplink
+            .filter(|_| self.fitting == u16::MAX && self.shape.uplink.is_none() && !self.shape.is_narrow());
         self.children_max()
             .min(self.cautious_max())
-            .min(inherited.map_or(u16::MAX, |carries| self.load.fitting_into(carries)))
+            .min(inherited.map_or(u16::MAX, |carries| self.shape.load.fitting_into(carries)))
     }
 
     /// Applies a new limit: the node's uplink carries `children_max` children of this track.
     pub(super) fn on_fit(&mut self, now: Instant, cx: &mut Context<'_>, children_max: u16, uplink: Option<u64>) {
-        let before = std::mem::replace(&mut self.uplink, uplink);
+        let before = std::mem::replace(&mut self.shape.uplink, uplink);
         self.fitting = children_max;
         if before != uplink {
             // The remaining children must know the limit before the shed children ask to join them.
@@ -173,13 +156,13 @@ impl Tree {
     }
 
     pub(super) fn fit_children(&mut self, now: Instant, cx: &mut Context<'_>) {
-        if self.is_calling() {
+        if self.shape.is_calling() {
             return;
         }
         let (staying, cap) = (self.staying(), self.children_max());
         if staying > cap {
             self.shed_to_planned_places(now, cx, usize::from(staying - cap));
-            if self.is_narrow() {
+            if self.shape.is_narrow() {
                 // This node can now be a lender. So the remaining child may become a fork, and accept the shed child.
                 self.pulse(now);
             }

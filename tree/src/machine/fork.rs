@@ -28,34 +28,22 @@ impl Tree {
     /// The ancestors that this node borrows stripes from, topmost first; none unless its parent is a fork.
     #[must_use]
     pub fn lenders(&self) -> &[PeerId] {
-        let borrow = self.load.stripes.map_or(0, |stripes| stripes.borrow.min(LENDERS_MAX));
+        let borrow = self.shape.load.stripes.map_or(0, |stripes| stripes.borrow.min(LENDERS_MAX));
         let above = self.root_path().split_last().map_or(&[][..], |(_, above)| above);
         &above[above.len().saturating_sub(borrow.into())..]
-    }
-
-    /// Whether this node is *narrow*: the track is striped, and the node's uplink carries one child but not two.
-    #[must_use]
-    pub fn is_narrow(&self) -> bool {
-        self.load.stripes.is_some() && self.unstriped_children_max() == 1
     }
 
     /// The height of this node's subtree, weighted by the delay that it may add to a reliable track. Levels of a striped
     /// track count threefold, because its links are busy only while data is queued at forks and lenders.
     #[must_use]
     pub fn delay_levels(&self) -> u8 {
-        self.height().saturating_mul(if self.lenders_of_forks().is_some() { 3 } else { 1 })
+        self.height().saturating_mul(if self.shape.lenders_of_forks().is_some() { 3 } else { 1 })
     }
 
-    /// The number of children that the uplink carries without lenders.
-    pub(super) fn unstriped_children_max(&self) -> u16 {
-        let carried = || self.uplink.or(self.load.uplink).map_or(1, |uplink| self.load.fitting_into(uplink));
-        self.load.children_max.unwrap_or_else(carried).max(self.is_origin().into())
-    }
-
-    /// The maximum number of children of a [narrow](Self::is_narrow) node.
+    /// The maximum number of children of a [narrow](Tree::is_narrow) node.
     pub(super) fn narrow_children_max(&self) -> u16 {
         let forks = |stripes: Stripes| self.lenders_above(stripes) >= stripes.lenders && self.uplink_carries_stripes();
-        self.fitting.min(1) * if self.load.stripes.is_some_and(forks) { 2 } else { 1 }
+        self.fitting.min(1) * if self.shape.load.stripes.is_some_and(forks) { 2 } else { 1 }
     }
 
     /// The number of consecutive ancestors, from the parent upwards, that could lend.
@@ -66,13 +54,13 @@ impl Tree {
 
     /// Whether this node's uplink is fast enough for a fork or a lender. `true` if the uplink has not been measured.
     fn uplink_carries_stripes(&self) -> bool {
-        let lenders = self.load.stripes.map_or(0, |stripes| stripes.lenders);
-        self.uplink.is_none_or(|uplink| uplink >= Stripes::sent(lenders, self.load.rate))
+        let lenders = self.shape.load.stripes.map_or(0, |stripes| stripes.lenders);
+        self.shape.uplink.is_none_or(|uplink| uplink >= Stripes::sent(lenders, self.shape.load.rate))
     }
 
     /// The stripe settings for the children.
     pub(super) fn stripes_below(&self) -> Option<Stripes> {
-        let stripes = self.load.stripes?;
+        let stripes = self.shape.load.stripes?;
         let (spare, called) = (self.lenders_above(stripes).min(LENDERS_MAX), self.awaited_calls());
         let lends = self.staying() + called <= 1 && self.fork.has_slots_to_lend && self.uplink_carries_stripes();
         // A shed child is fed until it has left, so it counts.
@@ -80,7 +68,7 @@ impl Tree {
         let fed = if stripes.calling { usize::from(self.staying() + called) } else { self.children.len() };
         Some(Stripes {
             spare: if lends { spare + 1 } else { 0 },
-            borrow: if self.is_narrow() && fed > 1 { spare } else { 0 },
+            borrow: if self.shape.is_narrow() && fed > 1 { spare } else { 0 },
             ..stripes
         })
     }
@@ -103,7 +91,7 @@ impl Tree {
         }
         let short = self.staying() > self.children_max() && self.children.values().all(Child::is_open);
         self.fork.lacks_lenders_since =
-            (short && !self.is_calling()).then(|| self.fork.lacks_lenders_since.unwrap_or(now));
+            (short && !self.shape.is_calling()).then(|| self.fork.lacks_lenders_since.unwrap_or(now));
         if self.fork.lacks_lenders_since.take_if(|since| now >= *since + MISSING_LENDER_GRACE).is_some() {
             self.fit_children(now, cx);
         }

@@ -7,21 +7,24 @@ use std::{collections::BTreeMap, time::Instant};
 use banyan_gossip::PeerId;
 
 use super::{Tree, children::Child};
-use crate::{Context, ShedFor, message::TRY_INSTEAD_MAX};
+use crate::{Context, ShedFor, message::TRY_INSTEAD_MAX, wire::ChildLimit};
 
 impl Tree {
     /// The children that are not shed, sorted so that the best to keep come first. Children that can relay rank highest.
     /// Among those, larger subtrees rank higher, so that the fewest nodes move.
     fn ranked(&self, now: Instant, cx: &Context<'_>) -> Vec<Ranked> {
         // Assume the fastest known uplink for the children: that this node's uplink is slow says nothing about theirs.
-        let best = self.uplink.max(self.load.uplink).map_or(self.fitting, |carries| self.load.fitting_into(carries));
-        let each = self.own_children_max().unwrap_or(best);
+        let best = self.shape.best_uplink().map_or(self.fitting, |carries| self.shape.load.fitting_into(carries));
+        let each = match self.shape.child_limit() {
+            ChildLimit::Everywhere(most) => most,
+            ChildLimit::None | ChildLimit::Banned => best,
+        };
         let rank = |(peer, child): (&PeerId, &Child)| {
             let row = cx.peers.live(peer);
             let fed = row.and_then(|row| row.tracks.get(&self.track)).map_or(0, |entry| entry.children);
             let feeds = self.may_feed(now, cx, peer).unwrap_or(true);
             let uplink = row.and_then(|row| row.uplink);
-            let each = uplink.map_or(each, |carries| each.min(self.load.fitting_into(carries)));
+            let each = uplink.map_or(each, |carries| each.min(self.shape.load.fitting_into(carries)));
             let fits = if feeds { each.min(row.map_or(each, |row| row.capacity)) } else { 0 };
             Ranked {
                 feeds,

@@ -56,6 +56,7 @@ impl Tree {
         }
         self.close_given_up(None);
         self.part = Part::Idle;
+        self.shape.is_origin = false;
         self.left = true;
     }
 }

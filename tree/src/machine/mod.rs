@@ -20,6 +20,7 @@ mod publication;
 mod pulses;
 mod redirect;
 mod rescue;
+mod shape;
 mod sites;
 mod spur;
 mod step;
@@ -44,14 +45,13 @@ use self::{
     fork::Fork,
     moves::Moves,
     rescue::RefusedOrphans,
+    shape::Shape,
     sites::Sites,
     upstream::Upstream,
     volunteer::Summons,
     withheld::Pauses,
 };
-use crate::{
-    Config, Context, Event, Load, Message, Output, Right, Source, State, message::PATH_MAX, source::OriginAge,
-};
+use crate::{Config, Context, Event, Message, Output, Right, Source, State, message::PATH_MAX, source::OriginAge};
 
 pub use explain::{CANDIDATES_MAX, Candidate, Explanation, Search, Step, Verdict};
 #[cfg(test)]
@@ -91,19 +91,14 @@ pub struct Tree {
     /// The child whose open session ended last. Its orphans may stand in for it.
     former_child: Option<PeerId>,
     refused_orphans: RefusedOrphans,
-    /// Whether the followed publication is reliable.
-    is_reliable: bool,
     fork: Fork,
     crowd: Crowd,
     sites: Sites,
-    /// The track's rate and the limits that follow from it.
-    load: Load,
+    shape: Shape,
     /// The number of children that the uplink carries.
     fitting: u16,
     /// The number of children that the uplink is known to carry.
     proven: u16,
-    /// This node's measured uplink, in bytes a second.
-    uplink: Option<u64>,
     /// Time at which this node last refused an unattached peer for lack of a slot.
     refused_full_at: Option<Instant>,
     /// Whether this node only relays the track, without a subscriber of its own.
@@ -170,14 +165,12 @@ impl Tree {
             reported_lost: None,
             former_child: None,
             refused_orphans: RefusedOrphans::default(),
-            is_reliable: false,
             fork: Fork::default(),
             crowd: Crowd::default(),
             sites: Sites::default(),
-            load: Load::default(),
+            shape: Shape::default(),
             fitting: u16::MAX,
             proven: u16::MAX,
-            uplink: None,
             refused_full_at: None,
             volunteer: false,
             idle_until: None,

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use banyan_gossip::table::{Publication, Status};
 
 use super::{Part, Tree, choose::Constraints};
-use crate::{Context, LENDERS_MAX, MoveReason, Source, State, Stripes, candidates};
+use crate::{Context, LENDERS_MAX, MoveReason, Source, State, Stripes, candidates, wire::ChildLimit};
 
 /// The timers of the upkeep.
 #[derive(Debug)]
@@ -77,7 +77,7 @@ impl Tree {
     /// Delays optional moves after this node or one of its ancestors has moved.
     /// While nodes shed children to fit their uplinks, many places look free but are planned for those children.
     pub(super) fn postpone_moves(&mut self, now: Instant) {
-        if self.load.uplink.is_some() {
+        if self.shape.load.uplink.is_some() {
             self.pause_moves(now);
         }
     }
@@ -186,20 +186,25 @@ impl Tree {
     /// deeper than necessary.
     fn worthwhile_parent_depth(&self, cx: &Context<'_>, source: Source, depth: u8) -> Option<u8> {
         // A link that is too slow for the track has no room for the second stream of a move.
-        if self.load.children_max == Some(0) {
+        if self.shape.child_limit() == ChildLimit::Banned {
             return None;
         }
         let followers = cx.peers.publication(&self.track, source.epoch, source.origin).map_or(0, Publication::attached);
-        if let Some(Stripes { lenders, calling, .. }) = self.load.stripes {
+        if let Some(Stripes { lenders, calling, .. }) = self.shape.load.stripes {
             let lenders = lenders.min(LENDERS_MAX);
             let is_far = usize::from(depth) > Stripes::depth(lenders, followers) + usize::from(lenders);
             return (is_far && !calling).then_some(u8::MAX);
         }
         // On a track that is published at full speed, depth costs little, and each move pauses the whole subtree.
-        if self.load.takes_all() {
+        if self.shape.is_unpaced() {
             return None;
         }
-        if self.load.uplink.map_or(!self.is_cautious(), |uplink| self.load.fitting_into(uplink) > FEW_CHILDREN) {
+        if self
+            .shape
+            .load
+            .uplink
+            .map_or(!self.is_cautious(), |uplink| self.shape.load.fitting_into(uplink) > FEW_CHILDREN)
+        {
             return Some(u8::MAX);
         }
         let near = u8::try_from(2 * followers.max(1).ilog2()).unwrap_or(u8::MAX);

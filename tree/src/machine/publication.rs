@@ -55,8 +55,8 @@ impl Tree {
         self.upstream = Upstream { attempt, ..Default::default() };
         self.backups.list.clear();
         self.summons = Summons::default();
-        self.calls = Calls::of_new_publication(self.lenders_of_forks().is_some());
-        (self.load.stripes, self.sites, self.regrouping) = (None, Sites::default(), Regrouping::default());
+        self.calls = Calls::of_new_publication(self.shape.lenders_of_forks().is_some());
+        (self.shape.load.stripes, self.sites, self.regrouping) = (None, Sites::default(), Regrouping::default());
         self.ring = None;
         (self.age, self.vouched) = (None, false);
     }
@@ -98,6 +98,7 @@ impl Tree {
         self.leaving = None;
         self.volunteer = false;
         self.part = Part::Origin { ended: false };
+        self.shape.is_origin = true;
         self.age = Some(OriginAge::from_ms(now, 0));
     }
 }

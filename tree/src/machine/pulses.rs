@@ -10,17 +10,10 @@ use std::time::{Duration, Instant};
 use banyan_gossip::PeerId;
 
 use super::Tree;
-use crate::{LinkSettings, Load, Message, source::OriginAge};
+use crate::{Load, Message, source::OriginAge};
 
 /// The content of a pulse: whether the origin is alive, and the load.
 pub(super) type PulseContent = (bool, Option<Load>);
-
-impl LinkSettings {
-    /// Whether each of the parent's pulses is valid until the next (a *lease*), rather than repeated periodically.
-    pub(super) const fn leases(&self) -> bool {
-        self.heartbeat_ms == 0
-    }
-}
 
 impl Tree {
     // --- The parent --------------------------------------------------------------------------
@@ -34,18 +27,18 @@ impl Tree {
 
     /// Called after every step: sends the pulses whose content has changed, and starts or stops the periodic pulses.
     pub(super) fn update_pulses(&mut self, now: Instant) {
-        if self.load.is_light() {
+        if self.shape.is_light() {
             self.send_pulses(now, false);
         }
         self.next_pulse = self.needs_heartbeat().then(|| self.next_pulse.unwrap_or(now));
     }
 
     fn needs_heartbeat(&self) -> bool {
-        self.children.values().any(|child| child.is_open() && !(child.leased && self.load.is_light()))
+        self.children.values().any(|child| child.is_open() && !(child.leased && self.shape.is_light()))
     }
 
     fn send_pulses(&mut self, now: Instant, heartbeat: bool) {
-        let (fresh, light) = (self.is_fresh(now), self.load.is_light());
+        let (fresh, light) = (self.is_fresh(now), self.shape.is_light());
         let open = self.children.iter().filter(|(_, child)| child.is_open());
         let due = open.filter_map(|(peer, child)| {
             let told = (fresh, self.load_for(now, peer));

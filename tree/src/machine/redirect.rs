@@ -1,14 +1,14 @@
 //! A *redirect* asks a child to move to a parent in another site, and lets it stay if that site has no place for it.
 //!
 //! A shed child must leave. Without a place in the named site it would move to a neighbour of its parent, behind the same narrow
-//! link, and be shed again. On the wire a redirect is a `Shed` that names one peer and then the sender.
+//! link, and be shed again.
 
 use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
 use super::Tree;
-use crate::{Context, Event, Message, MoveReason, ShedFor};
+use crate::{Context, Event, MoveReason, ShedFor, wire::Dismissal};
 
 /// Time that a redirected child has to move. Afterwards the redirect has failed, and may be repeated.
 const REDIRECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ impl Tree {
         if is_first {
             self.event(Event::ChildShed { child, to: vec![to], reason: ShedFor::Link });
         }
-        self.send(child, Message::Shed { try_instead: vec![to, self.me] });
+        self.send(child, Dismissal::Redirect(to).encode(self.me));
         is_first
     }
 

@@ -1,4 +1,4 @@
-//! Accepts an orphan beyond the child limit (a *rescue*) if a [tight](Tree::is_tight) tree has no usable place for it.
+//! Accepts an orphan beyond the child limit (a *rescue*) if a [tight](super::shape::Shape::is_tight) tree has no usable place for it.
 //!
 //! A chain has one free place, at its end. The node there may have joined late, and lack the objects that the orphan needs.
 //! Every other node holds them, but has a full uplink. A full uplink only slows the track, while a gap loses objects. So a
@@ -48,7 +48,7 @@ impl Tree {
 
     /// On a live track a gap costs less than a surplus child, which would delay everybody below this node.
     fn is_tight_and_reliable(&self) -> bool {
-        self.is_tight() && (self.is_reliable || self.load.takes_all())
+        self.shape.is_tight() && self.shape.is_lossless()
     }
 
     /// Whether a search on a tight, reliable track must not accept a gap yet. A shed node is still fed by its parent. An

@@ -89,7 +89,7 @@ impl Tree {
 
     /// Whether a row shows that its owner can relay: it has a free slot or a child, and enough bandwidth.
     fn can_feed(&self, row: &Row, entry: &TrackEntry) -> bool {
-        let carries = entry.role != Role::Member || row.uplink.is_none_or(|uplink| self.load.fits_alone(uplink));
+        let carries = entry.role != Role::Member || row.uplink.is_none_or(|uplink| self.shape.load.fits_alone(uplink));
         carries && entry.free.saturating_add(entry.children) > 0
     }
 
@@ -106,7 +106,7 @@ impl Tree {
 
     /// The sort key of an entry. The shallowest is kept, because it cannot be a descendant of another entry.
     fn entry_rank(&self, peers: &PeerTable, peer: PeerId, depth: Option<u8>) -> (Option<u8>, bool, PeerId) {
-        (depth, self.prefers_leaf(peers, &peer), peer)
+        (depth, self.shape.prefers_leaf(peers, &peer), peer)
     }
 
     // --- The seeker --------------------------------------------------------------------------
@@ -152,7 +152,7 @@ impl Tree {
 
     /// Moves this node into its site's subtree if the site has a better entry. Called when the table has changed.
     pub(super) fn merge_entries(&mut self, now: Instant, cx: &mut Context<'_>) {
-        let is_entry = self.is_entry(cx.peers) && self.is_attached() && !self.is_calling();
+        let is_entry = self.is_entry(cx.peers) && self.is_attached() && !self.shape.is_calling();
         let best = is_entry.then(|| self.entries_near(cx.peers, &self.me).first().copied()).flatten();
         // Use this node's live state: its row may not be in the table yet, or may be older than the other entry's row.
         let depth = |peer: &PeerId| cx.peers.live(peer)?.tracks.get(&self.track)?.depth;
@@ -197,7 +197,7 @@ impl Tree {
     /// Whether this node accepts a gap after so many `tries` to relieve a link. Only on a live track: behind a full link the
     /// node may lag by more than any ring holds, and its own copy keeps that link full.
     pub(super) fn gives_up_backlog(&self, tries: u32) -> bool {
-        !self.is_reliable && !self.load.takes_all() && tries > GAPLESS_TRIES
+        !self.shape.is_lossless() && tries > GAPLESS_TRIES
     }
 
     /// The site that the new parent of an optional move must be in, if any.
@@ -251,7 +251,7 @@ impl Tree {
     /// has no free place, so two sites can only change their order this way.
     pub(super) fn yields_to_earlier_site(&self, cx: &Context<'_>, child: &PeerId, newcomer: &PeerId) -> bool {
         let peers = cx.peers;
-        !self.load.takes_all()
+        !self.shape.is_unpaced()
             && [child, newcomer].iter().all(|peer| peers.is_far(&self.me, peer))
             && self.listed_parent(cx, newcomer).is_some_and(|parent| peers.is_near(&parent, child))
             && Rank::near(peers, newcomer).is_well_before(&Rank::near(peers, child))

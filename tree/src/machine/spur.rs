@@ -12,7 +12,7 @@
 
 use std::time::Instant;
 
-use banyan_gossip::{PeerId, table::PeerTable, unstable::RowExtension};
+use banyan_gossip::PeerId;
 
 use super::{Tree, sites::is_beyond_site};
 use crate::{Context, ShedFor, directive::Effect};
@@ -21,14 +21,14 @@ impl Tree {
     /// Sends this node's only child to the parent, if the rows show that the parent will take it.
     pub(super) fn step_aside(&mut self, now: Instant, cx: &mut Context<'_>) -> Effect {
         let is_calm =
-            self.upstream.attempt.is_none() && self.children.len() == 1 && self.prefers_leaf(cx.peers, &self.me);
+            self.upstream.attempt.is_none() && self.children.len() == 1 && self.shape.prefers_leaf(cx.peers, &self.me);
         let child = self.children.iter().find(|(_, child)| is_calm && child.is_open() && child.shed.is_none());
         let Some((parent, child)) = self.parent().zip(child.map(|(peer, _)| *peer)) else { return Effect::None };
         let Some(row) = cx.peers.live(&parent).filter(|row| row.free > 0) else { return Effect::None };
         let children = row.tracks.get(&self.track).map_or(1, |entry| entry.children);
         let has_place =
             self.may_be_spur(cx, &self.me, &parent, children) || !is_beyond_site(cx.peers, &self.me, &child);
-        if !has_place || self.prefers_leaf(cx.peers, &child) {
+        if !has_place || self.shape.prefers_leaf(cx.peers, &child) {
             return Effect::None;
         }
         self.shed_child(now, cx, child, vec![parent], ShedFor::Link);
@@ -41,7 +41,7 @@ impl Tree {
         let uplink = |peer| cx.peers.live(peer)?.uplink;
         let has_room =
             uplink(spur).zip(uplink(parent)).is_some_and(|(each, all)| all / (u64::from(children) + 1) >= each);
-        self.is_unpaced_chain() && has_room && !cx.peers.is_far(spur, parent)
+        self.shape.is_unpaced_chain() && has_room && !cx.peers.is_far(spur, parent)
     }
 
     /// Ends one spur that no longer fits. The estimates on which a spur rests may have been too low or too high.
@@ -55,18 +55,9 @@ impl Tree {
         Effect::Acted
     }
 
-    fn is_unpaced_chain(&self) -> bool {
-        self.load.children_max == Some(1) && self.load.stripes.is_none()
-    }
-
-    pub(super) fn prefers_leaf(&self, peers: &PeerTable, peer: &PeerId) -> bool {
-        let applies = !self.load.is_light() && self.load.stripes.is_none();
-        applies && peers.extension(peer).is_some_and(RowExtension::prefers_leaf)
-    }
-
     /// The number of children that do not count towards the origin's limit.
     pub(super) fn spurs(&self) -> u16 {
-        if !self.is_unpaced_chain() {
+        if !self.shape.is_unpaced_chain() {
             return 0;
         }
         self.children.values().filter(|child| child.is_spur && child.shed.is_none()).count() as u16
@@ -76,13 +67,16 @@ impl Tree {
     fn child_stepping_aside(&self, cx: &Context<'_>, newcomer: &PeerId) -> Option<PeerId> {
         let child =
             self.listed_parent(cx, newcomer).filter(|child| self.stays(child) && !self.children[child].is_spur)?;
-        (self.prefers_leaf(cx.peers, &child) && !self.prefers_leaf(cx.peers, newcomer)).then_some(child)
+        (self.shape.prefers_leaf(cx.peers, &child) && !self.shape.prefers_leaf(cx.peers, newcomer)).then_some(child)
     }
 
     /// The peer that becomes a spur if this full node accepts `newcomer`: the newcomer, or its present parent.
     pub(super) fn spur_for(&self, cx: &Context<'_>, newcomer: PeerId) -> Option<PeerId> {
-        let spur =
-            if self.prefers_leaf(cx.peers, &newcomer) { newcomer } else { self.child_stepping_aside(cx, &newcomer)? };
+        let spur = if self.shape.prefers_leaf(cx.peers, &newcomer) {
+            newcomer
+        } else {
+            self.child_stepping_aside(cx, &newcomer)?
+        };
         let is_just_full = self.staying() == self.children_max() && self.has_spare_slot(cx);
         (is_just_full && self.may_be_spur(cx, &spur, &self.me, self.staying())).then_some(spur)
     }

@@ -9,6 +9,7 @@ use crate::{
     Context, DetachReason, Event, Input, Message, MoveReason, Output, ShedFor, State, StuckReason,
     directive::{Directive, Effect},
     source::OriginAge,
+    wire::Dismissal,
 };
 
 impl Tree {
@@ -89,7 +90,7 @@ impl Tree {
         self.step_time = now;
         let mut effect = Effect::None;
         match directive {
-            Directive::Reliable(is_reliable) => self.is_reliable = is_reliable,
+            Directive::Reliable(is_reliable) => self.shape.is_reliable = is_reliable,
             Directive::Demand { askers, links } => self.crowd.set_demand(askers, links),
             Directive::Offer(peer) => self.upstream.forget_refusal(&peer),
             Directive::ProvenChildren(children) => {
@@ -206,7 +207,10 @@ impl Tree {
                 }
             }
             Message::Detach { ticket, reason } => self.on_detach(now, cx, from, ticket, reason),
-            Message::Shed { try_instead } => self.on_shed(now, cx, from, try_instead),
+            Message::Shed { try_instead } => match Dismissal::decode(from, try_instead) {
+                Dismissal::Shed(named) => self.on_shed(now, cx, from, named),
+                Dismissal::Redirect(to) => self.on_redirect(now, cx, from, to),
+            },
             Message::Call { source, load, below } => self.on_call(now, cx, from, source, (load, below)),
             Message::NotComing => self.calls.mark_declined(from),
             Message::Summon { .. } => self.on_summon(from),

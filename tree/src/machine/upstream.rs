@@ -244,7 +244,7 @@ impl Tree {
         // Ask the grandparent first, even if it was full a moment ago, in three cases. If uplinks carry one child, the
         // lost parent's place may be the only free one. In a large mesh it may be the only place that this node knows.
         // With sites, all orphans of a site's entry must ask the same far parent.
-        let asks_above = self.is_tight() || self.is_in_crowd(cx) || self.has_site(cx);
+        let asks_above = self.shape.is_tight() || self.is_in_crowd(cx) || self.has_site(cx);
         let grandparent = parent.path.iter().rev().nth(1).copied().filter(|_| asks_above);
         let was_full = |exclusion: &Exclusion| exclusion.why == NotAsked::Refused(RefuseReason::Full);
         self.upstream.exclusions.retain(|peer, exclusion| Some(*peer) != grandparent || !was_full(exclusion));
@@ -285,7 +285,7 @@ impl Tree {
         }
         // If the track takes most of an uplink, wait until the parent is lost: full links often pause, and cannot carry
         // the stream of a second parent.
-        if self.leaving.is_none() && !self.is_tight() {
+        if self.leaving.is_none() && !self.shape.is_tight() {
             self.seek_among(now, cx, MoveReason::ParentSilent, named);
         }
     }
@@ -342,11 +342,6 @@ impl Tree {
     }
 
     pub(super) fn on_shed(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, try_instead: Vec<PeerId>) {
-        if let [to, last] = try_instead[..]
-            && last == from
-        {
-            return self.on_redirect(now, cx, from, to);
-        }
         let Some(parent) = self.upstream.parent.as_mut().filter(|parent| parent.peer == from) else {
             // On a full link the `Shed` may come before the first object.
             if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {

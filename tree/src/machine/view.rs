@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Instant};
 use banyan_gossip::{PeerId, Role, TrackEntry, TrackName};
 
 use super::{Part, Tree};
-use crate::{Context, Source, State, message::PATH_MAX};
+use crate::{Context, Load, Source, State, message::PATH_MAX};
 
 impl Tree {
     pub(super) fn current_state(&self, now: Instant) -> State {
@@ -133,6 +133,38 @@ impl Tree {
         upstream.chain(self.children.keys().copied()).chain(self.backups.list.iter().copied()).collect()
     }
 
+    /// The track's rate and the limits that follow from it, as the origin reports them.
+    #[must_use]
+    pub const fn load(&self) -> Load {
+        self.shape.load
+    }
+
+    /// Whether the followers are being called to their places in a striped tree.
+    #[must_use]
+    pub fn is_calling(&self) -> bool {
+        self.shape.is_calling()
+    }
+
+    /// The number of lenders that each fork needs, if the track is striped.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn lenders_of_forks(&self) -> Option<u8> {
+        self.shape.lenders_of_forks()
+    }
+
+    /// Whether this node is *narrow*: the track is striped, and the node's uplink carries one child but not two.
+    #[must_use]
+    pub fn is_narrow(&self) -> bool {
+        self.shape.is_narrow()
+    }
+
+    /// Whether the track's rate is known, and too low to load a link.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_proved_light(&self) -> bool {
+        self.shape.is_proved_light()
+    }
+
     /// Checks the invariants that must hold after every step.
     ///
     /// # Panics
@@ -155,6 +187,7 @@ impl Tree {
         if self.part == Part::Member && self.leaving.is_none() && self.upstream.parent.is_none() {
             assert!(self.upstream.attempt.is_some(), "a member without a parent looks for one");
         }
+        assert_eq!(self.shape.is_origin, self.is_origin(), "the shape knows the origin");
         assert!(self.backups.list.len() <= crate::BACKUPS_MAX, "backups are bounded");
         assert!(!self.backups.list.contains(&self.me), "a node is not its own backup");
         if self.volunteer {

@@ -91,7 +91,7 @@ impl Tree {
         let fed = self.upstream.parent.as_ref().is_some_and(|parent| !parent.silent && parent.shed.is_none());
         if !self.config.doubts
             || !fed
-            || self.is_calling()
+            || self.shape.is_calling()
             || self.upstream.attempt.is_some()
             || !self.may_seek()
             || self.state != State::Attached
@@ -136,7 +136,7 @@ impl Tree {
     /// trial, and add a copy to that link. So the first trials of a pause stay in the site of the near parent.
     pub(super) fn site_of_trials<'a>(&self, cx: &Context<'a>) -> Option<&'a str> {
         let is_inside = self.parent().is_some_and(|parent| cx.peers.is_near(&self.me, &parent));
-        let may_lag = self.load.uplink.is_some() && self.pauses.fruitless < FREQUENT_TRIALS_MAX / 2;
+        let may_lag = self.shape.load.uplink.is_some() && self.pauses.fruitless < FREQUENT_TRIALS_MAX / 2;
         cx.peers.site(&self.me).filter(|_| is_inside && may_lag)
     }
 
