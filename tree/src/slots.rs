@@ -64,10 +64,22 @@ impl SlotPool {
         repair_slots.min(self.capacity / 4)
     }
 
+    /// Whether `peer` holds a slot, or could get one.
+    pub(crate) fn can_take(&self, peer: &PeerId) -> bool {
+        !self.shedding.contains(peer) && (self.peers.contains_key(peer) || self.free() > 0)
+    }
+
+    /// Whether there is a slot for `newcomer` once one track drops `child`. Dropping a peer that is also fed on other tracks
+    /// frees no slot, and no slot is handed over while the node exceeds its capacity.
+    pub(crate) fn can_hand_over(&self, child: &PeerId, newcomer: &PeerId) -> bool {
+        let is_freed = self.used() <= self.capacity && self.peers.get(child) == Some(&1);
+        self.free() > 0 || self.is_held_by(newcomer) || is_freed
+    }
+
     /// Takes a slot for `peer`, or adds a track to the slot that it holds. Returns `false` if no slot is free.
     #[must_use]
     pub(crate) fn take(&mut self, peer: PeerId) -> bool {
-        let free = self.is_held_by(&peer) || (self.free() > 0 && !self.shedding.contains(&peer));
+        let free = self.can_take(&peer);
         if free {
             *self.peers.entry(peer).or_default() += 1;
         }
@@ -95,11 +107,6 @@ impl SlotPool {
     pub(crate) fn excess_shed(&self) -> u16 {
         let shedding = self.shedding.len() as u16;
         (self.capacity.saturating_add(shedding)).saturating_sub(self.used()).min(shedding)
-    }
-
-    /// Whether `peer` is a child on exactly one track, so that dropping it there frees its slot.
-    pub(crate) fn has_single_track(&self, peer: &PeerId) -> bool {
-        self.peers.get(peer) == Some(&1)
     }
 
     /// Whether any tree has shed `peer` because the capacity was lowered.

@@ -11,9 +11,10 @@ use std::time::Duration;
 use banyan_gossip::{
     PeerId, Role, Row, TrackEntry, TrackName,
     table::{PeerTable, Publication, Status},
+    unstable::RowExtension,
 };
 
-use crate::{Config, Links, Source, machine::caution::is_unwired, message::PATH_MAX};
+use crate::{Config, Links, Source, message::PATH_MAX};
 
 /// Factor on a candidate's weight for each level of depth.
 const LEVEL_FACTOR: f64 = 0.25;
@@ -130,6 +131,11 @@ pub(crate) fn draw(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -> 
     }
     draw.drawn = keyed.into_iter().take(count).map(|(_, peer)| peer).collect();
     draw
+}
+
+/// Whether a copy through `peer` would cross a shared medium twice: the peer is on Wi-Fi or behind a tunnel.
+pub(crate) fn is_unwired(peers: &PeerTable, peer: &PeerId) -> bool {
+    peers.extension(peer).is_some_and(RowExtension::is_unwired)
 }
 
 /// Whether the origin has a slot for every node in the mesh.

@@ -12,12 +12,13 @@ use banyan_gossip::PeerId;
 
 use super::{Tree, upstream::NotAsked};
 use crate::{
-    Context, DetachReason, LinkSettings, Load, Message, MoveReason, Output, Source, StuckReason, source::OriginAge,
+    Context, DetachReason, LinkSettings, Load, Message, MoveReason, Output, RefuseReason, Source, StuckReason,
+    source::OriginAge,
 };
 
 /// A search for a parent.
 #[derive(Debug)]
-pub(super) struct Attempt {
+pub(crate) struct Attempt {
     pub(super) reason: MoveReason,
     pub(super) phase: Phase,
     pub(super) started: Instant,
@@ -110,6 +111,8 @@ const REPAIR_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Join timeout of a shed node on a heavy track. It is longer than in a repair: a node that times out asks another peer, and
 /// takes the place that was planned for a different node.
 const SHED_ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
+/// Longest wait of an urgent search; see [`Tree::cap_if_urgent`].
+const URGENT_WAIT: Duration = Duration::from_millis(500);
 /// The round-trip time assumed for a link without a measurement.
 const RTT_ASSUMED: Duration = Duration::from_millis(100);
 
@@ -244,6 +247,24 @@ impl Tree {
             Some(Phase::Opening(opening)) => opening.peer == peer && opening.ticket == ticket,
             _ => false,
         }
+    }
+
+    /// Prevents two nodes from becoming each other's child. If each has asked the other, the node with the lower id
+    /// refuses. A peer that has accepted this node counts as an ancestor.
+    pub(crate) fn check_crossing(&self, from: PeerId) -> Result<(), RefuseReason> {
+        match self.upstream.attempt.as_ref().map(|attempt| &attempt.phase) {
+            Some(Phase::Asked { peer, .. }) if *peer == from && self.me < from => Err(RefuseReason::Crossing),
+            Some(Phase::Opening(opening)) if opening.path.contains(&from) => Err(RefuseReason::Ancestor),
+            _ => Ok(()),
+        }
+    }
+
+    /// Caps a search's `wait` if the track takes most of an uplink. The tree may then have only one free place, and
+    /// finding it is urgent: meanwhile the parent's uplink is overloaded, or this node's claim on a reliable track is
+    /// running out.
+    pub(super) fn cap_if_urgent(&self, wait: Duration) -> Duration {
+        let is_urgent = self.shape.is_tight() && (self.parent().is_some() || self.upstream.lost.is_some());
+        if is_urgent { wait.min(URGENT_WAIT) } else { wait }
     }
 
     // --- Connect, ask ------------------------------------------------------------------------

@@ -142,7 +142,7 @@ impl Tree {
     ) -> Option<Chain> {
         let unusable = peer == self.me
             || self.parent() == Some(peer)
-            || self.children.contains_key(&peer)
+            || self.children.contains(&peer)
             || cx.links.silent(&peer)
             || constraints.linked_only && !cx.links.linked(&peer);
         let failed = !cx.links.linked(&peer)

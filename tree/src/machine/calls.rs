@@ -16,7 +16,7 @@ use banyan_gossip::{
     unstable::{backoff, mix_peer},
 };
 
-use super::{Tree, children::Shed, sites};
+use super::{Tree, sites};
 use crate::{
     CALLED_MAX, Context, Load, Message, MoveReason, Output, ShedFor, Source, Stripes, directive::Effect, wire::Striping,
 };
@@ -110,7 +110,7 @@ impl Calls {
 impl Tree {
     /// The number of places reserved for called peers that have not sent a join yet.
     pub(super) fn awaited_calls(&self) -> u16 {
-        self.calls.pending.iter().filter(|call| !self.children.contains_key(&call.peer)).count() as u16
+        self.calls.pending.iter().filter(|call| !self.children.contains(&call.peer)).count() as u16
     }
 
     /// Applies the load that this node has measured as the origin.
@@ -226,13 +226,13 @@ impl Tree {
 
     /// Splits `peers` into one branch for each child that this node can feed, and calls the first peer of each branch.
     fn call_below(&mut self, now: Instant, cx: &Context<'_>, mut peers: Vec<PeerId>) {
-        self.children.keys().copied().collect::<Vec<_>>().iter().for_each(|child| self.defer_until_called(now, child));
+        self.children.peers().collect::<Vec<_>>().iter().for_each(|child| self.defer_until_called(now, child));
         self.count_slots_to_lend(cx);
         let mut listed = BTreeSet::from([self.me]);
         // A node of an earlier build, whose row has no digest, would not understand the call.
         peers.retain(|peer| listed.insert(*peer) && cx.peers.live(peer).is_some_and(|row| row.more.is_some()));
         // Call this node's children early, which frees its uplink. The first of them need not move at all.
-        peers.sort_by_key(|peer| (self.may_feed(now, cx, peer) != Some(true), !self.children.contains_key(peer)));
+        peers.sort_by_key(|peer| (self.may_feed(now, cx, peer) != Some(true), !self.children.contains(peer)));
         let places =
             if self.shape.is_narrow() { self.narrow_children_max() } else { self.shape.unstriped_children_max() };
         // Use at least one branch, even on a slow uplink: no other node would call these peers.
@@ -247,12 +247,8 @@ impl Tree {
     /// Lowers a child's priority until another node calls it.
     /// Meanwhile the child gets only the bandwidth that the called peers do not use.
     fn defer_until_called(&mut self, now: Instant, child: &PeerId) {
-        if let Some(child) = self.children.get_mut(child) {
-            child.is_spur = false;
-            child
-                .shed
-                .get_or_insert(Shed { until: now + CALL_PHASE_MAX + self.config.shed_patience, why: ShedFor::Link });
-        }
+        self.fit.remove_spur(child);
+        self.children.shed_quietly(child, now + CALL_PHASE_MAX + self.config.shed_patience);
     }
 
     fn call_first(&mut self, now: Instant, cx: &Context<'_>, mut below: Vec<PeerId>) {
@@ -261,9 +257,7 @@ impl Tree {
         }
         let peer = below.remove(0);
         // A called child ends its search, so it must not be dropped for staying.
-        if let Some(child) = self.children.get_mut(&peer).filter(|child| !child.is_shed_for(ShedFor::Capacity)) {
-            child.shed = None;
-        }
+        self.children.keep(&peer);
         if !cx.links.linked(&peer) {
             self.push(Output::Connect { peer });
         }
@@ -278,11 +272,11 @@ impl Tree {
         for mut call in
             self.calls.pending.extract_if(.., |call| call.is_declined || call.until <= now).collect::<Vec<_>>()
         {
-            if call.is_declined || !self.children.contains_key(&call.peer) {
+            if call.is_declined || !self.children.contains(&call.peer) {
                 self.defer_until_called(now, &call.peer);
                 call.below.extend(self.calls.requeued.insert(call.peer).then_some(call.peer));
                 self.call_first(now, cx, call.below);
-            } else if self.children.get(&call.peer).is_some_and(|child| !child.is_open()) {
+            } else if !self.children.is_open(&call.peer) {
                 self.calls.pending.push(Call { until: now + CALL_TIMEOUT / 4, ..call });
             }
         }
@@ -299,7 +293,7 @@ impl Tree {
         self.calls.pending.clear();
         // A member follows one call per phase. Reset its timer, so that it can follow a call in the next phase.
         self.calls.last = self.calls.last.filter(|_| self.is_origin());
-        self.keep_shed_children(usize::MAX);
+        self.children.keep_shed_for(ShedFor::Link, usize::MAX);
     }
 
     pub(super) fn on_call(

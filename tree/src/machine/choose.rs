@@ -11,7 +11,7 @@ use super::{
     sites,
 };
 use crate::{
-    Context, DetachReason, Event, MoveReason, RefuseReason, Source, StuckReason,
+    Context, Event, MoveReason, RefuseReason, Source, StuckReason,
     candidates::{self, Chain, Draw, Eligibility, Query},
 };
 
@@ -153,20 +153,11 @@ impl Tree {
             self.upstream.stuck = Some(reason);
             self.event(Event::Stuck { reason });
         }
-        if reason == StuckReason::DepthLimit && self.upstream.failures >= TOO_TALL_FAILURES {
-            self.detach_deepest_branches(cx);
-        }
-    }
-
-    /// Detaches the deepest branches, because no place is left for a subtree of this height.
-    fn detach_deepest_branches(&mut self, cx: &mut Context<'_>) {
-        let height = self.height();
-        if self.upstream.parent.is_some() || height == 0 {
-            return;
-        }
-        let deepest = self.children.iter().filter(|(_, child)| child.height.saturating_add(1) == height);
-        for peer in deepest.map(|(peer, _)| *peer).collect::<Vec<_>>() {
-            self.end_child(cx, peer, DetachReason::TooDeep, true);
+        if reason == StuckReason::DepthLimit
+            && self.upstream.failures >= TOO_TALL_FAILURES
+            && self.upstream.parent.is_none()
+        {
+            self.end_deepest_branches(cx);
         }
     }
 
@@ -328,7 +319,7 @@ impl Tree {
     }
 
     pub(super) fn eligibility(&self, now: Instant, cx: &Context<'_>, peer: PeerId) -> Eligibility {
-        if self.children.contains_key(&peer) {
+        if self.children.contains(&peer) {
             Eligibility::Below
         } else if self.parent() == Some(peer)
             || self.upstream.is_excluded(now, cx.peers, &peer)

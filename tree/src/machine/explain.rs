@@ -259,7 +259,7 @@ impl Tree {
         if self.parent() == Some(row.peer) {
             return Verdict::Parent;
         }
-        if self.children.contains_key(&row.peer) {
+        if self.children.contains(&row.peer) {
             return Verdict::Below;
         }
         if Source::of(row.peer, entry) != Some(query.source) {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
-use super::{Tree, children::Child};
+use super::{Tree, children::Join};
 use crate::{Context, LENDER_SLOTS, LENDERS_MAX, Output, Stripes};
 
 /// How long a fork may lack a lender before it sheds a child. A repair above the fork takes its lenders away briefly.
@@ -43,7 +43,17 @@ impl Tree {
     /// The maximum number of children of a [narrow](Tree::is_narrow) node.
     pub(super) fn narrow_children_max(&self) -> u16 {
         let forks = |stripes: Stripes| self.lenders_above(stripes) >= stripes.lenders && self.uplink_carries_stripes();
-        self.fitting.min(1) * if self.shape.load.stripes.is_some_and(forks) { 2 } else { 1 }
+        self.fit.fitting().min(1) * if self.shape.load.stripes.is_some_and(forks) { 2 } else { 1 }
+    }
+
+    /// Whether the joining orphan stands in for its lost parent. When a fork is lost, its parent accepts both of the fork's
+    /// children, and sheds one of them later. Any other node would only be overbooked: the lost node has left no place there.
+    pub(crate) fn stands_in_for_fork(&self, join: &Join) -> bool {
+        join.lost.is_some_and(|lost| self.children.is_vacating(&lost))
+            && self.shape.is_narrow()
+            && self.fit.fitting() > 0
+            && self.children.staying() < 2
+            && self.awaited_calls() == 0
     }
 
     /// The number of consecutive ancestors, from the parent upwards, that could lend.
@@ -89,7 +99,7 @@ impl Tree {
             self.fork.dialled = Some(now);
             unlinked.into_iter().for_each(|peer| self.push(Output::Connect { peer }));
         }
-        let short = self.staying() > self.children_max() && self.children.values().all(Child::is_open);
+        let short = self.staying() > self.children_max() && self.children.all_are_open();
         self.fork.lacks_lenders_since =
             (short && !self.shape.is_calling()).then(|| self.fork.lacks_lenders_since.unwrap_or(now));
         if self.fork.lacks_lenders_since.take_if(|since| now >= *since + MISSING_LENDER_GRACE).is_some() {

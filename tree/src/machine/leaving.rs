@@ -2,10 +2,8 @@
 
 use std::time::Instant;
 
-use banyan_gossip::PeerId;
-
-use super::{Part, Tree, children::Shed};
-use crate::{Context, DetachReason, Message, ShedFor};
+use super::{Part, Tree};
+use crate::{Context, DetachReason};
 
 impl Tree {
     /// Sends the children to other parents, then leaves. An origin leaves at once, since there is no other parent.
@@ -16,23 +14,11 @@ impl Tree {
         let until = now + self.config.leave_patience;
         self.leaving = Some(until);
         self.cancel_attempt(cx);
-        let unopened = self.children.iter().filter(|(_, child)| !child.is_open()).map(|(peer, _)| *peer);
-        for peer in unopened.collect::<Vec<_>>() {
-            self.end_child(cx, peer, DetachReason::Leaving, true);
-        }
+        self.end_reservations(cx, DetachReason::Leaving);
         if self.part != Part::Member {
             return self.finish_leaving(cx);
         }
-        for peer in self.children.keys().copied().collect::<Vec<PeerId>>() {
-            let try_instead = self.try_instead(now, cx, peer);
-            if let Some(child) = self.children.get_mut(&peer) {
-                // A child that was shed for capacity keeps that reason, because the slot pool counts such children.
-                let counted = child.is_shed_for(ShedFor::Capacity);
-                let why = if counted { ShedFor::Capacity } else { ShedFor::Leaving };
-                child.shed = Some(Shed { until, why });
-            }
-            self.send(peer, Message::Shed { try_instead });
-        }
+        self.shed_all_children(now, cx, until);
         self.finish_leaving_if_due(now, cx);
     }
 

@@ -1,50 +1,42 @@
 //! The state machine of one track: its state, its inputs and its outputs.
 
-mod admission;
 mod answer;
 mod attempt;
 mod backup;
 mod calls;
-pub(crate) mod caution;
 mod children;
 mod choose;
 pub(crate) mod crowd;
 mod explain;
 mod fit;
 mod fork;
-mod layout;
+mod lease;
 mod leaving;
 mod moves;
 mod progress;
 mod publication;
-mod pulses;
 mod redirect;
-mod rescue;
 mod shape;
 mod sites;
-mod spur;
 mod step;
 mod upstream;
 mod view;
 mod volunteer;
 mod withheld;
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    time::Instant,
-};
+use std::{collections::VecDeque, time::Instant};
 
 use banyan_gossip::{PeerId, TrackEntry, TrackName};
 
 use self::{
     backup::Backups,
     calls::{Calls, Regrouping},
-    children::Child,
+    children::Children,
     crowd::Crowd,
     explain::Recent,
+    fit::Fit,
     fork::Fork,
     moves::Moves,
-    rescue::RefusedOrphans,
     shape::Shape,
     sites::Sites,
     upstream::Upstream,
@@ -78,7 +70,7 @@ pub struct Tree {
     /// The range of objects that the ring can serve: `oldest..next`.
     ring: Option<(u64, u64)>,
     upstream: Upstream,
-    children: BTreeMap<PeerId, Child>,
+    children: Children,
     backups: Backups,
     moves: Moves,
     progress: progress::Progress,
@@ -86,27 +78,15 @@ pub struct Tree {
     summons: Summons,
     calls: Calls,
     regrouping: Regrouping,
-    /// The lost parent named in the latest orphan's join request. Cleared when that parent itself sends a join request.
-    reported_lost: Option<PeerId>,
-    /// The child whose open session ended last. Its orphans may stand in for it.
-    former_child: Option<PeerId>,
-    refused_orphans: RefusedOrphans,
     fork: Fork,
     crowd: Crowd,
     sites: Sites,
     shape: Shape,
-    /// The number of children that the uplink carries.
-    fitting: u16,
-    /// The number of children that the uplink is known to carry.
-    proven: u16,
-    /// Time at which this node last refused an unattached peer for lack of a slot.
-    refused_full_at: Option<Instant>,
+    fit: Fit,
     /// Whether this node only relays the track, without a subscriber of its own.
     volunteer: bool,
     /// Time at which an unused volunteer leaves.
     idle_until: Option<Instant>,
-    /// Time of the next pulse (heartbeat) to the children.
-    next_pulse: Option<Instant>,
     /// Deadline for leaving, even if children remain.
     leaving: Option<Instant>,
     /// Whether this node has left the track.
@@ -118,10 +98,9 @@ pub struct Tree {
     step_time: Instant,
     recent: Recent,
     outputs: VecDeque<Output>,
-    // The values that were last reported to the driver and to the children.
+    // The values that were last reported to the driver.
     shown: Option<TrackEntry>,
     state: State,
-    pushed: Option<(Source, Vec<PeerId>)>,
 }
 
 /// The role of this node in the track.
@@ -154,7 +133,7 @@ impl Tree {
             vouched: false,
             ring: None,
             upstream: Upstream::default(),
-            children: BTreeMap::new(),
+            children: Children::default(),
             backups: Backups::default(),
             moves: Moves::new(now),
             progress: progress::Progress::default(),
@@ -162,19 +141,13 @@ impl Tree {
             summons: Summons::default(),
             calls: Calls::default(),
             regrouping: Regrouping::default(),
-            reported_lost: None,
-            former_child: None,
-            refused_orphans: RefusedOrphans::default(),
             fork: Fork::default(),
             crowd: Crowd::default(),
             sites: Sites::default(),
             shape: Shape::default(),
-            fitting: u16::MAX,
-            proven: u16::MAX,
-            refused_full_at: None,
+            fit: Fit::new(),
             volunteer: false,
             idle_until: None,
-            next_pulse: None,
             leaving: None,
             left: false,
             scan_at: None,
@@ -185,28 +158,7 @@ impl Tree {
             outputs: VecDeque::new(),
             shown: None,
             state: State::Idle,
-            pushed: None,
         }
-    }
-
-    fn send_path_if_changed(&mut self, cx: &Context<'_>) {
-        let Some(source) = self.source else {
-            return;
-        };
-        let path = self.path_of_children();
-        if self.pushed.as_ref().is_some_and(|(pushed, to)| *pushed == source && *to == path) {
-            return;
-        }
-        // A path longer than the limit means that a loop is forming. The children get the path once the loop is gone.
-        if path.len() <= PATH_MAX {
-            for peer in self.children.keys().copied().collect::<Vec<_>>() {
-                if cx.links.linked(&peer) {
-                    let backups = self.siblings_of(peer);
-                    self.send(peer, Message::Path { path: path.clone(), source, backups });
-                }
-            }
-        }
-        self.pushed = Some((source, path));
     }
 
     // --- Shared helpers ----------------------------------------------------------------------
@@ -224,6 +176,16 @@ impl Tree {
         self.push(Output::Event(event));
     }
 
+    /// The entry for this track in the row of `peer`.
+    fn listed<'a>(&self, cx: &Context<'a>, peer: &PeerId) -> Option<&'a TrackEntry> {
+        cx.peers.live(peer)?.tracks.get(&self.track)
+    }
+
+    /// The parent of `peer`, by its row.
+    fn listed_parent(&self, cx: &Context<'_>, peer: &PeerId) -> Option<PeerId> {
+        self.listed(cx, peer)?.parent
+    }
+
     /// Whether the access rules give `peer` the `right` on this track. The tags in the peer's row are considered.
     fn allows(&self, cx: &Context<'_>, right: Right, peer: &PeerId) -> bool {
         let tags = cx.peers.row(peer).map(|row| &row.tags);
@@ -238,11 +200,5 @@ impl Tree {
     fn is_attached(&self) -> bool {
         self.is_origin()
             || (self.source.is_some() && self.root_path().first() == self.source.map(|s| s.origin).as_ref())
-    }
-
-    fn path_of_children(&self) -> Vec<PeerId> {
-        let mut path = self.root_path().to_vec();
-        path.push(self.me);
-        path
     }
 }

@@ -57,6 +57,7 @@ impl Tree {
         self.summons = Summons::default();
         self.calls = Calls::of_new_publication(self.shape.lenders_of_forks().is_some());
         (self.shape.load.stripes, self.sites, self.regrouping) = (None, Sites::default(), Regrouping::default());
+        self.fit.forget_publication();
         self.ring = None;
         (self.age, self.vouched) = (None, false);
     }
@@ -72,8 +73,8 @@ impl Tree {
     /// Applies new rules, and ends the sessions that they forbid.
     pub(super) fn on_rules(&mut self, now: Instant, cx: &mut Context<'_>, rules: Arc<Rules>) {
         self.config.rules = rules;
-        let forbidden = |child: &&PeerId| !self.allows(cx, Right::Subscribe, child);
-        for child in self.children.keys().filter(forbidden).copied().collect::<Vec<_>>() {
+        for child in self.children.peers().filter(|child| !self.allows(cx, Right::Subscribe, child)).collect::<Vec<_>>()
+        {
             self.end_child(cx, child, DetachReason::Forbidden, true);
         }
         let other = self.source.filter(|source| source.origin != self.me);

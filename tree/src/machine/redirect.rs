@@ -38,15 +38,13 @@ impl Tree {
     /// Asks `child` to move into the site of `to`. Returns `false` if an earlier redirect of that child has just timed out.
     pub(super) fn redirect(&mut self, now: Instant, child: PeerId, to: PeerId) -> bool {
         // Two children that move into each other's sites at once would form a loop.
-        let target_moves = self.children.get(&to).and_then(|other| other.redirected_at);
-        if target_moves.is_some_and(|at| now < at + REDIRECT_TIMEOUT / 2) {
+        if self.sites.redirected.get(&to).is_some_and(|at| now < *at + REDIRECT_TIMEOUT / 2) {
             return true;
         }
-        let Some(state) = self.children.get_mut(&child) else { return false };
-        if state.redirected_at.is_some_and(|at| now < at + REDIRECT_TIMEOUT) {
+        if self.sites.redirected.get(&child).is_some_and(|at| now < *at + REDIRECT_TIMEOUT) {
             return true;
         }
-        let is_first = state.redirected_at.replace(now).is_none();
+        let is_first = self.sites.redirected.insert(child, now).is_none();
         if is_first {
             self.event(Event::ChildShed { child, to: vec![to], reason: ShedFor::Link });
         }

@@ -20,7 +20,7 @@ use std::{
 
 use banyan_gossip::{PeerId, Role, Row, TrackEntry, table::PeerTable, unstable::backoff};
 
-use super::{Tree, admission::Join, attempt::Attempt, choose::Constraints, upstream::NotAsked};
+use super::{Tree, attempt::Attempt, children::Join, choose::Constraints, upstream::NotAsked};
 use crate::{
     Context, MoveReason, Source,
     candidates::{self, Chain},
@@ -51,6 +51,28 @@ pub(super) struct Sites {
     merge: Option<(Instant, u32)>,
     /// Until this time, this entry counts as surplus because a near peer is far ahead of it.
     outrun_until: Option<Instant>,
+    /// For each redirected child: the time of its last redirect.
+    pub(super) redirected: BTreeMap<PeerId, Instant>,
+}
+
+impl Sites {
+    /// Records that `asker` is referred to the child `entry`.
+    pub(crate) fn note_referral(&mut self, now: Instant, asker: PeerId, entry: PeerId) {
+        self.referrals.retain(|_, (_, at)| now < *at + REFERRAL_LIFETIME);
+        if self.referrals.len() == REFERRALS_MAX {
+            self.referrals.pop_first();
+        }
+        self.referrals.insert(asker, (entry, now));
+    }
+
+    fn was_referred(&self, now: Instant, asker: &PeerId, entry: PeerId) -> bool {
+        self.referrals.get(asker).is_some_and(|(to, at)| *to == entry && now < *at + REFERRAL_LIFETIME)
+    }
+
+    /// Called when a child's session ends.
+    pub(crate) fn forget_child(&mut self, child: &PeerId) {
+        self.redirected.remove(child);
+    }
 }
 
 /// Whether the mesh has several sites and the site of `peer` has more than one member.
@@ -211,32 +233,27 @@ impl Tree {
 
     // --- The parent --------------------------------------------------------------------------
 
-    /// If `asker` is in another site and a child of this node is that site's entry: the child, to which `asker` is referred.
-    pub(super) fn refer(&mut self, now: Instant, cx: &Context<'_>, asker: PeerId, join: &Join) -> Option<PeerId> {
-        if !cx.peers.is_far(&self.me, &asker) || self.calls.awaits(&asker) {
+    /// If the asker is in another site and a child of this node is that site's entry: the child, to which the asker is referred.
+    pub(crate) fn referral_for(&self, now: Instant, cx: &Context<'_>, join: &Join) -> Option<PeerId> {
+        if !cx.peers.is_far(&self.me, &join.peer) || self.calls.awaits(&join.peer) {
             return None;
         }
-        let former = self.listed_parent(cx, &asker).filter(|_| join.repair);
-        let is_entry = |child: &PeerId| {
+        let former = if join.repair { self.listed_parent(cx, &join.peer) } else { None };
+        let entry = self.children.peers().find(|child| {
             let is_failing = join.lost == Some(*child) || former == Some(*child);
-            cx.peers.is_near(child, &asker) && !is_failing && self.is_relay(now, cx, child)
-        };
-        let entry = self.children.keys().copied().find(is_entry)?;
-        let referrals = &mut self.sites.referrals;
-        referrals.retain(|_, (_, at)| now < *at + REFERRAL_LIFETIME);
-        if referrals.get(&asker).is_some_and(|(to, _)| *to == entry) {
-            return None;
-        }
-        if referrals.len() == REFERRALS_MAX {
-            referrals.pop_first();
-        }
-        referrals.insert(asker, (entry, now));
-        Some(entry)
+            cx.peers.is_near(child, &join.peer) && !is_failing && self.is_relay(now, cx, child)
+        })?;
+        if self.sites.was_referred(now, &join.peer, entry) { None } else { Some(entry) }
+    }
+
+    /// Whether the far `child` must give its slot to `newcomer`, and become the newcomer's child.
+    pub(crate) fn belongs_below(&self, now: Instant, cx: &Context<'_>, child: &PeerId, newcomer: &PeerId) -> bool {
+        self.yields_to_near(now, cx, child, newcomer) || self.yields_to_earlier_site(cx, child, newcomer)
     }
 
     /// Whether `child` is not shed and, as far as is known, can relay.
     fn is_relay(&self, now: Instant, cx: &Context<'_>, child: &PeerId) -> bool {
-        self.stays(child) && self.may_feed(now, cx, child) != Some(false)
+        self.children.stays(child) && self.may_feed(now, cx, child) != Some(false)
     }
 
     /// Whether the far `child` must give its slot to the near `newcomer`, and become the newcomer's child.
@@ -244,7 +261,7 @@ impl Tree {
         let is_near_relay = |child: &PeerId| cx.peers.is_near(&self.me, child) && self.is_relay(now, cx, child);
         cx.peers.is_far(&self.me, child)
             && cx.peers.is_near(&self.me, newcomer)
-            && !self.children.keys().any(is_near_relay)
+            && !self.children.peers().any(|child| is_near_relay(&child))
     }
 
     /// Whether the far `child` must give its slot to a `newcomer` that the child's site has [sent here](Self::bypass). A chain
@@ -273,10 +290,11 @@ impl Tree {
         child: PeerId,
         any_order: bool,
     ) -> Effect {
-        self.children.entry(child).and_modify(|child| child.slow_until = None);
+        self.fit.clear_slow(&child);
         let (peers, Some(source)) = (cx.peers, self.source) else { return Effect::None };
         // Skip a child whose site has another entry: one of the two is about to move anyway.
-        let is_sole = self.stays(&child) && self.entries_near(peers, &child).iter().all(|entry| *entry == child);
+        let is_sole =
+            self.children.stays(&child) && self.entries_near(peers, &child).iter().all(|entry| *entry == child);
         let Some(site) = peers.site(&child).filter(|_| is_sole) else { return Effect::None };
         let is_beside = |entry: &PeerId| {
             let constraints = Constraints { avoid: Some(child), ..Constraints::any(source) };

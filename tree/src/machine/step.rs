@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use banyan_gossip::PeerId;
 
-use super::{Part, Tree, admission::Join, attempt, children::Child};
+use super::{Part, Tree, attempt, children::Join};
 use crate::{
     Context, DetachReason, Event, Input, Message, MoveReason, Output, ShedFor, State, StuckReason,
     directive::{Directive, Effect},
@@ -94,7 +94,7 @@ impl Tree {
             Directive::Demand { askers, links } => self.crowd.set_demand(askers, links),
             Directive::Offer(peer) => self.upstream.forget_refusal(&peer),
             Directive::ProvenChildren(children) => {
-                self.proven = children;
+                self.fit.set_proven(children);
                 effect = Effect::Acted;
             }
             Directive::Vacate => effect = self.vacate(now, cx),
@@ -117,9 +117,7 @@ impl Tree {
         self.step_time = now;
         self.crowd.fast_until.take_if(|until| *until <= now);
         self.expire_children(now, cx);
-        if self.next_pulse.is_some_and(|at| at <= now) {
-            self.pulse(now);
-        }
+        self.on_pulse_timeout(now);
         self.on_attempt_timeout(now, cx);
         self.on_volunteer_timeout(now, cx);
         if self.scan_at.is_some_and(|at| at <= now) {
@@ -141,7 +139,7 @@ impl Tree {
         let stale_at = self.age.filter(|_| ages).map(|age| age.reaches(self.config.origin_fresh));
         let attempt = self.upstream.attempt.as_ref().map(|attempt| attempt.phase.deadline());
         let own = [
-            self.next_pulse,
+            self.children.deadline(),
             self.leaving,
             self.scan_at,
             stale_at,
@@ -153,7 +151,7 @@ impl Tree {
             self.idle_until,
             self.crowd.fast_until,
         ];
-        own.into_iter().flatten().chain(self.children.values().filter_map(Child::deadline)).min()
+        own.into_iter().flatten().min()
     }
 
     /// Takes the next output.
@@ -164,7 +162,7 @@ impl Tree {
     fn on_message(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, message: Message) {
         match message {
             Message::Join { request, source, height, need, repair, lost } => {
-                self.on_join(now, cx, from, Join { request, source, height, need, repair, lost });
+                self.on_join(now, cx, &Join { peer: from, request, source, height, need, repair, lost });
             }
             Message::Accept { request, ticket, path, source, origin_age_ms, backups, settings } => {
                 let age = OriginAge::from_ms(now, origin_age_ms);
@@ -201,11 +199,7 @@ impl Tree {
                     opening.load = load;
                 }
             }
-            Message::Height { height, last } => {
-                if let Some(child) = self.children.get_mut(&from) {
-                    (child.height, child.last) = (height, last);
-                }
-            }
+            Message::Height { height, last } => self.children.set_height(&from, height, last),
             Message::Detach { ticket, reason } => self.on_detach(now, cx, from, ticket, reason),
             Message::Shed { try_instead } => match Dismissal::decode(from, try_instead) {
                 Dismissal::Shed(named) => self.on_shed(now, cx, from, named),
@@ -227,9 +221,7 @@ impl Tree {
             }
         } else if self.leaving.take().is_some() {
             // The node stays after all. Its shed children may still leave, but are no longer dropped at the deadline.
-            for child in self.children.values_mut() {
-                child.shed = child.shed.filter(|shed| shed.why != ShedFor::Leaving);
-            }
+            self.children.keep_shed_for(ShedFor::Leaving, usize::MAX);
             if self.upstream.parent.is_none() {
                 self.seek(now, cx, MoveReason::Joined);
             }

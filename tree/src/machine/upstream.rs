@@ -30,8 +30,6 @@ pub(super) struct Upstream {
     /// gracefully once another parent feeds this node. If the old parent was only slow, it then releases this node's
     /// claim.
     pub(super) given_up: Option<(PeerId, u64)>,
-    /// The parent that has last forbidden this node to relay because of its slow link, and the time of that pulse.
-    pub(super) banned: Option<(PeerId, Instant)>,
     /// Depth when last attached.
     pub(super) last_depth: Option<u8>,
     /// Peers not to be asked for now.
@@ -328,7 +326,7 @@ impl Tree {
         ticket: u64,
         reason: DetachReason,
     ) {
-        if self.children.get(&from).is_some_and(|child| child.ticket == ticket) {
+        if self.children.has_session(&from, ticket) {
             self.end_child(cx, from, reason, false);
         } else if self.is_session(from, ticket) {
             self.lose_parent(now, cx, reason, MoveReason::ParentLost);
@@ -406,7 +404,7 @@ impl Tree {
         let height = self.height();
         if let Some(peer) = self.parent().filter(|_| self.upstream.reported_height != height) {
             self.upstream.reported_height = height;
-            let last = self.last_below();
+            let last = self.children.last_below();
             self.send(peer, Message::Height { height, last });
         }
     }

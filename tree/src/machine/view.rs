@@ -32,8 +32,8 @@ impl Tree {
             _ if self.upstream.parent.is_some() && self.is_fresh(now) => self.upstream.last_depth,
             _ => None,
         };
-        let open = self.children.values().filter(|child| child.is_open()).count();
-        let free = if self.leaving.is_some() { 0 } else { self.free_slots(cx, false) };
+        let open = self.children.open().count();
+        let free = if self.leaving.is_some() { 0 } else { self.free_slots(cx) };
         Some(TrackEntry {
             role,
             origin: self.source.map(|source| source.origin),
@@ -79,7 +79,7 @@ impl Tree {
 
     /// The children whose data streams are open, with their tickets.
     pub fn children(&self) -> impl Iterator<Item = (PeerId, u64)> {
-        self.children.iter().filter(|(_, child)| child.is_open()).map(|(peer, child)| (*peer, child.ticket))
+        self.children.open()
     }
 
     /// Slots that this tree holds: its children and its reservations.
@@ -130,7 +130,7 @@ impl Tree {
         let asked = self.upstream.attempt.as_ref().and_then(|attempt| attempt.phase.peer());
         let upstream =
             self.parent().into_iter().chain(asked).chain(self.summons.asked).chain(self.lenders().iter().copied());
-        upstream.chain(self.children.keys().copied()).chain(self.backups.list.iter().copied()).collect()
+        upstream.chain(self.children.peers()).chain(self.backups.list.iter().copied()).collect()
     }
 
     /// The track's rate and the limits that follow from it, as the origin reports them.
@@ -165,17 +165,62 @@ impl Tree {
         self.shape.is_proved_light()
     }
 
+    /// Whether this node has refused an unattached peer for lack of a slot since `then`.
+    #[must_use]
+    pub fn turned_away_since(&self, then: Instant) -> bool {
+        self.children.turned_away_since(then)
+    }
+
+    /// The number of children that are not shed, reservations included.
+    #[must_use]
+    pub fn staying(&self) -> u16 {
+        self.children.staying()
+    }
+
+    /// Whether the link of a child was found to be too slow for the track.
+    #[must_use]
+    pub fn is_slow(&self, now: Instant, child: &PeerId) -> bool {
+        self.fit.is_slow(now, child)
+    }
+
+    /// Whether `child` is shed, and gets only the bandwidth that the other children leave.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_deferred(&self, child: &PeerId) -> bool {
+        self.children.is_deferred(child)
+    }
+
+    /// The number of children that the uplink is known to carry.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn proven_children(&self) -> u16 {
+        self.fit.proven()
+    }
+
+    /// The number of tree levels below this node. A child with only a reservation counts too, with its subtree.
+    #[must_use]
+    pub fn height(&self) -> u8 {
+        self.children.height()
+    }
+
+    /// Whether a former child of `lost` has sent this node a join request, or is fed by this node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_met_orphan_of(&self, lost: &PeerId) -> bool {
+        self.children.has_met_orphan_of(lost)
+    }
+
     /// Checks the invariants that must hold after every step.
     ///
     /// # Panics
     /// If an invariant is violated. The message names it.
     pub fn assert_invariants(&self) {
-        assert!(!self.children.contains_key(&self.me), "a node is not its own child");
+        assert!(!self.children.contains(&self.me), "a node is not its own child");
         assert!(!self.root_path().contains(&self.me), "a node does not stand in its own root path");
         assert!(self.root_path().len() <= PATH_MAX, "a root path is bounded");
         if let Some(parent) = &self.upstream.parent {
             assert_eq!(parent.path.last(), Some(&parent.peer), "a root path ends at the parent");
-            assert!(!self.children.contains_key(&parent.peer), "the parent is not a child");
+            assert!(!self.children.contains(&parent.peer), "the parent is not a child");
             assert_eq!(self.part, Part::Member, "only members have parents");
             assert!(self.upstream.given_up.is_none(), "another parent was parted from");
             assert!(parent.path.len() <= usize::from(self.config.max_depth) || !self.is_attached(), "depth is limited");

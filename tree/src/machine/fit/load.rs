@@ -1,0 +1,94 @@
+//! Passes the track's [`Load`] down the tree, and with it the ban on relaying for a child whose link is slow.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::PeerId;
+
+use crate::{Context, Load, ShedFor, machine::Tree, wire::ChildLimit};
+
+/// Time for which a child with a slow link may not relay.
+const SLOW_CHILD_PERIOD: Duration = Duration::from_secs(60);
+/// Time for which that ban outlasts a move. A new parent needs about 2 s to find the link slow.
+const SLOW_AFTER_MOVE: Duration = Duration::from_secs(4);
+
+impl Tree {
+    /// Applies a new load, which this node has measured as the origin or received from its parent.
+    pub(crate) fn on_load(&mut self, now: Instant, cx: &mut Context<'_>, load: Load) {
+        let load = self.carry_over_ban(now, cx, load);
+        let before = std::mem::replace(&mut self.shape.load, load);
+        // Nobody knows yet how many children of this rate fit. Moves would gather children at the shallow nodes.
+        if before.is_light() && !load.is_light() {
+            self.pause_moves(now);
+        } else if before.uplink.is_none() {
+            self.postpone_moves(now);
+        }
+        let was_calling = before.stripes.is_some_and(|stripes| stripes.calling);
+        if was_calling && !self.shape.is_calling() {
+            self.end_calls();
+        }
+        if load.stripes.is_some() {
+            self.update_fork(now, cx);
+        }
+        if before.children_max != load.children_max || before.stripes.is_some() != load.stripes.is_some() {
+            // Send the new limit at once: the children must know it before they get join requests.
+            self.pulse(now);
+            self.fit_children(now, cx);
+        } else if before.stripes != load.stripes {
+            self.pulse(now);
+        }
+    }
+
+    /// Adds the former parent's ban on relaying to the `load` of a new parent: a slow link moves with its node. If either parent
+    /// is far, the move may have left the true bottleneck behind.
+    fn carry_over_ban(&mut self, now: Instant, cx: &Context<'_>, load: Load) -> Load {
+        let Some(parent) = self.parent() else { return load };
+        let limit = ChildLimit::decode(&load);
+        if limit == ChildLimit::Banned {
+            self.fit.banned = Some((parent, now));
+            return load;
+        }
+        let Some((by, at)) = self.fit.banned else { return load };
+        let has_crossed = cx.peers.is_far(&self.me, &by) || cx.peers.is_far(&self.me, &parent);
+        if by == parent || now >= at + SLOW_AFTER_MOVE || has_crossed {
+            self.fit.banned = None;
+        } else if limit == ChildLimit::None {
+            return Load { children_max: ChildLimit::Banned.encode(), ..load };
+        }
+        load
+    }
+
+    /// The load to report to `child`.
+    pub(crate) fn load_for(&self, now: Instant, child: &PeerId) -> Option<Load> {
+        let limit = match self.shape.child_limit() {
+            _ if self.is_slow(now, child) => ChildLimit::Banned,
+            // A ban concerns only this node's own link.
+            ChildLimit::Banned => ChildLimit::None,
+            limit => limit,
+        };
+        let load = Load {
+            children_max: limit.encode(),
+            uplink: self.shape.best_uplink(),
+            stripes: self.stripes_below(),
+            ..self.shape.load
+        };
+        if load == Load::default() { None } else { Some(load) }
+    }
+
+    /// Bars a child with a slow link from relaying for [`SLOW_CHILD_PERIOD`].
+    pub(crate) fn on_slow_child(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
+        if !self.children.contains(&peer) {
+            return;
+        }
+        let was_slow = self.fit.is_slow(now, &peer);
+        self.fit.slow_until.insert(peer, now + SLOW_CHILD_PERIOD);
+        if was_slow {
+            return;
+        }
+        self.pulse(now);
+        // Shed children wait until the others have caught up, and a slow one never does. So choose again who stays.
+        if !self.shape.is_calling() && self.children.any_is_shed_for(ShedFor::Link) {
+            self.children.keep_shed_for(ShedFor::Link, usize::MAX);
+            self.fit_children(now, cx);
+        }
+    }
+}

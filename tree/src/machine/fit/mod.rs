@@ -1,0 +1,91 @@
+//! Keeps the number of children within what the uplink carries. Without it, only slots limit them.
+//!
+//! | the core asks | when |
+//! |---|---|
+//! | `admitted_max` ([`limit`], [`caution`]) | it counts its room |
+//! | `spur_for`, `steps_aside_for` ([`spur`]), `is_due_for_rescue` ([`rescue`]) | it is full, and a peer wants to join |
+//! | `load_for`, `on_load` ([`load`]) | it sends or gets a pulse |
+//! | `can_avoid_gap` ([`rescue`]) | no candidate with room holds the needed object |
+
+mod caution;
+mod limit;
+mod load;
+mod rescue;
+mod spur;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
+
+use banyan_gossip::PeerId;
+
+/// The limits that the uplink sets for this track, and the exceptions from them.
+#[derive(Debug)]
+pub(crate) struct Fit {
+    /// The number of children that the uplink carries; `u16::MAX` without a limit.
+    fitting: u16,
+    /// The number of children that the uplink is known to carry; `u16::MAX` without a limit.
+    proven: u16,
+    /// The children whose links are too slow for the track, each with the time until which it may not relay.
+    slow_until: BTreeMap<PeerId, Instant>,
+    /// The parent that has last forbidden this node to relay because of its slow link, and the time of that pulse.
+    banned: Option<(PeerId, Instant)>,
+    /// The children that are leaves beside a chain.
+    spurs: BTreeSet<PeerId>,
+    /// The orphans that this node has refused for lack of room, each with the time of its first refusal.
+    refused_orphans: BTreeMap<PeerId, Instant>,
+}
+
+impl Fit {
+    pub(crate) const fn new() -> Self {
+        Self {
+            fitting: u16::MAX,
+            proven: u16::MAX,
+            slow_until: BTreeMap::new(),
+            banned: None,
+            spurs: BTreeSet::new(),
+            refused_orphans: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) const fn fitting(&self) -> u16 {
+        self.fitting
+    }
+
+    pub(crate) const fn proven(&self) -> u16 {
+        self.proven
+    }
+
+    pub(crate) const fn set_proven(&mut self, children: u16) {
+        self.proven = children;
+    }
+
+    pub(crate) fn is_slow(&self, now: Instant, child: &PeerId) -> bool {
+        self.slow_until.get(child).is_some_and(|until| *until > now)
+    }
+
+    /// Lets a child relay again that was taken for slow.
+    pub(crate) fn clear_slow(&mut self, child: &PeerId) {
+        self.slow_until.remove(child);
+    }
+
+    pub(crate) fn add_spur(&mut self, child: PeerId) {
+        self.spurs.insert(child);
+    }
+
+    pub(crate) fn remove_spur(&mut self, child: &PeerId) {
+        self.spurs.remove(child);
+    }
+
+    /// Called when a child's session ends.
+    pub(crate) fn forget_child(&mut self, child: &PeerId) {
+        self.clear_slow(child);
+        self.remove_spur(child);
+    }
+
+    /// Called when the node follows another publication.
+    pub(crate) const fn forget_publication(&mut self) {
+        self.banned = None;
+    }
+}

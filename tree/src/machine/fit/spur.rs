@@ -1,0 +1,109 @@
+//! Takes a node that [prefers to be a leaf](banyan_gossip::unstable::RowExtension::prefers_leaf) out of a chain.
+//!
+//! The node sends its child to its parent. A parent with a wide uplink then feeds both, and the node is a *spur* of the chain.
+//! Any other parent sends the node down the chain, to a wider uplink or to the end.
+//!
+//! ```text
+//! P ─▶ N ─▶ C     becomes     P ─▶ C     or     P ─▶ C ─▶ … ─▶ N
+//!                             └──▶ N
+//! ```
+//!
+//! The node still accepts children, so the preference leaves nobody unfed.
+
+use std::time::Instant;
+
+use banyan_gossip::PeerId;
+
+use crate::{
+    Context, ShedFor,
+    directive::Effect,
+    machine::{Tree, sites::is_beyond_site},
+};
+
+impl Tree {
+    // --- The node that prefers to be a leaf --------------------------------------------------
+
+    /// Sends this node's only child to the parent, if the rows show that the parent will take it.
+    pub(crate) fn step_aside(&mut self, now: Instant, cx: &mut Context<'_>) -> Effect {
+        let Some(parent) = self.parent() else { return Effect::None };
+        let Some(child) = self.child_to_pass_up(cx, &parent) else { return Effect::None };
+        self.shed_child(now, cx, child, vec![parent], ShedFor::Link);
+        Effect::ChildMoves
+    }
+
+    fn child_to_pass_up(&self, cx: &Context<'_>, parent: &PeerId) -> Option<PeerId> {
+        if self.upstream.attempt.is_some() || self.children.len() != 1 || !self.shape.prefers_leaf(cx.peers, &self.me) {
+            return None;
+        }
+        let (child, _) = self.children.open().next()?;
+        if !self.children.stays(&child) || self.shape.prefers_leaf(cx.peers, &child) {
+            return None;
+        }
+        if cx.peers.live(parent)?.free == 0 {
+            return None;
+        }
+        let fed_by_parent = self.listed(cx, parent).map_or(1, |entry| entry.children);
+        if self.may_be_spur(cx, &self.me, parent, fed_by_parent) || !is_beyond_site(cx.peers, &self.me, &child) {
+            return Some(child);
+        }
+        None
+    }
+
+    /// Whether `parent`, with so many `children`, can feed one more if `spur` is among them. The spur's link limits the rate of
+    /// the track, so the parent's uplink must carry that rate for each child.
+    fn may_be_spur(&self, cx: &Context<'_>, spur: &PeerId, parent: &PeerId, children: u16) -> bool {
+        let Some(each) = cx.peers.live(spur).and_then(|row| row.uplink) else { return false };
+        let Some(all) = cx.peers.live(parent).and_then(|row| row.uplink) else { return false };
+        self.shape.is_unpaced_chain() && all / (u64::from(children) + 1) >= each && !cx.peers.is_far(spur, parent)
+    }
+
+    // --- Its parent --------------------------------------------------------------------------
+
+    /// Ends one spur that no longer fits.
+    pub(crate) fn review_spurs(&mut self, now: Instant, cx: &mut Context<'_>) -> Effect {
+        let others = self.children.staying().saturating_sub(1);
+        let void = self.staying_spurs().find(|spur| !self.may_be_spur(cx, spur, &self.me, others));
+        let Some(spur) = void else { return Effect::None };
+        self.fit.remove_spur(&spur);
+        self.fit_children(now, cx);
+        Effect::Acted
+    }
+
+    /// The number of children that do not count towards the origin's limit.
+    pub(super) fn spurs(&self) -> u16 {
+        if self.shape.is_unpaced_chain() { self.staying_spurs().count() as u16 } else { 0 }
+    }
+
+    fn staying_spurs(&self) -> impl Iterator<Item = PeerId> {
+        self.fit.spurs.iter().copied().filter(|spur| self.children.stays(spur))
+    }
+
+    /// The peer that becomes a spur if this full node accepts `newcomer`: the newcomer, or its present parent.
+    pub(crate) fn spur_for(&self, cx: &Context<'_>, newcomer: PeerId) -> Option<PeerId> {
+        let spur = if self.shape.prefers_leaf(cx.peers, &newcomer) {
+            newcomer
+        } else {
+            self.child_stepping_aside(cx, &newcomer)?
+        };
+        let staying = self.children.staying();
+        let is_just_full = staying == self.children_max() && self.has_spare_slot(cx);
+        if is_just_full && self.may_be_spur(cx, &spur, &self.me, staying) { Some(spur) } else { None }
+    }
+
+    /// Whether `child` gives its place to `newcomer` and moves below it. A child does not leave its site for that.
+    pub(crate) fn steps_aside_for(&self, cx: &Context<'_>, child: &PeerId, newcomer: &PeerId) -> bool {
+        self.child_stepping_aside(cx, newcomer) == Some(*child)
+            && self.has_spare_slot(cx)
+            && !is_beyond_site(cx.peers, child, newcomer)
+    }
+
+    /// The child that has sent `newcomer` here in order to become a leaf.
+    fn child_stepping_aside(&self, cx: &Context<'_>, newcomer: &PeerId) -> Option<PeerId> {
+        let child = self.listed_parent(cx, newcomer)?;
+        let steps_aside = self.children.stays(&child)
+            && !self.fit.spurs.contains(&child)
+            && self.shape.prefers_leaf(cx.peers, &child)
+            && !self.shape.prefers_leaf(cx.peers, newcomer);
+        if steps_aside { Some(child) } else { None }
+    }
+}

@@ -1,0 +1,47 @@
+//! The child's view of the origin: its age by the parent's pulses, which is zero while a lease holds.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::PeerId;
+
+use super::Tree;
+use crate::source::OriginAge;
+
+impl Tree {
+    pub(crate) fn origin_age_ms(&self, now: Instant) -> u64 {
+        if self.is_origin() || self.vouched {
+            return 0;
+        }
+        let age = self.age.map_or(Duration::MAX, |age| age.at(now));
+        u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    pub(crate) fn on_pulse(&mut self, now: Instant, from: PeerId, age: OriginAge) {
+        let fresh = age.at(now) < self.config.origin_fresh;
+        if let Some(parent) = self.upstream.parent.as_mut().filter(|parent| parent.peer == from) {
+            parent.fresh = fresh;
+            if self.vouched && !fresh {
+                (self.vouched, self.age) = (false, Some(age));
+            }
+            self.age.get_or_insert(age).merge(now, age);
+        } else if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {
+            opening.fresh = fresh;
+            opening.age.merge(now, age);
+        }
+    }
+
+    /// Called after every step: keeps the origin's age at zero while the parent's pulse is valid.
+    /// The age grows only afterwards.
+    pub(crate) fn update_lease(&mut self, now: Instant) {
+        let leased = self.upstream.parent.as_ref().is_some_and(|parent| parent.settings.leases() && parent.fresh);
+        let vouched = leased && self.is_attached();
+        if std::mem::replace(&mut self.vouched, vouched) {
+            self.age = Some(OriginAge::from_ms(now, 0));
+        }
+    }
+
+    /// Whether the origin counts as alive: it was heard of recently, or the parent's still valid pulse says that it is.
+    pub(crate) fn is_fresh(&self, now: Instant) -> bool {
+        self.is_origin() || self.vouched || self.age.is_some_and(|age| age.at(now) < self.config.origin_fresh)
+    }
+}
