@@ -45,6 +45,33 @@ pub(crate) enum Eligibility {
     Below,
 }
 
+/// The constraints of a search; see [`Query`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Constraints<'a> {
+    pub(crate) source: Source,
+    pub(crate) repair: bool,
+    pub(crate) deepest: u8,
+    pub(crate) avoid: Option<PeerId>,
+    pub(crate) allow_doubtful: bool,
+    pub(crate) linked_only: bool,
+    pub(crate) site: Option<&'a str>,
+}
+
+impl Constraints<'_> {
+    /// Constraints that every attached peer with a slot meets.
+    pub(crate) const fn any(source: Source) -> Self {
+        Self {
+            source,
+            repair: true,
+            deepest: u8::MAX,
+            avoid: None,
+            allow_doubtful: true,
+            linked_only: false,
+            site: None,
+        }
+    }
+}
+
 /// The constraints and the context of a search.
 pub(crate) struct Query<'a> {
     pub(crate) me: PeerId,
@@ -120,8 +147,8 @@ pub(crate) fn draw(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -> 
     let (clean, doubtful) = walk(query, publication, count * POOL_FACTOR, &mut draw);
     let pool = if clean.is_empty() && query.allow_doubtful { doubtful } else { clean };
     // ln(u)/w sorts as u^(1/w) does and does not underflow. 1 - u is never 0.
-    let key = |(weight, peer): (f64, PeerId)| ((1.0 - rng.f64()).ln() / weight, peer);
-    let mut keyed: Vec<(f64, PeerId)> = pool.into_iter().map(key).collect();
+    let mut keyed: Vec<(f64, PeerId)> =
+        pool.into_iter().map(|(weight, peer)| ((1.0 - rng.f64()).ln() / weight, peer)).collect();
     keyed.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
     keyed.sort_by_key(|(_, peer)| *peer != query.source.origin && is_unwired(query.peers, peer));
     // All seekers of one site must ask the same far parent. That parent then makes one of them the site's entry.
@@ -151,9 +178,10 @@ fn origin_has_room_for_all(query: &Query<'_>) -> bool {
 pub(crate) fn sample(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -> Vec<PeerId> {
     let mut drawn = Vec::new();
     for _ in 0..SAMPLES {
-        let Some(row) = query.peers.sample_live(rng).filter(|_| drawn.len() < count) else {
+        let Some(row) = query.peers.sample_live(rng) else { break };
+        if drawn.len() == count {
             break;
-        };
+        }
         let entry = row.tracks.get(query.track).filter(|entry| Source::of(row.peer, entry) == Some(query.source));
         let depth = entry.and_then(|entry| entry.depth).filter(|depth| *depth <= query.deepest);
         let fits = depth.is_some_and(|depth| query.has_room_below(depth)) && row.believed_free() > 0;
@@ -177,7 +205,8 @@ type WeightedPeers = Vec<(f64, PeerId)>;
 /// Collects the first suitable candidates. Returns two lists of at most `most` each: the candidates with a clean path to
 /// the origin, and those with a doubtful path.
 fn walk(query: &Query<'_>, publication: &Publication, most: usize, draw: &mut Draw) -> (WeightedPeers, WeightedPeers) {
-    let (mut clean, mut doubtful) = (Vec::new(), Vec::new());
+    let mut clean = Vec::new();
+    let mut doubtful = Vec::new();
     for row in feeders(query) {
         match consider(query, row, draw) {
             Some((Chain::Clean, weight)) => clean.push((weight, row.peer)),
@@ -190,7 +219,7 @@ fn walk(query: &Query<'_>, publication: &Publication, most: usize, draw: &mut Dr
     let mut next = publication.depth_from(0);
     while let Some(depth) = next.filter(|depth| *depth <= query.deepest) {
         next = depth.checked_add(1).and_then(|deeper| publication.depth_from(deeper));
-        let reserved = query.repair.then(|| publication.reserved_at(depth));
+        let reserved = if query.repair { Some(publication.reserved_at(depth)) } else { None };
         for row in publication.open_at(depth).chain(reserved.into_iter().flatten()) {
             if !query.has_room_below(depth) {
                 draw.too_deep = true;
@@ -220,8 +249,8 @@ fn walk(query: &Query<'_>, publication: &Publication, most: usize, draw: &mut Dr
 fn has_full_uplink(query: &Query<'_>, row: &Row) -> bool {
     // If an origin has not measured its uplink, it may only have reached its child limit.
     // A member counts as full even without a measurement, since tracks published at full speed yield none.
-    let is_full = |entry: &TrackEntry| entry.free == 0 && (row.uplink.is_some() || entry.role == Role::Member);
-    row.free > query.config.repair_slots && row.tracks.get(query.track).is_some_and(is_full)
+    let Some(entry) = row.tracks.get(query.track) else { return false };
+    row.free > query.config.repair_slots && entry.free == 0 && (row.uplink.is_some() || entry.role == Role::Member)
 }
 
 /// The peers that feed this node on other tracks and could feed it on this one. The table's index omits such a peer if

@@ -11,13 +11,14 @@ use banyan_gossip::{PeerId, Row, TrackEntry};
 
 use super::{
     Tree,
-    attempt::{Attempt, Phase},
-    choose::Constraints,
-    upstream::NotAsked,
+    upstream::{
+        exclusions::NotAsked,
+        search::{self, Phase},
+    },
 };
 use crate::{
     Context, Event, MoveReason, Source, StuckReason,
-    candidates::{self, Chain, Query},
+    candidates::{self, Chain, Constraints, Query},
 };
 
 /// Maximum number of candidates in an explanation; the best come first.
@@ -180,16 +181,21 @@ impl Recent {
             return;
         }
         // Many `ChildShed` events must not push out the events about the parent.
-        let sheds = |(_, event): &(Instant, Event)| matches!(event, Event::ChildShed { .. });
-        if sheds(&(now, event.clone())) && self.0.iter().filter(|past| sheds(past)).count() >= RECENT_MAX / 2 {
-            let oldest = self.0.iter().position(sheds);
-            oldest.map(|oldest| self.0.remove(oldest));
+        if is_shed(event)
+            && self.0.iter().filter(|(_, past)| is_shed(past)).count() >= RECENT_MAX / 2
+            && let Some(oldest) = self.0.iter().position(|(_, past)| is_shed(past))
+        {
+            self.0.remove(oldest);
         }
         if self.0.len() >= RECENT_MAX {
             self.0.pop_front();
         }
         self.0.push_back((now, event.clone()));
     }
+}
+
+const fn is_shed(event: &Event) -> bool {
+    matches!(event, Event::ChildShed { .. })
 }
 
 impl Tree {
@@ -202,17 +208,21 @@ impl Tree {
             a.verdict.rank().cmp(&b.verdict.rank()).then(b.weight.total_cmp(&a.weight)).then(a.peer.cmp(&b.peer))
         });
         candidates.truncate(CANDIDATES_MAX);
-        let ago = |(at, event): &(Instant, Event)| (now.saturating_duration_since(*at), event.clone());
         Explanation {
-            search: self.upstream.attempt.as_ref().map(|attempt| self.search(now, attempt)),
+            search: self.upstream.search().map(|search| self.describe(now, search)),
             candidates,
             candidates_total,
-            recent: self.recent.0.iter().map(ago).collect(),
+            recent: self
+                .recent
+                .0
+                .iter()
+                .map(|(at, event)| (now.saturating_duration_since(*at), event.clone()))
+                .collect(),
         }
     }
 
-    fn search(&self, now: Instant, attempt: &Attempt) -> Search {
-        let step = match &attempt.phase {
+    fn describe(&self, now: Instant, search: &search::Search) -> Search {
+        let step = match &search.phase {
             Phase::Waiting { .. } => Step::Candidates,
             Phase::Connecting { peer, .. } => Step::Link(*peer),
             Phase::Asked { peer, .. } => Step::Answer(*peer),
@@ -220,21 +230,22 @@ impl Tree {
             Phase::Opening(opening) => Step::Stream(opening.peer),
         };
         Search {
-            reason: attempt.reason,
-            since: now.saturating_duration_since(attempt.started),
-            tries: attempt.tries,
+            reason: search.goal.reason,
+            since: now.saturating_duration_since(search.started),
+            tries: search.tries,
             step,
-            left: attempt.phase.deadline().saturating_duration_since(now),
-            last_failure: attempt.last_failure,
+            left: search.phase.deadline().saturating_duration_since(now),
+            last_failure: search.last_failure,
             volunteer: self.summons.asked,
         }
     }
 
     fn candidates(&self, now: Instant, cx: &Context<'_>) -> Vec<Candidate> {
-        let Some(source) = self.source.filter(|_| !self.is_origin()) else {
-            return Vec::new();
+        let source = match self.source {
+            Some(source) if !self.is_origin() => source,
+            _ => return Vec::new(),
         };
-        let repair = self.upstream.attempt.as_ref().is_some_and(|attempt| self.is_repair(attempt.reason));
+        let repair = self.upstream.goal().is_some_and(|goal| self.upstream.is_repair(goal));
         let avoid = self.avoided_parent(cx);
         let constraints = Constraints { repair, avoid, ..Constraints::any(source) };
         self.with_query(now, cx, constraints, |query| {
@@ -268,7 +279,7 @@ impl Tree {
         let Some(depth) = entry.depth else {
             return Verdict::NotAttached;
         };
-        if let Some((why, left)) = self.upstream.exclusion_of(now, cx.peers, &row.peer) {
+        if let Some((why, left)) = self.upstream.exclusions.of(now, cx.peers, &row.peer) {
             return Verdict::NotAsked(why, left);
         }
         if cx.links.silent(&row.peer) {

@@ -13,7 +13,7 @@ impl Tree {
         }
         let until = now + self.config.leave_patience;
         self.leaving = Some(until);
-        self.cancel_attempt(cx);
+        self.cancel_search(cx);
         self.end_reservations(cx, DetachReason::Leaving);
         if self.part != Part::Member {
             return self.finish_leaving(cx);
@@ -31,16 +31,9 @@ impl Tree {
 
     fn finish_leaving(&mut self, cx: &mut Context<'_>) {
         let reason = if self.is_origin() { DetachReason::OriginLeft } else { DetachReason::Leaving };
-        let alone = self.children.is_empty();
+        let has_orphans = !self.children.is_empty();
         self.end_all_children(cx, reason);
-        self.cancel_attempt(cx);
-        if alone {
-            self.release_parent();
-        }
-        if let Some(parent) = self.upstream.parent.take() {
-            self.close_parent(cx, &parent, DetachReason::Leaving);
-        }
-        self.close_given_up(None);
+        self.leave_parent(cx, has_orphans);
         self.part = Part::Idle;
         self.shape.is_origin = false;
         self.left = true;

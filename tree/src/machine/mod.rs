@@ -1,54 +1,55 @@
-//! The state machine of one track: its state, its inputs and its outputs.
+//! The state machine of one track.
+//!
+//! The plain case is in three places, best read in this order:
+//!
+//! | place | holds |
+//! |---|---|
+//! | [`step`] | the inputs, and the part that handles each |
+//! | [`upstream`] | the child's side: the choice of a parent, the join, the repair |
+//! | [`children`] | the parent's side: the admission, the rank of children, their sessions |
+//!
+//! Each refinement owns its state, and its first page lists where the plain case calls it: [`fit`] (limited uplinks),
+//! [`sites`], [`crowd`], [`stripes`] and [`calls`]. The [`Shape`] says how tight the uplinks are. A `pub(crate)` method
+//! of [`Tree`] is called from outside of its folder; all others are not.
 
-mod answer;
-mod attempt;
-mod backup;
 mod calls;
 mod children;
-mod choose;
 pub(crate) mod crowd;
 mod explain;
 mod fit;
-mod fork;
-mod lease;
 mod leaving;
-mod moves;
 mod progress;
 mod publication;
-mod redirect;
 mod shape;
 mod sites;
 mod step;
+mod stripes;
 mod upstream;
 mod view;
 mod volunteer;
-mod withheld;
 
 use std::{collections::VecDeque, time::Instant};
 
 use banyan_gossip::{PeerId, TrackEntry, TrackName};
 
 use self::{
-    backup::Backups,
     calls::{Calls, Regrouping},
     children::Children,
     crowd::Crowd,
     explain::Recent,
     fit::Fit,
-    fork::Fork,
-    moves::Moves,
     shape::Shape,
     sites::Sites,
-    upstream::Upstream,
+    stripes::Fork,
+    upstream::{Upstream, backup::Backups, moves::Moves, withheld::Pauses},
     volunteer::Summons,
-    withheld::Pauses,
 };
 use crate::{Config, Context, Event, Message, Output, Right, Source, State, message::PATH_MAX, source::OriginAge};
 
 pub use explain::{CANDIDATES_MAX, Candidate, Explanation, Search, Step, Verdict};
 #[cfg(test)]
-pub(crate) use upstream::EXCLUSIONS_MAX;
-pub use upstream::NotAsked;
+pub(crate) use upstream::exclusions::EXCLUSIONS_MAX;
+pub use upstream::exclusions::NotAsked;
 pub use volunteer::VOLUNTEER_SLOTS_MIN;
 
 /// This node's state machine for the tree of one track.

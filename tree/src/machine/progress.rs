@@ -1,7 +1,7 @@
 //! The recent progress of this node's ring, which shows whether a peer is far ahead of this node.
 //!
 //! A late joiner, or a node behind a full link, can be seconds behind the track. A peer that moved below such a node would get
-//! nothing until the node has caught up, and would take the pause for [withholding](super::withheld).
+//! nothing until the node has caught up, and would take the pause for [withholding](super::upstream::withheld).
 
 use std::time::{Duration, Instant};
 

@@ -7,8 +7,7 @@ use banyan_gossip::PeerId;
 use super::{
     Part, Tree,
     calls::{Calls, Regrouping},
-    sites::Sites,
-    upstream::Upstream,
+    upstream::search::Goal,
     volunteer::Summons,
 };
 use crate::{Context, DetachReason, Event, MoveReason, Right, Rules, Source, candidates, source::OriginAge};
@@ -17,57 +16,60 @@ impl Tree {
     /// Follows the newest publication whose origin is live and may publish. The current publication is kept while its
     /// pulses (heartbeats) still arrive, even if the table says that its origin is dead.
     pub(super) fn follow_source(&mut self, now: Instant, cx: &mut Context<'_>) {
-        let counts = |origin: &PeerId| *origin != self.me && self.allows(cx, Right::Publish, origin);
-        let Some(best) = candidates::greatest_source(cx.peers, &self.track, counts) else {
+        let Some(best) =
+            candidates::greatest_source(cx.peers, &self.track, |origin| self.may_follow_origin(cx, origin))
+        else {
             return;
         };
-        let follow = self.source.is_none_or(|current| {
-            let gone = || !candidates::is_published(cx.peers, &self.track, current) && !self.is_fresh(now);
-            best > current || (best < current && gone())
-        });
-        if follow {
+        let follows = match self.source {
+            None => true,
+            Some(current) if best < current => {
+                !candidates::is_published(cx.peers, &self.track, current) && !self.is_fresh(now)
+            }
+            Some(current) => best > current,
+        };
+        if follows {
             self.adopt_source(now, cx, best, false);
         }
     }
 
-    pub(super) fn adopt_source(&mut self, now: Instant, cx: &mut Context<'_>, source: Source, keep_attempt: bool) {
+    fn may_follow_origin(&self, cx: &Context<'_>, origin: &PeerId) -> bool {
+        *origin != self.me && self.allows(cx, Right::Publish, origin)
+    }
+
+    pub(super) fn adopt_source(&mut self, now: Instant, cx: &mut Context<'_>, source: Source, keep_search: bool) {
         let first = self.source.is_none();
-        self.abandon_source(cx, keep_attempt);
+        self.abandon_source(cx, keep_search);
         self.source = Some(source);
         self.event(Event::OriginChanged { origin: source.origin, epoch: source.epoch });
-        if !keep_attempt {
-            self.seek(now, cx, if first { MoveReason::Joined } else { MoveReason::OriginChanged });
+        if !keep_search {
+            let reason = if first { MoveReason::Joined } else { MoveReason::OriginChanged };
+            self.seek(now, cx, Goal::needed(reason));
         }
     }
 
     /// Ends all sessions of the current publication, and resets its state.
-    pub(super) fn abandon_source(&mut self, cx: &mut Context<'_>, keep_attempt: bool) {
+    pub(super) fn abandon_source(&mut self, cx: &mut Context<'_>, keep_search: bool) {
         self.end_all_children(cx, DetachReason::OriginChanged);
-        if !keep_attempt {
-            self.cancel_attempt(cx);
+        if !keep_search {
+            self.cancel_search(cx);
         }
-        if let Some(parent) = self.upstream.parent.take() {
-            self.close_parent(cx, &parent, DetachReason::OriginChanged);
-            self.event(Event::Detached { parent: parent.peer, reason: DetachReason::OriginChanged });
-        }
-        self.close_given_up(None);
-        let attempt = self.upstream.attempt.take();
-        self.upstream = Upstream { attempt, ..Default::default() };
-        self.backups.list.clear();
+        self.reset_upstream(cx);
         self.summons = Summons::default();
         self.calls = Calls::of_new_publication(self.shape.lenders_of_forks().is_some());
-        (self.shape.load.stripes, self.sites, self.regrouping) = (None, Sites::default(), Regrouping::default());
+        self.regrouping = Regrouping::default();
+        self.shape.load.stripes = None;
+        self.sites.forget_publication();
         self.fit.forget_publication();
         self.ring = None;
-        (self.age, self.vouched) = (None, false);
+        self.age = None;
+        self.vouched = false;
     }
 
     /// Whether there are publications, but the rules forbid all of them.
     pub(super) fn is_source_forbidden(&self, cx: &Context<'_>) -> bool {
-        let offered = |counts: &dyn Fn(&PeerId) -> bool| {
-            candidates::greatest_source(cx.peers, &self.track, |origin| *origin != self.me && counts(origin)).is_some()
-        };
-        offered(&|_| true) && !offered(&|origin| self.allows(cx, Right::Publish, origin))
+        candidates::greatest_source(cx.peers, &self.track, |origin| *origin != self.me).is_some()
+            && candidates::greatest_source(cx.peers, &self.track, |origin| self.may_follow_origin(cx, origin)).is_none()
     }
 
     /// Applies new rules, and ends the sessions that they forbid.
@@ -82,8 +84,8 @@ impl Tree {
             self.abandon_source(cx, false);
             self.source = None;
             self.scan_table(now, cx);
-            if self.upstream.attempt.is_none() {
-                self.seek(now, cx, MoveReason::OriginChanged);
+            if !self.upstream.is_searching() {
+                self.seek(now, cx, Goal::needed(MoveReason::OriginChanged));
             }
         }
     }

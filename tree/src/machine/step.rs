@@ -4,7 +4,11 @@ use std::time::Instant;
 
 use banyan_gossip::PeerId;
 
-use super::{Part, Tree, attempt, children::Join};
+use super::{
+    Part, Tree,
+    children::Join,
+    upstream::search::{Goal, Opening, Phase},
+};
 use crate::{
     Context, DetachReason, Event, Input, Message, MoveReason, Output, ShedFor, State, StuckReason,
     directive::{Directive, Effect},
@@ -92,7 +96,7 @@ impl Tree {
         match directive {
             Directive::Reliable(is_reliable) => self.shape.is_reliable = is_reliable,
             Directive::Demand { askers, links } => self.crowd.set_demand(askers, links),
-            Directive::Offer(peer) => self.upstream.forget_refusal(&peer),
+            Directive::Offer(peer) => self.upstream.exclusions.forget_refusal(&peer),
             Directive::ProvenChildren(children) => {
                 self.fit.set_proven(children);
                 effect = Effect::Acted;
@@ -115,10 +119,10 @@ impl Tree {
             return;
         }
         self.step_time = now;
-        self.crowd.fast_until.take_if(|until| *until <= now);
+        self.crowd.on_timeout(now);
         self.expire_children(now, cx);
         self.on_pulse_timeout(now);
-        self.on_attempt_timeout(now, cx);
+        self.on_search_timeout(now, cx);
         self.on_volunteer_timeout(now, cx);
         if self.scan_at.is_some_and(|at| at <= now) {
             self.scan_table(now, cx);
@@ -135,21 +139,22 @@ impl Tree {
             return None;
         }
         // The origin's age comes from the parent's pulses, so it has no deadline without a parent.
-        let ages = self.state == State::Attached && !self.vouched;
-        let stale_at = self.age.filter(|_| ages).map(|age| age.reaches(self.config.origin_fresh));
-        let attempt = self.upstream.attempt.as_ref().map(|attempt| attempt.phase.deadline());
+        let stale_at = match self.age {
+            Some(age) if self.state == State::Attached && !self.vouched => Some(age.reaches(self.config.origin_fresh)),
+            _ => None,
+        };
         let own = [
             self.children.deadline(),
             self.leaving,
             self.scan_at,
             stale_at,
-            attempt,
+            self.upstream.phase().map(Phase::deadline),
             self.moves.deadline(),
-            self.pauses.at,
+            self.pauses.deadline(),
             self.summons.at,
             self.calls.deadline(),
             self.idle_until,
-            self.crowd.fast_until,
+            self.crowd.deadline(),
         ];
         own.into_iter().flatten().min()
     }
@@ -167,7 +172,7 @@ impl Tree {
             Message::Accept { request, ticket, path, source, origin_age_ms, backups, settings } => {
                 let age = OriginAge::from_ms(now, origin_age_ms);
                 let deadline = now + self.config.open_timeout;
-                let opening = attempt::Opening {
+                let opening = Opening {
                     peer: from,
                     ticket,
                     path,
@@ -190,14 +195,7 @@ impl Tree {
             }
             Message::Path { path, source, backups } => self.on_path(now, cx, from, path, source, backups),
             Message::Pulse { origin_age_ms, load } => {
-                self.on_pulse(now, from, OriginAge::from_ms(now, origin_age_ms));
-                // A parent that was given up as silent may still feed this node, and thus its children.
-                let feeder = self.parent().or(self.upstream.given_up.map(|(peer, _)| peer));
-                if feeder == Some(from) {
-                    self.on_load(now, cx, load.unwrap_or_default());
-                } else if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {
-                    opening.load = load;
-                }
+                self.on_pulse(now, cx, from, OriginAge::from_ms(now, origin_age_ms), load)
             }
             Message::Height { height, last } => self.children.set_height(&from, height, last),
             Message::Detach { ticket, reason } => self.on_detach(now, cx, from, ticket, reason),
@@ -205,7 +203,7 @@ impl Tree {
                 Dismissal::Shed(named) => self.on_shed(now, cx, from, named),
                 Dismissal::Redirect(to) => self.on_redirect(now, cx, from, to),
             },
-            Message::Call { source, load, below } => self.on_call(now, cx, from, source, (load, below)),
+            Message::Call { source, load, below } => self.on_call(now, cx, from, source, load, below),
             Message::NotComing => self.calls.mark_declined(from),
             Message::Summon { .. } => self.on_summon(from),
             Message::Summoned { refused } => self.on_summoned(now, from, refused),
@@ -216,14 +214,14 @@ impl Tree {
         if self.part == Part::Idle {
             self.part = Part::Member;
             self.scan_table(now, cx);
-            if self.upstream.attempt.is_none() && self.upstream.parent.is_none() {
-                self.seek(now, cx, MoveReason::Joined);
+            if !self.upstream.is_searching() && self.parent().is_none() {
+                self.seek(now, cx, Goal::needed(MoveReason::Joined));
             }
         } else if self.leaving.take().is_some() {
             // The node stays after all. Its shed children may still leave, but are no longer dropped at the deadline.
             self.children.keep_shed_for(ShedFor::Leaving, usize::MAX);
-            if self.upstream.parent.is_none() {
-                self.seek(now, cx, MoveReason::Joined);
+            if self.parent().is_none() {
+                self.seek(now, cx, Goal::needed(MoveReason::Joined));
             }
         }
     }
@@ -233,7 +231,7 @@ impl Tree {
             return;
         }
         self.wake_upkeep(now);
-        let seeking = self.upstream.attempt.is_some();
+        let seeking = self.upstream.is_searching();
         let pause = if seeking { self.config.look_pause } else { 4 * self.config.look_pause };
         let due = self.last_scan.map_or(now, |last| last + pause);
         if due <= now {
@@ -249,7 +247,7 @@ impl Tree {
         self.last_scan = Some(now);
         if self.part == Part::Member && self.leaving.is_none() {
             self.follow_source(now, cx);
-            self.wake_attempt(now, cx);
+            self.wake_search(now, cx);
             self.merge_entries(now, cx);
         }
     }

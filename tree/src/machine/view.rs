@@ -12,7 +12,7 @@ impl Tree {
         match self.part {
             Part::Idle => State::Idle,
             Part::Origin { .. } => State::Origin,
-            Part::Member if self.upstream.parent.is_none() => State::Seeking { reason: self.upstream.stuck },
+            Part::Member if self.parent().is_none() => State::Seeking { reason: self.upstream.stuck() },
             Part::Member if self.is_fresh(now) => State::Attached,
             Part::Member => State::Stalled,
         }
@@ -29,7 +29,7 @@ impl Tree {
             Part::Origin { .. } => Some(0),
             // Nodes in a cut-off subtree keep their depths until the origin counts as silent, so that a quick repair
             // causes no gossip. Meanwhile they refuse joins.
-            _ if self.upstream.parent.is_some() && self.is_fresh(now) => self.upstream.last_depth,
+            _ if self.parent().is_some() && self.is_fresh(now) => self.upstream.last_depth(),
             _ => None,
         };
         let open = self.children.open().count();
@@ -61,7 +61,7 @@ impl Tree {
     /// The peer that feeds this node.
     #[must_use]
     pub fn parent(&self) -> Option<PeerId> {
-        self.upstream.parent.as_ref().map(|parent| parent.peer)
+        self.upstream.parent().map(|parent| parent.peer)
     }
 
     /// Distance from the origin; `None` while not attached to a live origin.
@@ -74,7 +74,7 @@ impl Tree {
     /// It is empty at the origin, and at a node without a parent.
     #[must_use]
     pub fn root_path(&self) -> &[PeerId] {
-        self.upstream.parent.as_ref().map_or(&[], |parent| &parent.path)
+        self.upstream.parent().map_or(&[], |parent| &parent.path)
     }
 
     /// The children whose data streams are open, with their tickets.
@@ -91,7 +91,7 @@ impl Tree {
     /// Parents chosen in advance.
     #[must_use]
     pub fn backups(&self) -> &[PeerId] {
-        &self.backups.list
+        self.backups.list()
     }
 
     /// The publication that is followed.
@@ -127,10 +127,10 @@ impl Tree {
     /// The peers whose links this tree uses: parent, lenders, children, backups, and the current candidate.
     #[must_use]
     pub fn link_peers(&self) -> BTreeSet<PeerId> {
-        let asked = self.upstream.attempt.as_ref().and_then(|attempt| attempt.phase.peer());
+        let asked = self.upstream.candidate();
         let upstream =
             self.parent().into_iter().chain(asked).chain(self.summons.asked).chain(self.lenders().iter().copied());
-        upstream.chain(self.children.peers()).chain(self.backups.list.iter().copied()).collect()
+        upstream.chain(self.children.peers()).chain(self.backups().iter().copied()).collect()
     }
 
     /// The track's rate and the limits that follow from it, as the origin reports them.
@@ -210,6 +210,13 @@ impl Tree {
         self.children.has_met_orphan_of(lost)
     }
 
+    /// The parent that this node has lost; `None` once the node has a new parent.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn lost_parent(&self) -> Option<PeerId> {
+        self.upstream.lost()
+    }
+
     /// Checks the invariants that must hold after every step.
     ///
     /// # Panics
@@ -218,30 +225,30 @@ impl Tree {
         assert!(!self.children.contains(&self.me), "a node is not its own child");
         assert!(!self.root_path().contains(&self.me), "a node does not stand in its own root path");
         assert!(self.root_path().len() <= PATH_MAX, "a root path is bounded");
-        if let Some(parent) = &self.upstream.parent {
+        if let Some(parent) = self.upstream.parent() {
             assert_eq!(parent.path.last(), Some(&parent.peer), "a root path ends at the parent");
             assert!(!self.children.contains(&parent.peer), "the parent is not a child");
             assert_eq!(self.part, Part::Member, "only members have parents");
-            assert!(self.upstream.given_up.is_none(), "another parent was parted from");
+            assert!(!self.upstream.has_given_up(), "another parent was parted from");
             assert!(parent.path.len() <= usize::from(self.config.max_depth) || !self.is_attached(), "depth is limited");
         }
-        if self.upstream.attempt.is_some() {
+        if self.upstream.is_searching() {
             assert_eq!(self.part, Part::Member, "only members look for parents");
             assert!(self.leaving.is_none(), "who leaves looks for no parent");
         }
-        if self.part == Part::Member && self.leaving.is_none() && self.upstream.parent.is_none() {
-            assert!(self.upstream.attempt.is_some(), "a member without a parent looks for one");
+        if self.part == Part::Member && self.leaving.is_none() && self.parent().is_none() {
+            assert!(self.upstream.is_searching(), "a member without a parent looks for one");
         }
         assert_eq!(self.shape.is_origin, self.is_origin(), "the shape knows the origin");
-        assert!(self.backups.list.len() <= crate::BACKUPS_MAX, "backups are bounded");
-        assert!(!self.backups.list.contains(&self.me), "a node is not its own backup");
+        assert!(self.backups().len() <= crate::BACKUPS_MAX, "backups are bounded");
+        assert!(!self.backups().contains(&self.me), "a node is not its own backup");
         if self.volunteer {
             assert_ne!(self.part, Part::Origin { ended: false }, "who publishes is no volunteer");
             assert!(self.summons.at.is_none(), "volunteers summon nobody");
         }
         if self.left {
-            assert!(self.children.is_empty() && self.upstream.parent.is_none(), "who has left holds nothing");
-            assert!(self.upstream.given_up.is_none(), "nor anybody");
+            assert!(self.children.is_empty() && self.parent().is_none(), "who has left holds nothing");
+            assert!(!self.upstream.has_given_up(), "nor anybody");
         }
     }
 }

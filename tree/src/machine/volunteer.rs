@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::{PeerId, RelayPolicy, Row, unstable::backoff};
 
-use super::{Part, Tree, upstream::NotAsked};
+use super::{Part, Tree};
 use crate::{
-    Context, Message, MoveReason, Output, StuckReason, Unwilling,
+    Context, Message, NotAsked, Output, StuckReason, Unwilling,
     candidates::{Eligibility, SAMPLES},
 };
 
@@ -52,16 +52,10 @@ impl Tree {
         full / 4 + full.mul_f64(self.rng.f64()) * 3 / 4
     }
 
-    /// Whether this node seeks a parent because it has none, or is shed.
-    fn needs_new_parent(&self) -> bool {
-        let seeks = self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason != MoveReason::MovedUp);
-        seeks && self.upstream.parent.as_ref().is_none_or(|parent| parent.shed.is_some())
-    }
-
     pub(super) fn on_volunteer_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.summons.at.is_some_and(|at| at <= now) {
             self.summons.at = None;
-            if self.needs_new_parent() {
+            if self.upstream.needs_new_parent() {
                 self.summon(now, cx);
             }
         }
@@ -94,17 +88,20 @@ impl Tree {
     /// Draws a peer to summon. Peers with the policy `always` come first.
     fn draw_volunteer(&mut self, now: Instant, cx: &Context<'_>) -> Option<PeerId> {
         let mut rng = self.rng.fork();
-        let fits = |row: &&Row| {
-            row.peer != self.me
-                && row.relay != RelayPolicy::Never
-                && row.believed_free() >= VOLUNTEER_SLOTS_MIN
-                && !row.may_have(&self.track)
-                && self.eligibility(now, cx, row.peer) == Eligibility::Open
-        };
-        let drawn: Vec<&Row> = (0..SAMPLES).filter_map(|_| cx.peers.sample_live(&mut rng)).filter(fits).collect();
+        let sample = (0..SAMPLES).filter_map(|_| cx.peers.sample_live(&mut rng));
+        let drawn: Vec<&Row> = sample.filter(|row| self.may_volunteer(now, cx, row)).collect();
         let most = drawn.iter().map(|row| row.relay).max()?;
         let two = drawn.into_iter().filter(|row| row.relay == most).take(2);
         two.max_by_key(|row| row.believed_free()).map(|row| row.peer)
+    }
+
+    /// Whether a row shows a peer outside of the track that is willing and has slots.
+    fn may_volunteer(&self, now: Instant, cx: &Context<'_>, row: &Row) -> bool {
+        row.peer != self.me
+            && row.relay != RelayPolicy::Never
+            && row.believed_free() >= VOLUNTEER_SLOTS_MIN
+            && !row.may_have(&self.track)
+            && self.eligibility(now, cx, row.peer) == Eligibility::Open
     }
 
     pub(super) fn on_volunteer_linked(&mut self, peer: PeerId) {
@@ -122,8 +119,9 @@ impl Tree {
     /// Excludes `peer`, and summons another peer soon.
     pub(super) fn on_summons_failed(&mut self, now: Instant, peer: PeerId) {
         if self.summons.asked == Some(peer) {
-            (self.summons.asked, self.summons.connecting) = (None, false);
-            self.upstream.exclude(now, peer, self.config.refused_for, NotAsked::Unwilling);
+            self.summons.asked = None;
+            self.summons.connecting = false;
+            self.upstream.exclusions.exclude(now, peer, self.config.refused_for, NotAsked::Unwilling);
             let soon = now + self.summon_wait(0);
             self.summons.at = self.summons.at.map(|at| at.min(soon));
         }
@@ -142,6 +140,10 @@ impl Tree {
     pub(super) fn update_idle_timer(&mut self, now: Instant) {
         let idle = self.children.is_empty() || !self.is_attached();
         let watched = self.volunteer && self.part == Part::Member && self.leaving.is_none() && idle;
-        self.idle_until = watched.then(|| self.idle_until.unwrap_or(now + self.config.volunteer_patience));
+        if watched {
+            self.idle_until.get_or_insert(now + self.config.volunteer_patience);
+        } else {
+            self.idle_until = None;
+        }
     }
 }

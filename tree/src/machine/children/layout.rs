@@ -39,7 +39,7 @@ impl Tree {
 
     /// The peers to suggest to a shed child for which this subtree has no place: this node's parent and siblings.
     fn fallback_parents(&mut self, now: Instant, cx: &Context<'_>, child: PeerId) -> Vec<PeerId> {
-        let Some(parent) = self.upstream.parent.as_ref() else {
+        let Some(parent) = self.upstream.parent() else {
             return self.try_instead(now, cx, child);
         };
         let others = parent.siblings.iter().copied().filter(|peer| *peer != child);

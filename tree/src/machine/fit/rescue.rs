@@ -8,8 +8,8 @@
 use std::time::{Duration, Instant};
 
 use crate::{
-    Context, MoveReason,
-    machine::{Tree, attempt::Attempt, children::Join},
+    Context,
+    machine::{Tree, children::Join, upstream::search::Search},
 };
 
 /// An orphan is accepted beyond the limit if it asks again this long after its first refusal.
@@ -56,9 +56,8 @@ impl Tree {
 
     /// Whether a search on a tight, reliable track must not accept a gap yet. A shed node is still fed by its parent. An
     /// orphan can expect its rescue if a full peer holds the needed object.
-    pub(crate) fn can_avoid_gap(&self, now: Instant, attempt: &Attempt) -> bool {
-        let is_orphan = self.upstream.parent.is_none() && self.upstream.lost.is_some();
-        let awaits_rescue = is_orphan && attempt.has_met_holder && now < attempt.started + RESCUE_WITHIN;
-        self.is_tight_and_reliable() && (attempt.reason == MoveReason::Shed || awaits_rescue)
+    pub(crate) fn can_avoid_gap(&self, now: Instant, search: &Search) -> bool {
+        let awaits_rescue = self.upstream.is_orphan() && search.has_met_holder && now < search.started + RESCUE_WITHIN;
+        self.is_tight_and_reliable() && (search.goal.is_sent_away() || awaits_rescue)
     }
 }

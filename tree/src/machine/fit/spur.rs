@@ -32,7 +32,7 @@ impl Tree {
     }
 
     fn child_to_pass_up(&self, cx: &Context<'_>, parent: &PeerId) -> Option<PeerId> {
-        if self.upstream.attempt.is_some() || self.children.len() != 1 || !self.shape.prefers_leaf(cx.peers, &self.me) {
+        if self.upstream.is_searching() || self.children.len() != 1 || !self.shape.prefers_leaf(cx.peers, &self.me) {
             return None;
         }
         let (child, _) = self.children.open().next()?;

@@ -11,8 +11,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Tree, upstream::NotAsked};
-use crate::{Context, DetachReason, Event, MoveReason, State};
+use super::{exclusions::NotAsked, search::Goal};
+use crate::{Context, DetachReason, Event, MoveReason, State, machine::Tree};
 
 /// Once the peer on trial has delivered an object, the parent has this long to deliver it too.
 const PARENT_GRACE: Duration = Duration::from_millis(300);
@@ -39,7 +39,7 @@ const WITHHOLDER_EXCLUDED_FOR: Duration = Duration::from_secs(600);
 
 /// The history of the pauses between objects.
 #[derive(Debug)]
-pub(super) struct Pauses {
+pub(crate) struct Pauses {
     /// Time of the last object, or of the last change of parent.
     since: Instant,
     /// The longest recent pause.
@@ -51,18 +51,27 @@ pub(super) struct Pauses {
     /// Before this time a pause is no reason for a trial.
     expected_until: Instant,
     /// Time at which the next trial begins.
-    pub(super) at: Option<Instant>,
+    at: Option<Instant>,
 }
 
 impl Pauses {
-    pub(super) const fn new(now: Instant) -> Self {
+    pub(crate) const fn new(now: Instant) -> Self {
         Self { since: now, usual: Duration::ZERO, fruitless: 0, tried: now, expected_until: now, at: None }
+    }
+
+    pub(crate) const fn deadline(&self) -> Option<Instant> {
+        self.at
+    }
+
+    /// Whether few trials have found nothing in this pause.
+    pub(crate) const fn is_early(&self) -> bool {
+        self.fruitless < FREQUENT_TRIALS_MAX / 2
     }
 }
 
 impl Tree {
     /// Records the ring's new range of objects.
-    pub(super) fn on_ring(&mut self, now: Instant, oldest: u64, next: u64) {
+    pub(crate) fn on_ring(&mut self, now: Instant, oldest: u64, next: u64) {
         if self.ring.map_or(0, |(_, known)| known) != next {
             let pause = now.saturating_duration_since(self.pauses.since);
             self.pauses.usual = pause.max(self.pauses.usual.mul_f64(0.9)).min(USUAL_MAX);
@@ -78,7 +87,9 @@ impl Tree {
 
     /// Restarts the timer that measures the pause between objects. Called after an object or a change of parent.
     pub(super) const fn restart_pause(&mut self, now: Instant) {
-        (self.pauses.since, self.pauses.fruitless, self.pauses.at) = (now, 0, None);
+        self.pauses.since = now;
+        self.pauses.fruitless = 0;
+        self.pauses.at = None;
     }
 
     /// Postpones trials, because the new parent may lag by seconds.
@@ -87,12 +98,12 @@ impl Tree {
     }
 
     /// Called after every step: sets the deadline for suspecting an idle parent.
-    pub(super) fn update_trial_timer(&mut self, cx: &Context<'_>) {
+    pub(crate) fn update_trial_timer(&mut self, cx: &Context<'_>) {
         let fed = self.upstream.parent.as_ref().is_some_and(|parent| !parent.silent && parent.shed.is_none());
         if !self.config.doubts
             || !fed
             || self.shape.is_calling()
-            || self.upstream.attempt.is_some()
+            || self.upstream.is_searching()
             || !self.may_seek()
             || self.state != State::Attached
         {
@@ -113,10 +124,10 @@ impl Tree {
         }
     }
 
-    pub(super) fn on_pause_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(crate) fn on_pause_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.pauses.at.is_some_and(|at| at <= now) {
             self.pauses.at = None;
-            self.seek(now, cx, MoveReason::Withheld);
+            self.seek(now, cx, Goal::optional(MoveReason::Withheld));
         }
     }
 
@@ -124,58 +135,56 @@ impl Tree {
     /// The driver must then report each stream's objects.
     #[must_use]
     pub fn on_trial(&self) -> bool {
-        self.is_testing_parent() && self.opening().is_some_and(|opening| opening.trial.is_some())
-    }
-
-    /// Whether the running search looks for a second parent, to test a parent that delivers nothing.
-    pub(super) fn is_testing_parent(&self) -> bool {
-        self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason == MoveReason::Withheld)
-    }
-
-    /// The site that the second parent must be in, if any. Behind a full link a whole site lags. A far parent would then win the
-    /// trial, and add a copy to that link. So the first trials of a pause stay in the site of the near parent.
-    pub(super) fn site_of_trials<'a>(&self, cx: &Context<'a>) -> Option<&'a str> {
-        let is_inside = self.parent().is_some_and(|parent| cx.peers.is_near(&self.me, &parent));
-        let may_lag = self.shape.load.uplink.is_some() && self.pauses.fruitless < FREQUENT_TRIALS_MAX / 2;
-        cx.peers.site(&self.me).filter(|_| is_inside && may_lag)
+        self.upstream.is_searching_for(MoveReason::Withheld)
+            && self.upstream.opening().is_some_and(|opening| opening.trial.is_some())
     }
 
     /// Starts the trial: the candidate and the parent both feed this node.
     pub(super) fn begin_trial(&mut self, now: Instant) {
         let known = self.ring.map_or(0, |(_, next)| next);
-        if let Some(opening) = self.opening_mut() {
-            (opening.trial, opening.deadline, opening.known) = (Some(now), now + TRIAL_TIMEOUT, known);
+        if let Some(opening) = self.upstream.opening_mut() {
+            opening.trial = Some(now);
+            opening.deadline = now + TRIAL_TIMEOUT;
+            opening.known = known;
         }
     }
 
     /// Records that the stream with `ticket` has delivered objects up to `next`.
-    pub(super) fn on_brought(&mut self, now: Instant, cx: &Context<'_>, ticket: u64, next: u64) {
+    pub(crate) fn on_brought(&mut self, now: Instant, cx: &Context<'_>, ticket: u64, next: u64) {
         let of_parent = self.upstream.parent.as_ref().is_some_and(|parent| parent.ticket == ticket);
-        let Some(opening) = self.opening_mut().filter(|opening| opening.trial.is_some() && next > opening.known) else {
+        let Some(opening) =
+            self.upstream.opening_mut().filter(|opening| opening.trial.is_some() && next > opening.known)
+        else {
             return;
         };
         if opening.ticket == ticket && !opening.has_delivered {
-            (opening.has_delivered, opening.deadline) = (true, now + PARENT_GRACE);
-        } else if of_parent && self.is_testing_parent() {
+            opening.has_delivered = true;
+            opening.deadline = now + PARENT_GRACE;
+        } else if of_parent && self.upstream.is_searching_for(MoveReason::Withheld) {
             self.abandon_trial(now, cx);
         }
     }
 
     /// Ends the trial: replaces the parent if only the candidate has delivered.
     pub(super) fn conclude_trial(&mut self, now: Instant, cx: &mut Context<'_>) {
-        if !self.opening().is_some_and(|opening| opening.has_delivered) {
+        if !self.upstream.opening().is_some_and(|opening| opening.has_delivered) {
             return self.abandon_trial(now, cx);
         }
         if let Some(parent) = self.parent() {
             self.event(Event::Detached { parent, reason: DetachReason::Withheld });
-            self.upstream.exclude(now, parent, WITHHOLDER_EXCLUDED_FOR, NotAsked::Lost(DetachReason::Withheld));
+            self.upstream.exclusions.exclude(
+                now,
+                parent,
+                WITHHOLDER_EXCLUDED_FOR,
+                NotAsked::Lost(DetachReason::Withheld),
+            );
         }
         self.adopt_parent(now, cx);
     }
 
     /// Ends a trial that found no new object, or no candidate.
     pub(super) fn abandon_trial(&mut self, now: Instant, cx: &Context<'_>) {
-        self.cancel_attempt(cx);
+        self.cancel_search(cx);
         self.pauses.fruitless = self.pauses.fruitless.saturating_add(1);
         self.pauses.tried = now;
     }

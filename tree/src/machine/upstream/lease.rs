@@ -4,8 +4,7 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
-use super::Tree;
-use crate::source::OriginAge;
+use crate::{Context, Load, machine::Tree, source::OriginAge};
 
 impl Tree {
     pub(crate) fn origin_age_ms(&self, now: Instant) -> u64 {
@@ -16,15 +15,35 @@ impl Tree {
         u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
     }
 
-    pub(crate) fn on_pulse(&mut self, now: Instant, from: PeerId, age: OriginAge) {
+    /// Takes the origin's age and the track's load from a pulse.
+    pub(crate) fn on_pulse(
+        &mut self,
+        now: Instant,
+        cx: &mut Context<'_>,
+        from: PeerId,
+        age: OriginAge,
+        load: Option<Load>,
+    ) {
+        self.note_origin_age(now, from, age);
+        // A parent that was given up as silent may still feed this node, and thus its children.
+        let feeder = self.parent().or(self.upstream.given_up.map(|(peer, _)| peer));
+        if feeder == Some(from) {
+            self.on_load(now, cx, load.unwrap_or_default());
+        } else if let Some(opening) = self.upstream.opening_at(from) {
+            opening.load = load;
+        }
+    }
+
+    fn note_origin_age(&mut self, now: Instant, from: PeerId, age: OriginAge) {
         let fresh = age.at(now) < self.config.origin_fresh;
-        if let Some(parent) = self.upstream.parent.as_mut().filter(|parent| parent.peer == from) {
+        if let Some(parent) = self.upstream.parent_mut(from) {
             parent.fresh = fresh;
             if self.vouched && !fresh {
-                (self.vouched, self.age) = (false, Some(age));
+                self.vouched = false;
+                self.age = Some(age);
             }
             self.age.get_or_insert(age).merge(now, age);
-        } else if let Some(opening) = self.opening_mut().filter(|opening| opening.peer == from) {
+        } else if let Some(opening) = self.upstream.opening_at(from) {
             opening.fresh = fresh;
             opening.age.merge(now, age);
         }

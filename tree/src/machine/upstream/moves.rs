@@ -8,12 +8,17 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::table::{Publication, Status};
 
-use super::{Part, Tree, choose::Constraints};
-use crate::{Context, LENDERS_MAX, MoveReason, Source, State, Stripes, candidates, wire::ChildLimit};
+use super::search::Goal;
+use crate::{
+    Context, LENDERS_MAX, MoveReason, Source, State, Stripes,
+    candidates::{self, Constraints},
+    machine::{Part, Tree},
+    wire::ChildLimit,
+};
 
 /// The timers of the upkeep.
 #[derive(Debug)]
-pub(super) struct Moves {
+pub(crate) struct Moves {
     upkeep_at: Option<Instant>,
     last_upkeep: Option<Instant>,
     /// Earliest time of the next optional move.
@@ -36,18 +41,18 @@ const FITTING_PAUSE: Duration = Duration::from_secs(5);
 const FEW_CHILDREN: u16 = 8;
 
 impl Moves {
-    pub(super) const fn new(now: Instant) -> Self {
+    pub(crate) const fn new(now: Instant) -> Self {
         Self { upkeep_at: None, last_upkeep: None, not_before: now, one_level: None, parent_gone: None, stalled: None }
     }
 
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.upkeep_at.into_iter().chain(self.stalled).min()
     }
 }
 
 impl Tree {
     /// Schedules the periodic checks (backups, better places) to run soon.
-    pub(super) fn wake_upkeep(&mut self, now: Instant) {
+    pub(crate) fn wake_upkeep(&mut self, now: Instant) {
         let pause = self.config.upkeep_pause;
         let earliest = self.moves.last_upkeep.map_or(now, |last| last + pause).max(now);
         if self.moves.upkeep_at.is_none_or(|at| at > earliest + pause) {
@@ -76,18 +81,18 @@ impl Tree {
 
     /// Delays optional moves after this node or one of its ancestors has moved.
     /// While nodes shed children to fit their uplinks, many places look free but are planned for those children.
-    pub(super) fn postpone_moves(&mut self, now: Instant) {
+    pub(crate) fn postpone_moves(&mut self, now: Instant) {
         if self.shape.load.uplink.is_some() {
             self.pause_moves(now);
         }
     }
 
     /// Delays optional moves until the tree has had time to fit the uplinks.
-    pub(super) fn pause_moves(&mut self, now: Instant) {
+    pub(crate) fn pause_moves(&mut self, now: Instant) {
         self.moves.not_before = self.moves.not_before.max(now + FITTING_PAUSE);
     }
 
-    pub(super) fn on_moves_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(crate) fn on_moves_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
         if self.moves.upkeep_at.is_some_and(|at| at <= now) {
             self.moves.upkeep_at = None;
             self.moves.last_upkeep = Some(now);
@@ -95,8 +100,8 @@ impl Tree {
         }
         if self.moves.stalled.is_some_and(|at| at <= now) {
             self.moves.stalled = Some(now + self.jittered(self.config.stalled_patience));
-            if self.upstream.attempt.is_none() && self.upstream.parent.is_some() {
-                self.seek(now, cx, MoveReason::Stalled);
+            if !self.upstream.is_searching() && self.upstream.parent.is_some() {
+                self.seek(now, cx, Goal::needed(MoveReason::Stalled));
             }
         }
     }
@@ -107,7 +112,7 @@ impl Tree {
         }
         self.refresh_backups(now, cx);
         self.check_parent_gone(now, cx);
-        if self.upstream.attempt.is_none() && self.is_attached() && self.is_fresh(now) && !self.is_merging() {
+        if !self.upstream.is_searching() && self.is_attached() && self.is_fresh(now) && !self.sites.is_merging() {
             self.consider_moving_up(now, cx);
         }
     }
@@ -118,14 +123,14 @@ impl Tree {
         let Some(parent) = self.parent() else {
             return;
         };
-        let unlisted = || cx.peers.live(&parent).is_some_and(|row| !candidates::may_have(cx.peers, row, &self.track));
-        let gone = matches!(cx.peers.status(&parent), Some(Status::Dead | Status::Left)) || unlisted();
-        let doubting = self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason == MoveReason::ParentGone);
+        let unlisted = cx.peers.live(&parent).is_some_and(|row| !candidates::may_have(cx.peers, row, &self.track));
+        let gone = matches!(cx.peers.status(&parent), Some(Status::Dead | Status::Left)) || unlisted;
+        let doubting = self.upstream.is_searching_for(MoveReason::ParentGone);
         match (gone, self.moves.parent_gone) {
             (false, _) => {
                 self.moves.parent_gone = None;
                 if doubting {
-                    self.cancel_attempt(cx);
+                    self.cancel_search(cx);
                 }
             }
             (true, None) => {
@@ -134,8 +139,8 @@ impl Tree {
                 self.wake_upkeep_at(at);
             }
             (true, Some(at)) if at <= now => {
-                if self.upstream.attempt.is_none() {
-                    self.seek(now, cx, MoveReason::ParentGone);
+                if !self.upstream.is_searching() {
+                    self.seek(now, cx, Goal::needed(MoveReason::ParentGone));
                 }
             }
             (true, Some(at)) => self.wake_upkeep_at(at),
@@ -152,16 +157,16 @@ impl Tree {
         if now < self.moves.not_before {
             return self.wake_upkeep_at(self.moves.not_before);
         }
-        // To gain `gain` levels, the new parent must be at depth `depth - 1 - gain` or above.
-        let gaining = |gain: u8| depth.checked_sub(gain.saturating_add(1)).map(|deepest| deepest.min(parent_max));
         // In a large mesh, a low-rate track does not justify a new connection at once.
         let linked_only = self.is_in_crowd(cx) && !self.is_fast();
-        let has_place = |deepest: &u8, linked_only| self.has_place(now, cx, source, *deepest, linked_only);
-        if let Some(deepest) = gaining(self.config.move_gain).filter(|deepest| has_place(deepest, linked_only)) {
+        if let Some(deepest) = parent_depth_to_gain(depth, self.config.move_gain, parent_max)
+            && self.has_place(now, cx, source, deepest, linked_only)
+        {
             self.moves.one_level = None;
-            return self.begin_attempt(now, cx, MoveReason::MovedUp, deepest, Vec::new());
+            return self.seek(now, cx, Goal { deepest, ..Goal::optional(MoveReason::MovedUp) });
         }
-        let Some(deepest) = gaining(1).filter(|deepest| has_place(deepest, false)) else {
+        let deepest = parent_depth_to_gain(depth, 1, parent_max);
+        let Some(deepest) = deepest.filter(|deepest| self.has_place(now, cx, source, *deepest, false)) else {
             self.moves.one_level = None;
             return;
         };
@@ -172,7 +177,7 @@ impl Tree {
         self.moves.one_level = Some(at);
         if at <= now {
             self.moves.one_level = None;
-            self.begin_attempt(now, cx, MoveReason::MovedUp, deepest, Vec::new());
+            self.seek(now, cx, Goal { deepest, ..Goal::optional(MoveReason::MovedUp) });
         } else {
             self.wake_upkeep_at(at);
         }
@@ -217,19 +222,18 @@ impl Tree {
         let constraints =
             Constraints { source, repair: false, deepest, avoid: None, allow_doubtful: false, linked_only, site };
         let mut rng = self.rng.clone();
-        let ask = |query: &candidates::Query<'_>| candidates::draw(query, 1, &mut rng);
-        !self.with_query(now, cx, constraints, ask).drawn.is_empty()
+        !self.with_query(now, cx, constraints, |query| candidates::draw(query, 1, &mut rng)).drawn.is_empty()
     }
 
     /// Called after every step. If this node's subtree is cut off from the origin, sets the time at which the node stops
     /// waiting for its topmost ancestor and seeks a parent itself.
-    pub(super) fn update_stall_timer(&mut self, now: Instant, cx: &Context<'_>) {
+    pub(crate) fn update_stall_timer(&mut self, now: Instant, cx: &Context<'_>) {
         let waits = self.part == Part::Member && self.leaving.is_none() && self.upstream.parent.is_some();
         let whole = self.state() == State::Attached && self.is_attached();
         if !waits || whole {
             self.moves.stalled = None;
-            if whole && self.upstream.attempt.as_ref().is_some_and(|attempt| attempt.reason == MoveReason::Stalled) {
-                self.cancel_attempt(cx);
+            if whole && self.upstream.is_searching_for(MoveReason::Stalled) {
+                self.cancel_search(cx);
             }
         } else if self.moves.stalled.is_none() {
             self.moves.stalled = Some(now + self.jittered(self.config.stalled_patience));
@@ -244,4 +248,9 @@ impl Tree {
     fn jittered(&mut self, period: Duration) -> Duration {
         period + period.mul_f64(self.rng.f64() / 2.0)
     }
+}
+
+/// The greatest depth of a parent, up to `parent_max`, below which a node at `depth` gains `gain` levels.
+fn parent_depth_to_gain(depth: u8, gain: u8, parent_max: u8) -> Option<u8> {
+    Some(depth.checked_sub(gain.saturating_add(1))?.min(parent_max))
 }

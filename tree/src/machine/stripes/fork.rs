@@ -1,28 +1,18 @@
-//! A node's role in a [striped](crate::Stripes) track: whether it may be a fork or a lender, and which nodes it borrows from.
+//! Forks and lenders.
 
 use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
-use super::{Tree, children::Join};
-use crate::{Context, LENDER_SLOTS, LENDERS_MAX, Output, Stripes};
+use crate::{
+    Context, LENDER_SLOTS, LENDERS_MAX, Output, Stripes,
+    machine::{Tree, children::Join},
+};
 
 /// How long a fork may lack a lender before it sheds a child. A repair above the fork takes its lenders away briefly.
 const MISSING_LENDER_GRACE: Duration = Duration::from_millis(200);
 /// Interval between dials of a lender.
 const DIAL_PAUSE: Duration = Duration::from_secs(1);
-
-/// The state of a node in a striped track.
-#[derive(Debug, Default)]
-pub(super) struct Fork {
-    has_slots_to_lend: bool,
-    /// Whether this node is the entry of a site that is large enough for lenders of its own.
-    is_entry: bool,
-    /// Time since which this node has too few lenders for its children.
-    lacks_lenders_since: Option<Instant>,
-    /// Time at which the lenders were last dialled.
-    dialled: Option<Instant>,
-}
 
 impl Tree {
     /// The ancestors that this node borrows stripes from, topmost first; none unless its parent is a fork.
@@ -41,9 +31,15 @@ impl Tree {
     }
 
     /// The maximum number of children of a [narrow](Tree::is_narrow) node.
-    pub(super) fn narrow_children_max(&self) -> u16 {
-        let forks = |stripes: Stripes| self.lenders_above(stripes) >= stripes.lenders && self.uplink_carries_stripes();
-        self.fit.fitting().min(1) * if self.shape.load.stripes.is_some_and(forks) { 2 } else { 1 }
+    pub(crate) fn narrow_children_max(&self) -> u16 {
+        let has_lenders = self.shape.load.stripes.is_some_and(|stripes| self.lenders_above(stripes) >= stripes.lenders);
+        if self.fit.fitting() == 0 {
+            0
+        } else if has_lenders && self.uplink_carries_stripes() {
+            2
+        } else {
+            1
+        }
     }
 
     /// Whether the joining orphan stands in for its lost parent. When a fork is lost, its parent accepts both of the fork's
@@ -69,9 +65,10 @@ impl Tree {
     }
 
     /// The stripe settings for the children.
-    pub(super) fn stripes_below(&self) -> Option<Stripes> {
+    pub(crate) fn stripes_below(&self) -> Option<Stripes> {
         let stripes = self.shape.load.stripes?;
-        let (spare, called) = (self.lenders_above(stripes).min(LENDERS_MAX), self.awaited_calls());
+        let spare = self.lenders_above(stripes).min(LENDERS_MAX);
+        let called = self.awaited_calls();
         let lends = self.staying() + called <= 1 && self.fork.has_slots_to_lend && self.uplink_carries_stripes();
         // A shed child is fed until it has left, so it counts.
         // During the call phase it only waits for its call, and does not.
@@ -83,7 +80,7 @@ impl Tree {
         })
     }
 
-    pub(super) fn count_slots_to_lend(&mut self, cx: &Context<'_>) {
+    pub(crate) fn count_slots_to_lend(&mut self, cx: &Context<'_>) {
         let leaving = u16::try_from(self.children.len()).unwrap_or(u16::MAX) - self.staying();
         let is_large = cx.peers.site_members(&self.me).is_some_and(|members| members.len() > LENDERS_MAX.into());
         self.fork.is_entry = is_large && self.is_entry(cx.peers);
@@ -92,17 +89,20 @@ impl Tree {
     }
 
     /// Called with every pulse of a striped track: dials the lenders, and sheds children if there are too few lenders.
-    pub(super) fn update_fork(&mut self, now: Instant, cx: &mut Context<'_>) {
+    pub(crate) fn update_fork(&mut self, now: Instant, cx: &mut Context<'_>) {
         self.count_slots_to_lend(cx);
         let unlinked: Vec<PeerId> = self.lenders().iter().copied().filter(|peer| !cx.links.linked(peer)).collect();
         if !unlinked.is_empty() && self.fork.dialled.is_none_or(|at| now >= at + DIAL_PAUSE) {
             self.fork.dialled = Some(now);
-            unlinked.into_iter().for_each(|peer| self.push(Output::Connect { peer }));
+            for peer in unlinked {
+                self.push(Output::Connect { peer });
+            }
         }
         let short = self.staying() > self.children_max() && self.children.all_are_open();
-        self.fork.lacks_lenders_since =
-            (short && !self.shape.is_calling()).then(|| self.fork.lacks_lenders_since.unwrap_or(now));
-        if self.fork.lacks_lenders_since.take_if(|since| now >= *since + MISSING_LENDER_GRACE).is_some() {
+        if !short || self.shape.is_calling() {
+            self.fork.lacks_lenders_since = None;
+        } else if now >= *self.fork.lacks_lenders_since.get_or_insert(now) + MISSING_LENDER_GRACE {
+            self.fork.lacks_lenders_since = None;
             self.fit_children(now, cx);
         }
     }

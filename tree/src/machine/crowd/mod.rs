@@ -1,0 +1,81 @@
+//! The search for a parent in a *crowd*: a mesh with sparse rows, where the table shows only the origin and a few relays.
+//!
+//! A seeker also knows the places of its linked peers, which report them on request ([`Offers`]). Asking a linked peer
+//! costs nothing, so a publication spreads over the existing links. The peers in the table are the same for all seekers,
+//! and each dial costs such a peer a handshake. So seekers wait for a random delay, as receivers do in multicast feedback
+//! suppression (RFC 5401, 3.2.2). At first, about as many seekers dial as there are free slots. That number doubles after
+//! each [`DOUBLING`]. Most seekers have a parent before their turn comes.
+//!
+//! Two rules keep the tree flat and the connections few. First, a waiting seeker accepts a deep offer only after a while,
+//! so the tree grows level by level. Second, a node dials for one track at a time if its neighbours want the same tracks.
+//! So publications that begin together do not connect every node with every other.
+//!
+//! | the core asks | when |
+//! |---|---|
+//! | `narrow_to_links` ([`turn`]) | a search picks its next candidate |
+//! | `is_in_crowd`, `is_fast` ([`offers`]) | it decides whether a dial is worth its cost: for a backup, a move, or a repair |
+
+mod offers;
+mod turn;
+
+use std::time::{Duration, Instant};
+
+/// The number of seekers that may dial doubles at this interval. It is long enough for a full peer's row to spread.
+pub const DOUBLING: Duration = Duration::from_millis(250);
+/// A track counts as *fast* after this many consecutive objects at most [`FAST_GAP`] apart. It stays fast for [`FAST_FOR`].
+const FAST_STREAK: u8 = 4;
+const FAST_GAP: Duration = Duration::from_millis(300);
+const FAST_FOR: Duration = Duration::from_secs(10);
+
+/// How many linked peers this node asks for offers. An offer is a peer's position in the track.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Offers {
+    /// Ask no peer: the node has a parent, and the track's rate is low.
+    #[default]
+    None,
+    /// Ask a few peers: the node seeks a parent, or keeps backups for a fast track.
+    Few,
+    /// Ask all linked peers: the first few had no free slot.
+    All,
+}
+
+/// How many peers want the track, and whether its objects arrive in quick succession.
+#[derive(Debug, Default)]
+pub(crate) struct Crowd {
+    /// Share of the linked peers that ask about the track.
+    demand: f64,
+    streak: u8,
+    /// Until when the track counts as fast.
+    fast_until: Option<Instant>,
+    /// The earliest time at which the running search may dial; drawn at random.
+    turn: Option<Instant>,
+}
+
+impl Crowd {
+    /// Records that `askers` of the `links` linked peers ask about the track. The ratio estimates how many nodes want it.
+    pub(crate) fn set_demand(&mut self, askers: usize, links: usize) {
+        // Add half a peer to both counts: a few links without demand prove little about a large mesh.
+        self.demand = (askers as f64 + 0.5) / (links.max(askers) as f64 + 0.5);
+    }
+
+    /// Records objects that arrived `pause` after the previous ones. Returns whether the track has just become fast.
+    pub(crate) fn on_objects(&mut self, now: Instant, pause: Duration) -> bool {
+        self.streak = if pause <= FAST_GAP { self.streak.saturating_add(1) } else { 0 };
+        // Renew only after half the period, since each change moves a timer.
+        let is_renewed = self.streak >= FAST_STREAK && self.fast_until.is_none_or(|until| until < now + FAST_FOR / 2);
+        is_renewed && self.fast_until.replace(now + FAST_FOR).is_none()
+    }
+
+    /// Called when a search begins, or gets another goal.
+    pub(crate) const fn forget_turn(&mut self) {
+        self.turn = None;
+    }
+
+    pub(crate) const fn deadline(&self) -> Option<Instant> {
+        self.fast_until
+    }
+
+    pub(crate) fn on_timeout(&mut self, now: Instant) {
+        self.fast_until.take_if(|until| *until <= now);
+    }
+}

@@ -1,0 +1,48 @@
+//! What a node in a crowd needs from its linked peers, and what it gives up for them.
+
+use std::time::Instant;
+
+use banyan_gossip::PeerId;
+
+use super::Offers;
+use crate::{Context, directive::Effect, machine::Tree};
+
+impl Tree {
+    /// Which linked peers this node needs offers from.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn offers(&self) -> Offers {
+        let needs_parent = self.upstream.goal().is_some_and(|goal| goal.must_move);
+        if needs_parent && self.source.is_some() && self.upstream.has_failed() {
+            Offers::All
+        } else if needs_parent || self.may_seek() && self.is_fast() {
+            Offers::Few
+        } else {
+            Offers::None
+        }
+    }
+
+    /// Tries to free this node's slot at its parent, by moving to a peer that already feeds this node on another track.
+    pub(crate) fn vacate(&mut self, now: Instant, cx: &mut Context<'_>) -> Effect {
+        let mut others: Vec<PeerId> = cx.links.feeders().to_vec();
+        others.retain(|peer| self.parent() != Some(*peer));
+        self.rng.shuffle(&mut others);
+        if self.upstream.is_searching() || others.is_empty() {
+            return Effect::None;
+        }
+        self.seek(now, cx, self.better_place().asking(others));
+        Effect::Acted
+    }
+
+    /// Whether the track is so busy that a pause of a few hundred milliseconds would be noticed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_fast(&self) -> bool {
+        self.crowd.fast_until.is_some() || !self.shape.is_light()
+    }
+
+    /// Whether this node's row is sparse. If so, the rows of the other members usually are too.
+    pub(crate) fn is_in_crowd(&self, cx: &Context<'_>) -> bool {
+        cx.peers.is_sparse(&self.me)
+    }
+}
