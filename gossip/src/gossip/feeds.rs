@@ -50,8 +50,9 @@ impl Gossip {
 
     /// The number of feeds that must deliver an op of `author` before a duplicate from `from` causes that link to be pruned.
     pub(super) fn feeds_before_prune(&self, from: &PeerId, author: &PeerId) -> usize {
-        let is_second_way = || self.table.is_far(&self.me, from) && self.table.is_near(from, author);
-        if self.push.has_chosen_feeds() && is_second_way() { 1 } else { self.feeds() }
+        let is_second_way =
+            self.push.has_chosen_feeds() && self.table.is_far(&self.me, from) && self.table.is_near(from, author);
+        if is_second_way { 1 } else { self.feeds() }
     }
 
     /// Whether `peer` is far, and neither end feeds the other. Only the periodic comparison of tables uses such a link.

@@ -191,7 +191,8 @@ impl Gossip {
     /// Changed depths and counts are published later in a larger mesh, and with `relaxed` some seconds late.
     #[doc(hidden)]
     pub fn update_extended(&mut self, now: Instant, body: RowBody, extension: RowExtension, relaxed: bool) {
-        (self.own.extension, self.own.relaxed) = (Some(extension), relaxed);
+        self.own.extension = Some(extension);
+        self.own.relaxed = relaxed;
         self.own.mesh_size = self.table.live_len();
         self.handle_input(now, Input::Update(body));
     }
@@ -289,7 +290,7 @@ impl Gossip {
     /// The part of the table that is compared with peers (anti-entropy).
     fn shared(&mut self, now: Instant) -> Shared<'_> {
         self.table.stop_sharing(now, self.config.tombstone_life / 2);
-        let slice = self.is_full().then(|| self.rng.u8(..));
+        let slice = if self.is_full() { Some(self.rng.u8(..)) } else { None };
         Shared::new(&self.table, self.config.full_digest_max).sliced(slice)
     }
 
@@ -405,8 +406,9 @@ impl Gossip {
         let (table, me) = (&self.table, &self.me);
         // A node sends its own ops on every link if it is leaving, or if it has no near link that would forward them.
         let spares = self.presence == Presence::Alive && self.push.has_chosen_feeds();
-        let far_site = |peer: &PeerId| table.site(peer).filter(|_| spares && table.is_far(me, peer));
-        for (peer, news) in self.push.take_due(now, me, far_site) {
+        let due =
+            self.push.take_due(now, me, |peer| if spares && table.is_far(me, peer) { table.site(peer) } else { None });
+        for (peer, news) in due {
             for message in ops_messages(news) {
                 self.send(peer, message);
             }

@@ -27,9 +27,11 @@ impl Gossip {
         let readable = ops.iter().filter_map(|signed| Some((signed, signed.op()?)));
         let marked: Vec<_> = readable.map(|(signed, op)| (signed, op, mark(self.salt, &op.id()))).collect();
         let full = self.is_full();
-        let outside =
-            |op: &Op| full && self.outside.newest(subject(op)).is_some() | self.rates.is_taken(&op.id().author);
-        std::hint::black_box(marked.iter().filter(|(_, op, mark)| self.push.has_seen_op(*mark) || outside(op)).count());
+        let known = marked.iter().filter(|(_, op, mark)| {
+            self.push.has_seen_op(*mark)
+                || full && self.outside.newest(subject(op)).is_some() | self.rates.is_taken(&op.id().author)
+        });
+        std::hint::black_box(known.count());
         let buried = self.without_room(marked.iter().map(|(_, op, _)| *op));
         for (signed, op, mark) in marked {
             if matches!(op, Op::Row(row) if buried.get(&row.peer).is_some_and(|until| row.incarnation <= *until)) {
@@ -46,20 +48,24 @@ impl Gossip {
     /// The peers that `ops` declare dead although there is no room for their tombstones, each with its last incarnation. The row of
     /// such a peer must be skipped too. Otherwise the tombstone would replace an older one, which a neighbour would send again.
     fn without_room<'a>(&self, ops: impl Iterator<Item = &'a Op>) -> BTreeMap<PeerId, u64> {
-        let refused = |op: &Op| match op {
-            Op::Death(claim) if self.lacks_room_for(op) => Some((claim.suspect, claim.suspect_incarnation)),
-            _ => None,
-        };
-        ops.filter_map(refused).collect()
+        let mut buried = BTreeMap::new();
+        for op in ops {
+            if let Op::Death(claim) = op
+                && self.lacks_room_for(op)
+            {
+                buried.insert(claim.suspect, claim.suspect_incarnation);
+            }
+        }
+        buried
     }
 
     fn apply_marked(&mut self, now: Instant, from: Option<PeerId>, op: &Op, signed: &SignedOp, mark: u64) -> Applied {
         let author = op.id().author;
-        // Most incoming ops are duplicates, and most of those stop here. An op that comes directly from its author is
-        // always checked: a full table may have seen the row before without storing it.
-        let asked_for = || matches!(op, Op::Row(row) if self.is_requested_origin(row));
-        let copy = from != Some(author) && self.push.has_seen_op(mark) && !asked_for();
-        let applied = if copy { Applied::AlreadySeen } else { self.verify_and_apply(now, from, op, signed) };
+        let applied = if self.is_copy(from, op, mark) {
+            Applied::AlreadySeen
+        } else {
+            self.verify_and_apply(now, from, op, signed)
+        };
         if let (Some(from), Applied::Rejected(reason)) = (from, applied) {
             self.note_offence(now, from, author, reason);
         }
@@ -67,6 +73,16 @@ impl Gossip {
             self.prune_or_graft(now, from, &author, mark, applied);
         }
         applied
+    }
+
+    /// Whether `op` was seen a moment ago, by its `mark`. Most incoming ops are duplicates, and most of those stop here. An op
+    /// that comes directly from its author, or was asked for, is always checked: a full table may have seen the row before
+    /// without storing it.
+    fn is_copy(&self, from: Option<PeerId>, op: &Op, mark: u64) -> bool {
+        if from == Some(op.id().author) || !self.push.has_seen_op(mark) {
+            return false;
+        }
+        !matches!(op, Op::Row(row) if self.is_requested_origin(row))
     }
 
     /// Records an offence. A bad signature counts against the sender, and a flood against the author. A relayed op over

@@ -144,9 +144,10 @@ impl Push {
     /// Returns `true` if that link was pruned longer than `IN_FLIGHT` ago: the feeds have then missed the op.
     pub(super) fn on_new_op(&mut self, now: Instant, from: &PeerId, author: &PeerId, mark: u64) -> bool {
         self.heard.insert(mark);
-        let Some(link) = self.links.get(from).filter(|_| author != from) else {
+        if author == from {
             return false;
-        };
+        }
+        let Some(link) = self.links.get(from) else { return false };
         self.heard.record_delivery(mark, link.seat);
         link.pruned.is_some_and(|at| now.saturating_duration_since(at) > IN_FLIGHT)
     }
@@ -161,9 +162,10 @@ impl Push {
         mark: u64,
         feeds: usize,
     ) -> bool {
-        let Some(link) = self.links.get(from).filter(|_| author != from) else {
+        if author == from {
             return false;
-        };
+        }
+        let Some(link) = self.links.get(from) else { return false };
         let before = self.heard.record_delivery(mark, link.seat) & self.feeding & !link.seat;
         let prune = link.pruned.is_none() && !link.kept && before.count_ones() as usize >= feeds;
         if prune {
@@ -180,7 +182,9 @@ impl Push {
     /// Makes `peers` the chosen feeds. Returns the peers among them that are pruned, and so must be grafted.
     pub(super) fn keep(&mut self, peers: &BTreeSet<PeerId>) -> Vec<PeerId> {
         self.has_chosen_feeds = !peers.is_empty();
-        self.links.iter_mut().for_each(|(peer, link)| link.kept = peers.contains(peer));
+        for (peer, link) in &mut self.links {
+            link.kept = peers.contains(peer);
+        }
         self.links.iter().filter(|(_, link)| link.kept && link.pruned.is_some()).map(|(peer, _)| *peer).collect()
     }
 
@@ -286,21 +290,31 @@ impl Push {
     ) -> Vec<(PeerId, Vec<SignedOp>)> {
         let brought: Vec<u64> = news.iter().map(|news| self.heard.delivered_by(news.mark).unwrap_or(0)).collect();
         let own = news.iter().any(|news| news.author == *me);
-        let batch = |(peer, link): (&PeerId, &Link)| {
-            let wants = |(news, brought): &(&News, &u64)| {
-                news.author == *me || (!link.silenced && news.author != *peer && *brought & link.seat == 0)
-            };
-            let batch: Vec<SignedOp> =
-                news.iter().zip(&brought).filter(wants).map(|(news, _)| news.op.clone()).collect();
-            (!batch.is_empty()).then_some((*peer, batch))
-        };
-        let is_sure = |link: &Link| if prompt { link.prompt && !link.silenced } else { link.prompt || !link.silenced };
-        let sure = self.links.iter().filter(|(_, link)| own && is_sure(link));
-        let mut reached: BTreeSet<&str> = sure.filter_map(|(peer, _)| far_site(peer)).collect();
-        let mut needs_own = |peer: &PeerId| own && far_site(peer).is_none_or(|site| reached.insert(site));
-        let links =
-            self.links.iter().filter(|(peer, link)| link.prompt == prompt && (!link.silenced || needs_own(peer)));
-        links.filter_map(batch).collect()
+        // The far sites that get this node's own ops over another link anyway.
+        let mut reached = BTreeSet::new();
+        for (peer, link) in &self.links {
+            let is_sure = if prompt { link.prompt && !link.silenced } else { link.prompt || !link.silenced };
+            if own && is_sure {
+                reached.extend(far_site(peer));
+            }
+        }
+        let mut batches = Vec::new();
+        for (peer, link) in self.links.iter().filter(|(_, link)| link.prompt == prompt) {
+            // A peer that has pruned this node gets only its own ops, and only one such peer of each far site does.
+            if link.silenced && (!own || far_site(peer).is_some_and(|site| !reached.insert(site))) {
+                continue;
+            }
+            let mut batch = Vec::new();
+            for (news, brought) in news.iter().zip(&brought) {
+                if news.author == *me || (!link.silenced && news.author != *peer && brought & link.seat == 0) {
+                    batch.push(news.op.clone());
+                }
+            }
+            if !batch.is_empty() {
+                batches.push((*peer, batch));
+            }
+        }
+        batches
     }
 
     /// Chooses the prompt links anew, preferring peers that have not pruned this node. Called when no op is queued.
@@ -318,9 +332,12 @@ impl Push {
 /// Drops each queued row for which `news` has a later row of the same author.
 fn newest(news: VecDeque<News>) -> VecDeque<News> {
     let mut authors = BTreeSet::new();
-    let is_newest = |news: &News| !matches!(news.op.op(), Some(Op::Row(_))) || authors.insert(news.author);
-    let mut kept: VecDeque<News> = news.into_iter().rev().filter(is_newest).collect();
-    kept.make_contiguous().reverse();
+    let mut kept = VecDeque::new();
+    for news in news.into_iter().rev() {
+        if !matches!(news.op.op(), Some(Op::Row(_))) || authors.insert(news.author) {
+            kept.push_front(news);
+        }
+    }
     kept
 }
 
@@ -352,7 +369,9 @@ impl Heard {
 
     /// Clears the bit `seat` in all entries, so that another link can reuse it.
     fn forget(&mut self, seat: u64) {
-        self.places.iter_mut().for_each(|(_, by)| *by &= !seat);
+        for (_, by) in &mut self.places {
+            *by &= !seat;
+        }
     }
 }
 

@@ -11,7 +11,6 @@ use crate::{
     io::Applied,
     mix::{mix, mix_peer},
     op::{Claim, Op, SignedOp},
-    table::Publication,
 };
 
 /// A full table admits one in this many of the new peers that are neither linked nor useful.
@@ -31,15 +30,19 @@ impl Gossip {
 
     /// Checks whether an op about a peer outside the table is new. Without this check duplicates would circulate forever.
     pub(super) fn is_news_outside(&self, op: &Op) -> Applied {
-        let known = |peer| self.outside.newest(peer).unwrap_or_default();
         match op {
             Op::Row(row) => {
-                let (row_is, known) = ((row.incarnation, version_of(row.version)), known(&row.peer));
+                let row_is = (row.incarnation, version_of(row.version));
+                let known = self.outside.newest(&row.peer).unwrap_or_default();
                 // This node may have forwarded the row earlier without storing it. If the row is useful now, store it.
                 let wanted = row_is == known && self.is_wanted(row);
                 if row_is > known || wanted { Applied::Applied } else { Applied::AlreadySeen }
             }
-            Op::Death(claim) if known(&claim.suspect) >= (claim.suspect_incarnation, DEAD) => Applied::AlreadySeen,
+            Op::Death(claim)
+                if self.outside.newest(&claim.suspect).unwrap_or_default() >= (claim.suspect_incarnation, DEAD) =>
+            {
+                Applied::AlreadySeen
+            }
             Op::Suspicion(_) if self.forwarded_suspicions.contains(mark(self.salt, &op.id())) => Applied::AlreadySeen,
             Op::Death(_) | Op::Suspicion(_) | Op::UserEvent(_) => Applied::Applied,
         }
@@ -84,12 +87,11 @@ impl Gossip {
     }
 
     fn lacks_parents(&self, peer: PeerId, track: &TrackName, entry: &TrackEntry) -> bool {
-        let enough = |known: &Publication| known.candidates() >= self.config.table_rows_max / PARENT_SHARE_DIVISOR;
-        let known = || self.table.publication(track, entry.epoch, entry.publisher(peer)?);
-        entry.depth.is_some()
-            && entry.free > 0
-            && self.own.body.tracks.contains_key(track)
-            && !known().is_some_and(enough)
+        if entry.depth.is_none() || entry.free == 0 || !self.own.body.tracks.contains_key(track) {
+            return false;
+        }
+        let known = entry.publisher(peer).and_then(|origin| self.table.publication(track, entry.epoch, origin));
+        known.is_none_or(|known| known.candidates() < self.config.table_rows_max / PARENT_SHARE_DIVISOR)
     }
 
     /// Tries to evict a peer to make room for `row`; returns whether `row` may be added. If none can be evicted, the
@@ -126,11 +128,11 @@ impl Gossip {
     /// Whether `row` is the origin of a track that this node follows or wants, and so must not be evicted. Only the newest
     /// origin of a track counts, so at most one row per track is protected.
     fn is_needed_origin(&self, row: &Row) -> bool {
-        let newest = |track: &TrackName| self.table.publications(track).next_back().map(|(_, origin, _)| origin);
-        let here = |(track, entry): (&TrackName, &TrackEntry)| {
-            entry.role == Role::Origin && self.own.body.tracks.contains_key(track) && newest(track) == Some(row.peer)
-        };
-        row.tracks.iter().any(here)
+        row.tracks.iter().any(|(track, entry)| {
+            entry.role == Role::Origin
+                && self.own.body.tracks.contains_key(track)
+                && self.table.publications(track).next_back().is_some_and(|(_, newest, _)| newest == row.peer)
+        })
     }
 
     /// Picks a random peer to evict, one that is neither linked nor useful. With `or_useful`, falls back on a useful peer.
@@ -146,6 +148,6 @@ impl Gossip {
             }
             useful.get_or_insert(row.peer);
         }
-        useful.filter(|_| or_useful)
+        if or_useful { useful } else { None }
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::Gossip;
 use crate::{
-    PeerId, Role, Row, TrackName,
+    Role, Row, TrackName,
     backoff::backoff,
     message::{Message, WANTED_MAX},
     op::SignedOp,
@@ -65,33 +65,32 @@ impl Gossip {
     fn tracks_without_origin(&self) -> impl Iterator<Item = &TrackName> {
         let wished =
             self.own.body.tracks.iter().filter(|(_, entry)| entry.role == Role::Member && entry.depth.is_none());
-        let known = |track| self.table.publications(track).any(|(.., publication)| publication.is_published());
-        wished.map(|(track, _)| track).filter(move |track| !known(*track))
+        wished
+            .map(|(track, _)| track)
+            .filter(|track| !self.table.publications(track).any(|(.., publication)| publication.is_published()))
     }
 
     /// Whether `row` belongs to the origin of a track that this node is requesting. Such a row is accepted even if it was
     /// seen before. It may exceed the table's limit if no peer can be evicted. Each track of this node has at most one
     /// such row.
     pub(super) fn is_requested_origin(&self, row: &Row) -> bool {
-        let publishes = |track| row.tracks.get(track).is_some_and(|entry| entry.role == Role::Origin);
-        self.wanted.at.is_some() && self.tracks_without_origin().any(publishes)
+        self.wanted.at.is_some()
+            && self
+                .tracks_without_origin()
+                .any(|track| row.tracks.get(track).is_some_and(|entry| entry.role == Role::Origin))
     }
 
     /// The response to a `Want`: the known rows of the origins of `tracks`, and of some possible parents.
     pub(super) fn answer_want(&self, tracks: &[TrackName]) -> Vec<Message> {
-        let row = |peer: &PeerId| self.table.entry(peer).and_then(Entry::signed_row).cloned();
-        let of = |track: &TrackName| -> Vec<SignedOp> {
+        let mut rows: Vec<SignedOp> = Vec::new();
+        for track in tracks {
             let mut published = self.table.publications(track).filter(|(.., publication)| publication.is_published());
-            let Some((_, origin, publication)) = published.next_back() else {
-                return Vec::new();
-            };
-            let feeders = publication
-                .open_down_to(u8::MAX)
-                .map(|row| row.peer)
-                .filter(|peer| *peer != origin)
-                .take(PARENT_ROWS_MAX);
-            std::iter::once(origin).chain(feeders).filter_map(|peer| row(&peer)).collect()
-        };
-        ops_messages(tracks.iter().flat_map(of).collect())
+            let Some((_, origin, publication)) = published.next_back() else { continue };
+            let feeders = publication.open_down_to(u8::MAX).map(|row| row.peer).filter(|peer| *peer != origin);
+            for peer in std::iter::once(origin).chain(feeders.take(PARENT_ROWS_MAX)) {
+                rows.extend(self.table.entry(&peer).and_then(Entry::signed_row).cloned());
+            }
+        }
+        ops_messages(rows)
     }
 }

@@ -51,10 +51,13 @@ impl<'a> Shared<'a> {
 
     /// The response to the peer's root checksum; `None` if the tables agree.
     pub(crate) fn answer_root(&self, theirs: u64) -> Option<Message> {
-        let sums = || Message::Buckets(self.table.bucket_sums().to_vec());
-        let small = self.table.len() <= self.full_max;
-        let description = || if small { self.full_digest() } else { self.slice_digest().unwrap_or_else(sums) };
-        (theirs != self.table.root()).then(description)
+        if theirs == self.table.root() {
+            return None;
+        }
+        if self.table.len() <= self.full_max {
+            return Some(self.full_digest());
+        }
+        Some(self.slice_digest().unwrap_or_else(|| Message::Buckets(self.table.bucket_sums().to_vec())))
     }
 
     fn full_digest(&self) -> Message {
@@ -114,7 +117,9 @@ impl<'a> Shared<'a> {
         let named = known.keys().filter_map(|peer| Some((*peer, self.table.entry(peer)?)));
         for (peer, entry) in shared.chain(named) {
             let (row, death) = known.get(peer).map_or(((0, 0), None), |theirs| (theirs.1, theirs.2));
-            if let Some(signed) = entry.signed_row().filter(|_| entry.row_version() > row) {
+            if entry.row_version() > row
+                && let Some(signed) = entry.signed_row()
+            {
                 lacking_there.push(signed.clone());
             }
             if let Some((_, signed)) = entry
@@ -125,14 +130,7 @@ impl<'a> Shared<'a> {
             }
         }
         let mut messages = ops_messages(lacking_there);
-        let lacks_here = |entry: &DigestEntry| match self.table.entry(&entry.0) {
-            Some(ours) => {
-                let refuted = entry.2 < Some(ours.row_version().0);
-                entry.1 > ours.row_version() || (entry.2 > ours.death_incarnation() && !refuted)
-            }
-            None => self.slice.is_none(),
-        };
-        if theirs.reply && theirs.entries.iter().any(lacks_here) {
+        if theirs.reply && theirs.entries.iter().any(|entry| self.lacks(entry)) {
             // A peer with a full table wants only the entries that its digest names.
             // It covers its other entries in later digests.
             let mine =
@@ -141,6 +139,14 @@ impl<'a> Shared<'a> {
             messages.push(Message::Digest(self.digest(theirs.buckets.clone(), entries, false)));
         }
         messages
+    }
+
+    /// Whether the peer's `entry` shows an op that this node lacks and wants.
+    fn lacks(&self, entry: &DigestEntry) -> bool {
+        let DigestEntry(peer, row, death) = entry;
+        let Some(ours) = self.table.entry(peer) else { return self.slice.is_none() };
+        let is_refuted = *death < Some(ours.row_version().0);
+        *row > ours.row_version() || (*death > ours.death_incarnation() && !is_refuted)
     }
 }
 

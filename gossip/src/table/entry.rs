@@ -52,7 +52,7 @@ impl Entry {
 
     /// The extension of the row, if it has one and the peer is live.
     pub(super) fn extension(&self) -> Option<&RowExtension> {
-        self.row.as_ref().filter(|_| self.is_live())?.extension()
+        if self.is_live() { self.row.as_ref()?.extension() } else { None }
     }
 
     /// Whether the row, as its owner signed it, has an entry for `track`.
@@ -62,7 +62,7 @@ impl Entry {
 
     /// The row, if the peer is live.
     pub(super) fn live_row(&self) -> Option<&SignedOp> {
-        self.shown_row().filter(|_| self.is_live())
+        if self.is_live() { self.shown_row() } else { None }
     }
 
     pub(crate) fn row_version(&self) -> (u64, u64) {
@@ -131,21 +131,26 @@ impl Entry {
                 (rare.death, rare.spared) = (None, false);
             }
         }
-        // Keep the last known entry of an unlisted track in two cases: the new digest contains the track, or the row is
-        // sparse and the peer has reported the entry directly.
-        let sparse = signed.extension().is_some_and(RowExtension::is_sparse);
-        let has_digest = row.more.as_ref().is_some_and(|more| !more.is_empty());
-        let lives_on = row.incarnation == known.0 && row.presence == Presence::Alive;
-        let before = self.row().filter(|_| lives_on && (sparse || has_digest));
-        let before = before.into_iter().flat_map(|before| &before.tracks);
-        let was_answered = |track, entry: &TrackEntry| sparse && entry.role == Role::Member && !self.lists(track);
-        let kept = before.filter(|(track, entry)| {
-            !row.tracks.contains_key(*track) && (row.may_have(track) || was_answered(track, entry))
-        });
-        let kept = kept.take(PARTS_MAX).map(|(track, entry)| (track.clone(), entry.clone())).collect();
+        let kept = self.parts_to_keep(row, signed.extension().is_some_and(RowExtension::is_sparse));
         self.row = Some(signed);
         self.show(kept);
         true
+    }
+
+    /// The last known entries of unlisted tracks that outlive the stored row. There are two cases: the digest of the `new` row
+    /// contains the track, or that row is sparse and the peer has reported the entry directly.
+    fn parts_to_keep(&self, new: &Row, is_sparse: bool) -> BTreeMap<TrackName, TrackEntry> {
+        let has_digest = new.more.as_ref().is_some_and(|more| !more.is_empty());
+        let lives_on = new.incarnation == self.row_version().0 && new.presence == Presence::Alive;
+        let before = match self.row() {
+            Some(before) if lives_on && (is_sparse || has_digest) => before,
+            _ => return BTreeMap::new(),
+        };
+        let unlisted = before.tracks.iter().filter(|(track, _)| !new.tracks.contains_key(*track));
+        let kept = unlisted.filter(|(track, entry)| {
+            new.may_have(track) || is_sparse && entry.role == Role::Member && !self.lists(track)
+        });
+        kept.take(PARTS_MAX).map(|(track, entry)| (track.clone(), entry.clone())).collect()
     }
 
     /// Stores the entries that the peer reports for unlisted tracks; `None` removes one. Returns whether any was new.
@@ -185,12 +190,14 @@ impl Entry {
 
     /// Sets the local view of the row to the signed row plus `parts`.
     fn show(&mut self, parts: BTreeMap<TrackName, TrackEntry>) {
-        let row = self.row.as_ref().and_then(SignedOp::row).filter(|_| !parts.is_empty());
-        let shown = row.map(|row| {
+        let mut shown = None;
+        if !parts.is_empty()
+            && let Some(row) = self.row.as_ref().and_then(SignedOp::row)
+        {
             let mut row = row.clone();
             row.tracks.extend(parts);
-            SignedOp::shown(row)
-        });
+            shown = Some(SignedOp::shown(row));
+        }
         if shown.is_some() || self.rare.is_some() {
             self.rare.get_or_insert_default().shown = shown;
         }

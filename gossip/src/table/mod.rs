@@ -194,9 +194,13 @@ impl PeerTable {
         // Over a window of many ids the gaps even out.
         let mut circle = self.entries.range(start..).chain(self.entries.range(..start));
         let drawn = circle.nth(rng.usize(..self.entries.len().min(SAMPLE_WINDOW)));
-        let near = drawn.filter(|(_, entry)| entry.is_live());
-        let far = || self.iter_live().nth(rng.usize(..self.derived.live.max(1)));
-        near.and_then(|(_, entry)| entry.row()).or_else(far)
+        if let Some((_, entry)) = drawn
+            && entry.is_live()
+            && let Some(row) = entry.row()
+        {
+            return Some(row);
+        }
+        self.iter_live().nth(rng.usize(..self.derived.live.max(1)))
     }
 
     /// The publications of `track` that have a live origin or a live attached member, sorted by epoch and origin.
@@ -282,8 +286,8 @@ impl PeerTable {
 
     /// Excludes the tombstones that are at least `age` old from table comparisons.
     pub(crate) fn stop_sharing(&mut self, now: Instant, age: Duration) {
-        let is_due = |at: &Instant| now.saturating_duration_since(*at) >= age;
-        while let Some((_, peer)) = self.derived.tombstones.oldest_shared().filter(|(at, _)| is_due(at))
+        while let Some((at, peer)) = self.derived.tombstones.oldest_shared()
+            && now.saturating_duration_since(at) >= age
             && let Some(entry) = self.entries.get_mut(&peer)
         {
             self.derived.subtract(peer, entry);

@@ -46,7 +46,7 @@ impl PeerTable {
     /// The live members of a peer's site, the peer included; `None` without [sites](Self::has_sites).
     #[must_use]
     pub fn site_members(&self, peer: &PeerId) -> Option<&BTreeSet<PeerId>> {
-        self.derived.sites.0.get(self.has_sites().then(|| self.site(peer))??)
+        if self.has_sites() { self.derived.sites.0.get(self.site(peer)?) } else { None }
     }
 
     /// Whether the mesh has several sites, and `a` and `b` are in the same site.

@@ -93,9 +93,12 @@ impl Mesh {
                 || Terms::from_bits(deed.terms).is_some()
                     && deed.is_of(&*self.keys, &self.config.mesh, track, source.epoch, &source.origin)
         });
-        let Some(deed) = deed.filter(|_| is_signed) else {
-            self.on_forgery(now, track, from);
-            return false;
+        let deed = match deed {
+            Some(deed) if is_signed => deed,
+            _ => {
+                self.on_forgery(now, track, from);
+                return false;
+            }
         };
         // Keep the greater of the reported and the known age: transit delay only makes an age too low.
         let ages = [age_ms.map(Duration::from_millis), known.and_then(|known| known.age(now))];

@@ -57,7 +57,9 @@ impl Mesh {
         };
         let full: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).filter(is_full).collect();
         let is_stuck = self.trees.get(&track).is_some_and(|tree| tree.state() != State::Seeking { reason: None });
-        if let Some(member) = self.rng.choice(full).filter(|_| is_stuck) {
+        if let Some(member) = self.rng.choice(full)
+            && is_stuck
+        {
             self.send_extension(member, Extension::Starving(track));
         }
         let next =

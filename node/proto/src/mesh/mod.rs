@@ -265,7 +265,7 @@ impl Mesh {
             return None;
         }
         // A node that is leaving dials no peers.
-        let connector = self.connector.deadline().filter(|_| self.leaving.is_none());
+        let connector = if self.leaving.is_none() { self.connector.deadline() } else { None };
         let trees = [self.trees.next_timeout(), self.parts.at, self.row_rebuild_deadline(), self.census.deadline()];
         let own = [
             self.gossip.poll_timeout(),

@@ -51,7 +51,10 @@ impl Whereabouts {
     /// Updates which followers `track` waits for. Call it several times a second. Returns whether the publisher or the parent
     /// must be notified.
     pub fn tend(&mut self, now: Instant, mesh: &Mesh, name: &TrackName, epoch: u64, track: &mut Track) -> bool {
-        let tree = mesh.tree(name).filter(|_| track.mode() == Mode::Reliable);
+        if track.mode() != Mode::Reliable {
+            return false;
+        }
+        let tree = mesh.tree(name);
         let Some((tree, source)) = tree.zip(tree.and_then(Tree::source)).filter(|(_, source)| source.epoch == epoch)
         else {
             return false;

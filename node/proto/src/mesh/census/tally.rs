@@ -168,7 +168,10 @@ impl Tally {
                 Some(_) if table.extension(peer).is_some() => Presence::Silent,
                 Some(_) => Presence::Legacy(table.row(peer).and_then(place).is_some()),
             };
-            let Some(statement) = statement.filter(|_| !entry.has_all(self.object_count)) else { return true };
+            if entry.has_all(self.object_count) {
+                return true;
+            }
+            let Some(statement) = statement else { return true };
             let receipt = match (statement.receipts.get(&index), entry.receipt) {
                 (Some(receipt), _) => *receipt,
                 (None, Some(last)) if !last.open => last,

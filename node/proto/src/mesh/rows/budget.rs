@@ -169,7 +169,9 @@ impl Mesh {
             return Some(Reason::Entry);
         }
         let (source, entry) = tree.source().zip(tree.entry())?;
-        if let Some(depth) = entry.depth.filter(|_| has_room(&entry)) {
+        if let Some(depth) = entry.depth
+            && has_room(&entry)
+        {
             // Stop advertising only for advertisers nearer the origin. Otherwise all at one depth would stop at once.
             let deepest = depth.saturating_sub(u8::from(listed == Some(Reason::Advertised)));
             return self.lacks_slots(track, source, deepest).then_some(Reason::Advertised);
@@ -200,7 +202,7 @@ impl Mesh {
     /// The random delay before an entry is listed. On average, one node per depth advertises its slots after the first
     /// [`DOUBLING`] interval, and the number doubles with each further interval.
     fn listing_delay(&self, reason: Reason, tree: &Tree, rng: &mut fastrand::Rng) -> Duration {
-        let Some(depth) = tree.depth().filter(|_| reason == Reason::Advertised) else {
+        let (Reason::Advertised, Some(depth)) = (reason, tree.depth()) else {
             return ORPHAN_LISTING_DELAY.mul_f64(1.0 + rng.f64());
         };
         let fan_out = f64::from(self.slots.capacity().clamp(2, CAPACITY_CEILING));
@@ -233,8 +235,10 @@ impl Mesh {
 
     /// Asks all members of `track`, which this node publishes, to list it in their rows. Returns whether the wait is over.
     pub(in crate::mesh) fn call_roll(&mut self, now: Instant, track: &TrackName) -> bool {
-        let Some(source) = self.trees.get(track).and_then(Tree::source).filter(|_| self.table().sparse_len() > 0)
-        else {
+        if self.table().sparse_len() == 0 {
+            return true;
+        }
+        let Some(source) = self.trees.get(track).and_then(Tree::source) else {
             return true;
         };
         let (_, since) = *self.budget.roll_calls.entry(track.clone()).or_insert((source, now));

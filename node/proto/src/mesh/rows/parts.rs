@@ -169,8 +169,11 @@ impl Mesh {
         // After a row change, add all own entries to the table again. The previous row may have overridden some of them.
         let version = self.table().row(&self.me).map(|row| (row.incarnation, row.version));
         let is_new_row = std::mem::replace(&mut self.parts.own_row, version) != version;
-        let own = changed_tracks.iter().chain(self.trees.keys().filter(|_| is_new_row));
-        let own = own.map(|track| (track.clone(), self.trees.get(track).and_then(Tree::entry)));
+        let mut own: Vec<&TrackName> = changed_tracks.iter().collect();
+        if is_new_row {
+            own.extend(self.trees.keys());
+        }
+        let own = own.into_iter().map(|track| (track.clone(), self.trees.get(track).and_then(Tree::entry)));
         self.gossip.take_parts(now, self.me, &own.collect::<Vec<_>>());
         let mut news: Vec<Part> = changed_tracks.iter().map(|track| self.own_offer(track)).collect();
         news.retain(|(track, entry)| {
@@ -261,7 +264,10 @@ impl Mesh {
 
     /// If the row of `peer` is sparse, drops the peer's member entries for `tracks`, which would go stale. Origin entries stay.
     fn forget_offers<'a>(&mut self, now: Instant, peer: PeerId, tracks: impl Iterator<Item = &'a TrackName>) {
-        let Some(row) = self.table().live(&peer).filter(|_| self.table().is_sparse(&peer)) else { return };
+        if !self.table().is_sparse(&peer) {
+            return;
+        }
+        let Some(row) = self.table().live(&peer) else { return };
         let is_member = |track: &&TrackName| row.tracks.get(*track).is_some_and(|entry| entry.role == Role::Member);
         let gone: Vec<Part> = tracks.filter(is_member).map(|track| (track.clone(), None)).collect();
         if !gone.is_empty() {

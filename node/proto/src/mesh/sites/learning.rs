@@ -213,7 +213,10 @@ impl Sites {
             peer: *peer,
             site: table.site(peer),
             site_size: table.site_members(peer).map_or(0, |members| members.len()),
-            distance: findings.get(peer).filter(|_| !self.far.contains(peer)).map_or(Distance::Far, |of| of.distance),
+            distance: match findings.get(peer) {
+                Some(finding) if !self.far.contains(peer) => finding.distance,
+                _ => Distance::Far,
+            },
         };
         let ballots: Vec<Ballot<'_>> = peers.into_iter().map(ballot).collect();
         let chosen = vote::choose(cx.me, self.own(), &ballots, may_found);

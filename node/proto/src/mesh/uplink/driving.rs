@@ -99,7 +99,10 @@ impl Mesh {
         let before = staying(self);
         let is_cut = self.step_uplink(now, |uplink, cx| uplink.fit_trees(now, cx, &tracks));
         let moved = before.saturating_sub(staying(self));
-        if let Some(carries) = self.uplink().filter(|_| is_cut && moved > 0) {
+        if is_cut
+            && moved > 0
+            && let Some(carries) = self.uplink()
+        {
             self.outputs.push_back(Output::Event(Event::UplinkFull(carries, moved)));
         }
         if self.uplink.widening.is_on {

@@ -104,7 +104,9 @@ impl Capacity {
             if !self.is_below_peak() {
                 self.retry.reset();
             }
-        } else if let Some(estimate) = self.estimate.as_mut().filter(|_| source.is_probe()) {
+        } else if source.is_probe()
+            && let Some(estimate) = self.estimate.as_mut()
+        {
             estimate.at = now;
             self.agreeing_probes += 1;
             self.retry.fail();

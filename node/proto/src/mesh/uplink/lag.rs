@@ -42,7 +42,10 @@ impl Lag {
     /// Records a sample; `need` is the track's bytes a second, 0 if unknown, and `heard` the child's last sign of life. Returns
     /// the bytes that have left the machine.
     pub(super) fn note(&mut self, now: Instant, flow: &Flow, need: u64, heard: Instant) -> u64 {
-        let took_bytes_at = *self.took_bytes_at.insert(self.took_bytes_at.filter(|_| flow.bytes == 0).unwrap_or(now));
+        if flow.bytes > 0 {
+            self.took_bytes_at = Some(now);
+        }
+        let took_bytes_at = *self.took_bytes_at.get_or_insert(now);
         // A running child that gets nothing pings its parent. So this child's process stands still, and no link is the limit.
         if now > took_bytes_at.max(heard) + PAUSED_AFTER {
             (self.behind, self.since) = (Recent::default(), None);

@@ -82,9 +82,9 @@ impl Followers {
         if before.is_none() && self.fit_a_chain() {
             return (1, None);
         }
-        match self.lenders_max(before).filter(|_| self.can_stripe()) {
-            Some(most) => (1, Some(before.unwrap_or(most).min(most))),
-            None => (u16::try_from(self.all().div_ceil(self.feeders + 1)).unwrap_or(u16::MAX).max(2), None),
+        match self.lenders_max(before) {
+            Some(most) if self.can_stripe() => (1, Some(before.unwrap_or(most).min(most))),
+            _ => (u16::try_from(self.all().div_ceil(self.feeders + 1)).unwrap_or(u16::MAX).max(2), None),
         }
     }
 
