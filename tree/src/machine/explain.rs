@@ -246,7 +246,7 @@ impl Tree {
             _ => return Vec::new(),
         };
         let repair = self.upstream.goal().is_some_and(|goal| self.upstream.is_repair(goal));
-        let avoid = self.avoided_parent(cx);
+        let avoid = self.upstream.avoided_parent(cx);
         let constraints = Constraints { repair, avoid, ..Constraints::any(source) };
         self.with_query(now, cx, constraints, |query| {
             let others = cx.peers.iter_live().filter(|row| row.peer != self.me);

@@ -11,7 +11,7 @@
 use banyan_gossip::{PeerId, table::PeerTable, unstable::RowExtension};
 
 use crate::{
-    Load,
+    Load, Stripes,
     wire::{ChildLimit, Striping},
 };
 
@@ -131,12 +131,22 @@ impl Shape {
     pub(crate) fn prefers_leaf(&self, peers: &PeerTable, peer: &PeerId) -> bool {
         !self.is_light() && !self.is_planned() && peers.extension(peer).is_some_and(RowExtension::prefers_leaf)
     }
+
+    /// Whether orphans are rescued. On a live track a gap costs less than a surplus child, which would delay everybody below this node.
+    pub(crate) fn is_tight_and_reliable(&self) -> bool {
+        self.is_tight() && self.is_lossless()
+    }
+
+    /// Whether this node's uplink is fast enough for a fork or a lender. `true` if the uplink has not been measured.
+    pub(crate) fn uplink_carries_stripes(&self) -> bool {
+        let lenders = self.load.stripes.map_or(0, |stripes| stripes.lenders);
+        self.uplink.is_none_or(|uplink| uplink >= Stripes::sent(lenders, self.load.rate))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Stripes;
 
     #[test]
     fn a_rising_rate_makes_a_tree_heavy_then_a_chain_then_narrow() {

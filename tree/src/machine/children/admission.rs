@@ -99,7 +99,7 @@ impl Tree {
         if !self.is_attached() || !self.is_fresh(now) {
             return Err(RefuseReason::Detached);
         }
-        self.check_crossing(join.peer)?;
+        self.upstream.check_crossing(self.me, join.peer)?;
         let deepest = self.root_path().len() + 1 + usize::from(join.height);
         if deepest > usize::from(self.config.max_depth).min(PATH_MAX) {
             return Err(RefuseReason::TooDeep);

@@ -18,7 +18,7 @@ impl Tree {
         let before = std::mem::replace(&mut self.shape.load, load);
         // Nobody knows yet how many children of this rate fit. Moves would gather children at the shallow nodes.
         if before.is_light() && !load.is_light() {
-            self.pause_moves(now);
+            self.moves.pause(now);
         } else if before.uplink.is_none() {
             self.postpone_moves(now);
         }

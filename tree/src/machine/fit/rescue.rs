@@ -46,18 +46,13 @@ impl Tree {
     fn needs_rescue(&self, cx: &Context<'_>, join: &Join) -> bool {
         let is_unattached = self.listed(cx, &join.peer).is_some_and(|entry| entry.depth.is_none());
         let is_orphan = join.repair && (join.lost.is_some() || is_unattached);
-        self.is_tight_and_reliable() && is_orphan && join.need.is_some()
-    }
-
-    /// On a live track a gap costs less than a surplus child, which would delay everybody below this node.
-    fn is_tight_and_reliable(&self) -> bool {
-        self.shape.is_tight() && self.shape.is_lossless()
+        self.shape.is_tight_and_reliable() && is_orphan && join.need.is_some()
     }
 
     /// Whether a search on a tight, reliable track must not accept a gap yet. A shed node is still fed by its parent. An
     /// orphan can expect its rescue if a full peer holds the needed object.
     pub(crate) fn can_avoid_gap(&self, now: Instant, search: &Search) -> bool {
         let awaits_rescue = self.upstream.is_orphan() && search.has_met_holder && now < search.started + RESCUE_WITHIN;
-        self.is_tight_and_reliable() && (search.goal.is_sent_away() || awaits_rescue)
+        self.shape.is_tight_and_reliable() && (search.goal.is_sent_away() || awaits_rescue)
     }
 }

@@ -110,7 +110,7 @@ impl Tree {
     /// The near peers that can relay and have an intact path to the origin, whether or not they have a free slot.
     fn near_feeders(&self, now: Instant, cx: &Context<'_>, goal: &Goal) -> Vec<PeerId> {
         let Some(source) = self.source else { return Vec::new() };
-        let former = self.parent().or(self.avoided_parent(cx));
+        let former = self.parent().or(self.upstream.avoided_parent(cx));
         let is_failing = goal.must_move && !goal.is_sent_away();
         let constraints = Constraints { avoid: if is_failing { former } else { None }, ..Constraints::any(source) };
         self.with_query(now, cx, constraints, |query| {

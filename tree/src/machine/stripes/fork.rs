@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
+use super::Fork;
 use crate::{
     Context, LENDER_SLOTS, LENDERS_MAX, Output, Stripes,
     machine::{Tree, children::Join},
@@ -13,6 +14,14 @@ use crate::{
 const MISSING_LENDER_GRACE: Duration = Duration::from_millis(200);
 /// Interval between dials of a lender.
 const DIAL_PAUSE: Duration = Duration::from_secs(1);
+
+impl Fork {
+    /// The number of consecutive ancestors, from the parent upwards, that could lend.
+    /// It is 0 at a site's entry, because borrowed stripes would be extra traffic between the sites.
+    const fn lenders_above(&self, stripes: Stripes) -> u8 {
+        if self.is_entry { 0 } else { stripes.spare }
+    }
+}
 
 impl Tree {
     /// The ancestors that this node borrows stripes from, topmost first; none unless its parent is a fork.
@@ -32,10 +41,11 @@ impl Tree {
 
     /// The maximum number of children of a [narrow](Tree::is_narrow) node.
     pub(crate) fn narrow_children_max(&self) -> u16 {
-        let has_lenders = self.shape.load.stripes.is_some_and(|stripes| self.lenders_above(stripes) >= stripes.lenders);
+        let has_lenders =
+            self.shape.load.stripes.is_some_and(|stripes| self.fork.lenders_above(stripes) >= stripes.lenders);
         if self.fit.fitting() == 0 {
             0
-        } else if has_lenders && self.uplink_carries_stripes() {
+        } else if has_lenders && self.shape.uplink_carries_stripes() {
             2
         } else {
             1
@@ -52,24 +62,12 @@ impl Tree {
             && self.awaited_calls() == 0
     }
 
-    /// The number of consecutive ancestors, from the parent upwards, that could lend.
-    /// It is 0 at a site's entry, because borrowed stripes would be extra traffic between the sites.
-    fn lenders_above(&self, stripes: Stripes) -> u8 {
-        if self.fork.is_entry { 0 } else { stripes.spare }
-    }
-
-    /// Whether this node's uplink is fast enough for a fork or a lender. `true` if the uplink has not been measured.
-    fn uplink_carries_stripes(&self) -> bool {
-        let lenders = self.shape.load.stripes.map_or(0, |stripes| stripes.lenders);
-        self.shape.uplink.is_none_or(|uplink| uplink >= Stripes::sent(lenders, self.shape.load.rate))
-    }
-
     /// The stripe settings for the children.
     pub(crate) fn stripes_below(&self) -> Option<Stripes> {
         let stripes = self.shape.load.stripes?;
-        let spare = self.lenders_above(stripes).min(LENDERS_MAX);
+        let spare = self.fork.lenders_above(stripes).min(LENDERS_MAX);
         let called = self.awaited_calls();
-        let lends = self.staying() + called <= 1 && self.fork.has_slots_to_lend && self.uplink_carries_stripes();
+        let lends = self.staying() + called <= 1 && self.fork.has_slots_to_lend && self.shape.uplink_carries_stripes();
         // A shed child is fed until it has left, so it counts.
         // During the call phase it only waits for its call, and does not.
         let fed = if stripes.calling { usize::from(self.staying() + called) } else { self.children.len() };

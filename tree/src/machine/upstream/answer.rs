@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use banyan_gossip::PeerId;
 
 use super::{
-    Parent,
+    Parent, Upstream,
     exclusions::{NotAsked, SHORT_EXCLUSION},
     search::{Opening, Phase, Search},
 };
@@ -23,6 +23,22 @@ enum Expected {
     Not,
 }
 
+impl Upstream {
+    /// Checks whether a response belongs to the pending request, or to one that has timed out.
+    fn match_request(&mut self, from: PeerId, request: u64) -> Expected {
+        let late = self.timed_out.iter().position(|late| *late == (from, request));
+        if let Some(index) = late {
+            self.timed_out.remove(index);
+        }
+        match self.phase() {
+            None | Some(Phase::Opening(_)) => Expected::Not,
+            Some(Phase::Asked { peer, request: asked, .. }) if *peer == from && *asked == request => Expected::Now,
+            Some(_) if late.is_some() => Expected::Late,
+            Some(_) => Expected::Not,
+        }
+    }
+}
+
 impl Tree {
     /// Excludes the peer that has refused, and asks the next: first the peers that it suggests.
     pub(crate) fn on_refuse(
@@ -34,7 +50,7 @@ impl Tree {
         reason: RefuseReason,
         try_instead: Vec<PeerId>,
     ) {
-        let expected = self.match_request(from, request);
+        let expected = self.upstream.match_request(from, request);
         if expected == Expected::Not {
             return;
         }
@@ -78,7 +94,7 @@ impl Tree {
 
     /// Opens the data stream from the peer that has accepted, if its place suits this node.
     pub(crate) fn on_accept(&mut self, now: Instant, cx: &mut Context<'_>, request: u64, opening: Opening) {
-        let expected = self.match_request(opening.peer, request);
+        let expected = self.upstream.match_request(opening.peer, request);
         if expected == Expected::Not || self.parent() == Some(opening.peer) {
             return self.decline(cx, &opening, DetachReason::Cancelled);
         }
@@ -129,20 +145,6 @@ impl Tree {
     /// Whether this node's subtree stays within the depth limit below the candidate.
     fn fits_below(&self, opening: &Opening) -> bool {
         opening.path.len() + usize::from(self.height_after_move()) <= usize::from(self.config.max_depth)
-    }
-
-    /// Checks whether a response belongs to the pending request, or to one that has timed out.
-    fn match_request(&mut self, from: PeerId, request: u64) -> Expected {
-        let late = self.upstream.timed_out.iter().position(|late| *late == (from, request));
-        if let Some(index) = late {
-            self.upstream.timed_out.remove(index);
-        }
-        match self.upstream.phase() {
-            None | Some(Phase::Opening(_)) => Expected::Not,
-            Some(Phase::Asked { peer, request: asked, .. }) if *peer == from && *asked == request => Expected::Now,
-            Some(_) if late.is_some() => Expected::Late,
-            Some(_) => Expected::Not,
-        }
     }
 
     /// Continues the search after an unusable response.
@@ -207,9 +209,9 @@ impl Tree {
         self.upstream.timed_out.clear();
         self.summons = Summons::default();
         self.sites.forget_parent();
-        self.restart_pause(now);
+        self.pauses.restart(now);
         if goal.is_redirect() {
-            self.expect_pause(now);
+            self.pauses.postpone_trials(now);
         }
         self.on_moved(now, goal.reason);
         self.event(Event::Attached {

@@ -6,7 +6,10 @@ use std::time::Instant;
 
 use banyan_gossip::{PeerId, unstable::backoff};
 
-use super::search::{Phase, Scope};
+use super::{
+    Upstream,
+    search::{Phase, Scope},
+};
 use crate::{
     Context, Event, StuckReason,
     candidates::{self, Constraints, Draw, Eligibility},
@@ -48,7 +51,7 @@ impl Tree {
                 Next::Wait(until) => return self.wait_for_more_peers(now, cx, until),
                 Next::BackOff(reason) => return self.back_off(now, cx, reason),
                 Next::GiveUp => return self.abandon_call(now, cx),
-                Next::AcceptGap => self.accept_gap(),
+                Next::AcceptGap => self.upstream.accept_gap(),
             }
         }
     }
@@ -92,7 +95,7 @@ impl Tree {
 
     /// The next peer to ask, or the reason why there is none.
     fn pick(&mut self, now: Instant, cx: &Context<'_>, scope: Scope<'_>) -> Result<PeerId, StuckReason> {
-        if self.follows_hints()
+        if self.upstream.follows_hints()
             && let Some(peer) = self.next_hint(now, cx, scope)
         {
             return Ok(peer);
@@ -108,12 +111,6 @@ impl Tree {
             return Ok(*first);
         }
         self.last_resort(now, cx, scope, &draw).ok_or_else(|| self.stuck_reason(cx, &draw))
-    }
-
-    /// Whether suggestions come before the table. Each refusal suggests deeper peers. A shed node is in no hurry, so it
-    /// follows only the first few suggestions.
-    fn follows_hints(&self) -> bool {
-        self.upstream.search().is_some_and(|search| !search.goal.is_sent_away() || search.burst < NAMED_TRIES)
     }
 
     /// Takes the next suggested peer that is worth a request. A repair prefers linked peers, since a dial takes longer
@@ -174,7 +171,11 @@ impl Tree {
             source: self.source?,
             repair: self.upstream.is_repair(goal),
             deepest: goal.deepest.min(scope.deepest),
-            avoid: if goal.is_improvement() || goes_down { None } else { self.parent().or(self.avoided_parent(cx)) },
+            avoid: if goal.is_improvement() || goes_down {
+                None
+            } else {
+                self.parent().or(self.upstream.avoided_parent(cx))
+            },
             allow_doubtful: !goal.is_improvement() && scope.site.is_none(),
             linked_only: scope.linked_only,
             site: scope.site,
@@ -234,13 +235,6 @@ impl Tree {
 
     // --- Nobody to ask -----------------------------------------------------------------------
 
-    fn accept_gap(&mut self) {
-        if let Some(search) = self.upstream.search.as_mut() {
-            search.goal.may_skip = true;
-        }
-        self.upstream.exclusions.forget_all_behind();
-    }
-
     /// Pauses the search until `until`. A search that the node began by itself is ended instead, and tried again later.
     fn wait_for_more_peers(&mut self, now: Instant, cx: &Context<'_>, until: Instant) {
         let Some(search) = self.upstream.search.as_mut() else { return };
@@ -289,6 +283,21 @@ impl Tree {
         if reason == StuckReason::DepthLimit && self.upstream.failures >= TOO_TALL_FAILURES {
             self.end_deepest_branches(cx);
         }
+    }
+}
+
+impl Upstream {
+    /// Whether suggestions come before the table. Each refusal suggests deeper peers. A shed node is in no hurry, so it
+    /// follows only the first few suggestions.
+    fn follows_hints(&self) -> bool {
+        self.search().is_some_and(|search| !search.goal.is_sent_away() || search.burst < NAMED_TRIES)
+    }
+
+    fn accept_gap(&mut self) {
+        if let Some(search) = self.search.as_mut() {
+            search.goal.may_skip = true;
+        }
+        self.exclusions.forget_all_behind();
     }
 }
 

@@ -30,7 +30,7 @@ use self::{
     exclusions::Exclusions,
     search::{Goal, Opening, Phase, Search},
 };
-use crate::{LinkSettings, MoveReason, StuckReason};
+use crate::{LinkSettings, MoveReason, RefuseReason, StuckReason};
 
 /// The parent, the search for one, and the peers that are excluded.
 #[derive(Debug, Default)]
@@ -190,5 +190,20 @@ impl Upstream {
 
     fn is_opening(&self, peer: PeerId, ticket: u64) -> bool {
         self.opening().is_some_and(|opening| opening.peer == peer && opening.ticket == ticket)
+    }
+
+    /// Whether a search with this goal asks the backups, and may take the slots that are kept for repairs.
+    const fn takes_repair_slots(&self, goal: &Goal) -> bool {
+        self.is_repair(goal) && !goal.is_redirect()
+    }
+
+    /// Prevents two nodes from becoming each other's child. If each has asked the other, the node with the lower id
+    /// refuses. A peer that has accepted this node counts as an ancestor.
+    pub(crate) fn check_crossing(&self, me: PeerId, from: PeerId) -> Result<(), RefuseReason> {
+        match self.phase() {
+            Some(Phase::Asked { peer, .. }) if *peer == from && me < from => Err(RefuseReason::Crossing),
+            Some(Phase::Opening(opening)) if opening.path.contains(&from) => Err(RefuseReason::Ancestor),
+            _ => Ok(()),
+        }
     }
 }

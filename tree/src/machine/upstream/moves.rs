@@ -48,6 +48,15 @@ impl Moves {
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.upkeep_at.into_iter().chain(self.stalled).min()
     }
+
+    /// Delays optional moves until the tree has had time to fit the uplinks.
+    pub(crate) fn pause(&mut self, now: Instant) {
+        self.not_before = self.not_before.max(now + FITTING_PAUSE);
+    }
+
+    fn wake_upkeep_at(&mut self, at: Instant) {
+        self.upkeep_at = Some(self.upkeep_at.map_or(at, |earlier| earlier.min(at)));
+    }
 }
 
 impl Tree {
@@ -83,13 +92,8 @@ impl Tree {
     /// While nodes shed children to fit their uplinks, many places look free but are planned for those children.
     pub(crate) fn postpone_moves(&mut self, now: Instant) {
         if self.shape.load.uplink.is_some() {
-            self.pause_moves(now);
+            self.moves.pause(now);
         }
-    }
-
-    /// Delays optional moves until the tree has had time to fit the uplinks.
-    pub(crate) fn pause_moves(&mut self, now: Instant) {
-        self.moves.not_before = self.moves.not_before.max(now + FITTING_PAUSE);
     }
 
     pub(crate) fn on_moves_timeout(&mut self, now: Instant, cx: &mut Context<'_>) {
@@ -136,14 +140,14 @@ impl Tree {
             (true, None) => {
                 let at = now + PARENT_GONE_PATIENCE;
                 self.moves.parent_gone = Some(at);
-                self.wake_upkeep_at(at);
+                self.moves.wake_upkeep_at(at);
             }
             (true, Some(at)) if at <= now => {
                 if !self.upstream.is_searching() {
                     self.seek(now, cx, Goal::needed(MoveReason::ParentGone));
                 }
             }
-            (true, Some(at)) => self.wake_upkeep_at(at),
+            (true, Some(at)) => self.moves.wake_upkeep_at(at),
         }
     }
 
@@ -155,7 +159,7 @@ impl Tree {
             return;
         };
         if now < self.moves.not_before {
-            return self.wake_upkeep_at(self.moves.not_before);
+            return self.moves.wake_upkeep_at(self.moves.not_before);
         }
         // In a large mesh, a low-rate track does not justify a new connection at once.
         let linked_only = self.is_in_crowd(cx) && !self.is_fast();
@@ -179,7 +183,7 @@ impl Tree {
             self.moves.one_level = None;
             self.seek(now, cx, Goal { deepest, ..Goal::optional(MoveReason::MovedUp) });
         } else {
-            self.wake_upkeep_at(at);
+            self.moves.wake_upkeep_at(at);
         }
     }
 
@@ -238,10 +242,6 @@ impl Tree {
         } else if self.moves.stalled.is_none() {
             self.moves.stalled = Some(now + self.jittered(self.config.stalled_patience));
         }
-    }
-
-    fn wake_upkeep_at(&mut self, at: Instant) {
-        self.moves.upkeep_at = Some(self.moves.upkeep_at.map_or(at, |earlier| earlier.min(at)));
     }
 
     /// A random duration from 1 to 1.5 times `period`.

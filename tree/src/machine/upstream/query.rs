@@ -4,11 +4,22 @@ use std::time::Instant;
 
 use banyan_gossip::{PeerId, Role};
 
+use super::Upstream;
 use crate::{
     Context,
     candidates::{self, Chain, Constraints, Eligibility, Query},
     machine::Tree,
 };
+
+impl Upstream {
+    /// The lost parent, if the search should avoid it and its subtree. After one failed round, a lost parent that still
+    /// responds is an ordinary candidate again: in a chain it may have the only free place.
+    pub(crate) fn avoided_parent(&self, cx: &Context<'_>) -> Option<PeerId> {
+        let lost = self.lost?;
+        let responds = cx.links.linked(&lost) && !cx.links.silent(&lost);
+        if self.has_failed() && responds { None } else { Some(lost) }
+    }
+}
 
 impl Tree {
     /// Calls `ask` with a query of the table for candidates.
@@ -50,20 +61,12 @@ impl Tree {
         }
     }
 
-    /// The lost parent, if the search should avoid it and its subtree. After one failed round, a lost parent that still
-    /// responds is an ordinary candidate again: in a chain it may have the only free place.
-    pub(crate) fn avoided_parent(&self, cx: &Context<'_>) -> Option<PeerId> {
-        let lost = self.upstream.lost?;
-        let responds = cx.links.linked(&lost) && !cx.links.silent(&lost);
-        if self.upstream.has_failed() && responds { None } else { Some(lost) }
-    }
-
     /// Whether a suggested peer is worth a request. The suggestion may be outdated.
     pub(crate) fn may_ask(&self, now: Instant, cx: &Context<'_>, peer: PeerId) -> bool {
         let Some((source, goal)) = self.source.zip(self.upstream.goal()) else {
             return false;
         };
-        let is_avoided = self.avoided_parent(cx) == Some(peer);
+        let is_avoided = self.upstream.avoided_parent(cx) == Some(peer);
         if peer == self.me || self.eligibility(now, cx, peer) != Eligibility::Open || is_avoided {
             return false;
         }

@@ -12,7 +12,7 @@ use super::{
     search::{Goal, HINTS_MAX, Opening, Phase, Search, TIMED_OUT_MAX},
 };
 use crate::{
-    Context, DetachReason, Message, MoveReason, Output, RefuseReason, StuckReason,
+    Context, DetachReason, Message, MoveReason, Output, StuckReason,
     machine::{Part, Tree},
 };
 
@@ -34,7 +34,7 @@ impl Tree {
         if !self.may_seek() {
             return;
         }
-        if self.takes_repair_slots(&goal) {
+        if self.upstream.takes_repair_slots(&goal) {
             goal.ask_first.extend(self.ranked_backups(cx));
         }
         goal.ask_first.truncate(HINTS_MAX);
@@ -67,11 +67,6 @@ impl Tree {
         self.part == Part::Member && self.leaving.is_none()
     }
 
-    /// Whether a search with this goal asks the backups, and may take the slots that are kept for repairs.
-    const fn takes_repair_slots(&self, goal: &Goal) -> bool {
-        self.upstream.is_repair(goal) && !goal.is_redirect()
-    }
-
     /// Cancels the search, and releases a slot that a candidate has reserved.
     pub(crate) fn cancel_search(&mut self, cx: &Context<'_>) {
         self.upstream.timed_out.clear();
@@ -93,16 +88,6 @@ impl Tree {
     pub(super) fn decline(&mut self, cx: &Context<'_>, opening: &Opening, reason: DetachReason) {
         if cx.links.linked(&opening.peer) {
             self.send(opening.peer, Message::Detach { ticket: opening.ticket, reason });
-        }
-    }
-
-    /// Prevents two nodes from becoming each other's child. If each has asked the other, the node with the lower id
-    /// refuses. A peer that has accepted this node counts as an ancestor.
-    pub(crate) fn check_crossing(&self, from: PeerId) -> Result<(), RefuseReason> {
-        match self.upstream.phase() {
-            Some(Phase::Asked { peer, .. }) if *peer == from && self.me < from => Err(RefuseReason::Crossing),
-            Some(Phase::Opening(opening)) if opening.path.contains(&from) => Err(RefuseReason::Ancestor),
-            _ => Ok(()),
         }
     }
 
@@ -136,7 +121,7 @@ impl Tree {
         let request = self.rng.u64(1..);
         let Some(goal) = self.upstream.goal() else { return };
         let until = now + self.answer_timeout(cx, goal, &peer);
-        let repair = self.takes_repair_slots(goal);
+        let repair = self.upstream.takes_repair_slots(goal);
         let need = match self.ring {
             Some((_, next)) if next > 0 && !goal.may_skip => Some(next),
             _ => None,

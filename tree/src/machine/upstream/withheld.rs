@@ -67,6 +67,18 @@ impl Pauses {
     pub(crate) const fn is_early(&self) -> bool {
         self.fruitless < FREQUENT_TRIALS_MAX / 2
     }
+
+    /// Restarts the timer that measures the pause between objects. Called after an object or a change of parent.
+    pub(super) const fn restart(&mut self, now: Instant) {
+        self.since = now;
+        self.fruitless = 0;
+        self.at = None;
+    }
+
+    /// Postpones trials, because the new parent may lag by seconds.
+    pub(super) fn postpone_trials(&mut self, now: Instant) {
+        self.expected_until = now + EXPECTED_PAUSE;
+    }
 }
 
 impl Tree {
@@ -79,22 +91,10 @@ impl Tree {
                 // In a large mesh only a fast track has backups, so choose them now.
                 self.wake_upkeep(now);
             }
-            self.restart_pause(now);
+            self.pauses.restart(now);
         }
         self.ring = Some((oldest, next));
         self.progress.note(now, next);
-    }
-
-    /// Restarts the timer that measures the pause between objects. Called after an object or a change of parent.
-    pub(super) const fn restart_pause(&mut self, now: Instant) {
-        self.pauses.since = now;
-        self.pauses.fruitless = 0;
-        self.pauses.at = None;
-    }
-
-    /// Postpones trials, because the new parent may lag by seconds.
-    pub(super) fn expect_pause(&mut self, now: Instant) {
-        self.pauses.expected_until = now + EXPECTED_PAUSE;
     }
 
     /// Called after every step: sets the deadline for suspecting an idle parent.
