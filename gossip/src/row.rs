@@ -49,7 +49,7 @@ pub struct Row {
     pub tracks: BTreeMap<TrackName, TrackEntry>,
     /// The peer's library, if it offers one.
     pub library: Option<LibraryDigest>,
-    /// The peer's upload bandwidth in bytes a second. It is known only once the uplink has been saturated.
+    /// The peer's upload bandwidth in bytes a second. It is estimated from probes and from traffic; `None` until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uplink: Option<u64>,
     /// A digest of all the peer's tracks, if `tracks` does not list them all. `None` if the peer always lists all.

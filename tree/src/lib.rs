@@ -1,8 +1,9 @@
 //! The relay tree of a track: who feeds whom.
 //!
-//! The origin feeds a few peers, and each of them feeds a few more. No peer sees or plans the whole tree. Every node runs
-//! one [`Tree`] per track, chooses its own parent from the gossiped [`PeerTable`](banyan_gossip::table::PeerTable), and
-//! admits its own children.
+//! The origin feeds a few peers, and each of them feeds a few more. Every node runs one [`Tree`] per track,
+//! chooses its own parent from the gossiped [`PeerTable`](banyan_gossip::table::PeerTable), and admits its own children.
+//! Only if uplinks carry a single child does the origin plan the tree, and invite the followers to their places
+//! ([`Message::Call`]). The example `grow_and_repair` drives ten nodes.
 //!
 //! # Driving a tree
 //! [`Tree`] is a pure machine: time, randomness, the table, the node's slots and its links are
