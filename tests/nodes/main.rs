@@ -2,6 +2,7 @@
 
 mod delivery;
 mod feeds;
+mod firewall;
 mod identity;
 mod kit;
 mod many_tracks;

@@ -153,6 +153,8 @@ pub(crate) enum FromTask {
     PullOpened { track: TrackName, peer: PeerId, ticket: u64, begin: Begin },
     /// The task that receives a track from a parent has ended.
     PullEnded { track: TrackName, peer: PeerId, ticket: u64, task: task::Id, reason: String },
+    /// A round trip on the data connection to a parent has ended.
+    ParentChecked(tracks::ParentChecked),
     /// A parent has forwarded objects that the origin did not sign.
     ParentLied { track: TrackName, peer: PeerId },
     /// The result of this node's attempt to open a session for typed streams.
@@ -559,6 +561,7 @@ impl Core {
             FromTask::PullEnded { track, peer, ticket, task, reason } => {
                 self.on_pull_ended(track, (peer, ticket), task, reason)
             }
+            FromTask::ParentChecked(checked) => self.on_parent_checked(checked),
             FromTask::ParentLied { track, peer } => {
                 self.mesh.handle_input(Instant::now(), mesh::Input::ParentLied { track, peer });
             }

@@ -7,6 +7,7 @@ mod retained;
 mod routes;
 mod tending;
 mod traffic;
+mod trial;
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +23,7 @@ use self::{
     rest::IdleState,
     routes::{Feeding, Pulling},
 };
-pub(super) use self::{retained::Retained, routes::Publication};
+pub(super) use self::{retained::Retained, routes::Publication, trial::ParentChecked};
 use super::{Core, TRACK_TICK};
 use crate::{
     mesh::{RequestError, Whereabouts, inspect, offload::Volume},

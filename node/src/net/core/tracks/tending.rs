@@ -129,6 +129,7 @@ impl Core {
         };
         let (mut finished, mut quiet, mut arrived) = (false, local.repair.is_none(), 0);
         let mut is_urgent = !quiet;
+        let (mut brought, mut has_grown) = (Vec::new(), false);
         let age = local.shared.lock().epochs.age(now);
         if let Some(line) = local.shared.line() {
             let mut state = line.lock();
@@ -160,15 +161,14 @@ impl Core {
                 arrived = local.active.1.saturating_sub(before);
                 is_urgent |= line.held.is_running() || arrived >= LIGHT_BYTES_PER_S / 2;
             }
-            let trial = self.mesh.tree(track).is_some_and(Tree::on_trial);
-            let brought: Vec<_> = if trial { state.brought().collect() } else { Vec::new() };
+            if self.mesh.tree(track).is_some_and(Tree::on_trial) {
+                brought.extend(state.brought());
+                has_grown = local.reported_bounds.2 != state.newest();
+            }
             drop(state);
             if news {
                 line.announce(now);
                 line.acks.ring();
-            }
-            for (ticket, next) in brought {
-                self.mesh.handle_input(now, mesh::Input::Brought { track: track.clone(), ticket, next });
             }
             // Report the ring's bounds only if the ring belongs to the epoch that the tree follows now.
             let followed =
@@ -183,6 +183,7 @@ impl Core {
             let silence = self.mesh.links().link(child).and_then(|link| link.unanswered_for(now));
             feeding.set_lapsed(silence.is_some_and(|silence| silence >= self.track_config.hold));
         }
+        self.report_trial(now, track, brought, has_grown);
         if arrived >= BURST_BYTES || self.mesh.tree(track).is_some_and(|tree| !tree.load().is_light()) {
             self.move_pulls_off_links(track);
         }

@@ -28,6 +28,7 @@ use crate::net::system::lock;
 
 use super::{
     header::HEADER_BYTES,
+    keepalive::{Keepalive, Periods, Step},
     session::{Body, Session, StreamId},
 };
 
@@ -111,7 +112,7 @@ pub(super) struct Shared<C> {
 }
 
 impl<C: AsyncRead + AsyncWrite + Unpin> Shared<C> {
-    pub(super) fn new(io: C, dialled: bool) -> Arc<Self> {
+    pub(super) fn new(io: C, dialled: bool, periods: Periods) -> Arc<Self> {
         let task = Arc::new(AtomicWaker::new());
         let readable = Arc::new(Readable { task: Arc::clone(&task), driver: Mutex::default() });
         let writable = Arc::new(Writable {
@@ -121,6 +122,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Shared<C> {
         });
         let state = Connection {
             session: Session::new(dialled),
+            keepalive: Keepalive::new(Instant::now(), periods),
             io: Some(io),
             on_readable: Waker::from(Arc::clone(&readable)),
             on_writable: Waker::from(Arc::clone(&writable)),
@@ -173,6 +175,7 @@ impl<C> Shared<C> {
 #[derive(Debug)]
 pub(super) struct Connection<C> {
     pub(super) session: Session,
+    keepalive: Keepalive,
     /// The socket, until it is closed.
     io: Option<C>,
     on_readable: Waker,
@@ -208,6 +211,22 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
         }
     }
 
+    /// Pings a silent remote, and fails the connection if no answer has come. Returns the time of the next call, or `None`
+    /// if the connection has failed.
+    pub(super) fn keep_alive(&mut self, now: Instant) -> Option<Instant> {
+        loop {
+            match self.keepalive.poll(now) {
+                Step::Wait(until) => return Some(until),
+                Step::Ping => self.session.send_ping(now),
+                Step::Close => {
+                    tracing::debug!("a connection ends: a ping is not answered");
+                    self.fail(io::ErrorKind::TimedOut);
+                    return None;
+                }
+            }
+        }
+    }
+
     /// Processes incoming frames. Returns the number of bytes that were read into the buffer of the `direct` stream.
     pub(super) fn process_incoming(&mut self, direct: Option<Direct<'_>>) -> usize {
         let opened = self.session.backlog_len();
@@ -238,7 +257,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
             };
             match read {
                 Poll::Ready(Ok(0)) => self.fail(io::ErrorKind::ConnectionAborted),
-                Poll::Ready(Ok(_)) => {}
+                Poll::Ready(Ok(_)) => self.keepalive.hear(now),
                 Poll::Ready(Err(error)) => {
                     tracing::debug!(%error, "a connection ends");
                     self.fail(error.kind());

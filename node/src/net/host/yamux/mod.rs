@@ -21,10 +21,12 @@ use libp2p::core::{
 use tokio::time::{Sleep, sleep};
 
 use connection::Shared;
+use keepalive::Periods;
 use stream::Substream;
 
 mod connection;
 mod header;
+mod keepalive;
 mod session;
 mod stream;
 
@@ -42,12 +44,18 @@ pub(super) struct Yamux;
 #[derive(Debug)]
 pub(super) struct Muxer<C: AsyncRead + AsyncWrite + Unpin> {
     shared: Arc<Shared<C>>,
+    /// The timer of the next step of the keepalive.
+    keepalive: Pin<Box<Sleep>>,
     closing: Option<Pin<Box<Sleep>>>,
 }
 
 impl<C: AsyncRead + AsyncWrite + Unpin> Muxer<C> {
     fn new(io: C, dialled: bool) -> Self {
-        Self { shared: Shared::new(io, dialled), closing: None }
+        Self::with_keepalive(io, dialled, keepalive::PERIODS)
+    }
+
+    fn with_keepalive(io: C, dialled: bool, periods: Periods) -> Self {
+        Self { shared: Shared::new(io, dialled, periods), keepalive: Box::pin(sleep(periods.idle)), closing: None }
     }
 }
 
@@ -83,8 +91,14 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<StreamMuxerEvent>> {
         self.shared.task.register(cx.waker());
-        let mut connection = self.shared.lock();
+        let Self { shared, keepalive, .. } = self.get_mut();
+        let mut connection = shared.lock();
         connection.process_incoming(None);
+        while keepalive.as_mut().poll(cx).is_ready()
+            && let Some(next) = connection.keep_alive(Instant::now())
+        {
+            keepalive.as_mut().reset(next.into());
+        }
         if let Poll::Ready(Err(error)) = connection.poll_out() {
             return Poll::Ready(Err(error));
         }

@@ -470,3 +470,36 @@ async fn a_connection_carries_a_thousand_streams_each_way_and_who_opens_more_is_
     };
     tokio::task::unconstrained(test).await;
 }
+
+#[tokio::test]
+async fn an_idle_connection_is_pinged_again_and_again() {
+    let (near, mut far) = tokio::io::duplex(4096);
+    let periods = Periods { idle: Duration::from_millis(1), answer: PATIENCE };
+    let mut muxer = Muxer::with_keepalive(near.compat(), true, periods);
+    let answer_pings = async {
+        // Pings that only measure the round trip would take longer than the test's patience.
+        for _ in 0..50 {
+            let mut bytes = [0; header::HEADER_BYTES];
+            tokio::io::AsyncReadExt::read_exact(&mut far, &mut bytes).await.expect("a frame");
+            let ping = header::Header::decode(&bytes).expect("a header");
+            assert_eq!(ping.kind, header::Kind::Ping);
+            let pong = header::Header { flags: header::ACK, ..ping }.encode();
+            tokio::io::AsyncWriteExt::write_all(&mut far, &pong).await.expect("there is room");
+        }
+    };
+    tokio::select! {
+        ended = poll_fn(|cx| muxer.poll_unpin(cx)) => panic!("the connection has ended: {ended:?}"),
+        answered = timeout(PATIENCE, answer_pings) => answered.expect("the pings come"),
+    }
+}
+
+#[tokio::test]
+async fn a_connection_that_answers_no_ping_ends_with_its_streams() {
+    let (near, _silent) = tokio::io::duplex(4096);
+    let periods = Periods { idle: Duration::from_millis(1), answer: Duration::from_millis(10) };
+    let mut muxer = Muxer::with_keepalive(near.compat(), true, periods);
+    let mut stream = open(&mut muxer).await;
+    let ended = timeout(PATIENCE, poll_fn(|cx| muxer.poll_unpin(cx))).await.expect("it ends");
+    assert_eq!(ended.expect_err("it fails").kind(), io::ErrorKind::TimedOut);
+    assert!(stream.read(&mut [0]).await.is_err());
+}

@@ -351,13 +351,16 @@ impl Session {
 
     /// Queues a ping to measure the round-trip time, if one is due.
     pub(super) fn ping_if_due(&mut self, now: Instant) {
-        let (number, sent) = &mut self.ping;
-        if sent.is_none_or(|sent| now.saturating_duration_since(sent) >= PING_EVERY) {
-            *sent = Some(now);
-            *number = number.wrapping_add(1);
-            let length = *number;
-            self.send(Header { kind: Kind::Ping, flags: SYN, stream: 0, length });
+        if self.ping.1.is_none_or(|sent| now.saturating_duration_since(sent) >= PING_EVERY) {
+            self.send_ping(now);
         }
+    }
+
+    /// Queues a ping.
+    pub(super) fn send_ping(&mut self, now: Instant) {
+        let number = self.ping.0.wrapping_add(1);
+        self.ping = (number, Some(now));
+        self.send(Header { kind: Kind::Ping, flags: SYN, stream: 0, length: number });
     }
 
     fn on_pong(&mut self, now: Instant, number: u32) {

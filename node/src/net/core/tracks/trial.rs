@@ -1,0 +1,79 @@
+//! The evidence for a trial, in which a second parent shows whether the first withholds objects.
+//!
+//! A parent whose data connection was lost in a firewall looks the same as one that withholds, since its link still
+//! answers. So the tree hears of the second parent's objects only after a round trip on that connection. If the round
+//! trip fails, the stream counts as closed, and the parent is neither reported nor excluded.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::{PeerId, TrackName};
+use tokio::time::timeout;
+
+use super::super::{Core, FromTask};
+use crate::mesh;
+
+/// The timeout of the round trip. It equals the time that a trial allows the parent for an object.
+const ROUND_TRIP_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The result of a round trip to a parent whose rival has delivered first.
+#[derive(Debug)]
+pub(crate) struct ParentChecked {
+    track: TrackName,
+    parent: PeerId,
+    /// `(ticket, id of the next object)` for the streams of other parents.
+    rivals: Vec<(u64, u64)>,
+    has_answered: bool,
+}
+
+impl Core {
+    /// Reports the progress of each stream of a trial, given as `(ticket, id of the next object)`.
+    pub(super) fn report_trial(&mut self, now: Instant, track: &TrackName, brought: Vec<(u64, u64)>, has_grown: bool) {
+        let Some(parent) = self.parent_on_trial(track) else { return };
+        let tickets = self.tickets_of(track, parent);
+        let (own, rivals): (Vec<_>, Vec<_>) = brought.into_iter().partition(|(ticket, _)| tickets.contains(ticket));
+        self.report_brought(now, track, own);
+        if !has_grown || self.parent_on_trial(track).is_none() {
+            return;
+        }
+        let (host, tasks, track) = (self.host.clone(), self.tasks.clone(), track.clone());
+        tokio::spawn(async move {
+            // Opening a stream takes a round trip. Without addresses it uses the connection that exists.
+            let has_answered = timeout(ROUND_TRIP_TIMEOUT, host.open_data(parent, Vec::new())).await.is_ok();
+            let _ = tasks.send(FromTask::ParentChecked(ParentChecked { track, parent, rivals, has_answered })).await;
+        });
+    }
+
+    pub(in crate::net::core) fn on_parent_checked(&mut self, checked: ParentChecked) {
+        let ParentChecked { track, parent, rivals, has_answered } = checked;
+        let now = Instant::now();
+        if self.parent_on_trial(&track) != Some(parent) {
+            return;
+        }
+        if has_answered {
+            return self.report_brought(now, &track, rivals);
+        }
+        tracing::debug!(%track, %parent, "the data connection to the parent does not answer");
+        for ticket in self.tickets_of(&track, parent) {
+            let reason = "its connection does not answer".to_owned();
+            let input = mesh::Input::ParentClosed { track: track.clone(), peer: parent, ticket, reason };
+            self.mesh.handle_input(now, input);
+        }
+    }
+
+    fn report_brought(&mut self, now: Instant, track: &TrackName, brought: Vec<(u64, u64)>) {
+        for (ticket, next) in brought {
+            self.mesh.handle_input(now, mesh::Input::Brought { track: track.clone(), ticket, next });
+        }
+    }
+
+    fn parent_on_trial(&self, track: &TrackName) -> Option<PeerId> {
+        let tree = self.mesh.tree(track)?;
+        if tree.on_trial() { tree.parent() } else { None }
+    }
+
+    /// The tickets of the streams of `track` from `parent`.
+    fn tickets_of(&self, track: &TrackName, parent: PeerId) -> Vec<u64> {
+        let pulls = self.tracks.get(track).into_iter().flat_map(|local| local.pulls.keys());
+        pulls.filter(|(peer, _)| *peer == parent).map(|(_, ticket)| *ticket).collect()
+    }
+}
