@@ -71,6 +71,18 @@ impl Mesh {
         self.connector.on_discovered(now, peer, addresses, true);
     }
 
+    /// Handles the answer of `found` at `addresses`, where another peer was expected. Returns whether this node knows
+    /// `found` from its table or its address book, and so dials it: a router may have reassigned the members' addresses.
+    /// An unknown node may belong to another mesh of the same name, which a link would merge with this one.
+    #[doc(hidden)]
+    pub fn handle_wrong_peer(&mut self, now: Instant, found: PeerId, addresses: Vec<String>) -> bool {
+        let is_known = self.table().row(&found).is_some() || self.connector.is_redialled(&found);
+        if is_known {
+            self.handle_input(now, Input::Discovered { peer: found, addresses });
+        }
+        is_known
+    }
+
     fn on_link_up(&mut self, now: Instant, peer: PeerId, dialer: bool, bootstrap: Option<usize>) {
         // The link reveals no new part of the mesh if the peer is known to be live and this node already has other links.
         let known = self.links.link(&peer).is_none() && !self.links.is_empty() && self.table().live(&peer).is_some();

@@ -97,7 +97,8 @@ impl Core {
                     || self.mesh.table().iter().filter(|(status, _)| *status != Status::Left).map(|(_, row)| row);
                 let peers =
                     rows().map(|row| row.peer).chain(self.links.keys().copied()).chain([self.mesh.me()]).collect();
-                let addresses = rows().flat_map(|row| row.addresses.clone()).chain(self.status().addresses).collect();
+                let held = rows().filter(|row| !self.successors.has_replaced(&row.peer));
+                let addresses = held.flat_map(|row| row.addresses.clone()).chain(self.status().addresses).collect();
                 let _ = reply.send(Members { peers, addresses });
             }
             ControlRequest::Bootstraps(addresses, reply) => {

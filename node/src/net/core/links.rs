@@ -95,9 +95,8 @@ impl Core {
                 if let Some(peer) = peer {
                     self.note_failed_dial(now, peer, &addresses, &reason);
                 }
-                // After a router has reassigned addresses, one member may answer at another member's former address.
-                if let DialFailure::WrongPeer { found } = reason {
-                    self.on_discovered(found, &addresses);
+                if let (Some(peer), DialFailure::WrongPeer { found }) = (peer, reason) {
+                    self.on_wrong_peer(peer, found, &addresses);
                 }
             }
             HostEvent::Discovered { peer, addresses, heard } => {
@@ -110,7 +109,7 @@ impl Core {
         }
     }
 
-    fn on_discovered(&mut self, peer: PeerId, addresses: &[Multiaddr]) {
+    pub(super) fn on_discovered(&mut self, peer: PeerId, addresses: &[Multiaddr]) {
         let addresses = addresses.iter().map(ToString::to_string).collect();
         self.mesh.handle_input(Instant::now(), mesh::Input::Discovered { peer, addresses });
     }
@@ -264,6 +263,7 @@ impl Core {
             self.on_duplicate_identity();
         }
         self.unreached.forget(&peer);
+        self.successors.forget(&peer);
         let session = Session { instance: hello.instance, incarnation: hello.incarnation, dialer };
         let purpose = dial.and_then(|dial| self.dials.remove(&dial));
         let bootstrap = match purpose {

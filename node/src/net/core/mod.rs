@@ -22,6 +22,7 @@ mod repairs;
 mod sites;
 mod spares;
 mod streams;
+mod successors;
 mod topics;
 mod tracks;
 mod unreached;
@@ -91,6 +92,7 @@ use sites::OwnSite;
 pub(crate) use sites::check_site;
 use spares::Spares;
 use streams::{SessionReply, Sessions};
+use successors::Successors;
 use topics::TopicLinks;
 pub(super) use tracks::REPUBLISH_WAIT_MAX;
 use tracks::{LocalTrack, Publication, Retained};
@@ -244,6 +246,7 @@ pub(crate) struct Core {
     /// The users waiting for a join, by dial number.
     joining: BTreeMap<u64, oneshot::Sender<Result<PeerId, NodeError>>>,
     own_addresses: OwnAddresses,
+    successors: Successors,
     site: OwnSite,
     paths_reviewed: Instant,
     tracks: BTreeMap<TrackName, LocalTrack>,
@@ -337,6 +340,7 @@ pub(crate) async fn run(parts: Parts) {
         next_dial: 0,
         joining: BTreeMap::new(),
         own_addresses: OwnAddresses::new(advertise),
+        successors: Successors::default(),
         site: OwnSite::new(site),
         paths_reviewed: started,
         tracks: BTreeMap::new(),

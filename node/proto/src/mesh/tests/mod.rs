@@ -321,7 +321,10 @@ impl World {
                     Do::Dial { from, to, bootstrap } => self.dial(from, to, bootstrap),
                     Do::WrongPeer { from, expected, found, addresses } => {
                         self.input(from, Input::DialFailed { peer: expected, unreachable: false });
-                        self.input(from, Input::Discovered { peer: found, addresses });
+                        if let Some(mesh) = self.nodes.get_mut(&from) {
+                            mesh.handle_wrong_peer(self.now, found, addresses);
+                        }
+                        self.collect();
                     }
                 }
             } else {

@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use banyan_gossip::PeerId;
+
 use super::World;
 use crate::mesh::{AddressBook, Config};
 
@@ -60,6 +62,28 @@ fn nodes_that_have_swapped_their_addresses_find_each_other() {
     }
     world.run(Duration::from_secs(10));
     assert_eq!(world.sizes(), BTreeSet::from([4]));
+}
+
+/// The machine of a dead node is given to a node of another mesh with the same name.
+#[test]
+fn a_stranger_at_a_remembered_address_is_not_joined() {
+    let mut world = World::new(4, |_| {});
+    world.run(Duration::from_secs(20));
+    let books = world.books();
+    world.crash(3);
+    world.run(Duration::from_secs(20));
+    let stranger = PeerId::from_key_bytes([77; 32]);
+    for restarts in [false, true] {
+        if restarts {
+            world.crash(1);
+            world.return_to(1, 1, &books);
+        }
+        world.dials.clear();
+        let (now, addresses) = (world.now, vec![super::address(3)]);
+        assert!(!world.mesh(1).handle_wrong_peer(now, stranger, addresses));
+        world.run(Duration::from_secs(20));
+        assert!(world.dials.iter().all(|(_, dialled)| *dialled != stranger));
+    }
 }
 
 /// Each half came up while the other was away, and only one of them knows where the other is.
