@@ -3,9 +3,14 @@
 //! A socket file outlives a killed node. So a stale socket file is replaced, a socket with a listener is an error, and
 //! a file that is not a socket is never touched. The check and the replacement happen under a lock on the folder, so
 //! that only one of two nodes started at once succeeds.
+//!
+//! A node may also outlive its socket file: a logout removes the runtime folder, and cleaners empty `/tmp`. So the file is
+//! checked at intervals, and bound again. While commands would look for a default socket in another folder, the node
+//! listens there too.
 
 use std::{
     fs::{self, DirBuilder, File, Permissions, TryLockError},
+    future::pending,
     io,
     os::unix::{
         fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt},
@@ -16,7 +21,11 @@ use std::{
 };
 
 use banyan_gossip::MeshName;
-use tokio::net::{UnixListener, UnixSocket};
+use tokio::{
+    net::{UnixListener, UnixSocket},
+    sync::Mutex,
+    time::{Instant, sleep_until},
+};
 
 use crate::platform::{SocketError, check_length};
 
@@ -26,14 +35,20 @@ pub const PATH_BYTES_MAX: usize = if cfg!(any(target_os = "android", target_os =
 const BACKLOG: u32 = 128;
 /// The number of attempts to lock the folder, 50 ms apart.
 const LOCK_TRIES: u32 = 40;
+/// The interval between checks of the socket file.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The default socket path for `mesh`: `$XDG_RUNTIME_DIR/banyan/<mesh>.sock`, else below
 /// `/run/user/<uid>`, else `/tmp/banyan-<uid>`.
 #[must_use]
 pub fn default_path(mesh: &MeshName) -> PathBuf {
+    current_default_folder().join(format!("{mesh}.sock"))
+}
+
+fn current_default_folder() -> PathBuf {
     let uid = rustix::process::geteuid().as_raw();
     let given = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
-    default_folder(given, &PathBuf::from(format!("/run/user/{uid}")), uid).join(format!("{mesh}.sock"))
+    default_folder(given, &PathBuf::from(format!("/run/user/{uid}")), uid)
 }
 
 fn default_folder(given: Option<PathBuf>, usual: &Path, uid: u32) -> PathBuf {
@@ -55,21 +70,56 @@ pub(crate) async fn connect(path: &Path) -> io::Result<Stream> {
 /// A bound socket. Dropping it removes the socket file, unless another file has replaced it.
 #[derive(Debug)]
 pub struct Socket {
+    path: PathBuf,
+    places: Mutex<Places>,
+}
+
+/// The paths at which a socket listens.
+#[derive(Debug)]
+struct Places {
+    home: Place,
+    /// Whether `home` was in the default folder when it was bound.
+    is_default: bool,
+    /// The default path of the moment, if `home` was the default and no longer is.
+    stand_in: Option<Place>,
+    next_check: Instant,
+}
+
+/// One path of a socket.
+#[derive(Debug)]
+struct Place {
+    path: PathBuf,
+    /// Whether the path's folder is the node's own, so that the node may make it again.
+    owns_folder: bool,
+    bound: Option<Bound>,
+    /// The file that was last found at the path, whether it is this node's or not.
+    seen: Option<FileId>,
+}
+
+/// A listener with its file.
+#[derive(Debug)]
+struct Bound {
     listener: UnixListener,
     file: OwnFile,
+}
+
+/// A file's `(device, inode)`, to detect whether the file has been replaced.
+type FileId = (u64, u64);
+
+fn file_id(path: &Path) -> io::Result<FileId> {
+    fs::symlink_metadata(path).map(|found| (found.dev(), found.ino()))
 }
 
 /// The file of a bound socket.
 #[derive(Debug)]
 struct OwnFile {
     path: PathBuf,
-    /// The file's `(device, inode)`, to detect whether the file has been replaced.
-    id: (u64, u64),
+    id: FileId,
 }
 
 impl Drop for OwnFile {
     fn drop(&mut self) {
-        if fs::symlink_metadata(&self.path).is_ok_and(|found| (found.dev(), found.ino()) == self.id)
+        if file_id(&self.path).is_ok_and(|found| found == self.id)
             && let Err(error) = fs::remove_file(&self.path)
         {
             tracing::warn!(path = %self.path.display(), %error, "the socket file is left behind");
@@ -84,35 +134,109 @@ impl Socket {
     /// # Errors
     /// [`SocketError`].
     pub fn bind(path: &Path) -> Result<Self, SocketError> {
-        check_length(path)?;
-        let failed = |source| SocketError::Io { path: path.to_owned(), source };
-        let folder = match path.parent() {
-            Some(folder) if folder != Path::new("") => folder,
-            _ => Path::new("."),
-        };
-        make_folder(folder)?;
-        let lock = File::open(folder).map_err(failed)?;
-        take_lock(&lock).map_err(failed)?;
-        clear(path)?;
-        let socket = UnixSocket::new_stream().map_err(failed)?;
-        socket.bind(path).map_err(failed)?;
-        // Nobody can connect before the socket listens, and by then the mode is set.
-        fs::set_permissions(path, Permissions::from_mode(0o600)).map_err(failed)?;
-        let found = fs::symlink_metadata(path).map_err(failed)?;
-        let file = OwnFile { path: path.to_owned(), id: (found.dev(), found.ino()) };
-        let listener = socket.listen(BACKLOG).map_err(failed)?;
-        Ok(Self { listener, file })
+        let folder = folder_of(path);
+        let is_default = folder == current_default_folder();
+        let owns_folder = is_default || !folder.is_dir();
+        let bound = Bound::new(path, LOCK_TRIES)?;
+        let home = Place { path: path.to_owned(), owns_folder, seen: Some(bound.file.id), bound: Some(bound) };
+        let places = Places { home, is_default, stand_in: None, next_check: Instant::now() + CHECK_INTERVAL };
+        Ok(Self { path: path.to_owned(), places: Mutex::new(places) })
     }
 
-    /// The next connection. Cancel-safe.
+    /// The next connection. Binds the socket again meanwhile if its file is removed. Cancel-safe.
     pub(crate) async fn accept(&self) -> io::Result<Stream> {
-        Ok(self.listener.accept().await?.0)
+        let mut places = self.places.lock().await;
+        loop {
+            tokio::select! {
+                accepted = accept_at(Some(&places.home)) => return accepted,
+                accepted = accept_at(places.stand_in.as_ref()) => return accepted,
+                () = sleep_until(places.next_check) => {}
+            }
+            places.check(&current_default_folder());
+        }
     }
 
     /// The socket's path.
     #[must_use]
     pub fn path(&self) -> &Path {
-        &self.file.path
+        &self.path
+    }
+}
+
+async fn accept_at(place: Option<&Place>) -> io::Result<Stream> {
+    match place.and_then(|place| place.bound.as_ref()) {
+        Some(bound) => Ok(bound.listener.accept().await?.0),
+        None => pending().await,
+    }
+}
+
+impl Places {
+    /// Binds the paths whose files are missing. `default_folder` is where commands look for sockets now.
+    fn check(&mut self, default_folder: &Path) {
+        self.next_check = Instant::now() + CHECK_INTERVAL;
+        self.home.check();
+        let default = default_folder.join(self.home.path.file_name().unwrap_or_default());
+        if !self.is_default || default == self.home.path {
+            self.stand_in = None;
+            return;
+        }
+        self.stand_in.take_if(|place| place.path != default);
+        self.stand_in.get_or_insert(Place { path: default, owns_folder: true, bound: None, seen: None }).check();
+    }
+}
+
+impl Place {
+    /// Binds the path if its file is missing or new. The socket of another node that runs is left alone.
+    fn check(&mut self) {
+        let found = file_id(&self.path).ok();
+        if found.is_some() && found == self.seen {
+            return;
+        }
+        self.seen = found;
+        if self.bound.take().is_some() {
+            tracing::info!(path = %self.path.display(), "the socket file is gone; it is made again when that is possible");
+        }
+        // The folder above the node's own is the system's or the user's to make.
+        let folder = folder_of(&self.path);
+        let needed = if self.owns_folder { folder_of(folder) } else { folder };
+        if !needed.is_dir() {
+            return;
+        }
+        match Bound::new(&self.path, 1) {
+            Ok(bound) => {
+                tracing::info!(path = %self.path.display(), "listening for commands");
+                self.seen = Some(bound.file.id);
+                self.bound = Some(bound);
+            }
+            Err(error) => tracing::debug!(%error, "the socket is not bound again"),
+        }
+    }
+}
+
+impl Bound {
+    /// Listens at `path`. Tries `lock_tries` times to lock its folder.
+    fn new(path: &Path, lock_tries: u32) -> Result<Self, SocketError> {
+        check_length(path)?;
+        let failed = |source| SocketError::Io { path: path.to_owned(), source };
+        let folder = folder_of(path);
+        make_folder(folder)?;
+        let lock = File::open(folder).map_err(failed)?;
+        take_lock(&lock, lock_tries).map_err(failed)?;
+        clear(path)?;
+        let socket = UnixSocket::new_stream().map_err(failed)?;
+        socket.bind(path).map_err(failed)?;
+        // Nobody can connect before the socket listens, and by then the mode is set.
+        fs::set_permissions(path, Permissions::from_mode(0o600)).map_err(failed)?;
+        let file = OwnFile { path: path.to_owned(), id: file_id(path).map_err(failed)? };
+        let listener = socket.listen(BACKLOG).map_err(failed)?;
+        Ok(Self { listener, file })
+    }
+}
+
+fn folder_of(path: &Path) -> &Path {
+    match path.parent() {
+        Some(folder) if folder != Path::new("") => folder,
+        _ => Path::new("."),
     }
 }
 
@@ -135,8 +259,8 @@ fn make_folder(folder: &Path) -> Result<(), SocketError> {
     Ok(())
 }
 
-fn take_lock(folder: &File) -> io::Result<()> {
-    for _ in 0..LOCK_TRIES {
+fn take_lock(folder: &File, tries: u32) -> io::Result<()> {
+    for _ in 0..tries {
         match folder.try_lock() {
             Ok(()) => return Ok(()),
             Err(TryLockError::WouldBlock) => std::thread::park_timeout(Duration::from_millis(50)),
@@ -224,6 +348,53 @@ mod tests {
         let _successor = Socket::bind(&path).expect("it is free again");
         drop(socket);
         assert!(path.exists());
+    }
+
+    #[tokio::test]
+    async fn removed_socket_is_bound_again_while_connections_are_awaited() {
+        let folder = folder();
+        let path = folder.path().join("banyan/lab.sock");
+        let socket = Socket::bind(&path).expect("it is free");
+        fs::remove_dir_all(folder.path().join("banyan")).expect("removes");
+        let connect = async {
+            while connect(&path).await.is_err() {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        let both = async { tokio::join!(socket.accept(), connect).0 };
+        tokio::time::timeout(Duration::from_secs(60), both).await.expect("it is back").expect("a connection");
+        assert_eq!((mode(&path), mode(folder_of(&path))), (0o600, 0o700));
+    }
+
+    #[tokio::test]
+    async fn default_socket_follows_a_logout_and_a_login() {
+        let folder = folder();
+        let (runtime, fallback) = (folder.path().join("run"), folder.path().join("banyan-7"));
+        let (home, stand_in) = (runtime.join("banyan/lab.sock"), fallback.join("lab.sock"));
+        let mut places = Socket::bind(&home).expect("it is free").places.into_inner();
+        places.is_default = true;
+        fs::remove_dir_all(&runtime).expect("removes");
+        places.check(&fallback);
+        assert!(!runtime.exists(), "the runtime folder is the system's");
+        assert!(connect(&stand_in).await.is_ok());
+        fs::create_dir(&runtime).expect("makes");
+        places.check(folder_of(&home));
+        assert!(connect(&home).await.is_ok());
+        assert!(!stand_in.exists());
+    }
+
+    #[tokio::test]
+    async fn path_is_taken_back_only_when_a_successor_has_left_it() {
+        let folder = folder();
+        let path = folder.path().join("lab.sock");
+        let mut places = Socket::bind(&path).expect("it is free").places.into_inner();
+        fs::remove_file(&path).expect("removes");
+        let successor = Socket::bind(&path).expect("it is free again");
+        places.check(folder.path());
+        assert!(places.home.bound.is_none());
+        drop(successor);
+        places.check(folder.path());
+        assert!(connect(&path).await.is_ok());
     }
 
     #[tokio::test]
