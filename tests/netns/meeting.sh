@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Nodes meet where the network makes it hard: on a bare cable, behind one name or load balancer, and behind port mappings.
+# Nodes meet where the network makes it hard: on a bare cable, with IPv6 alone, among hundreds of addresses, behind one name or load balancer, and behind port mappings.
 #
 #   tests/netns/meeting.sh [path to banyan] [nodes behind the name, default 6] [runs of that, default 1]
 #
@@ -45,6 +45,21 @@ done
 has_peers 1 1
 sockets=$(inside 1 ss -Huln 'sport = 5353')
 [[ $sockets == *ff02::fb* && $sockets != *'[::]:5353'* ]] || fail "mDNS would take unicast packets: $sockets"
+for host in 1 2; do remove_host "$host"; done
+
+say "the settings of the container image, with IPv6 alone and 300 addresses on an interface that is down"
+listen=$(grep -o 'BANYAN_LISTEN=[^ ]*' "$(dirname "$0")/../../docs/packaging/Containerfile")
+for host in 1 2; do
+    add_host "$host"
+    ip -n "h$host" -4 address flush dev eth0
+    ip -n "h$host" address add "fd78::$host/64" dev eth0 nodad
+done
+ip -n h2 link add name services type bridge
+for nth in $(seq 300); do echo "address add fd43::$nth/128 dev services nodad"; done | ip -n h2 -batch -
+for host in 1 2; do BANYAN_LISTEN=${listen#*=} start "$host" --no-mdns --bootstrap '[fd78::1]:4001'; done
+has_peers 2 1
+told() { ask 2 status --format json | jq -e '.data.addresses | length > 0 and all(contains("/fd78::2/"))' >/dev/null; }
+wait_for 30 "only the address of the card is advertised" told
 for host in 1 2; do remove_host "$host"; done
 
 say "$nodes nodes behind one name, which each pair resolves to itself first"

@@ -148,14 +148,18 @@ impl OwnAddresses {
 
     /// The addresses to advertise. `likeliest` lists the local IP addresses that peers probably reach, best first. The
     /// order of preference is: observed addresses, the first two of `likeliest`, addresses that peers have dialled, the
-    /// rest of `likeliest`, all others. Loopback and link-local addresses are used only if there are no others.
-    pub(super) fn advertised(&self, likeliest: &[IpAddr]) -> Vec<String> {
+    /// rest of `likeliest`, all others. Loopback and link-local addresses are used only if there are no others, and so
+    /// are the `dormant` ones, whose interfaces are down.
+    pub(super) fn advertised(&self, likeliest: &[IpAddr], dormant: &BTreeSet<IpAddr>) -> Vec<String> {
         if !self.named.is_empty() {
             return self.named.iter().map(ToString::to_string).collect();
         }
         let (local, mut wide): (Vec<_>, Vec<_>) = self.listening.iter().partition(|address| is_local(address));
         if wide.is_empty() {
             wide = local;
+        }
+        if wide.iter().any(|address| !is_among(address, dormant)) {
+            wide.retain(|address| !is_among(address, dormant));
         }
         let rank = |address: &&Multiaddr| {
             let place = ip(address).and_then(|ip| likeliest.iter().position(|other| *other == ip));
@@ -196,6 +200,10 @@ fn ip(address: &Multiaddr) -> Option<IpAddr> {
     })
 }
 
+fn is_among(address: &Multiaddr, ips: &BTreeSet<IpAddr>) -> bool {
+    ip(address).is_some_and(|ip| ips.contains(&ip))
+}
+
 fn is_local(address: &Multiaddr) -> bool {
     match ip(address) {
         Some(IpAddr::V4(ip)) => ip.is_loopback(),
@@ -226,7 +234,7 @@ mod tests {
         let mut own = own(&all);
         assert!(own.used(&"/ip4/10.9.0.7/tcp/4001".parse().expect("an address")));
         assert!(!own.used(&"/ip4/10.9.0.7/tcp/4001".parse().expect("an address")));
-        let told = own.advertised(&["192.168.1.7".parse().expect("an address")]);
+        let told = own.advertised(&["192.168.1.7".parse().expect("an address")], &BTreeSet::new());
         assert_eq!(told.len(), ADDRESSES_MAX);
         assert_eq!(told[..2], ["/ip4/192.168.1.7/tcp/4001", "/ip4/10.9.0.7/tcp/4001"]);
         assert!(told.contains(&"/ip4/192.168.1.7/udp/4001/quic-v1".to_owned()));
@@ -234,8 +242,16 @@ mod tests {
 
     #[test]
     fn addresses_of_one_link_are_told_only_where_there_are_no_others() {
-        assert_eq!(own(&["127.0.0.1", "fe80::1", "10.0.0.1"]).advertised(&[]).len(), 2);
-        assert_eq!(own(&["127.0.0.1", "fe80::1"]).advertised(&[]).len(), 4);
+        assert_eq!(own(&["127.0.0.1", "fe80::1", "10.0.0.1"]).advertised(&[], &BTreeSet::new()).len(), 2);
+        assert_eq!(own(&["127.0.0.1", "fe80::1"]).advertised(&[], &BTreeSet::new()).len(), 4);
+    }
+
+    #[test]
+    fn addresses_of_interfaces_that_are_down_are_told_only_where_there_are_no_others() {
+        let dormant = BTreeSet::from([IpAddr::from([10, 43, 0, 1])]);
+        let told = own(&["10.43.0.1", "10.0.0.1"]).advertised(&[], &dormant);
+        assert_eq!(told, ["/ip4/10.0.0.1/tcp/4001", "/ip4/10.0.0.1/udp/4001/quic-v1"]);
+        assert_eq!(own(&["127.0.0.1", "10.43.0.1"]).advertised(&[], &dormant)[0], "/ip4/10.43.0.1/tcp/4001");
     }
 
     #[test]
@@ -243,16 +259,16 @@ mod tests {
         let (now, mut own) = (Instant::now(), own(&["172.17.0.2"]));
         let (seen, guess) = ("/ip4/10.0.0.1/tcp/50000".parse().expect("an address"), "/ip4/10.0.0.1/tcp/4001");
         assert!(own.observe(now, &seen, false));
-        assert_eq!(own.advertised(&[])[..2], [guess, "/ip4/172.17.0.2/tcp/4001"]);
+        assert_eq!(own.advertised(&[], &BTreeSet::new())[..2], [guess, "/ip4/172.17.0.2/tcp/4001"]);
         assert!(own.dialled_back(now, &[(guess.to_owned(), false)]));
         assert!(!own.observe(now, &seen, false));
-        assert_eq!(own.advertised(&[]).len(), 2);
+        assert_eq!(own.advertised(&[], &BTreeSet::new()).len(), 2);
 
         // The mapping changes the port, and a peer comes by it.
         assert!(own.observe(now, &seen, true));
         for reached in [true, false] {
             assert!(!own.dialled_back(now, &[(seen.to_string(), reached)]));
-            assert_eq!(own.advertised(&[])[0], seen.to_string());
+            assert_eq!(own.advertised(&[], &BTreeSet::new())[0], seen.to_string());
         }
         assert!(own.observe(now + RETRY_AFTER, &seen, false));
     }
@@ -263,9 +279,12 @@ mod tests {
         for host in 0..=255 {
             own.observe(now, &Multiaddr::from(IpAddr::from([10, 0, 0, host])), false);
         }
-        assert_eq!((own.observed.len(), own.advertised(&[]).len()), (OBSERVED_MAX, OBSERVED_ADVERTISED_MAX + 2));
+        assert_eq!(
+            (own.observed.len(), own.advertised(&[], &BTreeSet::new()).len()),
+            (OBSERVED_MAX, OBSERVED_ADVERTISED_MAX + 2)
+        );
         own.named = vec!["/dns/outer/tcp/1".parse().expect("an address")];
-        assert_eq!(own.advertised(&[]), ["/dns/outer/tcp/1"]);
+        assert_eq!(own.advertised(&[], &BTreeSet::new()), ["/dns/outer/tcp/1"]);
     }
 
     #[test]
@@ -279,6 +298,6 @@ mod tests {
             assert_eq!(own.trial_at(), Some(now));
         }
         assert!(own.dialled_back(now, &[(balancer.to_string(), false)]));
-        assert_eq!((own.advertised(&[]).len(), own.trial_at()), (2, None));
+        assert_eq!((own.advertised(&[], &BTreeSet::new()).len(), own.trial_at()), (2, None));
     }
 }

@@ -140,7 +140,7 @@ impl Core {
 
     pub(super) fn advertise_addresses(&mut self, now: Instant) {
         let ways = host::Ways::read();
-        let addresses = self.own_addresses.advertised(&ways.likeliest());
+        let addresses = self.own_addresses.advertised(&ways.likeliest(), &ways.dormant());
         let first = addresses.first().and_then(|first| first.parse().ok());
         self.site.subnet = first.as_ref().and_then(|first| ways.subnet_of(first));
         self.mesh.set_card(now, first.and_then(|first| ways.card_of(&first)).unwrap_or_default());

@@ -1,7 +1,7 @@
 //! The network interfaces of this machine, and its routes.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
 };
 
@@ -67,7 +67,7 @@ pub(super) fn interfaces() -> Vec<Interface> {
         let down = matches!(interface.oper_status, IfOperStatus::Down | IfOperStatus::LowerLayerDown);
         let Some(index) = interface.index.filter(|_| !interface.is_loopback() && !down) else { continue };
         // Skip bridge ports before applying the limit: each container has one, with a link-local address.
-        if is_bridge_member(&interface.name) {
+        if !found.contains_key(&index) && is_bridge_member(&interface.name) {
             continue;
         }
         if found.len() < INTERFACES_MAX || found.contains_key(&index) {
@@ -81,6 +81,13 @@ pub(super) fn interfaces() -> Vec<Interface> {
         }
     }
     found.into_values().collect()
+}
+
+/// The indexes of the interfaces that are switched off or have no carrier. Unix reports their state as unknown, so
+/// [`interfaces`] lists them there.
+pub(super) fn indexes_down() -> BTreeSet<u32> {
+    let down = get_if_addrs().unwrap_or_default().into_iter().filter(|interface| !interface.is_oper_up());
+    down.filter_map(|interface| interface.index).collect()
 }
 
 /// The index of the interface `zone`, which is a name or a number.

@@ -79,7 +79,11 @@ fn listen_where_possible(
         match listen(swarm, &address) {
             Ok(listener) => listeners.push(listener),
             Err(reason) => {
-                tracing::warn!("cannot listen on {address}: {reason}");
+                if is_wildcard_without_ipv6(&address) {
+                    tracing::info!("not listening on {address}: this system has no IPv6");
+                } else {
+                    tracing::warn!("cannot listen on {address}: {reason}");
+                }
                 failure = failure.or(Some(HostError::Listen { address, reason }));
             }
         }
@@ -88,6 +92,12 @@ fn listen_where_possible(
         Some(failure) if listeners.is_empty() => Err(failure),
         _ => Ok(listeners),
     }
+}
+
+/// Whether `address` means all IPv6 addresses of a system that has no IPv6. Settings for many machines name both families.
+fn is_wildcard_without_ipv6(address: &Multiaddr) -> bool {
+    let is_wildcard = matches!(address.iter().next(), Some(Protocol::Ip6(ip)) if ip.is_unspecified());
+    is_wildcard && Socket::new(Domain::IPV6, Type::STREAM, None).is_err()
 }
 
 /// Starts one listener. libp2p sets `SO_REUSEPORT`, so two processes could share a TCP port and each get random

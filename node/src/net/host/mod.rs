@@ -22,6 +22,7 @@ mod neighbours;
 mod outflow;
 mod redeem;
 mod resolve;
+mod shortlist;
 mod stream;
 mod swarm;
 mod tcp;

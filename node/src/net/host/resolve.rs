@@ -206,6 +206,14 @@ pub(super) fn unzoned(address: &Multiaddr) -> Multiaddr {
     address.iter().filter(|part| !matches!(part, Protocol::Ip6zone(_))).collect()
 }
 
+/// The IP address in `address`, if it has one.
+pub(super) fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
+    match Shape::of(address).ok()?.host {
+        Name::Ip(ip) => Some(ip.to_canonical()),
+        Name::Dns(..) => None,
+    }
+}
+
 /// Whether the address leads to the machine itself.
 pub(super) fn is_loopback(address: &Multiaddr) -> bool {
     matches!(Shape::of(address), Ok(Shape { host: Name::Ip(ip), .. }) if ip.is_loopback())

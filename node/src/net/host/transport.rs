@@ -34,6 +34,7 @@ use super::{
     ids::{self, Libp2pId},
     intake::Intake,
     outflow::Outflow,
+    shortlist::Shortlist,
     tcp::Tcp,
     tls::Tls,
     yamux::Yamux,
@@ -89,7 +90,8 @@ struct SourceError(#[source] io::Error);
 /// Builds the transport of a host.
 pub(super) fn build(identity: &Keypair, config: &HostConfig) -> Result<Boxed<Output>, HostError> {
     let (mesh, door) = (config.mesh.clone(), config.door.clone());
-    Ok(Checked { inner: authenticated(identity)?, me: identity.public().to_peer_id(), mesh, door }.boxed())
+    let inner = Shortlist::new(authenticated(identity)?).boxed();
+    Ok(Checked { inner, me: identity.public().to_peer_id(), mesh, door }.boxed())
 }
 
 /// Builds the authenticated transport, without the peer checks and the admission handshake.

@@ -6,13 +6,14 @@
 
 use std::{
     cmp::Reverse,
+    collections::BTreeSet,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
 use super::{
     Multiaddr,
-    interfaces::{Interface, default_sources, interfaces, source_for},
-    resolve::{Name, Shape},
+    interfaces::{Interface, default_sources, indexes_down, interfaces, source_for},
+    resolve::{Shape, ip_of},
 };
 use crate::{
     mesh::uplink::Card,
@@ -38,6 +39,8 @@ pub(crate) struct Ways {
     interfaces: Vec<(Quality, Interface)>,
     /// The indexes of the interfaces that other machines are likely to reach: those of the default route, and physical cards.
     likely: Vec<u32>,
+    /// The indexes of the interfaces that are switched off or have no carrier.
+    down: BTreeSet<u32>,
 }
 
 impl Ways {
@@ -52,7 +55,7 @@ impl Ways {
             };
             (quality, interface)
         };
-        Self::of(interfaces().into_iter().map(judge).collect(), is_card)
+        Self { down: indexes_down(), ..Self::of(interfaces().into_iter().map(judge).collect(), is_card) }
     }
 
     fn of(mut interfaces: Vec<(Quality, Interface)>, is_card: impl Fn(&str) -> bool) -> Self {
@@ -68,7 +71,7 @@ impl Ways {
         }
         interfaces.sort_by_key(|(quality, _)| *quality);
         let likely = interfaces.iter().filter(|(quality, it)| !quality.lacks_default_route || is_card(&it.name));
-        Self { likely: likely.map(|(_, interface)| interface.index).collect(), interfaces }
+        Self { likely: likely.map(|(_, interface)| interface.index).collect(), interfaces, down: BTreeSet::new() }
     }
 
     /// Whether the machine has more than one interface.
@@ -81,12 +84,23 @@ impl Ways {
     pub(crate) fn likeliest(&self) -> Vec<IpAddr> {
         let defaults = default_sources();
         let likely = self.interfaces.iter().filter(|(_, interface)| self.likely.contains(&interface.index));
-        let of = |(_, interface): &(Quality, Interface)| {
-            let mut ips: Vec<IpAddr> = interface.ips().collect();
-            ips.sort_by_key(|ip| (!defaults.contains(ip), ip.is_ipv6()));
-            ips
-        };
-        likely.flat_map(of).collect()
+        likely.flat_map(|(_, interface)| ranked_ips(interface, &defaults)).collect()
+    }
+
+    /// The addresses of each interface. The interfaces that others are likely to reach come first.
+    pub(super) fn ips_by_interface(&self) -> Vec<Vec<IpAddr>> {
+        let defaults = default_sources();
+        let mut interfaces: Vec<&Interface> = self.interfaces.iter().map(|(_, interface)| interface).collect();
+        interfaces.sort_by_key(|it| (!self.likely.contains(&it.index), self.down.contains(&it.index)));
+        interfaces.into_iter().map(|interface| ranked_ips(interface, &defaults)).collect()
+    }
+
+    /// The addresses of virtual interfaces that are down, such as a bridge without containers. A card or the interface of
+    /// a default route is not among them: its carrier may be back before a new row could spread.
+    pub(crate) fn dormant(&self) -> BTreeSet<IpAddr> {
+        let interfaces = self.interfaces.iter().map(|(_, interface)| interface);
+        let dormant = interfaces.filter(|it| self.down.contains(&it.index) && !self.likely.contains(&it.index));
+        dormant.flat_map(Interface::ips).collect()
     }
 
     /// The subnet used as the site of a node whose first advertised address is `address`, such as `10.1.2.0/24`.
@@ -166,11 +180,11 @@ impl Ways {
     }
 }
 
-fn ip_of(address: &Multiaddr) -> Option<IpAddr> {
-    match Shape::of(address).ok()?.host {
-        Name::Ip(ip) => Some(ip.to_canonical()),
-        _ => None,
-    }
+/// The addresses of `interface`, best first. `defaults` are the local addresses of the default routes.
+fn ranked_ips(interface: &Interface, defaults: &[IpAddr]) -> Vec<IpAddr> {
+    let mut ips: Vec<IpAddr> = interface.ips().collect();
+    ips.sort_by_key(|ip| (!defaults.contains(ip), ip.is_ipv6()));
+    ips
 }
 
 #[cfg(test)]
