@@ -1,5 +1,6 @@
 //! Meshes of real nodes in one process, through the API for Rust programs.
 
+mod circuits;
 mod delivery;
 mod feeds;
 mod firewall;

@@ -56,6 +56,8 @@ pub struct Gossip {
     /// Whether the table had several sites when the feeds were chosen.
     had_sites: bool,
     suspicions: Suspicions,
+    /// The author of the last suspicion that this node has refuted, until it is taken.
+    accuser: Option<PeerId>,
     health: Health,
     sync_at: Instant,
     /// Deferred table comparisons, each with its due time and its peer.
@@ -111,6 +113,7 @@ impl Gossip {
             push: Push::new(),
             had_sites: false,
             suspicions: Suspicions::default(),
+            accuser: None,
             health: Health::new(now),
             sync_at,
             deferred_syncs: BTreeSet::new(),
@@ -137,6 +140,12 @@ impl Gossip {
     #[must_use]
     pub fn suspicion(&self, peer: &PeerId) -> Option<Suspected> {
         self.suspicions.of(peer)
+    }
+
+    /// Takes the author of the last suspicion that this node has refuted.
+    #[doc(hidden)]
+    pub const fn take_accuser(&mut self) -> Option<PeerId> {
+        self.accuser.take()
     }
 
     /// This node's incarnation.

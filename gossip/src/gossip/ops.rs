@@ -158,9 +158,11 @@ impl Gossip {
                 self.apply_row(now, row, signed);
                 self.queue_push(now, signed);
             }
-            Op::Suspicion(claim) | Op::Death(claim) if claim.suspect == self.me => {
+            Op::Suspicion(claim) if claim.suspect == self.me => {
+                self.accuser = Some(claim.id.author);
                 self.raise_incarnation(now, claim.suspect_incarnation);
             }
+            Op::Death(claim) if claim.suspect == self.me => self.raise_incarnation(now, claim.suspect_incarnation),
             Op::Suspicion(claim) => return self.apply_suspicion(now, claim, signed),
             Op::Death(claim) => self.apply_death(now, claim, signed),
             // User events are not stored in the table; they were handled above.

@@ -54,6 +54,9 @@ pub(crate) struct Hello {
     /// Whether the sender answers queries about tracks that its row does not list ([`Control::Ask`]).
     #[serde(default)]
     pub(crate) asks: bool,
+    /// Whether the sender knows the protocol of [circuits](super::circuit).
+    #[serde(default)]
+    pub(crate) circuits: bool,
     /// The receiver's address as the sender sees it on this connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) observed: Option<String>,
@@ -334,6 +337,7 @@ mod tests {
             incarnation: 1,
             instance: 1,
             asks: true,
+            circuits: true,
             observed: None,
             replaced: None,
         };

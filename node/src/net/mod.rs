@@ -1,6 +1,7 @@
 //! Everything that touches sockets, files and clocks.
 
 mod activity;
+mod circuit;
 pub(crate) mod control;
 pub(crate) mod core;
 mod data;

@@ -186,8 +186,9 @@ pub struct LinkDetail {
     pub silent_ms: f64,
     /// Round-trip time in milliseconds.
     pub rtt_ms: Option<f64>,
-    /// The uses of the link: `parent TRACK`, `child TRACK`, `backup TRACK`, `streams`. Empty for one of the random
-    /// links that keep the mesh connected.
+    /// The uses of the link: `parent TRACK`, `child TRACK`, `backup TRACK`, `streams`, `circuits` (this node forwards
+    /// links of the peer). Empty for one of the random links that keep the mesh connected. A link that another peer
+    /// forwards also has `through PEER`.
     pub uses: Vec<String>,
 }
 

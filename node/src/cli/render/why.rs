@@ -191,9 +191,13 @@ fn state(peer: &PeerDetail) -> String {
 fn link(link: &LinkDetail) -> String {
     let who = if link.dialled { "this node" } else { "the peer" };
     let rtt = link.rtt_ms.map_or_else(|| "not measured yet".to_owned(), milliseconds);
-    let uses = if link.uses.is_empty() { "to keep the mesh together".to_owned() } else { link.uses.join(", ") };
+    let (through, uses): (Vec<&str>, Vec<&str>) =
+        link.uses.iter().map(String::as_str).partition(|entry| entry.starts_with("through "));
+    let through = through.first().map(|through| format!(" {through}, since no direct connection succeeds"));
+    let through = through.unwrap_or_default();
+    let uses = if uses.is_empty() { "to keep the mesh together".to_owned() } else { uses.join(", ") };
     let (up, heard) = (ago(link.since_ms), ago(link.silent_ms));
-    format!("up for {up}, dialled by {who}, round trip {rtt}, heard {heard} ago; for: {uses}")
+    format!("up for {up}, dialled by {who}{through}, round trip {rtt}, heard {heard} ago; for: {uses}")
 }
 
 fn no_link(reason: &NoLink) -> String {

@@ -76,7 +76,7 @@ pub(crate) struct Run {
     /// What this node can send to the others, in bits a second: 800kbit, 20mbit, 2.5gbit [default: measured when needed]
     #[arg(long, value_name = "RATE", value_parser = parse_uplink)]
     pub(crate) uplink: Option<NonZeroU64>,
-    /// Whether to relay tracks that this node does not follow, for nodes that find no free slot
+    /// Whether to relay tracks that this node does not follow, for nodes that find no free slot, and links of nodes that cannot dial each other
     #[arg(long, value_name = "POLICY", default_value = "when-asked", ignore_case = true)]
     pub(crate) relay: Relay,
     /// How many peers to feed directly on tracks published here [default: 30]

@@ -59,6 +59,10 @@ impl Core {
             self.add_events(peer);
             self.add_cause(peer);
         }
+        match &mut why {
+            Why::Peer(peer) => self.explain_circuits_of_peer(peer),
+            Why::Track(track) => self.explain_circuits_of_track(track),
+        }
         Ok(why)
     }
 
@@ -67,6 +71,7 @@ impl Core {
         let mut detail = detail.map_err(|error| peer_lookup_error(text, error))?;
         self.add_events(&mut detail);
         self.add_cause(&mut detail);
+        self.explain_circuits_of_peer(&mut detail);
         Ok(detail)
     }
 

@@ -134,9 +134,13 @@ impl Core {
         self.mesh.let_go(peer);
     }
 
-    /// Releases the link to `peer`, unless the library, typed streams or topics still need it.
+    /// Releases the link to `peer`, unless the library, typed streams, topics or circuits still need it.
     pub(super) fn let_go(&mut self, peer: &PeerId) {
-        if !self.library.held.contains_key(peer) && !self.streams_need_link(peer) && !self.topics.needs_link(peer) {
+        let is_needed = self.library.held.contains_key(peer)
+            || self.streams_need_link(peer)
+            || self.topics.needs_link(peer)
+            || self.circuits.needs_link(peer);
+        if !is_needed {
             self.mesh.let_go(peer);
         }
     }

@@ -7,7 +7,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-use super::{Core, FromTask, spares::SPARES_SERVED_MAX};
+use super::{Core, FromTask, circuits::Forwarding, spares::SPARES_SERVED_MAX};
 use crate::{
     mesh::{self, Control, Session, supersedes},
     net::{
@@ -34,12 +34,25 @@ pub(crate) struct LinkHandle {
     pub(super) is_local: bool,
     /// Records when bytes arrive on the peer's data streams.
     pub(super) activity: Arc<Activity>,
+    /// Whether the peer knows the protocol of circuits.
+    pub(super) knows_circuits: bool,
+    /// Set if the connection is a circuit.
+    pub(super) forwarding: Option<Forwarding>,
 }
 
 impl LinkHandle {
     /// The instance number that identifies the peer's process.
     pub(super) const fn instance(&self) -> u64 {
         self.session.instance
+    }
+
+    /// Whether a new connection to `peer` replaces this one. Between the same two processes, a direct connection always
+    /// beats a circuit.
+    fn yields_to(&self, me: PeerId, peer: PeerId, new: Session, is_direct: bool) -> bool {
+        if self.session.instance == new.instance && self.forwarding.is_none() != is_direct {
+            return is_direct;
+        }
+        supersedes(me, peer, self.session, new)
     }
 }
 
@@ -65,6 +78,10 @@ pub(crate) enum DialFor {
     Bootstrap(usize),
     /// A join that a user of the node waits for.
     Join,
+    /// A direct link that is welcome, but whose failure says nothing new.
+    Trial(PeerId),
+    /// A link over a circuit.
+    Circuit(PeerId),
 }
 
 impl Core {
@@ -90,8 +107,13 @@ impl Core {
             HostEvent::Streams { peer, stream } => self.on_incoming_session(peer, stream),
             HostEvent::Library { peer, stream } => self.on_library_stream(peer, stream),
             HostEvent::Topics { peer, stream } => self.on_topics_stream(peer, stream),
+            HostEvent::Circuit { peer, stream } => self.on_circuit_stream(peer, stream),
             HostEvent::DialFailed { dial, reason, addresses, peer } => {
+                let is_expected = matches!(self.dials.get(&dial), Some(DialFor::Trial(_) | DialFor::Circuit(_)));
                 self.on_dial_failed(dial, &reason);
+                if is_expected {
+                    return;
+                }
                 if let Some(peer) = peer {
                     self.note_failed_dial(now, peer, &addresses, &reason);
                 }
@@ -160,7 +182,7 @@ impl Core {
         self.dial(DialFor::Bootstrap(index), None, addresses);
     }
 
-    fn dial(&mut self, purpose: DialFor, peer: Option<PeerId>, addresses: Vec<Multiaddr>) {
+    pub(super) fn dial(&mut self, purpose: DialFor, peer: Option<PeerId>, addresses: Vec<Multiaddr>) {
         let dial = self.register_dial(purpose);
         self.try_dial(dial, peer, addresses);
     }
@@ -184,12 +206,15 @@ impl Core {
         match self.dials.remove(&dial) {
             Some(DialFor::Peer(peer)) => {
                 tracing::debug!(%peer, %reason, "dial failed");
-                if !self.links.contains_key(&peer) {
-                    self.on_bulk_link_down(&peer);
+                if !self.links.contains_key(&peer) && !self.seek_circuit(peer, reason) {
+                    self.fail_link_requests(peer);
                 }
-                let unreachable = is_no_response(reason);
-                self.on_probe_dial_failed(peer);
-                self.mesh.handle_input(now, mesh::Input::DialFailed { peer, unreachable });
+                self.mesh.handle_input(now, mesh::Input::DialFailed { peer, unreachable: is_no_response(reason) });
+            }
+            Some(DialFor::Trial(peer)) => tracing::debug!(%peer, %reason, "no direct link"),
+            Some(DialFor::Circuit(peer)) => {
+                tracing::debug!(%peer, %reason, "no link over the circuit");
+                self.on_round_failed(peer);
             }
             Some(DialFor::Bootstrap(index)) => {
                 let address = self.bootstraps.borrow().get(index).map(ToString::to_string).unwrap_or_default();
@@ -204,6 +229,14 @@ impl Core {
             }
             Some(DialFor::Join) => self.on_join_failed(dial, &reason.to_string()),
             None => {}
+        }
+    }
+
+    /// Tells all that wait for a link to `peer` that there is none, unless one has come up.
+    pub(super) fn fail_link_requests(&mut self, peer: PeerId) {
+        if !self.links.contains_key(&peer) {
+            self.on_bulk_link_down(&peer);
+            self.on_probe_dial_failed(peer);
         }
     }
 
@@ -278,9 +311,11 @@ impl Core {
             self.advertise_addresses(now);
             self.ask_for_dial_back(peer);
         }
+        let forwarder = host::forwarder_of(&address);
+        self.end_search(&peer, if bootstrap.is_some() { Some(peer) } else { forwarder });
         let mut activity = Arc::default();
         if let Some(old) = self.links.get(&peer) {
-            if !supersedes(self.mesh.me(), peer, old.session, session) {
+            if !old.yields_to(self.mesh.me(), peer, session, forwarder.is_none()) {
                 self.host.close_link(peer, connection);
                 if bootstrap.is_some() {
                     let dialer = old.session.dialer;
@@ -301,10 +336,17 @@ impl Core {
         }
         let outbox =
             control::run(stream, peer, connection, self.host.clone(), self.inbox.clone(), Arc::clone(&self.meters));
-        self.links.insert(
-            peer,
-            LinkHandle { connection, session, outbox, dialled: dialer.then_some(address), is_local, activity },
-        );
+        let link = LinkHandle {
+            connection,
+            session,
+            outbox,
+            dialled: (dialer && forwarder.is_none()).then_some(address),
+            is_local,
+            activity,
+            knows_circuits: hello.circuits,
+            forwarding: forwarder.map(|forwarder| self.begin_forwarding(peer, forwarder)),
+        };
+        self.links.insert(peer, link);
         self.mesh.handle_input(now, mesh::Input::LinkUp { peer, dialer, bootstrap });
         if !hello.asks {
             self.mesh.handle_input(now, mesh::Input::Mute { peer });

@@ -8,6 +8,7 @@ mod addresses;
 mod book;
 mod census;
 mod change;
+mod circuits;
 mod events;
 pub(crate) mod figures;
 mod handover;
@@ -80,6 +81,7 @@ use addresses::OwnAddresses;
 pub(crate) use book::BookKeeper;
 pub(crate) use census::Subject;
 pub(crate) use change::{ControlRequest, Members, check_tags};
+use circuits::{CircuitEvent, Circuits};
 use figures::Figures;
 pub(crate) use heartbeat::Heartbeat;
 use insight::Facts;
@@ -145,6 +147,8 @@ pub(crate) enum FromTask {
     Greeted(Box<Setup>),
     /// A greeting failed.
     NotGreeted { dial: Option<u64>, reason: String },
+    /// A step in the life of a circuit has ended.
+    Circuit(Box<CircuitEvent>),
     /// A child has sent the opening message of a data stream.
     ChildOpening { peer: PeerId, stream: Stream, opening: Opening },
     /// The task that sends a track to a child has ended.
@@ -243,6 +247,7 @@ pub(crate) struct Core {
     /// The purpose of each pending dial, by its number.
     dials: BTreeMap<u64, links::DialFor>,
     next_dial: u64,
+    circuits: Circuits,
     /// The users waiting for a join, by dial number.
     joining: BTreeMap<u64, oneshot::Sender<Result<PeerId, NodeError>>>,
     own_addresses: OwnAddresses,
@@ -338,6 +343,7 @@ pub(crate) async fn run(parts: Parts) {
         links: BTreeMap::new(),
         dials: BTreeMap::new(),
         next_dial: 0,
+        circuits: Circuits::default(),
         joining: BTreeMap::new(),
         own_addresses: OwnAddresses::new(advertise),
         successors: Successors::default(),
@@ -548,6 +554,7 @@ impl Core {
         match event {
             FromTask::Greeted(setup) => self.on_greeted(*setup),
             FromTask::NotGreeted { dial, reason } => self.on_not_greeted(dial, &reason),
+            FromTask::Circuit(event) => self.on_circuit_event(*event),
             FromTask::ChildOpening { peer, stream, opening } => self.on_child_opening(peer, stream, opening),
             FromTask::SpareOpened { peer, stream } => self.spares.opened(Instant::now(), peer, stream),
             FromTask::FeedEnded { track, peer, ticket, task, reason } => {
@@ -609,6 +616,9 @@ impl Core {
                 mesh::Output::Event(event) => self.on_mesh_event(event),
                 mesh::Output::Left => self.left = true,
             }
+        }
+        if let Some(accuser) = self.mesh.take_accuser() {
+            self.dial_on_trial(accuser);
         }
         while let Some((to, message)) = self.mesh.poll_extension() {
             self.send(to, &LinkMessage::Extension(message));

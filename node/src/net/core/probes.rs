@@ -266,8 +266,8 @@ impl Core {
 
     fn release_link_if_unused(&mut self, peer: &PeerId) {
         let probing = self.probes.waiting.values().any(|waiting| waiting.peer == *peer);
-        if !probing && !self.sessions.has(peer) && !self.topics.needs_link(peer) {
-            self.mesh.let_go(peer);
+        if !probing && !self.sessions.has(peer) {
+            self.let_go(peer);
         }
     }
 }

@@ -182,7 +182,8 @@ impl Builder {
         self
     }
 
-    /// Whether this node relays tracks that it does not subscribe to, for peers that find no free slot. Default:
+    /// Whether this node relays tracks that it does not subscribe to, for peers that find no free slot, and links of peers
+    /// that cannot dial each other. Default:
     /// [`RelayPolicy::WhenAsked`].
     #[must_use]
     pub const fn relay(mut self, policy: RelayPolicy) -> Self {
@@ -300,6 +301,7 @@ impl Builder {
             incarnation: identity.incarnation,
             instance: fastrand::u64(..),
             asks: true,
+            circuits: true,
             observed: None,
             replaced: None,
         };

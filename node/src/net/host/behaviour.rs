@@ -54,6 +54,7 @@ impl Behaviour {
             streams: protocol(config, "streams/1"),
             library: protocol(config, "library/1"),
             topics: protocol(config, "topics/1"),
+            circuit: protocol(config, "circuit/1"),
         };
         let identify = identify::Config::new(identify_version(config), identity.public())
             .with_agent_version(concat!("banyan/", env!("CARGO_PKG_VERSION")).into())

@@ -31,6 +31,8 @@ pub(super) enum Bulk {
     Library,
     /// Topics and questions.
     Topics,
+    /// A connection between two nodes that a third forwards.
+    Circuit,
 }
 
 impl Bulk {
@@ -40,8 +42,8 @@ impl Bulk {
         match self {
             Self::Data | Self::Streams => 0,
             Self::Library => 1,
-            // No connection is dialled for this index: topics use the link's connection.
-            Self::Topics => 2,
+            // No connection is dialled for this index: these streams use the link's connection.
+            Self::Topics | Self::Circuit => 2,
         }
     }
 
@@ -82,6 +84,7 @@ pub(super) struct Protocols {
     pub(super) streams: StreamProtocol,
     pub(super) library: StreamProtocol,
     pub(super) topics: StreamProtocol,
+    pub(super) circuit: StreamProtocol,
 }
 
 /// An event from a handler.
@@ -230,6 +233,7 @@ impl ConnectionHandler for Handler {
                 Bulk::Streams => self.protocols.streams.clone(),
                 Bulk::Library => self.protocols.library.clone(),
                 Bulk::Topics => self.protocols.topics.clone(),
+                Bulk::Circuit => self.protocols.circuit.clone(),
             };
             self.request(protocol, Request::Data { reply, slot });
         } else {
@@ -271,10 +275,10 @@ pub(super) enum Kind {
 
 impl UpgradeInfo for Protocols {
     type Info = StreamProtocol;
-    type InfoIter = [StreamProtocol; 5];
+    type InfoIter = [StreamProtocol; 6];
 
     fn protocol_info(&self) -> Self::InfoIter {
-        [self.control.clone(), self.data.clone(), self.streams.clone(), self.library.clone(), self.topics.clone()]
+        [&self.control, &self.data, &self.streams, &self.library, &self.topics, &self.circuit].map(Clone::clone)
     }
 }
 
@@ -292,6 +296,8 @@ impl InboundUpgrade<libp2p::Stream> for Protocols {
             Kind::Bulk(Bulk::Library)
         } else if protocol == self.topics {
             Kind::Bulk(Bulk::Topics)
+        } else if protocol == self.circuit {
+            Kind::Bulk(Bulk::Circuit)
         } else {
             Kind::Bulk(Bulk::Data)
         };

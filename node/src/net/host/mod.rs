@@ -6,6 +6,7 @@
 
 mod behaviour;
 mod certificate;
+mod circuit;
 mod data;
 mod dial;
 mod dialing;
@@ -48,6 +49,7 @@ use tokio::{
 
 use libp2p::metrics::Registry;
 
+pub(crate) use circuit::{Circuit, forwarder_of};
 pub use door::{Door, Refusals};
 pub(crate) use interfaces::is_this_machine;
 pub use libp2p::{Multiaddr, multiaddr::Protocol, swarm::ConnectionId};
@@ -254,6 +256,14 @@ pub enum HostEvent {
         /// The stream.
         stream: Stream,
     },
+    /// A peer opened a stream to ask for a circuit, or to deliver one.
+    #[doc(hidden)]
+    Circuit {
+        /// The remote peer, authenticated.
+        peer: PeerId,
+        /// The stream.
+        stream: Stream,
+    },
     /// A [`Host::try_dial`] led to no link.
     DialFailed {
         /// The dial's number.
@@ -300,6 +310,8 @@ pub enum HostEvent {
 #[derive(Debug)]
 enum Command {
     Dial { dial: u64, peer: Option<PeerId>, addresses: Vec<Multiaddr> },
+    DialCircuit { dial: u64, peer: PeerId, circuit: Circuit },
+    AcceptCircuit { circuit: Circuit },
     Identify { address: Multiaddr, reply: oneshot::Sender<Result<PeerId, DialFailure>> },
     OpenData { peer: PeerId, addresses: Vec<Multiaddr>, reply: Reply },
     SeekBetterWay { peer: PeerId, addresses: Vec<Multiaddr> },

@@ -29,6 +29,7 @@ use tokio::{
 use super::{
     Command, DialFailure, HostConfig, HostError, HostEvent,
     behaviour::{self, Behaviour, BehaviourEvent},
+    circuit::Circuits,
     data::DataConnections,
     dial::{DialId, Dials, OwnAddresses, Purpose},
     discovery::Discovery,
@@ -66,6 +67,7 @@ pub(super) struct Driver {
     pub(super) dials: Dials,
     pub(super) lookups: JoinSet<(DialId, Vec<Multiaddr>, Option<String>)>,
     pub(super) own: OwnAddresses,
+    pub(super) circuits: Circuits,
     /// The data connections, indexed by [`Bulk::carrier`].
     pub(super) data: [DataConnections; Bulk::CARRIERS],
     /// Connections with a control stream.
@@ -112,7 +114,8 @@ impl Driver {
             .with_max_negotiating_inbound_streams(NEGOTIATING_MAX);
         let behaviour = Behaviour::new(config, &identity);
         let me = identity.public().to_peer_id();
-        let mut swarm = Swarm::new(transport::build(&identity, config)?, behaviour, me, swarm_config);
+        let circuits = Circuits::default();
+        let mut swarm = Swarm::new(transport::build(&identity, config, circuits.clone())?, behaviour, me, swarm_config);
 
         let listeners = listen::open(&mut swarm, &config.listen, next_ports)?;
         let version = behaviour::identify_version(config);
@@ -127,6 +130,7 @@ impl Driver {
             dials: Dials::default(),
             lookups: JoinSet::new(),
             own: OwnAddresses::default(),
+            circuits,
             data: Default::default(),
             links: BTreeMap::new(),
             carriers: BTreeMap::new(),
@@ -238,6 +242,8 @@ impl Driver {
         let now = Instant::now();
         match command {
             Command::Dial { dial, peer, addresses } => self.dial_link(dial, peer, addresses),
+            Command::DialCircuit { dial, peer, circuit } => self.dial_circuit(dial, peer, circuit),
+            Command::AcceptCircuit { circuit } => self.accept_circuit(circuit),
             Command::Identify { address, reply } => self.identify(address, reply),
             Command::OpenData { peer, addresses, reply } => self.open_data(peer, addresses, reply),
             Command::SeekBetterWay { peer, addresses } => self.seek_better_way(now, peer, &addresses),
@@ -401,6 +407,7 @@ impl Driver {
                     Bulk::Streams => HostEvent::Streams { peer, stream },
                     Bulk::Library => HostEvent::Library { peer, stream },
                     Bulk::Topics => HostEvent::Topics { peer, stream },
+                    Bulk::Circuit => HostEvent::Circuit { peer, stream },
                 });
             }
             // Assume that the connection is dead: a working connection would have negotiated the stream within the timeout.

@@ -1,6 +1,6 @@
-//! The transport: TCP + our TLS + our Yamux, and QUIC.
+//! The transport: our TLS and our Yamux over TCP or over a circuit, and QUIC.
 //!
-//! [`Checked`] wraps both. It refuses an unexpected peer, this host itself, a peer without an Ed25519 key, and a peer
+//! [`Checked`] wraps all. It refuses an unexpected peer, this host itself, a peer without an Ed25519 key, and a peer
 //! that is not [admitted](crate::admission). The checks are part of each address's handshake, so after a refusal a dial
 //! continues with its other addresses. The handshake and the checks together take at most [`HANDSHAKE_TIMEOUT`].
 
@@ -30,6 +30,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     HostConfig, HostError,
+    circuit::Circuits,
     door::{self, Door},
     ids::{self, Libp2pId},
     intake::Intake,
@@ -48,6 +49,8 @@ pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// recovered host sooner. A host that has answered gets [`HANDSHAKE_TIMEOUT`], since another dial would only add to its
 /// load.
 pub(super) const DIAL_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// The timeout for the first byte on a circuit. Its far end first spends a second on dialling back.
+const CIRCUIT_TIMEOUT: Duration = Duration::from_millis(3_500);
 
 /// QUIC: the idle timeout. It exceeds the scheduling gaps of a busy machine (measured: 0.4 s). The control stream's
 /// heartbeats detect failures sooner.
@@ -88,15 +91,31 @@ pub(super) enum Refused {
 struct SourceError(#[source] io::Error);
 
 /// Builds the transport of a host.
-pub(super) fn build(identity: &Keypair, config: &HostConfig) -> Result<Boxed<Output>, HostError> {
+pub(super) fn build(identity: &Keypair, config: &HostConfig, circuits: Circuits) -> Result<Boxed<Output>, HostError> {
     let (mesh, door) = (config.mesh.clone(), config.door.clone());
-    let inner = Shortlist::new(authenticated(identity)?).boxed();
+    let tls = tls(identity)?;
+    let forwarded = circuits
+        .map(|circuit, endpoint| Intake::new(circuit, endpoint.is_dialer().then_some(CIRCUIT_TIMEOUT)))
+        .upgrade(Version::V1)
+        .authenticate(tls.clone())
+        .multiplex(Yamux)
+        .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)));
+    let inner = OrTransport::new(forwarded, Shortlist::new(direct(identity, tls))).map(|output, _| output.into_inner());
+    let inner = inner.boxed();
     Ok(Checked { inner, me: identity.public().to_peer_id(), mesh, door }.boxed())
 }
 
 /// Builds the authenticated transport, without the peer checks and the admission handshake.
 pub(super) fn authenticated(identity: &Keypair) -> Result<Boxed<Output>, HostError> {
-    let tls = Tls::new(identity).map_err(|error| HostError::Transport(error.to_string()))?;
+    Ok(direct(identity, tls(identity)?))
+}
+
+fn tls(identity: &Keypair) -> Result<Tls, HostError> {
+    Tls::new(identity).map_err(|error| HostError::Transport(error.to_string()))
+}
+
+/// Builds the transports that use sockets.
+fn direct(identity: &Keypair, tls: Tls) -> Boxed<Output> {
     let tcp = Tcp::new()
         .map_err(SourceError)
         .map(|socket, endpoint| Intake::new(Outflow::new(socket), endpoint.is_dialer().then_some(DIAL_TIMEOUT)))
@@ -124,7 +143,7 @@ pub(super) fn authenticated(identity: &Keypair) -> Result<Boxed<Output>, HostErr
     let either = OrTransport::new(tcp, quic).map(|output, _| match output {
         Either::Left(output) | Either::Right(output) => output,
     });
-    Ok(either.boxed())
+    either.boxed()
 }
 
 /// A transport that checks each connection's peer id and runs the admission handshake.
@@ -228,8 +247,9 @@ impl libp2p::Transport for Checked {
             Some(Protocol::P2p(peer)) => Some(peer),
             _ => None,
         };
+        let is_quic = address.iter().any(|part| part == Protocol::QuicV1);
         let connecting = self.inner.dial(address, options)?;
-        Ok(self.check(connecting, Direction::Dialled(expected), if is_tcp { HANDSHAKE_TIMEOUT } else { DIAL_TIMEOUT }))
+        Ok(self.check(connecting, Direction::Dialled(expected), if is_quic { DIAL_TIMEOUT } else { HANDSHAKE_TIMEOUT }))
     }
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<TransportEvent<Self::ListenerUpgrade, io::Error>> {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Instant};
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::Tree;
+use banyan_tree::{State, Tree};
 
 use super::connector::Dial;
 use crate::mesh::{Control, Link, Mesh, Output};
@@ -28,6 +28,21 @@ impl Mesh {
         } else {
             self.tree_input(now, track, banyan_tree::Input::ConnectFailed { peer });
         }
+    }
+
+    /// Whether the link to `peer`, which is being dialled, is worth a circuit. It is if the local user holds it, or if a
+    /// tree has asked for it while one has no parent. A tree with a parent only looks for a backup or a better place.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_link(&self, peer: &PeerId) -> bool {
+        let is_unfed = |tree: &Tree| matches!(tree.state(), State::Seeking { .. } | State::Stalled);
+        self.held.contains(peer) || (self.wanted_links.contains(peer) && self.trees.values().any(is_unfed))
+    }
+
+    /// Takes the peer that has last suspected this node. It may have failed to dial this node, and need a link.
+    #[doc(hidden)]
+    pub const fn take_accuser(&mut self) -> Option<PeerId> {
+        self.gossip.take_accuser()
     }
 
     pub(in crate::mesh) fn reconcile(&mut self, now: Instant) {

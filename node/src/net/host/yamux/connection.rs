@@ -52,9 +52,10 @@ pub(in super::super) fn driving<T>(read: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Whether this is called from within [`driving`].
+/// Whether this is the first call within [`driving`]. A stream in a circuit must not drive the connection that carries
+/// the circuit.
 pub(super) fn is_driving() -> bool {
-    DRIVING.get()
+    DRIVING.take()
 }
 
 /// The waker for a readable socket.

@@ -1,0 +1,98 @@
+//! Direct links in place of circuits: dialling back a peer that has failed to dial this node, and trying again later.
+
+use std::{sync::Arc, time::Duration};
+
+use banyan_gossip::PeerId;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{
+    super::{Core, links::DialFor},
+    CircuitEvent,
+};
+use crate::net::host::{Circuit, Stream};
+
+/// Maximum number of pending trial dials.
+const TRIAL_DIALS_MAX: usize = 8;
+/// How long an incoming circuit waits for the dial-back. A link that replaced it at once would break its first streams.
+const DIAL_BACK_HEAD_START: Duration = Duration::from_secs(1);
+/// The least interval between two dials of a peer whose link is a circuit. The longest is twice as long.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The state of a link that is a circuit.
+#[derive(Debug)]
+pub(in crate::net::core) struct Forwarding {
+    pub(in crate::net::core) forwarder: PeerId,
+    /// The timer of the attempts at a direct link.
+    _retries: AbortOnDropHandle<()>,
+}
+
+impl Core {
+    /// Dials `peer` unless it has a direct link or is being dialled. A failure has no effect: if it raised a suspicion,
+    /// two nodes would dial each other back for ever.
+    pub(in crate::net::core) fn dial_on_trial(&mut self, peer: PeerId) {
+        let is_direct = self.links.get(&peer).is_some_and(|link| link.forwarding.is_none());
+        let trials = self.dials.values().filter(|purpose| matches!(purpose, DialFor::Trial(_))).count();
+        if is_direct || self.is_dialling(peer) || trials >= TRIAL_DIALS_MAX || self.stopping {
+            return;
+        }
+        self.dial(DialFor::Trial(peer), Some(peer), self.addresses_of(&peer));
+    }
+
+    /// Whether a direct dial of `peer` is pending.
+    pub(super) fn is_dialling(&self, peer: PeerId) -> bool {
+        self.dials.values().any(|purpose| [DialFor::Peer(peer), DialFor::Trial(peer)].contains(purpose))
+    }
+
+    /// Dials `asker` back, and accepts its circuit through `forwarder` a moment later.
+    pub(super) fn on_circuit_arrival(&mut self, forwarder: PeerId, asker: PeerId, stream: Stream) {
+        let Some(link) = self.links.get(&forwarder) else { return };
+        let circuit = Circuit { forwarder, stream, activity: Arc::clone(&link.activity) };
+        self.dial_on_trial(asker);
+        self.accept_circuit_later(asker, circuit);
+    }
+
+    fn accept_circuit_later(&self, asker: PeerId, circuit: Circuit) {
+        let tasks = self.tasks.clone();
+        tokio::spawn(async move {
+            sleep(DIAL_BACK_HEAD_START).await;
+            let _ = tasks.send(CircuitEvent::Arrived { asker, circuit }.into()).await;
+        });
+    }
+
+    pub(super) fn accept_circuit(&self, asker: PeerId, circuit: Circuit) {
+        let is_crossing = self.dials.values().any(|purpose| *purpose == DialFor::Circuit(asker));
+        if is_crossing && self.mesh.me() < asker {
+            // The circuit that this node dials would replace this one.
+            self.accept_circuit_later(asker, circuit);
+        } else if !self.carries_circuits(&asker) {
+            self.host.accept_circuit(circuit);
+        }
+    }
+
+    /// Reports that the new link to `peer` passes through `forwarder`, and starts the attempts at a direct link.
+    pub(in crate::net::core) fn begin_forwarding(&self, peer: PeerId, forwarder: PeerId) -> Forwarding {
+        tracing::info!(
+            peer = self.label_or_id(&peer),
+            through = self.label_or_id(&forwarder),
+            "no direct connection to the peer succeeds; its link passes through another peer"
+        );
+        let tasks = self.tasks.clone();
+        let retries = tokio::spawn(async move {
+            loop {
+                sleep(RETRY_INTERVAL.mul_f64(1.0 + fastrand::f64())).await;
+                if tasks.send(CircuitEvent::DirectDue(peer).into()).await.is_err() {
+                    return;
+                }
+            }
+        });
+        Forwarding { forwarder, _retries: AbortOnDropHandle::new(retries) }
+    }
+
+    pub(super) fn on_direct_due(&mut self, peer: PeerId) {
+        // Tracks, topics and packages continue on a new link. Typed streams would end with the old one.
+        if !self.streams_need_link(&peer) {
+            self.dial_on_trial(peer);
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Circuits in the explanations of `banyan why`.
+
+use banyan_gossip::PeerId;
+
+use super::super::Core;
+use crate::{
+    mesh::inspect,
+    views::why::{PeerDetail, WhyTrack},
+};
+
+/// The remark on a peer for which a search has found no forwarder.
+const NO_FORWARDER: &str = "; no linked peer forwards to it";
+
+impl Core {
+    /// Adds to the details of a peer who forwards its link, or that nobody does, and what this node forwards for it.
+    pub(in crate::net::core) fn explain_circuits_of_peer(&self, detail: &mut PeerDetail) {
+        let Ok(peer) = detail.peer_id.parse() else { return };
+        if let Some(link) = &mut detail.link {
+            link.uses.extend(self.forwarder_name(&peer).map(|name| format!("through {name}")));
+            if self.circuits.needs_link(&peer) {
+                link.uses.push("circuits".to_owned());
+            }
+        } else if let Some(cause) = detail.no_link.as_mut().and_then(|no_link| no_link.cause.as_mut())
+            && self.circuits.searches.has_sought(&peer)
+        {
+            cause.push_str(NO_FORWARDER);
+        }
+    }
+
+    /// Adds to each candidate parent who forwards its link, or that nobody does.
+    pub(in crate::net::core) fn explain_circuits_of_track(&self, why: &mut WhyTrack) {
+        for candidate in &mut why.candidates {
+            let Ok(peer) = candidate.peer.peer_id.parse() else { continue };
+            if let Some(name) = self.forwarder_name(&peer) {
+                candidate.reason += &format!("; linked through {name}, since no direct connection succeeds");
+            } else if self.circuits.searches.has_sought(&peer) {
+                candidate.reason += NO_FORWARDER;
+            }
+        }
+    }
+
+    fn forwarder_name(&self, peer: &PeerId) -> Option<String> {
+        let forwarding = self.links.get(peer)?.forwarding.as_ref()?;
+        Some(self.label_or_id(&forwarding.forwarder))
+    }
+
+    pub(super) fn label_or_id(&self, peer: &PeerId) -> String {
+        let name = inspect::name(&self.mesh, peer);
+        name.label.unwrap_or(name.peer_id)
+    }
+}
