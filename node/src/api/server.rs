@@ -24,7 +24,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{Shared, control::Controls, error::ApiError, http::Http, listener::Listener, router, socket::Socket};
-use crate::Node;
+use crate::{Node, net::repeats::Repeats};
 
 /// Maximum number of excess connections that are sent an error response at a time. Further ones are closed without one.
 const REFUSALS_MAX: usize = 16;
@@ -88,6 +88,7 @@ pub(super) async fn accept_all<L: Listener>(
         playlists: Default::default(),
     }));
     let tasks = TaskTracker::new();
+    let mut failures = Repeats::default();
     let mut stop = std::pin::pin!(stop);
     loop {
         let accepted = tokio::select! {
@@ -108,7 +109,7 @@ pub(super) async fn accept_all<L: Listener>(
                 }
             },
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection");
+                failures.warn_of_accept("a connection", &error);
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }

@@ -27,7 +27,7 @@ use tokio::{
 };
 
 use self::{client::Client, files::Files, port::Port};
-use crate::Node;
+use crate::{Node, net::repeats::Repeats};
 
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -133,6 +133,7 @@ impl Mqtt {
         let (mut clients, mut stop, mut pause, mut turn) = (FuturesUnordered::new(), std::pin::pin!(stop), None, 0);
         let certificate = files.certificate.clone();
         let mut upkeep = std::pin::pin!(async { tokio::join!(files.watch(&port, access), port.watch_disk()) });
+        let mut failures = Repeats::default();
         loop {
             let due = port.poll_timeout().into_iter().chain(pause).min();
             tokio::select! {
@@ -151,7 +152,7 @@ impl Mqtt {
                         clients.push(Client::accept(&port, from).serve(stream, tls));
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "cannot accept an MQTT client");
+                        failures.warn_of_accept("an MQTT client", &error);
                         pause = Some(Instant::now() + ACCEPT_PAUSE);
                     }
                 },

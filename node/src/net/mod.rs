@@ -17,6 +17,7 @@ pub mod library;
 pub(crate) mod meters;
 pub(crate) mod pace;
 pub mod publisher;
+pub(crate) mod repeats;
 pub(crate) mod resumable;
 mod seeds;
 mod side_by_side;

@@ -20,7 +20,7 @@ use super::{Ask, Refusal, RtmpError, Session, publication::Publication};
 use crate::{
     Node, NodeError,
     media::remux::{FlvError, Kind},
-    net::guessing::WRONG_SECRET_DELAY,
+    net::{guessing::WRONG_SECRET_DELAY, repeats::Repeats},
 };
 
 /// Maximum number of concurrent encoders; each holds at most about 40 MiB.
@@ -106,6 +106,7 @@ impl Rtmp {
         let (sessions, tasks, cut) =
             (Arc::new(Semaphore::new(SESSIONS_MAX)), TaskTracker::new(), CancellationToken::new());
         let mut stop = std::pin::pin!(stop);
+        let mut failures = Repeats::default();
         loop {
             let accepted = tokio::select! {
                 () = &mut stop => break,
@@ -123,7 +124,7 @@ impl Rtmp {
                     tasks.spawn(cut.clone().run_until_cancelled_owned(serving));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept an encoder");
+                    failures.warn_of_accept("an encoder", &error);
                     sleep(ACCEPT_PAUSE).await;
                 }
             }

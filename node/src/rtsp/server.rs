@@ -28,7 +28,7 @@ use super::digest::Challenge;
 use crate::{
     Node, NodeError, Start,
     api::live::follow::{FIRST_PICTURE_TIMEOUT, Source, SourceEvent},
-    net::{guessing::WRONG_SECRET_DELAY, system::random},
+    net::{guessing::WRONG_SECRET_DELAY, repeats::Repeats, system::random},
     text::percent_decode,
 };
 
@@ -61,9 +61,9 @@ impl Server {
     /// Serves clients until `stop` is cancelled.
     pub(crate) async fn serve(self, node: Node, stop: CancellationToken) {
         let clients = Arc::new(Semaphore::new(CLIENTS_MAX));
+        let mut failures = Repeats::default();
         while let Some(accepted) = stop.run_until_cancelled(self.listener.accept()).await {
-            let Ok((stream, from)) = accepted.inspect_err(|error| tracing::warn!(%error, "cannot accept a player"))
-            else {
+            let Ok((stream, from)) = accepted.inspect_err(|error| failures.warn_of_accept("a player", error)) else {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };

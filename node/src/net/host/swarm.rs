@@ -42,6 +42,7 @@ use super::{
     resolve, transport,
     ways::Ways,
 };
+use crate::net::repeats::Repeats;
 
 /// Maximum number of queued events, in addition to those in the channel.
 const OUTBOX_MAX: usize = 256;
@@ -91,6 +92,7 @@ pub(super) struct Driver {
     pub(super) discovery: Discovery,
     /// The count of incoming connections whose handshake failed or timed out.
     failed_incoming: u64,
+    accept_failures: Repeats,
     door: Door,
     /// The time of the last warning about refused connections, and the refusal counts at that time.
     last_refusal_warning: (Option<Instant>, Refusals),
@@ -143,6 +145,7 @@ impl Driver {
             reached: BTreeMap::new(),
             discovery,
             failed_incoming: 0,
+            accept_failures: Repeats::default(),
             door: config.door.clone(),
             last_refusal_warning: Default::default(),
             metrics: Metrics::new(registry),
@@ -310,7 +313,7 @@ impl Driver {
                     self.on_listen_closed(address);
                 }
             }
-            SwarmEvent::ListenerError { error, .. } => tracing::warn!("a listener has trouble: {error}"),
+            SwarmEvent::ListenerError { error, .. } => self.accept_failures.warn_of_accept("a peer", &error),
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
                 self.on_established(&peer_id, connection_id, &endpoint);
             }
