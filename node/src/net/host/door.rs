@@ -11,19 +11,21 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
     task::Poll,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use banyan_gossip::{MeshName, PeerId};
 use banyan_proto::unstable::hinting_nonce;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use libp2p::core::muxing::{StreamMuxerBox, StreamMuxerExt};
+use tokio::time::timeout;
 
 use super::{
     super::{
         system::{now_ms, random},
         types::KeyError,
     },
+    strangers::{Stranger, Strangers},
     transport::Refused,
 };
 use crate::{
@@ -33,6 +35,9 @@ use crate::{
     },
     net::{state::keys::KeyStore, system::lock},
 };
+
+/// How long a dialer waits for the listener to read its refusal.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A host's keys, invitations and rate limit. Clones share them, and changes apply to later connections.
 #[derive(Debug, Clone, Default)]
@@ -45,6 +50,7 @@ struct Shared {
     /// The keys in the key file when it was last read or written.
     keys_on_disk: Mutex<Vec<MeshKey>>,
     gate: Mutex<Gate>,
+    strangers: Mutex<Strangers>,
     refused: AtomicU64,
     ignored: AtomicU64,
 }
@@ -137,46 +143,72 @@ impl Door {
         Refusals { refused: read(&self.0.refused), ignored: read(&self.0.ignored) }
     }
 
+    /// The nodes that were refused recently, and have not been admitted since.
+    pub(crate) fn strangers(&self) -> Vec<Stranger> {
+        lock(&self.0.strangers).recent(Instant::now())
+    }
+
+    /// Marks the refused nodes that multicast DNS has found.
+    pub(super) fn note_neighbours(&self, is_neighbour: impl Fn(&PeerId) -> bool) {
+        lock(&self.0.strangers).note_neighbours(is_neighbour);
+    }
+
     /// Runs the admission handshake on an outgoing connection.
     pub(super) async fn dial(&self, muxer: &mut StreamMuxerBox, binding: Binding) -> io::Result<()> {
-        let done = self.try_dial(muxer, binding).await;
-        self.finish_handshake(muxer, done).await
+        let peer = binding.listener;
+        let mut is_refused = false;
+        let done = self.try_dial(muxer, binding, &mut is_refused).await;
+        if is_refused {
+            return Err(self.refuse(muxer, peer, true).await);
+        }
+        done.inspect(|()| lock(&self.0.strangers).admitted(&peer))
     }
 
     /// Runs the admission handshake on an incoming connection.
+    ///
+    /// A connection that only ends is no refusal: the dialer may have been killed, or have preferred another address. But
+    /// a dialer of version 0.2.0 or older does leave without a word, so its hints are the evidence then.
     pub(super) async fn listen(&self, muxer: &mut StreamMuxerBox, binding: Binding) -> io::Result<()> {
-        let done = self.try_listen(muxer, binding).await;
-        self.finish_handshake(muxer, done).await
+        let peer = binding.dialer;
+        let mut is_keyless = false;
+        let Err(error) = self.try_listen(muxer, binding, &mut is_keyless).await else {
+            lock(&self.0.strangers).admitted(&peer);
+            return Ok(());
+        };
+        if is_keyless || error.get_ref().is_some_and(|error| error.is::<NotAdmitted>()) {
+            return Err(self.refuse(muxer, peer, false).await);
+        }
+        Err(error)
     }
 
-    /// Finishes a handshake. If this end refuses the peer, it closes the connection cleanly, so that the peer can tell a
-    /// refusal from a broken connection.
-    async fn finish_handshake(&self, muxer: &mut StreamMuxerBox, done: io::Result<()>) -> io::Result<()> {
-        let Err(error) = done else { return Ok(()) };
-        let refused = is_closed_by_remote(&error);
-        let refuses = error.get_ref().is_some_and(|error| error.is::<NotAdmitted>());
-        if refuses || refused {
-            self.0.refused.fetch_add(1, Ordering::Relaxed);
-        }
-        if refuses {
-            let _ = poll_fn(|cx| muxer.poll_close_unpin(cx)).await; // at most a second
-        }
-        Err(if refuses || refused { io::Error::other(Refused::NotAdmitted) } else { error })
+    /// Counts the refusal of `peer`, closes its connection, and returns the error for the transport.
+    async fn refuse(&self, muxer: &mut StreamMuxerBox, peer: PeerId, was_dialled: bool) -> io::Error {
+        lock(&self.0.strangers).refused(Instant::now(), peer, was_dialled);
+        self.0.refused.fetch_add(1, Ordering::Relaxed);
+        let _ = poll_fn(|cx| muxer.poll_close_unpin(cx)).await; // at most a second
+        io::Error::other(Refused::NotAdmitted)
     }
 
-    async fn try_dial(&self, muxer: &mut StreamMuxerBox, binding: Binding) -> io::Result<()> {
+    /// Sets `is_refused` if the listener's proof is wrong.
+    async fn try_dial(&self, muxer: &mut StreamMuxerBox, binding: Binding, is_refused: &mut bool) -> io::Result<()> {
         let mut stream = poll_fn(|cx| with_muxer(muxer, cx, |muxer, cx| muxer.poll_outbound_unpin(cx))).await?;
         drive_until(muxer, async {
             let (dialing, hello) = Dialing::new(binding, hinting_nonce(random()?, &self.keyring()), None);
             let answer = exchange_hello(&mut stream, &hello).await?;
-            let proof = dialing.answered(&answer, &self.keyring()).map_err(io::Error::other)?;
+            let proof = dialing.answered(&answer, &self.keyring());
+            let Ok(proof) = proof else {
+                *is_refused = true;
+                let _ = timeout(REFUSAL_TIMEOUT, send_refusal(&mut stream)).await;
+                return Err(io::Error::other(NotAdmitted));
+            };
             stream.write_all(&proof).await?;
             stream.close().await
         })
         .await
     }
 
-    async fn try_listen(&self, muxer: &mut StreamMuxerBox, binding: Binding) -> io::Result<()> {
+    /// Sets `is_keyless` while the dialer has neither hinted at a key of this host nor proved one.
+    async fn try_listen(&self, muxer: &mut StreamMuxerBox, binding: Binding, is_keyless: &mut bool) -> io::Result<()> {
         // A dialer that expected another peer at this address closes without a hello. That does not count as a refusal.
         let stream = poll_fn(|cx| with_muxer(muxer, cx, |muxer, cx| muxer.poll_inbound_unpin(cx))).await;
         let mut stream =
@@ -186,11 +218,13 @@ impl Door {
             stream.read_exact(&mut hello).await?;
             let heard = Listening::heard(binding, &hello, random()?, &self.keyring(), now_ms());
             let (listening, answer) = heard.map_err(io::Error::other)?;
+            *is_keyless = !listening.is_hinted();
             stream.write_all(&answer).await?;
             stream.flush().await?;
             let mut proof = [0; PROOF_BYTES];
             stream.read_exact(&mut proof).await?;
             let admitted = listening.proved(&proof, &self.keyring(), now_ms()).map_err(io::Error::other)?;
+            *is_keyless = false;
             if let Admitted::Invited(id) = admitted {
                 self.change(|keyring| keyring.redeem(id, now_ms())).map_err(|error| {
                     tracing::warn!("an invited node was turned away: {error}");
@@ -231,6 +265,13 @@ pub(super) async fn redeem(
         granted.await.map_err(|error| if is_closed_by_remote(&error) { io::Error::other(NotAdmitted) } else { error });
     let _ = poll_fn(|cx| muxer.poll_close_unpin(cx)).await; // at most a second; there is nothing more to say
     granted
+}
+
+/// Tells the listener that its proof was wrong, by a proof of zeros, and waits until the listener ends the stream.
+async fn send_refusal(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<()> {
+    stream.write_all(&[0; PROOF_BYTES]).await?;
+    stream.flush().await?;
+    stream.read(&mut [0]).await.map(drop)
 }
 
 /// Whether `error` means that the remote closed the connection.

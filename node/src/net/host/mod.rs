@@ -24,6 +24,7 @@ mod outflow;
 mod redeem;
 mod resolve;
 mod shortlist;
+mod strangers;
 mod stream;
 mod swarm;
 mod tcp;
@@ -56,6 +57,7 @@ pub use libp2p::{Multiaddr, multiaddr::Protocol, swarm::ConnectionId};
 pub(crate) use redeem::{RedeemError, redeem};
 pub(crate) use resolve::resolve_all;
 pub use resolve::{AddressError, DEFAULT_PORT, parse_address, parse_listen_address};
+pub(crate) use strangers::Stranger;
 pub use stream::Stream;
 pub(crate) use ways::Ways;
 

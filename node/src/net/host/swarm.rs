@@ -206,19 +206,26 @@ impl Driver {
         }
     }
 
-    /// Warns, at most once a minute, that connections were refused.
+    /// Warns, at most once a minute, that connections were refused. A second mesh on the same network is no fault, so a
+    /// host with links does not warn of the neighbours that multicast DNS finds.
     fn warn_of_refusals(&mut self) {
+        let neighbours = &self.discovery.neighbours;
+        self.door.note_neighbours(|peer| neighbours.addresses(&ids::to_libp2p(peer)).next().is_some());
         let (now, refusals) = (Instant::now(), self.door.refusals());
         let (told, before) = self.last_refusal_warning;
         if refusals == before || told.is_some_and(|told| now < told + REFUSAL_WARNING_INTERVAL) {
             return;
         }
         self.last_refusal_warning = (Some(now), refusals);
-        tracing::warn!(
-            refused = refusals.refused - before.refused,
-            ignored = refusals.ignored - before.ignored,
-            "connections with nodes of another mesh, or without this mesh's key"
-        );
+        let refused = refusals.refused - before.refused;
+        let ignored = refusals.ignored - before.ignored;
+        if refused == 0 {
+            tracing::warn!(ignored, "connections were dropped, because too many handshakes of their host have failed");
+        } else if !self.links.is_empty() && self.door.strangers().iter().all(|stranger| stranger.is_neighbour) {
+            tracing::info!(refused, ignored, "nodes of another mesh, or without this mesh's key, share the network");
+        } else {
+            tracing::warn!(refused, ignored, "connections with nodes of another mesh, or without this mesh's key");
+        }
     }
 
     async fn shut_down(&mut self) {

@@ -184,3 +184,69 @@ async fn hosts_that_accept_a_common_key_link_whichever_they_use() {
         }
     }
 }
+
+/// Dials `listener` with the hints of `keys`, reads the answer, and drops the connection without a proof.
+async fn leave_after_the_answer(keys: &[u8], listener: &Test) {
+    use futures::{AsyncReadExt, AsyncWriteExt, future::poll_fn};
+    use libp2p::{
+        Transport,
+        core::{
+            Endpoint,
+            muxing::StreamMuxerExt,
+            transport::{DialOpts, PortUse},
+        },
+    };
+
+    let identity = libp2p::identity::Keypair::generate_ed25519();
+    let mut transport = super::super::transport::authenticated(&identity).expect("a transport");
+    let options = DialOpts { role: Endpoint::Dialer, port_use: PortUse::New };
+    let dialling = transport.dial(listener.addresses[0].clone(), options).expect("it is dialled");
+    let (_, mut muxer) = within(dialling).await.expect("it connects");
+    let mut stream = poll_fn(|cx| muxer.poll_outbound_unpin(cx)).await.expect("a stream");
+    let binding = super::super::door::binding(&"lab".parse().expect("a name"), listener.id(), listener.id());
+    let nonce = banyan_proto::unstable::hinting_nonce([7; 32], &door(keys).keyring());
+    let (_, hello) = crate::admission::Dialing::new(binding, nonce, None);
+    let exchange = async {
+        stream.write_all(&hello).await?;
+        stream.flush().await?;
+        stream.read_exact(&mut [0; crate::admission::ANSWER_BYTES]).await
+    };
+    tokio::select! {
+        answered = within(exchange) => answered.expect("it is answered"),
+        _ = poll_fn(|cx| muxer.poll_unpin(cx)) => panic!("the connection has ended"),
+    }
+}
+
+async fn until_refused(door: &Door) {
+    within(async {
+        while door.refusals().refused == 0 {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_member_that_vanishes_in_the_handshake_is_no_refusal_but_a_dialer_without_the_key_is() {
+    let admission = door(&[1]);
+    let mut b = Test::behind(admission.clone(), &[TCP], "lab", Limits::default()).await;
+    leave_after_the_answer(&[1], &b).await;
+    linked(&mut host(&[1], &[]).await, &mut b).await;
+    assert_eq!((admission.refusals().refused, admission.strangers().len()), (0, 0));
+    leave_after_the_answer(&[2], &b).await;
+    until_refused(&admission).await;
+}
+
+#[tokio::test]
+async fn both_ends_count_another_mesh_that_has_the_same_key() {
+    for listen in [TCP, QUIC] {
+        let (at_a, at_b) = (door(&[1]), door(&[1]));
+        let mut a = Test::behind(at_a.clone(), &[], "stage", Limits::default()).await;
+        let b = Test::behind(at_b.clone(), &[listen], "lab", Limits::default()).await;
+        a.dial(None, &b.addresses);
+        assert_eq!(a.failure().await, DialFailure::NotThisMesh);
+        until_refused(&at_b).await;
+        let seen = [at_a, at_b].map(|door| door.strangers().pop().map(|it| (it.peer, it.was_dialled)));
+        assert_eq!(seen, [Some((b.id(), true)), Some((a.id(), false))]);
+    }
+}

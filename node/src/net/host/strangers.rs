@@ -1,0 +1,98 @@
+//! The nodes that have recently failed admission, because they have another mesh name or no key in common with this host.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+
+/// Maximum number of nodes remembered, at about 100 bytes each.
+const STRANGERS_MAX: usize = 256;
+/// A refusal is forgotten after this time. A node that keeps trying does so at least every 30 s.
+const LIFETIME: Duration = Duration::from_secs(90);
+
+/// A node that has failed admission.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Stranger {
+    pub(crate) peer: PeerId,
+    /// The time of the last refusal.
+    pub(crate) refused: Instant,
+    /// Whether this host has dialled the node.
+    pub(crate) was_dialled: bool,
+    /// Whether multicast DNS has found the node. Nodes dial all such neighbours, also those of other meshes.
+    pub(crate) is_neighbour: bool,
+}
+
+/// The recent refusals, by node.
+#[derive(Debug, Default)]
+pub(super) struct Strangers(BTreeMap<PeerId, Stranger>);
+
+impl Strangers {
+    /// Records that admission has failed on a connection with `peer`.
+    pub(super) fn refused(&mut self, now: Instant, peer: PeerId, was_dialled: bool) {
+        self.forget_old(now);
+        if let Some(known) = self.0.get_mut(&peer) {
+            known.refused = now;
+            known.was_dialled |= was_dialled;
+        } else if self.0.len() < STRANGERS_MAX {
+            self.0.insert(peer, Stranger { peer, refused: now, was_dialled, is_neighbour: false });
+        }
+    }
+
+    /// Records that `peer` was admitted.
+    pub(super) fn admitted(&mut self, peer: &PeerId) {
+        self.0.remove(peer);
+    }
+
+    /// Marks the nodes that multicast DNS has found.
+    pub(super) fn note_neighbours(&mut self, is_neighbour: impl Fn(&PeerId) -> bool) {
+        for stranger in self.0.values_mut() {
+            stranger.is_neighbour |= is_neighbour(&stranger.peer);
+        }
+    }
+
+    /// The nodes that were refused recently.
+    pub(super) fn recent(&mut self, now: Instant) -> Vec<Stranger> {
+        self.forget_old(now);
+        self.0.values().copied().collect()
+    }
+
+    fn forget_old(&mut self, now: Instant) {
+        self.0.retain(|_, stranger| now < stranger.refused + LIFETIME);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn peer(number: usize) -> PeerId {
+        let mut key = [0; 32];
+        key[..8].copy_from_slice(&(number as u64).to_be_bytes());
+        PeerId::from_key_bytes(key)
+    }
+
+    #[test]
+    fn a_refusal_lasts_until_the_node_is_admitted_or_stops_trying() {
+        let (start, mut strangers) = (Instant::now(), Strangers::default());
+        for number in 0..3 {
+            strangers.refused(start, peer(number), true);
+        }
+        strangers.admitted(&peer(0));
+        assert_eq!(strangers.recent(start).len(), 2);
+        let refused = start + LIFETIME / 2;
+        strangers.refused(refused, peer(1), false);
+        let trying = Stranger { peer: peer(1), refused, was_dialled: true, is_neighbour: false };
+        assert_eq!(strangers.recent(start + LIFETIME), [trying]);
+    }
+
+    #[test]
+    fn remembered_refusals_are_bounded() {
+        let (now, mut strangers) = (Instant::now(), Strangers::default());
+        for number in 0..=STRANGERS_MAX {
+            strangers.refused(now, peer(number), false);
+        }
+        assert_eq!(strangers.recent(now).len(), STRANGERS_MAX);
+    }
+}
