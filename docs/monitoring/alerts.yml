@@ -8,7 +8,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} does not answer"
-          description: "The node or its machine is down, or --http is not reachable. Others have repaired around it."
+          description: "The node or its machine is down, or its --metrics port is not reachable. Others have repaired around it."
       - alert: BanyanAlone
         expr: sum by (instance) (banyan_peers{state="alive"}) == 0
         for: 2m

@@ -259,7 +259,7 @@ pub(super) fn single_header<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Op
 }
 
 /// Whether `host` names this machine. The port is ignored, since a tunnel may change it.
-fn is_own_host(bound: IpAddr, hosts: &[String], host: &str) -> bool {
+pub(super) fn is_own_host(bound: IpAddr, hosts: &[String], host: &str) -> bool {
     let Ok(authority) = host.parse::<Authority>() else { return false };
     let name = authority.host();
     match name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>() {
@@ -274,7 +274,7 @@ fn password_required() -> ApiError {
     ApiError::new(StatusCode::UNAUTHORIZED, "password_wanted", message, hint)
 }
 
-fn foreign_host() -> ApiError {
+pub(super) fn foreign_host() -> ApiError {
     let message = "the host of the request is not this node";
     let hint = "use its address or its host name, or add the name: banyan run --http-host NAME";
     ApiError::new(StatusCode::FORBIDDEN, "foreign_host", message, hint)

@@ -70,6 +70,7 @@ mod listener;
 #[cfg(feature = "video")]
 pub(crate) mod live;
 mod metrics;
+pub(crate) mod monitoring;
 mod names;
 mod open;
 pub mod openapi;

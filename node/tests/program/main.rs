@@ -21,6 +21,7 @@ mod library_jobs;
 mod library_kills;
 mod live;
 mod many_tracks;
+mod monitoring;
 mod mqtt;
 mod one_mesh;
 mod open;

@@ -119,6 +119,9 @@ pub(crate) struct Run {
     /// the environment or a file, since others can read a command line [default: none]
     #[arg(long, value_name = "PASSWORD", value_parser = secret)]
     pub(crate) http_password: Option<Secret>,
+    /// Serve only /metrics, /livez and /readyz on this TCP address, without a password: 0.0.0.0:9464
+    #[arg(long, value_name = "IP:PORT", value_parser = parse_http)]
+    pub(crate) metrics: Option<SocketAddr>,
     /// Serve MQTT clients on this address, by TCP and WebSocket; they read and write the topics of the whole mesh: 127.0.0.1:1883
     #[cfg(feature = "mqtt")]
     #[arg(long, value_name = "IP:PORT", value_parser = parse_mqtt)]

@@ -15,9 +15,9 @@ use crate::{Node, api::socket, views::Status};
 /// How long the banner waits for the first listener address.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Prints a banner with the node's identity, its addresses and example commands. `ports` holds the addresses of the HTTP
-/// and MQTT listeners.
-pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, ports: [Option<SocketAddr>; 2]) {
+/// Prints a banner with the node's identity, its addresses and example commands. `ports` holds the addresses of the HTTP,
+/// metrics and MQTT listeners.
+pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, ports: [Option<SocketAddr>; 3]) {
     let deadline = Instant::now() + ADDRESS_TIMEOUT;
     let status = loop {
         let Ok(status) = node.status().await else { return };
@@ -32,7 +32,7 @@ pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, ports: [Option
     let _ = tokio::task::spawn_blocking(move || io::stdout().write_all(banner.as_bytes())).await;
 }
 
-fn banner(status: &Status, socket: &Path, [page, mqtt]: [Option<SocketAddr>; 2], default: bool) -> String {
+fn banner(status: &Status, socket: &Path, [page, metrics, mqtt]: [Option<SocketAddr>; 3], default: bool) -> String {
     let at = if default { String::new() } else { format!(" --socket {}", socket.display()) };
     let label = status.label.as_ref().map(|label| format!(" as {label}")).unwrap_or_default();
     let mut addresses = status.addresses.join("\n           ");
@@ -40,13 +40,14 @@ fn banner(status: &Status, socket: &Path, [page, mqtt]: [Option<SocketAddr>; 2],
         addresses.push_str("nowhere yet");
     }
     let page = page.map(|address| format!("page       http://{address}/\n")).unwrap_or_default();
+    let metrics = metrics.map(|address| format!("metrics    http://{address}/metrics\n")).unwrap_or_default();
     let mqtt = mqtt.map(|address| format!("mqtt       {address}\n")).unwrap_or_default();
     format!(
         "banyan {}, in mesh {}{label}\n\
          peer       {}\n\
          listens on {addresses}\n\
          socket     {}\n\
-         {page}{mqtt}\n\
+         {page}{metrics}{mqtt}\n\
          try, here and on another machine:\n  \
            while date; do sleep 1; done | banyan publish demo/clock --framing lines{at}\n  \
            banyan subscribe demo/clock --framing lines{at}\n  \
@@ -82,9 +83,9 @@ mod tests {
             uptime_s: 0,
             uplink_bytes_per_s: None,
         };
-        let text = banner(&status, Path::new("/x.sock"), [None; 2], false);
+        let text = banner(&status, Path::new("/x.sock"), [None; 3], false);
         assert!(text.contains("banyan tree demo/clock --socket /x.sock\n"), "{text}");
         assert!(text.starts_with("banyan 1.2.3, in mesh lab as h1\npeer       12D3KooWx\n"), "{text}");
-        assert!(!banner(&status, Path::new("/x.sock"), [None; 2], true).contains("--socket"));
+        assert!(!banner(&status, Path::new("/x.sock"), [None; 3], true).contains("--socket"));
     }
 }

@@ -37,7 +37,7 @@ use crate::mqtt::Mqtt;
 use crate::rtmp::Rtmp;
 use crate::{
     admission::Token,
-    api::{self, control::Controls, http::Http, socket::Socket},
+    api::{self, control::Controls, http::Http, monitoring::Monitoring, socket::Socket},
     platform::{Signal, process::raise_open_files_max, supervisor::Supervisor},
 };
 
@@ -70,6 +70,8 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
         None => None,
     };
     let page = http.as_ref().map(Http::address);
+    let monitoring = bind_monitoring(&args).await?;
+    let metrics = monitoring.as_ref().map(Monitoring::address);
     #[cfg(feature = "video")]
     let audience = page.map_or_else(Default::default, |address| {
         let password = args.http_password.as_ref().map_or("", |password| &password.0);
@@ -111,6 +113,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     #[cfg(not(feature = "video"))]
     let server = tokio::spawn(api::serve_with(node.clone(), socket, controls, stop.clone().cancelled_owned()));
     let http = http.map(|http| tokio::spawn(api::serve_http(node.clone(), http, stop.clone().cancelled_owned())));
+    let monitoring = monitoring.map(|port| tokio::spawn(port.serve(node.clone(), stop.clone().cancelled_owned())));
     #[cfg(feature = "video")]
     let rtmp = rtmp.map(|rtmp| tokio::spawn(rtmp.serve(node.clone(), stop.clone().cancelled_owned())));
     let feeding = CancellationToken::new();
@@ -127,7 +130,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let reload = Reload { flags, node: node.clone(), log, config, secrets: Secrets::of(&args) };
     tokio::select! {
         () = async {
-            greet(&node, &args, &socket_path, [page, broker]).await;
+            greet(&node, &args, &socket_path, [page, metrics, broker]).await;
             std::future::pending().await
         } => {}
         () = wait_for_signal(&mut signals, &reload) => {}
@@ -155,8 +158,8 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
             let left = node.leave().await;
             stop.cancel();
             let _ = server.await;
-            if let Some(http) = http {
-                let _ = http.await;
+            for port in [http, monitoring].into_iter().flatten() {
+                let _ = port.await;
             }
             #[cfg(feature = "video")]
             if let Some(rtmp) = rtmp {
@@ -169,6 +172,19 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
         }),
         // Exit at once on a second signal. This leaves the socket file behind, and the next node replaces it.
         () = async { while signals.next_kind().await == Signal::Hangup {} } => process::exit(Exit::Internal as i32),
+    }
+}
+
+/// Binds the port for metrics and probes, if the settings name one.
+async fn bind_monitoring(args: &Run) -> Outcome<Option<Monitoring>> {
+    let Some(address) = args.metrics else { return Ok(None) };
+    match Monitoring::bind(address, &args.http_host).await {
+        Ok(port) => Ok(Some(port)),
+        Err(error) => {
+            let mut failure = Failure::from(error);
+            failure.view.hint = Some("choose another --metrics address".to_owned());
+            Err(failure)
+        }
     }
 }
 
