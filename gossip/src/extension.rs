@@ -10,6 +10,8 @@ const ROLL_CALL_MAX: usize = 16;
 pub const SITE_BYTES_MAX: usize = 64;
 /// Longest topic advertisement, in bytes.
 pub const TOPICS_BYTES_MAX: usize = 144;
+/// Longest program version, in bytes.
+pub(crate) const VERSION_BYTES_MAX: usize = 16;
 
 /// The additional fields of a row. A row has them only if its owner speaks the protocol of version 0.1.1.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -30,6 +32,8 @@ pub struct RowExtension {
     topics: Vec<u8>,
     #[serde(rename = "h", default, skip_serializing_if = "std::ops::Not::not")]
     serves_history: bool,
+    #[serde(rename = "v", default, skip_serializing_if = "Option::is_none")]
+    version: Option<String>,
 }
 
 impl RowExtension {
@@ -113,6 +117,18 @@ impl RowExtension {
         self.serves_history
     }
 
+    /// The same extension with another [version](Self::version).
+    #[must_use]
+    pub fn with_version(self, version: Option<&str>) -> Self {
+        Self { version: version.filter(|version| is_version(version)).map(str::to_owned), ..self }
+    }
+
+    /// The version of the owner's program. Version 0.2.0 and older ones do not tell theirs.
+    #[must_use]
+    pub fn version(&self) -> Option<&str> {
+        self.version.as_deref()
+    }
+
     /// Whether the owner may follow or relay tracks that neither its row nor its digest names.
     #[must_use]
     pub const fn is_sparse(&self) -> bool {
@@ -149,12 +165,20 @@ impl RowExtension {
             Row { x: Option<RowExtension> },
         }
         let Extended::Row { x } = ciborium::de::from_reader_with_recursion_limit(op, 16).ok()?;
-        x.map(|x| Self { site: x.site.filter(|site| is_site(site)), ..x })
+        x.map(|x| Self {
+            site: x.site.filter(|site| is_site(site)),
+            version: x.version.filter(|it| is_version(it)),
+            ..x
+        })
     }
 }
 
 fn is_site(text: &str) -> bool {
     (1..=SITE_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control)
+}
+
+fn is_version(text: &str) -> bool {
+    (1..=VERSION_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 #[cfg(test)]
@@ -179,6 +203,7 @@ mod tests {
             .with_unwired(true)
             .with_history()
             .with_topics(&[7; 200])
+            .with_version(Some("10.20.300-beta.4"))
             .encode_with(&row);
         let plain = Op::Row(row);
         assert_eq!(ciborium::from_reader::<Op, _>(&bytes[..]).expect("unknown keys are skipped"), plain);
@@ -186,16 +211,18 @@ mod tests {
         let read = RowExtension::decode_from(&bytes).expect("it has one");
         assert!(read.is_sparse() && read.calls_roll(keys[ROLL_CALL_MAX - 1]) && !read.calls_roll(keys[ROLL_CALL_MAX]));
         assert_eq!((read.site(), read.egress()), (Some(&*site), Some(u64::MAX)));
+        assert_eq!(read.version(), Some("10.20.300-beta.4"));
         assert_eq!(read.topics(), Some(&[7; TOPICS_BYTES_MAX][..]));
         assert_eq!(RowExtension::decode_from(&encode(&plain)), None);
     }
 
     #[test]
-    fn a_site_that_is_too_long_or_has_control_characters_is_no_site() {
+    fn a_site_or_version_that_is_too_long_or_has_control_characters_is_dropped() {
         let id = OpId { author: PeerId::from_key_bytes([1; 32]), incarnation: 2, version: 3 };
         let row = RowBody::default().to_row(id, Presence::Alive);
         for site in ["s".repeat(SITE_BYTES_MAX + 1), "\u{1b}[2J".to_owned(), String::new()] {
-            let bytes = RowExtension { site: Some(site), ..RowExtension::default() }.encode_with(&row);
+            let bytes = RowExtension { site: Some(site.clone()), version: Some(site), ..RowExtension::default() }
+                .encode_with(&row);
             assert_eq!(RowExtension::decode_from(&bytes), Some(RowExtension::default()));
         }
     }

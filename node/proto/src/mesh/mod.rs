@@ -122,6 +122,8 @@ pub struct Mesh {
     held: BTreeSet<PeerId>,
     /// The encoded summary of this node's topics, for its row.
     topics: Vec<u8>,
+    /// The version of this node's program, for its row.
+    version: Option<&'static str>,
     close_reasons: BTreeMap<PeerId, &'static str>,
     seen_table_revision: u64,
     row_changed: bool,
@@ -183,6 +185,7 @@ impl Mesh {
             wanted_links: BTreeSet::new(),
             held: BTreeSet::new(),
             topics: Vec::new(),
+            version: None,
             close_reasons: BTreeMap::new(),
             seen_table_revision: 0,
             row_changed: true,

@@ -287,6 +287,14 @@ impl Mesh {
         self.settle(now);
     }
 
+    /// Puts the version of this node's program into its row.
+    #[doc(hidden)]
+    pub fn set_version(&mut self, now: Instant, version: &'static str) {
+        self.version = Some(version);
+        self.row_changed = true;
+        self.settle(now);
+    }
+
     /// Leaves the mesh gracefully, after handing children over. Ends with [`super::Output::Left`].
     pub fn leave(&mut self, now: Instant) {
         if self.leaving.is_none() {

@@ -327,6 +327,7 @@ impl Builder {
         let shared = Arc::new(SharedKeys::new(Ed25519Keys::from_seed(&identity.seed)));
         let mut mesh = Mesh::new(me, config, shared, fastrand::Rng::new(), Instant::now());
         mesh.begin_trees_narrow();
+        mesh.set_version(Instant::now(), env!("CARGO_PKG_VERSION"));
         if let Some(rate) = self.uplink {
             mesh.set_uplink(Instant::now(), rate.get());
         }
