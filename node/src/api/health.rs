@@ -10,7 +10,7 @@ use axum::{
 use tokio::time::timeout;
 
 use super::{Shared, error::ApiError, json_view, query};
-use crate::views::{Health, Status};
+use crate::{net::core::standing::Standing, views::Health};
 
 /// The timeout for the node's main loop to respond to a health check.
 const LOOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,26 +21,27 @@ pub(super) async fn livez(State(shared): State<Shared>, uri: Uri) -> Result<Resp
     Ok(json_view(probe(&shared).await?.0))
 }
 
-/// Readiness check: succeeds if the node is listening and knows at least `min_peers` live peers.
+/// Readiness check: succeeds if the node is listening, is not leaving, and at least `min_peers` peers are alive.
 pub(super) async fn readyz(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let min_peers = query::min_peers(&uri)?;
-    let (health, status) = probe(&shared).await?;
-    if status.addresses.is_empty() {
-        return Err(not_ready("the node does not listen yet".to_owned(), "wait a moment, then look at its log"));
+    let (health, standing) = probe(&shared).await?;
+    if let Some(reason) = standing.unready() {
+        return Err(not_ready(reason.to_owned(), "wait a moment, then look at its log"));
     }
-    if status.peers < min_peers {
-        let message = format!("{} live peers are known, {min_peers} are wanted", status.peers);
+    if standing.alive() < min_peers {
+        let message = format!("{} live peers are known, {min_peers} are wanted", standing.alive());
         return Err(not_ready(message, "see `banyan peers`; is there a --bootstrap address, or multicast?"));
     }
     Ok(json_view(health))
 }
 
-async fn probe(shared: &Shared) -> Result<(Health, Status), ApiError> {
+async fn probe(shared: &Shared) -> Result<(Health, Standing), ApiError> {
     let asked = Instant::now();
     // The main loop serves this request, so any response proves that the loop is running.
-    let status = timeout(LOOP_TIMEOUT, shared.node.status()).await.map_err(|_| stuck_error())??;
+    let standing = timeout(LOOP_TIMEOUT, shared.node.standing()).await.map_err(|_| stuck_error())??;
     let turn_ms = (asked.elapsed().as_secs_f64() * 1e6).round() / 1e3;
-    Ok((Health { turn_ms, peers: status.peers, listening: !status.addresses.is_empty() }, status))
+    let status = &standing.status;
+    Ok((Health { turn_ms, peers: status.peers, listening: !status.addresses.is_empty() }, standing))
 }
 
 fn stuck_error() -> ApiError {

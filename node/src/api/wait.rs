@@ -16,6 +16,9 @@ use crate::{NodeError, TrackName, net::handle::wait::Condition, views::checkup::
 /// The default timeout.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The time for finding out what is missing, after the timeout. An inquiry of the mesh takes at most 1.5 s.
+pub(crate) const LAST_LOOK_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Parses a condition: `ready`, `peers=N`, `track=T` or `receivers=N@T`.
 pub(crate) fn parse_condition(text: &str) -> Result<Condition, String> {
     match text.split_once('=') {
@@ -47,7 +50,10 @@ pub(super) async fn wait(State(shared): State<Shared>, uri: Uri) -> Result<Respo
             met?;
             None
         }
-        Err(_) => shared.node.missing(&condition).await?,
+        Err(_) => match timeout(LAST_LOOK_TIMEOUT, shared.node.missing(&condition)).await {
+            Ok(missing) => missing?,
+            Err(_) => Some("the node has not found out in time".to_owned()),
+        },
     };
     Ok(json_view(Waited { condition: text, met: missing.is_none(), missing }))
 }

@@ -29,13 +29,15 @@ use crate::{
         subscribe::{END_TRAILER, INTERRUPTED},
     },
     platform::local,
-    views::{Envelope, ErrorView, Published, View, delivery::Delivered},
+    views::{Envelope, ErrorView, Published, Status, View, delivery::Delivered},
 };
 
 /// The maximum size of a JSON response, in bytes: enough to list 4,096 peers with rows of the maximum size.
 const VIEW_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The timeout for a node's response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for the response to a request that needs no work. Peers give up a node that is silent for so long.
+const PROMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for sending the acknowledgement of a received stream.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum size of a connection's read buffer, in bytes.
@@ -189,6 +191,20 @@ impl Client {
     pub(crate) async fn converse(&self, path: &str, body: mpsc::Receiver<Bytes>) -> Outcome<Streamed> {
         let frames = stream::unfold(body, async |mut body| Some((Ok(Frame::data(body.recv().await?)), body)));
         self.open_stream(request(Method::POST, path, StreamBody::new(frames).boxed_unsync())).await
+    }
+
+    /// Fails unless the node and its main loop respond promptly.
+    pub(crate) async fn expect_running(&self) -> Outcome {
+        match timeout(PROMPT_TIMEOUT, self.view::<Status>("/v1/status")).await {
+            Ok(answer) => answer.map(drop),
+            Err(_) => Err(self.frozen(PROMPT_TIMEOUT)),
+        }
+    }
+
+    /// The error for a node that has a socket, but has not responded within `waited`.
+    pub(crate) fn frozen(&self, waited: Duration) -> Failure {
+        let message = format!("the node on {} did not answer within {} s", self.socket.display(), waited.as_secs());
+        Failure::new(Exit::Timeout, message, "is its process stopped or out of files, or its machine overloaded?")
     }
 
     fn timed_out(&self) -> Failure {

@@ -1,4 +1,4 @@
-//! `banyan status`, `peers`, `tracks`, `tree`, `events`: the commands that show a node's state.
+//! `banyan status`, `tracks`, `tree`, `events`: the commands that show a node's state.
 
 use std::io::{self, Write};
 
@@ -18,7 +18,9 @@ use crate::{
     Since,
     api::query,
     text::printable_json,
-    views::{Envelope, OffloadView, Peers, Status, Tracks, TreeView, View, sites::Sites},
+    views::{
+        Envelope, Event, OffloadView, Peers, Status, Tracks, TreeView, View, sites::Sites, standing::StatusReport,
+    },
 };
 
 #[derive(Debug, Args)]
@@ -92,11 +94,12 @@ const EVENTS_EXAMPLES: &str = "EXAMPLES:
   banyan events --format jsonl | jq -c 'select(.data.event == \"repaired\").data'";
 
 pub(crate) async fn status(args: Read) -> Outcome {
-    let lines = |status: &Status| items(Status::SCHEMA, std::slice::from_ref(status));
+    client(&args.show)?.expect_running().await?;
+    let lines = |status: &StatusReport| items(Status::SCHEMA, std::slice::from_ref(status));
     let loads = async |client: &Client| {
         Ok(uplink::loads(client, None).await? + &render::sites::sites(Style::of_stdout(), &sites(client, None).await?))
     };
-    let table = |style, status: &Status, loads: &String| render::views::status(style, status) + loads;
+    let table = |style, status: &StatusReport, loads: &String| render::views::status(style, status) + loads;
     read_with(&args, "/v1/status", loads, table, lines).await
 }
 
@@ -115,14 +118,9 @@ pub(super) async fn labels(client: &Client) -> Outcome<Labels> {
     Ok(Labels(all.filter_map(|(id, label)| Some((id, label?))).collect()))
 }
 
-pub(crate) async fn peers(args: Read) -> Outcome {
-    let lines = |peers: &Peers| items("banyan.peer/v1", &peers.peers);
-    read(&args, "/v1/peers", render::views::peers, lines).await
-}
-
 pub(crate) async fn tracks(args: Read) -> Outcome {
     let lines = |tracks: &Tracks| items("banyan.track/v1", &tracks.tracks);
-    read(&args, "/v1/tracks", render::views::tracks, lines).await
+    read_with(&args, "/v1/tracks", labels, render::views::tracks, lines).await
 }
 
 pub(crate) async fn tree(args: Tree) -> Outcome {
@@ -152,13 +150,17 @@ pub(crate) async fn tree(args: Tree) -> Outcome {
 }
 
 pub(crate) async fn events(args: Events) -> Outcome {
-    let mut events =
-        sse::Events::open_since(&client(&args.show)?, args.since.unwrap_or_default(), !args.no_follow).await?;
+    let client = client(&args.show)?;
+    let mut events = sse::Events::open_since(&client, args.since.unwrap_or_default(), !args.no_follow).await?;
     let style = Style::of_stdout();
+    let mut names = if args.show.format == Format::Table { labels(&client).await? } else { Labels::default() };
     while let Some(event) = events.next().await? {
         match args.show.format {
             Format::Table => {
-                let line = render::events::event(&event);
+                if let Event::PeerJoined { peer_id, label: Some(label) } = &event.event {
+                    names.add(peer_id, label);
+                }
+                let line = render::events::event(&event, &names);
                 print(&format!("{}\n", style.line(&[(render::style::Paint::Plain, line)])))?;
             }
             Format::Json | Format::Jsonl => print(&(json(&event.enveloped()) + "\n"))?,

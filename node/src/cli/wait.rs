@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     args::NodeSelector,
@@ -11,15 +11,18 @@ use super::{
     library::percent_encode,
 };
 use crate::{
-    api::{query, wait::parse_condition},
+    api::{
+        query,
+        wait::{LAST_LOOK_TIMEOUT, parse_condition},
+    },
     views::checkup::Waited,
 };
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// The node is listening; N other live peers are known; a track is published, and arrives here if it is followed
-    /// here; N nodes have a subscriber of a track
+    /// The node is listening; N other peers are alive; a track is published and has not ended, and arrives here if it
+    /// is followed here; N nodes have a subscriber of a track
     #[arg(value_name = "ready|peers=N|track=T|receivers=N@T", value_parser = check)]
     condition: String,
     /// Give up after this time: 10s, 500ms, 2m [default: wait for ever]
@@ -43,19 +46,30 @@ const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The interval between attempts to reach a node that has not started yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The time allowed for the node's last answer to arrive.
+const ANSWER_DELAY: Duration = Duration::from_millis(250);
+
 fn check(text: &str) -> Result<String, String> {
     parse_condition(text).map(|_| text.to_owned())
 }
 
 pub(crate) async fn wait(args: Args) -> Outcome {
     let client = Client::new(args.at.path())?;
-    let deadline = args.timeout.map(|timeout| Instant::now() + timeout);
+    let Some(limit) = args.timeout else { return poll(&client, &args.condition, None).await };
+    let polling = poll(&client, &args.condition, Some(Instant::now() + limit));
+    // The node keeps the deadline, unless it is frozen.
+    let patience = limit + LAST_LOOK_TIMEOUT + ANSWER_DELAY;
+    timeout(patience, polling).await.unwrap_or_else(|_| Err(client.frozen(patience)))
+}
+
+/// Asks the node until `condition` is met, or until `deadline` has passed.
+async fn poll(client: &Client, condition: &str, deadline: Option<Instant>) -> Outcome {
     loop {
         let left = deadline
             .map_or(LONG_POLL_TIMEOUT, |at| at.saturating_duration_since(Instant::now()).min(LONG_POLL_TIMEOUT));
         // Use at least 1 ms, so that the node still reports what is missing after the deadline has passed.
         let timeout = left.as_secs_f64().max(0.001);
-        let path = format!("/v1/wait/{}?timeout={timeout}", percent_encode(&args.condition));
+        let path = format!("/v1/wait/{}?timeout={timeout}", percent_encode(condition));
         let over = deadline.is_some_and(|at| at <= Instant::now());
         match client.view::<Waited>(&path).await {
             Ok(waited) if waited.met => return Ok(()),
@@ -64,6 +78,8 @@ pub(crate) async fn wait(args: Args) -> Outcome {
                 return Err(Failure::new(Exit::Timeout, missing, "wait longer, or ask why: banyan doctor"));
             }
             Ok(_) => {}
+            // A frozen node may thaw before the deadline.
+            Err(failure) if failure.exit == Exit::Timeout && deadline.is_some() => {}
             Err(failure) if failure.exit != Exit::Unreachable => return Err(failure),
             Err(failure) if over => {
                 return Err(Failure { exit: Exit::Timeout, ..failure });

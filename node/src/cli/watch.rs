@@ -110,13 +110,22 @@ async fn show<T: View + DeserializeOwned + Clone, M>(
     }
 }
 
-/// Parses the JSON `document` and removes the uptime, which would make every refresh look like a change.
+/// Parses the JSON `document` and removes the uptime and the ages of peers, which would make every refresh look like a change.
 fn without_clock_fields(document: &str) -> Value {
     let mut value = serde_json::from_str(document).unwrap_or(Value::Null);
-    if let Some(data) = value.get_mut("data").and_then(Value::as_object_mut) {
-        data.remove("uptime_s");
-    }
+    remove_clock_fields(&mut value);
     value
+}
+
+fn remove_clock_fields(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|name, value| !(value.is_number() && matches!(name.as_str(), "uptime_s" | "since_s")));
+            fields.values_mut().for_each(remove_clock_fields);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_clock_fields),
+        _ => {}
+    }
 }
 
 /// The height of the terminal, in rows.
@@ -148,7 +157,9 @@ mod tests {
     #[test]
     fn time_that_passes_is_no_change() {
         let at = |uptime: u64| {
-            without_clock_fields(&format!(r#"{{"schema":"s","data":{{"uptime_s":{uptime},"links":1}}}}"#))
+            without_clock_fields(&format!(
+                r#"{{"schema":"s","data":{{"uptime_s":{uptime},"peers":[{{"since_s":{uptime}}}],"links":1}}}}"#
+            ))
         };
         assert_eq!(at(1), at(2));
         assert_ne!(at(1), without_clock_fields(r#"{"schema":"s","data":{"links":2}}"#));

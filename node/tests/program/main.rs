@@ -39,4 +39,5 @@ mod supervised;
 mod top;
 mod topics;
 mod topics_examples;
+mod trust;
 mod watch;

@@ -20,6 +20,8 @@ pub mod sending;
 #[doc(hidden)]
 pub mod sites;
 #[doc(hidden)]
+pub mod standing;
+#[doc(hidden)]
 pub mod topics;
 pub mod why;
 

@@ -4,8 +4,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::{Map, Value, json};
 
 use super::{
-    ErrorView, EventView, Health, OffloadPeer, OffloadView, Peer, Peers, Status, Track, Tracks, TreeNode, TreeView,
-    View,
+    ErrorView, EventView, Health, OffloadPeer, OffloadView, Track, Tracks, TreeNode, TreeView, View,
     checkup::{Checkup, Finding, Ping, Waited},
     control::{Capacity, Config, Joined, Left, Log, Setting, Tags, Told, Version},
     delivery::Delivered,
@@ -17,6 +16,7 @@ use super::{
     reports::{BenchReport, DemoReport},
     sending::JobReport,
     sites::Sites,
+    standing::{ListedPeer, PeerList, StatusReport},
     topics::{AnswerView, Heard, QuestionView, Replied, TopicsView, Written},
     why::{PeerDetail, Why},
 };
@@ -31,8 +31,8 @@ pub struct Named {
 
 /// All schemas: first those of the views, then those of the list items that `--format jsonl` prints one per line.
 pub const ALL: &[Named] = &[
-    view::<Status>(),
-    view::<Peers>(),
+    view::<StatusReport>(),
+    view::<PeerList>(),
     view::<Tracks>(),
     view::<TreeView>(),
     view::<OffloadView>(),
@@ -73,7 +73,7 @@ pub const ALL: &[Named] = &[
     view::<TopicsView>(),
     view::<DemoReport>(),
     view::<BenchReport>(),
-    item::<Peer>("banyan.peer/v1"),
+    item::<ListedPeer>("banyan.peer/v1"),
     item::<Track>("banyan.track/v1"),
     item::<TreeNode>("banyan.tree_node/v1"),
     item::<OffloadPeer>("banyan.offload_peer/v1"),

@@ -17,9 +17,10 @@ const OPEN_FILES: u64 = 4_096;
 /// The minimum MTU for QUIC, in bytes, including headers.
 const MTU_MIN: u64 = 1_280;
 
+/// The findings about the interfaces and their buffers.
 pub(super) async fn findings() -> Vec<Finding> {
     let multicast = spawn_blocking(multicast::findings).await.unwrap_or_default();
-    multicast.into_iter().chain([udp_buffers(), mtu(), open_files()]).collect()
+    multicast.into_iter().chain([udp_buffers(), mtu()]).collect()
 }
 
 fn udp_buffers() -> Finding {
@@ -31,10 +32,9 @@ fn udp_buffers() -> Finding {
     if receive.min(send) >= UDP_BUFFER_BYTES {
         return Finding::ok("udp_buffers", seen);
     }
-    let next = format!(
-        "matters for QUIC only; as root: sysctl -w net.core.rmem_max={UDP_BUFFER_BYTES} net.core.wmem_max={UDP_BUFFER_BYTES}"
-    );
-    Finding::new("udp_buffers", Level::Warn, seen, next)
+    // Linux allows less by default, and nodes use QUIC only where TCP does not connect.
+    let sysctl = format!("sysctl -w net.core.rmem_max={UDP_BUFFER_BYTES} net.core.wmem_max={UDP_BUFFER_BYTES}");
+    Finding::ok("udp_buffers", format!("{seen}; only where TCP is blocked, QUIC is faster after {sysctl}"))
 }
 
 fn mtu() -> Finding {
@@ -58,7 +58,10 @@ fn mtu() -> Finding {
     }
 }
 
-fn open_files() -> Finding {
+/// The limit that a node would have if it were started here. A running node reports its own.
+pub(super) fn open_files() -> Finding {
+    // A node raises its soft limit in the same way.
+    process::raise_open_files_max();
     let limit = process::open_files_max();
     let number = limit.map_or_else(|| "any number of".to_owned(), |limit| limit.to_string());
     let seen = format!("a program started here may open {number} files");

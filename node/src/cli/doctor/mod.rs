@@ -30,7 +30,8 @@ CHECKS:
   of the node that runs: node, peers, clock, version, reachable, packets, mesh, identity, tracks, disk
 
 EXIT CODES:
-  0 nothing fails, 10 something does";
+  0 nothing fails; there may be warnings
+  10 something fails, as when the node does not answer, is cut off or refused, or has lost a track that it follows";
 
 pub(crate) async fn doctor(args: Args) -> Outcome {
     let checkup = examine(&args.show).await?;
@@ -46,18 +47,40 @@ pub(crate) async fn doctor(args: Args) -> Outcome {
     Ok(())
 }
 
-/// Runs all checks. Without a node, only the machine is checked.
+/// Runs all checks. A node that does not answer is a failure.
 pub(crate) async fn examine(show: &Show) -> Outcome<Checkup> {
     let client = client(show)?;
-    let (mut findings, node) = tokio::join!(local::findings(), client.view::<Checkup>("/v1/doctor"));
+    let node = async {
+        client.expect_running().await?;
+        client.view::<Checkup>("/v1/doctor").await
+    };
+    let (mut findings, node) = tokio::join!(local::findings(), node);
     match node {
-        Ok(checkup) => findings.extend(checkup.findings),
+        Ok(checkup) => {
+            if has_mesh(&checkup) {
+                excuse(&mut findings);
+            }
+            findings.extend(checkup.findings);
+        }
         Err(failure) => {
             let next = failure.view.hint.unwrap_or_default();
-            findings.push(Finding::new("node", Level::Warn, failure.view.message, next));
+            findings.extend([local::open_files(), Finding::new("node", Level::Fail, failure.view.message, next)]);
         }
     }
     Ok(Checkup::new(findings))
+}
+
+fn has_mesh(checkup: &Checkup) -> bool {
+    checkup.findings.iter().any(|finding| finding.check == "peers" && finding.level == Level::Ok)
+}
+
+/// Takes back the warnings about the machine's interfaces. They explain why a node finds no peers, but a node that has its
+/// peers does not need multicast, nor each bridge and tunnel.
+fn excuse(findings: &mut [Finding]) {
+    for finding in findings.iter_mut().filter(|finding| finding.level == Level::Warn) {
+        finding.level = Level::Skipped;
+        finding.next = Some("nothing to do: the node has its peers".to_owned());
+    }
 }
 
 pub(crate) fn table(style: Style, checkup: &Checkup) -> String {
@@ -86,6 +109,15 @@ pub(crate) fn table(style: Style, checkup: &Checkup) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn interfaces_without_multicast_are_no_warning_in_a_mesh_that_works() {
+        let peers = |level| Checkup::new(vec![Finding::new("peers", level, "", "")]);
+        assert_eq!([Level::Ok, Level::Warn, Level::Fail].map(|level| has_mesh(&peers(level))), [true, false, false]);
+        let mut findings = [Finding::new("multicast", Level::Warn, "wg0", ""), Finding::ok("mtu", "eth0")];
+        excuse(&mut findings);
+        assert_eq!(findings.map(|finding| finding.level), [Level::Skipped, Level::Ok]);
+    }
 
     #[test]
     fn findings_are_told_with_what_to_do() {

@@ -1,15 +1,15 @@
 //! Events as sentences.
 
-use super::{mbit, milliseconds, short};
+use super::{Labels, mbit, milliseconds, short};
 use crate::{
     cli::exit::one_line,
     views::{Event, EventView},
 };
 
-/// An event on one line.
-pub(crate) fn event(view: &EventView) -> String {
+/// An event on one line. Peers are named by their `labels`.
+pub(crate) fn event(view: &EventView, labels: &Labels) -> String {
     let seconds = view.at_ms as f64 / 1000.0;
-    one_line(&format!("{seconds:.3} {}", sentence(&view.event)))
+    one_line(&format!("{seconds:.3} {}", sentence_with(&view.event, |peer| labels.name(peer).to_owned())))
 }
 
 /// An event as a sentence.
@@ -85,7 +85,8 @@ mod tests {
     use super::*;
 
     fn line(event: Event) -> String {
-        super::event(&EventView { seq: 3, at_ms: 12_345, event })
+        let labels = Labels([("12D3KooWlabelled".to_owned(), "attic".to_owned())].into());
+        super::event(&EventView { seq: 3, at_ms: 12_345, event }, &labels)
     }
 
     #[test]
@@ -102,6 +103,7 @@ mod tests {
         );
         let down = Event::LinkDown { peer_id: "12D3KooWabcdefgh".to_owned(), reason: "a\nb\u{1b}[2J".to_owned() };
         assert_eq!(line(down), "12.345 link to abcdefgh is down: a b?[2J");
+        assert_eq!(line(Event::PeerLost { peer_id: "12D3KooWlabelled".to_owned() }), "12.345 peer attic is gone");
         let gap = Event::Gap { track: "t".to_owned(), from: 5, to: 9 };
         assert_eq!(line(gap), "12.345 t: 4 objects are missing, from id 5");
     }

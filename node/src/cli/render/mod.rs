@@ -4,6 +4,7 @@ pub(crate) mod events;
 pub(crate) mod graph;
 pub(crate) mod library;
 pub(crate) mod offload;
+pub(crate) mod peers;
 pub(crate) mod repairs;
 pub(crate) mod sites;
 pub(crate) mod style;
@@ -27,6 +28,17 @@ pub(crate) fn short(peer_id: &str) -> &str {
 pub(crate) struct Labels(pub(crate) BTreeMap<String, String>);
 
 impl Labels {
+    /// Maximum number of labels: twice the live rows of a peer table.
+    const MAX: usize = 8_192;
+
+    /// Records a peer's label. At the limit, another label is forgotten.
+    pub(crate) fn add(&mut self, peer_id: &str, label: &str) {
+        if self.0.len() >= Self::MAX {
+            self.0.pop_first();
+        }
+        self.0.insert(peer_id.to_owned(), label.to_owned());
+    }
+
     /// A peer's display name.
     pub(crate) fn name<'a>(&'a self, peer_id: &'a str) -> &'a str {
         self.0.get(peer_id).map_or(short(peer_id), String::as_str)

@@ -28,6 +28,10 @@ impl BookKeeper {
         Self { book, path, next_save: now + SAVE_INTERVAL.0, writing: None }
     }
 
+    pub(super) const fn book(&self) -> &AddressBook {
+        &self.book
+    }
+
     pub(super) const fn next_save(&self) -> Instant {
         self.next_save
     }

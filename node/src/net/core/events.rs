@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use banyan_gossip::{TrackName, op::OpId};
+use banyan_gossip::{Label, TrackName, op::OpId};
 use banyan_tree::MoveReason;
 
 use super::{Core, tracks::Repair};
@@ -16,7 +16,9 @@ impl Core {
         match event {
             mesh::Event::Gossip(banyan_gossip::Event::Doubled) => self.on_duplicate_identity(),
             mesh::Event::Gossip(event) => {
+                self.roster.on_event(Instant::now(), &event, self.mesh.table());
                 if let banyan_gossip::Event::Joined { peer, .. } = event {
+                    self.unreached.forget(&peer);
                     self.on_peer_returned(peer);
                 }
                 if let Some(event) = self.gossip_event(&event) {
@@ -103,6 +105,20 @@ impl Core {
         }
         self.emit(event_view(track, event));
     }
+
+    /// Logs `event`, with the label and the address of the peer that it is about.
+    pub(super) fn log(&self, event: &Event) {
+        if let Event::BootstrapFailed { address, reason } = event
+            && !self.links.is_empty()
+        {
+            // A node that has its mesh does not need the bootstrap nodes.
+            return tracing::debug!(address, reason, "cannot reach the bootstrap address; trying again");
+        }
+        let peer = subject(event).and_then(|peer| peer.parse().ok());
+        let row = peer.and_then(|peer| self.mesh.table().row(&peer));
+        let label = row.and_then(|row| row.label.as_ref()).map(Label::as_str);
+        log(event, label, row.and_then(|row| row.addresses.first()).map(String::as_str));
+    }
 }
 
 /// The mesh-wide id of a user event, as text.
@@ -110,30 +126,64 @@ pub(super) fn event_id(id: &OpId) -> String {
     format!("{}.{}.{}", id.author, id.incarnation, id.version)
 }
 
-/// Logs `event` at the level that fits its kind.
-pub(super) fn log(event: &Event) {
+/// The id of the peer that the log line of `event` is about.
+fn subject(event: &Event) -> Option<&str> {
     match event {
-        Event::PeerJoined { peer_id, label } => tracing::info!(peer = peer_id, label, "peer joined"),
-        Event::PeerSuspected { peer_id } => tracing::debug!(peer = peer_id, "peer suspected"),
-        Event::PeerRefuted { peer_id } => tracing::debug!(peer = peer_id, "suspicion refuted"),
-        Event::PeerLost { peer_id } => tracing::info!(peer = peer_id, "peer lost"),
-        Event::PeerLeft { peer_id } => tracing::info!(peer = peer_id, "peer left"),
-        Event::Misbehaved { peer_id, reason } => tracing::warn!(peer = peer_id, reason, "peer misbehaves"),
-        Event::LinkUp { peer_id } => tracing::debug!(peer = peer_id, "link up"),
-        Event::LinkDown { peer_id, reason } => tracing::debug!(peer = peer_id, reason, "link down"),
-        Event::ParentChanged { track, to, depth, reason, took_ms, .. } => {
-            tracing::info!(track, parent = to, depth, reason, took_ms, "attached");
+        Event::PeerJoined { peer_id, .. }
+        | Event::PeerSuspected { peer_id }
+        | Event::PeerRefuted { peer_id }
+        | Event::PeerLost { peer_id }
+        | Event::PeerLeft { peer_id }
+        | Event::Misbehaved { peer_id, .. }
+        | Event::LinkUp { peer_id }
+        | Event::LinkDown { peer_id, .. }
+        | Event::ParentChanged { to: peer_id, .. }
+        | Event::ParentLost { peer_id, .. }
+        | Event::PeerLied { peer_id, .. }
+        | Event::ChildShed { peer_id, .. }
+        | Event::SlowChild { peer_id, .. }
+        | Event::ChildJoined { peer_id, .. }
+        | Event::ChildLeft { peer_id, .. }
+        | Event::OriginChanged { origin: peer_id, .. }
+        | Event::User { from: peer_id, .. } => Some(peer_id),
+        _ => None,
+    }
+}
+
+/// Logs `event` at the level that fits its kind. `label` and `address` are those of its [`subject`].
+fn log(event: &Event, label: Option<&str>, address: Option<&str>) {
+    match event {
+        Event::PeerJoined { peer_id, .. } => tracing::info!(peer = peer_id, label, address, "peer joined"),
+        Event::PeerSuspected { peer_id } => tracing::debug!(peer = peer_id, label, address, "peer suspected"),
+        Event::PeerRefuted { peer_id } => tracing::debug!(peer = peer_id, label, address, "suspicion refuted"),
+        Event::PeerLost { peer_id } => tracing::info!(peer = peer_id, label, address, "peer lost"),
+        Event::PeerLeft { peer_id } => tracing::info!(peer = peer_id, label, address, "peer left"),
+        Event::Misbehaved { peer_id, reason } => {
+            tracing::warn!(peer = peer_id, label, address, reason, "peer misbehaves")
         }
-        Event::ParentLost { track, peer_id, reason } => tracing::info!(track, parent = peer_id, reason, "parent lost"),
+        Event::LinkUp { peer_id } => tracing::debug!(peer = peer_id, label, address, "link up"),
+        Event::LinkDown { peer_id, reason } => tracing::debug!(peer = peer_id, label, address, reason, "link down"),
+        Event::ParentChanged { track, to, depth, reason, took_ms, .. } => {
+            tracing::info!(track, parent = to, label, address, depth, reason, took_ms, "attached");
+        }
+        Event::ParentLost { track, peer_id, reason } => {
+            tracing::info!(track, parent = peer_id, label, address, reason, "parent lost")
+        }
         Event::PeerLied { track, peer_id } => {
-            tracing::warn!(track, peer = peer_id, "the peer passes on what the origin has not signed; it is left");
+            tracing::warn!(
+                track,
+                peer = peer_id,
+                label,
+                address,
+                "the peer passes on what the origin has not signed; it is left"
+            );
         }
         Event::Repaired { track, reason, gap_ms, attach_ms } => {
             tracing::info!(track, reason, gap_ms, attach_ms, "repaired");
         }
         Event::Stuck { track, reason } => tracing::warn!(track, reason, "no parent yet; trying on"),
         Event::ChildShed { track, peer_id, to, reason } => {
-            tracing::debug!(track, child = peer_id, ?to, reason, "the child is sent elsewhere");
+            tracing::debug!(track, child = peer_id, label, address, ?to, reason, "the child is sent elsewhere");
         }
         Event::UplinkFull { bytes_per_s, moved } => {
             tracing::info!(bytes_per_s, moved, "the uplink is full; children were sent to others");
@@ -142,6 +192,8 @@ pub(super) fn log(event: &Event) {
             tracing::info!(
                 track,
                 child = peer_id,
+                label,
+                address,
                 "the child's link is too slow for the track; it feeds nobody for a while"
             );
         }
@@ -153,9 +205,15 @@ pub(super) fn log(event: &Event) {
                 "the mesh does not carry the track to everybody; publish less"
             );
         }
-        Event::ChildJoined { track, peer_id } => tracing::debug!(track, child = peer_id, "child joined"),
-        Event::ChildLeft { track, peer_id, reason } => tracing::debug!(track, child = peer_id, reason, "child left"),
-        Event::OriginChanged { track, origin, epoch } => tracing::info!(track, origin, epoch, "origin changed"),
+        Event::ChildJoined { track, peer_id } => {
+            tracing::debug!(track, child = peer_id, label, address, "child joined")
+        }
+        Event::ChildLeft { track, peer_id, reason } => {
+            tracing::debug!(track, child = peer_id, label, address, reason, "child left")
+        }
+        Event::OriginChanged { track, origin, epoch } => {
+            tracing::info!(track, origin, label, address, epoch, "origin changed")
+        }
         Event::Gap { track, from, to } => tracing::warn!(track, from, to, "objects are missing"),
         Event::BootstrapFailed { address, reason } => {
             tracing::warn!(address, reason, "cannot reach the bootstrap address; trying again");
@@ -164,7 +222,7 @@ pub(super) fn log(event: &Event) {
             tracing::debug!(id, kind, name, state, phase, "library job");
         }
         Event::LibraryChanged { packages } => tracing::debug!(packages, "library changed"),
-        Event::User { from, name, payload, .. } => tracing::info!(from, name, payload, "user event"),
+        Event::User { from, name, payload, .. } => tracing::info!(from, label, address, name, payload, "user event"),
         Event::Missed { .. } => {}
     }
 }

@@ -38,7 +38,7 @@ impl Core {
         let peers = [
             ("alive", count(PeerStatus::Alive)),
             ("suspect", count(PeerStatus::Suspect)),
-            ("dead", count(PeerStatus::Dead)),
+            ("dead", self.standing().lost.len()),
             ("left", count(PeerStatus::Left)),
         ];
         let tracks = self.track_views().tracks.into_iter().filter(|track| track.here.is_some());

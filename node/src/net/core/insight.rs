@@ -2,9 +2,9 @@
 
 use std::{path::PathBuf, time::Instant};
 
-use banyan_gossip::{MeshName, PeerId};
+use banyan_gossip::PeerId;
 
-use super::{Core, unreached::FailedDials};
+use super::{Core, standing::Standing, unreached::FailedDials};
 use crate::{
     mesh::{
         inspect,
@@ -25,21 +25,15 @@ const EVENTS_SHOWN: usize = 16;
 /// The core task's input to a checkup.
 #[derive(Debug, Clone)]
 pub(crate) struct Facts {
-    /// The number of addresses that this node advertises.
-    pub(crate) listens: usize,
-    pub(crate) capacity: u16,
-    pub(crate) peers: usize,
+    pub(crate) standing: Standing,
     /// The linked peers, those on other machines first.
     pub(crate) linked: Vec<PeerName>,
     /// The number of linked peers on other machines.
     pub(crate) remote: usize,
-    pub(crate) mesh: MeshName,
     /// The reasons for failed greetings (handshakes), each with its count.
     pub(crate) refusals: Vec<(String, u64)>,
     /// Peers that were seen running as two processes at once.
     pub(crate) twins: Vec<PeerName>,
-    /// The tracks on which this node lacks a parent, as `(track name, this node's state on the track)`.
-    pub(crate) parentless: Vec<(String, String)>,
     /// Live peers that this node cannot connect to.
     pub(crate) unreachable: Vec<Unreachable>,
     /// The port on which this node listens.
@@ -105,22 +99,13 @@ impl Core {
 
     /// Collects the facts for a checkup.
     pub(super) fn facts(&self) -> Facts {
-        let status = self.status();
-        let parentless = inspect::tracks(&self.mesh).tracks.into_iter().filter_map(|track| {
-            let here = track.here.filter(|here| here.state != "attached" && here.state != "origin")?;
-            Some((track.track, here.state))
-        });
         let (local, remote): (Vec<_>, Vec<_>) = self.links.iter().partition(|(_, link)| link.is_local);
         Facts {
-            listens: status.addresses.len(),
-            capacity: status.capacity,
-            peers: status.peers,
+            standing: self.standing(),
             linked: remote.iter().chain(&local).map(|(peer, _)| inspect::name(&self.mesh, peer)).collect(),
             remote: remote.len(),
-            mesh: self.mesh.config().mesh.clone(),
-            refusals: self.mismatches.refusals(),
+            refusals: self.mismatches.refusals(Instant::now()),
             twins: self.mismatches.twins(Instant::now()).map(|peer| inspect::name(&self.mesh, &peer)).collect(),
-            parentless: parentless.collect(),
             unreachable: self.unreachable(),
             port: self.own_addresses.port(),
             doubled: self.mismatches.is_doubled(Instant::now()),

@@ -152,6 +152,7 @@ impl Core {
         if let Some(failing) = self.unreached.take_due_warning(now, peer, is_live) {
             tracing::warn!(
                 %peer,
+                label = mesh::inspect::name(&self.mesh, peer).label,
                 addresses = failing.addresses.join(" "),
                 reason = failing.reason,
                 "the peer is there, but cannot be reached: is a firewall between, or a wireless network that keeps its \
@@ -222,7 +223,7 @@ impl Core {
                 let shared = *reason == DialFailure::SelfDial && address.starts_with("/dns");
                 let to_self = *reason == DialFailure::SelfDial && !shared;
                 self.mesh.handle_input(now, mesh::Input::BootstrapFailed { index, to_self });
-                if shared {
+                if shared || to_self {
                     return;
                 }
                 self.emit(Event::BootstrapFailed { address, reason: reason.to_string() });
@@ -274,17 +275,17 @@ impl Core {
                 }
                 Err(error) => {
                     host.close_link(peer, connection);
-                    FromTask::NotGreeted { dial, reason: error.to_string() }
+                    FromTask::NotGreeted { dial, error }
                 }
             };
             let _ = tasks.send(event).await;
         });
     }
 
-    pub(super) fn on_not_greeted(&mut self, dial: Option<u64>, reason: &str) {
-        self.mismatches.refused(reason);
+    pub(super) fn on_not_greeted(&mut self, dial: Option<u64>, error: &control::GreetError) {
+        self.mismatches.not_greeted(Instant::now(), error);
         if let Some(dial) = dial {
-            self.on_dial_failed(dial, &DialFailure::Handshake(reason.to_owned()));
+            self.on_dial_failed(dial, &DialFailure::Handshake(error.to_string()));
         }
     }
 

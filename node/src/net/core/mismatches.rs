@@ -7,6 +7,8 @@ use std::{
 
 use banyan_gossip::PeerId;
 
+use crate::net::control::GreetError;
+
 /// Maximum number of distinct refusal reasons that are remembered.
 const REASONS_MAX: usize = 16;
 
@@ -22,10 +24,14 @@ const EARLY_CLOSES_MIN: u32 = 3;
 /// How long a duplicate identity stays reported.
 const REPORT_DURATION: Duration = Duration::from_secs(600);
 
+/// How long a refused greeting stays reported. A node that keeps trying does so at least every 30 s.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(90);
+
 /// The failed greetings, and the evidence of duplicate identities.
 #[derive(Debug, Default)]
 pub(super) struct Mismatches {
-    refusals: BTreeMap<String, u64>,
+    /// For each reason, the number of refusals and the time of the last one.
+    refusals: BTreeMap<String, (u64, Instant)>,
     instances: BTreeMap<PeerId, Instances>,
     /// When this node last noticed another node with the same identity key.
     doubled: Option<Instant>,
@@ -43,11 +49,23 @@ struct Instances {
 }
 
 impl Mismatches {
-    /// Counts a greeting that failed for `reason`.
-    pub(super) fn refused(&mut self, reason: &str) {
+    /// Counts a failed greeting if it shows a mismatch. One that broke off or timed out shows only that the peer went away.
+    pub(super) fn not_greeted(&mut self, now: Instant, error: &GreetError) {
+        match error {
+            GreetError::Io(_) | GreetError::TimedOut => {}
+            GreetError::Malformed | GreetError::Version(_) | GreetError::OtherMesh(_) => {
+                self.refused(now, &error.to_string());
+            }
+        }
+    }
+
+    fn refused(&mut self, now: Instant, reason: &str) {
+        self.refusals.retain(|_, (_, last)| now < *last + REFUSAL_LIFETIME);
         let reason: String = reason.chars().take(REASON_CHARS_MAX).collect();
         if self.refusals.len() < REASONS_MAX || self.refusals.contains_key(&reason) {
-            *self.refusals.entry(reason).or_default() += 1;
+            let (times, last) = self.refusals.entry(reason).or_insert((0, now));
+            *times += 1;
+            *last = now;
         }
     }
 
@@ -99,9 +117,10 @@ impl Mismatches {
         self.doubled.is_some_and(|at| now.saturating_duration_since(at) < REPORT_DURATION)
     }
 
-    /// The reasons for failed greetings, each with its count.
-    pub(super) fn refusals(&self) -> Vec<(String, u64)> {
-        self.refusals.iter().map(|(reason, times)| (reason.clone(), *times)).collect()
+    /// The reasons for recently refused greetings, each with its count.
+    pub(super) fn refusals(&self, now: Instant) -> Vec<(String, u64)> {
+        let recent = self.refusals.iter().filter(|(_, (_, last))| now < *last + REFUSAL_LIFETIME);
+        recent.map(|(reason, (times, _))| (reason.clone(), *times)).collect()
     }
 
     /// The peers recently seen as two processes at once.
@@ -142,13 +161,24 @@ mod tests {
     }
 
     #[test]
+    fn only_a_greeting_that_shows_a_mismatch_is_reported_and_only_while_it_recurs() {
+        let (now, mut mismatches) = (Instant::now(), Mismatches::default());
+        mismatches.not_greeted(now, &GreetError::Io(std::io::ErrorKind::UnexpectedEof.into()));
+        mismatches.not_greeted(now, &GreetError::TimedOut);
+        assert_eq!(mismatches.refusals(now), []);
+        mismatches.not_greeted(now, &GreetError::Version(3));
+        assert_eq!(mismatches.refusals(now), [(GreetError::Version(3).to_string(), 1)]);
+        assert_eq!(mismatches.refusals(now + REFUSAL_LIFETIME), []);
+    }
+
+    #[test]
     fn what_is_remembered_is_bounded() {
-        let mut mismatches = Mismatches::default();
+        let (now, mut mismatches) = (Instant::now(), Mismatches::default());
         for nth in 0..100 {
-            mismatches.refused(&format!("reason {nth} {}", "x".repeat(500)));
-            mismatches.refused("reason 0");
+            mismatches.refused(now, &format!("reason {nth} {}", "x".repeat(500)));
+            mismatches.refused(now, "reason 0");
         }
-        assert_eq!(mismatches.refusals().len(), REASONS_MAX);
-        assert!(mismatches.refusals().iter().all(|(reason, _)| reason.len() <= REASON_CHARS_MAX));
+        assert_eq!(mismatches.refusals(now).len(), REASONS_MAX);
+        assert!(mismatches.refusals(now).iter().all(|(reason, _)| reason.len() <= REASON_CHARS_MAX));
     }
 }

@@ -20,8 +20,10 @@ mod links;
 mod mismatches;
 mod probes;
 mod repairs;
+mod roster;
 mod sites;
 mod spares;
+pub(crate) mod standing;
 mod streams;
 mod successors;
 mod topics;
@@ -45,7 +47,7 @@ use tokio::{
 };
 
 use super::{
-    control::{FromLink, Hello, LinkMessage},
+    control::{FromLink, GreetError, Hello, LinkMessage},
     delivery::{
         canvass::{Canvasser, Round},
         ledger::Ledger,
@@ -74,6 +76,7 @@ use crate::{
         Event, OffloadView, Peers, Status, Tracks, TreeView,
         repairs::Repairs,
         sites::Sites,
+        standing::PeerList,
         why::{PeerDetail, Why},
     },
 };
@@ -90,9 +93,11 @@ use links::{LinkHandle, Setup};
 use mismatches::Mismatches;
 pub(crate) use probes::Answer;
 use probes::{Probes, Reply};
+use roster::Roster;
 use sites::OwnSite;
 pub(crate) use sites::check_site;
 use spares::Spares;
+use standing::{Standing, TrackStanding};
 use streams::{SessionReply, Sessions};
 use successors::Successors;
 use topics::TopicLinks;
@@ -113,7 +118,10 @@ pub(crate) enum Request {
     /// Asks for the limits of this node's rings.
     TrackConfig(oneshot::Sender<TrackConfig>),
     Status(oneshot::Sender<Status>),
+    Standing(oneshot::Sender<Standing>),
+    TrackStandings(oneshot::Sender<Vec<TrackStanding>>),
     Peers(oneshot::Sender<Peers>),
+    PeerList(oneshot::Sender<PeerList>),
     Tracks(oneshot::Sender<Tracks>),
     /// Asks peers about a track that no row lists.
     LookFor(TrackName),
@@ -146,7 +154,7 @@ pub(crate) enum FromTask {
     /// A connection has completed the greeting.
     Greeted(Box<Setup>),
     /// A greeting failed.
-    NotGreeted { dial: Option<u64>, reason: String },
+    NotGreeted { dial: Option<u64>, error: GreetError },
     /// A step in the life of a circuit has ended.
     Circuit(Box<CircuitEvent>),
     /// A child has sent the opening message of a data stream.
@@ -282,6 +290,7 @@ pub(crate) struct Core {
     user_events: UserEvents,
     mismatches: Mismatches,
     unreached: Unreached,
+    roster: Roster,
     heartbeat: Option<Heartbeat>,
     book_keeper: Option<BookKeeper>,
     inbox: mpsc::Sender<FromLink>,
@@ -373,6 +382,7 @@ pub(crate) async fn run(parts: Parts) {
         user_events,
         mismatches: Mismatches::default(),
         unreached: Unreached::default(),
+        roster: Roster::default(),
         inbox,
         tasks,
         canvasser: Canvasser(canvasser),
@@ -520,7 +530,10 @@ impl Core {
             Request::Follow(track, from, reply) => drop(reply.send(self.follow(track, from))),
             Request::TrackConfig(reply) => drop(reply.send(self.track_config)),
             Request::Status(reply) => drop(reply.send(self.status())),
+            Request::Standing(reply) => drop(reply.send(self.standing())),
+            Request::TrackStandings(reply) => drop(reply.send(self.track_standings())),
             Request::Peers(reply) => drop(reply.send(self.peers())),
+            Request::PeerList(reply) => drop(reply.send(self.peer_list())),
             Request::Tracks(reply) => drop(reply.send(self.track_views())),
             Request::LookFor(track) => self.mesh.look_for(Instant::now(), track),
             Request::Canvass(round) => self.canvass(round),
@@ -553,7 +566,7 @@ impl Core {
     fn on_task(&mut self, event: FromTask) {
         match event {
             FromTask::Greeted(setup) => self.on_greeted(*setup),
-            FromTask::NotGreeted { dial, reason } => self.on_not_greeted(dial, &reason),
+            FromTask::NotGreeted { dial, error } => self.on_not_greeted(dial, &error),
             FromTask::Circuit(event) => self.on_circuit_event(*event),
             FromTask::ChildOpening { peer, stream, opening } => self.on_child_opening(peer, stream, opening),
             FromTask::SpareOpened { peer, stream } => self.spares.opened(Instant::now(), peer, stream),
@@ -644,7 +657,7 @@ impl Core {
     }
 
     fn emit(&self, event: Event) {
-        events::log(&event);
+        self.log(&event);
         self.meters.on_event(&event);
         self.events.push(Instant::now(), event);
     }

@@ -1,6 +1,9 @@
 //! Live peers that cannot be reached from here. They announce themselves by multicast or have links to other nodes,
 //! yet every dial fails.
 //! The cause lies between the two machines: a firewall, or client isolation in a wireless network.
+//!
+//! Dials also fail while a peer is down or a partition lasts. So a peer is reported only if a dial has failed *after* the
+//! peer was shown to be alive.
 
 use std::{
     collections::BTreeMap,
@@ -37,6 +40,8 @@ pub(super) struct FailedDials {
     last: Instant,
     /// When the peer's last multicast announcement arrived.
     heard: Option<Instant>,
+    /// Whether the peer was heard between the first failure and the last.
+    was_heard_between: bool,
     warned: Option<Instant>,
 }
 
@@ -56,13 +61,16 @@ impl Unreached {
             dials: 0,
             last: now,
             heard: None,
+            was_heard_between: false,
             warned: None,
         };
         let failing = self.0.entry(peer).or_insert_with(new);
         if now.saturating_duration_since(failing.last) >= FAILURE_LIFETIME {
             *failing = FailedDials { warned: failing.warned, ..new() };
         }
-        *failing = FailedDials { addresses, reason, dials: failing.dials + 1, last: now, ..failing.clone() };
+        let was_heard_between = failing.heard.is_some_and(|at| at > failing.since);
+        *failing =
+            FailedDials { addresses, reason, dials: failing.dials + 1, last: now, was_heard_between, ..*failing };
     }
 
     /// Records that `peer` was heard by multicast.
@@ -72,7 +80,8 @@ impl Unreached {
         }
     }
 
-    /// Forgets the failed dials to `peer`. Called when a link is up, or when a dial got any response.
+    /// Forgets the failed dials to `peer`. Called when a link is up, when a dial got any response, and when the peer is
+    /// back in the mesh.
     pub(super) fn forget(&mut self, peer: &PeerId) {
         self.0.remove(peer);
     }
@@ -108,11 +117,10 @@ impl Unreached {
 
 impl FailedDials {
     fn is_alive_but_unreachable(&self, now: Instant, is_live: bool) -> bool {
-        let heard = self.heard.is_some_and(|at| at > self.since);
-        let known = is_live && now.saturating_duration_since(self.since) >= DEATH_DETECTION;
+        let known = is_live && self.last.saturating_duration_since(self.since) >= DEATH_DETECTION;
         self.dials >= FAILED_DIALS_MIN
             && now.saturating_duration_since(self.last) < FAILURE_LIFETIME
-            && (heard || known)
+            && (self.was_heard_between || known)
     }
 }
 
@@ -134,7 +142,9 @@ mod tests {
         fail(&mut unreached, at(1), PEER);
         fail(&mut unreached, at(3), PEER);
         assert_eq!(unreached.peers(at(4), |_| true).count(), 0, "nothing came since");
-        unreached.heard(&PEER, at(5));
+        unreached.heard(&PEER, at(4));
+        assert_eq!(unreached.peers(at(4), |_| true).count(), 0, "it may just have been started again");
+        fail(&mut unreached, at(5), PEER);
         assert!(unreached.take_due_warning(at(5), &PEER, false).is_some());
         assert!(unreached.take_due_warning(at(6), &PEER, false).is_none(), "it is said once");
         assert_eq!(unreached.peers(at(6), |_| false).count(), 1);
@@ -149,6 +159,8 @@ mod tests {
         fail(&mut unreached, start, PEER);
         fail(&mut unreached, start + DEATH_DETECTION / 2, PEER);
         assert_eq!(unreached.peers(start + DEATH_DETECTION / 2, |_| true).count(), 0);
+        assert_eq!(unreached.peers(start + DEATH_DETECTION, |_| true).count(), 0, "the outage may have been short");
+        fail(&mut unreached, start + DEATH_DETECTION, PEER);
         assert_eq!(unreached.peers(start + DEATH_DETECTION, |_| true).count(), 1);
     }
 

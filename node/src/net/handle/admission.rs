@@ -7,7 +7,7 @@ use banyan_gossip::{MeshName, PeerId};
 use crate::{
     admission::{Fingerprint, Invite, MeshKey, Token},
     net::{
-        host::Door,
+        host::{Door, Stranger},
         system::{now_ms, random},
         types::KeyError,
     },
@@ -67,6 +67,11 @@ impl Admission {
     /// See [`KeyError`].
     pub fn remove(&self, key: Fingerprint) -> Result<(), KeyError> {
         self.door.change(|keyring| keyring.remove(key))
+    }
+
+    /// The nodes that were refused recently.
+    pub(in crate::net) fn strangers(&self) -> Vec<Stranger> {
+        self.door.strangers()
     }
 
     /// Reads the key file again. Returns whether the keys have changed.

@@ -8,4 +8,5 @@ mod feeds;
 pub mod join;
 pub mod node;
 mod path;
+mod standing;
 pub mod wait;

@@ -9,7 +9,7 @@ use super::node::Node;
 use crate::{
     mesh::unstable::Tally,
     net::{
-        core::Request,
+        core::{Request, standing::TrackFault},
         delivery::canvass::{Round, Watch},
         types::NodeError,
     },
@@ -22,11 +22,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Condition {
-    /// The node listens.
+    /// The node listens, and is not leaving.
     Ready,
-    /// At least this many other live peers are known.
+    /// At least this many other peers are alive. A peer that is suspected of being gone does not count.
     Peers(usize),
-    /// A live peer publishes the track. If this node follows the track, it also has a parent.
+    /// A live peer publishes the track, and has not ended it. If this node follows the track, it also has a parent.
     Track(TrackName),
     /// At least this many nodes have a subscriber that waits for the track.
     Receivers(TrackName, usize),
@@ -80,20 +80,30 @@ impl Node {
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn addresses(&self) -> Result<Vec<String>, NodeError> {
-        self.wait(&Condition::Ready).await?;
-        Ok(self.status().await?.addresses)
+        loop {
+            let addresses = self.status().await?.addresses;
+            if !addresses.is_empty() {
+                return Ok(addresses);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// A description of the unmet part of `condition`; `None` if the condition is met.
     pub(crate) async fn missing(&self, condition: &Condition) -> Result<Option<String>, NodeError> {
         Ok(match condition {
-            Condition::Ready => {
-                let listens = !self.status().await?.addresses.is_empty();
-                (!listens).then(|| "the node does not listen anywhere yet".to_owned())
-            }
+            Condition::Ready => self.standing().await?.unready().map(str::to_owned),
             Condition::Peers(wanted) => {
-                let known = self.status().await?.peers;
-                (known < *wanted).then(|| format!("{known} of {wanted} peers are known"))
+                let standing = self.standing().await?;
+                let alive = standing.alive();
+                let doubtful = standing.status.peers - alive + standing.lost.len();
+                match doubtful {
+                    _ if alive >= *wanted => None,
+                    0 => Some(format!("{alive} of {wanted} peers are known")),
+                    _ => {
+                        Some(format!("{alive} of {wanted} peers are alive; {doubtful} more are lost or do not answer"))
+                    }
+                }
             }
             Condition::Receivers(track, wanted) => {
                 let (count, ..) = self.receivers(track).await?;
@@ -101,15 +111,12 @@ impl Node {
             }
             Condition::Track(name) => {
                 self.look_for(name).await?;
-                let tracks = self.known_tracks().await?.tracks;
-                let track = tracks.into_iter().find(|track| track.track == name.as_str());
-                match track {
+                let tracks = self.track_standings().await?;
+                match tracks.into_iter().find(|track| track.track == name.as_str()).map(|track| track.fault) {
                     None => Some(format!("nobody publishes or follows {name}")),
-                    Some(track) if track.state == "waiting" => Some(format!("nobody publishes {name}")),
-                    Some(track) => track
-                        .here
-                        .filter(|here| here.state != "attached" && here.state != "origin")
-                        .map(|here| format!("this node is not fed: {}", here.state)),
+                    Some(Some(TrackFault::Unpublished)) => Some(format!("nobody publishes {name}")),
+                    Some(Some(fault)) => Some(format!("{name}: {fault}")),
+                    Some(None) => None,
                 }
             }
         })

@@ -1,8 +1,12 @@
 //! The checks of `banyan doctor` on a running node and its mesh.
 
-use std::path::PathBuf;
+mod membership;
+mod reachable;
+mod tracks;
 
-use futures::future::join_all;
+use std::{net::UdpSocket, path::PathBuf};
+
+use futures::future::{join, join_all};
 
 use super::{
     node::Node,
@@ -10,14 +14,14 @@ use super::{
 };
 use crate::{
     net::{
-        core::{Answer, insight::Facts},
+        core::{Answer, Request, insight::Facts},
         types::NodeError,
     },
     platform::{files, network, process},
     views::{
-        Unreachable,
         checkup::{Checkup, Finding, Level},
         peers::PeerName,
+        standing::ListedPeer,
     },
 };
 
@@ -26,6 +30,12 @@ const PROBED_PEERS_MAX: usize = 8;
 
 /// Maximum number of probed peers that are asked to dial this node back.
 const DIALLING_BACK_MAX: usize = 2;
+
+/// Maximum number of unreachable peers that are dialled again before they are reported.
+const REDIALLED_MAX: usize = 16;
+
+/// The error number of a process that is out of files, on all Unix systems.
+const EMFILE: i32 = 24;
 
 /// Clock offset above which the check warns, in milliseconds.
 const CLOCK_WARN_MS: f64 = 2_000.0;
@@ -40,25 +50,36 @@ const FREE_BYTES_WARN: u64 = 1 << 30;
 const FREE_BYTES_FAIL: u64 = 16 << 20;
 
 impl Node {
-    /// Checks this node and its view of the mesh, asking a few peers. Takes up to 3 s.
+    /// Checks this node and its view of the mesh, asking a few peers. Takes up to 3 s, or 8 s if a peer does not answer.
     ///
     /// # Errors
     /// [`NodeError::Shutdown`].
     pub async fn checkup(&self) -> Result<Checkup, NodeError> {
-        let mut facts = self.facts().await?;
-        let door = self.admission().view();
-        if door.refused > 0 {
-            facts.refusals.push(("of another mesh, or without a key of this one".to_owned(), door.refused));
-        }
-        let asked = facts.linked.iter().take(PROBED_PEERS_MAX).enumerate();
+        let before = self.facts().await?;
+        let asked = before.linked.iter().take(PROBED_PEERS_MAX).enumerate();
         // Ask only peers on other machines to dial back: a dial from this machine passes no firewall and no port mapping.
-        let dialling_back = facts.remote.min(DIALLING_BACK_MAX);
-        let answers = join_all(asked.map(|(index, peer)| self.probe(&peer.peer_id, index < dialling_back))).await;
+        let dialling_back = before.remote.min(DIALLING_BACK_MAX);
+        let answers = join_all(asked.map(|(index, peer)| self.probe(&peer.peer_id, index < dialling_back)));
+        // A failed dial may be minutes old. A dial that succeeds now clears the peer.
+        let redials = before.unreachable.iter().take(REDIALLED_MAX).map(|far| self.probe(&far.peer_id, false));
+        let (answers, _) = join(answers, join_all(redials)).await;
+        let silent = before.linked.iter().zip(&answers).filter(|(_, answer)| answer.is_err());
+        let silent: Vec<PeerName> = silent.map(|(peer, _)| peer.clone()).collect();
         let answers: Vec<Answer> = answers.into_iter().flatten().collect();
-        let mut findings = vec![node(&facts), peers(&facts), clock(&answers), version(&answers), reachable(&answers)];
-        findings.push(self.packets(&facts).await);
-        findings.extend([mesh(&facts), identity(&facts)]);
-        findings.extend(tracks(&facts));
+
+        let facts = self.facts().await?;
+        let known = self.ask(Request::PeerList).await?.peers;
+        let mut findings = vec![
+            membership::node(&facts.standing),
+            membership::peers(&facts, &silent),
+            clock(&answers),
+            version(&answers),
+            reachable::finding(&answers, reachable::is_own),
+            Self::packets(&facts, &known).await,
+            membership::mesh(&facts, &self.admission().strangers(), &known),
+            identity(&facts),
+        ];
+        findings.extend(tracks::findings(&self.track_standings().await?));
         findings.push(open_files());
         let roots = match self.library() {
             Some(library) => library.view().await.map(|view| view.roots).unwrap_or_default(),
@@ -70,10 +91,9 @@ impl Node {
     }
 
     /// Checks whether large packets reach a sample of the linked peers.
-    async fn packets(&self, facts: &Facts) -> Finding {
-        let known = self.peers().await.map(|view| view.peers).unwrap_or_default();
+    async fn packets(facts: &Facts, known: &[ListedPeer]) -> Finding {
         let linked = facts.linked.iter().filter_map(|name| {
-            let peer = known.iter().find(|peer| peer.peer_id == name.peer_id)?;
+            let peer = known.iter().map(|listed| &listed.peer).find(|peer| peer.peer_id == name.peer_id)?;
             Some((name, peer.addresses.iter().find_map(|address| path::endpoint(address))?))
         });
         let asked = linked
@@ -109,52 +129,6 @@ fn packets(answers: &[(String, Path)]) -> Finding {
         ),
         reached => Finding::ok("packets", format!("large ones reach {reached} peers")),
     }
-}
-
-fn node(facts: &Facts) -> Finding {
-    if facts.listens == 0 {
-        let next = "name an address of this machine: banyan run --listen /ip4/0.0.0.0/tcp/4001";
-        return Finding::new("node", Level::Fail, "it listens nowhere, so that nobody can reach it", next);
-    }
-    let addresses = if facts.listens == 1 { "1 address".to_owned() } else { format!("{} addresses", facts.listens) };
-    Finding::ok("node", format!("runs in mesh {}, listens on {addresses}, offers {} slots", facts.mesh, facts.capacity))
-}
-
-fn peers(facts: &Facts) -> Finding {
-    let linked = facts.linked.len();
-    if let Some(far) = facts.unreachable.first() {
-        return unreachable(facts, far);
-    }
-    match (facts.peers, linked) {
-        (0, _) => {
-            let next =
-                "start another node of the same --mesh; where multicast does not pass, with --bootstrap HOST:PORT";
-            Finding::new("peers", Level::Warn, "no other node is known", next)
-        }
-        (known, 0) => {
-            let next = "is a firewall between them? see `banyan peers show PEER` for what a dial comes to";
-            Finding::new("peers", Level::Fail, format!("{known} nodes are known, but none is linked"), next)
-        }
-        (known, linked) => Finding::ok("peers", format!("{known} other nodes are known, {linked} linked")),
-    }
-}
-
-/// The finding for live peers that cannot be reached.
-fn unreachable(facts: &Facts, far: &Unreachable) -> Finding {
-    let name = far.label.as_ref().unwrap_or(&far.peer_id);
-    let at = far.addresses.first().map(|address| format!(" at {address}")).unwrap_or_default();
-    let others = match facts.unreachable.len() - 1 {
-        0 => String::new(),
-        others => format!(", and {others} more"),
-    };
-    let seen = format!("{name} is there, but cannot be reached{at}: {}{others}", far.reason);
-    let port = facts.port.map_or("the port".to_owned(), |port| format!("port {port}, TCP and UDP,"));
-    let next = format!(
-        "let {port} through the firewalls of both machines (ufw allow PORT; firewall-cmd --add-port=PORT/tcp); wireless networks \
-         for guests keep their clients apart"
-    );
-    let level = if facts.linked.is_empty() { Level::Fail } else { Level::Warn };
-    Finding::new("peers", level, seen, next)
 }
 
 fn clock(answers: &[Answer]) -> Finding {
@@ -200,44 +174,6 @@ fn version(answers: &[Answer]) -> Finding {
     Finding::new("version", Level::Warn, seen, "run the same version everywhere")
 }
 
-fn reachable(answers: &[Answer]) -> Finding {
-    let mut dialled: Vec<(&PeerName, &(String, bool))> =
-        answers.iter().flat_map(|answer| answer.reached.iter().map(move |reached| (&answer.peer, reached))).collect();
-    // A node with only link-local addresses also advertises its loopback addresses, for peers on the same machine.
-    let is_loopback = |address: &str| address.starts_with("/ip4/127.") || address.starts_with("/ip6/::1/");
-    if dialled.iter().any(|(_, (address, _))| !is_loopback(address)) {
-        dialled.retain(|(_, (address, _))| !is_loopback(address));
-    }
-    let Some((peer, _)) = dialled.first() else {
-        let seen = "no other machine dialled a TCP address of this node back";
-        return Finding::new("reachable", Level::Skipped, seen, "look again with peers; UDP is not checked");
-    };
-    let list = |wanted: bool| {
-        let texts = dialled.iter().filter(|(_, (_, reached))| *reached == wanted).map(|(_, (text, _))| text.as_str());
-        texts.collect::<std::collections::BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(", ")
-    };
-    if dialled.iter().all(|(_, (_, reached))| *reached) {
-        return Finding::ok("reachable", format!("{} could dial {}", display_name(peer), list(true)));
-    }
-    let next = "open the port in the firewall, or listen on a fixed one: --listen /ip4/0.0.0.0/tcp/4001; behind a port mapping \
-                name the outer address: --advertise HOST:PORT";
-    if dialled.iter().any(|(_, (_, reached))| *reached) {
-        let seen = format!("{} could dial {}, but not {}", display_name(peer), list(true), list(false));
-        return Finding::new("reachable", Level::Warn, seen, next);
-    }
-    Finding::new("reachable", Level::Fail, format!("{} could not dial {}", display_name(peer), list(false)), next)
-}
-
-fn mesh(facts: &Facts) -> Finding {
-    if facts.refusals.is_empty() {
-        return Finding::ok("mesh", format!("no connection from outside {} was refused", facts.mesh));
-    }
-    let reasons = facts.refusals.iter().map(|(reason, times)| format!("{reason} ({times} times)"));
-    let seen = format!("connections did not become links: {}", reasons.collect::<Vec<_>>().join("; "));
-    let next = "fine if two meshes share this network; else give all nodes the same --mesh, key and version";
-    Finding::new("mesh", Level::Warn, seen, next)
-}
-
 fn identity(facts: &Facts) -> Finding {
     if facts.doubled {
         let file = facts
@@ -259,27 +195,27 @@ fn identity(facts: &Facts) -> Finding {
     Finding::new("identity", Level::Fail, seen, next)
 }
 
-fn tracks(facts: &Facts) -> Vec<Finding> {
-    if facts.parentless.is_empty() {
-        return vec![Finding::ok("tracks", "every track that this node follows comes in")];
-    }
-    let finding = |(track, state): &(String, String)| {
-        Finding::new("tracks", Level::Warn, format!("{track}: {state}"), format!("see banyan why {track}"))
-    };
-    facts.parentless.iter().take(8).map(finding).collect()
-}
-
 fn open_files() -> Finding {
-    let (limit, open) = (process::open_files_max(), process::open_files().unwrap_or_default());
+    let limit = process::open_files_max();
+    let open = match process::open_files() {
+        Some(open) => open as u64,
+        // Counting the files takes a file.
+        None if is_out_of_files() => limit.unwrap_or_default(),
+        None => 0,
+    };
     let seen = |limit: u64| format!("the node has {open} files open of {limit} that it may open");
     match limit {
         None => Finding::ok("open_files", format!("the node has {open} files open, and no limit")),
-        Some(limit) if (open as u64) < limit / 4 * 3 => Finding::ok("open_files", seen(limit)),
+        Some(limit) if open < limit / 4 * 3 => Finding::ok("open_files", seen(limit)),
         Some(limit) => {
             let next = "give it more: LimitNOFILE=65536 in the unit, or ulimit -n before the start";
             Finding::new("open_files", Level::Fail, seen(limit), next)
         }
     }
+}
+
+fn is_out_of_files() -> bool {
+    UdpSocket::bind(("127.0.0.1", 0)).is_err_and(|error| error.raw_os_error() == Some(EMFILE))
 }
 
 fn disk(path: PathBuf) -> Finding {
@@ -314,36 +250,24 @@ mod tests {
 
     use super::*;
 
-    fn answer(ahead_ms: f64, version: &str, reached: &[bool]) -> Answer {
+    pub(super) fn answer(ahead_ms: f64, version: &str) -> Answer {
         Answer {
             peer: PeerName { peer_id: "p".to_owned(), label: Some("attic".to_owned()) },
             connect: None,
             rtt: Duration::from_millis(4),
             clock_ahead_ms: ahead_ms,
             version: version.to_owned(),
-            reached: reached.iter().map(|reached| ("/ip4/10.0.0.1/tcp/1".to_owned(), *reached)).collect(),
+            reached: Vec::new(),
         }
     }
 
     #[test]
     fn clocks_that_are_off_are_told_by_how_much() {
-        let level = |ahead: f64| clock(&[answer(0.0, "1", &[]), answer(ahead, "1", &[])]).level;
+        let level = |ahead: f64| clock(&[answer(0.0, "1"), answer(ahead, "1")]).level;
         assert_eq!([1.0, -2_500.0, 2_500.0, -61_000.0].map(level), [Level::Ok, Level::Warn, Level::Warn, Level::Fail]);
         assert_eq!(clock(&[]).level, Level::Skipped);
-        let seen = clock(&[answer(-61_000.0, "1", &[])]).seen;
+        let seen = clock(&[answer(-61_000.0, "1")]).seen;
         assert!(seen.contains("attic") && seen.contains("61.0 s behind"), "{seen}");
-    }
-
-    #[test]
-    fn peers_that_cannot_dial_back_are_a_failure_and_some_that_can_a_warning() {
-        let level = |reached: &[bool]| reachable(&[answer(0.0, "1", reached)]).level;
-        assert_eq!(level(&[true, true]), Level::Ok);
-        assert_eq!(level(&[true, false]), Level::Warn);
-        assert_eq!(level(&[false]), Level::Fail);
-        assert_eq!(level(&[]), Level::Skipped);
-        let mut on_a_cable = answer(0.0, "1", &[true]);
-        on_a_cable.reached.push(("/ip6/::1/tcp/1".to_owned(), false));
-        assert_eq!(reachable(&[on_a_cable]).level, Level::Ok);
     }
 
     #[test]
@@ -357,8 +281,8 @@ mod tests {
 
     #[test]
     fn other_versions_are_named() {
-        assert_eq!(version(&[answer(0.0, env!("CARGO_PKG_VERSION"), &[])]).level, Level::Ok);
-        let finding = version(&[answer(0.0, "0.0.1", &[])]);
+        assert_eq!(version(&[answer(0.0, env!("CARGO_PKG_VERSION"))]).level, Level::Ok);
+        let finding = version(&[answer(0.0, "0.0.1")]);
         assert!(finding.level == Level::Warn && finding.seen.contains("attic 0.0.1"), "{finding:?}");
     }
 }

@@ -1,5 +1,7 @@
 //! `banyan peers`: lists the peers, shows the details of one, or measures round-trip times.
 
+mod list;
+
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -10,16 +12,18 @@ use super::{
     exit::Outcome,
     library::percent_encode,
     render::{self, style::Style},
-    show::{self, client, items, print},
+    show::{client, items, print},
     watch::{Read, read, read_part},
 };
-use crate::views::{Peers as PeersView, View, checkup, why::PeerDetail};
+use crate::views::{View, checkup, standing::PeerList, why::PeerDetail};
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 pub(crate) struct Peers {
     #[command(flatten)]
     read: Read,
+    #[command(flatten)]
+    selection: list::Selection,
     #[command(subcommand)]
     command: Option<Command>,
 }
@@ -76,6 +80,8 @@ const RTT_EXAMPLES: &str = "EXAMPLES:
 
 const EXAMPLES: &str = "EXAMPLES:
   banyan peers
+  banyan peers --state dead --sort since
+  banyan peers --label 'web-*' --tag rack=7
   banyan peers show kitchen
   banyan peers --format jsonl | jq -r 'select(.data.state == \"alive\").data.peer_id'";
 
@@ -88,7 +94,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn peers(args: Peers) -> Outcome {
     match args.command {
-        None => show::peers(args.read).await,
+        None => list::list(&args.read, &args.selection).await,
         Some(Command::Show(one)) => detail(one).await,
         Some(Command::Ping(args)) => ping(args).await,
         Some(Command::Rtt(args)) => rtt(args).await,
@@ -120,10 +126,10 @@ async fn rtt(args: Rtt) -> Outcome {
     if let Some(peer) = args.peer {
         return ping(Ping { peer, count: 1, show: args.read.show }).await;
     }
-    let nearest = |peers: &mut PeersView| {
-        peers.peers.retain(|peer| peer.linked);
-        peers.peers.sort_by(|a, b| a.rtt_ms.unwrap_or(f64::MAX).total_cmp(&b.rtt_ms.unwrap_or(f64::MAX)));
+    let nearest = |peers: &mut PeerList| {
+        peers.peers.retain(|listed| listed.peer.linked);
+        list::sort(&mut peers.peers, list::Order::Rtt);
     };
-    let lines = |peers: &PeersView| items("banyan.peer/v1", &peers.peers);
-    read_part(&args.read, "/v1/peers", nearest, render::views::peers, lines).await
+    let lines = |peers: &PeerList| items("banyan.peer/v1", &peers.peers);
+    read_part(&args.read, "/v1/peers", nearest, render::peers::peers, lines).await
 }

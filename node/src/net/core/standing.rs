@@ -1,0 +1,209 @@
+//! Whether the node has its mesh and its tracks. `status`, `wait`, `doctor` and the readiness probe all go by this judgement.
+
+use std::{fmt, time::Instant};
+
+use banyan_gossip::{PeerId, TrackName, table::Status as PeerStatus};
+
+use super::{Core, links::DialFor};
+use crate::{
+    mesh::inspect,
+    views::{
+        Event, Peer, Status, Track,
+        peers::PeerName,
+        standing::{ListedPeer, PeerList},
+    },
+};
+
+/// The node's place in its mesh.
+#[derive(Debug, Clone)]
+pub(crate) struct Standing {
+    pub(crate) status: Status,
+    /// Whether the shutdown has begun.
+    pub(crate) is_leaving: bool,
+    /// How many of the live peers are suspected of being gone.
+    pub(crate) suspect: usize,
+    /// The peers that were declared dead, and have not come back.
+    pub(crate) lost: Vec<PeerName>,
+    /// Why the node is cut off. `None` if it has a link, or has no reason to expect other nodes.
+    pub(crate) isolation: Option<String>,
+}
+
+impl Standing {
+    /// The number of peers that are known to be alive. Without a link, the node's table may be outdated, and none counts.
+    pub(crate) const fn alive(&self) -> usize {
+        if self.status.links == 0 { 0 } else { self.status.peers.saturating_sub(self.suspect) }
+    }
+
+    /// Why the node is not ready to serve, if it is not.
+    pub(crate) fn unready(&self) -> Option<&'static str> {
+        if self.is_leaving {
+            Some("the node is leaving the mesh")
+        } else if self.status.addresses.is_empty() {
+            Some("the node does not listen anywhere yet")
+        } else {
+            None
+        }
+    }
+}
+
+/// Why no new objects of a track can arrive at this node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum TrackFault {
+    /// No publication has reached this node.
+    Unpublished,
+    /// The publication is over: complete, or interrupted.
+    Ended,
+    /// The origin is dead, has left, is suspected of being gone, or has withdrawn the track.
+    OriginGone,
+    /// The node is in its first round of asking for a parent.
+    Seeking,
+    /// The node has found no parent, or its parent brings nothing. Holds the state of the tree.
+    NotFed(String),
+}
+
+impl fmt::Display for TrackFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unpublished => f.write_str("nobody publishes it"),
+            Self::Ended => f.write_str("its publication has ended"),
+            Self::OriginGone => f.write_str("its publisher is gone"),
+            Self::Seeking => f.write_str("this node is not fed: seeking"),
+            Self::NotFed(state) => write!(f, "this node is not fed: {state}"),
+        }
+    }
+}
+
+/// A known track, as this node judges it.
+#[derive(Debug, Clone)]
+pub(crate) struct TrackStanding {
+    pub(crate) track: String,
+    /// Whether the track has a subscriber at this node.
+    pub(crate) is_followed: bool,
+    pub(crate) fault: Option<TrackFault>,
+}
+
+impl Core {
+    pub(super) fn standing(&self) -> Standing {
+        let status = self.status();
+        let table = self.mesh.table();
+        let mut suspect = 0;
+        let mut lost = Vec::new();
+        for (state, row) in table.iter().filter(|(_, row)| row.peer != self.mesh.me()) {
+            match state {
+                PeerStatus::Suspect => suspect += 1,
+                PeerStatus::Dead => lost.push(inspect::name(&self.mesh, &row.peer)),
+                PeerStatus::Alive | PeerStatus::Left => {}
+            }
+        }
+        for (_, peer) in self.roster.forgotten(Instant::now(), table) {
+            lost.push(PeerName { peer_id: peer.peer_id.clone(), label: peer.label.clone() });
+        }
+        let isolation = self.isolation(&status, lost.len());
+        Standing { status, is_leaving: self.stopping, suspect, lost, isolation }
+    }
+
+    /// Why a node without links should have some: it knows peers, has lost them, or was told where to find them.
+    fn isolation(&self, status: &Status, lost: usize) -> Option<String> {
+        if status.links > 0 {
+            return None;
+        }
+        if status.peers > 0 {
+            return Some(format!("{} nodes are known, but none is linked", status.peers));
+        }
+        if lost > 0 {
+            return Some(format!("no other node is left: {lost} lost"));
+        }
+        if let Some(failure) = self.bootstrap_failure() {
+            return Some(format!("the node has no mesh: {failure}"));
+        }
+        let contacts = self.book_keeper.iter().flat_map(|keeper| keeper.book().contacts());
+        match contacts.filter(|(peer, _)| !self.has_left(peer)).count() {
+            0 => None,
+            missing => Some(format!("the node has no mesh: none of its {missing} former peers answers")),
+        }
+    }
+
+    fn has_left(&self, peer: &PeerId) -> bool {
+        self.roster.has_left(peer) || self.mesh.table().status(peer) == Some(PeerStatus::Left)
+    }
+
+    /// Why no bootstrap address has led to a link since the last one. `None` if there is no such address but the node's own.
+    fn bootstrap_failure(&self) -> Option<String> {
+        let bootstraps: Vec<String> = self.bootstraps.borrow().iter().map(ToString::to_string).collect();
+        if bootstraps.is_empty() {
+            return None;
+        }
+        let last = self.events.last(1, |event| matches!(event, Event::BootstrapFailed { .. } | Event::LinkUp { .. }));
+        if let Some(Event::BootstrapFailed { address, reason }) = last.first().map(|view| &view.event)
+            && bootstraps.contains(address)
+        {
+            return Some(format!("it cannot join by {address}: {reason}"));
+        }
+        self.dials.values().find_map(|purpose| match purpose {
+            DialFor::Bootstrap(index) => Some(format!("{} has not answered yet", bootstraps.get(*index)?)),
+            _ => None,
+        })
+    }
+
+    /// The peers of the table, and the dead peers that the table has forgotten.
+    pub(super) fn peer_list(&self) -> PeerList {
+        let now = Instant::now();
+        let table = self.mesh.table();
+        let known = self.peers();
+        let forgotten = self.roster.forgotten(now, table).map(|(_, peer)| peer.clone());
+        let mut peers: Vec<ListedPeer> =
+            known.peers.into_iter().chain(forgotten).map(|peer| self.listed(now, peer)).collect();
+        peers.sort_by(|a, b| a.peer.peer_id.cmp(&b.peer.peer_id));
+        PeerList { peers, unreachable: known.unreachable }
+    }
+
+    fn listed(&self, now: Instant, peer: Peer) -> ListedPeer {
+        let Ok(id) = peer.peer_id.parse::<PeerId>() else { return ListedPeer { peer, since_s: None, version: None } };
+        let since_s = self.roster.since(&id).map(|since| now.saturating_duration_since(since).as_secs());
+        let version = self.mesh.table().extension(&id).and_then(|extension| extension.version());
+        ListedPeer { peer, since_s, version: version.map(str::to_owned) }
+    }
+
+    /// Every track that this node knows without asking.
+    pub(super) fn track_standings(&mut self) -> Vec<TrackStanding> {
+        let mut standings = Vec::new();
+        for track in self.track_views().tracks {
+            let fault = if self.has_ended_here(&track) {
+                Some(TrackFault::Ended)
+            } else {
+                track_fault(&track, self.is_origin_suspect(&track))
+            };
+            let is_followed = track.here.is_some_and(|here| here.subscribers > 0);
+            standings.push(TrackStanding { track: track.track, is_followed, fault });
+        }
+        standings
+    }
+
+    /// Whether this node's own publication has ended. The tree learns that only at the next tick.
+    fn has_ended_here(&self, track: &Track) -> bool {
+        let Ok(name) = TrackName::new(&track.track) else { return false };
+        let is_origin = track.origin == Some(self.mesh.me().to_string());
+        is_origin && self.published(&name).is_some_and(|line| line.lock().end().is_some())
+    }
+
+    fn is_origin_suspect(&self, track: &Track) -> bool {
+        let origin = track.origin.as_ref().and_then(|origin| origin.parse().ok());
+        origin.is_some_and(|origin| self.mesh.table().status(&origin) == Some(PeerStatus::Suspect))
+    }
+}
+
+fn track_fault(track: &Track, is_origin_suspect: bool) -> Option<TrackFault> {
+    let has_received = track.here.as_ref().is_some_and(|here| here.mode.is_some());
+    match track.state.as_str() {
+        "ended" => return Some(TrackFault::Ended),
+        "waiting" if has_received => return Some(TrackFault::OriginGone),
+        "waiting" => return Some(TrackFault::Unpublished),
+        _ if is_origin_suspect => return Some(TrackFault::OriginGone),
+        _ => {}
+    }
+    match track.here.as_ref()?.state.as_str() {
+        "attached" | "origin" => None,
+        "seeking" => Some(TrackFault::Seeking),
+        state => Some(TrackFault::NotFed(state.to_owned())),
+    }
+}

@@ -1,0 +1,150 @@
+//! `doctor`, `status`, `wait` and `peers` fail or say so when something is gone, and do not warn in a healthy mesh.
+
+use std::{
+    fs::{self, File},
+    io::Write,
+    net::TcpListener,
+    path::Path,
+    process::{Child, Stdio},
+};
+
+use serde_json::Value;
+
+use crate::kit::process::{Process, banyan, until};
+
+const DEGRADED: Option<i32> = Some(10);
+const TIMEOUT: Option<i32> = Some(6);
+
+/// A node that joins by `first`.
+fn joined(folder: &Path, name: &str, first: &Process) -> Process {
+    let node = Process::start(folder, name, &["--bootstrap", &first.address(), "--tag", "rack=7"]);
+    assert_eq!(code(&node, "wait peers=1 --timeout 30"), Some(0));
+    node
+}
+
+fn code(node: &Process, line: &str) -> Option<i32> {
+    node.run(&line.split(' ').collect::<Vec<_>>()).status.code()
+}
+
+fn text(node: &Process, line: &str) -> String {
+    String::from_utf8_lossy(&node.run(&line.split(' ').collect::<Vec<_>>()).stdout).into_owned()
+}
+
+/// The checks of `doctor` that warn or fail, each as `LEVEL CHECK`. The disk of the test's machine is left out.
+fn complaints(node: &Process) -> Vec<String> {
+    let checkup: Value = serde_json::from_str(&text(node, "doctor --format json")).expect("it is JSON");
+    let mut complaints = Vec::new();
+    for finding in checkup["data"]["findings"].as_array().expect("a list") {
+        let [level, check] = ["level", "check"].map(|key| finding[key].as_str().expect("it is text"));
+        if matches!(level, "warn" | "fail") && check != "disk" {
+            complaints.push(format!("{level} {check}"));
+        }
+    }
+    complaints
+}
+
+fn complains(node: &Process, complaint: &str) -> bool {
+    complaints(node).iter().any(|found| found == complaint)
+}
+
+/// Publishes a line on `track`, which stays open until the publisher's input is dropped.
+fn publish(node: &Process, track: &str) -> Child {
+    let mut command = banyan(&["publish", track, "--framing", "lines", "--socket"]);
+    let mut publisher = command.arg(&node.socket).stdin(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it runs");
+    writeln!(publisher.stdin.as_mut().expect("it is piped"), "a line").expect("it is taken");
+    publisher
+}
+
+#[test]
+fn a_frozen_or_crashed_node_passes_nothing() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut node = Process::start(folder.path(), "a", &[]);
+    node.signal("STOP");
+    let waited = node.run(&["wait", "ready", "--timeout", "1"]);
+    assert_eq!(waited.status.code(), TIMEOUT);
+    assert!(String::from_utf8_lossy(&waited.stderr).contains("did not answer within 3 s"), "it kept its own deadline");
+    assert_eq!([code(&node, "status"), code(&node, "doctor")], [TIMEOUT, DEGRADED]);
+    node.signal("KILL");
+    node.ended();
+    assert_eq!(code(&node, "doctor"), DEGRADED);
+}
+
+#[test]
+fn a_node_with_the_wrong_key_fails_until_it_has_the_right_one() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [right, wrong] = ["right.key", "wrong.key"].map(|name| folder.path().join(name).display().to_string());
+    for key in [&right, &wrong] {
+        assert!(banyan(&["key", "new", key]).output().expect("it runs").status.success());
+    }
+    let a = Process::start(folder.path(), "a", &["--key-file", &right]);
+    let b = Process::start(folder.path(), "b", &["--key-file", &wrong, "--bootstrap", &a.address()]);
+    until("the refusal fails", || complains(&b, "fail mesh"));
+    assert_eq!(code(&b, "doctor"), DEGRADED);
+    assert!(text(&b, "status").contains("the node has no mesh"));
+    assert!(complains(&a, "warn mesh"));
+    drop(b);
+    let _b = Process::start(folder.path(), "b", &["--key-file", &right, "--bootstrap", &a.address()]);
+    until("the refusal is forgotten", || complaints(&a).is_empty());
+}
+
+#[test]
+fn lost_peers_are_counted_and_named_and_losing_all_fails() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let log = folder.path().join("log");
+    // The node's own address is its bootstrap address, as when all machines have one command line.
+    let own = TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr()).expect("a port is free");
+    let listen = format!("/ip4/127.0.0.1/tcp/{}", own.port());
+    let a = Process::spawn(folder.path(), "a", |command| {
+        command.args(["--listen", &listen, "--bootstrap", &listen]).stderr(File::create(&log).expect("it is writable"));
+    });
+    let [b, c, d] = ["b", "c", "d"].map(|name| joined(folder.path(), name, &a));
+    assert_eq!(code(&a, "wait peers=3 --timeout 30"), Some(0));
+    let address_of_b = b.address();
+    drop(b);
+    assert_eq!(code(&c, "leave"), Some(0));
+    until("b is lost and c has left", || {
+        a.json(&["status"]).is_some_and(|status| status["peers"] == 1 && status["peers_lost"] == 1)
+    });
+    assert_eq!(code(&a, "wait peers=2 --timeout 0.1"), TIMEOUT);
+    until("the rest is healthy", || complaints(&a).is_empty());
+    assert!(text(&a, "doctor").contains("1 lost: b"));
+    let lost = a.json(&["peers", "--state", "dead", "--tag", "rack=7"]).expect("it answers")["peers"].take();
+    assert!(lost[0]["label"] == "b" && lost[0]["since_s"].is_u64() && lost[1].is_null(), "{lost}");
+    let live = a.json(&["peers", "--label", "d"]).expect("it answers")["peers"].take();
+    assert_eq!(live[0]["version"], env!("CARGO_PKG_VERSION"));
+    let logged = fs::read_to_string(&log).expect("it is there");
+    let loss = logged.lines().find(|line| line.contains("peer lost")).expect("the loss is logged");
+    assert!(loss.contains("label=\"b\"") && loss.contains(&address_of_b), "{loss}");
+    assert!(!logged.contains("WARN"), "{logged}");
+
+    drop(d);
+    until("being alone fails", || complains(&a, "fail peers"));
+    until("status says so", || text(&a, "status").contains("no other node is left: 2 lost"));
+}
+
+#[test]
+fn a_track_that_has_ended_or_lost_its_publisher_is_not_there() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let a = Process::start(folder.path(), "a", &[]);
+    let source = joined(folder.path(), "source", &a);
+    let mut publishers = ["short", "long"].map(|track| publish(&source, track));
+    let (mut subscriber, _lines) = a.follow(&["subscribe", "long", "--from", "oldest"]);
+    assert_eq!(code(&a, "wait track=short --timeout 30"), Some(0));
+    assert!(text(&a, "tracks").contains(" source "), "the origin is shown by its label");
+    assert!(publishers[0].wait().expect("it ends with its input").success());
+    assert_eq!(code(&source, "wait track=short --timeout 0.1"), TIMEOUT);
+    until("the end is known", || code(&a, "wait track=short --timeout 0.1") == TIMEOUT);
+
+    until("the track comes in", || {
+        a.json(&["tracks"]).is_some_and(|tracks| tracks["tracks"][0]["here"]["mode"].is_string())
+    });
+    until("all is well", || complaints(&a).is_empty());
+    drop(source);
+    until("the loss is told", || text(&a, "status").contains("long: its publisher is gone"));
+    assert!(complains(&a, "fail tracks"));
+    assert_eq!(code(&a, "wait track=long --timeout 0.1"), TIMEOUT);
+    for child in [&mut publishers[1], &mut subscriber] {
+        let _ = child.kill();
+        child.wait().expect("it ends");
+    }
+}
