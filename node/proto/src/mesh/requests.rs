@@ -127,13 +127,14 @@ impl Mesh {
         })
     }
 
-    /// Whether a live peer serves a publication of `track`, ended or not, whose epoch is greater than this node's.
+    /// Whether another live peer publishes `track`, and has not ended that publication.
     #[doc(hidden)]
     #[must_use]
-    pub fn has_greater_publication(&self, track: &TrackName) -> bool {
-        let Some(entry) = self.own_entry(track) else { return false };
-        self.table().publications(track).any(|(epoch, origin, publication)| {
-            epoch > entry.epoch && publication.is_published() && self.allows(Right::Publish, track, &origin)
+    pub fn is_published_elsewhere(&self, track: &TrackName) -> bool {
+        self.table().publications(track).any(|(_, origin, _)| {
+            let entry = self.table().live(&origin).and_then(|row| row.tracks.get(track));
+            let is_running = entry.is_some_and(|entry| entry.role == Role::Origin);
+            origin != self.me && is_running && self.allows(Right::Publish, track, &origin)
         })
     }
 

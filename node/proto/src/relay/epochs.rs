@@ -89,6 +89,8 @@ struct LocalSubscriber<L> {
 #[derive(Debug)]
 pub struct Epochs<L> {
     line: Option<L>,
+    /// The number of times that `line` was set. An epoch that becomes the current one gets a new ring.
+    pub(crate) generation: u64,
     /// The publication that the tree follows, and when its age was reported. No other epoch gets a ring.
     following: Option<(Publication, Instant)>,
     /// Whether a young publication is pulled from its beginning only for local subscribers, and not for future children.
@@ -106,6 +108,7 @@ impl<L> Default for Epochs<L> {
     fn default() -> Self {
         Self {
             line: None,
+            generation: 0,
             following: None,
             skips_beginning: false,
             may_fetch: false,
@@ -255,7 +258,10 @@ impl<L: Line> Epochs<L> {
             }
             place.lines.push_back((line.clone(), line.open(now, start)));
         }
-        self.archive.forget(line.epoch());
+        let began = self.age(now).and_then(|age| now.checked_sub(age)).unwrap_or(now);
+        let has_ended = self.following.is_some_and(|(publication, _)| publication.ended);
+        self.archive.set_current(line.epoch(), began, has_ended);
+        self.generation += 1;
         if let Some(former) = self.line.replace(line) {
             self.archive.store(former);
         }

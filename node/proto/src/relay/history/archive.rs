@@ -1,6 +1,14 @@
-//! What a node remembers of a track besides its current ring: earlier publications, and where its followers wait.
+//! What a node remembers of a track besides its current ring: the order of its publications, the rings of earlier ones, and
+//! where its followers wait.
+//!
+//! Epochs do not order publications. An origin that has not heard of the previous publication takes its epoch from its own
+//! clock, and may choose a smaller one. So each node keeps the publications in the order in which it saw them begin, and takes
+//! the order of the others from the members that tell of them.
 
-use std::{collections::BTreeMap, time::Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use super::{
     Extent, Held, Holdings, Position,
@@ -20,90 +28,155 @@ const LINE_BYTES: usize = 2 * 1024;
 pub(crate) enum Need {
     /// The follower has read everything that this node knows of.
     Newer,
-    /// A later publication is known. Other members may know of objects or publications before it.
+    /// A later publication is known. Other members may know of publications before it.
     Successor,
-    /// Objects exist that this node lacks.
+    /// Objects exist that this node lacks, or may exist at the end of a publication that has broken off.
     Hole,
 }
 
-/// A follower's wait, and the answer to its earlier waits.
+/// A follower's wait, and the answers to its earlier waits.
 #[derive(Debug, Default)]
 struct Waiter {
     wait: Option<(Need, Position)>,
-    /// No member in reach holds an object before this position that this node lacks.
+    /// In this publication, no member in reach holds an object below this id that this node lacks.
     searched: Option<Position>,
+    /// The position at which the follower waited when the last search ended.
+    answered: Option<Position>,
 }
 
-/// A publication other than the current one, or what other members say of the current one.
+/// A publication that this node knows of.
 #[derive(Debug)]
-struct Past<L> {
+struct Known<L> {
+    epoch: u64,
+    /// When the publication began, roughly.
+    began: Instant,
+    /// For the current publication, only what other members have told.
     extent: Extent,
-    /// The ring, as long as the node keeps any of its objects.
+    /// The ring of an earlier publication, as long as the node keeps any of its objects.
     line: Option<L>,
 }
 
-/// The earlier publications of a track at one node.
+/// The publications of a track at one node.
 #[derive(Debug)]
 pub(crate) struct Archive<L> {
-    publications: BTreeMap<u64, Past<L>>,
+    /// The oldest first. The current publication is among them.
+    publications: Vec<Known<L>>,
     waiters: BTreeMap<PlaceId, Waiter>,
     /// The position from which a ring is protected for a waiting follower.
     pub(crate) wanted: Option<Position>,
+    /// The publication that the tree follows, if its origin is alive and has not ended it.
+    pub(crate) live: Option<u64>,
     /// The memory of the rings in `publications`, as of the last [`Archive::trim`].
     memory: usize,
 }
 
 impl<L> Default for Archive<L> {
     fn default() -> Self {
-        Self { publications: BTreeMap::new(), waiters: BTreeMap::new(), wanted: None, memory: 0 }
+        Self { publications: Vec::new(), waiters: BTreeMap::new(), wanted: None, live: None, memory: 0 }
     }
 }
 
 impl<L: Line> Archive<L> {
     // --- Publications ------------------------------------------------------------------------
 
-    /// Records that the publication `epoch` has at least this `extent`.
-    pub(crate) fn learn(&mut self, epoch: u64, extent: Extent) {
-        let past = self.publications.entry(epoch).or_insert(Past { extent, line: None });
-        past.extent = past.extent.merge(extent);
-        if self.publications.len() > PUBLICATIONS_MAX {
-            self.publications.pop_first();
+    fn index_of(&self, epoch: u64) -> Option<usize> {
+        self.publications.iter().rposition(|known| known.epoch == epoch)
+    }
+
+    /// Adds a publication at one of the indexes `first..=last`, chosen by the time of its beginning. Returns the index.
+    fn insert(&mut self, epoch: u64, began: Instant, first: usize, last: usize) -> usize {
+        let earlier = self.publications[first..last].iter().take_while(|known| known.began <= began).count();
+        self.publications.insert(first + earlier, Known { epoch, began, extent: Extent::default(), line: None });
+        first + earlier
+    }
+
+    fn forget_surplus(&mut self) {
+        let surplus = self.publications.len().saturating_sub(PUBLICATIONS_MAX);
+        self.publications.drain(..surplus);
+    }
+
+    /// Records the publication that becomes the current one. Its tree knows more than the members that told of it.
+    pub(crate) fn set_current(&mut self, epoch: u64, began: Instant, has_ended: bool) {
+        if let Some(index) = self.index_of(epoch) {
+            self.publications[index].extent = Extent::default();
+            self.publications[index].line = None;
+            return;
         }
+        let last = self.publications.len();
+        self.insert(epoch, began, if has_ended { 0 } else { last }, last);
+        self.forget_surplus();
+    }
+
+    /// Adds the publications that a member knows of, in that member's order. The length of `running` comes through the tree.
+    pub(crate) fn learn(&mut self, now: Instant, holdings: &Holdings, running: Option<u64>) {
+        let mut first = 0;
+        for (count, held) in holdings.0.iter().enumerate().rev() {
+            let index = self.index_of(held.epoch).unwrap_or_else(|| {
+                let newer = holdings.0[..count].iter().rev().find_map(|newer| self.index_of(newer.epoch));
+                let last = newer.unwrap_or(self.publications.len()).max(first);
+                let began = now.checked_sub(Duration::from_millis(held.age_ms)).unwrap_or(now);
+                self.insert(held.epoch, began, first, last)
+            });
+            first = first.max(index + 1);
+            if Some(held.epoch) != running {
+                self.publications[index].extent = self.publications[index].extent.merge(held.extent);
+            }
+        }
+        self.forget_surplus();
     }
 
     /// Stores the ring of a publication that is not the current one.
     pub(crate) fn store(&mut self, line: L) {
-        self.learn(line.epoch(), line.with(|track| track.extent()));
-        if let Some(past) = self.publications.get_mut(&line.epoch()) {
-            past.line = Some(line);
-        }
-    }
-
-    /// Forgets a publication that becomes the current one. Its tree knows more than the members that told of it.
-    pub(crate) fn forget(&mut self, epoch: u64) {
-        self.publications.remove(&epoch);
+        let (extent, oldest_arrival) = line.with(|track| (track.extent(), track.ring().holds_since()));
+        let index = match (self.index_of(line.epoch()), oldest_arrival) {
+            (Some(index), _) => index,
+            (None, Some(began)) => self.insert(line.epoch(), began, 0, self.publications.len()),
+            (None, None) => return,
+        };
+        let known = &mut self.publications[index];
+        known.extent = known.extent.merge(extent);
+        known.line = Some(line);
+        self.forget_surplus();
     }
 
     pub(crate) fn line(&self, epoch: u64) -> Option<&L> {
-        self.publications.get(&epoch)?.line.as_ref()
+        self.publications[self.index_of(epoch)?].line.as_ref()
     }
 
     /// The extent of a publication, by this node's ring of it and by what other members have told.
     pub(crate) fn extent(&self, epoch: u64, line: Option<&L>) -> Extent {
         let own = line.map(|line| line.with(|track| track.extent())).unwrap_or_default();
-        match self.publications.get(&epoch) {
-            Some(past) => own.merge(past.extent),
+        match self.index_of(epoch) {
+            Some(index) => own.merge(self.publications[index].extent),
             None => own,
         }
     }
 
-    /// The first remembered publication after `epoch`.
-    pub(crate) fn after(&self, epoch: u64) -> Option<u64> {
-        self.publications.range(epoch.checked_add(1)?..).next().map(|(epoch, _)| *epoch)
+    /// The publications after `epoch`, the oldest first.
+    ///
+    /// If nobody remembers `epoch`, only the numbers are left to go by. Then the newest publications count as far back as
+    /// their epochs descend towards it.
+    pub(crate) fn after(&self, epoch: u64) -> impl Iterator<Item = u64> {
+        let first = match self.index_of(epoch) {
+            Some(index) => index + 1,
+            None if epoch == Position::FIRST.epoch() => 0,
+            None => {
+                let mut newer = u64::MAX;
+                let is_earlier =
+                    |known: &Known<L>| known.epoch < epoch || known.epoch > std::mem::replace(&mut newer, known.epoch);
+                self.publications.iter().rposition(is_earlier).map_or(0, |index| index + 1)
+            }
+        };
+        self.publications[first..].iter().map(|known| known.epoch)
     }
 
-    pub(crate) fn newest(&self) -> Option<u64> {
-        self.publications.last_key_value().map(|(epoch, _)| *epoch)
+    /// Whether a later publication has taken the place of `epoch`. `served` is the publication that the tree follows.
+    pub(crate) fn is_superseded(&self, epoch: u64, served: Option<u64>) -> bool {
+        match (self.live, self.index_of(epoch)) {
+            (Some(live), _) => live != epoch,
+            (None, Some(index)) => index + 1 < self.publications.len(),
+            (None, None) => served.is_some_and(|served| served != epoch),
+        }
     }
 
     /// The memory of the earlier publications' rings.
@@ -113,7 +186,7 @@ impl<L: Line> Archive<L> {
 
     /// Whether any earlier publication has a [`Keep`](super::Keep) and a ring.
     pub(crate) fn keeps_any(&self) -> bool {
-        self.publications.values().flat_map(|past| &past.line).any(|line| line.with(|track| track.keep().is_some()))
+        self.publications.iter().flat_map(|known| &known.line).any(|line| line.with(|track| track.keep().is_some()))
     }
 
     /// Evicts from the earlier publications, so that all rings of the track together take no more than one ring may. That
@@ -122,7 +195,7 @@ impl<L: Line> Archive<L> {
         let size = |track: &mut Track| (track.ring().memory(), track.ring().payload_bytes());
         let (current_memory, mut newer_bytes) = current.map(|line| line.with(size)).unwrap_or_default();
         self.memory = 0;
-        for past in self.publications.values_mut().rev() {
+        for past in self.publications.iter_mut().rev() {
             let Some(line) = &past.line else { continue };
             let used = current_memory + self.memory;
             let stays = line.with(|track| {
@@ -143,26 +216,16 @@ impl<L: Line> Archive<L> {
     /// The answer to a member that asks for this node's holdings. The newest publications come first.
     pub(crate) fn holdings(&self, now: Instant, current: Option<&L>) -> Holdings {
         let mut all: Vec<Held> = Vec::new();
-        all.extend(current.map(|line| line.with(|track| track.held(now, line.epoch()))));
-        for (epoch, past) in self.publications.iter().rev() {
-            if current.is_some_and(|line| line.epoch() == *epoch) {
-                continue;
-            }
-            let mut held = match &past.line {
-                Some(line) => line.with(|track| track.held(now, *epoch)),
-                None => Held {
-                    epoch: *epoch,
-                    extent: past.extent,
-                    mode: Mode::default(),
-                    keep: None,
-                    spans: Vec::new(),
-                    ages_ms: Vec::new(),
-                },
+        for known in self.publications.iter().rev() {
+            let line = current.filter(|line| line.epoch() == known.epoch).or(known.line.as_ref());
+            let mut held = match line {
+                Some(line) => line.with(|track| track.held(now, known.epoch)),
+                None => Held::without_objects(known.epoch, known.extent, Mode::default(), None),
             };
-            held.extent = held.extent.merge(past.extent);
+            held.extent = held.extent.merge(known.extent);
+            held.age_ms = crate::unstable::age_ms(now, known.began);
             all.push(held);
         }
-        all.truncate(PUBLICATIONS_MAX);
         let mut room = PAIRS_MAX;
         for held in &mut all {
             held.spans.truncate(room);
@@ -180,9 +243,15 @@ impl<L: Line> Archive<L> {
         before != wait && wait.is_some_and(|(need, _)| need > Need::Newer)
     }
 
-    /// Whether other members were searched, for this follower, for everything before `position`.
+    /// Whether other members were searched, for this follower, for the objects of a publication up to `position`.
     pub(super) fn is_searched(&self, place: PlaceId, position: Position) -> bool {
-        self.waiters.get(&place).is_some_and(|waiter| waiter.searched >= Some(position))
+        let searched = self.waiters.get(&place).and_then(|waiter| waiter.searched);
+        searched.is_some_and(|searched| searched.epoch == position.epoch && searched.id >= position.id)
+    }
+
+    /// Whether other members were asked what follows at `position`, while this follower waited there.
+    pub(super) fn is_answered(&self, place: PlaceId, position: Position) -> bool {
+        self.waiters.get(&place).is_some_and(|waiter| waiter.answered == Some(position))
     }
 
     /// Forgets a follower's wait and searches.
@@ -190,16 +259,24 @@ impl<L: Line> Archive<L> {
         self.waiters.remove(&place);
     }
 
-    /// The strongest need among the waiting followers, and the earliest position at which one waits.
-    pub(crate) fn wait(&self) -> Option<(Need, Position)> {
-        let waits = self.waiters.values().filter_map(|waiter| waiter.wait);
-        waits.reduce(|(need, at), (other_need, other_at)| (need.max(other_need), at.min(other_at)))
+    /// The distinct waits of the followers, the earliest position first.
+    pub(crate) fn waits(&self) -> Vec<(Need, Position)> {
+        let mut waits: Vec<_> = self.waiters.values().filter_map(|waiter| waiter.wait).collect();
+        waits.sort_by_key(|(need, at)| (self.index_of(at.epoch), *at, *need));
+        waits.dedup();
+        waits
     }
 
-    /// Tells the waiting followers that everything before `position` was searched for.
-    pub(crate) fn set_searched(&mut self, position: Position) {
-        for waiter in self.waiters.values_mut().filter(|waiter| waiter.wait.is_some()) {
-            waiter.searched = Some(position);
+    /// Ends the `wait` of every follower that has it. The search has covered that publication's objects below `searched_to`.
+    pub(crate) fn answer(&mut self, wait: (Need, Position), searched_to: u64) {
+        let (need, at) = wait;
+        for waiter in self.waiters.values_mut().filter(|waiter| waiter.wait == Some(wait)) {
+            if need == Need::Hole {
+                waiter.searched = Some(Position::new(at.epoch, searched_to));
+            }
+            if need > Need::Newer {
+                waiter.answered = Some(at);
+            }
         }
     }
 }

@@ -53,6 +53,8 @@ pub struct Follow<L> {
     /// Where the follower left recent publications. The tree returns to one if the origin of a greater epoch dies.
     left: VecDeque<Position>,
     reading: Option<(L, ReaderId)>,
+    /// The generation of the current ring when `reading` was looked up. After a change, the tree may fill another ring.
+    generation: Option<u64>,
     assembler: Assembler,
     /// Objects that were taken from the ring, and not given yet.
     ahead: VecDeque<(u64, Bytes)>,
@@ -83,6 +85,7 @@ impl<L: Line> Follow<L> {
             wants_oldest,
             left: VecDeque::new(),
             reading: None,
+            generation: None,
             assembler: Assembler::default(),
             ahead: VecDeque::new(),
             needs_search: false,
@@ -167,6 +170,7 @@ impl<L: Line> Follow<L> {
     fn begin(&mut self, epochs: &mut Epochs<L>) -> Step {
         if let Some((line, reader)) = epochs.take_reader(self.place) {
             self.next = Some(Position::new(line.epoch(), line.with(|track| track.reader_id(reader))));
+            self.generation = epochs.current(self.place).is_none().then_some(epochs.generation);
             self.reading = Some((line, reader));
         } else if let Some(ended) = epochs.line() {
             self.next = Some(Position::after(ended.epoch()));
@@ -188,7 +192,9 @@ impl<L: Line> Follow<L> {
                 self.advance(to);
                 return Step::Give(Followed::Gap(from, to));
             }
-            Read::Wait if Self::may_grow(epochs, line, id) => return Step::Wait(Some(Need::Newer)),
+            Read::Wait if self.generation == Some(epochs.generation) && Self::may_grow(epochs, line, id) => {
+                return Step::Wait(Some(Need::Newer));
+            }
             Read::Frame(Frame::Gap { .. }) | Read::Wait | Read::Ended | Read::CutOff => self.close_reader(now),
             Read::Frame(_) => {}
         }
@@ -200,6 +206,9 @@ impl<L: Line> Follow<L> {
         if epochs.line().is_none_or(|current| current.epoch() != line.epoch()) {
             return false;
         }
+        if epochs.archive.is_superseded(line.epoch(), None) {
+            return false;
+        }
         let extent = epochs.archive.extent(line.epoch(), Some(line));
         extent.ending.is_none() || id < extent.next
     }
@@ -209,13 +218,11 @@ impl<L: Line> Follow<L> {
         let line = epochs.stored(at.epoch).cloned();
         let extent = epochs.archive.extent(at.epoch, line.as_ref());
         let mut resumes_at = extent.next;
-        if let Some(line) = line {
+        if let Some(line) = &line {
             let (held, ring_next) = line.with(|track| (track.first_held(at.id), track.ring().verified().id));
-            let may_grow = Self::may_grow(epochs, &line, at.id);
+            let may_grow = Self::may_grow(epochs, line, at.id);
             if held == Some(at.id) || may_grow && at.id >= ring_next {
-                let reader = line.open(now, Start::Id(at.id));
-                epochs.close_readers_up_to(now, self.place, at.epoch);
-                self.reading = Some((line, reader));
+                self.open_reader(now, epochs, line, at.id);
                 return Step::Again;
             }
             match held {
@@ -225,15 +232,15 @@ impl<L: Line> Follow<L> {
             }
         }
         if at.id < resumes_at {
-            return self.pass_hole(epochs, at, resumes_at);
+            return self.pass_hole(now, epochs, at, resumes_at);
         }
         let followed = match extent.ending {
             Some(Ending::Complete) => Followed::Complete,
             Some(Ending::Interrupted) => Followed::BrokenOff,
-            None => match self.successor(epochs, at.epoch) {
-                Ok(_) => Followed::BrokenOff,
-                Err(need) => return Step::Wait(Some(need)),
-            },
+            None if self.successor(epochs, at.epoch).is_none() => return Step::Wait(Some(Need::Newer)),
+            // Another member may have further objects, or the end.
+            None if !epochs.archive.is_answered(self.place, at) => return Step::Wait(Some(Need::Hole)),
+            None => Followed::BrokenOff,
         };
         epochs.close_readers_up_to(now, self.place, at.epoch);
         self.leave(if extent.ending.is_some() { Position::after(at.epoch) } else { at });
@@ -241,22 +248,28 @@ impl<L: Line> Follow<L> {
     }
 
     /// Reports the objects from `at` to `resumes_at` as missing, once no other member has them either.
-    fn pass_hole(&mut self, epochs: &Epochs<L>, at: Position, resumes_at: u64) -> Step {
+    fn pass_hole(&mut self, now: Instant, epochs: &mut Epochs<L>, at: Position, resumes_at: u64) -> Step {
         if !epochs.archive.is_searched(self.place, Position::new(at.epoch, resumes_at)) {
             return Step::Wait(Some(Need::Hole));
         }
         self.advance(resumes_at);
+        // A reader keeps the object after the gap from expiring, which would make a second gap.
+        if let Some(line) = epochs.stored(at.epoch).cloned()
+            && line.with(|track| track.first_held(resumes_at)) == Some(resumes_at)
+        {
+            self.open_reader(now, epochs, &line, resumes_at);
+        }
         if self.wants_oldest { Step::Again } else { Step::Give(Followed::Gap(at.id, resumes_at)) }
     }
 
     fn pass_to_successor(&mut self, epochs: &mut Epochs<L>, at: Position) -> Step {
-        let next = match self.successor(epochs, at.epoch) {
-            Ok(next) => next,
-            Err(need) => return Step::Wait(Some(need)),
+        let Some(next) = self.successor(epochs, at.epoch) else {
+            return Step::Wait(Some(Need::Newer));
         };
-        if next < at {
-            epochs.archive.remove_waiter(self.place);
+        if !epochs.archive.is_answered(self.place, at) {
+            return Step::Wait(Some(Need::Successor));
         }
+        epochs.archive.remove_waiter(self.place);
         // A publication that began after the follower had come is owed whole.
         if epochs.has_reader(self.place, next.epoch) {
             self.wants_oldest = false;
@@ -265,26 +278,21 @@ impl<L: Line> Follow<L> {
         Step::Again
     }
 
-    /// Where the follower continues after the publication `epoch`, or what it must wait for first.
-    fn successor(&self, epochs: &Epochs<L>, epoch: u64) -> Result<Position, Need> {
-        let current = epochs.line().filter(|line| line.epoch() != epoch);
-        let known = [epochs.archive.after(epoch), current.map(Line::epoch)];
-        if let Some(later) = known.into_iter().flatten().filter(|known| *known > epoch).min() {
-            if !epochs.archive.is_searched(self.place, Position::new(later, 0)) {
-                return Err(Need::Successor);
-            }
-            return Ok(self.entry_of(later));
+    /// Where the follower continues after the publication `epoch`, as far as this node knows.
+    fn successor(&self, epochs: &Epochs<L>, epoch: u64) -> Option<Position> {
+        if let Some(later) = epochs.archive.after(epoch).find(|later| self.left_at(*later).is_none()) {
+            return Some(Position::new(later, 0));
         }
-        // A smaller epoch is the newer publication if it is running, or began while this follower was there.
-        let Some(smaller) = current else { return Err(Need::Newer) };
-        let is_newer = smaller.with(|track| track.end().is_none()) || epochs.has_reader(self.place, smaller.epoch());
-        let entry = self.entry_of(smaller.epoch());
-        if is_newer && entry.id().is_some() { Ok(entry) } else { Err(Need::Newer) }
+        // Whatever its place in the order, a publication comes next if it is running, or began while this follower was there.
+        let current = epochs.line().map(Line::epoch).filter(|current| *current != epoch)?;
+        let is_newer = epochs.archive.live == Some(current) || epochs.has_reader(self.place, current);
+        let entry = self.left_at(current).unwrap_or(Position::new(current, 0));
+        (is_newer && entry.id().is_some()).then_some(entry)
     }
 
-    /// The first object of a publication that this follower has not had.
-    fn entry_of(&self, epoch: u64) -> Position {
-        self.left.iter().find(|left| left.epoch == epoch).copied().unwrap_or(Position::new(epoch, 0))
+    /// The position at which this follower has left the publication `epoch`.
+    fn left_at(&self, epoch: u64) -> Option<Position> {
+        self.left.iter().find(|left| left.epoch == epoch).copied()
     }
 
     fn leave(&mut self, at: Position) {
@@ -298,6 +306,12 @@ impl<L: Line> Follow<L> {
         if let Some(next) = &mut self.next {
             next.id = next.id.max(id);
         }
+    }
+
+    fn open_reader(&mut self, now: Instant, epochs: &mut Epochs<L>, line: &L, id: u64) {
+        self.reading = Some((line.clone(), line.open(now, Start::Id(id))));
+        self.generation = Some(epochs.generation);
+        epochs.close_readers_up_to(now, self.place, line.epoch());
     }
 
     fn close_reader(&mut self, now: Instant) {

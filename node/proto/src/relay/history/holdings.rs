@@ -26,7 +26,7 @@ pub enum HistoryMessage {
     Holdings(Holdings),
 }
 
-/// The publications of a track that a node remembers, and the objects that the node holds of each.
+/// The publications of a track that a node remembers, the newest first, and the objects that the node holds of each.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Holdings(pub(crate) Vec<Held>);
 
@@ -42,6 +42,9 @@ impl Holdings {
 pub(crate) struct Held {
     #[serde(rename = "e")]
     pub(crate) epoch: u64,
+    /// The time since the publication began.
+    #[serde(rename = "b")]
+    pub(crate) age_ms: u64,
     #[serde(rename = "x")]
     pub(crate) extent: Extent,
     #[serde(rename = "m")]
@@ -57,6 +60,10 @@ pub(crate) struct Held {
 }
 
 impl Held {
+    pub(crate) const fn without_objects(epoch: u64, extent: Extent, mode: Mode, keep: Option<Keep>) -> Self {
+        Self { epoch, age_ms: 0, extent, mode, keep, spans: Vec::new(), ages_ms: Vec::new() }
+    }
+
     /// A lower bound on the age of the objects below `id`. Copies inherit it, so copying does not prolong their life.
     pub(crate) fn age_below(&self, id: u64) -> Duration {
         match self.ages_ms.iter().find(|(below, _)| id <= *below) {

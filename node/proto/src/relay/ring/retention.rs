@@ -59,10 +59,16 @@ impl Ring {
             }
             Retention::Recent | Retention::Small => self.bytes > self.share || is_old,
             Retention::Kept { keep, room, newer_bytes } => {
-                let after_front = (self.payload_bytes() + objects * HEADER_BYTES).saturating_sub(bytes);
-                self.memory() > room || others > 0 && keep.has_expired(age, newer_bytes + after_front)
+                self.memory() > room || others > 0 && keep.has_expired(age, newer_bytes + self.payload_after(front))
             }
         }
+    }
+
+    /// The payload bytes that stay if `front` is evicted, roughly. The further chunks of a large object go with its first one.
+    fn payload_after(&self, front: &Entry) -> usize {
+        let evicted = self.entries.iter().take_while(|entry| entry.content.id() == front.content.id());
+        let payload = evicted.map(|entry| entry.content.size()).map(|(bytes, objects)| bytes - objects * HEADER_BYTES);
+        self.payload_bytes().saturating_sub(payload.sum())
     }
 
     /// The limit on the ring's bytes, including the objects that readers still need.

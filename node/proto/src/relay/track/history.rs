@@ -112,8 +112,7 @@ impl Track {
 
     /// This publication as a part of the node's holdings. A fetch carries no seals, so a signed track offers no objects.
     pub(crate) fn held(&self, now: Instant, epoch: u64) -> Held {
-        let mut held =
-            Held { epoch, extent: self.extent(), mode: self.mode, keep: self.keep(), spans: vec![], ages_ms: vec![] };
+        let mut held = Held::without_objects(epoch, self.extent(), self.mode, self.keep());
         if self.integrity == Integrity::None {
             held.spans = self.ring.spans();
             for (id, at) in self.ring.arrivals(AGE_SAMPLES) {

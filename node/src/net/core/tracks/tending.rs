@@ -6,7 +6,7 @@ use banyan_gossip::{TrackName, unstable::backoff};
 use banyan_proto::unstable::{history::history_share, ms};
 use banyan_tree::{Tree, unstable::LIGHT_BYTES_PER_S};
 
-use super::{GOSSIP_DELAY, IdleState, LocalTrack, Repair};
+use super::{GOSSIP_DELAY, IdleState, LocalTrack, REPUBLISH_WAIT_MAX, Repair};
 use crate::{
     mesh::{self, inspect},
     net::{
@@ -267,9 +267,10 @@ impl Core {
         let Some(local) = self.tracks.get_mut(track).filter(|local| local.published.is_some()) else {
             return;
         };
-        // Members stay with a publication that began while this one's node was away, even after its end.
-        let is_passed_over = local.resumed.is_some() && self.mesh.has_greater_publication(track);
-        if !self.mesh.is_overtaken(track) && !is_passed_over {
+        // Trees follow the greatest epoch, so an ended publication would hide a later one with a smaller epoch.
+        let is_served = local.ended.is_some_and(|at| now.saturating_duration_since(at) >= REPUBLISH_WAIT_MAX);
+        let must_yield = self.mesh.is_overtaken(track) || is_served && self.mesh.is_published_elsewhere(track);
+        if !must_yield {
             return;
         }
         if let Some(line) = local.published.take() {

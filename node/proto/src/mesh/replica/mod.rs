@@ -1,0 +1,277 @@
+//! One node's replica of a track's [history](crate::relay::history): keeps it whole with the help of other members.
+//!
+//! The node *searches* when a follower waits for objects that the rings lack, and once when it joins a kept publication. In a
+//! search it asks members for their holdings, and fetches what it lacks, one slice at a time. When nothing is left to fetch,
+//! the search ends, and the followers report the remaining holes as gaps.
+
+mod search;
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{
+    PeerId, Role, TrackName,
+    unstable::{RowExtension, backoff},
+};
+use banyan_tree::{Right, State, Tree};
+
+use self::search::{ASKED_AT_ONCE, Scope, Search, running_epoch};
+use super::{Mesh, explain::inspect, extension::Extension};
+use crate::relay::{
+    Epochs, Track, TrackConfig,
+    epochs::Line,
+    history::{Fetch, HistoryMessage, Holdings, Keep, Need, Position, without},
+};
+
+/// How long a fetch waits for further answers, which may name a better holder.
+const CHOICE_DELAY: Duration = Duration::from_millis(100);
+/// The first and the longest pause after a failed fetch.
+const FAILURE_PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
+/// The pause before a search is repeated for the same waits, and before a search that cannot end asks its members again.
+const REPEAT_PAUSE: Duration = Duration::from_secs(5);
+
+/// The history of one track at one node.
+#[derive(Debug, Default)]
+pub struct Replica {
+    search: Option<Search>,
+    /// The cause of the last search, and its end.
+    last: Option<(Cause, Instant)>,
+    /// The publication whose history this node has copied.
+    copied: Option<u64>,
+    /// What a member has said is kept of a publication. The word may come before the publication's first frame.
+    promised: Option<(u64, Keep)>,
+    /// The children that know what is kept, with their tickets.
+    told: BTreeSet<(PeerId, u64)>,
+    is_fetching: bool,
+}
+
+/// The followers' waits and the current epoch, as a search found them.
+type Cause = (Vec<(Need, Position)>, Option<u64>);
+
+/// The result of [`Replica::tend`].
+#[derive(Debug, Default)]
+pub struct Tended {
+    /// A stream to open. Pass the fetch to [`Replica::on_fetched`] when the stream has ended, for whatever reason.
+    pub fetch: Option<Fetch>,
+    /// Whether the followers must be woken.
+    pub has_news: bool,
+    /// Whether the replica must be tended again soon.
+    pub is_busy: bool,
+}
+
+impl Replica {
+    /// Handles a message from the linked peer `from`. Tend the replica and wake the followers afterwards.
+    pub fn on_message<L: Line>(
+        &mut self,
+        now: Instant,
+        mesh: &mut Mesh,
+        (name, epochs): (&TrackName, &mut Epochs<L>),
+        from: PeerId,
+        message: HistoryMessage,
+    ) {
+        match message {
+            HistoryMessage::Keep(epoch, keep) => self.promised = Some((epoch, keep)),
+            HistoryMessage::Ask => {
+                let mut holdings = Holdings::default();
+                if mesh.may_read_history(name, &from) {
+                    holdings = epochs.archive.holdings(now, epochs.line());
+                }
+                mesh.send_history(from, name, HistoryMessage::Holdings(holdings));
+            }
+            HistoryMessage::Holdings(holdings) => {
+                let Some(member) = self.search.as_mut().and_then(|search| search.members.get_mut(&from)) else {
+                    return;
+                };
+                if member.holdings.is_some() || !holdings.is_bounded() {
+                    return;
+                }
+                let running = running_epoch(mesh, name);
+                epochs.archive.learn(now, &holdings, running);
+                for held in &holdings.0 {
+                    if Some(held.epoch) == running
+                        && let Some(keep) = held.keep
+                    {
+                        // A parent of an earlier version does not tell what is kept.
+                        self.promised = Some((held.epoch, keep));
+                    }
+                }
+                member.holdings = Some(holdings);
+            }
+        }
+    }
+
+    /// Does the work that is due. Call it several times a second, and after each message and fetch.
+    pub fn tend<L: Line>(&mut self, now: Instant, mesh: &mut Mesh, name: &TrackName, epochs: &mut Epochs<L>) -> Tended {
+        let is_kept = self.spread_keep(mesh, name, epochs);
+        let live = live_epoch(mesh, name);
+        let has_news = std::mem::replace(&mut epochs.archive.live, live) != live;
+        let mut waits = epochs.archive.waits();
+        let has_ended = epochs.line().is_some_and(|line| line.with(|track| track.end().is_some()));
+        if inspect::has_origin(mesh, name) && !has_ended {
+            // The tree brings the newer objects. The tree of an ended publication may hide a later one with a smaller epoch.
+            waits.retain(|(need, _)| *need > Need::Newer);
+        }
+        let need = waits.iter().map(|(need, _)| *need).max();
+        let epoch = epochs.line().map(Line::epoch);
+        let must_copy = is_kept && self.copied != epoch;
+        if self.search.as_ref().is_some_and(|search| search.horizon.map(|horizon| horizon.epoch()) != epoch) {
+            self.search = None;
+        }
+        let is_due = match &self.last {
+            Some(((last_waits, last_epoch), ended)) => {
+                *last_waits != waits || *last_epoch != epoch || now >= *ended + REPEAT_PAUSE
+            }
+            None => true,
+        };
+        if self.search.is_none() && (must_copy || need.is_some() && is_due) {
+            self.search = Some(Search::new(now, epochs));
+        }
+        let mut tended = Tended { is_busy: need > Some(Need::Newer), has_news, fetch: None };
+        epochs.set_wanted(first_wanted(&waits));
+        let Some(search) = &mut self.search else {
+            return tended;
+        };
+        for (_, at) in &waits {
+            if let Some(id) = at.id() {
+                search.wanted.entry(at.epoch()).and_modify(|first| *first = id.min(*first)).or_insert(id);
+            }
+        }
+        search.add_members(now, mesh, name, epochs, ASKED_AT_ONCE);
+        let awaits_answers = search.ask(now, mesh, name);
+        if self.is_fetching || now < search.paused_until || awaits_answers && now < search.began + CHOICE_DELAY {
+            return Tended { is_busy: true, ..tended };
+        }
+        tended.fetch = match search.next_fetch(mesh, name, epochs, Scope::Wanted) {
+            None if must_copy && need <= Some(Need::Newer) => search.next_fetch(mesh, name, epochs, Scope::All),
+            fetch => fetch,
+        };
+        self.is_fetching = tended.fetch.is_some();
+        if self.is_fetching || awaits_answers {
+            return Tended { is_busy: true, ..tended };
+        }
+        let asked = search.members.len();
+        if need == Some(Need::Hole) && search.add_members(now, mesh, name, epochs, asked + ASKED_AT_ONCE) {
+            search.ask(now, mesh, name);
+            return tended;
+        }
+        let mut is_over = !waits.is_empty() || search.may_end(now, mesh, name, epochs, None);
+        for wait in &waits {
+            if search.may_end(now, mesh, name, epochs, Some(*wait)) {
+                epochs.archive.answer(*wait, search.searched_to(mesh, name, epochs, wait.1.epoch()));
+                tended.has_news |= wait.0 > Need::Newer;
+            } else {
+                is_over = false;
+            }
+        }
+        if !is_over {
+            for member in search.members.values_mut() {
+                if member.holdings.is_some() && now >= member.since + REPEAT_PAUSE {
+                    member.ask_again(now);
+                }
+            }
+            return tended;
+        }
+        if need <= Some(Need::Newer) && is_kept {
+            self.copied = epoch;
+        }
+        self.search = None;
+        self.last = Some(((waits, epoch), now));
+        Tended { has_news: true, is_busy: true, ..tended }
+    }
+
+    /// Applies what is kept to the current ring, and tells the children. Returns whether the current publication is kept.
+    fn spread_keep<L: Line>(&mut self, mesh: &mut Mesh, name: &TrackName, epochs: &Epochs<L>) -> bool {
+        let Some(line) = epochs.line() else { return false };
+        let promised = self.promised.take_if(|(epoch, _)| *epoch == line.epoch());
+        let is_origin = mesh.tree(name).is_some_and(|tree| tree.state() == State::Origin);
+        let keep = line.with(|track| {
+            if let (Some((_, keep)), None, false) = (promised, track.keep(), is_origin) {
+                track.set_keep(Some(keep));
+            }
+            track.keep()
+        });
+        let Some(keep) = keep else { return false };
+        let children: BTreeSet<(PeerId, u64)> = mesh.tree(name).into_iter().flat_map(Tree::children).collect();
+        for (child, _) in children.difference(&self.told) {
+            mesh.send_history(*child, name, HistoryMessage::Keep(line.epoch(), keep));
+        }
+        self.told = children;
+        // A child that is not linked, or whose row has not come yet, is told later.
+        self.told.retain(|(child, _)| mesh.speaks_extensions(child));
+        true
+    }
+
+    /// Stores what a fetch has brought. `new_line` makes the line of a publication that this node has no ring of. Tend the
+    /// replica and wake the readers afterwards.
+    pub fn on_fetched<L: Line>(
+        &mut self,
+        now: Instant,
+        epochs: &mut Epochs<L>,
+        fetch: Fetch,
+        (config, new_line): (TrackConfig, impl FnOnce(u64, Track) -> L),
+    ) {
+        self.is_fetching = false;
+        let Some(search) = &mut self.search else { return };
+        let Some(member) = search.members.get_mut(&fetch.holder()) else { return };
+        if fetch.reached == fetch.from {
+            member.failures += 1;
+            search.paused_until = now + backoff(FAILURE_PAUSES, member.failures - 1);
+            // Other members may have got the objects from the failed holder meanwhile.
+            for member in search.members.values_mut() {
+                member.ask_again(now);
+            }
+            return;
+        }
+        let mut publications = member.holdings.iter_mut().flat_map(|holdings| &mut holdings.0);
+        let Some(held) = publications.find(|held| held.epoch == fetch.epoch) else { return };
+        let sent = (fetch.from, fetch.reached);
+        held.spans = held.spans.iter().flat_map(|span| without(*span, [sent])).collect();
+        let chunks = fetch.into_chunks();
+        let Some(first) = chunks.first() else { return };
+        if epochs.stored(held.epoch).is_none() {
+            let mut track = Track::new(config, held.mode, first.id);
+            track.set_keep(held.keep);
+            epochs.archive.store(new_line(held.epoch, track));
+        }
+        epochs.set_wanted(first_wanted(&epochs.archive.waits()));
+        if let Some(line) = epochs.stored(held.epoch) {
+            line.with(|track| track.fill(now, &chunks, held));
+        }
+    }
+}
+
+/// The earliest object that a follower waits for.
+fn first_wanted(waits: &[(Need, Position)]) -> Option<Position> {
+    waits.iter().find(|(need, _)| *need == Need::Hole).map(|(_, at)| *at)
+}
+
+/// The epoch that the tree follows, if its origin is alive and has not ended it.
+fn live_epoch(mesh: &Mesh, name: &TrackName) -> Option<u64> {
+    let source = mesh.tree(name)?.source()?;
+    let entry = mesh.table().live(&source.origin)?.tracks.get(name)?;
+    (entry.role == Role::Origin && entry.epoch == source.epoch).then_some(source.epoch)
+}
+
+impl Mesh {
+    /// Whether `peer` answers questions about history, and serves fetches.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn serves_history(&self, peer: &PeerId) -> bool {
+        self.table().extension(peer).is_some_and(RowExtension::serves_history)
+    }
+
+    /// Whether the rules let `peer` have the kept objects of `track`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_read_history(&self, track: &TrackName, peer: &PeerId) -> bool {
+        self.allows(Right::Subscribe, track, peer) || self.allows(Right::Publish, track, peer)
+    }
+
+    fn send_history(&mut self, to: PeerId, track: &TrackName, message: HistoryMessage) {
+        if self.serves_history(&to) {
+            self.send_extension(to, Extension::Kept(track.clone(), message));
+        }
+    }
+}

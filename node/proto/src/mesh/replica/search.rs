@@ -1,0 +1,257 @@
+//! A search: which members are asked, what is fetched from them, and when nothing more can be hoped for.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{PeerId, Role, TrackName};
+use banyan_tree::{Right, State, Tree};
+
+use crate::{
+    mesh::{Mesh, explain::inspect},
+    relay::{
+        Epochs, Integrity,
+        epochs::Line,
+        history::{Fetch, HistoryMessage, Holdings, Need, Position, without},
+    },
+};
+
+/// Number of members that are asked at a time. Further ones are asked only while a follower waits at a hole.
+pub(super) const ASKED_AT_ONCE: usize = 8;
+/// Maximum number of members that are asked in one search.
+const ASKED_MAX: usize = 64;
+/// The interval between questions to a member that has not answered, and the time after which the search does without it.
+const ASK_INTERVAL: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The failed fetches after which a holder is given up. With their pauses they take half a minute.
+const FAILURES_MAX: u32 = 10;
+/// A node that has just started does not know its mesh yet, and ends no search.
+const START_UP: Duration = Duration::from_secs(3);
+/// How long a search lasts at a node without a path to the origin. The holders may be beyond the same cut.
+const DETACHED_PATIENCE: Duration = Duration::from_secs(60);
+
+/// One search.
+#[derive(Debug)]
+pub(super) struct Search {
+    pub(super) began: Instant,
+    /// The end of the current ring when the search began. The answers cover no later object.
+    pub(super) horizon: Option<Position>,
+    /// For each publication in which a follower has waited: the first object that was waited for.
+    pub(super) wanted: BTreeMap<u64, u64>,
+    pub(super) members: BTreeMap<PeerId, Member>,
+    /// No fetch begins before this time.
+    pub(super) paused_until: Instant,
+}
+
+/// The objects that a fetch is chosen from.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Scope {
+    /// Those that followers wait for, and the later ones of the same publications.
+    Wanted,
+    All,
+}
+
+/// A member that is asked in a search.
+#[derive(Debug)]
+pub(super) struct Member {
+    pub(super) since: Instant,
+    /// The time of the last question or dial, and whether it was a question.
+    tried: Option<(Instant, bool)>,
+    /// The member's answer, without the objects that it has already sent.
+    pub(super) holdings: Option<Holdings>,
+    pub(super) failures: u32,
+}
+
+impl Member {
+    const fn new(now: Instant) -> Self {
+        Self { since: now, tried: None, holdings: None, failures: 0 }
+    }
+
+    pub(super) fn ask_again(&mut self, now: Instant) {
+        *self = Self { failures: self.failures, ..Self::new(now) };
+    }
+}
+
+impl Search {
+    pub(super) fn new<L: Line>(now: Instant, epochs: &Epochs<L>) -> Self {
+        let horizon = epochs.line().map(|line| Position::new(line.epoch(), line.with(|track| track.ring().next().id)));
+        Self { began: now, horizon, wanted: BTreeMap::new(), members: BTreeMap::new(), paused_until: now }
+    }
+
+    /// Adds members until `count` are asked; returns whether any was added. The origin and the parent come first, then linked
+    /// members. Only a hole is worth new links, and the origin's knowledge in a small mesh.
+    pub(super) fn add_members<L: Line>(
+        &mut self,
+        now: Instant,
+        mesh: &Mesh,
+        name: &TrackName,
+        epochs: &Epochs<L>,
+        count: usize,
+    ) -> bool {
+        let origin = mesh.tree(name).and_then(Tree::source).map(|source| source.origin);
+        // An origin that appears late is asked in addition to the others.
+        let lacks_origin = origin.is_some_and(|origin| origin != mesh.me && !self.members.contains_key(&origin));
+        let room = count.min(ASKED_MAX).saturating_sub(self.members.len());
+        if room == 0 && !lacks_origin {
+            return false;
+        }
+        let parent = mesh.tree(name).and_then(Tree::parent);
+        let mut candidates = Vec::new();
+        for row in mesh.table().iter_live() {
+            let peer = row.peer;
+            let role = row.tracks.get(name).map(|entry| entry.role);
+            let is_origin = origin == Some(peer) || matches!(role, Some(Role::Origin | Role::Ended));
+            let is_member = role.is_some() || is_origin || parent == Some(peer);
+            if peer == mesh.me || !is_member || room == 0 && origin != Some(peer) || self.members.contains_key(&peer) {
+                continue;
+            }
+            let is_linked = mesh.links.link(&peer).is_some();
+            let is_in_reach = is_linked || count > ASKED_AT_ONCE || is_origin && !mesh.is_crowd();
+            if is_in_reach && mesh.serves_history(&peer) && is_trusted(mesh, name, epochs, &peer) {
+                candidates.push((!is_origin, parent != Some(peer), !is_linked, peer));
+            }
+        }
+        candidates.sort_unstable();
+        candidates.truncate(room.max(1));
+        self.members.extend(candidates.iter().map(|(.., peer)| (*peer, Member::new(now))));
+        !candidates.is_empty()
+    }
+
+    /// Asks or dials the members that have not answered. Returns whether any answer is still expected.
+    pub(super) fn ask(&mut self, now: Instant, mesh: &mut Mesh, name: &TrackName) -> bool {
+        // A member that returns is asked anew.
+        self.members.retain(|peer, _| mesh.table().live(peer).is_some());
+        let mut awaits_answers = false;
+        for (peer, member) in self.members.iter_mut().filter(|(_, member)| member.holdings.is_none()) {
+            awaits_answers |= now < member.since + ANSWER_TIMEOUT;
+            let is_linked = mesh.links.link(peer).is_some();
+            if member.tried.is_some_and(|(at, was_linked)| was_linked == is_linked && now < at + ASK_INTERVAL) {
+                continue;
+            }
+            member.tried = Some((now, is_linked));
+            if is_linked {
+                mesh.send_history(*peer, name, HistoryMessage::Ask);
+            } else {
+                mesh.reach_for(now, *peer);
+            }
+        }
+        awaits_answers
+    }
+
+    /// The fetch for the earliest objects that a member holds and this node lacks, among those of `scope`. Of several holders,
+    /// the one with the fewest children is chosen: its uplink delays nobody.
+    pub(super) fn next_fetch<L: Line>(
+        &self,
+        mesh: &mut Mesh,
+        name: &TrackName,
+        epochs: &Epochs<L>,
+        scope: Scope,
+    ) -> Option<Fetch> {
+        let running = running_epoch(mesh, name);
+        let mut own: BTreeMap<u64, Vec<(u64, u64)>> = BTreeMap::new();
+        let mut offers = Vec::new();
+        for (peer, member) in self.members.iter().filter(|(_, member)| member.failures < FAILURES_MAX) {
+            let entry = mesh.table().live(peer).and_then(|row| row.tracks.get(name));
+            let children = entry.map_or(0, |entry| entry.children);
+            let rank = (member.failures, children, mesh.rng.u32(..));
+            for held in member.holdings.iter().flat_map(|holdings| &holdings.0) {
+                let first = match (scope, self.wanted.get(&held.epoch)) {
+                    (Scope::All, _) => 0,
+                    (Scope::Wanted, Some(id)) => *id,
+                    (Scope::Wanted, None) => continue,
+                };
+                let end = match self.horizon {
+                    _ if Some(held.epoch) != running => u64::MAX,
+                    Some(horizon) if horizon.epoch() == held.epoch => horizon.id().unwrap_or(0),
+                    _ => continue,
+                };
+                let spans = own.entry(held.epoch).or_insert_with(|| match epochs.stored(held.epoch) {
+                    Some(line) => line.with(|track| track.spans()),
+                    None => Vec::new(),
+                });
+                let offered = held.spans.iter().map(|(from, to)| (first.max(*from), end.min(*to)));
+                if let Some(range) = offered.flat_map(|span| without(span, spans.iter().copied())).next() {
+                    offers.push((held.epoch, range.0, rank, range.1, *peer));
+                }
+            }
+        }
+        let (epoch, from, _, to, holder) = offers.into_iter().min()?;
+        Some(Fetch::new(holder, epoch, (from, to)))
+    }
+
+    /// Whether the members that were asked are all that can be hoped for, for a follower's `wait` or else for a copy.
+    pub(super) fn may_end<L: Line>(
+        &self,
+        now: Instant,
+        mesh: &Mesh,
+        name: &TrackName,
+        epochs: &Epochs<L>,
+        wait: Option<(Need, Position)>,
+    ) -> bool {
+        let state = mesh.tree(name).map(Tree::state);
+        if now >= self.began + DETACHED_PATIENCE {
+            return true;
+        }
+        if state != Some(State::Attached) && now < mesh.started + START_UP {
+            return false;
+        }
+        match wait {
+            Some((Need::Hole, at)) if may_go_on(mesh, name, epochs, at.epoch()) => {
+                self.has_heard_origin(mesh, name, epochs, at.epoch())
+            }
+            // An origin may leave as soon as its publication has ended.
+            Some((Need::Hole | Need::Successor, _)) => true,
+            Some((Need::Newer, _)) | None => matches!(state, Some(State::Attached | State::Origin)),
+        }
+    }
+
+    /// Whether the origin of `epoch` has said what it holds, or cannot say so. A restarted origin gets back what is kept from
+    /// its publisher, so without its word a hole is no gap.
+    fn has_heard_origin<L: Line>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, epoch: u64) -> bool {
+        let Some(tree) = mesh.tree(name) else { return false };
+        let Some(origin) = tree.source().filter(|source| source.epoch == epoch).map(|source| source.origin) else {
+            return false;
+        };
+        if origin == mesh.me {
+            return true;
+        }
+        if let Some(member) = self.members.get(&origin) {
+            return member.holdings.iter().flat_map(|holdings| &holdings.0).any(|held| held.epoch == epoch);
+        }
+        let may_be_asked = mesh.serves_history(&origin) && is_trusted(mesh, name, epochs, &origin);
+        tree.state() == State::Attached && inspect::has_origin(mesh, name) && !may_be_asked
+    }
+
+    /// The id below which this search has found every object of `epoch`.
+    pub(super) fn searched_to<L: Line>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, epoch: u64) -> u64 {
+        match self.horizon {
+            _ if running_epoch(mesh, name) != Some(epoch) => epochs.archive.extent(epoch, epochs.stored(epoch)).next,
+            Some(horizon) if horizon.epoch() == epoch => horizon.id().unwrap_or(0),
+            _ => 0,
+        }
+    }
+}
+
+/// Whether the publication `epoch` is running, or may be resumed.
+fn may_go_on<L: Line>(mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, epoch: u64) -> bool {
+    let has_ended = epochs.archive.extent(epoch, epochs.stored(epoch)).ending.is_some();
+    !has_ended && !epochs.archive.is_superseded(epoch, running_epoch(mesh, name))
+}
+
+/// The epoch whose new objects the tree brings; `None` if nobody publishes the track.
+pub(super) fn running_epoch(mesh: &Mesh, name: &TrackName) -> Option<u64> {
+    if !inspect::has_origin(mesh, name) {
+        return None;
+    }
+    mesh.tree(name)?.source().map(|source| source.epoch)
+}
+
+/// Whether this node takes history from `peer`. Members of an unsigned publication trust each other. While this node has
+/// no publication that says so, it trusts only peers that may publish the track themselves.
+fn is_trusted<L: Line>(mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, peer: &PeerId) -> bool {
+    match epochs.line() {
+        Some(line) => line.with(|track| track.integrity() == Integrity::None) && mesh.may_read_history(name, peer),
+        None => mesh.allows(Right::Publish, name, peer),
+    }
+}
