@@ -6,6 +6,7 @@ mod chain_of_four;
 mod churn;
 mod cold_crowd;
 mod costly;
+mod feed;
 mod flapping_link;
 mod flash_crowd;
 mod flat_out;
@@ -136,6 +137,7 @@ const ONE_SITE: &[Scenario] = &[
     many_publishers::FEW_SLOTS,
     overload::SCENARIO,
     random::SCENARIO,
+    feed::SCENARIO,
 ];
 
 /// Worlds with up to so many hosts and tracks are checked after every step.

@@ -29,7 +29,7 @@ macro_rules! scenarios {
 
         #[test]
         fn every_scenario_is_run() {
-            let tested = [$($name,)* "liar", "random", "drawn", "drawn-settled", "drawn-publishers", "waiting-40x5", "half-a-link-40"];
+            let tested = [$($name,)* "liar", "random", "feed", "drawn", "drawn-settled", "drawn-publishers", "waiting-40x5", "half-a-link-40"];
             let missing: Vec<&str> =
                 scenarios::ALL.iter().map(|scenario| scenario.name).filter(|name| !tested.contains(name)).collect();
             assert!(missing.is_empty(), "{missing:?} have no test");
@@ -195,6 +195,13 @@ fn random_faults_break_nothing() {
     }
 }
 
+#[test]
+fn a_feed_outlives_drawn_restarts_kills_and_cuts() {
+    for seed in 1..=30 {
+        run("feed", Params::new(0, seed));
+    }
+}
+
 /// Small enough to be checked after every step.
 #[test]
 fn runs_with_costs_keep_the_invariants_and_repeat() {
@@ -218,9 +225,13 @@ fn a_crowd_waits_longer_for_fewer_cores() {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    for (name, nodes, wire) in
-        [("random", 9, false), ("random", 6, true), ("kill-interior", 40, false), ("drawn", 0, false)]
-    {
+    for (name, nodes, wire) in [
+        ("random", 9, false),
+        ("random", 6, true),
+        ("kill-interior", 40, false),
+        ("drawn", 0, false),
+        ("feed", 0, false),
+    ] {
         let params = Params { wire, ..Params::new(nodes, 7) };
         let [first, second] = [(); 2].map(|()| run(name, params.clone()).trace);
         assert_eq!(first, second, "{name}");

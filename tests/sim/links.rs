@@ -1,11 +1,12 @@
 //! What the program does between its machine and its links.
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, Role};
 use banyan_node::{
     mesh::{
         self, Control, Input, Output, Session,
         message::{Probe, Probed},
         supersedes,
+        unstable::Extension,
     },
     relay::epochs::Publication,
 };
@@ -102,6 +103,9 @@ impl World {
 
     fn on_packet(&mut self, host: u32, other: u32, id: ConnId, link: bool, packet: Packet) {
         match packet {
+            Packet::Extension(Extension::Kept(track, message)) => {
+                self.on_history_message(host, self.peer(other), &track, message);
+            }
             Packet::Extension(message) => {
                 let from = self.peer(other);
                 self.with_mesh(host, |mesh, now| mesh.handle_extension(now, from, message));
@@ -203,8 +207,10 @@ impl World {
                 place.disk.sync();
                 self.checks.born(host, incarnation);
             }
-            Output::Open { track, parent, ticket, epoch, age, terms, .. } => {
-                let publication = Publication { epoch, age, ended: false };
+            Output::Open { track, parent, ticket, epoch, origin, age, terms, .. } => {
+                let entry = self.mesh(host).and_then(|mesh| mesh.table().live(&origin)?.tracks.get(&track));
+                let ended = entry.is_some_and(|entry| entry.role == Role::Ended && entry.epoch == epoch);
+                let publication = Publication { epoch, age, ended };
                 self.open_pull(host, track, &parent, ticket, publication, terms);
             }
             Output::Close { track, parent, ticket, owed } => self.close_pull(host, &track, &parent, ticket, owed),

@@ -58,6 +58,11 @@ impl Checks {
         self.leaving.insert(host);
     }
 
+    /// A host that stands still cannot notice that its parent has forgotten it.
+    pub(crate) fn stalled(&mut self, host: u32) {
+        self.strangers.forget(host);
+    }
+
     pub(crate) fn died(&mut self, host: u32) {
         self.slots_used.remove(&host);
         self.loops.forget(host);
@@ -118,6 +123,11 @@ impl World {
     /// The host lies from now on: nobody is held to what it says.
     pub fn expect_lies_of(&mut self, host: u32) {
         self.checks.liars.insert(host);
+    }
+
+    /// Whether the node of a host has begun to leave the mesh.
+    pub(crate) fn is_leaving(&self, host: u32) -> bool {
+        self.checks.leaving.contains(&host)
     }
 
     /// What was published, and what became of it.

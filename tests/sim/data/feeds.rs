@@ -44,6 +44,12 @@ impl World {
         if opening.is_loan() {
             return self.on_loan_opening(host, conn, &opening);
         }
+        if opening.is_fetch() {
+            if self.on_fetch_opening(host, other, conn, &opening).is_none() {
+                self.close_end(conn, host);
+            }
+            return;
+        }
         let (track, ticket) = (opening.track.clone(), opening.ticket);
         let key = (other, ticket);
         let fresh = |local: &&mut LocalTrack| !local.feeds.contains_key(&key) && !local.waiting.contains_key(&key);
@@ -174,6 +180,7 @@ impl World {
     /// Sends a child what it may have, as much as its stream takes.
     pub(crate) fn pump(&mut self, host: u32, conn: ConnId) {
         let Some((track, key)) = self.feed_of(host, conn) else {
+            self.pump_kept(host, conn);
             return;
         };
         loop {

@@ -2,24 +2,30 @@
 
 mod connections;
 mod feeds;
+mod followers;
+mod history;
 mod line;
 mod loans;
 mod partings;
 mod publications;
 mod pulls;
+mod resumable;
 mod subscriptions;
 mod traffic;
 
-use std::{collections::BTreeMap, ops::Bound};
+use std::{collections::BTreeMap, ops::Bound, time::Instant};
 
 use banyan_gossip::TrackName;
 use banyan_node::{
     mesh::{Input, Whereabouts},
-    relay::{Epochs, Opening},
+    relay::{Epochs, Opening, epochs::PlaceId},
 };
+use banyan_proto::unstable::history::Follow;
 
-pub(crate) use self::connections::DataConnections;
-use self::{feeds::Feeding, line::Line, pulls::Pulling, subscriptions::Subscription, traffic::Sampled};
+pub(crate) use self::{connections::DataConnections, resumable::Resumption};
+use self::{
+    feeds::Feeding, history::History, line::Line, pulls::Pulling, subscriptions::Subscription, traffic::Sampled,
+};
 use crate::{
     conn::{ConnId, Use},
     host::Arrival,
@@ -32,7 +38,13 @@ use crate::{
 pub(crate) struct LocalTrack {
     epochs: Epochs<Line>,
     subscription: Option<Subscription>,
+    followers: BTreeMap<PlaceId, Follow<Line>>,
+    history: History,
     published: bool,
+    /// Whether the own publication began on an earlier process.
+    is_resumed: bool,
+    /// When the own publication ended.
+    ended: Option<Instant>,
     /// When the own publication began, as long as its first objects are kept for followers that are on their way.
     awaited_since: Option<Nanos>,
     pulls: BTreeMap<(u32, u64), Pulling>,
@@ -115,6 +127,7 @@ impl World {
             let peer = self.peer(key.0);
             self.input(host, Input::ChildClosed { track, peer, ticket: key.1 });
         } else {
+            self.on_kept_stream_closed(host, conn);
             self.on_loan_closed(host, conn);
         }
     }
@@ -137,6 +150,8 @@ impl World {
             self.tend(host, &track);
             self.lapse_claims(host, &track);
             self.tend_loans(host, &track);
+            self.tend_history(host, &track);
+            self.tend_ended(host, &track);
             self.poll_partings(host, &track);
             if costs {
                 self.report_forwarded(host, track);
@@ -190,7 +205,7 @@ impl World {
         let Some(local) = self.track(host, track) else {
             return;
         };
-        if local.subscription.is_some() {
+        if local.epochs.subscribers() > 0 {
             let now = self.instant();
             if let Some(process) = self.process(host) {
                 // A node that is leaving takes part in nothing any more.
@@ -198,7 +213,9 @@ impl World {
             }
         } else if let Some(local) = self.process(host).and_then(|process| process.tracks.remove(track)) {
             let partings = local.partings.into_iter().map(|parting| parting.conn);
-            local.borrowers.into_keys().chain(partings).for_each(|conn| self.close_end(conn, host));
+            for conn in local.borrowers.into_keys().chain(partings).chain(local.history.into_conns()) {
+                self.close_end(conn, host);
+            }
         }
     }
 }

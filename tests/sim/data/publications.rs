@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use banyan_gossip::TrackName;
-use banyan_node::relay::{Mark, Mode, Track, TrackConfig};
+use banyan_node::relay::{Mark, Mode, Track, TrackConfig, epochs::YOUNG};
 
 use super::Line;
 use crate::{
@@ -21,6 +21,8 @@ impl World {
         self.local(host, track);
         if let Some(local) = self.track(host, track) {
             local.published = true;
+            local.is_resumed = false;
+            local.ended = None;
             local.epochs.begin(now, Line::new(epoch, Track::new_origin(TrackConfig::default(), mode)));
         }
         if self.costs || self.awaits_followers {
@@ -48,7 +50,11 @@ impl World {
         let line = self.line(host, track)?.clone();
         let await_max = line.lock().await_max();
         let heard = Duration::from_nanos(HEARD) + self.mesh(host)?.crowd_delay();
-        let is_awaited = line.lock().awaits_first_ack() || self.mesh(host)?.is_awaited(track, line.epoch);
+        // A restarted node may not know its mesh yet.
+        let is_alone = self.mesh(host)?.table().live_len() <= 1;
+        let awaits_mesh = is_alone && self.track(host, track)?.is_resumed && Duration::from_nanos(age) < YOUNG;
+        let is_awaited =
+            awaits_mesh || line.lock().awaits_first_ack() || self.mesh(host)?.is_awaited(track, line.epoch);
         if Duration::from_nanos(age) < heard || Duration::from_nanos(age) < await_max && is_awaited {
             return None;
         }
@@ -66,15 +72,8 @@ impl World {
     /// The same of an object that is a start point, or a part of the header.
     pub fn publish_marked(&mut self, host: u32, track: &TrackName, length: usize, mark: Mark) -> Option<u64> {
         let (now, virtual_now) = (self.instant(), self.now);
-        let line = self.track(host, track).filter(|local| local.published)?.epochs.line()?.clone();
+        let line = self.line_with_room(host, track, length)?;
         let (epoch, mut ours) = (line.epoch, line.lock());
-        let may = ours.may_publish_at(now, length);
-        if let Some(local) = self.track(host, track) {
-            local.sampled.held.set(virtual_now, !may);
-        }
-        if !may {
-            return None;
-        }
         let (mode, id) = (ours.mode(), ours.ring().next().id);
         ours.publish_marked(now, &check::payload(epoch, id, length), mark);
         drop(ours);
@@ -82,6 +81,16 @@ impl World {
         self.stir(host, track);
         self.after(host);
         Some(id)
+    }
+
+    /// The publication of a host, if its window has room for an object of `length` bytes.
+    pub(super) fn line_with_room(&mut self, host: u32, track: &TrackName, length: usize) -> Option<Line> {
+        let (now, virtual_now) = (self.instant(), self.now);
+        let local = self.track(host, track).filter(|local| local.published)?;
+        let line = local.epochs.line()?.clone();
+        let may = line.lock().may_publish_at(now, length);
+        local.sampled.held.set(virtual_now, !may);
+        may.then_some(line)
     }
 
     /// The epoch that a host publishes or follows.

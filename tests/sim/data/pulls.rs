@@ -52,9 +52,11 @@ impl World {
             return self.input(host, parent_closed(track, *parent, ticket));
         };
         let skips = self.mesh(host).is_some_and(|mesh| mesh.may_skip_beginning(&track, epoch));
+        let serves_history = self.mesh(host).is_some_and(|mesh| mesh.serves_history(parent));
         let Some(local) = self.track(host, &track) else {
             return;
         };
+        local.epochs.set_may_fetch(serves_history && terms.integrity == Integrity::None);
         local.epochs.follow(now, publication);
         local.epochs.set_skips_beginning(skips);
         let header = local.epochs.known_header(epoch);
@@ -118,7 +120,10 @@ impl World {
 
     pub(crate) fn on_frames(&mut self, host: u32, conn: ConnId, mut frames: Vec<Frame>) {
         let Some((track, key)) = self.pull_of(host, conn) else {
-            self.on_loan(host, conn, frames.pop());
+            match self.fetch_of(host, conn) {
+                Some(track) => self.on_fetched_frames(host, &track, &frames),
+                None => self.on_loan(host, conn, frames.pop()),
+            };
             return;
         };
         let (peer, at) = (self.peer(key.0), self.instant());

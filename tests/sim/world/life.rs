@@ -105,6 +105,7 @@ impl World {
     pub fn stall(&mut self, host: u32, time: Nanos) {
         self.note(3, u64::from(host), time);
         self.say(|| format!("{host} stalls for {} ms", time / MS));
+        self.checks.stalled(host);
         let until = self.now + time;
         let place = &mut self.hosts[host as usize];
         if place.process.is_some() {

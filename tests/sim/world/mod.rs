@@ -218,6 +218,7 @@ impl World {
     /// Leaves the mesh; the process ends when it has left.
     pub fn leave(&mut self, host: u32) {
         self.note(4, u64::from(host), 0);
+        self.say(|| format!("{host} leaves"));
         self.checks.leaving(host);
         self.measure.died(host);
         self.with_mesh(host, |mesh, now| mesh.leave(now));

@@ -1,0 +1,182 @@
+//! The history of a track at a host: its replica, and the streams that fetch kept objects. As `net/core/tracks/history.rs`.
+
+use std::collections::BTreeMap;
+
+use banyan_gossip::{PeerId, TrackName};
+use banyan_node::{
+    mesh::unstable::Replica,
+    relay::{Decoder, Epochs, Frame, Opening, TrackConfig, memory::RINGS_BYTES_MAX},
+};
+use banyan_proto::unstable::history::{Fetch, HistoryMessage, Lending, history_share};
+
+use super::Line;
+use crate::{
+    conn::{ConnId, Packet},
+    queue::{Nanos, SECOND},
+    world::World,
+};
+
+/// How long a fetch waits for the holder's next frame, and a holder for the asker to read on.
+const SILENCE_MAX: Nanos = 10 * SECOND;
+/// The size of a holder's writes.
+const WRITE_BYTES: usize = 64 * 1024;
+/// Maximum number of fetches that a host serves to one peer on a track.
+const LENDINGS_OF_PEER_MAX: usize = 2;
+
+/// The history of one track, and the streams that move it.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    replica: Replica,
+    fetching: Option<Fetching>,
+    lendings: BTreeMap<ConnId, Serving>,
+}
+
+#[derive(Debug)]
+struct Fetching {
+    conn: ConnId,
+    fetch: Fetch,
+    decoder: Decoder,
+    deadline: Nanos,
+}
+
+#[derive(Debug)]
+struct Serving {
+    asker: u32,
+    line: Line,
+    /// `None` after the last frame.
+    lending: Option<Lending>,
+    deadline: Nanos,
+}
+
+impl History {
+    /// The open streams.
+    pub(super) fn into_conns(self) -> impl Iterator<Item = ConnId> {
+        self.lendings.into_keys().chain(self.fetching.map(|fetching| fetching.conn))
+    }
+}
+
+impl World {
+    /// Holds the rings of `track` to their memory, ends silent streams, and tends the replica.
+    pub(super) fn tend_history(&mut self, host: u32, track: &TrackName) -> Option<()> {
+        let instant = self.instant();
+        let now = self.now;
+        let local = self.track(host, track)?;
+        let share = TrackConfig::default().ring.bytes_max;
+        let (memory, _) = local.epochs.memory();
+        local.epochs.set_room(instant, share, history_share(&[memory], 0, share, RINGS_BYTES_MAX));
+        let history = &mut local.history;
+        let is_silent = history.fetching.as_ref().is_some_and(|fetching| now >= fetching.deadline);
+        let overdue = history.lendings.iter().filter(|(_, serving)| now >= serving.deadline);
+        for conn in overdue.map(|(conn, _)| *conn).collect::<Vec<_>>() {
+            self.on_kept_stream_closed(host, conn);
+            self.close_end(conn, host);
+        }
+        if is_silent { self.end_fetch(host, track) } else { self.tend_replica(host, track) }
+    }
+
+    fn tend_replica(&mut self, host: u32, track: &TrackName) -> Option<()> {
+        let now = self.instant();
+        let process = self.process(host)?;
+        let local = process.tracks.get_mut(track)?;
+        let fetch = local.history.replica.tend(now, &mut process.mesh, track, &mut local.epochs).fetch?;
+        let holder = self.host_of(&fetch.holder())?;
+        self.say(|| format!("{host} fetches from {holder}: {fetch:?}"));
+        let conn = self.open_stream(host, holder, &fetch.opening(track.clone()));
+        let fetching = Fetching { conn, fetch, decoder: Decoder::with_runs(), deadline: self.now + SILENCE_MAX };
+        self.track(host, track)?.history.fetching = Some(fetching);
+        Some(())
+    }
+
+    pub(crate) fn on_history_message(&mut self, host: u32, from: PeerId, track: &TrackName, message: HistoryMessage) {
+        self.say(|| format!("{host} hears from {}: {message:?}", self.name(&from)));
+        let now = self.instant();
+        let Some(process) = self.process(host) else { return };
+        let Some(local) = process.tracks.get_mut(track) else {
+            let none = &mut Epochs::<Line>::default();
+            return Replica::default().on_message(now, &mut process.mesh, (track, none), from, message);
+        };
+        local.history.replica.on_message(now, &mut process.mesh, (track, &mut local.epochs), from, message);
+        self.tend_replica(host, track);
+    }
+
+    // --- The asker -----------------------------------------------------------------------------
+
+    /// The track that a host fetches on `conn`.
+    pub(super) fn fetch_of(&self, host: u32, conn: ConnId) -> Option<TrackName> {
+        let mut tracks = self.tracks_of(host, conn);
+        let (track, _) = tracks.find(|(_, local)| local.history.fetching.as_ref().is_some_and(|it| it.conn == conn))?;
+        Some(track.clone())
+    }
+
+    /// Takes a holder's frames. They pass through the wire format, whose decoder cuts runs anew and checks the order.
+    pub(super) fn on_fetched_frames(&mut self, host: u32, track: &TrackName, frames: &[Frame]) -> Option<()> {
+        let deadline = self.now + SILENCE_MAX;
+        let fetching = self.track(host, track)?.history.fetching.as_mut()?;
+        fetching.deadline = deadline;
+        let mut wire = Default::default();
+        for frame in frames {
+            frame.encode(&mut wire);
+        }
+        while let Some(frame) = fetching.decoder.decode(&mut wire).expect("a holder sends valid frames") {
+            if !fetching.fetch.take(frame).expect("a holder keeps to the protocol") {
+                return self.end_fetch(host, track);
+            }
+        }
+        Some(())
+    }
+
+    fn end_fetch(&mut self, host: u32, track: &TrackName) -> Option<()> {
+        let now = self.instant();
+        let local = self.track(host, track)?;
+        let Fetching { conn, fetch, .. } = local.history.fetching.take()?;
+        local.history.replica.on_fetched(now, &mut local.epochs, fetch, (TrackConfig::default(), Line::new));
+        self.close_end(conn, host);
+        self.stir(host, track);
+        self.tend_replica(host, track)
+    }
+
+    pub(super) fn on_kept_stream_closed(&mut self, host: u32, conn: ConnId) {
+        if let Some(track) = self.fetch_of(host, conn) {
+            self.end_fetch(host, &track);
+        }
+        for local in self.process(host).into_iter().flat_map(|process| process.tracks.values_mut()) {
+            local.history.lendings.remove(&conn);
+        }
+    }
+
+    // --- The holder ----------------------------------------------------------------------------
+
+    /// Begins to answer a fetch. `None` if the host refuses.
+    pub(super) fn on_fetch_opening(&mut self, host: u32, asker: u32, conn: ConnId, opening: &Opening) -> Option<()> {
+        let deadline = self.now + SILENCE_MAX;
+        let may_read = self.mesh(host)?.may_read_history(&opening.track, &self.peer(asker));
+        let local = self.track(host, &opening.track)?;
+        let of_peer = local.history.lendings.values().filter(|serving| serving.asker == asker).count();
+        if !may_read || of_peer >= LENDINGS_OF_PEER_MAX {
+            return None;
+        }
+        let line = local.epochs.stored(opening.epoch)?.clone();
+        local.history.lendings.insert(conn, Serving { asker, line, lending: Some(Lending::new(opening)), deadline });
+        self.pump_kept(host, conn);
+        Some(())
+    }
+
+    /// Sends an asker as much as its stream takes.
+    pub(super) fn pump_kept(&mut self, host: u32, conn: ConnId) -> Option<()> {
+        let deadline = self.now + SILENCE_MAX;
+        let (track, _) = self.tracks_of(host, conn).find(|(_, local)| local.history.lendings.contains_key(&conn))?;
+        let track = track.clone();
+        while self.takes_more(conn, 0) {
+            let serving = self.track(host, &track)?.history.lendings.get_mut(&conn)?;
+            let mut frames = Vec::new();
+            if !serving.lending.as_mut()?.fill(&mut serving.line.lock(), WRITE_BYTES, |frame| frames.push(frame)) {
+                serving.lending = None;
+            }
+            serving.deadline = deadline;
+            let size = frames.iter().map(Frame::wire_bytes).sum();
+            self.hosts[host as usize].traffic.data_bytes += size as u64;
+            self.transmit(conn, 0, Packet::Frames(frames), size);
+        }
+        Some(())
+    }
+}
