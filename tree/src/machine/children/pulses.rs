@@ -1,4 +1,4 @@
-//! Pulses are heartbeats from a parent to its children. They say whether the origin is alive, and carry the track's [`Load`].
+//! Pulses are heartbeats from a parent to its children. They say whether the origin is alive, and carry the track's load.
 //!
 //! Between nodes of this version a pulse is a *lease*: it is valid until the next pulse, or until the root path breaks.
 //! Each link detects failures by itself. So a light track needs a pulse only when the pulse's content changes, and an
