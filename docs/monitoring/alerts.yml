@@ -29,6 +29,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} missed objects of {{ $labels.track }}"
           description: "No ring in reach held them any more: a repair took too long, or the node is too slow."
+      - alert: BanyanTrackHeldUp
+        expr: banyan_track_holdups > 0
+        for: 15s
+        labels: { severity: warning }
+        annotations:
+          summary: "A member holds up {{ $labels.track }}, which {{ $labels.instance }} publishes"
+          description: "The publisher and all other subscribers wait. `banyan tree` names the member, and so does the publisher's log."
       - alert: BanyanRepairsSlow
         expr: histogram_quantile(0.95, sum by (le) (increase(banyan_repair_gap_seconds_bucket[15m]))) > 1
         labels: { severity: warning }

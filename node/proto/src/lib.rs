@@ -5,6 +5,7 @@
 pub mod admission;
 mod batch;
 pub mod count;
+mod lag;
 #[doc(hidden)]
 pub mod mdns;
 pub mod mesh;

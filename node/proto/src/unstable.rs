@@ -9,6 +9,12 @@ use crate::relay::{Start, Track, epochs::Line, track::ReaderId};
 pub use crate::{
     admission::handshake::hinting_nonce,
     batch::COPY_BELOW_BYTES,
+    lag::{
+        Gauge,
+        judge::judge_lag,
+        meter::LagMeter,
+        watch::{HoldupWatch, Reminders},
+    },
     relay::track::backlog::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL},
 };
 

@@ -3,6 +3,8 @@
 //! Banyan's metrics are named `banyan_…` and use base units. Those of libp2p and of the process have the usual prefixes
 //! `libp2p_…` and `process_…`. Label cardinality is low: at most 64 tracks get their own label value.
 
+mod lag;
+
 use std::{sync::atomic::AtomicU64, time::SystemTime};
 
 use axum::{
@@ -103,6 +105,7 @@ fn register_mesh(registry: &mut Registry, figures: &Figures) {
     });
     gauges.share("offload_intended", "Share of all children that peers other than this origin are to feed", 0);
     gauges.share("offload_measured", "Share of all forwarded bytes that peers other than this origin forwarded", 1);
+    gauges.lag();
     gauges.counter("received_objects", "Objects received or published", None, |here| here.objects);
     gauges.counter("received", "Payload bytes received or published", Some(Unit::Bytes), |here| here.bytes);
     gauges.counter("sent_objects", "Objects sent, each counted for every child", None, |here| here.sent_objects);

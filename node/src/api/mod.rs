@@ -7,6 +7,7 @@
 //! | `GET /livez`, `/readyz?min_peers=` | [health](crate::views::Health), or an error with status 503 |
 //! | `GET /v1/status`, `/v1/peers`, `/v1/tracks` | [views](crate::views) |
 //! | `GET /v1/tracks/{track}/tree` | the tree of a track |
+//! | `GET /v1/tracks/{track}/lag` | how far each member of a track is behind |
 //! | `GET /v1/sites`, `/v1/tracks/{track}/sites` | the sites and the links between them |
 //! | `GET /v1/events?since=&follow=` | server-sent events, starting after an event number or a given time ago |
 //! | `GET /v1/why/{peer or track}` | explains a peer's state, or this node's place in a track's tree |
@@ -162,8 +163,7 @@ async fn peers(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiEr
 
 async fn tracks(State(shared): State<Shared>, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
     query::expect_none(&uri)?;
-    let asks_nobody = headers.get(axum::http::header::CACHE_CONTROL).is_some_and(|value| value == "only-if-cached");
-    Ok(json_view(if asks_nobody { shared.node.known_tracks().await? } else { shared.node.tracks().await? }))
+    Ok(json_view(if asks_nobody(&headers) { shared.node.known_tracks().await? } else { shared.node.tracks().await? }))
 }
 
 async fn stream_events(State(shared): State<Shared>, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
@@ -194,6 +194,15 @@ async fn track(
             query::expect_none(&uri)?;
             Ok(json_view(shared.node.offload(&track).await?))
         }
+        (Action::Lag, Method::GET | Method::HEAD) => {
+            query::expect_none(&uri)?;
+            let node = &shared.node;
+            Ok(json_view(if asks_nobody(&headers) {
+                node.known_holders(&track).await?
+            } else {
+                node.lag(&track).await?
+            }))
+        }
         (Action::Sites, Method::GET | Method::HEAD) => {
             query::expect_none(&uri)?;
             Ok(json_view(shared.node.sites(Some(&track)).await?))
@@ -209,7 +218,7 @@ async fn track(
         (Action::Publish, Method::PUT | Method::POST) => {
             Ok(publish::publish(&shared.node, track, &uri, &headers, body).await)
         }
-        (Action::Tree | Action::Offload | Action::Sites | Action::Subscribe | Action::Follow, _) => {
+        (Action::Tree | Action::Offload | Action::Lag | Action::Sites | Action::Subscribe | Action::Follow, _) => {
             Ok(not_allowed("GET"))
         }
         (Action::Publish, _) => Ok(not_allowed("PUT, POST")),
@@ -219,6 +228,11 @@ async fn track(
 /// The error that a node would give for a stream that cannot be cut into objects.
 pub(crate) fn framing_failure(error: framing::FramingError) -> crate::views::ErrorView {
     ApiError::from(error).view
+}
+
+/// Whether the client wants only what the node knows already, without a query to the mesh.
+fn asks_nobody(headers: &HeaderMap) -> bool {
+    headers.get(header::CACHE_CONTROL).is_some_and(|value| value == "only-if-cached")
 }
 
 fn json_view(view: impl View) -> Response {

@@ -53,6 +53,7 @@ const ROUTES: &[Route] = &[
     ("get", "/v1/tracks", "What is published and followed", &[], Nothing, View("banyan.tracks/v1")),
     ("get", "/v1/tracks/{track}/tree", "The relay tree of a track", &[], Nothing, View("banyan.tree/v1")),
     ("get", "/v1/tracks/{track}/offload", "Who forwards how much", &[], Nothing, View("banyan.offload/v1")),
+    ("get", "/v1/tracks/{track}/lag", "How far each member is behind", &[], Nothing, View("banyan.lag/v1")),
     ("get", "/v1/sites", "The sites and the links between them", &[], Nothing, View("banyan.sites/v1")),
     ("get", "/v1/tracks/{track}/sites", "The sites and links of one track", &[], Nothing, View("banyan.sites/v1")),
     (

@@ -18,6 +18,8 @@ pub(super) enum Action {
     Tree,
     /// Show how much each node forwards.
     Offload,
+    /// Show how far each member is behind.
+    Lag,
     /// Show the sites of the tree.
     Sites,
     /// Publish the track.
@@ -36,6 +38,7 @@ pub(super) fn parse(path: &str) -> Result<(TrackName, Action), ApiError> {
     let action = match action {
         "tree" => Action::Tree,
         "offload" => Action::Offload,
+        "lag" => Action::Lag,
         "sites" => Action::Sites,
         "publish" => Action::Publish,
         "subscribe" => Action::Subscribe,

@@ -131,7 +131,12 @@ impl Client {
 
     /// Fetches the tracks that the node already knows. This sends no query to the mesh, so many machines can call it at once.
     pub(crate) async fn known_tracks(&self) -> Outcome<crate::views::Tracks> {
-        let mut request = request(Method::GET, "/v1/tracks", empty());
+        self.known("/v1/tracks").await
+    }
+
+    /// As [`Client::view`], but the node answers from what it knows already.
+    pub(crate) async fn known<T: View + DeserializeOwned>(&self, path: &str) -> Outcome<T> {
+        let mut request = request(Method::GET, path, empty());
         request.headers_mut().insert(header::CACHE_CONTROL, header::HeaderValue::from_static("only-if-cached"));
         let answer = async {
             let (response, _connection) = self.request(request).await?;

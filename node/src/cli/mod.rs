@@ -19,6 +19,7 @@ mod exit;
 mod follow;
 mod hidden;
 mod key;
+mod lag;
 mod library;
 mod log;
 mod notices;

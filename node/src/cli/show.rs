@@ -19,7 +19,8 @@ use crate::{
     api::query,
     text::printable_json,
     views::{
-        Envelope, Event, OffloadView, Peers, Status, Tracks, TreeView, View, sites::Sites, standing::StatusReport,
+        Envelope, Event, OffloadView, Peers, Status, Tracks, TreeView, View, lag::Lag, sites::Sites,
+        standing::StatusReport,
     },
 };
 
@@ -31,6 +32,9 @@ pub(crate) struct Tree {
     /// Show who forwards how much instead
     #[arg(long)]
     pub(crate) offload: bool,
+    /// List how far each member is behind instead
+    #[arg(long, conflicts_with = "offload")]
+    pub(crate) lag: bool,
     #[command(flatten)]
     pub(crate) at: NodeSelector,
     /// How to print
@@ -85,6 +89,7 @@ const TREE_EXAMPLES: &str = "EXAMPLES:
   banyan tree cam/front
   banyan tree cam/front --format dot | dot -Tsvg > tree.svg
   banyan tree cam/front --format json | jq '.data.nodes[] | select(.attached | not)'
+  banyan tree logs/app --lag --format json | jq '.data.members[] | select(.holds_up)'
   banyan tree cam/front --watch";
 
 const EVENTS_EXAMPLES: &str = "EXAMPLES:
@@ -124,11 +129,11 @@ pub(crate) async fn tracks(args: Read) -> Outcome {
 }
 
 pub(crate) async fn tree(args: Tree) -> Outcome {
-    let Tree { track, offload, at, format, watch } = args;
+    let Tree { track, offload, lag, at, format, watch } = args;
     let path = format!("/v1/tracks/{track}/{}", if offload { "offload" } else { "tree" });
     let Some(plain) = format.plain() else {
-        if offload || watch {
-            let hint = "leave out --offload and --watch";
+        if offload || lag || watch {
+            let hint = "leave out --offload, --lag and --watch";
             return Err(Failure::usage("a graph shows who feeds whom at one moment", hint));
         }
         let tree: TreeView = Client::new(at.path())?.view(&path).await?;
@@ -139,12 +144,20 @@ pub(crate) async fn tree(args: Tree) -> Outcome {
         let lines = |offload: &OffloadView| items("banyan.offload_peer/v1", &offload.peers);
         return read(&args, &path, render::offload::offload, lines).await;
     }
+    if lag {
+        let lines = |lag: &Lag| items("banyan.member_lag/v1", &lag.members);
+        return read(&args, &super::lag::path(track.as_str()), render::lag::members, lines).await;
+    }
     let lines = |tree: &TreeView| items("banyan.tree_node/v1", &tree.nodes);
     let load = async |client: &Client| {
-        Ok((uplink::loads(client, Some(&track)).await?, sites(client, Some(track.as_str())).await?))
+        let lag = super::lag::lag(client, track.as_str()).await?;
+        Ok((uplink::loads(client, Some(&track)).await?, sites(client, Some(track.as_str())).await?, lag))
     };
-    let table = |style, tree: &TreeView, (load, sites): &(String, Sites)| {
-        render::tree::tree(style, tree, sites) + load + &render::sites::sites(style, sites)
+    let table = |style, tree: &TreeView, (load, sites, lag): &(String, Sites, Lag)| {
+        render::tree::tree(style, tree, sites, lag)
+            + &render::lag::holders(style, lag)
+            + load
+            + &render::sites::sites(style, sites)
     };
     read_with(&args, &path, load, table, lines).await
 }

@@ -3,6 +3,7 @@
 use super::{
     client::Client,
     exit::Outcome,
+    lag,
     library::percent_encode,
     render,
     show::{items, labels, sites},
@@ -31,7 +32,11 @@ VERDICTS:
 
 pub(crate) async fn why(args: Args) -> Outcome {
     let lines = |why: &Why| items(Why::SCHEMA, std::slice::from_ref(why));
-    let more = async |client: &Client| Ok((labels(client).await?, sites(client, None).await?));
-    let table = |style, why: &Why, (labels, sites): &(_, _)| render::why::why(style, why, labels, sites);
-    read_with(&args.read, &format!("/v1/why/{}", percent_encode(&args.what)), more, table, lines).await
+    let path = format!("/v1/why/{}", percent_encode(&args.what));
+    let more = async |client: &Client| {
+        Ok((labels(client).await?, sites(client, None).await?, lag::explanation(client, &path).await?))
+    };
+    let table =
+        |style, why: &Why, (labels, sites, lag): &(_, _, String)| render::why::why(style, why, labels, sites) + lag;
+    read_with(&args.read, &path, more, table, lines).await
 }

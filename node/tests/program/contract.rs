@@ -85,6 +85,7 @@ const COMMANDS: &[(&str, Case)] = &[
     ("banyan-answer", Not("its output is none")),
     ("banyan-tree", Shows(&["tree", "cam/1"], "banyan.tree/v1", TREE)),
     ("banyan-tree", Shows(&["tree", "cam/1", "--offload"], "banyan.offload/v1", OFFLOAD)),
+    ("banyan-tree", Shows(&["tree", "cam/1", "--lag"], "banyan.lag/v1", "banyan.member_lag/v1")),
     ("banyan-top", Not("it is for people; the tests of top read its screen")),
     ("banyan-events", Not("it goes on; see below")),
     ("banyan-event", Not("it has commands of its own")),
@@ -242,6 +243,7 @@ fn every_failure_has_a_code_and_a_hint() {
     for (words, exit, code) in [
         (&["tree", "none"][..], 3, "unknown_track"),
         (&["tree", "none", "--offload"], 3, "unknown_track"),
+        (&["tree", "none", "--lag"], 3, "unknown_track"),
         (&["why", "none"], 3, "not_found"),
         (&["peers", "show", "none"], 3, "unknown_peer"),
         (&["tree", "a..b"], 2, "usage"),

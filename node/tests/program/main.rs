@@ -15,6 +15,7 @@ mod handles;
 mod http;
 mod insight;
 mod kit;
+mod lag;
 mod late;
 mod library_cli;
 mod library_jobs;

@@ -310,7 +310,7 @@ impl Mesh {
     }
 
     /// Whether the rules give `peer` the `right` to `track`, based on the tags that the peer advertises.
-    pub(super) fn allows(&self, right: Right, track: &TrackName, peer: &PeerId) -> bool {
+    pub(crate) fn allows(&self, right: Right, track: &TrackName, peer: &PeerId) -> bool {
         let tags = if *peer == self.me {
             // This node's row may be out of date.
             Some(&self.config.tags)

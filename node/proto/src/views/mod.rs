@@ -8,6 +8,8 @@ pub mod delivery;
 mod events;
 mod health;
 pub mod keys;
+#[doc(hidden)]
+pub mod lag;
 pub mod library;
 pub mod log;
 pub mod open;

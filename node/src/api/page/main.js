@@ -1,6 +1,7 @@
 // Reads the node once a second, and at once when it tells of a change.
 
 import { Rates } from './charts.js';
+import { Lags } from './lag.js';
 import { follow, trackPath, view } from './node.js';
 import { Panes } from './panes.js';
 import { Tree, nameOf } from './tree.js';
@@ -12,6 +13,7 @@ const MOVES_TOLD = 8;
 
 const at = (id) => document.getElementById(id);
 const tree = new Tree(at('svg'), at('picked'));
+const lags = new Lags(at('lag'), tree);
 const panes = new Panes(choose);
 const rates = new Rates(at('charts'));
 const watch = new Watch({ root: at('player'), title: at('player-title'), sum: at('player-sum'), screen: at('screen') });
@@ -67,6 +69,7 @@ async function readTree(self) {
     }
   }
   if (track !== chosen) return;
+  lags.read(found ? track : null);
   at('tree-sum').textContent = told;
   at('tree-none').hidden = Boolean(chosen);
   at('watch').disabled = !found;

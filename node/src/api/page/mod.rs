@@ -14,7 +14,7 @@ use super::Shared;
 pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     img-src 'self' blob:; media-src 'self' blob:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-const FILES: [(&str, &str, &str); 14] = [
+const FILES: [(&str, &str, &str); 15] = [
     ("/", "text/html; charset=utf-8", include_str!("index.html")),
     ("/page/style.css", "text/css; charset=utf-8", include_str!("style.css")),
     ("/page/icon.svg", "image/svg+xml", include_str!("icon.svg")),
@@ -23,6 +23,7 @@ const FILES: [(&str, &str, &str); 14] = [
     ("/page/tree.js", SCRIPT, include_str!("tree.js")),
     ("/page/charts.js", SCRIPT, include_str!("charts.js")),
     ("/page/direct.js", SCRIPT, include_str!("direct.js")),
+    ("/page/lag.js", SCRIPT, include_str!("lag.js")),
     ("/page/panes.js", SCRIPT, include_str!("panes.js")),
     ("/page/sites.js", SCRIPT, include_str!("sites.js")),
     ("/page/mp4.js", SCRIPT, include_str!("mp4.js")),

@@ -1,5 +1,6 @@
 // Draws a tree by level; nodes glide to their new places when it changes.
 
+import { summary } from './lag.js';
 import { element, mbit, shortId } from './node.js';
 import { entering, siteMap } from './sites.js';
 
@@ -172,6 +173,7 @@ export class Tree {
     this.onPath = new Set();
     this.boxes = svg('g');
     this.siteOf = new Map();
+    this.lag = new Map();
     this.levels = svg('g');
     this.edges = svg('g');
     this.nodes = svg('g');
@@ -206,6 +208,12 @@ export class Tree {
     for (const [id, item] of this.items) if (!names.has(id)) this.drop(id, item);
     this.settle(fresh);
     return moves;
+  }
+
+  /** Marks the members that are behind; `lag` maps peers to their lag. */
+  showLag(lag) {
+    this.lag = lag;
+    if (this.view) this.pick(this.chosen);
   }
 
   clear() {
@@ -307,18 +315,25 @@ export class Tree {
     const classes = ['node', node.attached ? node.role : 'loose'];
     if (node.peer_id === this.self) classes.push('self');
     if (item.moved) classes.push('moved');
+    const lag = this.lag.get(node.peer_id);
+    if (lag?.reason) classes.push(lag.holds_up ? 'holds' : 'behind');
     if (this.chosen === node.peer_id) classes.push('picked');
     set(group, 'class', classes.join(' '));
     set(group, 'data-parent', node.parent ?? '');
     const above = !item.leaf && node.role !== 'origin';
-    const shown = this.plan.labelled.has(node.peer_id) || this.chosen === node.peer_id;
+    const shown = this.plan.labelled.has(node.peer_id) || this.chosen === node.peer_id || lag?.holds_up;
     const name = nameOf(node);
     write(item.text, shown ? (name.length > 18 ? `${name.slice(0, 17)}…` : name) : '');
     set(item.text, 'y', above || node.role === 'origin' ? -(this.plan.radius + big + 5) : this.plan.radius + big + 13);
-    write(group.lastChild, `${name} · ${node.role}${node.depth === null ? '' : ` · depth ${node.depth}`} · ${node.children}/${node.capacity}`);
+    write(group.lastChild, `${name} · ${node.role}${node.depth === null ? '' : ` · depth ${node.depth}`} · ${node.children}/${node.capacity}${this.lagOf(node)}`);
     const path = this.onPath.has(node.peer_id) ? ' path' : '';
     const far = this.siteOf.get(node.peer_id) !== this.siteOf.get(node.parent) ? ' far' : '';
     set(item.edge, 'class', `edge${far}${node.attached ? '' : ' loose'}${item.moved ? ' moved' : ''}${path}`);
+  }
+
+  lagOf(node) {
+    const text = summary(this.lag.get(node.peer_id));
+    return text && ` · ${text}`;
   }
 
   frame(now) {
@@ -373,7 +388,7 @@ export class Tree {
     const depth = node.attached ? `depth ${node.depth}` : 'not attached';
     const uplink = node.uplink_bytes_per_s ? ` · uplink ${mbit(node.uplink_bytes_per_s)}` : '';
     const site = this.siteOf.has(node.peer_id) ? ` · in ${this.siteOf.get(node.peer_id)}` : '';
-    const told = ` · ${node.role}${node.peer_id === this.self ? ', this node' : ''} · ${depth}${site} · feeds ${node.children}, offers ${node.capacity} slots${uplink} · `;
+    const told = ` · ${node.role}${node.peer_id === this.self ? ', this node' : ''} · ${depth}${site} · feeds ${node.children}, offers ${node.capacity} slots${uplink}${this.lagOf(node)} · `;
     this.details.replaceChildren(element('b', {}, nameOf(node)), told, element('span', {}, path.join(' → ')), ' · ',
       element('code', {}, node.peer_id));
   }

@@ -79,7 +79,7 @@ impl<'a> Show<'a> {
         let clients = self.cluster.members.iter().map(|member| member.client.clone()).collect();
         let sampler = Sampler::start(clients, TRACK);
         let before = self.wait_attached(ATTACH_TIMEOUT).await?;
-        self.narrator.show(&render::tree::tree(self.narrator.style, &before, &Default::default()));
+        self.narrator.show(&render::tree::tree(self.narrator.style, &before, &Default::default(), &Default::default()));
 
         // Discard the events so far: having no parent is normal before the track is published.
         watch.discard_events();
@@ -97,7 +97,7 @@ impl<'a> Show<'a> {
             Err(Failure::new(Exit::Timeout, "the publishing node did not take the end of the stream", "try again"))
         })?;
         debug_assert_eq!(published.objects, sent.objects);
-        self.narrator.show(&render::tree::tree(self.narrator.style, &after, &Default::default()));
+        self.narrator.show(&render::tree::tree(self.narrator.style, &after, &Default::default(), &Default::default()));
         self.wait_delivered(&sent, &mut watch).await;
         Ok(self.report(&sent, dropped, &sampler, start.elapsed()))
     }

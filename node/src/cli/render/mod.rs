@@ -2,6 +2,7 @@
 
 pub(crate) mod events;
 pub(crate) mod graph;
+pub(crate) mod lag;
 pub(crate) mod library;
 pub(crate) mod offload;
 pub(crate) mod peers;

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
+    lag::note,
     mbit, names,
     sites::entered_site,
     style::{Line, Paint, Style},
 };
 use crate::{
     text::is_unprintable,
-    views::{TreeNode, TreeView, sites::Sites},
+    views::{TreeNode, TreeView, lag::Lag, sites::Sites},
 };
 
 /// The minimum terminal width for the normal indentation, in columns. Narrower terminals get one column per level.
@@ -19,8 +20,8 @@ const NARROW: usize = 60;
 ///
 /// The view comes from one node's peer table, which may be stale: a parent may be missing, and parents may even seem to form a
 /// loop. Every peer is still drawn exactly once.
-pub(crate) fn tree(style: Style, view: &TreeView, sites: &Sites) -> String {
-    let mut drawing = Drawing::new(style, view, sites);
+pub(crate) fn tree(style: Style, view: &TreeView, sites: &Sites, lag: &Lag) -> String {
+    let mut drawing = Drawing::new(style, view, sites, lag);
     let attached = view.nodes.iter().filter(|node| node.attached).count();
     let depth = view.nodes.iter().filter_map(|node| node.depth).max().unwrap_or_default();
     let heading = format!(" · {attached} of {} attached · depth {depth} · children/capacity", view.nodes.len());
@@ -38,6 +39,7 @@ struct Drawing<'a> {
     style: Style,
     nodes: &'a [TreeNode],
     sites: &'a Sites,
+    lag: &'a Lag,
     names: BTreeMap<&'a str, &'a str>,
     /// The children of each parent. Children in the parent's site come first; the order is then by site and by name.
     children: BTreeMap<&'a str, Vec<&'a TreeNode>>,
@@ -46,7 +48,7 @@ struct Drawing<'a> {
 }
 
 impl<'a> Drawing<'a> {
-    fn new(style: Style, view: &'a TreeView, sites: &'a Sites) -> Self {
+    fn new(style: Style, view: &'a TreeView, sites: &'a Sites, lag: &'a Lag) -> Self {
         let names = names(view);
         let mut children: BTreeMap<&str, Vec<&TreeNode>> = BTreeMap::new();
         for node in &view.nodes {
@@ -63,7 +65,7 @@ impl<'a> Drawing<'a> {
                 )
             });
         }
-        Self { style, nodes: &view.nodes, sites, names, children, drawn: BTreeSet::new(), text: String::new() }
+        Self { style, nodes: &view.nodes, sites, lag, names, children, drawn: BTreeSet::new(), text: String::new() }
     }
 
     fn line(&mut self, pieces: &[(Paint, String)]) {
@@ -78,6 +80,10 @@ impl<'a> Drawing<'a> {
         let branch = self.branches(branches);
         let mut line: Line = vec![(Paint::Dim, branch)];
         line.extend(self.describe(node));
+        if let Some(member) = self.lag.of(&node.peer_id) {
+            let paint = if member.reason.is_some() { Paint::Yellow } else { Paint::Dim };
+            line.extend(note(member, node.role == "origin").map(|note| (paint, format!(" · {note}"))));
+        }
         self.line(&line);
         let children = self.children.get(&*node.peer_id).cloned().unwrap_or_default();
         let children: Vec<&TreeNode> =
@@ -145,7 +151,7 @@ mod tests {
     use super::*;
 
     fn tree(style: Style, view: &TreeView) -> String {
-        super::tree(style, view, &Sites::default())
+        super::tree(style, view, &Sites::default(), &Lag::default())
     }
 
     fn node(name: &str, parent: Option<&str>, depth: Option<u8>, children: u16) -> TreeNode {
@@ -189,7 +195,7 @@ mod tests {
         let (near, far) = (["o", "b"].map(id), ["a", "c", "d", "x"].map(id));
         let sites =
             super::super::sites::tests::sample(&near.each_ref().map(|id| &**id), &far.each_ref().map(|id| &**id));
-        let text = super::tree(Style::PLAIN, &sample(), &sites);
+        let text = super::tree(Style::PLAIN, &sample(), &sites, &Lag::default());
         let expected = [
             "o origin · depth 0 · 2/2 [north]",
             "├─ b · depth 1 · 0/2",

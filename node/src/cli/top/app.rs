@@ -14,7 +14,7 @@ use super::{
 use crate::{
     cli::render::{events::sentence_with, short},
     views::{
-        EventView, OffloadView, Peer, Peers, Status, Track, Tracks, TreeNode, TreeView, sites::Sites,
+        EventView, OffloadView, Peer, Peers, Status, Track, Tracks, TreeNode, TreeView, lag::Lag, sites::Sites,
         topics::TopicsView,
     },
 };
@@ -56,6 +56,8 @@ pub(super) struct Snapshot {
     pub(super) tracks: Tracks,
     pub(super) tree: Option<TreeView>,
     pub(super) offload: Option<OffloadView>,
+    /// The lag of the members of `tree`.
+    pub(super) lag: Lag,
     /// The sites of the selected track, or of the mesh if no track is selected.
     pub(super) sites: Sites,
     /// `None` if the node is too old to have topics.

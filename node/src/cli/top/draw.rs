@@ -17,6 +17,7 @@ use super::{
 use crate::{
     cli::render::{self, mbit, milliseconds},
     views::{
+        lag::MemberLag,
         sites::{Site, Sites},
         topics::TopicsView,
     },
@@ -213,7 +214,10 @@ impl Canvas<'_, '_> {
         let track = self.app.tracks().iter().find(|known| known.track == tree.track);
         let needs = track.and_then(|track| track.here.as_ref()).map_or(0, |here| here.needs_bytes_per_s);
         let needs = if needs > 0 { format!(" · {} a child", mbit(needs)) } else { String::new() };
-        format!("{attached}/{} · depth {depth}{needs}{share}", tree.nodes.len())
+        let holder = snapshot.and_then(|snapshot| snapshot.lag.holders().next());
+        let held =
+            holder.map(|holder| format!(" · held up by {}", self.app.name_of(&holder.peer_id))).unwrap_or_default();
+        format!("{attached}/{}{held} · depth {depth}{needs}{share}", tree.nodes.len())
     }
 
     fn tree_line(&self, at: usize) -> Line<'static> {
@@ -243,6 +247,7 @@ impl Canvas<'_, '_> {
         let mut line = vec![
             Span::styled(format!(" {}", row.branch), self.dim()),
             Span::styled(format!("{mark} {}", tree::name(node)), style),
+            self.lag_mark(&row.peer),
             Span::styled(rest, self.dim()),
         ];
         let sites = self.app.snapshot.as_ref().map(|snapshot| &snapshot.sites);
@@ -254,6 +259,23 @@ impl Canvas<'_, '_> {
             line.push(Span::styled(" ← moved", self.colour(Color::Magenta)));
         }
         Line::from(line)
+    }
+
+    fn lag_of(&self, peer: &str) -> Option<&MemberLag> {
+        self.app.snapshot.as_ref()?.lag.of(peer)
+    }
+
+    /// A member's lag, briefly. Empty if the member is up to date.
+    fn lag_mark(&self, peer: &str) -> Span<'static> {
+        let Some(member) = self.lag_of(peer) else { return Span::default() };
+        let Some(text) = member.distance().or_else(|| member.reason.clone()) else { return Span::default() };
+        if member.holds_up {
+            Span::styled(format!(" holds up: {text}"), self.colour(Color::Red).add_modifier(Modifier::BOLD))
+        } else if member.reason.is_some() {
+            Span::styled(format!(" {text}"), self.colour(Color::Yellow))
+        } else {
+            Span::styled(format!(" {text}"), self.dim())
+        }
     }
 
     fn rates(&mut self, area: Rect) {
@@ -433,6 +455,7 @@ impl Canvas<'_, '_> {
             if let Some(parent) = &node.parent {
                 facts.push(("fed by", app.name_of(parent).to_owned()));
             }
+            facts.extend(self.lag_of(id).and_then(MemberLag::summary).map(|summary| ("progress", summary)));
             facts.push(("feeds", format!("{} on this track", node.children)));
             facts.extend(node.uplink_bytes_per_s.map(|carries| ("uplink", format!("carries {}", mbit(carries)))));
         }

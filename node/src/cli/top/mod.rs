@@ -25,11 +25,13 @@ use super::{
     args::NodeSelector,
     client::Client,
     exit::{Exit, Failure, Outcome},
+    lag::lag,
     render::style::Style,
     show::sites,
     signals::Signals,
     sse::Events,
 };
+use crate::views::lag::Lag;
 use app::{App, Flow, Input, Snapshot};
 
 /// The interval between snapshots of the node.
@@ -114,8 +116,10 @@ async fn fetch_snapshot(client: &Client, track: Option<&str>) -> Outcome<Snapsho
         tokio::try_join!(client.view("/v1/status"), client.view("/v1/peers"), client.view("/v1/tracks"))?;
     let topics = client.view("/v1/status/topics").await.ok();
     let sites = sites(client, track).await?;
-    let mut snapshot = Snapshot { status, peers, tracks, tree: None, offload: None, sites, topics };
+    let mut snapshot =
+        Snapshot { status, peers, tracks, tree: None, offload: None, lag: Lag::default(), sites, topics };
     if let Some(track) = track {
+        snapshot.lag = lag(client, track).await?;
         let (tree, offload) = (format!("/v1/tracks/{track}/tree"), format!("/v1/tracks/{track}/offload"));
         // A track that is gone has no tree; that is no failure.
         (snapshot.tree, snapshot.offload) = match tokio::try_join!(client.view(&tree), client.view(&offload)) {

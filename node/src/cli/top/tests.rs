@@ -11,7 +11,10 @@ use super::{
     app::{App, Flow, Input, Overlay, Pane, Snapshot},
     draw::draw,
 };
-use crate::views::{Event, EventView, OffloadView, Peer, Peers, Status, Track, TrackHere, Tracks, TreeNode, TreeView};
+use crate::views::{
+    Event, EventView, OffloadView, Peer, Peers, Status, Track, TrackHere, Tracks, TreeNode, TreeView, lag::MemberLag,
+    peers::PeerName,
+};
 
 fn id(name: &str) -> String {
     format!("12D3KooW{name:-<12}")
@@ -106,6 +109,7 @@ fn snapshot(tree: &str, nodes: Vec<TreeNode>, bytes: u64) -> Input {
     };
     Input::Snapshot(Box::new(Snapshot {
         sites: Default::default(),
+        lag: Default::default(),
         status,
         topics: Some(Default::default()),
         peers: Peers {
@@ -159,6 +163,16 @@ fn topics_get_a_line_once_they_are_used() {
         line.as_deref(),
         Some("   topics  12345 out · 7 in · 1 gaps · 0 listeners · 3 MQTT · 0 values · 0 asked")
     );
+}
+
+#[test]
+fn a_member_that_holds_up_the_track_is_named_with_its_lag() {
+    let (now, mut app) = (Instant::now(), started(Instant::now()));
+    let mut lab = MemberLag::unknown(PeerName { peer_id: id("lab"), label: None });
+    (lab.behind_objects, lab.behind_ms, lab.holds_up) = (Some(12), Some(8_200), true);
+    app.snapshot.as_mut().expect("it has started").lag.members.push(lab);
+    let screen = screen(&mut app, now, 120, 24);
+    assert!(screen.contains("held up by lab") && screen.contains("lab holds up: 12 objects, 8.2 s behind"), "{screen}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use banyan_gossip::table::Status as PeerStatus;
 
 use super::Core;
+pub(crate) use super::tracks::lag::LagFigures;
 use crate::{
     mesh::inspect,
     views::{Status, Track},
@@ -27,6 +28,8 @@ pub(crate) struct TrackFigures {
     pub(crate) track: Track,
     /// `[intended, measured]`: the share of the traffic that relays forward, from 0 to 1. Known only at the origin.
     pub(crate) offload: [Option<f64>; 2],
+    /// `None` until the node receives or publishes the track.
+    pub(crate) lag: Option<LagFigures>,
 }
 
 impl Core {
@@ -42,8 +45,10 @@ impl Core {
             ("left", count(PeerStatus::Left)),
         ];
         let tracks = self.track_views().tracks.into_iter().filter(|track| track.here.is_some());
-        let tracks =
-            tracks.take(TRACKS_MAX).map(|track| TrackFigures { offload: self.shares(&track), track }).collect();
+        let tracks = tracks
+            .take(TRACKS_MAX)
+            .map(|track| TrackFigures { offload: self.shares(&track), lag: self.lag_figures(&track.track), track })
+            .collect();
         Figures { status: self.status(), peers, tracks }
     }
 

@@ -47,6 +47,8 @@ pub(super) enum Purpose {
     Canvass(Round, Vec<Subject>),
     /// To find the nodes that hold the newest object of each of these tracks.
     Newest(Vec<TrackName>),
+    /// To find the lag of the members of a track, in an epoch.
+    Lag(TrackName, u64),
 }
 
 impl Core {
@@ -63,6 +65,9 @@ impl Core {
 
     /// This node's own response to `inquiry`.
     fn answer(&mut self, now: Instant, inquiry: &Inquiry) -> Statement {
+        if let Some((track, epoch)) = inquiry.lag_subject() {
+            return self.gauge(now, track, epoch).map(|gauge| gauge.to_statement()).unwrap_or_default();
+        }
         let mut statement = Statement::default();
         match inquiry {
             Inquiry::Receipts(subjects) => {
@@ -137,6 +142,7 @@ impl Core {
                 let _ = round.reply.send(Some(PAUSE_PER_PEER.saturating_mul(peers).clamp(PAUSE.0, PAUSE.1)));
             }
             Some(Purpose::Newest(tracks)) => self.on_newest_found(now, tracks, statements),
+            Some(Purpose::Lag(track, epoch)) => self.on_lag_found(now, track, epoch, &answers),
             Some(Purpose::Canvass(..)) | None => {}
         }
         true

@@ -15,6 +15,7 @@ mod handover;
 mod heartbeat;
 mod inquiries;
 pub(crate) mod insight;
+mod lag;
 mod library;
 mod links;
 mod mismatches;
@@ -88,6 +89,7 @@ use circuits::{CircuitEvent, Circuits};
 use figures::Figures;
 pub(crate) use heartbeat::Heartbeat;
 use insight::Facts;
+pub(crate) use lag::LagRequest;
 use library::LibraryLinks;
 use links::{LinkHandle, Setup};
 use mismatches::Mismatches;
@@ -131,6 +133,7 @@ pub(crate) enum Request {
     Census(Subject, oneshot::Sender<()>),
     Tree(TrackName, oneshot::Sender<Result<TreeView, NodeError>>),
     Offload(TrackName, oneshot::Sender<Result<OffloadView, NodeError>>),
+    Lag(LagRequest),
     Repairs(oneshot::Sender<Repairs>),
     /// The sites of the mesh, or of one track.
     Sites(Option<TrackName>, oneshot::Sender<Sites>),
@@ -285,6 +288,7 @@ pub(crate) struct Core {
     /// This node's pending inquiries, by id.
     inquiries: BTreeMap<u64, inquiries::Purpose>,
     yielded: inquiries::Yielded,
+    lag: lag::LagInquiries,
     ledger: Arc<Ledger>,
     retained: Retained,
     user_events: UserEvents,
@@ -377,6 +381,7 @@ pub(crate) async fn run(parts: Parts) {
         pending_censuses: Vec::new(),
         inquiries: BTreeMap::new(),
         yielded: inquiries::Yielded::default(),
+        lag: lag::LagInquiries::default(),
         ledger: Arc::default(),
         retained: Retained::default(),
         user_events,
@@ -547,6 +552,7 @@ impl Core {
                 let offload = inspect::offload(&self.mesh, &track).ok_or(NodeError::UnknownTrack(track));
                 drop(reply.send(offload));
             }
+            Request::Lag(request) => self.on_lag_request(request),
             Request::Ping(peer, reach, reply) => self.ping(&peer, reach, reply),
             Request::Facts(reply) => drop(reply.send(self.facts())),
             Request::Why(what, reply) => drop(reply.send(self.why(&what))),

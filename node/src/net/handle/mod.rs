@@ -6,6 +6,7 @@ mod change;
 mod checkup;
 mod feeds;
 pub mod join;
+mod lag;
 pub mod node;
 mod path;
 mod standing;

@@ -82,6 +82,7 @@ pub struct Statement {
     #[serde(rename = "d", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub diverted_ms: BTreeMap<u8, u64>,
     /// For [`Inquiry::Newest`]: the age of each track's newest object in milliseconds; 0 while this node serves the track.
+    /// For [`Inquiry::for_lag`]: the figures of the node's gauge.
     #[serde(rename = "a", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub newest_ages_ms: BTreeMap<u8, u64>,
 }

@@ -23,6 +23,7 @@ pub(super) use retention::Retention;
 pub use seals::Cut;
 pub(super) use splice::Shift;
 
+mod arrivals;
 mod cursor;
 mod look;
 mod open;

@@ -25,6 +25,7 @@ use super::{
     seal::Seal,
     window::Window,
 };
+pub(crate) use readers::progress::Progress;
 pub use readers::{Owner, Read, ReaderId, ReaderKind, Start};
 
 pub(crate) mod backlog;

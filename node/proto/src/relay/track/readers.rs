@@ -14,6 +14,8 @@ use crate::relay::{
     ring::{Cursor, Position, Ring, Shift},
 };
 
+pub(super) mod progress;
+
 /// Maximum number of claims kept for lost readers; the oldest is evicted.
 const LOST_CLAIMS_MAX: usize = 64;
 

@@ -1,6 +1,7 @@
 //! The tracks of the node: publishing and subscribing.
 
 mod history;
+pub(super) mod lag;
 mod loans;
 mod rest;
 mod retained;
@@ -75,6 +76,7 @@ pub(super) struct LocalTrack {
     newest_search: Option<(Instant, Backoff)>,
     /// Which followers have lost their parent, and how long the origin waits for them.
     orphan_watch: Whereabouts,
+    lag: lag::TrackLag,
     pulls: BTreeMap<StreamKey, Pulling>,
     feeds: BTreeMap<StreamKey, Feeding>,
     /// The counters of the objects and bytes sent to each child.
@@ -142,6 +144,7 @@ impl LocalTrack {
             served_for: ENDED_LINGER,
             newest_search: None,
             orphan_watch: Whereabouts::default(),
+            lag: lag::TrackLag::default(),
             pulls: BTreeMap::new(),
             feeds: BTreeMap::new(),
             sent: BTreeMap::new(),

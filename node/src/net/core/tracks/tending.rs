@@ -194,6 +194,7 @@ impl Core {
         }
         self.report_forwarded(now, track);
         self.report_repair(track);
+        self.watch_lag(now, track);
         self.yield_if_overtaken(now, track);
         self.close_if_done(now, track, finished);
         let (lost, wide) = (!inspect::has_origin(&self.mesh, track), self.needs_kademlia());

@@ -80,6 +80,7 @@ impl Node {
             identity(&facts),
         ];
         findings.extend(tracks::findings(&self.track_standings().await?));
+        self.check_lag(&mut findings).await?;
         findings.push(open_files());
         let roots = match self.library() {
             Some(library) => library.view().await.map(|view| view.roots).unwrap_or_default(),

@@ -1,0 +1,248 @@
+//! Turns the answers to an inquiry for lag into each member's lag, and finds the members that hold up the publisher.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use banyan_gossip::{PeerId, TrackName};
+use banyan_tree::Right;
+
+use super::{Gauge, LASTING, Pace, wire::tag};
+use crate::{
+    mesh::{
+        Mesh, inspect,
+        unstable::{Answers, Receipt},
+    },
+    views::{
+        lag::{Lag, LagState, MemberLag},
+        peers::PeerName,
+    },
+};
+
+/// A member of the tree, as the asker's table shows it.
+#[derive(Debug, Clone)]
+pub(super) struct Place {
+    pub(super) name: PeerName,
+    pub(super) parent: Option<PeerId>,
+    /// Whether the member's version answers inquiries.
+    pub(super) takes_inquiries: bool,
+}
+
+/// The lag of all members of a publication, from the `answers` to its [inquiry](crate::mesh::unstable::Inquiry::for_lag).
+#[must_use]
+pub fn judge_lag(mesh: &Mesh, track: &TrackName, epoch: u64, answers: &Answers) -> Lag {
+    let place = |peer: &PeerId, parent: Option<PeerId>| Place {
+        name: inspect::name(mesh, peer),
+        parent,
+        takes_inquiries: mesh.table().extension(peer).is_some(),
+    };
+    let mut places = BTreeMap::new();
+    // Rows may leave the track out, so a gauge alone makes a member too.
+    for (peer, statement) in &answers.statements {
+        if Gauge::from_statement(statement).is_some() && mesh.allows(Right::Subscribe, track, peer) {
+            places.insert(*peer, place(peer, None));
+        }
+    }
+    let mut origin = None;
+    if let Some(tree) = inspect::tree(mesh, track) {
+        origin = tree.origin.and_then(|origin| origin.parse().ok());
+        for node in tree.nodes {
+            let Ok(peer) = node.peer_id.parse() else { continue };
+            places.insert(peer, place(&peer, node.parent.and_then(|parent| parent.parse().ok())));
+        }
+    }
+    Lag { track: track.to_string(), epoch, ..judge(origin, &places, answers) }
+}
+
+/// As [`judge_lag`], without the publication's name.
+pub(super) fn judge(origin: Option<PeerId>, places: &BTreeMap<PeerId, Place>, answers: &Answers) -> Lag {
+    let gauge_of = |peer: &PeerId| Some((*peer, Gauge::from_statement(answers.statements.get(peer)?)?));
+    let gauges: BTreeMap<PeerId, Gauge> = places.keys().filter_map(gauge_of).collect();
+    let head = match origin.and_then(|origin| gauges.get(&origin)) {
+        Some(gauge) => gauge.clone(),
+        None => {
+            let furthest = gauges.values().max_by_key(|gauge| gauge.received);
+            Gauge { publisher_waits: false, ..furthest.cloned().unwrap_or_default() }
+        }
+    };
+    let mut claims = BTreeMap::new();
+    for (child, id) in gauges.values().flat_map(|gauge| &gauge.claims) {
+        let oldest = claims.entry(*child).or_insert(*id);
+        *oldest = (*oldest).min(*id);
+    }
+    let evidence = Evidence { places, answers, gauges: &gauges, head: &head, claims };
+    let mut verdicts = places.iter().map(|(peer, place)| (*peer, evidence.verdict(peer, place))).collect();
+    evidence.clear_the_innocent(&mut verdicts);
+    let mut members: Vec<MemberLag> = verdicts.into_values().map(|verdict| verdict.member).collect();
+    members.sort_by(|a, b| (&a.label, &a.peer_id).cmp(&(&b.label, &b.peer_id)));
+    Lag { is_reliable: head.stable.is_some(), publisher_waits: head.publisher_waits, members, ..Lag::default() }
+}
+
+/// All that an inquiry has found.
+struct Evidence<'a> {
+    places: &'a BTreeMap<PeerId, Place>,
+    answers: &'a Answers,
+    gauges: &'a BTreeMap<PeerId, Gauge>,
+    /// The gauge that lag is measured against: the origin's, or else that of the member that has received most.
+    head: &'a Gauge,
+    /// The first object that each child has not acknowledged, by the child's tag.
+    claims: BTreeMap<u64, u64>,
+}
+
+/// The lag of one member.
+struct Verdict {
+    member: MemberLag,
+    /// Whether the lag comes from the member's claim, which stands for its whole subtree.
+    is_of_subtree: bool,
+}
+
+impl Evidence<'_> {
+    fn verdict(&self, peer: &PeerId, place: &Place) -> Verdict {
+        let mut member = MemberLag::unknown(place.name.clone());
+        if let Some(gauge) = self.gauges.get(peer) {
+            self.judge_gauge(&mut member, gauge);
+            return Verdict { member, is_of_subtree: false };
+        }
+        let statement = self.answers.statements.get(peer);
+        let receipt = statement.and_then(|statement| statement.receipts.get(&0));
+        if statement.is_none() && place.takes_inquiries && !self.answers.is_refused {
+            member.set_state(LagState::Silent, "the node does not answer");
+        }
+        let own = receipt.and_then(|receipt| self.position_in(receipt));
+        let Some(position) = own.or(self.claims.get(&tag(peer)).copied()) else {
+            return Verdict { member, is_of_subtree: false };
+        };
+        let is_lasting = self.set_distance(&mut member, position, Duration::ZERO) >= LASTING;
+        match receipt {
+            _ if member.state == LagState::Silent => member.holds_up = is_lasting && self.is_waited_for(position),
+            _ if !is_lasting => member.state = LagState::Current,
+            Some(Receipt { held: true, .. }) => {
+                let is_relay = self.places.values().any(|other| other.parent == Some(*peer));
+                let who = if own.is_none() && is_relay { "a subscriber there or below it" } else { "a subscriber" };
+                member.set_state(LagState::Slow, &format!("{who} does not keep up"));
+                member.holds_up = self.is_waited_for(position);
+            }
+            Some(_) => member.set_state(LagState::Late, "objects arrive late"),
+            None => member.set_state(LagState::Late, "objects are acknowledged late"),
+        }
+        Verdict { member, is_of_subtree: own.is_none() }
+    }
+
+    /// The position of an older node's subscribers. A receipt counts from object 0 up to the first gap, so a count below the
+    /// stable mark is that of a subscriber that joined late or was cut off, and says nothing.
+    fn position_in(&self, receipt: &Receipt) -> Option<u64> {
+        let consumed = receipt.consumed?;
+        if receipt.open && consumed >= self.head.stable? { Some(consumed) } else { None }
+    }
+
+    fn judge_gauge(&self, member: &mut MemberLag, gauge: &Gauge) {
+        member.subscribers = Some(gauge.subscribers);
+        let estimate = if gauge.consumed < gauge.received { gauge.backlog_age } else { gauge.silence };
+        self.set_distance(member, gauge.consumed, estimate);
+        let is_overdue = self.head.timeline.age_of(gauge.received, self.head.received, gauge.silence) >= LASTING;
+        let is_bottleneck = self.is_bottleneck(gauge);
+        if gauge.pace == Pace::Stalled {
+            member.set_state(LagState::Stalled, &subscribers(gauge, "has stopped reading", "have stopped reading"));
+            member.holds_up = is_bottleneck;
+        } else if is_bottleneck || gauge.pace >= Pace::Busy && gauge.backlog_age >= LASTING {
+            member.set_state(LagState::Slow, &subscribers(gauge, "reads too slowly", "read too slowly"));
+            member.holds_up = is_bottleneck;
+        } else if is_overdue && gauge.silence >= LASTING {
+            member.set_state(LagState::Starved, "nothing arrives at the node");
+            member.holds_up = self.is_waited_for(gauge.received);
+        } else if is_overdue {
+            member.set_state(LagState::Late, "objects arrive late");
+        } else if gauge.pace == Pace::CutOff {
+            member.set_state(LagState::CutOff, &subscribers(gauge, "was cut off", "were cut off"));
+        } else {
+            member.state = LagState::Current;
+        }
+    }
+
+    /// Sets the lag of a member that needs object `position` next. Returns the lag in time.
+    fn set_distance(&self, member: &mut MemberLag, position: u64, estimate: Duration) -> Duration {
+        let age = self.head.timeline.age_of(position, self.head.received, estimate);
+        member.behind_objects = Some(self.head.received.saturating_sub(position));
+        member.behind_ms = Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        age
+    }
+
+    /// Whether the publisher waits, and a reader at `position` lacks at least half of the window. A reader behind the stable
+    /// mark has lost its claim.
+    fn is_waited_for(&self, position: u64) -> bool {
+        self.head.stable.is_some_and(|stable| position >= stable)
+            && self.fills_window(self.head.received.saturating_sub(position))
+    }
+
+    /// Whether the publisher waits, and `objects` are at least half of the objects that are not stable.
+    fn fills_window(&self, objects: u64) -> bool {
+        let Some(stable) = self.head.stable else { return false };
+        self.head.publisher_waits && objects > 0 && objects >= self.head.received.saturating_sub(stable) / 2
+    }
+
+    /// Whether the publisher waits for a subscriber of this node rather than for links.
+    fn is_bottleneck(&self, gauge: &Gauge) -> bool {
+        let is_at_fault = match gauge.pace {
+            Pace::KeepsUp | Pace::CutOff => false,
+            Pace::Busy => self.has_idle_subscriber(),
+            Pace::Slow | Pace::Stalled => true,
+        };
+        is_at_fault && self.fills_window(gauge.received.saturating_sub(gauge.claimed))
+    }
+
+    /// Whether some subscriber could read more than it gets.
+    fn has_idle_subscriber(&self) -> bool {
+        self.gauges.values().any(|gauge| match gauge.pace {
+            Pace::KeepsUp => gauge.subscribers > 0,
+            _ => gauge.subscribers > gauge.at_pace,
+        })
+    }
+
+    /// Takes the blame from members whose lag another member causes: a claim lags if any descendant does, and a member
+    /// starves if its parent does.
+    fn clear_the_innocent(&self, verdicts: &mut BTreeMap<PeerId, Verdict>) {
+        let with = |states: &[LagState]| -> BTreeSet<PeerId> {
+            verdicts.iter().filter(|(_, it)| states.contains(&it.member.state)).map(|(peer, _)| *peer).collect()
+        };
+        let unread = with(&[LagState::Slow, LagState::Stalled]);
+        let unfed = with(&[LagState::Starved, LagState::Late, LagState::Silent]);
+        let above_unread = self.ancestors(&unread);
+        let above_unfed = self.ancestors(&unfed);
+        for (peer, Verdict { member, is_of_subtree }) in verdicts {
+            let parent = self.places.get(peer).and_then(|place| place.parent);
+            match member.state {
+                LagState::Starved if parent.is_some_and(|parent| unfed.contains(&parent)) => member.holds_up = false,
+                LagState::Silent if above_unread.contains(peer) => member.holds_up = false,
+                LagState::Slow | LagState::Late
+                    if *is_of_subtree && (above_unread.contains(peer) || above_unfed.contains(peer)) =>
+                {
+                    *member = MemberLag::unknown(self.places[peer].name.clone());
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// All members above any of `peers`. A stale table may show a cycle.
+    fn ancestors(&self, peers: &BTreeSet<PeerId>) -> BTreeSet<PeerId> {
+        let mut found = BTreeSet::new();
+        for mut peer in peers.iter().copied() {
+            while let Some(parent) = self.places.get(&peer).and_then(|place| place.parent)
+                && found.insert(parent)
+            {
+                peer = parent;
+            }
+        }
+        found
+    }
+}
+
+/// A sentence about the subscribers with the node's worst pace, with the predicate for `one` or for `several`.
+fn subscribers(gauge: &Gauge, one: &str, several: &str) -> String {
+    match (gauge.at_pace, gauge.subscribers) {
+        (1, 1) => format!("a subscriber {one}"),
+        (1, all) => format!("1 of {all} subscribers {one}"),
+        (some, all) => format!("{some} of {all} subscribers {several}"),
+    }
+}

@@ -1,0 +1,68 @@
+//! Lag: how far each member of a track is behind, and who holds up a reliable track.
+//!
+//! Acknowledgements are a minimum over a subtree, so the origin cannot tell a stuck subscriber from the relays above it. Each
+//! node therefore watches its own subscribers ([`LagMeter`]) and describes them in a [`Gauge`]. An inquiry collects the gauges
+//! ([`wire`]), and the asker compares them with the origin's ([`judge`]). Nothing is sent unless a user asks, or a publisher
+//! keeps waiting ([`HoldupWatch`]).
+
+pub(crate) mod judge;
+pub(crate) mod meter;
+#[cfg(test)]
+mod tests;
+mod timeline;
+pub(crate) mod watch;
+pub(crate) mod wire;
+
+use std::time::Duration;
+
+#[cfg(doc)]
+use self::{meter::LagMeter, watch::HoldupWatch};
+use timeline::Timeline;
+
+/// A backlog or a silence is reported once it has lasted this long. The claim of a lost child and the repair after it end sooner.
+pub(crate) const LASTING: Duration = Duration::from_secs(3);
+
+/// How a subscriber copes with the objects at its node, from best to worst.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Pace {
+    /// The subscriber has had nothing left to read at some time within [`LASTING`].
+    #[default]
+    KeepsUp,
+    /// The subscriber was cut off from a reliable track.
+    CutOff,
+    /// The subscriber never runs out of objects, but reads a ring's worth within a second. At full speed some part of the
+    /// path has to be the bottleneck, so this alone is no fault.
+    Busy,
+    /// The subscriber never runs out of objects, and reads more slowly than that.
+    Slow,
+    /// The subscriber has consumed nothing for [`LASTING`], although objects wait.
+    Stalled,
+}
+
+/// One node's progress in one publication. Between nodes, all figures are unverified.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Gauge {
+    /// The id after the newest complete object at the node.
+    pub received: u64,
+    /// The time since the last chunk arrived or was published.
+    pub silence: Duration,
+    /// The first object that the slowest subscriber has not consumed; `received` if the node has no subscriber.
+    pub consumed: u64,
+    /// The time for which that object has been at the node.
+    pub backlog_age: Duration,
+    /// The stable mark; `None` on a live track.
+    pub stable: Option<u64>,
+    /// Whether the node's publisher keeps waiting for readers.
+    pub publisher_waits: bool,
+    subscribers: u64,
+    /// The worst pace among the subscribers.
+    pace: Pace,
+    /// The number of subscribers with that pace.
+    at_pace: u64,
+    /// The first object that those subscribers have not consumed.
+    claimed: u64,
+    timeline: Timeline,
+    /// The oldest claims of children, each as `(tag of the child, first object that is not acknowledged)`. They describe children
+    /// that send no gauge.
+    claims: Vec<(u64, u64)>,
+}

@@ -1,0 +1,84 @@
+//! The lag of a track's members as text.
+
+use super::{
+    milliseconds, short,
+    style::{Paint, Style},
+    table::{pairs, table},
+};
+use crate::{
+    text::is_unprintable,
+    views::lag::{Lag, LagState, MemberLag},
+};
+
+/// Maximum number of other members that an explanation lists.
+const LISTED_MAX: usize = 8;
+
+fn name(member: &MemberLag) -> &str {
+    member.label.as_deref().unwrap_or(short(&member.peer_id))
+}
+
+/// The words after a member's name in a drawn tree. `None` if its lag is unknown, and for an origin without subscribers.
+pub(crate) fn note(member: &MemberLag, is_origin: bool) -> Option<String> {
+    if is_origin && member.subscribers == Some(0) {
+        return None;
+    }
+    let summary = member.summary()?.replace(is_unprintable, "?");
+    Some(if member.holds_up { format!("holds up the track: {summary}") } else { summary })
+}
+
+/// A table of all members, those furthest behind first.
+pub(crate) fn members(style: Style, lag: &Lag) -> String {
+    let row = |member: &&MemberLag| {
+        let state = match &member.reason {
+            Some(reason) if member.holds_up => format!("holds up the track: {reason}"),
+            Some(reason) => reason.clone(),
+            None if member.state == LagState::Current => "keeps up".to_owned(),
+            None => "unknown".to_owned(),
+        };
+        vec![
+            name(member).to_owned(),
+            member.subscribers.map_or("-".to_owned(), |count| count.to_string()),
+            member.behind_objects.map_or("-".to_owned(), |objects| objects.to_string()),
+            member.behind_ms.map_or("-".to_owned(), |ms| milliseconds(ms as f64)),
+            state,
+        ]
+    };
+    let rows: Vec<_> = worst_first(lag).iter().map(row).collect();
+    table(style, &["MEMBER", "SUBSCRIBERS", "OBJECTS BEHIND", "TIME BEHIND", "STATE"], &rows)
+}
+
+fn worst_first(lag: &Lag) -> Vec<&MemberLag> {
+    let mut members: Vec<&MemberLag> = lag.members.iter().collect();
+    members.sort_by_key(|member| std::cmp::Reverse((member.holds_up, member.behind_objects)));
+    members
+}
+
+/// A line for each member that holds up the track.
+pub(crate) fn holders(style: Style, lag: &Lag) -> String {
+    let line = |holder: &MemberLag| {
+        style.line(&[(Paint::Yellow, holder.sentence(&lag.track).replace(is_unprintable, "?"))]) + "\n"
+    };
+    lag.holders().take(LISTED_MAX).map(line).collect()
+}
+
+/// For `banyan why TRACK`: the lag of node `me`, whom the publisher waits for, and the other members with trouble.
+pub(crate) fn of_track(style: Style, lag: &Lag, me: &str) -> String {
+    let mut lines = Vec::new();
+    lines.extend(lag.of(me).and_then(MemberLag::summary).map(|summary| ("progress", summary)));
+    if lag.publisher_waits && lag.holders().next().is_none() {
+        lines.push(("publisher", "sends as fast as the track is taken; no member is to blame".to_owned()));
+    }
+    let others = worst_first(lag).into_iter().filter(|it| it.holds_up || it.reason.is_some() && it.peer_id != me);
+    lines.extend(others.take(LISTED_MAX).map(|member| ("member", member.sentence(&lag.track))));
+    section(style, &lines)
+}
+
+/// For `banyan why PEER`: the peer's lag in each of its tracks.
+pub(crate) fn of_peer(style: Style, lags: &[Lag], peer_id: &str) -> String {
+    let known = lags.iter().filter_map(|lag| Some((lag, lag.of(peer_id)?)));
+    section(style, &known.map(|(lag, member)| ("progress", member.sentence(&lag.track))).collect::<Vec<_>>())
+}
+
+fn section(style: Style, lines: &[(&str, String)]) -> String {
+    if lines.is_empty() { String::new() } else { format!("\n{}", pairs(style, lines)) }
+}

@@ -1,0 +1,135 @@
+//! This node's own progress in its tracks, and the log's warning about members that hold up its publications.
+
+use std::{
+    cmp::Reverse,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::TrackName;
+use banyan_proto::unstable::{Gauge, HoldupWatch, LagMeter, Reminders};
+
+use super::LocalTrack;
+use crate::{net::core::Core, views::lag::Lag};
+
+/// The measurements of one track.
+#[derive(Debug, Default)]
+pub(super) struct TrackLag {
+    /// The publication that `meter` and `watch` describe.
+    epoch: u64,
+    meter: LagMeter,
+    watch: HoldupWatch,
+    reminders: Reminders,
+    /// Whether the log has told of a holdup, and not yet of its end.
+    is_logged: bool,
+}
+
+/// What the metrics show of a track's lag. Collecting it sends nothing.
+#[derive(Debug)]
+pub(crate) struct LagFigures {
+    pub(crate) gauge: Gauge,
+    /// See [`Gauge::unacknowledged`].
+    pub(crate) unacknowledged: Option<(u64, Duration)>,
+    /// The total time for which the publisher has been blocked. Zero except at the origin.
+    pub(crate) blocked: Duration,
+    /// The names of the members that hold up the publisher.
+    pub(crate) holders: Vec<String>,
+}
+
+impl LocalTrack {
+    fn lag_figures(&self, now: Instant) -> Option<LagFigures> {
+        let line = self.shared.line()?;
+        let fresh = TrackLag::default();
+        let lag = if self.lag.epoch == line.epoch { &self.lag } else { &fresh };
+        let track = line.lock();
+        Some(LagFigures {
+            gauge: lag.meter.gauge(now, &track, lag.watch.publisher_waits()),
+            unacknowledged: Gauge::unacknowledged(now, &track),
+            blocked: line.held.total(now),
+            holders: lag.watch.holders().iter().map(|holder| holder.name().to_owned()).collect(),
+        })
+    }
+}
+
+impl Core {
+    /// Samples the track's subscribers and its publisher, and asks the mesh if the publisher keeps waiting.
+    pub(super) fn watch_lag(&mut self, now: Instant, track: &TrackName) {
+        let Some(local) = self.tracks.get_mut(track) else { return };
+        let Some(line) = local.shared.line() else { return };
+        let lag = &mut local.lag;
+        if lag.epoch != line.epoch {
+            *lag = TrackLag { epoch: line.epoch, reminders: std::mem::take(&mut lag.reminders), ..TrackLag::default() };
+        }
+        let mut state = line.lock();
+        lag.meter.sample(now, &mut state);
+        lag.watch.sample(now, &state, line.held.total(now));
+        drop(state);
+        if lag.is_logged && !lag.watch.publisher_waits() {
+            lag.is_logged = false;
+            tracing::info!(%track, "the publisher waits no more");
+        }
+        if lag.watch.poll_inquiry(now, self.mesh.table().live_len()) {
+            self.lag.enqueue(track);
+        }
+        self.ask_for_due_lag(now);
+    }
+
+    /// Takes the result of an inquiry, and logs the members that hold up this node's publication.
+    pub(in crate::net::core) fn report_holders(&mut self, now: Instant, track: &TrackName, found: &Lag) {
+        let Some(LocalTrack { lag, .. }) = self.tracks.get_mut(track) else { return };
+        if lag.epoch != found.epoch {
+            return;
+        }
+        lag.watch.handle_result(now, found);
+        for holder in lag.watch.holders() {
+            if lag.reminders.is_due(now, holder) {
+                lag.is_logged = true;
+                tracing::warn!(
+                    %track,
+                    peer = holder.peer_id,
+                    label = holder.label,
+                    reason = holder.reason,
+                    behind_objects = holder.behind_objects,
+                    behind_ms = holder.behind_ms,
+                    "a member holds up the track"
+                );
+            }
+        }
+    }
+
+    /// This node's progress in a publication, if it has that publication.
+    pub(in crate::net::core) fn gauge(&self, now: Instant, track: &TrackName, epoch: u64) -> Option<Gauge> {
+        let local = self.tracks.get(track)?;
+        if local.shared.line()?.epoch != epoch {
+            return None;
+        }
+        local.lag_figures(now).map(|figures| figures.gauge)
+    }
+
+    pub(in crate::net::core) fn lag_figures(&self, track: &str) -> Option<LagFigures> {
+        self.tracks.get(&track.parse::<TrackName>().ok()?)?.lag_figures(Instant::now())
+    }
+
+    /// A view with only the members that were last found to hold up this node's publication.
+    pub(in crate::net::core) fn known_holders(&self, track: &TrackName) -> Option<Lag> {
+        let local = self.tracks.get(track)?;
+        let mut known = Lag::default();
+        known.track = track.to_string();
+        known.epoch = local.lag.epoch;
+        known.is_reliable = local.lag_figures(Instant::now()).is_some_and(|figures| figures.gauge.stable.is_some());
+        known.publisher_waits = local.lag.watch.publisher_waits();
+        known.members = local.lag.watch.holders().to_vec();
+        Some(known)
+    }
+
+    /// This node's tracks: first those with the oldest unread objects, then those that have been silent the longest.
+    pub(in crate::net::core) fn tracks_by_suspicion(&self, now: Instant) -> Vec<TrackName> {
+        let mut ranked = Vec::new();
+        for (track, local) in &self.tracks {
+            let Some(LagFigures { gauge, unacknowledged, .. }) = local.lag_figures(now) else { continue };
+            let unread = unacknowledged.map_or(gauge.backlog_age, |(_, age)| age);
+            ranked.push((Reverse((unread.as_secs(), gauge.silence)), track.clone()));
+        }
+        ranked.sort_unstable();
+        ranked.into_iter().map(|(_, track)| track).collect()
+    }
+}
