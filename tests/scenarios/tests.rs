@@ -3,6 +3,7 @@
 mod corpus;
 
 use banyan_sim::{
+    bounds::Verdict,
     scenarios::{self, Params},
     sites::Tally,
 };
@@ -10,6 +11,23 @@ use banyan_sim::{
 fn run(name: &str, params: Params) -> banyan_sim::measure::Report {
     let scenario = scenarios::find(name).expect("there is such a scenario");
     scenario.run(&params).unwrap_or_else(|line| panic!("{line}"))
+}
+
+/// Runs two seeds, which must reach every goal. If one does not, and the scenario is a known miss, twenty seeds are judged
+/// together, as in the long gate. Safety must hold in every run.
+fn run_named(name: &str) {
+    let scenario = scenarios::find(name).expect("there is such a scenario");
+    let missed =
+        |seed| scenario.run_with_misses(&Params::new(scenario.nodes, seed)).unwrap_or_else(|line| panic!("{line}")).1;
+    let mut misses: Vec<String> = (1..=2).filter_map(missed).collect();
+    if misses.is_empty() {
+        return;
+    }
+    let mut verdict = Verdict::new("sim", name);
+    assert!(verdict.often_misses(), "{}", misses[0]);
+    misses.extend((3..=20).filter_map(missed));
+    verdict.seeds(20 - misses.len(), 20);
+    assert!(verdict.holds(), "{verdict}: {misses:#?}");
 }
 
 /// The scenarios in which computing costs time.
@@ -20,10 +38,7 @@ macro_rules! scenarios {
         $(
             #[test]
             fn $test() {
-                let nodes = scenarios::find($name).expect("there is such a scenario").nodes;
-                for seed in 1..=2 {
-                    run($name, Params::new(nodes, seed));
-                }
+                run_named($name);
             }
         )*
 

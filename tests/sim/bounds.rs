@@ -6,6 +6,8 @@ use std::fmt;
 const KNOWN_MISSES: &str = include_str!("../known-misses.txt");
 /// With a greater share of the processors in use, the times of a run measure the machine.
 const SATURATED: f64 = 0.9;
+/// So many seeds of a hundred must reach the goals of a scenario.
+const SEEDS_PERCENT: f64 = 95.0;
 
 /// A line of [`KNOWN_MISSES`].
 #[derive(Debug, PartialEq)]
@@ -95,6 +97,17 @@ impl Verdict {
             let is_known = self.measured(figure).is_some_and(agrees);
             self.note(figure, 100.0 * passed as f64 / runs as f64, goal, is_known);
         }
+    }
+
+    /// Judges a scenario whose goals were reached by `passed` of `runs` seeds.
+    pub fn seeds(&mut self, passed: usize, runs: usize) {
+        self.quantile("percent-of-seeds", passed, runs, SEEDS_PERCENT);
+    }
+
+    /// Whether the case is known to miss its goals in many seeds, so that a single seed says nothing.
+    #[must_use]
+    pub fn often_misses(&self) -> bool {
+        self.measured("percent-of-seeds").is_some()
     }
 
     /// A run is clearly worse than a known miss if it is more than twice as far from the goal.

@@ -22,9 +22,6 @@ use banyan_sim::{
 };
 use clap::{Parser, ValueEnum};
 
-/// So many seeds of a hundred must reach the goals of a scenario.
-const SEEDS_PERCENT: f64 = 95.0;
-
 /// Whole meshes in one thread of virtual time. The same seed gives the same run.
 #[derive(Debug, Parser)]
 #[command(name = "sim", version, after_help = "Scenarios:\n  see `sim list`; `sim sweep` writes docs/SIMULATION.md")]
@@ -232,7 +229,7 @@ fn run(scenario: &Scenario, args: &Args, capacity: Option<u16>) -> ExitCode {
     }
     if missed > 0 {
         let mut verdict = Verdict::new("sim", scenario.name);
-        verdict.quantile("percent-of-seeds", done - missed, done, SEEDS_PERCENT);
+        verdict.seeds(done - missed, done);
         println!("{missed} of {done} runs miss a goal: {verdict}");
         failed += usize::from(!verdict.holds());
     }
