@@ -168,7 +168,7 @@ fn topics_get_a_line_once_they_are_used() {
 #[test]
 fn a_member_that_holds_up_the_track_is_named_with_its_lag() {
     let (now, mut app) = (Instant::now(), started(Instant::now()));
-    let mut lab = MemberLag::unknown(PeerName { peer_id: id("lab"), label: None });
+    let mut lab = MemberLag::unknown(PeerName { peer_id: id("lab"), label: Some("lab".to_owned()) });
     (lab.behind_objects, lab.behind_ms, lab.holds_up) = (Some(12), Some(8_200), true);
     app.snapshot.as_mut().expect("it has started").lag.members.push(lab);
     let screen = screen(&mut app, now, 120, 24);
