@@ -614,7 +614,7 @@ mod mqtt_Server {
     fn fn_poll_watched(a0: &mut banyan_mqtt::Server) { let _: Option<(banyan_topics::Handle, bool)> = <banyan_mqtt::Server>::poll_watched(a0); }
     fn fn_poll_notice(a0: &mut banyan_mqtt::Server) { let _: Option<String> = <banyan_mqtt::Server>::poll_notice(a0); }
     fn fn_poll_event(a0: &mut banyan_mqtt::Server) { let _: Option<String> = <banyan_mqtt::Server>::poll_event(a0); }
-    fn fn_sessions<'a>(a0: &'a banyan_mqtt::Server, a1: &'a banyan_topics::Topics, a2: banyan_topics::Now) { fn returns<'a, 'x>(_: impl Iterator<Item = _>) { std::process::abort() } returns(<banyan_mqtt::Server>::sessions(a0, a1, a2)); }
+    fn fn_sessions<'a>(a0: &'a banyan_mqtt::Server, a1: &'a banyan_topics::Topics, a2: banyan_topics::Now) { let _: _ = <banyan_mqtt::Server>::sessions(a0, a1, a2); }
     fn implements() where banyan_mqtt::Server: Send + Sync + Unpin + std::fmt::Debug {}
 }
 
@@ -660,7 +660,7 @@ mod node_Builder {
     fn fn_tags(a0: banyan_node::Builder, a1: std::collections::BTreeMap<String, String>) { let _: banyan_node::Builder = <banyan_node::Builder>::tags(a0, a1); }
     fn fn_site(a0: banyan_node::Builder, a1: impl Into<String>) { let _: banyan_node::Builder = <banyan_node::Builder>::site(a0, a1); }
     const fn fn_learn_sites(a0: banyan_node::Builder, a1: bool) { std::mem::forget::<banyan_node::Builder>(<banyan_node::Builder>::learn_sites(a0, a1)); }
-    const fn fn_uplink(a0: banyan_node::Builder, a1: std::num::nonzero::NonZeroU64) { std::mem::forget::<banyan_node::Builder>(<banyan_node::Builder>::uplink(a0, a1)); }
+    const fn fn_uplink(a0: banyan_node::Builder, a1: std::num::NonZeroU64) { std::mem::forget::<banyan_node::Builder>(<banyan_node::Builder>::uplink(a0, a1)); }
     fn fn_heartbeat(a0: banyan_node::Builder, a1: std::time::Duration, a2: impl Fn() + Send + Sync + 'static) { let _: banyan_node::Builder = <banyan_node::Builder>::heartbeat(a0, a1, a2); }
     fn fn_data_dir(a0: banyan_node::Builder, a1: impl Into<std::path::PathBuf>) { let _: banyan_node::Builder = <banyan_node::Builder>::data_dir(a0, a1); }
     fn fn_listen(a0: banyan_node::Builder, a1: impl Into<String>) { let _: banyan_node::Builder = <banyan_node::Builder>::listen(a0, a1); }
