@@ -51,9 +51,9 @@ impl Standing {
 pub(crate) enum TrackFault {
     /// No publication has reached this node.
     Unpublished,
-    /// The publication is over: complete, or interrupted.
+    /// The publication has come to its end.
     Ended,
-    /// The origin is dead, has left, is suspected of being gone, or has withdrawn the track.
+    /// The publisher was interrupted, or the origin is dead, has left, is suspected of being gone, or has withdrawn the track.
     OriginGone,
     /// The node is in its first round of asking for a parent.
     Seeking,
@@ -168,7 +168,9 @@ impl Core {
     pub(super) fn track_standings(&mut self) -> Vec<TrackStanding> {
         let mut standings = Vec::new();
         for track in self.track_views().tracks {
-            let fault = if self.has_ended_here(&track) {
+            let fault = if self.is_interrupted_here(&track) {
+                Some(TrackFault::OriginGone)
+            } else if self.has_ended_here(&track) {
                 Some(TrackFault::Ended)
             } else {
                 track_fault(&track, self.is_origin_suspect(&track))
@@ -177,6 +179,12 @@ impl Core {
             standings.push(TrackStanding { track: track.track, is_followed, fault });
         }
         standings
+    }
+
+    /// Whether the publisher of the track's present publication was interrupted, although its node may run on.
+    fn is_interrupted_here(&self, track: &Track) -> bool {
+        let line = TrackName::new(&track.track).ok().and_then(|name| self.line_of(&name));
+        line.is_some_and(|line| line.epoch == track.epoch && line.lock().is_interrupted())
     }
 
     /// Whether this node's own publication has ended. The tree learns that only at the next tick.

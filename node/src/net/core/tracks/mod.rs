@@ -289,6 +289,11 @@ impl Core {
         self.tracks.get(track)?.published.as_deref()
     }
 
+    /// The current publication of a track that this node takes part in.
+    pub(super) fn line_of(&self, track: &TrackName) -> Option<Arc<Line>> {
+        self.tracks.get(track)?.shared.line()
+    }
+
     /// Stops accepting objects from publishers. Returns the publications that may not have been fully delivered.
     pub(super) fn shut_publications(&self) -> Vec<Arc<Watch>> {
         let in_transit = |(track, local): (&TrackName, &LocalTrack)| {
