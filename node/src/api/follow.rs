@@ -58,6 +58,7 @@ fn write(batch: &mut BytesMut, followed: Followed, follower: &Follower) {
         Followed::Gap { from, to } => NoticeKind::Gap { from, to },
         Followed::Complete => NoticeKind::Complete,
         Followed::BrokenOff => NoticeKind::BrokenOff,
+        Followed::Forgotten => NoticeKind::Forgotten,
         Followed::OriginLost(true) => NoticeKind::OriginLost,
         Followed::OriginLost(false) => NoticeKind::OriginBack,
     };

@@ -38,6 +38,8 @@ pub(crate) enum NoticeKind {
     Complete,
     /// The publication is over without an end, and an unknown number of objects may be missing.
     BrokenOff,
+    /// No member remembers the position's publication, and whole publications after it may be missing.
+    Forgotten,
     /// The publisher's node is gone.
     OriginLost,
     /// The track has a publisher again.

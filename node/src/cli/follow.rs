@@ -66,8 +66,8 @@ pub(super) async fn follow(args: &Subscribe, client: &Client) -> Outcome {
 /// The failure for a subscription that has missed anything.
 fn shortfall(notices: &Notices) -> Option<Failure> {
     let (message, hint) = match notices.missing {
-        0 if notices.broken_off == 0 => return None,
-        0 => ("a publication broke off before its end".to_owned(), "publish with --reconnect to outlive a node"),
+        0 if !notices.is_uncertain => return None,
+        0 => ("an unknown number of objects may be missing".to_owned(), "the warnings above say where"),
         1 => ("an object is missing".to_owned(), "publish with a longer --keep"),
         missing => (format!("{missing} objects are missing"), "publish with a longer --keep"),
     };

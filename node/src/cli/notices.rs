@@ -16,8 +16,8 @@ pub(super) struct Notices {
     track: TrackName,
     /// The number of missing objects so far.
     pub(super) missing: u64,
-    /// The number of publications that broke off.
-    pub(super) broken_off: u64,
+    /// Whether a further, unknown number of objects may be missing.
+    pub(super) is_uncertain: bool,
     unsaid: Option<Gaps>,
     quiet_until: Instant,
 }
@@ -32,7 +32,7 @@ struct Gaps {
 
 impl Notices {
     pub(super) fn new(track: TrackName) -> Self {
-        Self { track, missing: 0, broken_off: 0, unsaid: None, quiet_until: Instant::now() }
+        Self { track, missing: 0, is_uncertain: false, unsaid: None, quiet_until: Instant::now() }
     }
 
     pub(super) fn tell(&mut self, notice: NoticeKind) {
@@ -40,9 +40,15 @@ impl Notices {
         match notice {
             NoticeKind::Gap { from, to } => self.on_gap(from, to),
             NoticeKind::BrokenOff => {
-                self.broken_off += 1;
+                self.is_uncertain = true;
                 eprintln!(
                     "warning: a publication of {track} broke off before its end; its last objects may be missing"
+                );
+            }
+            NoticeKind::Forgotten => {
+                self.is_uncertain = true;
+                eprintln!(
+                    "warning: no node remembers {track} as far back as the position; publications since may be missing"
                 );
             }
             NoticeKind::OriginLost => eprintln!("the publisher of {track} is gone; waiting for it"),

@@ -80,10 +80,14 @@ impl Output {
         match self.stdout.finish().await {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
-            Err(error) => {
-                let what = if self.saves_position { "the output or its position" } else { "to standard output" };
-                Err(Failure::internal(format!("cannot write {what}: {error}"), "what was written is incomplete"))
-            }
+            Err(error) if self.saves_position => Err(Failure::internal(
+                format!("cannot write the output or its position: {error}"),
+                "the output may end within an object, and the next run repeats the last write: check its end first",
+            )),
+            Err(error) => Err(Failure::internal(
+                format!("cannot write to standard output: {error}"),
+                "what was written is incomplete",
+            )),
         }
     }
 }

@@ -156,6 +156,10 @@ impl Publishing {
                 return Err(cannot_cut(error));
             }
             if !self.may_retry(&failure) {
+                let unsent = self.input.replay.unsent_len();
+                if unsent > 0 {
+                    eprintln!("warning: {unsent} objects were read, and have reached no node");
+                }
                 return Err(failure);
             }
             self.absence.begin(&failure);

@@ -61,6 +61,8 @@ pub enum Followed {
     /// The publication is over without an end: its publisher was interrupted, or its node vanished and the track was
     /// published anew. An unknown number of objects may be missing.
     BrokenOff,
+    /// No member remembers the publication of the follower's position. Whole publications after it may be missing.
+    Forgotten,
     /// `true` if the publisher's node is gone, `false` when the track has a publisher again.
     OriginLost(bool),
 }
@@ -177,6 +179,11 @@ impl Follower {
             history::Followed::BrokenOff => {
                 self.account.close();
                 Followed::BrokenOff
+            }
+            history::Followed::Forgotten => {
+                // An unknown number of objects counts as one.
+                self.shared.note_gap(self.position().epoch(), 0, 1);
+                Followed::Forgotten
             }
         }
     }

@@ -205,3 +205,39 @@ fn what_a_stalled_reader_loses_is_counted_at_once_and_told_exactly() {
         String::from_utf8_lossy(&events.stdout).contains(r#""gap""#)
     });
 }
+
+#[test]
+fn a_publication_that_every_node_has_forgotten_is_not_skipped_silently() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Process::start(folder.path(), "node", &[]);
+    let mut follower = Running::subscribe(&node, "--position feed.position");
+    publish(&node, "--keep 10m", 0..10);
+    let position = || fs::read_to_string(folder.path().join("feed.position")).expect("it is text");
+    until("the follower is at the end", || position().ends_with(":end\n") && position() != "feed 0:end\n");
+    assert_eq!(follower.stop(), Some(0), "{}", follower.said());
+    publish(&node, "--keep 10m", 10..20);
+    drop(node);
+
+    let node = Process::start(folder.path(), "node", &[]);
+    publish(&node, "--keep 10m", 20..30);
+    let mut follower = Running::subscribe(&node, "--position feed.position");
+    assert!(got_up_to(&node, 30).into_iter().eq((0..10).chain(20..30)));
+    assert!(follower.said().contains("publications since may be missing"), "{}", follower.said());
+    assert_eq!(follower.stop(), Some(9));
+}
+
+#[test]
+fn doctor_fails_when_the_publisher_of_a_followed_track_is_killed() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Process::start(folder.path(), "node", &[]);
+    let _follower = Running::subscribe(&node, "--follow");
+    let mut publisher = Running::start(&node, "publish feed", Stdio::null());
+    let mut input = publisher.input();
+    input.write_all(lines(0..10).as_bytes()).expect("it is taken");
+    got_up_to(&node, 10);
+    drop(publisher);
+    until("doctor names the loss", || {
+        let doctor = node.run(&["doctor"]);
+        doctor.status.code() == Some(10) && String::from_utf8_lossy(&doctor.stdout).contains("its publisher is gone")
+    });
+}

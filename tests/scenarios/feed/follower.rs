@@ -131,6 +131,7 @@ impl Follower {
                 self.next = Some(Spot { id: to, ..next });
                 Ok(())
             }
+            Followed::Forgotten => {}
             Followed::Complete | Followed::BrokenOff => self.close(record, item == Followed::Complete),
         }
     }

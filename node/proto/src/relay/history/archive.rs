@@ -152,6 +152,11 @@ impl<L: Line> Archive<L> {
         }
     }
 
+    /// Whether this node knows of publications, but not of `epoch`.
+    pub(crate) fn has_forgotten(&self, epoch: u64) -> bool {
+        !self.publications.is_empty() && self.index_of(epoch).is_none()
+    }
+
     /// The publications after `epoch`, the oldest first.
     ///
     /// If nobody remembers `epoch`, only the numbers are left to go by. Then the newest publications count as far back as

@@ -31,6 +31,8 @@ pub enum Followed {
     /// The publisher was interrupted, or its node vanished and the track was published anew. An unknown number of objects
     /// may be missing.
     BrokenOff,
+    /// No member remembers the publication after whose end the follower began. Whole publications may be missing.
+    Forgotten,
 }
 
 /// The result of one step of a follower.
@@ -263,6 +265,13 @@ impl<L: Line> Follow<L> {
     }
 
     fn pass_to_successor(&mut self, epochs: &mut Epochs<L>, at: Position) -> Step {
+        if at != Position::FIRST && self.left_at(at.epoch).is_none() && epochs.archive.has_forgotten(at.epoch) {
+            if !epochs.archive.is_answered(self.place, at) {
+                return Step::Wait(Some(Need::Successor));
+            }
+            self.leave(at);
+            return Step::Give(Followed::Forgotten);
+        }
         let Some(next) = self.successor(epochs, at.epoch) else {
             return Step::Wait(Some(Need::Newer));
         };
