@@ -131,7 +131,7 @@ impl Follower {
                 self.next = Some(Spot { id: to, ..next });
                 Ok(())
             }
-            Followed::Forgotten => {}
+            Followed::Forgotten => Ok(()),
             Followed::Complete | Followed::BrokenOff => self.close(record, item == Followed::Complete),
         }
     }
