@@ -215,8 +215,12 @@ impl Canvas<'_, '_> {
         let needs = track.and_then(|track| track.here.as_ref()).map_or(0, |here| here.needs_bytes_per_s);
         let needs = if needs > 0 { format!(" · {} a child", mbit(needs)) } else { String::new() };
         let holder = snapshot.and_then(|snapshot| snapshot.lag.holders().next());
-        let held =
-            holder.map(|holder| format!(" · held up by {}", self.app.name_of(&holder.peer_id))).unwrap_or_default();
+        let held = match holder {
+            Some(holder) => {
+                format!(" · held up by {}", holder.label.as_deref().unwrap_or(self.app.name_of(&holder.peer_id)))
+            }
+            None => String::new(),
+        };
         format!("{attached}/{}{held} · depth {depth}{needs}{share}", tree.nodes.len())
     }
 
