@@ -259,7 +259,8 @@ async fn run(
     };
     let may_come_back = is_restartable && may_resume && begun.elapsed() >= LIVE_DURATION_MIN;
     match stop {
-        Stop::Failed(_) if may_come_back => publication.fail(),
+        // An aborted request would drop the objects that wait for the node.
+        Stop::Failed(_) if may_come_back || args.reconnect => publication.fail(),
         Stop::Failed(_) | Stop::Interrupted => publication.interrupt(),
         Stop::Ended | Stop::Refused => {}
     }
