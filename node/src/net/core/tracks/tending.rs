@@ -270,7 +270,12 @@ impl Core {
         };
         // Trees follow the greatest epoch, so an ended publication would hide a later one with a smaller epoch.
         let is_served = local.ended.is_some_and(|at| now.saturating_duration_since(at) >= REPUBLISH_WAIT_MAX);
-        let must_yield = self.mesh.is_overtaken(track) || is_served && self.mesh.is_published_elsewhere(track);
+        // Another origin of a resumed epoch is the publisher's former node, whose death is not known yet.
+        let own_epoch = local.published.as_ref().map(|line| line.epoch);
+        let may_have_rival =
+            local.resumed.is_none() || self.mesh.table().publications(track).any(|(epoch, ..)| Some(epoch) > own_epoch);
+        let is_overtaken = may_have_rival && self.mesh.is_overtaken(track);
+        let must_yield = is_overtaken || is_served && self.mesh.is_published_elsewhere(track);
         if !must_yield {
             return;
         }
