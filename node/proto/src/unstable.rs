@@ -18,7 +18,7 @@ pub use crate::{
     relay::track::backlog::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL},
 };
 
-/// The [history](crate::relay::history) of tracks, for the drivers.
+/// The history of tracks, for the drivers.
 pub mod history {
     pub use crate::relay::{
         history::{

@@ -7,7 +7,7 @@
 //! A request may have a body, whose content is ignored. Delivery is acknowledged to the publisher only after that body has
 //! ended, so a client can first write the received data to disk.
 //!
-//! A client that accepts [records](super::records) gets each gap as a notice between the objects, when it happens.
+//! A client that accepts records gets each gap as a notice between the objects, when it happens.
 //!
 //! Without a timeout, the subscription ends with the track, or when an interrupted publisher does not return. If the source
 //! of a live stream stops, the subscription continues provided that the track is published again within a minute.

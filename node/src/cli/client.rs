@@ -60,7 +60,7 @@ pub(crate) struct Streamed {
 }
 
 impl Streamed {
-    /// Whether the body consists of [records](records). A node of an earlier version sends none.
+    /// Whether the body consists of [records]. A node of an earlier version sends none.
     pub(crate) fn has_records(&self) -> bool {
         self.headers.get(header::CONTENT_TYPE).is_some_and(|media_type| media_type == records::MEDIA_TYPE)
     }
