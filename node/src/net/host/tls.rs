@@ -5,9 +5,6 @@
 //! Second, sessions are never resumed, so each connection presents its certificate. Third, `SSLKEYLOGFILE` is ignored.
 //! QUIC uses libp2p's own handshake, which keeps libp2p's cipher order and honours that variable.
 //!
-//! The crypto library is `ring`, which is as fast as `aws-lc-rs` here. The random generator of `aws-lc-rs` delays the
-//! first handshake by about 35 ms per thread and 100 ms per process. That is too slow for the repair of a tree.
-//!
 //! Specification: <https://github.com/libp2p/specs/blob/master/tls/tls.md>.
 
 use std::{
@@ -37,7 +34,7 @@ use rustls::{
     },
     crypto::{
         CryptoProvider,
-        ring::{self, cipher_suite},
+        aws_lc_rs::{self, cipher_suite, kx_group},
     },
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::{
@@ -86,7 +83,11 @@ pub(super) enum SetupError {
 
 impl Tls {
     pub(super) fn new(identity: &Keypair) -> Result<Self, SetupError> {
-        let provider = Arc::new(CryptoProvider { cipher_suites: cipher_suites(), ..ring::default_provider() });
+        let provider = Arc::new(CryptoProvider {
+            cipher_suites: cipher_suites(),
+            kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],
+            ..aws_lc_rs::default_provider()
+        });
         let (certificate, key) = certificate::generate(identity)?;
         let key = provider.key_provider.load_private_key(key)?;
         let identity = Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![certificate], key)));
