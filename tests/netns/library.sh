@@ -419,7 +419,7 @@ run_room() {
     local mib=${MIB:-500} mbit=${MBIT:-100} host begun took copy source=8 where server
     build $(for host in {1..8}; do echo "${mbit}mbit"; done)
     if [[ -n ${EXE:-} ]]; then
-        source "$(dirname "$0")/../wine.sh"
+        source "$(dirname "$0")/../windows/wine.sh"
         [[ -n $wine ]] || fail "EXE needs Wine"
         prepare_exe "$EXE" "$work/exe"
         WINEPREFIX="$work/h8.wine" "$wine" "$work/exe/banyan.exe" version

@@ -1,4 +1,4 @@
-"""Runs the cases of tests/topics.sh."""
+"""Runs the cases of tests/topics/run.sh."""
 import sys, traceback
 
 import broker, faults, figures, partners

@@ -93,7 +93,7 @@ fn killed_and_started_again_it_rejoins_as_who_it_was() {
     until("it rejoins", || joined(&node));
     let again = killed.elapsed();
     println!("joined {} ms after the start, and {} ms after the restart", first.as_millis(), again.as_millis());
-    // Nobody waits until its former life is over. How long it takes without a debugger's build: tests/rejoin.sh.
+    // Nobody waits until its former life is over. How long it takes without a debugger's build: tests/loopback/rejoin.sh.
     assert!(again < REJOINS_WITHIN * first, "{again:?} is much longer than {first:?}");
     let after = node.json(&["status"]).expect("it answers");
     assert_eq!(before["peer_id"], after["peer_id"]);

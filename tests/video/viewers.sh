@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # The cost of viewers to the node that serves them, and the time until a new viewer has the data of a first picture.
 #
-#   tests/viewers.sh [path to banyan] [viewers] [seconds]
+#   tests/video/viewers.sh [path to banyan] [viewers] [seconds]
 #
 # One node publishes H.264 and AAC at 2 Mbit/s in MPEG-TS, with a key frame every 2 s. A second node serves it in each form.
 # Fails if the viewers cost that node more than a tenth of a core, which holds for 20 viewers and a release build.
 # Needs root, ffmpeg and curl; exits 77 without.
 set -euo pipefail
-source "$(dirname "$0")/netns/hosts.sh"
-source "$(dirname "$0")/netns/players.sh"
+source "$(dirname "$0")/../netns/hosts.sh"
+source "$(dirname "$0")/../netns/players.sh"
 needs ffmpeg curl
 isolate "$@"
 

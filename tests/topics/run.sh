@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Topics, questions and MQTT between hosts in network namespaces, with default settings, beside mosquitto and nats-server.
 #
-#   tests/topics.sh [path to banyan] [CASE…]        the cases are the functions in tests/topics/; default: all
+#   tests/topics/run.sh [path to banyan] [CASE…]        the cases are the functions in tests/topics/; default: all
 #
 # A wrong count fails. Times are printed beside their targets, and mean something only for a release build on idle cores.
 # Needs root and python3. A case is skipped without what it needs besides:
@@ -13,7 +13,7 @@
 #   $BANYAN_OLD                              the program of an earlier release
 set -euo pipefail
 here=$(realpath "$(dirname "$0")")
-source "$here/netns/hosts.sh"
+source "$here/../netns/hosts.sh"
 needs "${PYTHON:-python3}"
 isolate "$@"
 
@@ -27,4 +27,4 @@ for host in $(seq $hosts); do
         printf 'neighbour replace 10.78.0.%d lladdr 02:00:00:00:00:%02x dev eth0 nud permanent\n' "$other" "$other"
     done | ip -n "h$host" -batch -
 done
-PATH=$PATH:/usr/sbin "${PYTHON:-python3}" -B "$here/topics/main.py" "$(realpath "${1:-target/release/banyan}")" "$work" "${@:2}"
+PATH=$PATH:/usr/sbin "${PYTHON:-python3}" -B "$here/main.py" "$(realpath "${1:-target/release/banyan}")" "$work" "${@:2}"

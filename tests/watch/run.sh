@@ -2,15 +2,15 @@
 # Video at both ends, with real partners: the page and sharing in Chromium; RTSP with ffmpeg, GStreamer and MediaMTX; recording.
 # Prints the figures of docs/VIDEO.md, and fails if one misses its target. The machine must be otherwise idle.
 #
-#   tests/watch.sh [path to banyan] [case …]       # the cases are in tests/watch/cases.py; SHOTS=DIR keeps screenshots
+#   tests/watch/run.sh [path to banyan] [case …]       # the cases are in tests/watch/cases.py; SHOTS=DIR keeps screenshots
 #
 # Needs root, ffmpeg, Chromium, nftables and Python; exits 77 without. With chromium-headless-shell, two cores suffice.
 # Partners that are missing are named and left out.
 set -euo pipefail
-source "$(dirname "$0")/netns/hosts.sh"
+source "$(dirname "$0")/../netns/hosts.sh"
 needs ffmpeg chromium nft python3
 isolate "$@"
 
 # Nodes run on hosts 1 to 3, viewers on host 9.
 for host in 1 2 3 9; do add_host "$host"; done
-python3 -Bu "$(dirname "$0")/watch/cases.py" "$(realpath "${1:-target/release/banyan}")" "$work" "${@:2}"
+python3 -Bu "$(dirname "$0")/cases.py" "$(realpath "${1:-target/release/banyan}")" "$work" "${@:2}"

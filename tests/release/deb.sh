@@ -2,12 +2,12 @@
 # Installs the package for Debian in a container, and starts its service by systemd, with all restrictions of the unit. The service
 # must carry a track, serve MQTT, keep its id and a last value over a restart, and keep its data when the package is removed.
 #
-#   tests/deb.sh [the .deb]
+#   tests/release/deb.sh [the .deb]
 #
 # The container is this machine's system below an overlay in memory, with a network of its own. Needs root, systemd-container, jq and
 # mosquitto-clients, or exits with 77.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 ((EUID == 0)) || { echo "needs root; skipped"; exit 77; }
 for tool in systemd-nspawn jq mosquitto_pub; do

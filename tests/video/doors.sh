@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
 # Video in and out with real partners: how soon each has a picture, and how old it is.
 #
-#   tests/doors.sh [path to banyan] [seconds for which the camera is gone]
+#   tests/video/doors.sh [path to banyan] [seconds for which the camera is gone]
 #
 # ffmpeg pushes by RTMP to the first of four nodes, each of which feeds the next; players ask the last one, and a receiver
 # takes its multicast. Then a camera is published by RTSP, goes, and comes back. All in one network namespace of its own.
 # The source is white in every other ten seconds of the clock: a player that sees it turn white late is late by that much.
 # Needs root, ffmpeg, jq and iproute2; VLC, Chromium and GStreamer's RTSP server are tried where they are. Exits 77 without.
 set -euo pipefail
-source "$(dirname "$0")/netns/hosts.sh"
-source "$(dirname "$0")/netns/players.sh"
+source "$(dirname "$0")/../netns/hosts.sh"
+source "$(dirname "$0")/../netns/players.sh"
 needs ffmpeg jq curl
 isolate "$@"
 

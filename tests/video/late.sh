@@ -2,15 +2,15 @@
 # Viewers who come late, with real players: how long they wait for a picture, and what they see when a relay dies, a link
 # is slow, or the camera restarts.
 #
-#   tests/late.sh [path to banyan] [seconds after the start at which viewers come…]
+#   tests/video/late.sh [path to banyan] [seconds after the start at which viewers come…]
 #
 # Twelve hosts with links of 100 Mbit/s and default settings. The first publishes H.264 and AAC at 4 Mbit/s with a key frame
 # every 10 s, as MPEG-TS, fragmented MP4 and Matroska. Eight follow all three, which is more than one uplink carries. Viewers
 # ask the other three, by HTTP. VIEWERS (3) come with each player, and 20 with ffmpeg the last time; SHOT names a file for a
 # picture of the page. Needs root, ffmpeg, curl and jq, or exits with 77; VLC, mpv and Chromium are tried where they are.
 set -euo pipefail
-source "$(dirname "$0")/netns/hosts.sh"
-source "$(dirname "$0")/netns/players.sh"
+source "$(dirname "$0")/../netns/hosts.sh"
+source "$(dirname "$0")/../netns/players.sh"
 needs ffmpeg curl jq
 isolate "$@"
 

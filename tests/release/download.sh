@@ -4,9 +4,9 @@
 # Run as root, after `.ci/release`; that for ARM runs under qemu-user-static.
 # Exits 77 if a program could not be tried.
 #
-#   tests/download.sh [folder with the programs]
+#   tests/release/download.sh [folder with the programs]
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 ((EUID == 0)) && command -v jq >/dev/null || { echo "needs root and jq; skipped"; exit 77; }
 files=$(realpath "${1:-target/download}")

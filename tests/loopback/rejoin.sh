@@ -2,7 +2,7 @@
 # How long a node is away that is killed with SIGKILL and started again at once, as a supervisor would: from the signal
 # until it knows its peer and the peer knows it under its old name, in its next life.
 #
-#   tests/rejoin.sh [path to banyan] [times]
+#   tests/loopback/rejoin.sh [path to banyan] [times]
 #
 # Exits 1 if it ever takes longer than 2 s. Needs curl and jq.
 set -euo pipefail

@@ -2,12 +2,12 @@
 # A real stream with nothing but the commands of the README: 12 hosts with links of 100 Mbit/s, MPEG-TS of 20 Mbit/s in
 # real time, two relays killed on the way. Every survivor must hold every byte, and the picture must decode without an error.
 #
-#   tests/video.sh [path to banyan] [seconds]
-#   HOSTS=100 KILLS=5 KBIT=500 SIZE=320x180 tests/video.sh       # a crowd
+#   tests/video/stream.sh [path to banyan] [seconds]
+#   HOSTS=100 KILLS=5 KBIT=500 SIZE=320x180 tests/video/stream.sh       # a crowd
 #
 # Needs root, ffmpeg, iproute2 and jq; the hosts are network namespaces of its own. Exits 77 where something is missing.
 set -euo pipefail
-source "$(dirname "$0")/netns/hosts.sh"
+source "$(dirname "$0")/../netns/hosts.sh"
 needs ffmpeg jq
 isolate "$@"
 

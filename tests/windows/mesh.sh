@@ -1,19 +1,19 @@
 #!/usr/bin/env bash
 # A short mesh of a node of Linux and one of Windows, which runs under Wine, on the loopback interface.
 #
-#   .ci/cross build windows && cargo build && tests/windows.sh [path to banyan] [path to banyan.exe]
+#   .ci/cross build windows && cargo build && tests/windows/mesh.sh [path to banyan] [path to banyan.exe]
 #
 # Shows, in order: they find each other; a live track and 20 MB without loss reach the other side, both ways; packages
 # are fetched and installed, both ways, and keep their id; a second node of the same data is refused; the node leaves;
 # the demo repairs its tree; a double click starts a node and opens its page. Needs root and Wine, or exits with 77.
 set -euo pipefail
-source "$(dirname "$0")/netns/hosts.sh"
+source "$(dirname "$0")/../netns/hosts.sh"
 isolate "$@"
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 
 banyan=$(realpath "${1:-target/debug/banyan}")
 exe=$(realpath "${2:-target/windows/x86_64-pc-windows-gnu/debug/banyan.exe}")
-source tests/wine.sh
+source tests/windows/wine.sh
 [[ -n $wine ]] || { echo "no Wine; skipped"; exit 77; }
 export WINEPREFIX=${BANYAN_WINEPREFIX:-$work/wine}
 

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # The unit tests of the node (library, file store, local API and the rest), built for Windows, under Wine.
 #
-#   .ci/cross test windows && tests/wine_tests.sh [filter…]
+#   .ci/cross test windows && tests/windows/units.sh [filter…]
 #
 # Leaves out what Wine 8 lacks, each with its reason. Exits 77 where there is no Wine.
 set -euo pipefail
-cd "$(dirname "$0")/.."
-source tests/wine.sh
+cd "$(dirname "$0")/../.."
+source tests/windows/wine.sh
 [[ -n $wine ]] || { echo "no Wine; skipped"; exit 77; }
 work=$(mktemp -d)
 export WINEPREFIX=$work/wine

@@ -2,7 +2,7 @@
 # A mesh of many nodes in one program on this machine, all of which follow one track: how long its start takes, what it
 # costs at rest, and how soon one of the nodes answers the commands that people watch it with.
 #
-#   tests/crowd.sh [nodes] [calls of each kind] [folder of the programs]
+#   tests/loopback/crowd.sh [nodes] [calls of each kind] [folder of the programs]
 #
 # Build first: cargo build --release -p banyan-node --bins --example crowd
 # Exits 1 if 95 % of the answers of a kind take longer than 50 ms. Needs curl and jq.
