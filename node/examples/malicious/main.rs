@@ -1,5 +1,5 @@
 //! A member that has whatever key the mesh has, and means harm. It greets, gossips and answers as a node does, and
-//! then does what it is told with `--deeds`. For tests: see `faults/malicious.rs`.
+//! then does what it is told with `--deeds`. For tests: see `tests/e2e/faults/malicious.rs` in the workspace.
 
 mod streams;
 
