@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_node::mesh::{Mesh, Session};
+use banyan_proto::unstable::history::Register;
 
 use crate::{
     conn::{ConnId, Packet},
@@ -143,6 +144,8 @@ pub struct Host {
     pub(crate) site: usize,
     /// Its wall clock, in milliseconds.
     pub(crate) wall_ms: u64,
+    /// Its publications, which outlast its processes.
+    pub(crate) register: Register,
     /// It crashes after so many more outputs, or loses power in the midst of a write.
     pub(crate) doomed: Option<u32>,
 }
@@ -166,6 +169,7 @@ impl Host {
             is_station: false,
             site: 0,
             wall_ms,
+            register: Register::default(),
             doomed: None,
         }
     }

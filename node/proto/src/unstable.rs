@@ -22,7 +22,8 @@ pub use crate::{
 pub mod history {
     pub use crate::relay::{
         history::{
-            Fetch, Follow, Followed, HistoryMessage, Holdings, Keep, Lending, Losses, Position, PositionError, Replay,
+            Fetch, Follow, Followed, HistoryMessage, Holdings, Keep, Lending, Losses, Position, PositionError,
+            REGISTERED_MAX, Register, Replay,
         },
         memory::history_share,
     };

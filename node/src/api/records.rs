@@ -38,7 +38,7 @@ pub(crate) enum NoticeKind {
     Complete,
     /// The publication is over without an end, and an unknown number of objects may be missing.
     BrokenOff,
-    /// No member remembers the position's publication, and whole publications after it may be missing.
+    /// No member knows the position, and objects or whole publications may be missing.
     Forgotten,
     /// The publisher's node is gone.
     OriginLost,

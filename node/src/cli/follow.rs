@@ -51,7 +51,10 @@ pub(super) async fn follow(args: &Subscribe, client: &Client) -> Outcome {
         ended = following.run() => (ended, Duration::MAX),
         () = signals.next() => (Ok(()), FLUSH_TIMEOUT),
     };
-    let Following { output, notices, .. } = following;
+    let Following { output, mut notices, reached, .. } = following;
+    // With a position file, the next run learns what has become of the publication.
+    let is_within_publication = reached.is_some_and(|position| position.id().is_some());
+    notices.is_uncertain |= notices.is_origin_lost && is_within_publication && args.position.is_none();
     tokio::select! {
         written = timeout(patience, output.finish()) => drop(written.unwrap_or(Ok(false))?),
         () = signals.next() => {}

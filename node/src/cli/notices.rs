@@ -18,6 +18,8 @@ pub(super) struct Notices {
     pub(super) missing: u64,
     /// Whether a further, unknown number of objects may be missing.
     pub(super) is_uncertain: bool,
+    /// Whether the last notice was that the publisher is gone.
+    pub(super) is_origin_lost: bool,
     unsaid: Option<Gaps>,
     quiet_until: Instant,
 }
@@ -32,11 +34,19 @@ struct Gaps {
 
 impl Notices {
     pub(super) fn new(track: TrackName) -> Self {
-        Self { track, missing: 0, is_uncertain: false, unsaid: None, quiet_until: Instant::now() }
+        Self {
+            track,
+            missing: 0,
+            is_uncertain: false,
+            is_origin_lost: false,
+            unsaid: None,
+            quiet_until: Instant::now(),
+        }
     }
 
     pub(super) fn tell(&mut self, notice: NoticeKind) {
         let track = &self.track;
+        self.is_origin_lost = notice == NoticeKind::OriginLost;
         match notice {
             NoticeKind::Gap { from, to } => self.on_gap(from, to),
             NoticeKind::BrokenOff => {
@@ -48,7 +58,7 @@ impl Notices {
             NoticeKind::Forgotten => {
                 self.is_uncertain = true;
                 eprintln!(
-                    "warning: no node remembers {track} as far back as the position; publications since may be missing"
+                    "warning: no node knows this position in {track}; objects or whole publications may be missing"
                 );
             }
             NoticeKind::OriginLost => eprintln!("the publisher of {track} is gone; waiting for it"),

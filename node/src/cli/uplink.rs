@@ -3,11 +3,12 @@
 use std::{cmp::Reverse, collections::BTreeSet, convert::Infallible, time::Duration};
 
 use banyan_gossip::TrackName;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{
     client::Client,
     exit::{Outcome, one_line},
+    reconnect::Absence,
     render::{events::sentence, mbit, sites::narrow, style::Style, table::table},
     show::{labels, sites},
     sse::Events,
@@ -27,6 +28,8 @@ const SHED_LISTED_FOR: Duration = Duration::from_secs(600);
 /// How often `banyan publish` polls for overload events. An open event stream would take a second connection per
 /// publisher, and a node may have hundreds of publishers.
 const POLL_INTERVAL: Duration = Duration::from_secs(4);
+/// A node that leaves a poll unanswered for this long counts as frozen.
+const FROZEN_AFTER: Duration = Duration::from_secs(10);
 
 /// A table of each track's load on the uplink, and of the children shed because of that load. Empty if no track has a
 /// significant load. `only` restricts the table to one track.
@@ -81,12 +84,19 @@ fn names(mut all: Vec<&str>) -> String {
 }
 
 /// Warns on standard error whenever the track `published` needs more bandwidth than the mesh has. Also names any overloaded
-/// links between sites. Connection errors are ignored, since the publication reports them.
+/// links between sites. Connection errors are ignored, since the publication reports them. It cannot notice a node
+/// that has stopped to answer, so that is told here.
 pub(super) async fn warn_of_overload(client: &Client, published: &TrackName) -> Infallible {
     let mut since = Since::Ago(POLL_INTERVAL);
+    let mut absence = Absence::default();
     loop {
         sleep(POLL_INTERVAL).await;
-        let Ok(mut events) = Events::open_since(client, since, false).await else { continue };
+        let Ok(opened) = timeout(FROZEN_AFTER, Events::open_since(client, since, false)).await else {
+            absence.begin(&client.frozen(FROZEN_AFTER));
+            continue;
+        };
+        let Ok(mut events) = opened else { continue };
+        absence.end();
         let mut newest = None;
         while let Ok(Some(view)) = events.next().await {
             since = Since::After(view.seq);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::{
     data::line::{Line, SharedTrack},
     delivery::ledger::{Account, Ledger},
+    system::now_ms,
     types::{NodeError, Start},
 };
 
@@ -61,7 +62,8 @@ pub enum Followed {
     /// The publication is over without an end: its publisher was interrupted, or its node vanished and the track was
     /// published anew. An unknown number of objects may be missing.
     BrokenOff,
-    /// No member remembers the publication of the follower's position. Whole publications after it may be missing.
+    /// No member knows the follower's position: its publication is forgotten, or has never come that far. Objects or whole
+    /// publications may be missing.
     Forgotten,
     /// `true` if the publisher's node is gone, `false` when the track has a publisher again.
     OriginLost(bool),
@@ -85,7 +87,8 @@ impl Follower {
             FollowFrom::Start(start) => (None, start),
             FollowFrom::Position(position) => (Some(position), Start::Latest),
         };
-        let follow = Follow::join(Instant::now(), &mut shared.lock().epochs, resumed_at, start.in_ring(), published);
+        let follow =
+            Follow::join(Instant::now(), now_ms(), &mut shared.lock().epochs, resumed_at, start.in_ring(), published);
         let account = ledger.open(Arc::clone(&shared), follow.place());
         account.set_follows();
         Self { shared, follow, account, resumed_at, reported_lost: false }
@@ -182,7 +185,8 @@ impl Follower {
             }
             history::Followed::Forgotten => {
                 // An unknown number of objects counts as one.
-                self.shared.note_gap(self.position().epoch(), 0, 1);
+                let id = self.position().id().unwrap_or(0);
+                self.shared.note_gap(self.position().epoch(), id, id + 1);
                 Followed::Forgotten
             }
         }

@@ -20,8 +20,8 @@ impl Running {
     fn start(node: &Process, words: &str, stdout: Stdio) -> Self {
         let words: Vec<&str> = words.split(' ').collect();
         let said = node.socket.with_extension(format!("{}.said", words[0]));
-        let mut command = banyan(&words);
-        command.args(["--framing", "lines", "--socket"]).arg(&node.socket);
+        let mut command = banyan(&words[..1]);
+        command.args(["--framing", "lines", "--socket"]).arg(&node.socket).args(&words[1..]);
         command.current_dir(node.socket.parent().expect("it is in a folder"));
         command.stdin(Stdio::piped()).stdout(stdout).stderr(File::create(&said).expect("it is writable"));
         Self { child: command.spawn().expect("it runs"), said }
@@ -206,24 +206,180 @@ fn what_a_stalled_reader_loses_is_counted_at_once_and_told_exactly() {
     });
 }
 
+/// The position in the file of the node's follower, once `is_reached` holds for it.
+fn position_of(node: &Process, is_reached: impl Fn(&str) -> bool) -> String {
+    let read = || fs::read_to_string(node.socket.with_file_name("feed.position")).expect("it is text");
+    until("the follower has noted its position", || is_reached(&read()));
+    read()
+}
+
 #[test]
-fn a_publication_that_every_node_has_forgotten_is_not_skipped_silently() {
+fn a_publication_that_has_vanished_with_every_node_is_an_exact_gap() {
+    for has_seen_one in [false, true] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let node = Process::start(folder.path(), "node", &[]);
+        publish(&node, "--keep 10m", 100..105);
+        drop(node);
+        let mut node = Process::start(folder.path(), "node", &[]);
+        let mut follower = Running::subscribe(&node, "--position feed.position");
+        let first = if has_seen_one { 0 } else { 10 };
+        if has_seen_one {
+            publish(&node, "--keep 10m", 0..10);
+        }
+        position_of(&node, |text| text.ends_with(if has_seen_one { ":end\n" } else { "\n" }));
+        assert_eq!(follower.stop(), Some(0), "the publication before the follower came is none of its business");
+        publish(&node, "--keep 10m", 10..20);
+        node.signal("TERM");
+        node.ended();
+
+        let node = Process::start(folder.path(), "node", &[]);
+        publish(&node, "--keep 10m", 20..30);
+        let mut follower = Running::subscribe(&node, "--position feed.position");
+        assert!(got_up_to(&node, 30).into_iter().eq((first..10).chain(20..30)));
+        let said = follower.said();
+        let warnings: Vec<&str> = said.lines().filter(|line| line.starts_with("warning")).collect();
+        assert_eq!(warnings, ["warning: 10 objects of feed are missing (ids 0 to 9)"]);
+        assert_eq!(follower.stop(), Some(9));
+    }
+}
+
+#[test]
+fn a_follower_on_a_frozen_node_gets_every_publication_since_it_came() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let source = Process::start(folder.path(), "source", &[]);
+    let sink = join(folder.path(), "sink", &source);
+    let mut follower = Running::subscribe(&sink, "--follow");
+    sink.signal("STOP");
+    for first in [0, 10] {
+        publish(&source, "--keep 10m", first..first + 10);
+    }
+    sink.signal("CONT");
+    assert!(got_up_to(&sink, 20).into_iter().eq(0..20), "{}", follower.said());
+    assert_eq!(follower.stop(), Some(0), "{}", follower.said());
+}
+
+#[test]
+fn a_position_that_no_node_knows_is_told_and_costs_no_later_line() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let source = Process::start(folder.path(), "source", &[]);
+    let sink = join(folder.path(), "sink", &source);
+    let mut follower = Running::subscribe(&sink, "--position feed.position");
+    let mut publisher = Running::start(&source, "publish feed --keep 10m", Stdio::null());
+    let mut input = publisher.input();
+    input.write_all(lines(0..10).as_bytes()).expect("it is taken");
+    let position = position_of(&sink, |text| text.ends_with(":10\n"));
+    assert_eq!(follower.stop(), Some(0), "{}", follower.said());
+
+    fs::write(folder.path().join("feed.position"), position.replace(":10\n", ":9000\n")).expect("it is writable");
+    let mut follower = Running::subscribe(&sink, "--position feed.position");
+    until("the follower warns", || follower.said().contains("no node knows this position"));
+    input.write_all(lines(10..20).as_bytes()).expect("it is taken");
+    assert!(got_up_to(&sink, 20).into_iter().eq(0..20));
+    assert_eq!(follower.stop(), Some(9));
+
+    fs::write(folder.path().join("feed.position"), "feed 7:end\n").expect("it is writable");
+    let follower = Running::subscribe(&sink, "--position feed.position");
+    until("the follower warns", || follower.said().contains("no node knows this position"));
+}
+
+#[test]
+fn a_publisher_that_moves_to_an_older_node_is_followed_although_its_first_node_is_gone() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let old = Process::start(folder.path(), "old", &[]);
+    let young = join(folder.path(), "young", &old);
+    let mut follower = Running::subscribe(&young, "--position feed.position");
+    publish(&young, "--keep 10m", 0..10);
+    position_of(&young, |text| text.ends_with(":end\n"));
+    assert_eq!(follower.stop(), Some(0), "{}", follower.said());
+    let first_epoch = young.json(&["tracks"]).expect("it answers")["tracks"][0]["epoch"].as_u64().expect("a number");
+    drop(young);
+    let young = join(folder.path(), "young", &old);
+    until("the publication is forgotten, and its epoch is in the past", || {
+        let now = std::time::UNIX_EPOCH.elapsed().expect("the clock is set");
+        let is_forgotten = old.json(&["tracks"]).is_some_and(|all| all["tracks"][0].is_null());
+        is_forgotten && now.as_micros() > u128::from(first_epoch) + 100_000
+    });
+    for first in [10, 20] {
+        publish(&old, "--keep 10m", first..first + 10);
+    }
+    let _follower = Running::subscribe(&young, "--position feed.position");
+    assert!(got_up_to(&young, 30).into_iter().eq(0..30));
+}
+
+#[test]
+fn an_origin_keeps_its_publication_when_another_node_takes_over() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let first = Process::start(folder.path(), "first", &[]);
+    let second = join(folder.path(), "second", &first);
+    publish(&first, "--keep 10m", 0..10);
+    until("the other node knows of the end", || {
+        second.json(&["tracks"]).is_some_and(|all| all["tracks"][0]["state"] == "ended")
+    });
+    // A node copies earlier publications only if its own is kept.
+    let mut publisher = Running::start(&second, "publish feed", Stdio::null());
+    let mut input = publisher.input();
+    input.write_all(lines(10..20).as_bytes()).expect("it is taken");
+    until("the former origin is a member", || {
+        first.json(&["tracks"]).is_some_and(|all| all["tracks"][0]["here"]["state"] == "attached")
+    });
+    let follower = Running::subscribe(&second, "--follow --from oldest");
+    assert!(got_up_to(&second, 20).into_iter().eq(0..20), "{}", follower.said());
+}
+
+#[test]
+fn a_publisher_resumes_on_a_node_with_a_new_identity() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let sink = Process::start(folder.path(), "sink", &[]);
+    let source = join(folder.path(), "source", &sink);
+    let _follower = Running::subscribe(&sink, "--follow");
+    let mut publisher = Running::start(&source, "publish feed --mode reliable --keep 10m --reconnect", Stdio::null());
+    let mut input = publisher.input();
+    input.write_all(lines(0..10).as_bytes()).expect("it is taken");
+    got_up_to(&sink, 10);
+    drop(source);
+    fs::remove_file(folder.path().join("source/identity")).expect("it is there");
+    input.write_all(lines(10..20).as_bytes()).expect("it is taken");
+    let _source = join(folder.path(), "source", &sink);
+    assert!(got_up_to(&sink, 20).into_iter().eq(0..20), "{}", publisher.said());
+    drop(input);
+    assert_eq!(publisher.exit_code(), Some(0), "{}", publisher.said());
+}
+
+#[test]
+fn the_lines_of_a_program_that_fails_while_the_node_is_away_are_delivered() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let sink = Process::start(folder.path(), "sink", &[]);
+    let source = join(folder.path(), "source", &sink);
+    let _follower = Running::subscribe(&sink, "--follow");
+    for first in [0, 10, 20] {
+        fs::write(folder.path().join(format!("part{first}")), lines(first..first + 10)).expect("it is writable");
+    }
+    let script = "[ -e failed ] && exec cat part20; cat part0; until [ -e away ]; do sleep 0.05; done; cat part10; : >failed; exit 1";
+    fs::write(folder.path().join("program"), script).expect("it is writable");
+    let mut publisher = Running::start(&source, "publish feed --keep 10m --reconnect -- sh program", Stdio::null());
+    got_up_to(&sink, 10);
+    drop(source);
+    fs::write(folder.path().join("away"), "").expect("it is writable");
+    until("the program has failed", || folder.path().join("failed").exists());
+    let _source = join(folder.path(), "source", &sink);
+    assert!(got_up_to(&sink, 30).into_iter().eq(0..30), "{}", publisher.said());
+    assert_eq!(publisher.exit_code(), Some(0), "{}", publisher.said());
+}
+
+#[test]
+fn a_follower_whose_publication_has_vanished_with_every_node_says_that_the_publisher_is_gone() {
     let folder = tempfile::tempdir().expect("a folder");
     let node = Process::start(folder.path(), "node", &[]);
-    let mut follower = Running::subscribe(&node, "--position feed.position");
-    publish(&node, "--keep 10m", 0..10);
-    let position = || fs::read_to_string(folder.path().join("feed.position")).expect("it is text");
-    until("the follower is at the end", || position().ends_with(":end\n") && position() != "feed 0:end\n");
-    assert_eq!(follower.stop(), Some(0), "{}", follower.said());
-    publish(&node, "--keep 10m", 10..20);
+    let mut follower = Running::subscribe(&node, "--follow");
+    let mut publisher = Running::start(&node, "publish feed --keep 10m", Stdio::null());
+    let mut input = publisher.input();
+    input.write_all(lines(0..10).as_bytes()).expect("it is taken");
+    got_up_to(&node, 10);
     drop(node);
-
     let node = Process::start(folder.path(), "node", &[]);
-    publish(&node, "--keep 10m", 20..30);
-    let mut follower = Running::subscribe(&node, "--position feed.position");
-    assert!(got_up_to(&node, 30).into_iter().eq((0..10).chain(20..30)));
-    assert!(follower.said().contains("publications since may be missing"), "{}", follower.said());
-    assert_eq!(follower.stop(), Some(9));
+    until("the follower says so", || follower.said().contains("the publisher of feed is gone"));
+    assert_eq!(node.run(&["doctor"]).status.code(), Some(10));
+    assert_eq!(follower.stop(), Some(9), "{}", follower.said());
 }
 
 #[test]
@@ -240,4 +396,8 @@ fn doctor_fails_when_the_publisher_of_a_followed_track_is_killed() {
         let doctor = node.run(&["doctor"]);
         doctor.status.code() == Some(10) && String::from_utf8_lossy(&doctor.stdout).contains("its publisher is gone")
     });
+    for command in ["why", "tree"] {
+        let said = node.run(&[command, "feed"]).stdout;
+        assert!(String::from_utf8_lossy(&said).contains("is gone before the end"), "{command}");
+    }
 }

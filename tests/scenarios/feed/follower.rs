@@ -131,7 +131,8 @@ impl Follower {
                 self.next = Some(Spot { id: to, ..next });
                 Ok(())
             }
-            Followed::Forgotten => Ok(()),
+            Followed::Forgotten if self.is_closed => Ok(()),
+            Followed::Forgotten => Err("was told that a true position is unknown".to_owned()),
             Followed::Complete | Followed::BrokenOff => self.close(record, item == Followed::Complete),
         }
     }
@@ -147,7 +148,7 @@ impl Follower {
             return Err(format!("went to publication {publication}"));
         }
         for skipped in next.publication + 1..publication {
-            record.skip(self.host, next.publication, skipped)?;
+            record.skip(self.host, (next.publication, publication), skipped)?;
         }
         self.next = Some(Spot { publication, id: 0 });
         self.is_closed = false;

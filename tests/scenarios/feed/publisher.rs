@@ -156,7 +156,7 @@ impl Publisher {
             && let Some(epoch) = world.publish_kept(self.host, track, self.mode, self.keep)
         {
             world.say(|| format!("{} publishes {epoch}", self.host));
-            record.begin(world, epoch);
+            record.begin(world, self.host, epoch);
             self.current = Some(Publishing {
                 epoch,
                 began: world.now(),

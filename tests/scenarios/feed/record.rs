@@ -42,6 +42,9 @@ pub(super) enum Fate {
 #[derive(Debug)]
 struct Publication {
     epoch: u64,
+    /// The origin's host, and its process at the beginning.
+    host: u32,
+    life: u32,
     objects: Vec<Object>,
     fate: Fate,
     /// Whether a node was told that the source has ended.
@@ -59,6 +62,7 @@ struct Object {
 #[derive(Debug, Default, Clone)]
 struct Member {
     life: u32,
+    is_member: bool,
     /// The objects that the host has published or delivered since it became a member, each with the first time.
     held: BTreeMap<Spot, Nanos>,
     /// The last time at which the host was stalled, or cut off from any other.
@@ -110,10 +114,8 @@ impl Record {
         self.now = world.now();
         for (host, member) in (0..).zip(&mut self.members) {
             let life = world.hosts[host as usize].life;
-            if std::mem::replace(&mut member.life, life) != life
-                || !world.is_member(host, track)
-                || world.is_leaving(host)
-            {
+            member.is_member = world.is_member(host, track) && !world.is_leaving(host);
+            if std::mem::replace(&mut member.life, life) != life || !member.is_member {
                 member.held.clear();
             }
             if !world.net.is_whole() || world.mesh(host).is_some() && !world.is_awake(host) {
@@ -132,11 +134,19 @@ impl Record {
 
     // --- The publisher -------------------------------------------------------------------------
 
-    pub(super) fn begin(&mut self, world: &World, epoch: u64) {
+    pub(super) fn begin(&mut self, world: &World, host: u32, epoch: u64) {
         if self.find(epoch).is_some() {
             world.violated(&format!("the epoch {epoch} is used twice"));
         }
-        self.publications.push(Publication { epoch, objects: Vec::new(), fate: Fate::Running, is_finished: false });
+        let life = world.hosts[host as usize].life;
+        self.publications.push(Publication {
+            epoch,
+            host,
+            life,
+            objects: Vec::new(),
+            fate: Fate::Running,
+            is_finished: false,
+        });
     }
 
     fn current(&mut self) -> &mut Publication {
@@ -259,11 +269,24 @@ impl Record {
         }
     }
 
-    /// Judges that a whole publication was passed without a word, by a follower that comes from the publication `left`.
-    pub(super) fn skip(&mut self, host: u32, left: usize, publication: usize) -> Result<(), String> {
+    /// Judges that a whole publication was passed without a word, by a follower that goes from `left` to `entered`.
+    pub(super) fn skip(
+        &mut self,
+        host: u32,
+        (left, entered): (usize, usize),
+        publication: usize,
+    ) -> Result<(), String> {
         self.forgotten += 1;
         if self.is_order_lost(left) {
             return Ok(());
+        }
+        let Publication { host: origin, life, .. } = self.publications[entered];
+        let member = &self.members[origin as usize];
+        let may_be_asked = member.is_member && member.life == life && self.is_in_reach([host, origin], self.now);
+        if may_be_asked && self.publications[publication].host == origin {
+            return Err(format!(
+                "was not told of publication {publication}, which is in the register of host {origin}"
+            ));
         }
         match self.held_in_reach(host, Spot { publication, id: 0 }).next() {
             Some((holder, _)) => Err(format!("was not told of publication {publication}, which host {holder} knows")),

@@ -7,7 +7,7 @@ use banyan_node::{
 };
 use banyan_proto::unstable::history::{Follow, Followed, Position};
 
-use crate::world::World;
+use crate::{queue::MS, world::World};
 
 impl World {
     /// Follows a track from `position` on, or else from `start`. `None` if the host does not run, or is leaving.
@@ -19,12 +19,13 @@ impl World {
         start: Start,
     ) -> Option<PlaceId> {
         let now = self.instant();
+        let wall_ms = self.now / MS;
         let mesh = &mut self.process(host)?.mesh;
         let published = inspect::has_origin(mesh, track);
         mesh.subscribe(now, track).ok()?;
         self.local(host, track);
         let local = self.track(host, track)?;
-        let follow = Follow::join(now, &mut local.epochs, position, start, published);
+        let follow = Follow::join(now, wall_ms, &mut local.epochs, position, start, published);
         let place = follow.place();
         local.followers.insert(place, follow);
         self.after(host);
@@ -60,7 +61,7 @@ impl World {
         let now = self.instant();
         let local = self.track(host, track)?;
         local.followers.remove(&place)?.part(now, &mut local.epochs);
-        let is_unused = local.epochs.subscribers() == 0 && !local.published;
+        let is_unused = !local.is_needed() && !local.published;
         self.poll_acks(host, track);
         if is_unused {
             self.with_mesh(host, |mesh, now| mesh.unsubscribe(now, track));
@@ -71,6 +72,6 @@ impl World {
     /// Whether a host follows a track or is its origin, and so keeps its history.
     pub(crate) fn is_member(&self, host: u32, track: &TrackName) -> bool {
         let local = self.hosts[host as usize].process.as_ref().and_then(|process| process.tracks.get(track));
-        local.is_some_and(|local| local.published || local.epochs.subscribers() > 0)
+        local.is_some_and(|local| local.published || local.is_needed())
     }
 }

@@ -45,6 +45,8 @@ pub(crate) struct LocalTrack {
     is_resumed: bool,
     /// When the own publication ended.
     ended: Option<Instant>,
+    /// The epoch of the own kept publication, after another origin has taken over.
+    superseded: Option<u64>,
     /// When the own publication began, as long as its first objects are kept for followers that are on their way.
     awaited_since: Option<Nanos>,
     pulls: BTreeMap<(u32, u64), Pulling>,
@@ -68,6 +70,17 @@ const TICK: Nanos = 50 * MS;
 const QUIET_TICK: Nanos = 200 * MS;
 
 impl LocalTrack {
+    /// Stops being the origin, because another host is.
+    fn give_way(&mut self) {
+        self.published = false;
+        self.superseded = self.epochs.line().filter(|line| line.lock().keep().is_some()).map(|line| line.epoch);
+    }
+
+    /// Whether the host must stay a member: for a subscriber, or to serve its own publication.
+    fn is_needed(&self) -> bool {
+        self.epochs.subscribers() > 0 || self.superseded.is_some_and(|epoch| self.epochs.stored(epoch).is_some())
+    }
+
     /// Whether nothing has come or gone since the last tick, and nobody is waited for.
     fn is_quiet(&self) -> bool {
         self.epochs.line().is_none_or(|line| {
@@ -193,7 +206,7 @@ impl World {
         }
         if let Some(local) = self.track(host, track).filter(|local| local.published && overtaken) {
             // Of two origins the greater is followed by everyone.
-            local.published = false;
+            local.give_way();
             self.with_mesh(host, |mesh, now| {
                 mesh.end_publish(now, track);
                 mesh.unsubscribe(now, track);
@@ -205,7 +218,7 @@ impl World {
         let Some(local) = self.track(host, track) else {
             return;
         };
-        if local.epochs.subscribers() > 0 {
+        if local.is_needed() {
             let now = self.instant();
             if let Some(process) = self.process(host) {
                 // A node that is leaving takes part in nothing any more.

@@ -7,7 +7,10 @@ use banyan_node::relay::{Integrity, Mark, Mode, Terms, Track, TrackConfig};
 use banyan_proto::unstable::history::{Keep, Replay};
 
 use super::Line;
-use crate::{queue::Nanos, world::World};
+use crate::{
+    queue::{MS, Nanos},
+    world::World,
+};
 
 /// How long an ended publication is served at least.
 const ENDED_LINGER: Duration = Duration::from_secs(60);
@@ -28,6 +31,7 @@ impl World {
         self.tend_ended(host, track);
         let now = self.instant();
         let epoch = self.process(host)?.mesh.publish(now, track, Terms { mode, integrity: Integrity::None }).ok()?;
+        self.register(host, track, epoch, self.now);
         self.begin_publication(host, track, epoch, mode);
         self.track(host, track)?.epochs.line()?.lock().set_keep(keep);
         self.after(host);
@@ -54,7 +58,7 @@ impl World {
         for (id, payload, mark) in replay.sent() {
             ours.replay(now, id, payload, mark);
         }
-        self.local(host, track);
+        self.register(host, track, epoch, began);
         let resumed_at = self.now;
         let local = self.track(host, track)?;
         local.epochs.resume(now, Line::new(epoch, ours), age);
@@ -64,6 +68,17 @@ impl World {
         local.awaited_since = Some(resumed_at);
         self.after(host);
         Some(epoch)
+    }
+
+    /// Enters a publication into the host's register, and tells the track of the earlier ones.
+    fn register(&mut self, host: u32, track: &TrackName, epoch: u64, began: Nanos) -> Option<()> {
+        let now = self.instant();
+        self.local(host, track);
+        let place = &mut self.hosts[host as usize];
+        let local = place.process.as_mut()?.tracks.get_mut(track)?;
+        place.register.recall(now, self.now / MS, track, epoch, &mut local.epochs);
+        place.register.note_beginning(track, epoch, began / MS);
+        Some(())
     }
 
     /// Whether a host is the origin of `epoch`.
@@ -99,10 +114,13 @@ impl World {
     /// Tells the mesh of the end of the own publication, and withdraws that publication when it has been served long enough.
     pub(super) fn tend_ended(&mut self, host: u32, track: &TrackName) -> Option<()> {
         let now = self.instant();
-        let process = self.process(host)?;
+        let place = &mut self.hosts[host as usize];
+        let process = place.process.as_mut()?;
         let local = process.tracks.get_mut(track).filter(|local| local.published)?;
-        let ours = local.epochs.line()?.lock();
+        let line = local.epochs.line()?;
+        let ours = line.lock();
         ours.end()?;
+        place.register.note_end(track, line.epoch, &ours);
         let kept_for = ours.keep().map_or(Duration::ZERO, |keep| keep.time().unwrap_or(Duration::MAX));
         drop(ours);
         let Some(ended) = local.ended else {
@@ -111,8 +129,11 @@ impl World {
             return Some(());
         };
         let is_served = now - ended >= ENDED_LINGER.max(kept_for) && local.feeds.is_empty();
-        if is_served || now - ended >= REPUBLISH_WAIT_MAX && process.mesh.is_published_elsewhere(track) {
+        if is_served {
             local.published = false;
+            process.mesh.unsubscribe(now, track);
+        } else if now - ended >= REPUBLISH_WAIT_MAX && process.mesh.other_origin(track).is_some() {
+            local.give_way();
             process.mesh.unsubscribe(now, track);
         }
         Some(())

@@ -15,7 +15,7 @@ use banyan_tree::{Right, Rules, Tree, unstable::Directive};
 use super::{CAPACITY_CEILING, Control, Mesh, Output, RequestError, TRACKS_MAX, links::connector::Dial};
 use crate::relay::{Mode, Terms};
 
-/// Maximum random step from the greatest known epoch to a new one.
+/// Maximum random step from the clock, or from the greatest known epoch, to a new epoch. It is about a second.
 const EPOCH_STEP_MAX: u64 = 1 << 20;
 /// Peers' epochs from this value up are ignored: no clock gets that far, and there must be room for greater epochs.
 const EPOCH_SEEN_MAX: u64 = 1 << 62;
@@ -27,19 +27,25 @@ impl Mesh {
     /// [`RequestError`]: nothing has changed.
     pub fn publish(&mut self, now: Instant, track: &TrackName, terms: Terms) -> Result<u64, RequestError> {
         self.check_may_publish(track)?;
-        // The epoch must exceed all known ones and this node's earlier ones, even across a restart. The random step keeps two
-        // nodes that publish at once from choosing the same epoch: rings and resumed streams identify a publication by its
-        // epoch alone.
-        let entries = self.table().iter_live().filter_map(|row| row.tracks.get(track));
-        let seen = entries.map(|entry| entry.epoch).filter(|epoch| *epoch > self.last_epoch);
-        let seen = seen.filter(|epoch| *epoch < EPOCH_SEEN_MAX).max().unwrap_or(0);
-        let above = seen + self.rng.u64(1..=EPOCH_STEP_MAX);
-        // Add only 1 to this node's last epoch. Epochs must stay near the clock, because a restarted node begins from the
-        // clock.
-        let epoch = self.incarnation().max(above).max(self.last_epoch + 1);
+        let epoch = self.next_epoch(now, track);
         self.begin_publication(now, track, epoch, terms, Duration::ZERO)?;
         self.last_epoch = epoch;
         Ok(epoch)
+    }
+
+    /// The epoch of a new publication: the Unix time in microseconds, unless a known epoch is greater. So epochs ascend even
+    /// where the origins know nothing of each other, as far as their clocks agree.
+    fn next_epoch(&mut self, now: Instant, track: &TrackName) -> u64 {
+        // The first incarnation is the Unix time of the node's start, in milliseconds.
+        let clock = Duration::from_millis(self.life) + now.saturating_duration_since(self.started);
+        let clock = u64::try_from(clock.as_micros()).unwrap_or(u64::MAX);
+        let seen = self.table().iter_live().filter_map(|row| row.tracks.get(track)).map(|entry| entry.epoch);
+        let seen = seen.filter(|epoch| *epoch > self.last_epoch);
+        let greatest = seen.chain([clock]).filter(|epoch| *epoch < EPOCH_SEEN_MAX).max().unwrap_or(0);
+        // The random step keeps two nodes that publish at once from choosing the same epoch: rings and resumed streams identify
+        // a publication by its epoch alone. This node's own epochs take no such step, so they stay near the clock.
+        let stepped = greatest + self.rng.u64(1..=EPOCH_STEP_MAX);
+        stepped.max(self.incarnation()).max(self.last_epoch + 1)
     }
 
     /// Becomes the origin of a publication that began `age` ago, before this node's restart. Its members attach again, and
@@ -70,13 +76,10 @@ impl Mesh {
         if self.own_entry(track).is_some_and(|entry| entry.role == Role::Origin) {
             return Err(RequestError::AlreadyPublished);
         }
-        for row in self.table().iter_live().filter(|row| row.peer != self.me) {
-            let is_origin = row.tracks.get(track).is_some_and(|entry| entry.role == Role::Origin);
-            if is_origin && self.allows(Right::Publish, track, &row.peer) {
-                return Err(RequestError::PublishedBy(row.peer));
-            }
+        match self.other_origin(track) {
+            Some(origin) => Err(RequestError::PublishedBy(origin)),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     fn begin_publication(
@@ -111,14 +114,15 @@ impl Mesh {
     }
 
     /// Whether another live peer has a publication of `track` that subscribers prefer. If this node's publication has ended,
-    /// the peer's ended publication counts too, because it may have been brief.
+    /// the peer's ended publication counts too, because it may have been brief. Another origin of the same epoch is no
+    /// rival: it is the publisher's former node, whose death is not known yet.
     #[must_use]
     pub fn is_overtaken(&self, track: &TrackName) -> bool {
         let Some(entry) = self.own_entry(track).filter(|entry| entry.role != Role::Member) else {
             return false;
         };
         let greater = self.table().publications(track).rev();
-        let mut greater = greater.take_while(|(epoch, origin, _)| (*epoch, *origin) > (entry.epoch, self.me));
+        let mut greater = greater.take_while(|(epoch, ..)| *epoch > entry.epoch);
         greater.any(|(epoch, origin, _)| {
             let other = self.table().live(&origin).and_then(|row| row.tracks.get(track));
             let counts = |role| role == Role::Origin || (role == Role::Ended && entry.role == Role::Ended);
@@ -127,14 +131,14 @@ impl Mesh {
         })
     }
 
-    /// Whether another live peer publishes `track`, and has not ended that publication.
+    /// Another live peer that publishes `track`, and has not ended that publication.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_published_elsewhere(&self, track: &TrackName) -> bool {
-        self.table().publications(track).any(|(_, origin, _)| {
-            let entry = self.table().live(&origin).and_then(|row| row.tracks.get(track));
+    pub fn other_origin(&self, track: &TrackName) -> Option<PeerId> {
+        self.table().publications(track).map(|(_, origin, _)| origin).find(|origin| {
+            let entry = self.table().live(origin).and_then(|row| row.tracks.get(track));
             let is_running = entry.is_some_and(|entry| entry.role == Role::Origin);
-            origin != self.me && is_running && self.allows(Right::Publish, track, &origin)
+            *origin != self.me && is_running && self.allows(Right::Publish, track, origin)
         })
     }
 

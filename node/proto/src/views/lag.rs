@@ -17,6 +17,9 @@ pub struct Lag {
     pub is_reliable: bool,
     /// Whether the publisher spends most of its time waiting for links or subscribers.
     pub publisher_waits: bool,
+    /// Whether this node knows that the publisher has gone before the publication's end. Lag is then measured against the last
+    /// object that came.
+    pub publisher_is_gone: bool,
     /// All nodes in the tree, sorted by label. Includes the origin.
     pub members: Vec<MemberLag>,
 }

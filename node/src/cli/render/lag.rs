@@ -12,6 +12,8 @@ use crate::{
 
 /// Maximum number of other members that an explanation lists.
 const LISTED_MAX: usize = 8;
+/// The words about a publisher that has not come to its end.
+const GONE: &str = "is gone before the end of its publication; no new objects come";
 
 fn name(member: &MemberLag) -> &str {
     member.label.as_deref().unwrap_or(short(&member.peer_id))
@@ -53,8 +55,11 @@ fn worst_first(lag: &Lag) -> Vec<&MemberLag> {
     members
 }
 
-/// A line for each member that holds up the track.
-pub(crate) fn holders(style: Style, lag: &Lag) -> String {
+/// A line for each member that holds up the track, or for a publisher that is gone.
+pub(crate) fn troubles(style: Style, lag: &Lag) -> String {
+    if lag.publisher_is_gone {
+        return style.line(&[(Paint::Yellow, format!("the publisher {GONE}"))]) + "\n";
+    }
     let line = |holder: &MemberLag| {
         style.line(&[(Paint::Yellow, holder.sentence(&lag.track).replace(is_unprintable, "?"))]) + "\n"
     };
@@ -65,7 +70,9 @@ pub(crate) fn holders(style: Style, lag: &Lag) -> String {
 pub(crate) fn of_track(style: Style, lag: &Lag, me: &str) -> String {
     let mut lines = Vec::new();
     lines.extend(lag.of(me).and_then(MemberLag::summary).map(|summary| ("progress", summary)));
-    if lag.publisher_waits && lag.holders().next().is_none() {
+    if lag.publisher_is_gone {
+        lines.push(("publisher", GONE.to_owned()));
+    } else if lag.publisher_waits && lag.holders().next().is_none() {
         lines.push(("publisher", "sends as fast as the track is taken; no member is to blame".to_owned()));
     }
     let others = worst_first(lag).into_iter().filter(|it| it.holds_up || it.reason.is_some() && it.peer_id != me);

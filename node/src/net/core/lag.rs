@@ -123,7 +123,8 @@ impl Core {
     }
 
     pub(super) fn on_lag_found(&mut self, now: Instant, track: TrackName, epoch: u64, answers: &Answers) {
-        let lag = judge_lag(&self.mesh, &track, epoch, answers);
+        let mut lag = judge_lag(&self.mesh, &track, epoch, answers);
+        lag.publisher_is_gone = self.is_interrupted(&track, epoch) || self.is_origin_lost(&track);
         self.report_holders(now, &track, &lag);
         let key = (track, epoch);
         for reply in self.lag.pending.remove(&key).unwrap_or_default() {

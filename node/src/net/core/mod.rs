@@ -60,7 +60,7 @@ use super::{
     meters::Meters,
     publisher::Publisher,
     resumable::Publishing,
-    state::data_dir::DataDir,
+    state::{data_dir::DataDir, publications::Publications},
     streams::{session::Incoming, task::SessionId},
     subscriber::Subscriber,
     topics::{Hub, TopicsRequest},
@@ -291,6 +291,7 @@ pub(crate) struct Core {
     lag: lag::LagInquiries,
     ledger: Arc<Ledger>,
     retained: Retained,
+    publications: Publications,
     user_events: UserEvents,
     mismatches: Mismatches,
     unreached: Unreached,
@@ -341,6 +342,7 @@ pub(crate) async fn run(parts: Parts) {
     let (tasks, mut from_tasks) = mpsc::channel(INBOX_MESSAGES);
     let (canvasser, mut rounds) = mpsc::channel(INBOX_MESSAGES);
     let user_events = UserEvents::load(data_dir.as_ref());
+    let publications = Publications::load(data_dir.as_ref());
     let mut core = Core {
         mesh,
         host,
@@ -384,6 +386,7 @@ pub(crate) async fn run(parts: Parts) {
         lag: lag::LagInquiries::default(),
         ledger: Arc::default(),
         retained: Retained::default(),
+        publications,
         user_events,
         mismatches: Mismatches::default(),
         unreached: Unreached::default(),

@@ -168,7 +168,7 @@ impl Core {
     pub(super) fn track_standings(&mut self) -> Vec<TrackStanding> {
         let mut standings = Vec::new();
         for track in self.track_views().tracks {
-            let fault = if self.is_interrupted_here(&track) {
+            let fault = if self.is_broken_off_here(&track) {
                 Some(TrackFault::OriginGone)
             } else if self.has_ended_here(&track) {
                 Some(TrackFault::Ended)
@@ -181,10 +181,15 @@ impl Core {
         standings
     }
 
-    /// Whether the publisher of the track's present publication was interrupted, although its node may run on.
-    fn is_interrupted_here(&self, track: &Track) -> bool {
-        let line = TrackName::new(&track.track).ok().and_then(|name| self.line_of(&name));
-        line.is_some_and(|line| line.epoch == track.epoch && line.lock().is_interrupted())
+    /// Whether the track's present publication is over without an end: its publisher was interrupted, or its node is gone.
+    fn is_broken_off_here(&self, track: &Track) -> bool {
+        let Ok(name) = TrackName::new(&track.track) else { return false };
+        self.is_interrupted(&name, track.epoch) || track.state == "waiting" && self.is_origin_lost(&name)
+    }
+
+    /// Whether the publisher of `epoch` was interrupted, although its node may run on.
+    pub(super) fn is_interrupted(&self, track: &TrackName, epoch: u64) -> bool {
+        self.line_of(track).is_some_and(|line| line.epoch == epoch && line.lock().is_interrupted())
     }
 
     /// Whether this node's own publication has ended. The tree learns that only at the next tick.

@@ -159,7 +159,9 @@ impl Replica {
         let mut is_over = !waits.is_empty() || search.may_end(now, mesh, name, epochs, None);
         for wait in &waits {
             if search.may_end(now, mesh, name, epochs, Some(*wait)) {
-                epochs.archive.answer(*wait, search.searched_to(mesh, name, epochs, wait.1.epoch()));
+                let epoch = wait.1.epoch();
+                let searched_to = search.searched_to(mesh, name, epochs, epoch);
+                epochs.archive.answer(*wait, searched_to, search.origin_next(now, mesh, name, epochs, epoch));
                 tended.has_news |= wait.0 > Need::Newer;
             } else {
                 is_over = false;

@@ -223,6 +223,24 @@ impl Search {
         tree.state() == State::Attached && inspect::has_origin(mesh, name) && !may_be_asked
     }
 
+    /// When the origin of `epoch` was asked, and the id of its next object by its answer.
+    pub(super) fn origin_next<L: Line>(
+        &self,
+        now: Instant,
+        mesh: &Mesh,
+        name: &TrackName,
+        epochs: &Epochs<L>,
+        epoch: u64,
+    ) -> Option<(Instant, u64)> {
+        let source = mesh.tree(name)?.source().filter(|source| source.epoch == epoch)?;
+        if source.origin == mesh.me {
+            return Some((now, epochs.stored(epoch)?.with(|track| track.extent().next)));
+        }
+        let origin = self.members.get(&source.origin)?;
+        let held = origin.holdings.as_ref()?.0.iter().find(|held| held.epoch == epoch)?;
+        Some((origin.since, held.extent.next))
+    }
+
     /// The id below which this search has found every object of `epoch`.
     pub(super) fn searched_to<L: Line>(&self, mesh: &Mesh, name: &TrackName, epochs: &Epochs<L>, epoch: u64) -> u64 {
         match self.horizon {

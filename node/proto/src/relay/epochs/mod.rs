@@ -6,7 +6,7 @@
 //! unless it asks for the stored objects.
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -261,7 +261,7 @@ impl<L: Line> Epochs<L> {
             }
             place.lines.push_back((line.clone(), line.open(now, start)));
         }
-        let began = self.age(now).and_then(|age| now.checked_sub(age)).unwrap_or(now);
+        let began = now.checked_sub(self.age(now).unwrap_or_default());
         let has_ended = self.following.is_some_and(|(publication, _)| publication.ended);
         self.archive.set_current(line.epoch(), began, has_ended);
         self.generation += 1;
@@ -287,6 +287,13 @@ impl<L: Line> Epochs<L> {
             Some(line) if line.epoch() == epoch => Some(line),
             _ => self.archive.line(epoch),
         }
+    }
+
+    /// Whether a follower waits within a publication, even if this node has nothing of it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_object_awaited(&self) -> bool {
+        self.archive.is_object_awaited()
     }
 
     /// Stores the ring of a publication that had ended before this node took part in the track again.

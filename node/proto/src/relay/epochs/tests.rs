@@ -12,7 +12,7 @@ use crate::relay::{
 const OLD: Duration = Duration::from_secs(60);
 
 #[derive(Clone)]
-struct Shared(u64, Rc<RefCell<Track>>);
+pub(in crate::relay) struct Shared(u64, Rc<RefCell<Track>>);
 
 impl Line for Shared {
     fn epoch(&self) -> u64 {
@@ -79,8 +79,7 @@ fn of_too_many_epochs_the_one_being_read_stays() {
     let place = epochs.join(now, Start::Oldest, true);
     let lines: Vec<_> = (0..6).map(line).collect();
     lines.iter().for_each(|line| epochs.begin(now, line.clone()));
-    let readers =
-        || lines.iter().map(|line| line.with(|track| track.readers(ReaderKind::Local))).collect::<Vec<_>>();
+    let readers = || lines.iter().map(|line| line.with(|track| track.readers(ReaderKind::Local))).collect::<Vec<_>>();
     assert_eq!(readers(), [1, 0, 0, 1, 1, 1]);
     assert_eq!(epochs.current(place).map(|(line, _)| line.0), Some(0));
     epochs.leave(now, place);
@@ -142,8 +141,7 @@ fn held(epoch: u64, oldest: u64, mode: Mode) -> Shared {
 #[test]
 fn whoever_came_before_a_publication_began_gets_all_of_it_or_is_told() {
     let (base, second) = (Instant::now(), Duration::from_secs(1));
-    for (wants, mode) in [(Start::Latest, Mode::Live), (Start::Latest, Mode::Reliable), (Start::Oldest, Mode::Live)]
-    {
+    for (wants, mode) in [(Start::Latest, Mode::Live), (Start::Latest, Mode::Reliable), (Start::Oldest, Mode::Live)] {
         for oldest in [0, 3] {
             let mut epochs = Epochs::default();
             let before = epochs.join(base, wants, true);

@@ -1,8 +1,8 @@
 //! What a node remembers of a track besides its current ring: the order of its publications, the rings of earlier ones, and
 //! where its followers wait.
 //!
-//! Epochs do not order publications. An origin that has not heard of the previous publication takes its epoch from its own
-//! clock, and may choose a smaller one. So each node keeps the publications in the order in which it saw them begin, and takes
+//! Epochs order publications only as well as the clocks agree: an origin that has not heard of the previous publication goes
+//! by its own clock. So each node keeps the publications in the order in which it saw them begin, and takes
 //! the order of the others from the members that tell of them.
 
 use std::{
@@ -42,14 +42,18 @@ struct Waiter {
     searched: Option<Position>,
     /// The position at which the follower waited when the last search ended.
     answered: Option<Position>,
+    /// When that search asked the origin of the position's publication, and the origin's next id then.
+    origin_next: Option<(Instant, u64)>,
 }
 
 /// A publication that this node knows of.
 #[derive(Debug)]
 struct Known<L> {
     epoch: u64,
-    /// When the publication began, roughly.
-    began: Instant,
+    /// When the publication began, roughly; `None` if that is longer ago than an `Instant` reaches.
+    began: Option<Instant>,
+    /// Whether a member has said that it holds objects of the publication.
+    is_offered: bool,
     /// For the current publication, only what other members have told.
     extent: Extent,
     /// The ring of an earlier publication, as long as the node keeps any of its objects.
@@ -84,9 +88,10 @@ impl<L: Line> Archive<L> {
     }
 
     /// Adds a publication at one of the indexes `first..=last`, chosen by the time of its beginning. Returns the index.
-    fn insert(&mut self, epoch: u64, began: Instant, first: usize, last: usize) -> usize {
+    fn insert(&mut self, epoch: u64, began: Option<Instant>, first: usize, last: usize) -> usize {
         let earlier = self.publications[first..last].iter().take_while(|known| known.began <= began).count();
-        self.publications.insert(first + earlier, Known { epoch, began, extent: Extent::default(), line: None });
+        let known = Known { epoch, began, is_offered: false, extent: Extent::default(), line: None };
+        self.publications.insert(first + earlier, known);
         first + earlier
     }
 
@@ -96,7 +101,7 @@ impl<L: Line> Archive<L> {
     }
 
     /// Records the publication that becomes the current one. Its tree knows more than the members that told of it.
-    pub(crate) fn set_current(&mut self, epoch: u64, began: Instant, has_ended: bool) {
+    pub(crate) fn set_current(&mut self, epoch: u64, began: Option<Instant>, has_ended: bool) {
         if let Some(index) = self.index_of(epoch) {
             self.publications[index].extent = Extent::default();
             self.publications[index].line = None;
@@ -114,9 +119,9 @@ impl<L: Line> Archive<L> {
             let index = self.index_of(held.epoch).unwrap_or_else(|| {
                 let newer = holdings.0[..count].iter().rev().find_map(|newer| self.index_of(newer.epoch));
                 let last = newer.unwrap_or(self.publications.len()).max(first);
-                let began = now.checked_sub(Duration::from_millis(held.age_ms)).unwrap_or(now);
-                self.insert(held.epoch, began, first, last)
+                self.insert(held.epoch, now.checked_sub(Duration::from_millis(held.age_ms)), first, last)
             });
+            self.publications[index].is_offered |= !held.spans.is_empty();
             first = first.max(index + 1);
             if Some(held.epoch) != running {
                 self.publications[index].extent = self.publications[index].extent.merge(held.extent);
@@ -130,7 +135,7 @@ impl<L: Line> Archive<L> {
         let (extent, oldest_arrival) = line.with(|track| (track.extent(), track.ring().holds_since()));
         let index = match (self.index_of(line.epoch()), oldest_arrival) {
             (Some(index), _) => index,
-            (None, Some(began)) => self.insert(line.epoch(), began, 0, self.publications.len()),
+            (None, Some(began)) => self.insert(line.epoch(), Some(began), 0, self.publications.len()),
             (None, None) => return,
         };
         let known = &mut self.publications[index];
@@ -157,14 +162,24 @@ impl<L: Line> Archive<L> {
         !self.publications.is_empty() && self.index_of(epoch).is_none()
     }
 
+    /// Whether the publication `epoch` has begun at `time` or later.
+    pub(super) fn has_begun_since(&self, epoch: u64, time: Option<Instant>) -> bool {
+        self.index_of(epoch).is_some_and(|index| self.publications[index].began >= time)
+    }
+
+    /// Whether another member has offered objects of the publication `epoch`.
+    pub(super) fn is_offered(&self, epoch: u64) -> bool {
+        self.index_of(epoch).is_some_and(|index| self.publications[index].is_offered)
+    }
+
     /// The publications after `epoch`, the oldest first.
     ///
     /// If nobody remembers `epoch`, only the numbers are left to go by. Then the newest publications count as far back as
     /// their epochs descend towards it.
     pub(crate) fn after(&self, epoch: u64) -> impl Iterator<Item = u64> {
         let first = match self.index_of(epoch) {
+            _ if epoch == Position::FIRST.epoch() => 0,
             Some(index) => index + 1,
-            None if epoch == Position::FIRST.epoch() => 0,
             None => {
                 let mut newer = u64::MAX;
                 let is_earlier =
@@ -228,7 +243,7 @@ impl<L: Line> Archive<L> {
                 None => Held::without_objects(known.epoch, known.extent, Mode::default(), None),
             };
             held.extent = held.extent.merge(known.extent);
-            held.age_ms = crate::unstable::age_ms(now, known.began);
+            held.age_ms = known.began.map_or(u64::MAX, |began| crate::unstable::age_ms(now, began));
             all.push(held);
         }
         let mut room = PAIRS_MAX;
@@ -259,6 +274,18 @@ impl<L: Line> Archive<L> {
         self.waiters.get(&place).is_some_and(|waiter| waiter.answered == Some(position))
     }
 
+    /// The next id at the origin of the publication at `position`, if the origin was asked at `since` or later.
+    pub(super) fn origin_next(&self, place: PlaceId, position: Position, since: Instant) -> Option<u64> {
+        let waiter = self.waiters.get(&place)?;
+        let (asked, next) = waiter.origin_next?;
+        (waiter.answered == Some(position) && asked >= since).then_some(next)
+    }
+
+    /// Whether a follower waits within a publication, for its next object or its end.
+    pub(crate) fn is_object_awaited(&self) -> bool {
+        self.waiters.values().any(|waiter| waiter.wait.is_some_and(|(_, at)| at.id().is_some()))
+    }
+
     /// Forgets a follower's wait and searches.
     pub(crate) fn remove_waiter(&mut self, place: PlaceId) {
         self.waiters.remove(&place);
@@ -273,7 +300,7 @@ impl<L: Line> Archive<L> {
     }
 
     /// Ends the `wait` of every follower that has it. The search has covered that publication's objects below `searched_to`.
-    pub(crate) fn answer(&mut self, wait: (Need, Position), searched_to: u64) {
+    pub(crate) fn answer(&mut self, wait: (Need, Position), searched_to: u64, origin_next: Option<(Instant, u64)>) {
         let (need, at) = wait;
         for waiter in self.waiters.values_mut().filter(|waiter| waiter.wait == Some(wait)) {
             if need == Need::Hole {
@@ -281,6 +308,7 @@ impl<L: Line> Archive<L> {
             }
             if need > Need::Newer {
                 waiter.answered = Some(at);
+                waiter.origin_next = origin_next;
             }
         }
     }

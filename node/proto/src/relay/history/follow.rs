@@ -3,7 +3,10 @@
 //! While the follower reads a ring, it is an ordinary local reader. At every hole and at every end it looks up its position
 //! anew. It reports objects as missing, and passes to the next publication, only after other members were searched.
 
-use std::{collections::VecDeque, time::Instant};
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 
@@ -31,7 +34,8 @@ pub enum Followed {
     /// The publisher was interrupted, or its node vanished and the track was published anew. An unknown number of objects
     /// may be missing.
     BrokenOff,
-    /// No member remembers the publication after whose end the follower began. Whole publications may be missing.
+    /// No member knows the follower's position: its publication is forgotten, or has never come that far. Objects or whole
+    /// publications may be missing.
     Forgotten,
 }
 
@@ -42,12 +46,27 @@ enum Step {
     Wait(Option<Need>),
 }
 
+/// Which publication is a follower's first. Every one that has begun since the follower came is owed to it in any case.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum First {
+    /// The one in which a subscriber with this start would begin.
+    AsSubscriber(Start),
+    /// No earlier one.
+    New,
+    /// The oldest of which a member has objects.
+    Held,
+}
+
 /// The state of one follower. Pass the same [`Epochs`] to every call.
 #[derive(Debug)]
 pub struct Follow<L> {
     place: PlaceId,
-    /// The next object to give; `None` until a follower that started without a position has found a publication.
-    next: Option<Position>,
+    joined: Instant,
+    /// When the follower first came, maybe to an earlier node; `None` if that is longer ago than an `Instant` reaches.
+    came: Option<Instant>,
+    first: First,
+    /// The next object to give.
+    next: Position,
     /// The publication that was last announced by [`Followed::Publication`].
     announced: Option<u64>,
     /// Whether the follower wants the oldest object that is kept. Earlier objects are then no gap.
@@ -66,22 +85,28 @@ pub struct Follow<L> {
 
 impl<L: Line> Follow<L> {
     /// Adds a follower that begins at `position`, or else as a subscriber with `start` does. `published`: whether anybody
-    /// publishes the track, as far as this node knows.
+    /// publishes the track, as far as this node knows. `wall_ms` is the Unix time.
     pub fn join(
         now: Instant,
+        wall_ms: u64,
         epochs: &mut Epochs<L>,
         position: Option<Position>,
         start: Start,
         published: bool,
     ) -> Self {
         let wants_oldest = position.is_none() && start == Start::Oldest;
-        let next = if wants_oldest { Some(Position::FIRST) } else { position };
-        let place = match next {
-            Some(_) => epochs.join_at_position(now, published),
-            None => epochs.join(now, start, published),
+        let first = if position.is_some() || wants_oldest { First::Held } else { First::AsSubscriber(start) };
+        let place = match first {
+            First::AsSubscriber(start) => epochs.join(now, start, published),
+            First::New | First::Held => epochs.join_at_position(now, published),
         };
+        let next = position.unwrap_or(Position::new(Position::FIRST.epoch, wall_ms));
+        let waited_ms = if next.is_before_all() { wall_ms.saturating_sub(next.id) } else { 0 };
         Self {
             place,
+            joined: now,
+            came: now.checked_sub(Duration::from_millis(waited_ms)),
+            first,
             next,
             announced: None,
             wants_oldest,
@@ -102,8 +127,8 @@ impl<L: Line> Follow<L> {
 
     /// The position after everything that was given.
     #[must_use]
-    pub fn position(&self) -> Position {
-        self.next.unwrap_or(Position::FIRST)
+    pub const fn position(&self) -> Position {
+        self.next
     }
 
     /// The ring that the follower reads, and whose new objects it waits for.
@@ -145,7 +170,7 @@ impl<L: Line> Follow<L> {
                 }
                 Step::Again => {}
                 Step::Wait(need) => {
-                    self.needs_search |= epochs.archive.set_wait(self.place, need.zip(self.next));
+                    self.needs_search |= epochs.archive.set_wait(self.place, need.map(|need| (need, self.next)));
                     return None;
                 }
             }
@@ -153,9 +178,10 @@ impl<L: Line> Follow<L> {
     }
 
     fn step(&mut self, now: Instant, epochs: &mut Epochs<L>) -> Step {
-        let Some(at) = self.next else {
-            return self.begin(epochs);
-        };
+        if let First::AsSubscriber(start) = self.first {
+            return self.begin(epochs, start);
+        }
+        let at = self.next;
         let Some(id) = at.id() else {
             return self.pass_to_successor(epochs, at);
         };
@@ -169,18 +195,27 @@ impl<L: Line> Follow<L> {
     }
 
     /// Finds the first position of a follower that started without one.
-    fn begin(&mut self, epochs: &mut Epochs<L>) -> Step {
-        if let Some((line, reader)) = epochs.take_reader(self.place) {
-            self.next = Some(Position::new(line.epoch(), line.with(|track| track.reader_id(reader))));
+    fn begin(&mut self, epochs: &mut Epochs<L>, start: Start) -> Step {
+        if !matches!(start, Start::Id(_)) && self.is_at_new_beginning(epochs) {
+            // This node may have missed publications before that one, so the follower passes to it as from any other.
+        } else if let Some((line, reader)) = epochs.take_reader(self.place) {
+            self.next = Position::new(line.epoch(), line.with(|track| track.reader_id(reader)));
             self.generation = epochs.current(self.place).is_none().then_some(epochs.generation);
             self.reading = Some((line, reader));
         } else if let Some(ended) = epochs.line() {
-            self.next = Some(Position::after(ended.epoch()));
+            self.next = Position::after(ended.epoch());
         } else {
             return Step::Wait(None);
         }
+        self.first = First::New;
         epochs.set_has_position(self.place);
         Step::Again
+    }
+
+    /// Whether the follower's first reader waits at the beginning of a publication that has begun since the follower came.
+    fn is_at_new_beginning(&self, epochs: &Epochs<L>) -> bool {
+        let Some((line, reader)) = epochs.current(self.place) else { return false };
+        epochs.archive.has_begun_since(line.epoch(), self.came) && line.with(|track| track.reader_id(*reader)) == 0
     }
 
     fn read(&mut self, now: Instant, epochs: &Epochs<L>, line: &L, reader: ReaderId, id: u64) -> Step {
@@ -195,12 +230,34 @@ impl<L: Line> Follow<L> {
                 return Step::Give(Followed::Gap(from, to));
             }
             Read::Wait if self.generation == Some(epochs.generation) && Self::may_grow(epochs, line, id) => {
-                return Step::Wait(Some(Need::Newer));
+                return self.wait_for_object(now, epochs, line);
             }
             Read::Frame(Frame::Gap { .. }) | Read::Wait | Read::Ended | Read::CutOff => self.close_reader(now),
             Read::Frame(_) => {}
         }
         Step::Again
+    }
+
+    /// Waits for the tree. A position beyond the ring is checked at the origin, or the objects up to it would pass unseen.
+    fn wait_for_object(&mut self, now: Instant, epochs: &Epochs<L>, line: &L) -> Step {
+        let at = self.next;
+        if at.id <= line.with(|track| track.ring().next().id) {
+            return Step::Wait(Some(Need::Newer));
+        }
+        if !epochs.archive.is_answered(self.place, at) {
+            return Step::Wait(Some(Need::Hole));
+        }
+        match epochs.archive.origin_next(self.place, at, self.joined) {
+            Some(next) if next < at.id => self.rewind(now, next),
+            _ => Step::Wait(Some(Need::Newer)),
+        }
+    }
+
+    /// Corrects a position that its publication has never reached.
+    fn rewind(&mut self, now: Instant, id: u64) -> Step {
+        self.close_reader(now);
+        self.next.id = id;
+        Step::Give(Followed::Forgotten)
     }
 
     /// Whether the tree may still bring object `id` of `line`.
@@ -236,6 +293,9 @@ impl<L: Line> Follow<L> {
         if at.id < resumes_at {
             return self.pass_hole(now, epochs, at, resumes_at);
         }
+        if extent.ending.is_some() && at.id > extent.next {
+            return self.rewind(now, extent.next);
+        }
         let followed = match extent.ending {
             Some(Ending::Complete) => Followed::Complete,
             Some(Ending::Interrupted) => Followed::BrokenOff,
@@ -265,7 +325,7 @@ impl<L: Line> Follow<L> {
     }
 
     fn pass_to_successor(&mut self, epochs: &mut Epochs<L>, at: Position) -> Step {
-        if at != Position::FIRST && self.left_at(at.epoch).is_none() && epochs.archive.has_forgotten(at.epoch) {
+        if !at.is_before_all() && self.left_at(at.epoch).is_none() && epochs.archive.has_forgotten(at.epoch) {
             if !epochs.archive.is_answered(self.place, at) {
                 return Step::Wait(Some(Need::Successor));
             }
@@ -280,23 +340,31 @@ impl<L: Line> Follow<L> {
         }
         epochs.archive.remove_waiter(self.place);
         // A publication that began after the follower had come is owed whole.
-        if epochs.has_reader(self.place, next.epoch) {
+        if epochs.has_reader(self.place, next.epoch) || epochs.archive.has_begun_since(next.epoch, self.came) {
             self.wants_oldest = false;
         }
-        self.next = Some(next);
+        self.next = next;
         Step::Again
     }
 
     /// Where the follower continues after the publication `epoch`, as far as this node knows.
     fn successor(&self, epochs: &Epochs<L>, epoch: u64) -> Option<Position> {
-        if let Some(later) = epochs.archive.after(epoch).find(|later| self.left_at(*later).is_none()) {
-            return Some(Position::new(later, 0));
+        let has_begun = !self.next.is_before_all() && !self.wants_oldest;
+        for later in epochs.archive.after(epoch) {
+            if self.left_at(later).is_none() && (has_begun || self.may_be_first(epochs, later)) {
+                return Some(Position::new(later, 0));
+            }
         }
         // Whatever its place in the order, a publication comes next if it is running, or began while this follower was there.
         let current = epochs.line().map(Line::epoch).filter(|current| *current != epoch)?;
         let is_newer = epochs.archive.live == Some(current) || epochs.has_reader(self.place, current);
         let entry = self.left_at(current).unwrap_or(Position::new(current, 0));
         (is_newer && entry.id().is_some()).then_some(entry)
+    }
+
+    fn may_be_first(&self, epochs: &Epochs<L>, epoch: u64) -> bool {
+        let is_held = epochs.stored(epoch).is_some() || epochs.archive.is_offered(epoch);
+        epochs.archive.has_begun_since(epoch, self.came) || self.first == First::Held && is_held
     }
 
     /// The position at which this follower has left the publication `epoch`.
@@ -307,14 +375,12 @@ impl<L: Line> Follow<L> {
     fn leave(&mut self, at: Position) {
         self.left.push_front(at);
         self.left.truncate(LEFT_MAX);
-        self.next = Some(Position::after(at.epoch));
+        self.next = Position::after(at.epoch);
     }
 
     /// Moves the position to `id`, but never back: the header of a video has smaller ids than its first picture.
     fn advance(&mut self, id: u64) {
-        if let Some(next) = &mut self.next {
-            next.id = next.id.max(id);
-        }
+        self.next.id = self.next.id.max(id);
     }
 
     fn open_reader(&mut self, now: Instant, epochs: &mut Epochs<L>, line: &L, id: u64) {

@@ -1,19 +1,21 @@
 //! The history of a track: the objects that its members keep for subscribers that come back.
 //!
 //! Every member of a tree stores the track in a ring, so every member is a replica. A publication with a [`Keep`] only makes
-//! those rings longer. Three parts build on that:
+//! those rings longer. Four parts build on that:
 //!
 //! | part | job |
 //! |---|---|
 //! | [`Follow`] | reads a track from a [`Position`] on, through all publications, and waits where this node lacks objects |
 //! | [`Replica`](crate::mesh::unstable::Replica) | asks other members what they hold, fills the holes of this node's rings by a [`Fetch`], and decides when a hole is a gap |
 //! | [`Replay`] | lets a publisher continue its epoch on a restarted node. Ids stay the same, so rings drop what they already have |
+//! | [`Register`] | lets an origin name its earlier publications after a restart, so that none vanishes unnoticed |
 
 mod archive;
 mod fetch;
 mod follow;
 mod holdings;
 mod losses;
+mod register;
 mod replay;
 #[cfg(test)]
 mod tests;
@@ -31,6 +33,7 @@ pub use self::{
     follow::{Follow, Followed},
     holdings::{HistoryMessage, Holdings},
     losses::Losses,
+    register::{REGISTERED_MAX, Register},
     replay::Replay,
 };
 
@@ -75,7 +78,8 @@ impl Keep {
 }
 
 /// A place in a track: a publication, and the next object to read in it. Its text is `EPOCH:ID`, or `EPOCH:end` after the
-/// publication's last object.
+/// publication's last object. A follower that has not been in any publication is at `0:MS`, with the Unix time since which it
+/// has waited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     epoch: u64,
@@ -104,18 +108,22 @@ impl Position {
         self.epoch
     }
 
-    /// The id of the next object; `None` after the publication's end.
+    /// The id of the next object; `None` outside of a publication.
     #[must_use]
     pub const fn id(&self) -> Option<u64> {
-        if self.id == u64::MAX { None } else { Some(self.id) }
+        if self.id == u64::MAX || self.is_before_all() { None } else { Some(self.id) }
+    }
+
+    const fn is_before_all(&self) -> bool {
+        self.epoch == Self::FIRST.epoch
     }
 }
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.id() {
-            Some(id) => write!(f, "{}:{id}", self.epoch),
-            None => write!(f, "{}:end", self.epoch),
+        match self.id {
+            u64::MAX => write!(f, "{}:end", self.epoch),
+            id => write!(f, "{}:{id}", self.epoch),
         }
     }
 }

@@ -8,9 +8,11 @@ use std::{
 use banyan_gossip::{PeerId, TrackName};
 use bytes::{Bytes, BytesMut};
 
-use super::{Fetch, Keep, Lending, Losses, Position, Replay};
+use super::{Archive, Fetch, Keep, Lending, Losses, Position, Replay, holdings::PUBLICATIONS_MAX};
 use crate::relay::{
-    Decoder, Frame, Mark, Mode, Pull, Start, Track, TrackConfig, frame,
+    Decoder, Frame, Mark, Mode, Pull, Start, Track, TrackConfig,
+    epochs::tests::Shared,
+    frame,
     track::{Assembler, Read, ReaderId, ReaderKind},
 };
 
@@ -253,10 +255,22 @@ fn an_object_counts_as_missing_once() {
 
 #[test]
 fn a_position_is_read_from_its_text() {
-    for position in [Position::FIRST, Position::new(u64::MAX, 0), Position::after(7)] {
+    for position in [Position::FIRST, Position::new(u64::MAX, 0), Position::after(7), Position::new(0, 9)] {
         assert_eq!(position.to_string().parse(), Ok(position));
     }
     for text in ["", "7", "7:", ":7", "7:-1", "a:1", "1:2:3"] {
         assert!(text.parse::<Position>().is_err(), "{text}");
     }
+}
+
+#[test]
+fn a_node_remembers_a_bounded_number_of_publications_and_knows_that_it_has_forgotten_the_others() {
+    let now = Instant::now();
+    let mut archive = Archive::<Shared>::default();
+    for epoch in 1..=PUBLICATIONS_MAX as u64 + 1 {
+        archive.set_current(epoch, Some(now), false);
+    }
+    assert!(archive.has_forgotten(1) && !archive.has_forgotten(2));
+    assert_eq!(archive.after(1).count(), PUBLICATIONS_MAX);
+    assert!(archive.holdings(now, None).is_bounded());
 }

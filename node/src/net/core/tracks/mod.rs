@@ -71,6 +71,10 @@ pub(super) struct LocalTrack {
     resumed: Option<Instant>,
     /// How long the publication is served after its end.
     served_for: Duration,
+    /// The epoch of this node's kept publication, after another origin has taken over.
+    superseded: Option<u64>,
+    /// When this node began to take part in the track.
+    joined: Instant,
     /// `(due, backoff)`: the time of the next search for a node that has the newest object, and the pause after that
     /// search. `None` unless a subscriber waits for that object.
     newest_search: Option<(Instant, Backoff)>,
@@ -142,6 +146,8 @@ impl LocalTrack {
             ended: None,
             resumed: None,
             served_for: ENDED_LINGER,
+            superseded: None,
+            joined: now,
             newest_search: None,
             orphan_watch: Whereabouts::default(),
             lag: lag::TrackLag::default(),
@@ -168,6 +174,13 @@ impl LocalTrack {
             rest: None,
             active: (now, 0),
         }
+    }
+
+    /// Whether this node must stay a member: for a subscriber, or because it may be the only holder of its own publication.
+    fn is_needed(&self, now: Instant) -> bool {
+        let is_served = self.ended.is_some_and(|at| now.saturating_duration_since(at) < self.served_for);
+        let epochs = &self.shared.lock().epochs;
+        epochs.subscribers() > 0 || is_served && self.superseded.is_some_and(|epoch| epochs.stored(epoch).is_some())
     }
 
     /// The total sent to all children and borrowers, and the amount for each current child.
@@ -234,8 +247,9 @@ impl Core {
         let now = Instant::now();
         let Publishing { terms, keep, is_resumable, resumption } = publishing;
         let former = self.tracks.get(&track).and_then(|local| local.published.as_ref());
-        if former.is_some_and(|line| line.lock().end().is_some()) {
+        if let Some(ended) = former.filter(|line| line.lock().end().is_some()) {
             // The periodic work may not have noticed yet that the previous publication has ended, so tell the mesh now.
+            self.publications.end(&track, ended);
             self.mesh.end_publish(now, &track);
         }
         let signed = terms.integrity == Integrity::Signed;
@@ -266,6 +280,8 @@ impl Core {
             line.lock().expect_child(now + GOSSIP_DELAY);
         }
         let retained = self.retained.forget(&track);
+        let shared = Arc::clone(&self.local_track(&track).shared);
+        self.publications.begin(now, &track, &shared, epoch, age.unwrap_or_default());
         let local = self.local_track(&track);
         if let Some(retained) = retained {
             // A follower that was away learns from it how the former publication ended.
@@ -276,6 +292,7 @@ impl Core {
             None => local.shared.begin(now, &line),
         }
         local.published = Some(Arc::clone(&line));
+        local.superseded = None;
         local.resumed = age.map(|_| now);
         // A kept size does not expire, so such a publication is served until the next one.
         let kept_for = keep.map_or(Duration::ZERO, |keep| keep.time().unwrap_or(Duration::MAX));
@@ -358,11 +375,17 @@ impl Core {
         Ok((Arc::clone(&local.shared), published))
     }
 
+    /// Whether the subscribers of `track` were told that its origin is gone.
+    pub(super) fn is_origin_lost(&self, track: &TrackName) -> bool {
+        self.tracks.get(track).is_some_and(|local| local.shared.lock().origin_lost)
+    }
+
     pub(super) fn close_tracks(&mut self) {
-        for local in self.tracks.values() {
+        for (track, local) in &self.tracks {
             local.shared.close(End::Shutdown);
             if let Some(line) = &local.published {
                 line.shut();
+                self.publications.end(track, line);
             }
         }
     }

@@ -6,7 +6,7 @@ use banyan_gossip::{TrackName, unstable::backoff};
 use banyan_proto::unstable::{history::history_share, ms};
 use banyan_tree::{Tree, unstable::LIGHT_BYTES_PER_S};
 
-use super::{GOSSIP_DELAY, IdleState, LocalTrack, REPUBLISH_WAIT_MAX, Repair};
+use super::{GOSSIP_DELAY, IdleState, LocalTrack, Memory, REPUBLISH_WAIT_MAX, Repair};
 use crate::{
     mesh::{self, inspect},
     net::{
@@ -95,9 +95,16 @@ impl Core {
             let holdings: Vec<Holding> = self.tracks.values().map(held).collect();
             self.shares = self.shares.next(&holdings, bytes_max, RINGS_BYTES_MAX);
         }
-        let others = self.tracks.values().filter(|local| !local.memory.is_kept).map(|local| local.memory.bytes).sum();
-        let kept = self.tracks.values().filter(|local| local.memory.is_kept).map(|local| local.memory.bytes);
-        self.history_share = history_share(&kept.collect::<Vec<_>>(), others, bytes_max, RINGS_BYTES_MAX);
+        let mut kept = Vec::new();
+        let mut others = 0;
+        for Memory { bytes, is_kept, .. } in self.tracks.values().map(|local| &local.memory) {
+            if *is_kept {
+                kept.push(*bytes);
+            } else {
+                others += bytes;
+            }
+        }
+        self.history_share = history_share(&kept, others, bytes_max, RINGS_BYTES_MAX);
     }
 
     /// Whether the mesh may be too large for gossip to spread every row. Only then is Kademlia worth its cost of dozens
@@ -206,7 +213,9 @@ impl Core {
                 local.lookups = (now, times + 1);
                 self.host.find_providers(track_key(track));
             }
-            let known = local.shared.line().is_some();
+            // A restarted node has no ring, and knows of the publication only from a follower's position.
+            let is_overdue = now >= local.joined + YOUNG && local.shared.lock().epochs.is_object_awaited();
+            let known = local.shared.line().is_some() || is_overdue;
             local.shared.set_origin_lost(lost && known && local.published.is_none() && !finished);
         }
         match quiet {
@@ -270,17 +279,16 @@ impl Core {
         };
         // Trees follow the greatest epoch, so an ended publication would hide a later one with a smaller epoch.
         let is_served = local.ended.is_some_and(|at| now.saturating_duration_since(at) >= REPUBLISH_WAIT_MAX);
-        // Another origin of a resumed epoch is the publisher's former node, whose death is not known yet.
-        let own_epoch = local.published.as_ref().map(|line| line.epoch);
-        let may_have_rival =
-            local.resumed.is_none() || self.mesh.table().publications(track).any(|(epoch, ..)| Some(epoch) > own_epoch);
-        let is_overtaken = may_have_rival && self.mesh.is_overtaken(track);
-        let must_yield = is_overtaken || is_served && self.mesh.is_published_elsewhere(track);
+        let must_yield = self.mesh.is_overtaken(track) || is_served && self.mesh.other_origin(track).is_some();
         if !must_yield {
             return;
         }
         if let Some(line) = local.published.take() {
             line.take_over();
+            self.publications.end(track, &line);
+            if line.lock().keep().is_some() {
+                local.superseded = Some(line.epoch);
+            }
             if let Some(ended) = line.ended.get() {
                 self.yielded.add(track, *ended);
             }
@@ -297,16 +305,17 @@ impl Core {
             return;
         };
         let fed = !local.feeds.is_empty();
-        let done = if local.published.is_some() {
+        let done = if let Some(line) = &local.published {
             if finished && local.ended.is_none() {
                 local.ended = Some(now);
+                self.publications.end(track, line);
                 self.mesh.end_publish(now, track);
             }
             local.ended.is_some_and(|at| now.saturating_duration_since(at) >= local.served_for) && !fed
         } else if self.mesh.is_volunteer(track) {
             // The tree itself decides when a volunteer is no longer needed.
             false
-        } else if local.shared.lock().epochs.subscribers() == 0 {
+        } else if !local.is_needed(now) {
             let since = *local.unused_since.get_or_insert(now);
             // On an ended track, a relay waits for its children to unsubscribe first, so that no child has to find a new
             // parent.
@@ -323,7 +332,7 @@ impl Core {
         }
     }
 
-    /// Handles the closing of a track's tree: resubscribes if subscribers remain, and otherwise removes the track.
+    /// Handles the closing of a track's tree: resubscribes if the node is still needed, and otherwise removes the track.
     pub(in crate::net::core) fn on_track_closed(&mut self, track: &TrackName) {
         // The mesh may have evicted an ended publication to make room for another track.
         if self.mesh.tree(track).is_none() {
@@ -333,8 +342,7 @@ impl Core {
         let Some(local) = self.tracks.get(track) else {
             return;
         };
-        let wanted = local.shared.lock().epochs.subscribers() > 0;
-        if wanted && self.mesh.subscribe(Instant::now(), track).is_ok() {
+        if local.is_needed(Instant::now()) && self.mesh.subscribe(Instant::now(), track).is_ok() {
             self.local_track(track).leaving = false;
         } else if let Some(local) = self.tracks.remove(track) {
             local.shared.close(End::Shutdown);
