@@ -1,8 +1,70 @@
-//! A Banyan node, as a library: publish live streams (*tracks*) to a mesh, subscribe to them, and share packages.
+//! Live streams and files from one machine to many, through relay trees that repair themselves.
 //!
-//! Describe a node with `Node::builder()`, start it, and share it by cloning. When the last clone is dropped, the node leaves
-//! the mesh. It needs tokio.
+//! Every machine runs a *node*. The nodes find each other and form a *mesh*. One node publishes a *track*, a named stream of
+//! *objects*, and the nodes that subscribe to the track pass it on to each other. There is no server. A node needs tokio.
 //!
+//! | type | what it does |
+//! |---|---|
+//! | [`Builder`] | describes a node, and starts it |
+//! | [`Node`] | publishes, subscribes, and shows the state of the mesh |
+//! | [`Publisher`] | sends the objects of a track |
+//! | [`Subscriber`] | receives them in order, and says if any are missing |
+//!
+//! # Example
+//! Two nodes in one program. On a LAN each machine would call `Node::builder().start()`, and find the others by multicast DNS.
+//!
+//! ```
+//! # #[cfg(not(feature = "embed"))] fn main() {}
+//! # #[cfg(feature = "embed")]
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     use banyan_node::{Item, Mode, Node, PublishOptions, SubscribeOptions, TrackName};
+//!
+//!     let local = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0");
+//!     let source = local.clone().start().await?;
+//!     let sink = local.bootstrap(source.addresses().await?.remove(0)).start().await?;
+//!
+//!     let track: TrackName = "demo/words".parse()?;
+//!     let mut subscriber = sink.subscribe(track.clone(), SubscribeOptions::default()).await?;
+//!
+//!     // Wait for one receiver, then publish.
+//!     let options = PublishOptions { mode: Mode::Reliable, ..PublishOptions::default() };
+//!     let mut publisher = source.publish_to(track, options, 1).await?;
+//!     for word in ["one", "two", "three"] {
+//!         publisher.send(word.into()).await?;
+//!     }
+//!     publisher.finish().await?;
+//!
+//!     let mut words = Vec::new();
+//!     loop {
+//!         match subscriber.next().await {
+//!             Item::Object { payload, .. } => words.push(payload),
+//!             Item::End(_) => break,
+//!             other => println!("{other:?}"),
+//!         }
+//!     }
+//!     assert_eq!(words, ["one", "two", "three"]);
+//!
+//!     sink.shutdown().await;
+//!     source.shutdown().await;
+//!     Ok(())
+//! }
+//! ```
+//!
+//! # Beyond tracks
+//! | for | begin at |
+//! |---|---|
+//! | a feed that outlives restarts | [`Node::publish_kept`], [`Node::follow`], [`ResumablePublisher`] |
+//! | small messages from many nodes to many, and questions | [`topics`] |
+//! | files and folders | [`Library`] |
+//! | messages between two nodes | [`Peer`], [`StreamHandle`] |
+//! | a mesh that needs a key | [`Builder::key`], [`admission`] |
+//! | events and status | [`Node::events`], [`Node::status`], [`views`] |
+//! | the socket that the command line talks to | [`api::serve`] |
+//!
+//! The library logs with `tracing`. It installs no logger, and writes nothing to standard output.
+//!
+//! # Features
 //! | feature | what it adds |
 //! |---|---|
 //! | none | the state machines alone, which simulators drive |
@@ -11,25 +73,24 @@
 //! | `video` (default) | the servers for video players and cameras |
 //! | `mqtt` (default) | the MQTT server |
 //!
-//! A program that embeds a node needs the names at the root of this crate, and these modules:
-//!
-//! | module | for |
-//! |---|---|
-//! | [`views`] | the results of `Node::status` and similar calls, and events |
-//! | [`streams`] | the settings and errors of typed streams |
-//! | `topics` | topics and questions |
-//! | [`admission`] | mesh keys and invitations |
-//! | `api` | serving the local API from an embedded node |
-//!
-//! The other modules are internals, for simulators and fuzzers. Code that uses their released items will keep compiling,
-//! but new features may be missing from these modules.
-#![cfg_attr(feature = "embed", doc = concat!("\n# Example\n```no_run\n", include_str!("../examples/clock.rs"), "```"))]
+//! # Inner modules
+//! The modules `mesh`, `relay`, `count`, `library`, `net` and `cli` are for simulators and fuzzers, and are left out of these pages.
+//! Code that uses their released items will keep compiling, but they may lack new features. The first four come from
+//! [`banyan_proto`] and [`banyan_library`]. `RUSTDOCFLAGS="--cfg doc_internals" cargo doc` shows all six.
+
+// The links above lead to items of the default features.
+#![cfg_attr(not(feature = "net"), allow(rustdoc::broken_intra_doc_links))]
 // Some items are used only by the API and the command line.
 #![cfg_attr(all(feature = "embed", not(feature = "net")), allow(dead_code, unreachable_pub))]
 
-pub use banyan_proto::{admission, count, mesh, relay, streams, views};
+#[doc(inline)]
+pub use banyan_proto::{admission, streams, views};
+// Hidden from rustdoc alone, so that the compiler still asks for their documentation.
+#[cfg_attr(all(doc, not(doc_internals)), doc(hidden))]
+pub use banyan_proto::{count, mesh, relay};
 
 /// Packages without IO: manifests, pieces, catalogs, downloads and transactions. [`banyan_library`] describes how they fit together.
+#[cfg_attr(all(doc, not(doc_internals)), doc(hidden))]
 pub mod library {
     pub use banyan_library::{
         bitfield, cancel, catalog, download, journal, manifest, pace, path, piece, push, scan, sentinel, serve, store,
@@ -54,12 +115,14 @@ pub mod rtsp;
 #[cfg(feature = "net")]
 pub mod api;
 #[cfg(feature = "net")]
+#[cfg_attr(all(doc, not(doc_internals)), doc(hidden))]
 pub mod cli;
 #[cfg(feature = "net")]
 mod logs;
 #[cfg(feature = "mqtt")]
 pub mod mqtt;
 #[cfg(feature = "embed")]
+#[cfg_attr(all(doc, not(doc_internals)), doc(hidden))]
 pub mod net;
 #[cfg(feature = "embed")]
 mod platform;
@@ -69,10 +132,14 @@ mod text;
 pub mod topics;
 
 pub use banyan_gossip::{Label, MeshName, PeerId, RelayPolicy, TrackName};
+#[doc(inline)]
+pub use banyan_library::push::{Accept, Targets};
+#[doc(inline)]
+pub use banyan_proto::relay::{Integrity, Mark, Mode};
 pub use banyan_proto::unstable::history::{Keep, Position, PositionError};
 pub use banyan_tree::{Right, Rule, RuleError, Rules};
-pub use library::push::{Accept, Targets};
 #[cfg(feature = "embed")]
+#[doc(inline)]
 pub use net::{
     event_log::Since,
     follower::{FollowFrom, Followed, Follower},
@@ -93,4 +160,3 @@ pub use net::{
         SubscribeOptions,
     },
 };
-pub use relay::{Integrity, Mode};

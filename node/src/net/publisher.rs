@@ -30,6 +30,32 @@ const RIVAL_GOSSIP_TIME: Duration = Duration::from_secs(2);
 
 /// Publishes objects on a track. Dropping it ends the track as [`Publisher::finish`] does, except after
 /// [`Publisher::interrupt_on_drop`] or during a panic.
+///
+/// On a [reliable](crate::Mode::Reliable) track, [`Publisher::send`] waits while the slowest subscriber is a window behind. On a
+/// [live](crate::Mode::Live) track it never waits, and a slow subscriber skips objects.
+///
+/// If readers cannot begin at every object, as with video, use [`Publisher::send_marked`]. A late subscriber then gets the header and the
+/// newest start point. [`media::Cutter`](crate::media::Cutter) finds both in video and sound.
+///
+/// To learn who has received everything, begin with [`Node::publish_to`](crate::Node::publish_to) and end with [`Publisher::deliver`].
+///
+/// # Example
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use banyan_node::PublishOptions;
+///
+/// # let node = banyan_node::Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").start().await?;
+/// let publisher = node.publish("sensors/door".parse()?, PublishOptions::default()).await?;
+/// // If this task fails or is cancelled, subscribers must not take the track for complete.
+/// let mut publisher = publisher.interrupt_on_drop();
+///
+/// assert_eq!(publisher.send("open".into()).await?, 0);
+/// assert_eq!(publisher.send("closed".into()).await?, 1);
+/// publisher.finish().await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Publisher {
     track: TrackName,

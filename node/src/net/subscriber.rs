@@ -32,6 +32,34 @@ const ACK_AFTER: Duration = Duration::from_millis(1);
 const PAUSED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Receives the objects of a track. Dropping it unsubscribes.
+///
+/// Objects come in order and once, and whatever is missing comes as [`Item::Gap`]. A subscriber that is there before a track begins gets
+/// the track from its first object. For a later one, [`Start`](crate::Start) says where it begins.
+///
+/// # Example
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use banyan_node::{End, Item, SubscribeOptions};
+///
+/// # let node = banyan_node::Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").start().await?;
+/// let mut subscriber = node.subscribe("sensors/door".parse()?, SubscribeOptions::default()).await?;
+/// # let mut publisher = node.publish("sensors/door".parse()?, Default::default()).await?;
+/// # publisher.send("open".into()).await?;
+/// # publisher.finish().await?;
+/// let end = loop {
+///     match subscriber.next().await {
+///         Item::Object { id, payload } => println!("object {id} has {} bytes", payload.len()),
+///         Item::Gap { from, to } => eprintln!("{} objects are missing", to - from),
+///         Item::End(end) => break end,
+///         // The publisher is lost, or has begun anew. The subscription goes on.
+///         _ => {}
+///     }
+/// };
+/// assert_eq!(end, End::Complete);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Subscriber {
     account: Account,

@@ -54,6 +54,37 @@ impl Node {
 }
 
 /// The configuration of a node before it starts.
+///
+/// The defaults suit a LAN: the node listens on all interfaces, and finds the others by multicast DNS. It joins the nodes that have the
+/// same [mesh name](Builder::mesh) and [key](Builder::key), whether they run in other programs or as `banyan run`. Without a
+/// [data directory](Builder::data_dir) it is a new peer at each start.
+///
+/// # Example
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use banyan_node::Node;
+///
+/// let folder = tempfile::tempdir()?;
+/// let builder = Node::builder()
+///     .mesh("lab".parse()?)
+///     .label("kitchen".parse()?)
+///     .capacity(4)
+///     .data_dir(folder.path().join("state"))
+///     .mdns(false)
+///     .listen("/ip4/127.0.0.1/tcp/0");
+///
+/// let node = builder.clone().start().await?;
+/// let id = node.peer_id();
+/// node.shutdown().await;
+///
+/// // The data directory has kept the node's identity.
+/// let node = builder.start().await?;
+/// assert_eq!(node.peer_id(), id);
+/// # node.shutdown().await;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone)]
 pub struct Builder {
     pub(crate) mesh: MeshName,

@@ -50,6 +50,29 @@ const PING_TIMEOUT: Duration = Duration::from_secs(5);
 const REPUBLISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running node. Clones share it; when all are dropped, the node leaves the mesh.
+///
+/// [`Node::builder`] starts one. [`Node::publish`] and [`Node::subscribe`] open a track, and [`Node::wait`] waits for peers or for a
+/// track. [`Node::status`], [`Node::peers`], [`Node::tracks`], [`Node::tree`] and [`Node::why`] return what the commands of the same
+/// names print as JSON, except for some newer fields of the first two.
+///
+/// # Example
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use banyan_node::Node;
+///
+/// let node = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").start().await?;
+/// println!("{} listens on {:?}", node.peer_id(), node.addresses().await?);
+///
+/// let clone = node.clone();
+/// let status = tokio::spawn(async move { clone.status().await }).await??;
+/// assert_eq!(status.peer_id, node.peer_id().to_string());
+///
+/// // Waits until the peers have been told, and the data directory is unlocked.
+/// node.shutdown().await;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone)]
 pub struct Node {
     me: PeerId,

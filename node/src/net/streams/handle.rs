@@ -10,6 +10,30 @@ use crate::streams::{CloseBehavior, Key, Message, Read, StreamId, StreamStats, T
 
 /// A handle of a stream. Clones share the stream, and so do handles from opening the same id again. Dropping a handle
 /// does not close the stream.
+///
+/// # Example
+/// ```
+/// # #[tokio::main]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// use banyan_node::streams::{CloseBehavior, StreamConfig, stream_id_from_key};
+///
+/// # let local = banyan_node::Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0");
+/// # let display = local.clone().start().await?;
+/// # let sensor = local.bootstrap(display.addresses().await?.remove(0)).start().await?;
+/// # sensor.wait(&banyan_node::Condition::Peers(1)).await?;
+/// let peer = sensor.peer(display.peer_id());
+/// let near = peer.open_stream(stream_id_from_key("readings"), StreamConfig::default()).await?;
+/// near.send("21.5".into()).await?;
+///
+/// // At the other node:
+/// let far = display.accept_stream().await?;
+/// let message = far.recv().await?.ok_or("the stream has ended")?;
+/// assert_eq!(message.payload, "21.5");
+///
+/// near.close(CloseBehavior::DrainThenClose).await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone)]
 pub struct StreamHandle {
     pub(super) session: Arc<Session>,
