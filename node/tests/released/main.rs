@@ -7,6 +7,7 @@
 
 #[rustfmt::skip]
 mod api;
+mod fourth;
 mod programs;
 
 use std::{fs, io::Read, path::Path, time::Duration};
