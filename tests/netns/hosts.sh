@@ -7,10 +7,15 @@ source "$(dirname "${BASH_SOURCE[0]}")/wait_for.sh"
 say() { printf '%s  %s\n' "$(date +%T)" "$*"; }
 fail() { say "FAILED: $*" >&2; tail -n 5 "$work"/*.log >&2 || true; exit 1; }
 
-# needs PROGRAM…: exits with 77 if one is missing.
+# needs PROGRAM…: exits with 77 if one is missing, or fails if REQUIRE_TEST_TOOLS is set, as in the gate.
 needs() {
     local tool
-    for tool; do command -v "$tool" >/dev/null || { echo "needs $tool; skipped"; exit 77; }; done
+    for tool; do
+        command -v "$tool" >/dev/null && continue
+        [[ -z ${REQUIRE_TEST_TOOLS:-} ]] || { echo "FAILED: needs $tool" >&2; exit 1; }
+        echo "needs $tool; skipped"
+        exit 77
+    done
 }
 
 # isolate ARGUMENT…: runs the script again in namespaces of its own for the network, mounts and processes, with the

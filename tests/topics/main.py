@@ -1,5 +1,5 @@
 """Runs the cases of tests/topics/run.sh."""
-import sys, traceback
+import os, sys, traceback
 
 import broker, faults, figures, partners
 from lab import Lab, Skipped
@@ -20,6 +20,8 @@ for name in names or known:
             known[name](lab)
         except Skipped as missing:
             print(f"skipped: needs {missing}")
+            if os.environ.get("REQUIRE_TEST_TOOLS"):
+                failed.append(name)
         except Exception:
             traceback.print_exc()
             lab.print_logs()

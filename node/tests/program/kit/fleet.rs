@@ -1,7 +1,8 @@
 //! A mesh of real processes of the program.
 
 use std::{
-    io::Write,
+    env,
+    io::{self, Write},
     path::PathBuf,
     process::{Child, Command, Stdio},
     thread,
@@ -170,11 +171,18 @@ pub(crate) fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> 
     }
 }
 
-/// Whether a program is there; says so if a test is skipped without it.
+/// Whether a program is there. Without it, the test is [skipped](skip).
 pub(crate) fn has(program: &str) -> bool {
     let found = Command::new(program).arg(if program == "tmux" { "-V" } else { "--version" }).output().is_ok();
     if !found {
-        eprintln!("SKIPPED: there is no {program} on this machine");
+        skip(program);
     }
     found
+}
+
+/// Says that the running test is skipped for want of a tool. The gate sets `REQUIRE_TEST_TOOLS`, and the test then fails.
+pub(crate) fn skip(tool: &str) {
+    assert!(env::var_os("REQUIRE_TEST_TOOLS").is_none(), "this test needs {tool}");
+    // The harness hides what a passing test prints with `eprintln!`, but not what it writes to the stream itself.
+    let _ = writeln!(io::stderr(), "SKIPPED: {} needs {tool}", thread::current().name().unwrap_or("a test"));
 }

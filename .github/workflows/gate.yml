@@ -1,0 +1,28 @@
+# Runs the gate, `.ci/run`, on each push to main and each pull request.
+name: gate
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: gate-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  gate:
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    container:
+      # A fixed compiler, because each new one brings lints of its own.
+      image: rust:1.95-bookworm
+      # The tests with several hosts make network namespaces, and need an init that reaps their processes.
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup component add clippy rustfmt
+      - run: .ci/run
