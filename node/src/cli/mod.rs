@@ -57,6 +57,8 @@ use std::{ffi::OsString, process::ExitCode};
 
 use clap::{CommandFactory, FromArgMatches};
 
+#[doc(hidden)]
+pub use self::config::manual_table;
 use self::{
     command::{Cli, Command},
     config::Flags,

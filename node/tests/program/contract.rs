@@ -7,16 +7,24 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use banyan_node::{api::openapi, views::schemas};
+use banyan_node::{api::openapi, cli::manual_table, views::schemas};
 use serde_json::Value;
 
 fn docs() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")
 }
 
+/// The text of a file in `docs/`.
+pub(crate) fn manual(file: &str) -> String {
+    fs::read_to_string(docs().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
+}
+
+fn pretty(value: &Value) -> String {
+    serde_json::to_string_pretty(value).expect("it has text keys") + "\n"
+}
+
 /// Compares a file with what it should be, or writes it if `BANYAN_WRITE_SCHEMAS` is set.
-fn is_current(path: &Path, value: &Value) {
-    let text = serde_json::to_string_pretty(value).expect("it has text keys") + "\n";
+fn is_current(path: &Path, text: &str) {
     if env::var_os("BANYAN_WRITE_SCHEMAS").is_some() {
         fs::create_dir_all(path.parent().expect("it is in a folder")).expect("it is made");
         fs::write(path, text).expect("it is written");
@@ -34,11 +42,19 @@ fn schema_file(name: &str) -> PathBuf {
 #[test]
 fn schemas_and_openapi_are_current() {
     for named in schemas::ALL {
-        is_current(&schema_file(named.name), &named.document());
+        is_current(&schema_file(named.name), &pretty(&named.document()));
     }
-    is_current(&docs().join("openapi.json"), &openapi::document());
+    is_current(&docs().join("openapi.json"), &pretty(&openapi::document()));
     let files = fs::read_dir(docs().join("schemas")).expect("it is there").count();
     assert_eq!(files, schemas::ALL.len(), "there is a file of a schema that is no more");
+}
+
+#[test]
+fn the_list_of_settings_is_current() {
+    const MARK: &str = "<!-- generated -->\n";
+    let page = manual("SETTINGS.md");
+    let (introduction, _) = page.split_once(MARK).expect("the page marks where its table begins");
+    is_current(&docs().join("SETTINGS.md"), &format!("{introduction}{MARK}\n{}", manual_table()));
 }
 
 // --- Every command ---------------------------------------------------------------------------
@@ -430,4 +446,56 @@ fn files_and_tests_that_the_docs_name_are_there() {
         }
     }
     assert!(gone.is_empty(), "{gone:#?}");
+}
+
+/// The fragments by which links name the headings and the anchors of a page.
+fn anchors(page: &str) -> BTreeSet<String> {
+    let mut anchors = BTreeSet::new();
+    for line in page.lines() {
+        if line.starts_with('#') {
+            let mut heading = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+            heading.retain(|letter| letter.is_alphanumeric() || matches!(letter, '-' | '_'));
+            anchors.insert(heading);
+        }
+        for rest in line.split("<a id=\"").skip(1) {
+            anchors.extend(rest.split('"').next().map(str::to_owned));
+        }
+    }
+    anchors
+}
+
+#[test]
+fn links_in_the_docs_lead_somewhere() {
+    let root = docs().join("..");
+    let mut broken = Vec::new();
+    for (page, text) in sources().iter().filter(|(path, _)| path.ends_with(".md")) {
+        for rest in text.split("](").skip(1) {
+            let Some((link, _)) = rest.split_once(')') else { continue };
+            if link.contains("://") {
+                continue;
+            }
+            let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
+            let mut target = root.join(page);
+            if !file.is_empty() {
+                target.set_file_name(file);
+            }
+            let is_there = match fragment {
+                "" => target.exists(),
+                _ => anchors(&fs::read_to_string(&target).unwrap_or_default()).contains(fragment),
+            };
+            if !is_there {
+                broken.push(format!("{page}: {link}"));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn the_index_of_decisions_names_each() {
+    let index = manual("decisions/README.md");
+    for entry in fs::read_dir(docs().join("decisions")).expect("it is there") {
+        let name = entry.expect("an entry").file_name().into_string().expect("names are text");
+        assert!(name == "README.md" || index.contains(&format!("]({name})")), "{name} is not in the index");
+    }
 }

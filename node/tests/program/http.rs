@@ -352,11 +352,10 @@ async fn metrics_are_well_named_and_follow_a_stream() {
 #[tokio::test]
 async fn dashboard_and_alerts_use_metrics_that_are_there() {
     let (_, metrics) = measured().await;
-    let dashboard = include_str!("../../../docs/monitoring/grafana.json");
-    serde_json::from_str::<Value>(dashboard).expect("it is JSON");
+    let dashboard = crate::contract::manual("monitoring/grafana.json");
+    serde_json::from_str::<Value>(&dashboard).expect("it is JSON");
     let names = metrics.names();
-    for (file, text) in
-        [("grafana.json", dashboard), ("alerts.yml", include_str!("../../../docs/monitoring/alerts.yml"))]
+    for (file, text) in [("grafana.json", dashboard), ("alerts.yml", crate::contract::manual("monitoring/alerts.yml"))]
     {
         let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
         let used: BTreeSet<&str> =

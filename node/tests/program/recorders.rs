@@ -107,14 +107,14 @@ fn rtsp_plays_a_track_to_those_with_the_password() {
 fn srt_comes_in_by_the_command_of_the_manual() {
     let protocols = Command::new("ffmpeg").args(["-v", "quiet", "-protocols"]).output();
     if !protocols.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).lines().any(|line| line.trim() == "srt")) {
-        return eprintln!("SKIPPED: there is no ffmpeg with SRT on this machine");
+        return crate::kit::fleet::skip("ffmpeg with SRT");
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
     let stage = Stage::start(folder.path(), "a", &[]);
     let address =
         UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a port is free").to_string();
-    let line =
-        include_str!("../../../docs/VIDEO.md").lines().find(|line| line.contains("srt://")).expect("it shows SRT");
+    let page = crate::contract::manual("VIDEO.md");
+    let line = page.lines().find(|line| line.contains("srt://")).expect("it shows SRT");
     let line = line.replace("0.0.0.0:9000", &address).replace('\'', "");
     let words: Vec<&str> = line.split(' ').skip(1).collect();
     let mut publisher =

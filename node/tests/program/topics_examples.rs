@@ -11,19 +11,20 @@ use std::{
 
 use crate::{
     kit::{
-        fleet::has,
+        fleet::{has, skip},
         process::{Process, until},
     },
     topics::{Running, mesh, said},
 };
 
 /// The block of the page whose first line is this comment.
-pub(crate) fn example(title: &str) -> &'static str {
-    let page = include_str!("../../../docs/TOPICS.md");
+pub(crate) fn example(title: &str) -> String {
+    let page = crate::contract::manual("TOPICS.md");
     page.split("```")
         .find_map(|block| block.split_once('\n').filter(|(_, code)| code.starts_with(title)))
         .expect("it is there")
         .1
+        .to_owned()
 }
 
 /// Reads lines until each of `wanted` has come.
@@ -59,7 +60,7 @@ fn sensors_with_mosquitto_pub_reach_a_dashboard_in_python_on_another_node() {
     let sensors = example("# Sensors").replace("1883", &port().expect("it was there"));
     assert!(Command::new("sh").args(["-ec", &sensors]).status().expect("it runs").success());
     let mut dashboard = Command::new("python3");
-    dashboard.args(["-uc", example("# A dashboard")]).env("BANYAN_SOCKET", &b.socket).stdout(Stdio::piped());
+    dashboard.args(["-uc", &example("# A dashboard")]).env("BANYAN_SOCKET", &b.socket).stdout(Stdio::piped());
     expect(
         &mut Running(dashboard.spawn().expect("it runs")),
         &["sensors/kitchen/temperature = 21.5", "sensors/cellar/temperature = 12.0"],
@@ -70,7 +71,7 @@ fn sensors_with_mosquitto_pub_reach_a_dashboard_in_python_on_another_node() {
 fn counters_in_rust_agree_and_go_on_after_a_kill() {
     let program = Path::new(env!("CARGO_BIN_EXE_banyan")).with_file_name("examples").join("counter");
     if !program.exists() {
-        return eprintln!("skipped: the example is not built; `cargo test --workspace` builds it");
+        return skip("the example counter, which `cargo test --workspace` builds");
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
     let [seed] = mesh(folder.path(), [("seed", &[])]);

@@ -2,6 +2,7 @@
 
 mod file;
 mod settings;
+mod table;
 
 use std::{
     fs,
@@ -22,6 +23,7 @@ use super::{
 use crate::views::control::{Config, Setting};
 
 pub(crate) use settings::{Flags, Loaded, flags, lenient, load};
+pub use table::manual_table;
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]

@@ -42,8 +42,10 @@ pub(super) struct Setting {
     pub(super) key: String,
     pub(super) help: String,
     pub(super) kind: Kind,
-    value_name: String,
-    default: Vec<String>,
+    pub(super) value_name: String,
+    /// The values that the setting takes, if they are a fixed set.
+    pub(super) choices: Vec<String>,
+    pub(super) default: Vec<String>,
     id: String,
 }
 
@@ -60,11 +62,11 @@ pub(crate) type Layer = BTreeMap<String, Vec<OsString>>;
 
 /// Every setting, in the order of the help.
 pub(super) fn settings() -> Vec<Setting> {
-    arguments().into_iter().filter(|setting| !NOT_IN_FILES.contains(&&*setting.key)).collect()
+    arguments().into_iter().filter(Setting::is_in_files).collect()
 }
 
 /// All settings, plus the arguments that may be set only by a flag or in the environment.
-fn arguments() -> Vec<Setting> {
+pub(super) fn arguments() -> Vec<Setting> {
     let run = Run::augment_args(Command::new("run"));
     run.get_arguments().filter_map(Setting::of).filter(|setting| !FLAGS_ONLY.contains(&&*setting.key)).collect()
 }
@@ -84,6 +86,7 @@ impl Setting {
                 .and_then(|names| names.first())
                 .map(ToString::to_string)
                 .unwrap_or_default(),
+            choices: arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect(),
             default: arg.get_default_values().iter().map(|value| value.to_string_lossy().into_owned()).collect(),
             id: arg.get_id().to_string(),
         })
@@ -97,6 +100,11 @@ impl Setting {
     /// Whether a reload can change this setting while the node runs.
     pub(super) fn is_live(&self) -> bool {
         RELOADABLE.contains(&&*self.key)
+    }
+
+    /// Whether the configuration file may hold this setting.
+    pub(super) fn is_in_files(&self) -> bool {
+        !NOT_IN_FILES.contains(&&*self.key)
     }
 
     /// Strips surrounding spaces and quotes from the `given` values, and drops empty ones. An empty result means "not set".
