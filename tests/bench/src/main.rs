@@ -75,7 +75,9 @@ async fn run(command: Command) -> Result<ExitCode, Failure> {
             Ok(ExitCode::SUCCESS)
         }
         Command::Report { results, out } => {
-            report::write(&serde_json::from_slice(&fs::read(results)?)?, &out)?;
+            let results = serde_json::from_slice(&fs::read(results)?)?;
+            println!("{}", report::tables(&results));
+            report::write(&results, &out)?;
             Ok(ExitCode::SUCCESS)
         }
     }

@@ -67,7 +67,7 @@ pub(crate) fn write(results: &Results, out: &Path) -> Result<(), Failure> {
     let mut text = String::new();
     let kept = RACES.iter().filter_map(|file| fs::read(folder.join(file)).ok());
     let races = kept.map(|race| serde_json::from_slice::<Race>(&race)).collect::<Result<Vec<_>, _>>()?;
-    page(&mut text, results, &races, &summary, &plots)?;
+    page(&mut text, results, &races, &plots)?;
     fs::write(out.join("BENCHMARKS.md"), text)?;
     Ok(())
 }
@@ -97,6 +97,8 @@ const INTRODUCTION: &str = "\
 This page compares Banyan with other systems on the same work: [on links that have a rate](#links), and
 [on one machine](#one-machine), whose processors are the limit. [Trees and viewers](benchmarks/tracks.md), [sites](benchmarks/sites.md), [crowds](benchmarks/crowds.md) and [the library](benchmarks/library.md) have pages of their own.
 
+**The comparisons are of older versions**: those on links of Banyan 0.1.1, and those on one machine of 0.1.0. [Trees](benchmarks/tracks.md#trees) has the current rate on the same links.
+
 ```sh
 cargo build --release --manifest-path tests/bench/Cargo.toml    # with --no-default-features: only Banyan and trees built by hand, sooner
 cargo build --release                                           # the program that `links` measures
@@ -109,8 +111,8 @@ $bench run --seconds 2 --budget 38 --out docs           # one machine, in less t
 ";
 
 const LINKS: &str = "\
-These two tables are of Banyan 0.1.1. In the first, the rows of Banyan and of zenoh's chain are medians of three runs. Both systems saturate the two processors there, so
-those rows measure the machine, and Banyan's single runs vary from 69 to 90 Mbit/s. [`e2e links flat12`](benchmarks/tracks.md#trees) measures the current version on the same links.
+In the first table, the rows of Banyan and of zenoh's chain are medians of three runs. Both systems saturate the two processors there, so
+those rows measure the machine, and Banyan's single runs vary from 69 to 90 Mbit/s.
 
 The rate of a receiver is its payload until its last object came. Each node is a process, and Banyan runs with its defaults. Zenoh has [larger queues and buffers](#settings-and-versions) than by default.
 iroh-gossip and gossipsub do not hold back a publisher, so the benchmark gives each the window that serves it best. Zenoh's routers are given their parents by hand, in the order of the hosts and whatever
@@ -124,10 +126,13 @@ const ONE_MACHINE: &str = "\
 ## One machine
 
 One publisher and N receivers in one process, every node with its own sockets on the loopback interface. Systems take turns, and the
-figures are medians where a case was run more than once. The machine is small: read the ratios, not the absolute values. [The last table](#settings-and-versions) names the versions.
+figures are medians where a case was run more than once. The machine is small: read the ratios, not the absolute values.
 
-`tls-tree` is the reference of all ratios: a relay tree built by hand over tokio and rustls, which knows its members beforehand,
+`tls-tree` is the reference: a relay tree built by hand over tokio and rustls, which knows its members beforehand,
 finds nobody, repairs nothing and resumes nothing. `tcp-tree` is the same without encryption.
+
+With 16 receivers Banyan reaches 79 to 89 % of the rate of `tls-tree`, and about half of that of `tcp-tree`. It is faster than the other three systems, but needs about 300 MiB, which is three to seven times
+the memory of those trees and of zenoh. When a relay is killed, objects pause for 16 ms, and when it is frozen for 65 ms; none is lost. iroh-gossip recovers a little sooner from the first fault, and gossipsub from both.
 ";
 
 const HOW: &str = "\
@@ -138,8 +143,7 @@ const HOW: &str = "\
   unacknowledged objects, counted inside the process at no cost: the best of 16 KiB to 16 MiB that loses at most 0.1 %, looked
   for in the first run of each case and kept for the others.
 - **CPU** is the processor time of the process with all its nodes, the making of objects included, per GiB that receivers got.
-  It is the figure to compare where other programs share the machine. **Memory** is the peak resident memory of that process. **Wire** is what the loopback
-  interface carried per byte delivered; its packets are large, so that headers weigh less than on Ethernet.
+  It is the figure to compare where other programs share the machine. **Memory** is the peak resident memory of that process.
 - **Latency** runs from just before the publisher's call to the receiver's callback, all receivers together.
 - **Loss.** Every node is a process. After a quarter of the time, a node that feeds others is killed (SIGKILL) or frozen (SIGSTOP):
   in Banyan the child of the publisher that feeds most, in the hand-built trees a child of the publisher, elsewhere (where
@@ -155,19 +159,19 @@ This is a relay of version 0.1.0 with three children and objects of 64 KiB. Its 
 and the copy of incoming data into the ring (5 %). [Decision 9](decisions/0009-data-plane.md) explains the data plane.
 ";
 
-fn page(out: &mut String, results: &Results, races: &[Race], summary: &Summary, plots: &[String]) -> fmt::Result {
+fn page(out: &mut String, results: &Results, races: &[Race], plots: &[String]) -> fmt::Result {
     out.push_str(INTRODUCTION);
     if !races.is_empty() {
         let tables: Vec<String> = races.iter().map(Race::table).collect();
         write!(out, "\n<a id=\"links\"></a>\n{}\n{LINKS}", tables.join("\n"))?;
     }
     writeln!(out, "\n{ONE_MACHINE}\nMeasured on {}. Runs of each case: {}.\n", results.machine, results.runs)?;
-    tables::write(out, summary)?;
-    out.push_str("## Plots\n\n");
     for plot in plots {
         writeln!(out, "![{plot}](benchmarks/{plot})")?;
     }
-    writeln!(out, "\nAll results: [`benchmarks/results.json`](benchmarks/results.json).\n")?;
+    out.push_str(
+        "\n[`benchmarks/results.json`](benchmarks/results.json) has all results, which `bench report` prints as tables.\n\n",
+    );
     out.push_str(HOW);
     out.push_str("\n## Settings and versions\n\n| system | settings | versions |\n|---|---|---|\n");
     for system in results.systems() {

@@ -8,7 +8,6 @@ use super::{machine::Machine, summary::median, tables::size};
 use crate::{
     args::Links,
     cases::links::{CONTENDERS, Course, Finish, run},
-    systems::SUBJECT,
 };
 
 /// What everybody came to on the same links.
@@ -49,11 +48,6 @@ impl Race {
         self.course.trunk.is_some()
     }
 
-    /// What the slowest receiver of the subject got, in Mbit/s.
-    fn headline(&self) -> Option<f64> {
-        self.of(SUBJECT, |found| Some(found.slowest_mbit_s))
-    }
-
     /// The median over all runs.
     fn of(&self, name: &str, value: impl Fn(&Finish) -> Option<f64>) -> Option<f64> {
         let found =
@@ -73,9 +67,6 @@ impl Race {
             format!(" Every second one of the {hosts} is in the other building, and no system is told which.")
         });
         let buildings = buildings.unwrap_or_default();
-        if let Some(rate) = self.headline() {
-            let _ = write!(text, ": each gets {rate:.0} Mbit/s");
-        }
         let _ = writeln!(
             text,
             "\n\nOne publishes objects of {} for {seconds} s as fast as the system takes them, all others receive. \
