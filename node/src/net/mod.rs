@@ -30,6 +30,8 @@ pub(crate) mod tls;
 pub(crate) mod topics;
 pub mod types;
 mod verified;
+#[cfg(feature = "video")]
+pub(crate) mod video;
 mod writing;
 
 pub use handle::{admission, builder, join, node, wait};

@@ -1,23 +1,37 @@
-//! Recording: the node follows tracks, and writes them into files by time. The [shelf] keeps the files.
+//! Recording: the node follows tracks, and writes them into files by time.
+//!
+//! ```text
+//! track ─► backlog ─► writer ─► shelf
+//! ```
+//!
+//! The [backlog] bridges a slow or absent disk. The [writer] cuts a track into files, and accounts for what they lack. The
+//! [shelf] keeps the files within their quota.
 
+mod backlog;
+mod entry;
+pub(crate) mod index;
 mod shelf;
+mod writer;
 
 use std::{
-    io,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use banyan_gossip::TrackName;
-use banyan_media::unstable::{Cut, Follower, Reel};
-use tokio::{task::spawn_blocking, time::sleep};
+use banyan_media::unstable::Reel;
+use tokio::{sync::Semaphore, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub(crate) use self::shelf::Shelf;
+use self::{
+    backlog::{BUFFER_BYTES, Backlog, Notice},
+    writer::Writer,
+};
+pub(crate) use self::{entry::SENTINEL, shelf::Shelf};
 use crate::{
     Node, Start,
     api::live::follow::{Source, SourceEvent},
-    net::system::{lock, now_ms},
+    net::{system::now_ms, video::RecorderStatus},
 };
 
 /// The pause before a track that cannot be followed is tried again.
@@ -25,7 +39,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// A file ends early when it has taken this part of its track's share of the quota, so that older files can make room.
 const QUOTA_PARTS: u64 = 4;
 
-/// Records `tracks` into files of `length` until `stop` is cancelled.
+/// Records `tracks` into files of `length` until `stop` is cancelled, and then writes what is buffered.
 pub(crate) async fn record(
     node: Node,
     tracks: Vec<TrackName>,
@@ -34,24 +48,28 @@ pub(crate) async fn record(
     stop: CancellationToken,
 ) {
     let bytes_max = shelf.quota_bytes() / QUOTA_PARTS / tracks.len().max(1) as u64;
-    let (shelf, tasks) = (Arc::new(Mutex::new(shelf)), TaskTracker::new());
+    let shelf = Arc::new(Mutex::new(shelf));
+    let room = Arc::new(Semaphore::new(BUFFER_BYTES));
+    let tasks = TaskTracker::new();
     for track in tracks {
-        let recorder = Recorder { track, shelf: Arc::clone(&shelf), reel: Reel::new(length, bytes_max), trouble: None };
-        tasks.spawn(recorder.run(node.clone(), stop.clone()));
+        let status = node.video.add_recorder(track.clone());
+        let (backlog, queue) = Backlog::new(Arc::clone(&room), BUFFER_BYTES);
+        let reel = Reel::new(length, bytes_max);
+        tasks.spawn(Writer::new(track.clone(), Arc::clone(&shelf), reel, status.clone(), stop.clone()).run(queue));
+        tasks.spawn(Reader { track, backlog, status }.run(node.clone(), stop.clone()));
     }
     tasks.close();
     tasks.wait().await;
 }
 
-struct Recorder {
+/// Reads a track into its backlog.
+struct Reader {
     track: TrackName,
-    shelf: Arc<Mutex<Shelf>>,
-    reel: Reel,
-    /// The trouble that was logged last. It is not logged again until a file is complete.
-    trouble: Option<String>,
+    backlog: Backlog,
+    status: RecorderStatus,
 }
 
-impl Recorder {
+impl Reader {
     async fn run(mut self, node: Node, stop: CancellationToken) {
         while !stop.is_cancelled() {
             // After the end of a track, `Latest` waits for its next publication.
@@ -60,71 +78,43 @@ impl Recorder {
                 Err(error) => Err(error.to_string()),
             };
             if let Err(trouble) = followed {
-                self.complain(trouble);
+                self.status.fail(trouble);
                 stop.run_until_cancelled(sleep(RETRY_PAUSE)).await;
             }
         }
     }
 
-    /// Records until the subscription ends. A file ends whenever the source pauses or restarts.
+    /// Reads until the subscription ends.
     async fn follow(&mut self, mut source: Source, stop: &CancellationToken) -> Result<(), String> {
-        let (mut follower, mut has_objects) = (Follower::default(), false);
+        let mut has_objects = false;
+        let mut cut_short = 0;
         loop {
-            let event = stop.run_until_cancelled(source.next()).await.unwrap_or(SourceEvent::End);
-            // A recording is no screen: it keeps what was shown, and needs no black end.
-            if matches!(event, SourceEvent::Clear) {
-                has_objects = true;
-                continue;
-            }
-            let mut cuts = Vec::new();
-            if let Err(error) = event.feed(&mut follower) {
-                self.complain(error.to_string());
-            }
-            self.reel.take_from(&mut follower, &mut cuts);
-            match event {
-                SourceEvent::Object(_) => has_objects = true,
-                SourceEvent::Gap | SourceEvent::Clear => {}
-                SourceEvent::Pause | SourceEvent::Restart | SourceEvent::End => self.reel.end(&mut cuts),
-            }
-            self.store(cuts).await;
-            if matches!(event, SourceEvent::End) {
-                return if has_objects || stop.is_cancelled() {
-                    Ok(())
-                } else {
-                    Err(format!("its end is `{}`", source.end))
-                };
-            }
-        }
-    }
-
-    /// Writes to the disk. After an error the file is closed, and the next key frame begins another.
-    async fn store(&mut self, cuts: Vec<Cut>) {
-        if cuts.is_empty() {
-            return;
-        }
-        let (shelf, track, completes) = (Arc::clone(&self.shelf), self.track.clone(), cuts.contains(&Cut::End));
-        let stored = spawn_blocking(move || {
-            let mut shelf = lock(&shelf);
-            let stored = cuts.iter().try_for_each(|cut| match cut {
-                Cut::Begin => shelf.begin(&track, now_ms() / 1000),
-                Cut::Write(bytes) => shelf.write(&track, bytes),
-                Cut::End => shelf.end(&track),
-            });
-            stored.inspect_err(|_| drop(shelf.end(&track)))
-        });
-        match stored.await.unwrap_or_else(|error| Err(io::Error::other(error))) {
-            Ok(()) => drop(self.trouble.take_if(|_| completes)),
-            Err(error) => {
-                self.reel.end(&mut Vec::new());
-                self.complain(error.to_string());
+            match stop.run_until_cancelled(source.next()).await.unwrap_or(SourceEvent::End) {
+                SourceEvent::Object(payload) => {
+                    has_objects = true;
+                    // The count comes first, because the writer may take the object at once.
+                    self.status.change(|recorder| recorder.buffered_bytes += payload.len() as u64);
+                    let is_queued = self.backlog.push(&payload, now_ms());
+                    self.status.set_dropping(!is_queued);
+                    if !is_queued {
+                        self.status.change(|recorder| recorder.buffered_bytes -= payload.len() as u64);
+                        self.status.fail(Backlog::FULL.to_owned());
+                    }
+                }
+                SourceEvent::Gap => self.backlog.notify(Notice::Gap("objects of the track did not arrive"), now_ms()),
+                SourceEvent::Pause => self.backlog.notify(Notice::Pause, now_ms()),
+                SourceEvent::Restart => {
+                    if std::mem::replace(&mut cut_short, source.cut_short()) < cut_short {
+                        self.backlog.notify(Notice::Gap("the end of a publication did not arrive"), now_ms());
+                    }
+                    self.backlog.notify(Notice::Restart, now_ms());
+                }
+                // A recording is no screen: it keeps what was shown, and needs no black end.
+                SourceEvent::Clear => has_objects = true,
+                SourceEvent::End => break,
             }
         }
-    }
-
-    fn complain(&mut self, trouble: String) {
-        if self.trouble.as_ref() != Some(&trouble) {
-            tracing::warn!(track = %self.track, "the track is not being recorded: {trouble}");
-            self.trouble = Some(trouble);
-        }
+        self.backlog.notify(Notice::Restart, now_ms());
+        if has_objects || stop.is_cancelled() { Ok(()) } else { Err(format!("its end is `{}`", source.end)) }
     }
 }

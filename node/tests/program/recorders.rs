@@ -14,7 +14,7 @@ use banyan_node::media::remux::Kind;
 use crate::kit::{
     fleet::has,
     process::{Process, banyan, until},
-    stage::{Source, Stage, read},
+    stage::{Source, Stage, ask, read},
 };
 
 /// The folders of the recordings in `library`, each with its file.
@@ -61,6 +61,28 @@ fn recordings_outlive_a_kill_and_are_fetched_as_packages() {
     let name = killed.file_stem().and_then(|name| name.to_str()).expect("it is text");
     until("it is fetched", || origin.run(&["library", "get", name]).status.success());
     assert_eq!(fs::read(&recordings(&fetched)[0]).ok(), fs::read(&killed).ok());
+}
+
+#[test]
+fn status_doctor_and_metrics_tell_of_a_folder_that_is_away_and_of_its_return() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [disk, away] = ["disk", "away"].map(|name| folder.path().join(name));
+    let settings = ["--record", "cam/1", "--record-quota", "9MiB", "--record-dir", disk.to_str().expect("it is text")];
+    let stage = Stage::start(folder.path(), "a", &settings);
+    let _source = Source::start(&stage.node, "cam/1");
+    let says = |command, words| String::from_utf8_lossy(&stage.node.run(&[command]).stdout).contains(words);
+    let has_metric = |line| ask(&stage.address("http"), "GET /metrics", "", b"").1.contains(line);
+    until("it records", || says("status", "cam/1 goes into cam-1_"));
+    assert!(has_metric("banyan_recording_active{track=\"cam/1\"} 1"));
+
+    fs::rename(&disk, &away).expect("it is moved");
+    until("the status tells", || says("status", "cam/1 is not being recorded: the folder"));
+    assert!(says("doctor", "FAIL recording") && has_metric("banyan_recording_failing{track=\"cam/1\"} 1"));
+
+    fs::rename(&away, &disk).expect("it is back");
+    until("the gap is told", || says("status", "are missing in the recording"));
+    assert!(says("doctor", "warn recording") && has_metric("banyan_recording_gaps_total{track=\"cam/1\"} 1"));
+    assert!(recordings(&disk)[0].with_file_name("version.ini").exists());
 }
 
 fn copy_by_ffmpeg(url: &str) -> Output {

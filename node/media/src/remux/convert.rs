@@ -2,7 +2,7 @@
 
 use super::{
     super::{HEADER_BYTES_MAX, packets::Packets},
-    Event, Kind, Mp4Writer, RemuxError, Sample, TsWriter,
+    Event, Kind, Mp4Writer, RemuxError, Sample, Streams, TsWriter,
     follower::{Follower, Unplayable},
     geometry::Geometry,
 };
@@ -232,6 +232,14 @@ impl Fragmenter {
                     self.flush(out);
                 }
             }
+        }
+    }
+
+    /// Flushes, and from now on puts the parameter sets of `streams` before each key frame.
+    pub(super) fn carry_sets(&mut self, out: &mut Vec<u8>, streams: &Streams) {
+        self.flush(out);
+        if let Some(writer) = &mut self.writer {
+            writer.carry_sets(streams);
         }
     }
 

@@ -43,6 +43,11 @@ impl Mp4Writer {
         *self = Self { sequence: self.sequence, sets, ..Self::new(streams) };
     }
 
+    /// Puts the parameter sets of `streams` before each following key frame.
+    pub(super) fn carry_sets(&mut self, streams: &Streams) {
+        self.sets = streams.video.as_ref().map(nals::sets_with_lengths).unwrap_or_default();
+    }
+
     /// The initialization segment, which precedes all fragments.
     #[must_use]
     pub fn header(&self) -> Vec<u8> {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::{Event, Kind, Sample, Streams, TICKS_PER_S, convert::Fragmenter, follower::Follower, geometry::Geometry};
+use super::{
+    Codec, Event, Kind, Sample, Streams, TICKS_PER_S, convert::Fragmenter, follower::Follower, geometry::Geometry,
+};
 
 /// A file's time line begins at most this many ticks before its key frame, to take sound that the source sends late.
 const SOUND_LAG_MAX: i64 = TICKS_PER_S;
@@ -36,6 +38,8 @@ struct File {
     zero: i64,
     begun: i64,
     bytes: u64,
+    /// Whether pictures were lost since the last key frame.
+    has_gap: bool,
 }
 
 impl Reel {
@@ -50,14 +54,23 @@ impl Reel {
     pub fn take_from(&mut self, follower: &mut Follower, cuts: &mut Vec<Cut>) {
         while let Some((event, geometry)) = follower.next() {
             match event {
-                // Most players stop at a second header.
-                Event::Streams(streams) => {
-                    self.end(cuts);
-                    self.streams = streams;
-                }
+                Event::Streams(streams) => self.change(streams, cuts),
                 Event::Sample(sample) => self.add(sample, geometry, cuts),
             }
         }
+    }
+
+    /// Notes that the follower has lost input.
+    pub const fn lose(&mut self) {
+        if let Some(file) = &mut self.file {
+            file.has_gap = true;
+        }
+    }
+
+    /// Whether the newest samples went into a file, with the pictures among them.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        self.file.as_ref().is_some_and(|file| !file.has_gap)
     }
 
     /// Ends the current file, if there is one. The next key frame begins another.
@@ -67,6 +80,21 @@ impl Reel {
         file.fragmenter.flush(&mut out);
         write(cuts, out);
         cuts.push(Cut::End);
+    }
+
+    /// Most players stop at a second header, so other streams need another file. But they follow H.264 to another size by the
+    /// parameter sets in its key frames.
+    fn change(&mut self, streams: Streams, cuts: &mut Vec<Cut>) {
+        match &mut self.file {
+            Some(file) if is_h264(&streams) && is_h264(&self.streams) && streams.sound == self.streams.sound => {
+                let mut out = Vec::new();
+                file.fragmenter.carry_sets(&mut out, &streams);
+                file.bytes += out.len() as u64;
+                write(cuts, out);
+            }
+            _ => self.end(cuts),
+        }
+        self.streams = streams;
     }
 
     fn add(&mut self, sample: Sample, geometry: Geometry, cuts: &mut Vec<Cut>) {
@@ -82,17 +110,26 @@ impl Reel {
             let zero = lagging.map_or(sample.time, |end| end.saturating_sub(90));
             let mut fragmenter = Fragmenter::default();
             fragmenter.write(&mut out, Event::Streams(self.streams.clone()), geometry);
-            self.file = Some(File { fragmenter, zero, begun: sample.time, bytes: 0 });
+            // A player that seeks back across a change of the size needs the first parameter sets again.
+            if is_h264(&self.streams) {
+                fragmenter.carry_sets(&mut out, &self.streams);
+            }
+            self.file = Some(File { fragmenter, zero, begun: sample.time, bytes: 0, has_gap: false });
         }
         if sample.kind == Kind::Sound {
             self.sound_end = Some(sample.end());
         }
         let Some(file) = &mut self.file else { return };
+        file.has_gap &= !can_begin;
         let sample = Sample { time: sample.time.saturating_sub(file.zero), ..sample };
         file.fragmenter.write(&mut out, Event::Sample(sample), geometry);
         file.bytes += out.len() as u64;
         write(cuts, out);
     }
+}
+
+fn is_h264(streams: &Streams) -> bool {
+    streams.video.as_ref().is_some_and(|video| video.codec == Codec::H264)
 }
 
 fn write(cuts: &mut Vec<Cut>, bytes: Vec<u8>) {
@@ -126,6 +163,28 @@ mod tests {
             other => panic!("{} cuts", other.len()),
         };
         cuts.chunks(3).map(file).collect()
+    }
+
+    #[test]
+    fn another_size_stays_in_the_file_and_every_key_frame_names_its_size() {
+        let (mut follower, mut cuts) = (Follower::default(), Vec::new());
+        let small = include_bytes!("black.flv");
+        let mut reel = Reel::new(Duration::MAX, u64::MAX);
+        let mut pictures = 0;
+        for part in [&small[..], include_bytes!("../../../tests/media/silent.flv"), small] {
+            follower.push(part).expect("it is known");
+            follower.restart();
+            reel.take_from(&mut follower, &mut cuts);
+            pictures += samples(part).len();
+        }
+        reel.end(&mut cuts);
+        let [Cut::Begin, Cut::Write(file), Cut::End] = &cuts[..] else { panic!("{} cuts", cuts.len()) };
+        assert_eq!(file.windows(4).filter(|name| name == b"moov").count(), 1);
+        let mut reader = Reader::default();
+        reader.push(file).expect("it is known");
+        let widths = std::iter::from_fn(|| reader.next())
+            .filter_map(|event| if let Event::Streams(streams) = event { Some(streams.video?.size.0) } else { None });
+        assert_eq!((widths.collect::<Vec<_>>(), samples(file).len()), (vec![320, 64, 320], pictures));
     }
 
     #[test]

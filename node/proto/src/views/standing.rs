@@ -1,5 +1,7 @@
 //! The answers of `GET /v1/status` and `GET /v1/peers`: [`Status`] and [`Peers`], with the fields that were added later.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -18,9 +20,64 @@ pub struct StatusReport {
     /// The number of peers that were declared dead within the last day, and have not come back.
     #[serde(default)]
     pub peers_lost: usize,
-    /// What is wrong, in words: the node is leaving, is cut off from its mesh, or gets nothing of a track that it follows.
+    /// What is wrong, in words: the node is leaving, is cut off from its mesh, gets nothing of a track that it follows, or
+    /// cannot record one.
     #[serde(default)]
     pub problems: Vec<String>,
+    /// For each track that is watched at this node, the number of its pages and players.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub viewers: BTreeMap<String, usize>,
+    /// The tracks that this node is set to record.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recorders: Vec<Recorder>,
+}
+
+/// The recording of one track. Counters run from the node's start.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Recorder {
+    /// The track's name.
+    pub track: String,
+    /// The name of the recording that is open. Missing while the track is off.
+    pub file: Option<String>,
+    /// Why the track is not being recorded, or was not when it was last on.
+    pub trouble: Option<String>,
+    /// The last loss or other mishap within a day.
+    pub warning: Option<String>,
+    /// The streams of the track that the newest recording lacks.
+    pub left_out: Vec<String>,
+    /// The bytes written.
+    pub written_bytes: u64,
+    /// The bytes that wait for the disk.
+    pub buffered_bytes: u64,
+    /// The number of stretches of the track that are in no recording.
+    pub gaps: u64,
+    /// Their total length in seconds, each rounded up.
+    pub missing_s: u64,
+}
+
+impl Recorder {
+    /// Whether the track is being recorded at the moment.
+    #[must_use]
+    pub const fn is_recording(&self) -> bool {
+        self.file.is_some() && self.trouble.is_none()
+    }
+
+    /// The state and all losses, in words.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let mut text = match (&self.trouble, &self.file) {
+            (Some(trouble), _) => format!("{} is not being recorded: {trouble}", self.track),
+            (None, Some(file)) => format!("{} goes into {file}", self.track),
+            (None, None) => format!("{} is recorded when it is on", self.track),
+        };
+        if !self.left_out.is_empty() {
+            text += &format!("; left out: {}", self.left_out.join(", "));
+        }
+        if let Some(warning) = &self.warning {
+            text += &format!("; {warning}");
+        }
+        text
+    }
 }
 
 impl View for StatusReport {

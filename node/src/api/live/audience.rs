@@ -17,7 +17,10 @@ use serde::{Deserialize, Serialize};
 use super::{query_value, split_live_path, usher::Usher};
 use crate::{
     Node,
-    net::system::{lock, random},
+    net::{
+        system::{lock, random},
+        video::Watching,
+    },
 };
 
 /// The tag of nodes with seats. Its value is their number.
@@ -55,7 +58,11 @@ pub(super) struct Offer {
 
 /// Counts a viewer until it is dropped.
 #[derive(Debug)]
-pub(super) struct Seated(Audience, Option<u32>);
+pub(super) struct Seated {
+    audience: Audience,
+    viewer: Option<u32>,
+    _watching: Watching,
+}
 
 impl Audience {
     pub(crate) fn new(address: SocketAddr, seats: u16, password: &str) -> Self {
@@ -73,9 +80,9 @@ impl Audience {
         &self.0.usher
     }
 
-    pub(super) fn seat(&self, viewer: Option<u32>) -> Seated {
+    pub(super) fn seat(&self, viewer: Option<u32>, watching: Watching) -> Seated {
         lock(&self.0.viewers).push(viewer);
-        Seated(self.clone(), viewer)
+        Seated { audience: self.clone(), viewer, _watching: watching }
     }
 
     pub(super) fn pass(&self, nonce: &str, track: &TrackName) -> blake3::Hash {
@@ -116,8 +123,8 @@ impl Audience {
 
 impl Drop for Seated {
     fn drop(&mut self) {
-        let mut viewers = lock(&self.0.0.viewers);
-        if let Some(at) = viewers.iter().position(|viewer| *viewer == self.1) {
+        let mut viewers = lock(&self.audience.0.viewers);
+        if let Some(at) = viewers.iter().position(|viewer| *viewer == self.viewer) {
             viewers.swap_remove(at);
         }
     }

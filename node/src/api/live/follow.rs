@@ -65,6 +65,21 @@ impl Source {
         Ok(Self { subscriber, publisher_lost_at: None, has_new_objects: false, end: "shutdown" })
     }
 
+    /// The number of publications whose end had not arrived when the next one began.
+    pub(crate) fn cut_short(&self) -> u64 {
+        self.subscriber.cut_short()
+    }
+
+    /// After [`SourceEvent::End`]: if the source has only paused or was interrupted, goes on waiting for it and returns `true`.
+    pub(crate) fn await_return(&mut self) -> bool {
+        let may_return = self.end != "shutdown" && (self.subscriber.is_paused() || self.subscriber.is_interrupted());
+        if may_return {
+            self.subscriber.await_next();
+            self.publisher_lost_at = None;
+        }
+        may_return
+    }
+
     /// The next object or notice. Cancel-safe.
     pub(crate) async fn next(&mut self) -> SourceEvent {
         loop {

@@ -57,6 +57,7 @@ async fn live(
 ) -> Result<Response, ApiError> {
     let (track, form) = split_live_path(&uri)?;
     let audience: Audience = extensions.get().cloned().unwrap_or_default();
+    let client = extensions.get().copied().unwrap_or(Ipv4Addr::LOCALHOST.into());
     let form = match form {
         "mp4" if uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "sound=none")) => Form::MuteMp4,
         "mp4" => Form::Mp4,
@@ -64,12 +65,11 @@ async fn live(
         "webm" => Form::WebM,
         "m3u8" => {
             let query = extensions.get().map(|Key(key)| format!("?{key}")).unwrap_or_default();
-            return hls::playlist(&shared, track, &path_to_root(&uri), &query).await;
+            let playlist = hls::playlist(&shared, track.clone(), &path_to_root(&uri), &query).await?;
+            shared.node.video.note_poller(track, client);
+            return Ok(playlist);
         }
-        "seats" => {
-            let client = extensions.get().copied().unwrap_or(Ipv4Addr::LOCALHOST.into());
-            return usher::seats(&shared.node, &audience, &track, &uri, client).await;
-        }
+        "seats" => return usher::seats(&shared.node, &audience, &track, &uri, client).await,
         _ => return Err(ApiError::unknown_route(uri.path())),
     };
     // Players probe the content type with HEAD. Leave the length unknown: length 0 would mean an empty stream.
@@ -80,7 +80,8 @@ async fn live(
         ));
     }
     let viewer = query_value(&uri, "viewer");
-    let seated = audience.seat(viewer.as_ref().and_then(|id| id.parse().ok()));
+    let seated =
+        audience.seat(viewer.as_ref().and_then(|id| id.parse().ok()), shared.node.video.add_viewer(track.clone()));
     let pour = Progressive::begin(&shared, track, form, seated, viewer.is_some()).await?;
     let left_out = pour.left_out();
     let mut response = with_left_out_header(media_response(pour.content_type(), pour.into_body()), &left_out);

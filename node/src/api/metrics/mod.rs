@@ -4,6 +4,8 @@
 //! `libp2p_…` and `process_…`. Label cardinality is low: at most 64 tracks get their own label value.
 
 mod lag;
+#[cfg(feature = "video")]
+mod video;
 
 use std::{sync::atomic::AtomicU64, time::SystemTime};
 
@@ -51,6 +53,8 @@ async fn text(node: &Node) -> Result<String, ApiError> {
     register_mesh(&mut now, &node.figures().await?);
     register_library(&mut now, node).await;
     register_topics(&mut now, node);
+    #[cfg(feature = "video")]
+    video::register(&mut now, &node.video);
     let mut process = Registry::with_prefix("process");
     register_process(&mut process, meters.started);
     let own: String = [&now, &meters.registry, &process].into_iter().map(encoded).collect();

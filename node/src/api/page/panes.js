@@ -97,8 +97,21 @@ export class Panes {
       version: status.version };
     if (this.here) facts.site = this.here;
     if (status.uplink_bytes_per_s) facts.uplink = mbit(status.uplink_bytes_per_s);
+    const viewers = Object.values(status.viewers ?? {}).reduce((sum, some) => sum + some, 0);
+    if (viewers) facts.viewers = viewers;
+    this.recorders(status.recorders ?? []);
     this.at('facts').replaceChildren(...Object.entries(facts).map(([name, value]) =>
       element('div', {}, element('dt', {}, name), element('dd', {}, `${value}`))));
+  }
+
+  recorders(recorders) {
+    document.querySelector('.recorders').hidden = recorders.length === 0;
+    this.at('recorders').replaceChildren(...recorders.map(({ track, file, trouble, warning, left_out: leftOut, written_bytes: written }) => {
+      const state = trouble ? `Not being recorded: ${trouble}` : file ?? 'Waits for the track';
+      const words = [state, leftOut.length && `left out: ${leftOut.join(', ')}`, warning].filter(Boolean);
+      const level = trouble ? 'bad' : words.length > 1 ? 'warn' : '';
+      return element('tr', {}, element('td', {}, track), element('td', { class: `words ${level}` }, words.join('; ')), element('td', { class: 'n' }, bytes(written)));
+    }));
   }
 
   sites(sites) {

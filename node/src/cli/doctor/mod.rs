@@ -27,7 +27,7 @@ const EXAMPLES: &str = "EXAMPLES:
 
 CHECKS:
   of this machine, also without a node: multicast, udp_buffers, mtu, open_files
-  of the node that runs: node, peers, clock, version, reachable, packets, mesh, identity, tracks, disk
+  of the node that runs: node, peers, clock, version, reachable, packets, mesh, identity, tracks, recording, disk
 
 EXIT CODES:
   0 nothing fails; there may be warnings

@@ -30,6 +30,10 @@ pub(crate) fn status(style: Style, report: &StatusReport) -> String {
         ("tracks", list(&status.tracks)),
         ("incarnation", status.incarnation.to_string()),
     ];
+    lines.extend(report.viewers.iter().map(|(track, count)| ("viewers", format!("{count} of {track}"))));
+    // A recorder in trouble is among the problems.
+    let working = report.recorders.iter().filter(|recorder| recorder.trouble.is_none());
+    lines.extend(working.map(|recorder| ("recording", recorder.summary())));
     lines.extend(report.problems.iter().map(|problem| ("problem", problem.clone())));
     pairs(style, &lines)
 }

@@ -84,6 +84,8 @@ pub struct Node {
     admission: Admission,
     meters: Arc<Meters>,
     pub(crate) topics: Arc<Hub>,
+    #[cfg(feature = "video")]
+    pub(crate) video: crate::net::video::VideoStatus,
     /// Holds the error if the node could not deliver its remaining objects at shutdown.
     pub(in crate::net) undelivered: Arc<OnceLock<NodeError>>,
 }
@@ -98,7 +100,19 @@ impl Node {
         admission: Admission,
         meters: Arc<Meters>,
     ) -> Self {
-        Self { me, requests, events, incoming, library, admission, meters, topics, undelivered: Arc::default() }
+        Self {
+            me,
+            requests,
+            events,
+            incoming,
+            library,
+            admission,
+            meters,
+            topics,
+            #[cfg(feature = "video")]
+            video: Default::default(),
+            undelivered: Arc::default(),
+        }
     }
 
     /// This node's id.

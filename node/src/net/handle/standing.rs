@@ -10,7 +10,7 @@ use crate::{
         },
         types::NodeError,
     },
-    views::standing::{PeerList, StatusReport},
+    views::standing::{PeerList, Recorder, StatusReport},
 };
 
 /// Maximum number of tracks whose faults a status or a checkup names.
@@ -36,11 +36,18 @@ impl Node {
         if let more @ 1.. = faults.count() {
             problems.push(format!("{more} more tracks do not come in"));
         }
+        #[cfg(feature = "video")]
+        let (viewers, recorders) = (self.video.viewers(), self.video.recorders());
+        #[cfg(not(feature = "video"))]
+        let (viewers, recorders) = (Default::default(), Vec::<Recorder>::new());
+        problems.extend(recorders.iter().filter(|recorder| recorder.trouble.is_some()).map(Recorder::summary));
         Ok(StatusReport {
             status: standing.status,
             peers_suspect: standing.suspect,
             peers_lost: standing.lost.len(),
             problems,
+            viewers,
+            recorders,
         })
     }
 

@@ -81,6 +81,8 @@ impl Node {
         ];
         findings.extend(tracks::findings(&self.track_standings().await?));
         self.check_lag(&mut findings).await?;
+        #[cfg(feature = "video")]
+        findings.extend(self.video.findings());
         findings.push(open_files());
         let roots = match self.library() {
             Some(library) => library.view().await.map(|view| view.roots).unwrap_or_default(),

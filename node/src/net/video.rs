@@ -1,0 +1,207 @@
+//! Who watches at this node, and what it records. Viewers and recorders write here; the status, the checkup and the metrics read.
+
+use std::{
+    collections::BTreeMap,
+    net::IpAddr,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::TrackName;
+use tokio_util::sync::CancellationToken;
+
+use super::system::lock;
+use crate::views::{
+    checkup::{Finding, Level},
+    standing::Recorder,
+};
+
+/// How long a recorder's warning is shown.
+const WARNING_LIFE: Duration = Duration::from_secs(24 * 3600);
+/// A player of HLS counts for this long after it has asked for the playlist: more than the longest target duration.
+const POLLER_LIFE: Duration = Duration::from_secs(25);
+/// Maximum number of players of HLS that are counted.
+const POLLERS_MAX: usize = 4096;
+
+/// A handle on the viewers and recorders of a node.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct VideoStatus {
+    state: Arc<Mutex<State>>,
+    /// Cancelled when the first viewer or recorder comes.
+    used: CancellationToken,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The number of running responses and sessions, each of which holds a connection.
+    streams: BTreeMap<TrackName, usize>,
+    /// The last request of each player of HLS.
+    pollers: BTreeMap<(TrackName, IpAddr), Instant>,
+    recorders: BTreeMap<TrackName, RecorderState>,
+}
+
+#[derive(Debug)]
+struct RecorderState {
+    recorder: Recorder,
+    /// The time of the recorder's warning.
+    warned: Instant,
+    is_dropping: bool,
+}
+
+/// Counts a viewer until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Watching(VideoStatus, TrackName);
+
+/// The handle by which the recorder of a track reports. Whatever it reports is also logged, once.
+#[derive(Debug, Clone)]
+pub(crate) struct RecorderStatus(VideoStatus, TrackName);
+
+impl VideoStatus {
+    /// Waits until the node has had a viewer or a recorder.
+    pub(crate) async fn used(&self) {
+        self.used.cancelled().await;
+    }
+
+    pub(crate) fn add_viewer(&self, track: TrackName) -> Watching {
+        self.used.cancel();
+        *lock(&self.state).streams.entry(track.clone()).or_default() += 1;
+        Watching(self.clone(), track)
+    }
+
+    /// Notes a request for a playlist. HLS has no sessions, so each address counts as one viewer.
+    pub(crate) fn note_poller(&self, track: TrackName, client: IpAddr) {
+        self.used.cancel();
+        let pollers = &mut lock(&self.state).pollers;
+        pollers.retain(|_, asked| asked.elapsed() < POLLER_LIFE);
+        if pollers.len() < POLLERS_MAX {
+            pollers.insert((track, client), Instant::now());
+        }
+    }
+
+    pub(crate) fn add_recorder(&self, track: TrackName) -> RecorderStatus {
+        self.used.cancel();
+        let recorder = Recorder { track: track.to_string(), ..Recorder::default() };
+        lock(&self.state)
+            .recorders
+            .insert(track.clone(), RecorderState { recorder, warned: Instant::now(), is_dropping: false });
+        RecorderStatus(self.clone(), track)
+    }
+
+    /// The number of viewers of each track that has any.
+    pub(crate) fn viewers(&self) -> BTreeMap<String, usize> {
+        let state = lock(&self.state);
+        let mut viewers: BTreeMap<_, _> =
+            state.streams.iter().map(|(track, count)| (track.to_string(), *count)).collect();
+        for ((track, _), asked) in &state.pollers {
+            if asked.elapsed() < POLLER_LIFE {
+                *viewers.entry(track.to_string()).or_default() += 1;
+            }
+        }
+        viewers
+    }
+
+    pub(crate) fn recorders(&self) -> Vec<Recorder> {
+        let mut recorders = Vec::new();
+        for RecorderState { recorder, warned, .. } in lock(&self.state).recorders.values_mut() {
+            if warned.elapsed() >= WARNING_LIFE {
+                recorder.warning = None;
+            }
+            recorders.push(recorder.clone());
+        }
+        recorders
+    }
+
+    /// A finding for each recorder.
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        self.recorders().iter().map(finding).collect()
+    }
+}
+
+fn finding(recorder: &Recorder) -> Finding {
+    let (level, next) = if recorder.trouble.is_some() {
+        (Level::Fail, "look at the disk of --record-dir, and at the source; recording goes on by itself")
+    } else if !recorder.left_out.is_empty() {
+        (Level::Warn, "publish H.264 or H.265, with AAC or Opus")
+    } else if recorder.warning.is_some() {
+        (Level::Warn, "the log has the times; this warning stays for a day")
+    } else {
+        return Finding::ok("recording", recorder.summary());
+    };
+    Finding::new("recording", level, recorder.summary(), next)
+}
+
+impl Drop for Watching {
+    fn drop(&mut self) {
+        let streams = &mut lock(&self.0.state).streams;
+        match streams.get_mut(&self.1) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(streams.remove(&self.1)),
+        }
+    }
+}
+
+impl RecorderStatus {
+    pub(crate) fn change(&self, change: impl FnOnce(&mut Recorder)) {
+        if let Some(RecorderState { recorder, .. }) = lock(&self.0.state).recorders.get_mut(&self.1) {
+            change(recorder);
+        }
+    }
+
+    /// Reports why the track is not being recorded.
+    pub(crate) fn fail(&self, trouble: String) {
+        self.change(|recorder| {
+            if recorder.trouble.is_none() {
+                tracing::warn!(track = %self.1, "the track is not being recorded: {trouble}");
+            }
+            recorder.trouble = Some(trouble);
+        });
+    }
+
+    /// Reports whether new objects are being dropped.
+    pub(crate) fn set_dropping(&self, is_dropping: bool) {
+        if let Some(state) = lock(&self.0.state).recorders.get_mut(&self.1) {
+            state.is_dropping = is_dropping;
+        }
+    }
+
+    /// Reports that the disk takes data. That ends the trouble, unless newer objects are being dropped meanwhile.
+    pub(crate) fn recover(&self) {
+        if let Some(state) = lock(&self.0.state).recorders.get_mut(&self.1)
+            && !state.is_dropping
+            && state.recorder.trouble.take().is_some()
+        {
+            tracing::info!(track = %self.1, "the track is being recorded again");
+        }
+    }
+
+    /// Reports the streams that the newest recording lacks.
+    pub(crate) fn leave_out(&self, names: &[String]) {
+        self.change(|recorder| {
+            for name in names.iter().filter(|name| !recorder.left_out.contains(name)) {
+                tracing::warn!(track = %self.1, "left out of the recording: {name}");
+            }
+            names.clone_into(&mut recorder.left_out);
+        });
+    }
+
+    /// Reports a stretch of the track that is in no recording.
+    pub(crate) fn miss(&self, missing_s: u64, reason: &str) {
+        self.change(|recorder| {
+            recorder.gaps += 1;
+            recorder.missing_s += missing_s;
+            // Every gap is logged, even if it reads like the last one.
+            recorder.warning = None;
+        });
+        self.warn(format!("about {missing_s} s are missing in the recording: {reason}"));
+    }
+
+    pub(crate) fn warn(&self, warning: String) {
+        if let Some(RecorderState { recorder, warned, .. }) = lock(&self.0.state).recorders.get_mut(&self.1) {
+            if recorder.warning.as_ref() != Some(&warning) {
+                tracing::warn!(track = %self.1, "{warning}");
+            }
+            recorder.warning = Some(warning);
+            *warned = Instant::now();
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! One recording: its name, its two files, and its line in the ledger. Every call blocks.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::PathBuf,
+    time::SystemTime,
+};
+
+use banyan_gossip::TrackName;
+use serde::{Deserialize, Serialize};
+
+use super::index::Index;
+
+/// Maximum length of the track's part of a recording's name, in bytes.
+const TRACK_BYTES_MAX: usize = 36;
+pub(crate) const SENTINEL: &str = "version.ini";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Entry {
+    pub(super) folder: PathBuf,
+    /// The mount point of its disk. `None` in the ledgers of version 0.2.0.
+    pub(super) mount: Option<PathBuf>,
+    pub(super) bytes: u64,
+    /// The time of the file's last change. `None` until the file is closed.
+    pub(super) modified: Option<SystemTime>,
+    /// `None` until the file is closed, and in the ledgers of version 0.2.0.
+    length_s: Option<u64>,
+    #[serde(default)]
+    pub(super) missing_s: u64,
+    /// Whether the file is closed, but the sentinel could not be written yet.
+    #[serde(default)]
+    pub(super) lacks_sentinel: bool,
+    /// Whether the file was not found at the last look.
+    #[serde(skip)]
+    pub(super) is_absent: bool,
+}
+
+/// The state of a closed recording on the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    /// The files are as this node has left them.
+    Untouched,
+    /// Somebody has changed a file.
+    Changed,
+    /// The recording was moved or deleted, or its disk is away or failing. The node cannot tell which.
+    Absent,
+}
+
+impl Entry {
+    pub(super) fn new(folder: PathBuf, mount: PathBuf) -> Self {
+        Self { folder, mount: Some(mount), ..Self::default() }
+    }
+
+    pub(super) fn name(&self) -> String {
+        self.folder.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    }
+
+    pub(super) fn file(&self) -> PathBuf {
+        self.folder.join(format!("{}.mp4", self.name()))
+    }
+
+    fn sentinel(&self) -> String {
+        let mut text = format!("name={}\nversion=1\n", self.name());
+        if let Some(length_s) = self.length_s {
+            text += &format!("length_s={length_s}\nmissing_s={}\n", self.missing_s);
+        }
+        text
+    }
+
+    /// Cuts the file after its last whole fragment. Returns `false` if the recording is to leave the ledger: it has no fragment
+    /// and is deleted, or another file has replaced it.
+    pub(super) fn close(&mut self) -> io::Result<bool> {
+        let mut file = File::options().read(true).write(true).open(self.file())?;
+        let index = match Index::read(&mut file) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => return Ok(false),
+            index => index?,
+        };
+        if index.bytes == 0 {
+            drop(file);
+            return self.delete().map(|()| false);
+        }
+        file.set_len(index.bytes)?;
+        file.sync_all()?;
+        drop(file);
+        self.modified = Some(fs::metadata(self.file())?.modified()?);
+        self.bytes = index.bytes;
+        self.length_s = Some(index.length_s.round() as u64);
+        self.lacks_sentinel = true;
+        Ok(true)
+    }
+
+    /// Makes the folder of a closed file a package.
+    pub(super) fn write_sentinel(&mut self) -> io::Result<()> {
+        let path = self.folder.join(SENTINEL);
+        fs::write(&path, self.sentinel()).inspect_err(|_| drop(fs::remove_file(&path)))?;
+        self.lacks_sentinel = false;
+        Ok(())
+    }
+
+    pub(super) fn state(&self) -> State {
+        match self.is_untouched() {
+            Ok(true) => State::Untouched,
+            Ok(false) => State::Changed,
+            Err(_) => State::Absent,
+        }
+    }
+
+    fn is_untouched(&self) -> io::Result<bool> {
+        let file = fs::symlink_metadata(self.file())?;
+        let is_same = file.is_file() && file.len() == self.bytes && file.modified().ok() == self.modified;
+        if !is_same || !fs::symlink_metadata(&self.folder)?.is_dir() {
+            return Ok(false);
+        }
+        let path = self.folder.join(SENTINEL);
+        let text = self.sentinel();
+        match fs::metadata(&path) {
+            Ok(sentinel) => Ok(sentinel.len() == text.len() as u64 && fs::read(&path)? == text.as_bytes()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(self.lacks_sentinel),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Deletes the two files, and the folder unless it holds others.
+    pub(super) fn delete(&self) -> io::Result<()> {
+        fs::remove_file(self.file())?;
+        let _ = fs::remove_file(self.folder.join(SENTINEL));
+        let _ = fs::remove_dir(&self.folder);
+        Ok(())
+    }
+}
+
+/// The name of a recording of `track` that begins at the Unix time `now_s`. Of a long track name both ends stay, and a hash
+/// stands for the middle.
+pub(super) fn name(track: &TrackName, now_s: u64) -> String {
+    let mut plain = track.as_str().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+    if plain.len() > TRACK_BYTES_MAX {
+        let hash = format!("-{}-", &blake3::hash(plain.as_bytes()).to_hex()[..4]);
+        let head = TRACK_BYTES_MAX / 3;
+        plain.replace_range(head..plain.len() - (TRACK_BYTES_MAX - head - hash.len()), &hash);
+    }
+    format!("{plain}_{}", utc(now_s))
+}
+
+/// A Unix time as `2026-03-01_08-15-00Z`.
+fn utc(seconds: u64) -> String {
+    let is_leap = |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
+    let (mut year, mut month, mut day) = (1970, 1, seconds / 86_400);
+    loop {
+        let days = match month {
+            2 => 28 + u64::from(is_leap(year)),
+            4 | 6 | 9 | 11 => 30,
+            _ => 31,
+        };
+        if day < days {
+            let [hour, minute, second] = [seconds / 3600 % 24, seconds / 60 % 60, seconds % 60];
+            return format!("{year}-{month:02}-{:02}_{hour:02}-{minute:02}-{second:02}Z", day + 1);
+        }
+        (year, month, day) = (year + month / 12, month % 12 + 1, day - days);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_have_the_time_in_utc() {
+        assert_eq!([951_868_799, 1_798_761_600].map(utc), ["2000-02-29_23-59-59Z", "2027-01-01_00-00-00Z"]);
+    }
+
+    #[test]
+    fn long_tracks_that_differ_anywhere_get_different_names() {
+        let names = ["a/room-12/mathematics/miller", "a/room-12/mathematics/meyer", "b/room-12/mathematics/meyer"]
+            .map(|rest| name(&TrackName::new(&format!("school/north/building-{rest}")).expect("a name"), 0));
+        assert!(names[0].ends_with("miller_1970-01-01_00-00-00Z") && names[0] != names[1] && names[1] != names[2]);
+        assert!(names.iter().all(|name| name.find('_') == Some(TRACK_BYTES_MAX)));
+    }
+}

@@ -1,0 +1,289 @@
+//! The recordings on the disk, and their quota. Every call blocks.
+//!
+//! A recording is a package: a folder with one MP4 file, and a `version.ini` that is written when the file is complete. The folder
+//! may hold anything else too, so nothing is deleted for its name or place. A *ledger* in the data directory lists what this node
+//! has written. A recording leaves the ledger as soon as somebody has changed it. One that is absent stays listed but takes no
+//! room, so it counts again when its disk comes back.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fs::{self, File},
+    io::{self, Seek, SeekFrom, Write},
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::TrackName;
+
+use super::entry::{self, Entry, State};
+use crate::platform::files::{canonical, identity, write_private};
+
+/// Maximum number of recordings. Beyond it the oldest is deleted, as beyond the quota. A library lists at most 16,384 packages.
+/// As many absent ones are remembered besides.
+const RECORDINGS_MAX: usize = 10_000;
+/// Maximum number of recordings with the same name and second.
+const NAMESAKES_MAX: usize = 100;
+/// The interval at which an open file is flushed to the disk, against power cuts.
+const SYNC_INTERVAL: Duration = Duration::from_secs(2);
+/// Deleting stops when a disk stays full after this many bytes were deleted: snapshots or another program take the room.
+const FUTILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
+/// The recordings of a node.
+#[derive(Debug)]
+pub(crate) struct Shelf {
+    folder: PathBuf,
+    /// The mount point of the folder's disk.
+    mount: PathBuf,
+    ledger: PathBuf,
+    quota_bytes: u64,
+    /// The oldest first.
+    entries: VecDeque<Entry>,
+    open: BTreeMap<TrackName, OpenFile>,
+    /// The bytes that were deleted for a full disk since the last write that succeeded.
+    futile_bytes: u64,
+    warning: Option<String>,
+}
+
+/// A file that is being written.
+#[derive(Debug)]
+struct OpenFile {
+    folder: PathBuf,
+    file: File,
+    synced: Instant,
+}
+
+impl Shelf {
+    /// Opens the shelf, and completes the recordings that a crash has left open. A ledger that cannot be read is begun anew, so
+    /// its recordings stay for good.
+    pub(crate) fn open(folder: &Path, data_dir: &Path, quota_bytes: u64) -> io::Result<Self> {
+        fs::create_dir_all(folder)?;
+        let ledger = data_dir.join("recordings.json");
+        let entries = match fs::read(&ledger) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(VecDeque::new()),
+            read => serde_json::from_slice(&read?),
+        };
+        let entries = entries
+            .inspect_err(|error| tracing::warn!(%error, "the earlier recordings no longer count as this node's"));
+        let mut shelf = Self {
+            folder: std::path::absolute(folder)?,
+            mount: mount_point(folder)?,
+            ledger,
+            quota_bytes,
+            entries: entries.unwrap_or_default(),
+            open: BTreeMap::new(),
+            futile_bytes: 0,
+            warning: None,
+        };
+        shelf.review();
+        // The disk may be gone for good, so this is no reason not to record.
+        if let Some(Entry { folder, mount: Some(mount), is_absent: true, .. }) = shelf.entries.back()
+            && folder.starts_with(&shelf.folder)
+            && is_below(mount, &shelf.mount)
+        {
+            let (mount, other) = (mount.display(), shelf.mount.display());
+            shelf.warning = Some(format!("nothing is mounted on {mount}, so recordings go to the disk of {other}"));
+        }
+        shelf.save();
+        Ok(shelf)
+    }
+
+    pub(super) const fn quota_bytes(&self) -> u64 {
+        self.quota_bytes
+    }
+
+    /// What has gone wrong since the last call without failing an operation.
+    pub(super) const fn take_warning(&mut self) -> Option<String> {
+        self.warning.take()
+    }
+
+    /// Begins a recording of `track` at the Unix time `now_s`, and returns its name.
+    pub(super) fn begin(&mut self, track: &TrackName, now_s: u64) -> io::Result<String> {
+        self.check_disk()?;
+        self.review();
+        self.make_room(0)?;
+        let name = entry::name(track, now_s);
+        let names = (1..=NAMESAKES_MAX).map(|count| if count == 1 { name.clone() } else { format!("{name}-{count}") });
+        let is_free = |folder: &PathBuf| {
+            fs::symlink_metadata(folder).is_err() && self.entries.iter().all(|entry| entry.folder != *folder)
+        };
+        let folder = names.map(|name| self.folder.join(name)).find(is_free).ok_or(io::ErrorKind::AlreadyExists)?;
+        let entry = Entry::new(folder.clone(), self.mount.clone());
+        let file = self.with_disk_space(|_| {
+            fs::create_dir(&folder)?;
+            File::create_new(entry.file()).inspect_err(|_| drop(fs::remove_dir(&folder)))
+        })?;
+        let name = entry.name();
+        self.entries.push_back(entry);
+        self.open.insert(track.clone(), OpenFile { folder, file, synced: Instant::now() });
+        self.save();
+        Ok(name)
+    }
+
+    /// Appends to the recording of `track`, after deleting what the quota or a full disk demands.
+    pub(super) fn write(&mut self, track: &TrackName, bytes: &[u8]) -> io::Result<()> {
+        self.make_room(bytes.len() as u64)?;
+        self.with_disk_space(|shelf| shelf.append(track, bytes))?;
+        self.futile_bytes = 0;
+        Ok(())
+    }
+
+    /// Notes in the open recording of `track` that `missing_s` seconds are missing in it or before it.
+    pub(super) fn note_missing(&mut self, track: &TrackName, missing_s: u64) {
+        if let Some((_, entry)) = self.open_recording(track) {
+            entry.missing_s += missing_s;
+        }
+    }
+
+    /// Completes the recording of `track`, if one is open. After an error, a later [`Self::begin`] tries again.
+    pub(super) fn end(&mut self, track: &TrackName) -> io::Result<()> {
+        let Some(OpenFile { folder, .. }) = self.open.remove(track) else { return Ok(()) };
+        let Some(at) = self.entries.iter().rposition(|entry| entry.folder == folder) else { return Ok(()) };
+        let completed = if self.entries[at].close()? {
+            // While the entry is out of the ledger, it cannot be deleted to make room for its own sentinel.
+            let mut entry = self.entries.remove(at).expect("it has just been found");
+            let written = self.with_disk_space(|_| entry.write_sentinel());
+            self.entries.push_back(entry);
+            written
+        } else {
+            self.entries.remove(at);
+            Ok(())
+        };
+        self.save();
+        completed
+    }
+
+    fn open_recording(&mut self, track: &TrackName) -> Option<(&mut OpenFile, &mut Entry)> {
+        let open = self.open.get_mut(track)?;
+        let entry = self.entries.iter_mut().rfind(|entry| entry.folder == open.folder)?;
+        Some((open, entry))
+    }
+
+    /// Writes behind the last write that succeeded, so it may be repeated after an error.
+    fn append(&mut self, track: &TrackName, bytes: &[u8]) -> io::Result<()> {
+        let (open, entry) = self.open_recording(track).ok_or(io::ErrorKind::NotFound)?;
+        // A file that was deleted, or whose disk was unmounted lazily, still takes data.
+        if let Err(error) = fs::metadata(entry.file()) {
+            return Err(io::Error::other(format!("the open file was moved or deleted, or its disk is away: {error}")));
+        }
+        open.file.seek(SeekFrom::Start(entry.bytes))?;
+        open.file.write_all(bytes)?;
+        if open.synced.elapsed() >= SYNC_INTERVAL {
+            open.file.sync_data()?;
+            open.synced = Instant::now();
+        }
+        entry.bytes += bytes.len() as u64;
+        Ok(())
+    }
+
+    /// Fails while the folder's disk is away. Files in its bare mount point would fill another disk, and vanish at the next mount.
+    fn check_disk(&mut self) -> io::Result<()> {
+        let away = |why: String| io::Error::other(format!("the folder {} is away: {why}", self.folder.display()));
+        let mount = mount_point(&self.folder).map_err(|error| away(error.to_string()))?;
+        if is_below(&self.mount, &mount) {
+            return Err(away(format!("nothing is mounted on {}", self.mount.display())));
+        }
+        self.mount = mount;
+        Ok(())
+    }
+
+    /// Compares the ledger with the disk, and completes the recordings that a crash or a failing disk has left unfinished.
+    fn review(&mut self) {
+        self.entries.retain_mut(|entry| {
+            if self.open.values().any(|open| open.folder == entry.folder) {
+                return true;
+            }
+            if entry.modified.is_none() && matches!(entry.close(), Ok(false)) {
+                return false;
+            }
+            let state = if entry.modified.is_some() { entry.state() } else { State::Absent };
+            entry.is_absent = state == State::Absent;
+            if state == State::Untouched && entry.lacks_sentinel {
+                // The next review tries again.
+                let _ = entry.write_sentinel();
+            }
+            state != State::Changed
+        });
+        let mut absent = self.entries.iter().filter(|entry| entry.is_absent).count();
+        self.entries.retain(|entry| {
+            let is_forgotten = entry.is_absent && absent > RECORDINGS_MAX;
+            absent -= usize::from(is_forgotten);
+            !is_forgotten
+        });
+    }
+
+    /// Deletes the oldest closed recordings until `bytes` more fit into the quota.
+    fn make_room(&mut self, bytes: u64) -> io::Result<()> {
+        loop {
+            let present = self.entries.iter().filter(|entry| !entry.is_absent);
+            let used = present.clone().map(|entry| entry.bytes).fold(bytes, u64::saturating_add);
+            if used <= self.quota_bytes && present.count() <= RECORDINGS_MAX {
+                return Ok(());
+            }
+            let oldest = self.entries.iter().position(|entry| entry.modified.is_some() && !entry.is_absent);
+            self.delete(oldest.ok_or_else(|| io::Error::other("the open files fill the quota"))?)?;
+        }
+    }
+
+    /// Runs `work`. While it fails for a full disk, deletes the oldest recording in the folder and runs it again.
+    fn with_disk_space<T>(&mut self, mut work: impl FnMut(&mut Self) -> io::Result<T>) -> io::Result<T> {
+        loop {
+            let full = match work(self) {
+                Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+                    error
+                }
+                done => return done,
+            };
+            let oldest = self.entries.iter().position(|entry| {
+                entry.modified.is_some() && !entry.is_absent && entry.folder.parent() == Some(self.folder.as_path())
+            });
+            match oldest {
+                Some(oldest) if self.futile_bytes < FUTILE_BYTES_MAX => self.futile_bytes += self.delete(oldest)?,
+                _ => return Err(full),
+            }
+            self.warning =
+                Some("the disk is full before the quota is, so the oldest recordings are deleted".to_owned());
+        }
+    }
+
+    /// Stops counting the recording `at`, and deletes it if it is untouched. Returns the number of bytes deleted.
+    fn delete(&mut self, at: usize) -> io::Result<u64> {
+        let entry = &mut self.entries[at];
+        let deleted_bytes = match entry.state() {
+            State::Absent => {
+                entry.is_absent = true;
+                return Ok(0);
+            }
+            State::Changed => 0,
+            State::Untouched => {
+                entry.delete()?;
+                tracing::info!(recording = %entry.name(), "the oldest recording is deleted to make room");
+                entry.bytes
+            }
+        };
+        self.entries.remove(at);
+        Ok(deleted_bytes)
+    }
+
+    /// Writes the ledger. Recording goes on without it, and the next file tries again.
+    fn save(&mut self) {
+        let text = serde_json::to_vec(&self.entries).map_err(io::Error::from);
+        if let Err(error) = text.and_then(|text| write_private(&self.ledger, &text)) {
+            self.warning = Some(format!("{} cannot be written: {error}", self.ledger.display()));
+        }
+    }
+}
+
+fn is_below(path: &Path, above: &Path) -> bool {
+    path != above && path.starts_with(above)
+}
+
+/// The topmost folder above `folder` on the same file system. It is the root on systems without device numbers.
+fn mount_point(folder: &Path) -> io::Result<PathBuf> {
+    let folder = canonical(folder)?;
+    let device = identity(&fs::metadata(&folder)?).device;
+    let is_same = |above: &&Path| fs::metadata(above).is_ok_and(|above| identity(&above).device == device);
+    Ok(folder.ancestors().take_while(is_same).last().unwrap_or(&folder).to_owned())
+}

@@ -1,0 +1,140 @@
+use std::time::SystemTime;
+
+use super::{entry::SENTINEL, *};
+
+/// A fragment of 100 bytes.
+fn fragment() -> Vec<u8> {
+    [&b"\0\0\0\x08moof\0\0\0\x5cmdat"[..], &[7; 84]].concat()
+}
+
+fn track() -> TrackName {
+    TrackName::new("cam/1").expect("a name")
+}
+
+fn record(shelf: &mut Shelf, second: u64) -> PathBuf {
+    shelf.begin(&track(), second).expect("it begins");
+    shelf.write(&track(), &fragment()).and_then(|()| shelf.end(&track())).expect("it is written");
+    shelf.entries.back().expect("it is listed").file()
+}
+
+#[test]
+fn quota_deletes_only_what_this_node_wrote_and_nobody_touched() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let (library, open) =
+        (folder.path().join("library"), |library| Shelf::open(library, folder.path(), 500).expect("it opens"));
+    let foreign = library.join("cam-1_1970-01-01_00-00-00Z/cam-1_1970-01-01_00-00-00Z.mp4");
+    fs::create_dir_all(foreign.parent().expect("it has one"))
+        .and_then(|()| fs::write(&foreign, fragment()))
+        .expect("it is made");
+    let mut shelf = open(&library);
+    let [plain, edited, renamed, annotated, retitled] = [0, 1, 2, 3, 4].map(|second| record(&mut shelf, second));
+    fs::write(&edited, "cut").expect("it is written");
+    fs::rename(renamed.parent().expect("it has one"), library.join("keep")).expect("it is renamed");
+    fs::write(annotated.with_file_name("notes"), "mine").expect("it is written");
+    fs::write(retitled.with_file_name(SENTINEL), "name=lesson\nversion=1\n").expect("it is written");
+    let mut shelf = open(&library);
+    let mut later: Vec<PathBuf> = (10..13).map(|second| record(&mut shelf, second)).collect();
+    assert!(plain.exists(), "what has left the ledger takes no room");
+    later.extend((13..16).map(|second| record(&mut shelf, second)));
+    assert!(!plain.parent().expect("it has one").exists() && !annotated.exists() && !later[0].exists());
+    let kept = [foreign, edited, library.join("keep/version.ini"), annotated.with_file_name("notes"), retitled];
+    assert!(kept.iter().chain(&later[1..]).all(|path| path.exists()));
+}
+
+#[test]
+fn file_that_a_user_has_repaired_after_a_crash_is_left_alone() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut shelf = Shelf::open(folder.path(), folder.path(), 500).expect("it opens");
+    shelf.begin(&track(), 0).and_then(|_| shelf.write(&track(), &fragment())).expect("it is written");
+    let (file, repaired) = (shelf.entries[0].file(), b"\0\0\0\x09mdat7\0\0\0\x08moov");
+    drop(shelf);
+    fs::write(&file, repaired).expect("it is written");
+    assert!(Shelf::open(folder.path(), folder.path(), 500).expect("it opens").entries.is_empty());
+    assert_eq!(fs::read(&file).expect("it is there"), repaired);
+}
+
+#[test]
+fn file_that_a_crash_cut_anywhere_is_completed_at_a_whole_fragment() {
+    for (length, whole) in
+        [(0, None), (99, None), (100, Some(100)), (104, Some(100)), (199, Some(100)), (200, Some(200))]
+    {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let mut shelf = Shelf::open(folder.path(), folder.path(), 500).expect("it opens");
+        shelf
+            .begin(&track(), 0)
+            .and_then(|_| shelf.write(&track(), &fragment().repeat(2)[..length]))
+            .expect("it is written");
+        let file = shelf.entries[0].file();
+        drop(shelf);
+        Shelf::open(folder.path(), folder.path(), 500).expect("it opens");
+        assert_eq!(fs::metadata(&file).ok().map(|file| file.len()), whole);
+        assert_eq!(file.with_file_name(SENTINEL).exists(), whole.is_some());
+    }
+}
+
+#[test]
+fn disk_that_is_away_costs_neither_the_ledger_nor_the_quota() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [library, away] = ["library", "away"].map(|name| folder.path().join(name));
+    let mut shelf = Shelf::open(&library, folder.path(), 300).expect("it opens");
+    let early = [0, 1].map(|second| record(&mut shelf, second));
+    shelf.begin(&track(), 2).and_then(|_| shelf.write(&track(), &fragment())).expect("it is written");
+    let interrupted = shelf.entries[2].file();
+    fs::rename(&library, &away).expect("it is moved");
+    assert!(shelf.write(&track(), &fragment()).is_err() && shelf.end(&track()).is_err());
+    assert!(shelf.begin(&track(), 3).is_err_and(|error| error.to_string().contains("is away")));
+    // A start meanwhile finds an empty folder.
+    let mut shelf = Shelf::open(&library, folder.path(), 300).expect("it opens");
+    fs::remove_dir(&library).and_then(|()| fs::rename(&away, &library)).expect("it is back");
+    record(&mut shelf, 4);
+    assert_eq!(early.map(|file| file.exists()), [false, true]);
+    assert!(interrupted.with_file_name(SENTINEL).exists());
+}
+
+#[test]
+fn bare_mount_point_stops_a_running_shelf_and_is_told_at_a_start() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut shelf = Shelf::open(&folder.path().join("disk"), folder.path(), 300).expect("it opens");
+    let file = record(&mut shelf, 0);
+    shelf.mount = canonical(&shelf.folder).expect("it is there");
+    shelf.entries[0].mount = Some(shelf.mount.clone());
+    shelf.save();
+    fs::remove_file(file).expect("it is there");
+    let mut restarted = Shelf::open(&shelf.folder, folder.path(), 300).expect("it opens");
+    assert!(restarted.take_warning().is_some_and(|warning| warning.contains("nothing is mounted")));
+    assert!(shelf.begin(&track(), 0).is_err_and(|error| error.to_string().contains("nothing is mounted")));
+}
+
+#[test]
+fn full_disk_costs_the_oldest_recordings_as_long_as_that_helps() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut shelf = Shelf::open(folder.path(), folder.path(), 1000).expect("it opens");
+    let files = [0, 1, 2, 3, 4].map(|second| record(&mut shelf, second));
+    let full = || Err(io::Error::from(io::ErrorKind::StorageFull));
+    shelf.with_disk_space(|_| if files[1].exists() { full() } else { Ok(()) }).expect("there is room");
+    assert_eq!(files.each_ref().map(|file| file.exists()), [false, false, true, true, true]);
+    assert!(shelf.take_warning().is_some_and(|warning| warning.contains("full")));
+    shelf.futile_bytes = FUTILE_BYTES_MAX - 1;
+    assert!(shelf.with_disk_space(|_| full()).is_err() && shelf.with_disk_space(|_| full()).is_err());
+    assert_eq!(files.map(|file| file.exists()), [false, false, false, true, true]);
+}
+
+#[test]
+fn ledger_of_version_0_2_0_opens_and_its_recording_counts() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let name = "cam-1_2026-12-31_15-25-47Z";
+    let file = folder.path().join(format!("{name}/{name}.mp4"));
+    fs::create_dir(folder.path().join(name)).and_then(|()| fs::write(&file, [0; 6531])).expect("it is written");
+    fs::write(file.with_file_name(SENTINEL), format!("name={name}\nversion=1\n")).expect("it is written");
+    let mut ledger: serde_json::Value =
+        serde_json::from_str(include_str!("recordings-0.2.0.json")).expect("it is JSON");
+    let modified: SystemTime = serde_json::from_value(ledger[0]["modified"].clone()).expect("it is a time");
+    File::options().write(true).open(&file).and_then(|file| file.set_modified(modified)).expect("it is set");
+    ledger[0]["folder"] = serde_json::json!(folder.path().join(name));
+    fs::write(folder.path().join("recordings.json"), ledger.to_string()).expect("it is written");
+    let mut shelf = Shelf::open(folder.path(), folder.path(), 6531 + 100).expect("it opens");
+    record(&mut shelf, 0);
+    assert!(file.exists());
+    record(&mut shelf, 1);
+    assert!(!file.exists());
+}

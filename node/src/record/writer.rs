@@ -1,0 +1,325 @@
+//! Turns the backlog of one track into files, and tells whatever they lack.
+
+use std::{
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use banyan_gossip::TrackName;
+use banyan_media::unstable::{Cut, Follower, Reel};
+use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    Shelf,
+    backlog::{Item, Notice, Timed},
+};
+use crate::net::{system::lock, video::RecorderStatus};
+
+/// The pause before a file that could not be created is tried again. The backlog holds the track meanwhile.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Recording has recovered when it has worked for this long. A full disk may take the first bytes of every file.
+const RECOVERY_MS: u64 = 2000;
+/// A track counts as unreadable when it has come for this long without a file. No demuxer waits as long for a key frame.
+const UNREADABLE_MS: u64 = 20_000;
+const UNREADABLE: &str = "it has no key frame, or no codec that MP4 carries";
+
+/// A stretch of the track that is in no file. Times are Unix times of arrival, in milliseconds.
+#[derive(Debug)]
+struct Gap {
+    reason: String,
+    from_ms: u64,
+    /// Since when recording works again.
+    until_ms: Option<u64>,
+}
+
+#[derive(Debug)]
+pub(super) struct Writer {
+    track: TrackName,
+    shelf: Arc<Mutex<Shelf>>,
+    follower: Follower,
+    reel: Reel,
+    status: RecorderStatus,
+    stop: CancellationToken,
+    has_file: bool,
+    /// The arrival of the last object that went into a file, or else of the first one since the source began.
+    recorded_ms: Option<u64>,
+    gap: Option<Gap>,
+}
+
+impl Writer {
+    pub(super) fn new(
+        track: TrackName,
+        shelf: Arc<Mutex<Shelf>>,
+        reel: Reel,
+        status: RecorderStatus,
+        stop: CancellationToken,
+    ) -> Self {
+        let follower = Follower::default();
+        Self { track, shelf, follower, reel, status, stop, has_file: false, recorded_ms: None, gap: None }
+    }
+
+    /// Writes until the queue is closed and empty.
+    pub(super) async fn run(mut self, mut queue: mpsc::UnboundedReceiver<Timed>) {
+        // This passes on what the shelf has found when it opened.
+        let _ = self.on_shelf(|_, _| Ok(())).await;
+        while let Some((item, at_ms)) = queue.recv().await {
+            match item {
+                Item::Object(payload, _room) => {
+                    self.on_object(&payload, at_ms).await;
+                    self.status.change(|recorder| {
+                        recorder.buffered_bytes = recorder.buffered_bytes.saturating_sub(payload.len() as u64);
+                    });
+                }
+                Item::Notice(Notice::Gap(reason)) => {
+                    self.follower.lose();
+                    self.cut(at_ms).await;
+                    self.reel.lose();
+                    self.begin_gap(reason.to_owned(), at_ms);
+                }
+                Item::Notice(Notice::Pause) => self.on_pause(at_ms).await,
+                Item::Notice(Notice::Restart) => {
+                    self.on_pause(at_ms).await;
+                    self.follower.restart();
+                }
+            }
+        }
+    }
+
+    async fn on_object(&mut self, payload: &[u8], at_ms: u64) {
+        let recorded_ms = *self.recorded_ms.get_or_insert(at_ms);
+        let pushed = self.follower.push(payload);
+        self.cut(at_ms).await;
+        if let Err(error) = pushed {
+            self.fail(error.to_string(), at_ms);
+        } else if self.reel.is_whole() {
+            self.on_recorded(at_ms).await;
+        } else if self.gap.is_none() && at_ms.saturating_sub(recorded_ms) > UNREADABLE_MS {
+            self.fail(UNREADABLE.to_owned(), at_ms);
+        }
+    }
+
+    async fn on_recorded(&mut self, at_ms: u64) {
+        self.recorded_ms = Some(at_ms);
+        if let Some(gap) = &mut self.gap
+            && at_ms.saturating_sub(*gap.until_ms.get_or_insert(at_ms)) >= RECOVERY_MS
+        {
+            self.end_gap(at_ms).await;
+        }
+        if self.gap.is_none() {
+            self.status.recover();
+        }
+    }
+
+    /// Ends the file, because the source has paused or ended.
+    async fn on_pause(&mut self, at_ms: u64) {
+        if self.recorded_ms.is_none() && self.gap.is_none() {
+            return;
+        }
+        if let Err(error) = self.follower.flush() {
+            self.fail(error.to_string(), at_ms);
+        }
+        self.cut(at_ms).await;
+        if self.has_file && self.reel.is_whole() {
+            self.status.recover();
+        } else if self.gap.is_none() {
+            self.fail(UNREADABLE.to_owned(), at_ms);
+        }
+        self.end_gap(at_ms).await;
+        let mut cuts = Vec::new();
+        self.reel.end(&mut cuts);
+        self.store(cuts, at_ms).await;
+        self.recorded_ms = None;
+    }
+
+    /// Stores the samples that the follower has ready.
+    async fn cut(&mut self, at_ms: u64) {
+        if !self.follower.left_out().is_empty() {
+            self.status.leave_out(self.follower.left_out());
+        }
+        let mut cuts = Vec::new();
+        self.reel.take_from(&mut self.follower, &mut cuts);
+        self.store(cuts, at_ms).await;
+    }
+
+    /// Carries `cuts` out. After an error the file is closed, and the next key frame begins another.
+    async fn store(&mut self, cuts: Vec<Cut>, at_ms: u64) {
+        for cut in cuts {
+            let stored = match cut {
+                Cut::Begin => self.begin_file(at_ms).await,
+                Cut::Write(bytes) if self.has_file => self.write(bytes).await,
+                Cut::Write(_) => Ok(()),
+                Cut::End => {
+                    self.end_file().await;
+                    Ok(())
+                }
+            };
+            if let Err(error) = stored {
+                self.fail(error.to_string(), at_ms);
+                self.end_file().await;
+            }
+        }
+        if !self.has_file {
+            self.reel.end(&mut Vec::new());
+        }
+    }
+
+    /// Creates a file. Waits for a disk that is away, until the node stops.
+    async fn begin_file(&mut self, at_ms: u64) -> io::Result<()> {
+        loop {
+            match self.on_shelf(move |shelf, track| shelf.begin(track, at_ms / 1000)).await {
+                Ok(name) => {
+                    self.has_file = true;
+                    self.status.change(|recorder| recorder.file = Some(name));
+                    self.status.leave_out(self.follower.left_out());
+                    return Ok(());
+                }
+                Err(error) if self.stop.is_cancelled() => return Err(error),
+                Err(error) => self.status.fail(error.to_string()),
+            }
+            self.stop.run_until_cancelled(sleep(RETRY_PAUSE)).await;
+        }
+    }
+
+    async fn write(&self, bytes: Vec<u8>) -> io::Result<()> {
+        let length = bytes.len() as u64;
+        self.on_shelf(move |shelf, track| shelf.write(track, &bytes)).await?;
+        self.status.change(|recorder| recorder.written_bytes += length);
+        Ok(())
+    }
+
+    async fn end_file(&mut self) {
+        self.has_file = false;
+        self.status.change(|recorder| recorder.file = None);
+        if let Err(error) = self.on_shelf(Shelf::end).await {
+            self.status.warn(format!("a recording becomes a package only later: {error}"));
+        }
+    }
+
+    /// Runs `work` on a thread that may block, and passes on what the shelf warns of.
+    async fn on_shelf<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Shelf, &TrackName) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let shelf = Arc::clone(&self.shelf);
+        let track = self.track.clone();
+        let done = spawn_blocking(move || {
+            let mut shelf = lock(&shelf);
+            (work(&mut shelf, &track), shelf.take_warning())
+        });
+        let (result, warning) = done.await.map_err(io::Error::other)?;
+        if let Some(warning) = warning {
+            self.status.warn(warning);
+        }
+        result
+    }
+
+    fn fail(&mut self, trouble: String, at_ms: u64) {
+        self.status.fail(trouble.clone());
+        self.begin_gap(trouble, at_ms);
+    }
+
+    fn begin_gap(&mut self, reason: String, at_ms: u64) {
+        match &mut self.gap {
+            Some(gap) => gap.until_ms = None,
+            None => self.gap = Some(Gap { reason, from_ms: self.recorded_ms.unwrap_or(at_ms), until_ms: None }),
+        }
+    }
+
+    /// Tells of the gap, if there is one, and notes it in the open recording.
+    async fn end_gap(&mut self, at_ms: u64) {
+        let Some(Gap { reason, from_ms, until_ms }) = self.gap.take() else { return };
+        let missing_s = until_ms.unwrap_or(at_ms).saturating_sub(from_ms).div_ceil(1000).max(1);
+        self.status.miss(missing_s, &reason);
+        let noted = self.on_shelf(move |shelf, track| {
+            shelf.note_missing(track, missing_s);
+            Ok(())
+        });
+        let _ = noted.await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, path::Path};
+
+    use tokio::sync::Semaphore;
+
+    use super::{super::backlog::Backlog, *};
+    use crate::{
+        media::remux::{Event, Kind, Reader},
+        net::video::VideoStatus,
+    };
+
+    /// Thirty pictures, of which every tenth is a key frame.
+    const FILM: &[u8] = include_bytes!("../../tests/media/h264-aac.ts");
+
+    /// A writer into `folder/library`, whose objects the test queues.
+    fn start(folder: &Path, video: &VideoStatus) -> (Backlog, impl Future<Output = ()> + use<>) {
+        let track = TrackName::new("t").expect("a name");
+        let shelf = Shelf::open(&folder.join("library"), folder, 1 << 20).expect("it opens");
+        let (backlog, queue) = Backlog::new(Arc::new(Semaphore::new(1 << 20)), 1 << 20);
+        let reel = Reel::new(Duration::MAX, u64::MAX);
+        let status = video.add_recorder(track.clone());
+        (backlog, Writer::new(track, Arc::new(Mutex::new(shelf)), reel, status, CancellationToken::new()).run(queue))
+    }
+
+    fn count_pictures(stream: &[u8]) -> usize {
+        let mut reader = Reader::default();
+        reader.push(stream).expect("it is known");
+        let is_picture = |event: &Event| matches!(event, Event::Sample(sample) if sample.kind == Kind::Video);
+        std::iter::from_fn(|| reader.next()).filter(is_picture).count()
+    }
+
+    fn read(folder: &Path, name: &str) -> Vec<u8> {
+        fs::read(folder.join("library/t_1970-01-01_00-00-00Z").join(name)).expect("it is there")
+    }
+
+    #[tokio::test]
+    async fn disk_that_is_away_is_told_and_costs_no_picture() {
+        let (folder, video) = (tempfile::tempdir().expect("a temporary folder"), VideoStatus::default());
+        let (mut backlog, writing) = start(folder.path(), &video);
+        fs::remove_dir(folder.path().join("library")).expect("it is empty");
+        FILM.chunks(1880).for_each(|object| assert!(backlog.push(object, 0)));
+        backlog.notify(Notice::Pause, 0);
+        drop(backlog);
+        let comes_back = async {
+            while video.recorders()[0].trouble.is_none() {
+                sleep(Duration::from_millis(10)).await;
+            }
+            fs::create_dir(folder.path().join("library")).expect("it is made");
+        };
+        tokio::join!(writing, comes_back);
+        assert_eq!(count_pictures(&read(folder.path(), "t_1970-01-01_00-00-00Z.mp4")), 30);
+        let recorder = &video.recorders()[0];
+        assert_eq!((&recorder.trouble, recorder.gaps), (&None, 0));
+    }
+
+    #[tokio::test]
+    async fn gap_is_counted_up_to_the_next_key_frame_and_noted_in_the_package() {
+        let (folder, video) = (tempfile::tempdir().expect("a temporary folder"), VideoStatus::default());
+        let (mut backlog, writing) = start(folder.path(), &video);
+        let (before, after) = FILM.split_at(FILM.len() / 188 / 2 * 188);
+        backlog.push(before, 0);
+        backlog.notify(Notice::Gap("the test"), 1000);
+        backlog.push(after, 7000);
+        backlog.notify(Notice::Pause, 8000);
+        drop(backlog);
+        writing.await;
+        let recorder = &video.recorders()[0];
+        assert_eq!((recorder.gaps, recorder.missing_s), (1, 7));
+        assert!(recorder.warning.as_ref().is_some_and(|warning| warning.contains("the test")));
+        assert!(String::from_utf8_lossy(&read(folder.path(), "version.ini")).contains("missing_s=7\n"));
+    }
+
+    #[tokio::test]
+    async fn video_that_mp4_cannot_carry_is_named() {
+        let (folder, video) = (tempfile::tempdir().expect("a temporary folder"), VideoStatus::default());
+        let (mut backlog, writing) = start(folder.path(), &video);
+        backlog.push(include_bytes!("../../tests/media/mpeg2.ts"), 0);
+        drop(backlog);
+        writing.await;
+        assert!(video.recorders()[0].left_out.iter().any(|name| name.contains("MPEG-2")));
+    }
+}
