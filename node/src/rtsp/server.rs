@@ -19,7 +19,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     sync::Semaphore,
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use url::Url;
@@ -28,7 +28,7 @@ use super::digest::Challenge;
 use crate::{
     Node, NodeError, Start,
     api::live::follow::{FIRST_PICTURE_TIMEOUT, Source, SourceEvent},
-    net::{guessing::WRONG_SECRET_DELAY, repeats::Repeats, system::random},
+    net::{guessing::WRONG_SECRET_DELAY, repeats::Repeats, system::random, video::Watching},
     text::percent_decode,
 };
 
@@ -36,9 +36,11 @@ use crate::{
 const CLIENTS_MAX: usize = 64;
 /// The time from the connection to `PLAY`, and the time for which a client may take no data.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval of RTCP for a stream without data.
+const REPORT_INTERVAL: Duration = Duration::from_secs(3);
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-const METHODS: &str = "Public: OPTIONS, DESCRIBE, SETUP, PLAY, GET_PARAMETER, TEARDOWN\r\n";
+const METHODS: &str = "Public: OPTIONS, DESCRIBE, SETUP, PLAY, GET_PARAMETER, SET_PARAMETER, TEARDOWN\r\n";
 
 /// A TCP port from which players fetch tracks.
 #[derive(Debug)]
@@ -89,6 +91,9 @@ struct Client {
     track: Option<Track>,
     /// The wall time of `PLAY`, since 1970.
     began: Option<Duration>,
+    watching: Option<Watching>,
+    /// Whether `TEARDOWN` was accepted.
+    has_left: bool,
 }
 
 struct Track {
@@ -106,14 +111,16 @@ async fn serve_client(mut stream: TcpStream, node: Node, password: Option<Arc<st
     // While a track pauses, only this detects a dead client.
     SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(CLIENT_TIMEOUT))?;
     let nonce = data_encoding::HEXLOWER.encode(&random()?[..12]);
-    let mut client = Client { node, password, nonce, track: None, began: None };
+    let mut client = Client { node, password, nonce, track: None, began: None, watching: None, has_left: false };
+    let mut reports = interval(REPORT_INTERVAL);
+    reports.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut messages, mut buffer, deadline) = (Messages::default(), [0; 4096], Instant::now() + CLIENT_TIMEOUT);
     loop {
-        let (mut out, mut is_over) = (Vec::new(), false);
+        let (mut out, mut is_over, mut is_report_due) = (Vec::new(), false, false);
         if let Some(message) = messages.next_message().map_err(io::Error::other)? {
             let Message::Request(request) = message else { continue };
             out.extend(client.answer(&request).await.bytes());
-            is_over = request.method == "TEARDOWN";
+            is_over = client.has_left;
         } else {
             let playing = client.track.as_mut().filter(|_| client.began.is_some());
             let is_playing = playing.is_some();
@@ -123,11 +130,15 @@ async fn serve_client(mut stream: TcpStream, node: Node, password: Option<Arc<st
                     length => messages.push(&buffer[..length]),
                 },
                 Some(goes_on) = async { Some(playing?.read().await) } => is_over = !goes_on?,
+                _ = reports.tick(), if is_playing => is_report_due = true,
                 () = sleep_until(deadline), if !is_playing => return Err(io::ErrorKind::TimedOut.into()),
             }
         }
         if let (Some(track), Some(began)) = (&mut client.track, client.began) {
             is_over |= track.sender.write(&mut track.follower, began, &mut out).is_err();
+            if is_report_due {
+                track.sender.keep_alive(&mut out);
+            }
         }
         timeout(CLIENT_TIMEOUT, stream.write_all(&out)).await??;
         if is_over {
@@ -141,7 +152,7 @@ impl Track {
     async fn read(&mut self) -> io::Result<bool> {
         let event = self.source.next().await;
         event.feed(&mut self.follower).map_err(io::Error::other)?;
-        Ok(!matches!(event, SourceEvent::End))
+        Ok(!matches!(event, SourceEvent::End) || self.source.await_return())
     }
 
     /// Subscribes, and waits until the streams are known. The error is a status.
@@ -174,9 +185,15 @@ impl Client {
     async fn reply(&mut self, request: &Request) -> Reply {
         let refusal = |status| (status, String::new());
         let session = format!("Session: {};timeout=60\r\n", self.nonce);
+        self.check_headers(request)?;
         match &*request.method {
             "OPTIONS" => return Ok((METHODS.to_owned(), String::new())),
-            "GET_PARAMETER" | "TEARDOWN" => return Ok((session, String::new())),
+            // Without a body the request only keeps the session alive.
+            "SET_PARAMETER" if request.has_body => return Err(refusal("451 Parameter Not Understood")),
+            "GET_PARAMETER" | "SET_PARAMETER" | "TEARDOWN" => {
+                self.has_left = request.method == "TEARDOWN";
+                return Ok((session, String::new()));
+            }
             "DESCRIBE" | "SETUP" | "PLAY" => self.check_login(request).await?,
             _ => return Err(("405 Method Not Allowed", METHODS.replace("Public", "Allow"))),
         }
@@ -188,7 +205,7 @@ impl Client {
             let opened = timeout(FIRST_PICTURE_TIMEOUT, Track::open(&self.node, name)).await;
             self.track = Some(opened.unwrap_or(Err("404 Not Found")).map_err(refusal)?);
         }
-        let sender = &mut self.track.as_mut().expect("it has just been opened").sender;
+        let Track { name, sender, .. } = self.track.as_mut().expect("it has just been opened");
         match &*request.method {
             "DESCRIBE" => {
                 Ok((format!("Content-Base: {base}/\r\nContent-Type: application/sdp\r\n"), sender.describe()))
@@ -215,9 +232,23 @@ impl Client {
                 if streams.is_empty() {
                     return Err(refusal("455 Method Not Valid in This State"));
                 }
+                self.watching = Some(self.node.video.add_viewer(name.clone()));
                 self.began = Some(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
                 Ok((format!("{session}Range: npt=0.000-\r\nRTP-Info: {}\r\n", streams.join(",")), String::new()))
             }
+        }
+    }
+
+    /// Refuses every extension (RFC 2326, 12.32), and a session other than that of this connection (12.37).
+    fn check_headers(&self, request: &Request) -> Result<(), (&'static str, String)> {
+        let required: Vec<&str> = request.headers("require").filter(|tags| !tags.is_empty()).collect();
+        if !required.is_empty() {
+            let tags = required.join(", ").replace(char::is_control, "");
+            return Err(("551 Option not supported", format!("Unsupported: {tags}\r\n")));
+        }
+        match request.header("session").and_then(|session| session.split(';').next()).map(str::trim) {
+            Some(id) if !id.is_empty() && id != self.nonce => Err(("454 Session Not Found", String::new())),
+            _ => Ok(()),
         }
     }
 

@@ -4,7 +4,8 @@
 
 use std::{
     fs,
-    net::UdpSocket,
+    io::{Read, Write},
+    net::{TcpStream, UdpSocket},
     path::{Path, PathBuf},
     process::{Command, Output},
 };
@@ -13,8 +14,8 @@ use banyan_node::media::remux::Kind;
 
 use crate::kit::{
     fleet::has,
-    process::{Process, banyan, until},
-    stage::{Source, Stage, ask, read},
+    process::{LIMIT, Process, banyan, until},
+    stage::{Source, Stage, Trouble, ask, read},
 };
 
 /// The folders of the recordings in `library`, each with its file.
@@ -126,6 +127,48 @@ fn rtsp_plays_a_track_to_those_with_the_password() {
 }
 
 #[test]
+fn rtsp_answers_as_rfc_2326_says_and_sends_reports_in_a_pause() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let stage = Stage::start(folder.path(), "a", &["--rtsp", "127.0.0.1:0"]);
+    let source = Source::start(&stage.node, "t");
+    let address = stage.address("rtsp");
+    let mut stream = TcpStream::connect(&address).expect("it listens");
+    stream.set_read_timeout(Some(LIMIT)).expect("it is not zero");
+    let mut ask = |method: &str, rest: &str| {
+        write!(stream, "{method} rtsp://{address}/t RTSP/1.0\r\nCSeq: 1\r\n{rest}\r\n").expect("it is taken");
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            let mut byte = [0];
+            stream.read_exact(&mut byte).expect("it is answered");
+            head.push(byte[0].into());
+        }
+        head
+    };
+    let set_up = ask("SETUP", "Transport: RTP/AVP/TCP;interleaved=0-1\r\n");
+    let session = format!("{}\r\n", set_up.lines().find(|line| line.starts_with("Session")).expect("it has one"));
+    for (method, rest, answer) in [
+        ("SET_PARAMETER", &*session, " 200 "),
+        ("SET_PARAMETER", "Content-Length: 6\r\n\r\na: b", " 451 "),
+        ("PLAY", "Require: funky\r\n", " 551 Option not supported\r\nCSeq: 1\r\nUnsupported: funky"),
+        ("PLAY", "Session: 12345678\r\n", " 454 "),
+        ("TEARDOWN", "Session: 12345678\r\n", " 454 "),
+        ("PLAY", &session, " 200 "),
+    ] {
+        assert!(ask(method, rest).contains(answer), "{method} {rest}");
+    }
+    assert_eq!(stage.node.json(&["status"]).expect("it answers")["viewers"]["t"], 1);
+    source.have(Trouble::Still);
+    let mut reports = 0;
+    while reports < 2 {
+        let mut head = [0; 4];
+        stream.read_exact(&mut head).expect("a packet comes");
+        let mut packet = vec![0; u16::from_be_bytes([head[2], head[3]]).into()];
+        stream.read_exact(&mut packet).expect("it is whole");
+        reports += usize::from(head[1] == 1 && packet[1] == 201);
+    }
+}
+
+#[test]
 fn srt_comes_in_by_the_command_of_the_manual() {
     let protocols = Command::new("ffmpeg").args(["-v", "quiet", "-protocols"]).output();
     if !protocols.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).lines().any(|line| line.trim() == "srt")) {
@@ -148,7 +191,7 @@ fn srt_comes_in_by_the_command_of_the_manual() {
         stage.node.follow(&["subscribe", words[1], "--from", "oldest", "--timeout", "30"]);
     until("the film is sent", || sender.status().expect("it runs").success());
     let mut stream = vec![0; 188 * 60];
-    let came = std::io::Read::read_exact(&mut output, &mut stream);
+    let came = output.read_exact(&mut stream);
     // SIGTERM lets the publisher end its ffmpeg.
     let _ = Command::new("kill").arg(publisher.id().to_string()).status();
     let _ = (subscriber.kill(), subscriber.wait(), publisher.wait());

@@ -43,6 +43,8 @@ pub struct Request {
     pub method: String,
     /// The URL, or `*`.
     pub url: String,
+    /// Whether a body with more than white space came with it.
+    pub has_body: bool,
     head: String,
 }
 
@@ -82,6 +84,11 @@ impl Request {
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         headers(&self.head, name).next()
+    }
+
+    /// The values of all headers called `name`, ignoring case.
+    pub fn headers(&self, name: &str) -> impl Iterator<Item = &str> {
+        headers(&self.head, name)
     }
 
     /// The response to this request. `status` is a code with its reason, and each line of `headers` ends with CRLF.
@@ -155,7 +162,7 @@ impl Messages {
         let (first, second) = words.next().zip(words.next()).ok_or(Malformed)?;
         Ok(Some(match &*first {
             "RTSP/1.0" => Message::Response(Response { status: second.parse().map_err(|_| Malformed)?, body, head }),
-            _ => Message::Request(Request { method: first, url: second, head }),
+            _ => Message::Request(Request { method: first, url: second, has_body: !body.trim().is_empty(), head }),
         }))
     }
 }

@@ -31,6 +31,8 @@ struct Lane {
     packets: u32,
     bytes: u32,
     reported_at: Option<i64>,
+    /// Whether a report was sent since the last [`Sender::keep_alive`].
+    has_reported: bool,
 }
 
 impl Sender {
@@ -42,7 +44,7 @@ impl Sender {
         let Some((Event::Streams(streams), _)) = follower.next() else { return Ok(None) };
         let lanes = [Kind::Video, Kind::Sound].map(|kind| {
             let (packer, source) = (Packer::new(streams.of(kind)?)?, source ^ kind as u32);
-            Some(Lane { packer, channel: None, source, packets: 0, bytes: 0, reported_at: None })
+            Some(Lane { packer, channel: None, source, packets: 0, bytes: 0, reported_at: None, has_reported: false })
         });
         if lanes.iter().all(Option::is_none) { Err(RemuxError::Codecs) } else { Ok(Some(Self { lanes })) }
     }
@@ -83,6 +85,17 @@ impl Sender {
         Ok(())
     }
 
+    /// Writes a report for each stream that has had none since the last call. Without RTCP a client takes a pause for the
+    /// sender's end (RFC 3550, 6.3.5). A source that sends no data sends receiver reports (6.4).
+    pub fn keep_alive(&mut self, out: &mut Vec<u8>) {
+        for lane in self.lanes.iter_mut().flatten() {
+            if let (Some(channel), false) = (lane.channel, lane.has_reported) {
+                put_interleaved(out, channel.wrapping_add(1), &super::packet::receiver_report(lane.source));
+            }
+            lane.has_reported = false;
+        }
+    }
+
     fn change(&mut self, streams: &Streams) -> Result<(), Changed> {
         for (lane, stream) in self.lanes.iter_mut().zip([&streams.video, &streams.sound]) {
             match (lane, stream.as_ref().and_then(Packer::new)) {
@@ -100,6 +113,7 @@ impl Lane {
         let Some(channel) = self.channel else { return };
         if self.reported_at.is_none_or(|last| sample.time.saturating_sub(last) >= REPORT_TICKS) {
             self.reported_at = Some(sample.time);
+            self.has_reported = true;
             put_interleaved(out, channel.wrapping_add(1), &self.report(sample.time, began));
         }
         let stamp = self.packer.stamp(sample.time.saturating_add(sample.delay.into()));
