@@ -26,6 +26,10 @@ const ABSENT_MAX_S = 12;
 const SILENCE_S = 1;
 /** A codec counts as unsupported after errors in so many groups of pictures in a row, with nothing played. */
 const FAILURES_MAX = 2;
+/** A screen counts as black after so many turns of steering with data but without a picture: 5 s, unless the device is busy. */
+const BLACK_TURNS = 50;
+/** Fewer fragments a second than this are slides or a still screen, of which only the newest picture matters. */
+const MOVING_FRAGMENTS_PER_S = 4;
 
 const clock = () => performance.now() / 1000;
 const bytesOf = (parts) => parts.reduce((sum, { data }) => sum + data.length, 0);
@@ -37,6 +41,8 @@ export class Player {
     this.video.disableRemotePlayback = true; // or a managed media source would not open
     this.reserve = new Reserve();
     this.clearings = 0;
+    /** How often in a row the screen has stayed black. */
+    this.blackouts = 0;
     [this.header, this.buffer, this.isPaused, this.hasPlayed] = [null, null, false, false];
     this.video.addEventListener('error', () => this.fail());
     this.video.addEventListener('waiting', () => { this.hasStalled ||= this.isRunning && !this.video.seeking; });
@@ -47,7 +53,10 @@ export class Player {
       this.isPaused = false;
       this.open();
     });
-    this.timer = setInterval(() => this.steer(), STEER_MS);
+    this.timer = setInterval(() => {
+      this.watchScreen();
+      this.steer();
+    }, STEER_MS);
     screen.replaceChildren(this.video);
   }
 
@@ -73,8 +82,9 @@ export class Player {
   begin(header) {
     const isSupported = (name) => Source.isTypeSupported(`video/${header.container}; codecs="${name}"`);
     this.codecs = Object.fromEntries(Object.entries(header.codecs).map(([kind, names]) => [kind, names.find(isSupported)]));
-    [this.header, this.kept, this.failures, this.failedAt] = [header, [], 0, null];
+    [this.header, this.kept, this.failures, this.failedAt, this.blackouts] = [header, [], 0, null, 0];
     [this.absent, this.missedSince, this.patience] = [new Set(), {}, { ...ABSENT_S }];
+    this.reserve.restart();
     this.drop();
   }
 
@@ -132,7 +142,7 @@ export class Player {
     const [source, opening] = [new Source(), { updating: true }];
     [this.source, this.buffer, this.openedWith, this.end] = [source, opening, this.kept[0], 0];
     this.queue = [{ data: this.header.data, kinds: this.kinds }, ...this.kept];
-    if (!hasRunDry) this.reserve.restart();
+    [this.blackTurns, this.hasShown, this.fragments] = [0, false, 0];
     source.addEventListener('sourceopen', () => {
       if (this.buffer !== opening) return;
       const buffer = source.addSourceBuffer(`video/${this.header.container}; codecs="${this.kinds.map((kind) => this.codecs[kind])}"`);
@@ -174,10 +184,27 @@ export class Player {
     this.drop();
   }
 
+  /** Notices a browser that takes the data, reports no error, and shows nothing. Some do so because of the sound. */
+  watchScreen() {
+    const { video } = this;
+    if (!this.buffer || this.hasShown || !this.kinds.includes('video') || document.hidden) return;
+    const isMoving = video.played.length > 0 && video.getVideoPlaybackQuality?.().totalVideoFrames !== 0;
+    this.hasShown = video.videoWidth > 0 && (isMoving || (video.readyState >= video.HAVE_CURRENT_DATA && (video.paused || video.ended)));
+    if (this.hasShown) this.blackouts = 0;
+    const hasData = clock() - this.lastData < SILENCE_S || this.end > video.currentTime + SILENCE_S;
+    // A phone that saves power stays paused until it is tapped.
+    if (!this.hasShown && hasData && !video.paused) this.blackTurns += 1;
+    if (this.blackTurns < BLACK_TURNS) return;
+    this.blackouts += 1;
+    if (this.header.container === 'mp4') this.codecs.sound = undefined;
+    this.open();
+  }
+
   append() {
     if (!this.buffer || this.buffer.updating || this.source.readyState === 'closed') return;
     const parts = this.queue.splice(0).filter(({ kinds }) => kinds.some((kind) => this.kinds.includes(kind)));
     if (parts.length === 0) return;
+    this.fragments += parts.filter(({ kinds }) => kinds.includes(this.kinds[0])).length;
     const data = joined(parts.map((part) => part.data));
     try {
       this.buffer.appendBuffer(this.kinds.length < Object.keys(this.codecs).length ? only(this.kinds, data) : data);
@@ -191,7 +218,7 @@ export class Player {
     const { buffered, currentTime } = this.video;
     const end = buffered.length ? buffered.end(buffered.length - 1) : 0;
     if (end > this.end) {
-      this.reserve.arrive(clock(), this.end || Math.min(this.resumesAt, end), end, this.hasStalled && this.end - currentTime < JUMP_S / 2);
+      this.reserve.arrive(clock(), this.end || Math.min(this.resumesAt, end), this.hasStalled && this.end - currentTime < JUMP_S / 2);
       this.isRunning &&= !this.hasStalled;
       [this.end, this.hasStalled] = [end, false];
     }
@@ -219,9 +246,11 @@ export class Player {
     }
     const { played } = video;
     this.hasPlayed ||= played.length > 0 && played.end(played.length - 1) - played.start(played.length - 1) > 0.2;
-    const [start, wanted] = [buffered.start(buffered.length - 1), this.reserve.position(now, this.end)];
+    const start = buffered.start(buffered.length - 1);
+    const isMoving = this.fragments >= MOVING_FRAGMENTS_PER_S * (this.end - start);
+    const wanted = this.reserve.position(now, this.end) ?? (isMoving ? video.currentTime : this.end - this.reserve.seconds(now));
     const behind = wanted - video.currentTime;
-    const isFar = behind > (this.reserve.isOpening(now) ? OPENING_JUMP_S : JUMP_S) && !video.seeking;
+    const isFar = behind > (this.reserve.isOpening() ? OPENING_JUMP_S : JUMP_S) && !video.seeking;
     if (isFar || (isDry && video.currentTime < start - 0.001)) {
       video.currentTime = Math.max(start, wanted);
       this.isRunning = false;
@@ -233,7 +262,8 @@ export class Player {
   /** Removes every picture: the one on the screen, the poster, and those that are buffered or kept. A pause ends too. */
   clear() {
     this.drop();
-    [this.kept, this.isPaused] = [null, false];
+    [this.kept, this.isPaused, this.blackouts] = [null, false, 0];
+    this.reserve.restart();
     this.clearings += 1;
     for (const name of ['src', 'poster']) {
       URL.revokeObjectURL(this.video[name]);

@@ -8,9 +8,14 @@ const RESERVE_MAX_S = 3;
 const STALL_STEP_S = 0.3;
 /** The time in which the reserve loses half of what stalls have added. */
 const HALF_LIFE_S = 120;
+/**
+ * A lag counts for this much time of flow. A silence adds at most `STEP_MAX_S` to that time, so a steady source soon makes up for
+ * one delay, and of a source that delivers in bursts the longest of the last eight is remembered.
+ */
 const WINDOW_S = 2;
+const STEP_MAX_S = 0.25;
 /** A stream begins with a burst of old data, back to its newest key frame. Lags in this time say nothing. */
-const OPENING_S = 0.5;
+const OPENING_S = 0.4;
 
 export class Reserve {
   constructor() {
@@ -18,35 +23,40 @@ export class Reserve {
     this.restart();
   }
 
-  /** Forgets the arrivals, for a new start near the end of the data. The seconds that stalls have added stay. */
+  /** Forgets the arrivals, for a stream with other times. The seconds that stalls have added stay. */
   restart() {
-    [this.lags, this.openedAt] = [[], null];
+    [this.lags, this.openedAt, this.arrivedAt, this.flow] = [[], null, null, 0];
   }
 
-  isOpening(now) {
-    return now - (this.openedAt ?? now) < OPENING_S;
+  /** Whether the first lags have only just come. */
+  isOpening() {
+    return this.flow < 2 * OPENING_S;
   }
 
   seconds(now) {
     return RESERVE_MIN_S + this.added * 0.5 ** ((now - this.addedAt) / HALF_LIFE_S);
   }
 
-  /** Notes that the end of the buffer has moved from `before` to `after`, and whether the player was waiting for that. */
-  arrive(now, before, after, hasStalled) {
+  /** Notes that data has come for a buffer that ended at `before` (0 for a new one), and whether the player was waiting for it. */
+  arrive(now, before, hasStalled) {
+    const silence = now - (this.arrivedAt ?? now);
     this.openedAt ??= now;
-    if (this.isOpening(now)) {
-      this.lags = [{ at: now, lag: now - after }];
-      return;
-    }
+    this.arrivedAt = now;
+    this.flow += Math.min(silence, STEP_MAX_S);
+    if (now - this.openedAt < OPENING_S || !before) return;
     // No reserve would bridge a longer silence, such as that of a source that restarts.
-    if (hasStalled && now - this.lags.at(-1).at < RESERVE_MAX_S) {
+    if (hasStalled && silence < RESERVE_MAX_S && this.lags.length) {
       [this.added, this.addedAt] = [Math.min(2 * this.seconds(now) + STALL_STEP_S, RESERVE_MAX_S) - RESERVE_MIN_S, now];
     }
-    this.lags = [...this.lags.filter(({ at }) => now - at < WINDOW_S), { at: now, lag: now - before }];
+    this.lags = [...this.lags.filter(({ flow }) => this.flow - flow < WINDOW_S), { flow: this.flow, lag: now - before }];
   }
 
-  /** The media time that should be on the screen, if the buffer ends at `end`. */
+  /**
+   * The media time that should be on the screen, if the buffer ends at `end`. `null` while only the opening burst has come: if the
+   * source delivers in bursts, the player will need all of it.
+   */
   position(now, end) {
+    if (this.lags.length === 0) return null;
     return Math.min(now - Math.max(...this.lags.map(({ lag }) => lag)), end) - this.seconds(now);
   }
 }

@@ -167,11 +167,15 @@ export class Watch {
     return this.player.play(name, signal, () => this.count(0));
   }
 
+  /** Whether the player has more left to play than a steady source leaves it. */
+  hasReserve() {
+    const video = this.player?.video;
+    return video?.readyState >= HTMLMediaElement.HAVE_FUTURE_DATA && !video.paused && this.player.end > video.currentTime + 0.5;
+  }
+
   /** Whether nothing has come for so long, and nothing is left to play. */
   isQuietFor(ms) {
-    const video = this.player?.video;
-    const plays = video?.readyState >= HTMLMediaElement.HAVE_FUTURE_DATA && this.player.end > video.currentTime + 0.5;
-    return performance.now() - this.lastData > ms && !plays;
+    return performance.now() - this.lastData > ms && !this.hasReserve();
   }
 
   /** Says in `sum` how the track is doing. */
@@ -180,6 +184,7 @@ export class Watch {
     const lacks = [...refused.map((kind) => `its ${kind}, which this browser cannot play`), this.leftOut].filter(Boolean).join(', ');
     let words = [this.kind, this.speed, lacks && `without ${lacks}`];
     if (this.hasEnded || this.player?.isCleared) words = ['the track has ended'];
+    else if (this.player?.blackouts) words = [this.kind, 'this browser shows no picture; trying again'];
     else if (!this.lastData) words = [this.kind || 'waiting for the first object'];
     else if (this.isQuietFor(QUIET_MS)) words = [this.kind, 'nothing comes at the moment; it goes on by itself'];
     this.sum.textContent = words.filter(Boolean).join(' · ');
