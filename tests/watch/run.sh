@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Video at both ends, with real partners: the page and sharing in Chromium; RTSP with ffmpeg, GStreamer and MediaMTX; recording.
+# Video at both ends, with real partners: the page and sharing in Chromium and Firefox; RTSP with ffmpeg, GStreamer and MediaMTX; recording.
 # Prints the figures of docs/VIDEO.md, and fails if one misses its target. The machine must be otherwise idle.
 #
 #   tests/watch/run.sh [path to banyan] [case …]       # the cases are in tests/watch/cases.py; SHOTS=DIR keeps screenshots
 #
-# Needs root, ffmpeg, Chromium, nftables and Python; exits 77 without. With chromium-headless-shell, two cores suffice.
+# Needs root, ffmpeg, Chromium, Firefox, Xvfb, Openbox, xdotool, nftables and Python; exits 77 without. With chromium-headless-shell, two cores suffice.
 # Partners that are missing are named and left out.
 set -euo pipefail
 source "$(dirname "$0")/../netns/hosts.sh"
-needs ffmpeg chromium nft python3
+needs ffmpeg chromium firefox-esr Xvfb openbox xdotool nft python3
 isolate "$@"
 
 # Nodes run on hosts 1 to 3, viewers on host 9.

@@ -23,7 +23,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 
 #[cfg(feature = "video")]
-use super::live::Audience;
+use super::live::{Audience, invitation::Invited};
 use super::{
     error::ApiError,
     listener::Listener,
@@ -119,7 +119,9 @@ impl Http {
 
 impl Listener for Http {
     type Stream = TcpStream;
-    const CONNECTIONS_MAX: usize = 256;
+    const CONNECTIONS_MAX: usize = 1024;
+    /// A browser keeps five idle connections after it has loaded a page, so an assembly would fill any number.
+    const KEEP_ALIVE_MAX: usize = 256;
 
     async fn accept(&self) -> io::Result<TcpStream> {
         let (stream, _) = self.listener.accept().await?;
@@ -206,6 +208,14 @@ async fn require_password(password: &Password, mut request: Request<Body>, next:
             response
         }
         refused => {
+            #[cfg(feature = "video")]
+            if let Some(invited) = find_invitation(&request) {
+                let mut response = next.run(request).await;
+                if let Invited::Url(cookie) = invited {
+                    response.headers_mut().append(header::SET_COOKIE, cookie);
+                }
+                return response;
+            }
             if refused == Credentials::Wrong {
                 tokio::time::sleep(WRONG_SECRET_DELAY).await;
             }
@@ -213,6 +223,11 @@ async fn require_password(password: &Password, mut request: Request<Body>, next:
             ([(header::WWW_AUTHENTICATE, wanted)], password_required()).into_response()
         }
     }
+}
+
+#[cfg(feature = "video")]
+fn find_invitation(request: &Request<Body>) -> Option<Invited> {
+    request.extensions().get::<Audience>()?.invitations()?.admit(request, crate::net::system::now_ms() / 1000)
 }
 
 /// Checks a request's host and origin. `is_admitted` skips the origin check, for a web site that may play tracks.

@@ -5,7 +5,7 @@ use std::{io, net::IpAddr};
 use axum::Router;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::socket::Socket;
+use super::{Shared, socket::Socket};
 use crate::platform::local;
 
 /// A listener that accepts API connections.
@@ -13,6 +13,8 @@ pub(super) trait Listener {
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
     /// Maximum concurrent connections. Each may hold 256 KiB of read-ahead, plus its route's buffers.
     const CONNECTIONS_MAX: usize;
+    /// While more connections than this are open, a new one is closed after its first response.
+    const KEEP_ALIVE_MAX: usize = Self::CONNECTIONS_MAX;
 
     /// The next connection. Cancel-safe.
     fn accept(&self) -> impl Future<Output = io::Result<Self::Stream>> + Send;
@@ -21,6 +23,9 @@ pub(super) trait Listener {
     fn client(_: &Self::Stream) -> Option<IpAddr> {
         None
     }
+
+    /// Starts what runs beside the routes.
+    fn on_start(&self, _: &Shared) {}
 
     /// Wraps `routes` in this listener's middleware.
     fn routes(&mut self, routes: Router) -> Router;
@@ -40,9 +45,9 @@ impl Listener for Socket {
     }
 }
 
-/// The socket of a node whose HTTP port has this audience.
+/// The socket of a node, with what the page for sharing needs.
 #[cfg(feature = "video")]
-pub(super) struct Beside(pub(super) Socket, pub(super) super::live::Audience);
+pub(super) struct Beside(pub(super) Socket, pub(super) super::open::Sharing);
 
 #[cfg(feature = "video")]
 impl Listener for Beside {
@@ -53,7 +58,11 @@ impl Listener for Beside {
         self.0.accept().await
     }
 
+    fn on_start(&self, shared: &Shared) {
+        tokio::spawn(super::open::resume_sharing(shared.clone(), self.1.clone()));
+    }
+
     fn routes(&mut self, routes: Router) -> Router {
-        routes.layer(axum::Extension(self.1.clone()))
+        routes.layer(axum::Extension(self.1.audience.clone())).layer(axum::Extension(self.1.clone()))
     }
 }

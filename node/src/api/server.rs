@@ -5,7 +5,8 @@ use std::{convert::Infallible, future::Future, net::IpAddr, sync::Arc, time::Dur
 use axum::{
     Router,
     extract::Request,
-    response::{IntoResponse, Response},
+    http::{StatusCode, header},
+    response::{Html, IntoResponse, Response},
 };
 use hyper::{
     body::Incoming,
@@ -23,13 +24,18 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Shared, control::Controls, error::ApiError, http::Http, listener::Listener, router, socket::Socket};
+use super::{
+    Shared, control::Controls, error::ApiError, header_contains, http::Http, listener::Listener, router, socket::Socket,
+};
 use crate::{Node, net::repeats::Repeats};
 
 /// Maximum number of excess connections that are sent an error response at a time. Further ones are closed without one.
 const REFUSALS_MAX: usize = 16;
 /// The timeout for sending the error response to an excess connection.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// What a browser shows in place of a page when all connections are taken.
+const BUSY_PAGE: &str = "<!doctype html><meta name=viewport content='width=device-width'><meta http-equiv=refresh content=5>\
+    <title>Busy</title><h1>Too many are connected at the moment</h1><p>This page tries again by itself.";
 /// The maximum size of a connection's read buffer, in bytes.
 const READ_BYTES_MAX: usize = 256 * 1024;
 /// Maximum number of headers in a request.
@@ -52,16 +58,19 @@ pub async fn serve_with(node: Node, socket: Socket, controls: Controls, stop: im
     accept_all(node, socket, controls, stop).await;
 }
 
-/// As [`serve_with`], for a node whose HTTP port has `audience`. The page for sharing names that port to viewers.
+/// As [`serve_with`], for a node whose HTTP port has `audience`. The page for sharing names that port to viewers,
+/// and outlives a restart by a file in `data_dir`.
 #[cfg(feature = "video")]
 pub(crate) async fn serve_beside(
     node: Node,
     socket: Socket,
     audience: super::live::Audience,
+    data_dir: std::path::PathBuf,
     controls: Controls,
     stop: impl Future<Output = ()>,
 ) {
-    accept_all(node, super::listener::Beside(socket, audience), controls, stop).await;
+    let sharing = super::open::Sharing { audience, file: Some(data_dir.join("sharing.json")) };
+    accept_all(node, super::listener::Beside(socket, sharing), controls, stop).await;
 }
 
 /// Serves the read-only API until `stop` completes. Open connections then have 2 s to end.
@@ -79,14 +88,16 @@ pub(super) async fn accept_all<L: Listener>(
     let connections = Arc::new(Semaphore::new(L::CONNECTIONS_MAX));
     let refusals = Arc::new(Semaphore::new(REFUSALS_MAX));
     let (stopping, cut) = (CancellationToken::new(), CancellationToken::new());
-    let router = listener.routes(router(Shared {
+    let shared = Shared {
         node,
         stopping: stopping.clone(),
         controls,
         pages: Default::default(),
         #[cfg(feature = "video")]
         playlists: Default::default(),
-    }));
+    };
+    listener.on_start(&shared);
+    let router = listener.routes(router(shared));
     let tasks = TaskTracker::new();
     let mut failures = Repeats::default();
     let mut stop = std::pin::pin!(stop);
@@ -99,7 +110,9 @@ pub(super) async fn accept_all<L: Listener>(
             Ok(stream) => match Arc::clone(&connections).try_acquire_owned() {
                 Ok(permit) => {
                     let client = L::client(&stream);
-                    let connection = serve_connection(stream, client, router.clone(), permit, stopping.clone());
+                    let keeps_alive = L::CONNECTIONS_MAX - connections.available_permits() <= L::KEEP_ALIVE_MAX;
+                    let connection =
+                        serve_connection(stream, client, keeps_alive, router.clone(), permit, stopping.clone());
                     tasks.spawn(cut.clone().run_until_cancelled_owned(connection));
                 }
                 Err(_) => {
@@ -136,6 +149,7 @@ fn http_builder() -> http1::Builder {
 async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     client: Option<IpAddr>,
+    keeps_alive: bool,
     router: Router,
     permit: OwnedSemaphorePermit,
     stopping: CancellationToken,
@@ -147,7 +161,8 @@ async fn serve_connection(
         }
         routes.call(request)
     });
-    let mut serving = std::pin::pin!(http_builder().serve_connection(TokioIo::new(stream), service));
+    let mut serving =
+        std::pin::pin!(http_builder().keep_alive(keeps_alive).serve_connection(TokioIo::new(stream), service));
     let served = tokio::select! {
         served = &mut serving => served,
         () = stopping.cancelled() => {
@@ -162,7 +177,10 @@ async fn serve_connection(
 }
 
 async fn refuse(stream: impl AsyncRead + AsyncWrite + Unpin, permit: OwnedSemaphorePermit) {
-    let service = service_fn(async |_: Request<Incoming>| -> Result<Response, Infallible> {
+    let service = service_fn(async |request: Request<Incoming>| -> Result<Response, Infallible> {
+        if header_contains(request.headers(), header::ACCEPT, "text/html") {
+            return Ok((StatusCode::SERVICE_UNAVAILABLE, Html(BUSY_PAGE)).into_response());
+        }
         Ok(ApiError::too_many_connections().into_response())
     });
     let mut http = http_builder();

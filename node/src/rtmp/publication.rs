@@ -36,6 +36,11 @@ impl Publication {
         self.pushed.take(kind, time_ms, body)
     }
 
+    /// The decoder configuration and the newest key frame that were published.
+    pub(crate) fn key_frame(&self) -> Option<(Bytes, Bytes)> {
+        self.pushed.key_frame()
+    }
+
     /// Publishes the pending output.
     pub(crate) async fn forward(&mut self) -> Result<(), NodeError> {
         for name in &self.pushed.left_out()[self.left_out_logged..] {

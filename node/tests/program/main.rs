@@ -17,6 +17,7 @@ mod insight;
 mod kit;
 mod lag;
 mod late;
+mod lesson;
 mod library_cli;
 mod library_jobs;
 mod library_kills;

@@ -98,6 +98,19 @@ pub(super) fn parameter_sets(record: &[u8]) -> Option<Vec<Bytes>> {
     Some(sets)
 }
 
+/// Mends the parameter sets of Firefox's encoder, each of which has its first byte twice. Returns whether they were such.
+/// A sequence parameter set shows it for sure, because no profile has the number of its header byte.
+pub(super) fn mend_doubled_headers(sets: &mut [Bytes]) -> bool {
+    let is_doubled = |set: &Bytes| set.len() > 2 && set[0] == set[1];
+    if !sets.first().is_some_and(|set| is_doubled(set) && set[0] & 0x1F == 7) {
+        return false;
+    }
+    for set in sets.iter_mut().filter(|set| is_doubled(set)) {
+        *set = set.slice(1..);
+    }
+    true
+}
+
 fn parse_sps(unit: &[u8]) -> Option<Sequence> {
     let payload = unescaped(unit.get(..unit.len().min(4096))?);
     let profile = *payload.get(1)?;

@@ -97,12 +97,13 @@ impl Pictures {
             self.sets.store(nals::split(record));
             return true;
         }
-        let Some((sets, length_bytes)) = nals::record(self.codec, record) else { return false };
+        let Some((mut sets, length_bytes)) = nals::record(self.codec, record) else { return false };
+        let is_mended = self.codec == nal::Codec::H264 && h264::mend_doubled_headers(&mut sets);
         self.length_bytes = length_bytes;
         self.store_sets(&sets);
         if let Some(stream) = self.sets.new_stream() {
             // Prefer the source's own record, which may hold more information than the parameter sets.
-            let is_usable = length_bytes == 4 && sets.len() >= self.codec.parameter_kinds().into();
+            let is_usable = !is_mended && length_bytes == 4 && sets.len() >= self.codec.parameter_kinds().into();
             self.announce_stream(queue, if is_usable { Stream { config: record.clone(), ..stream } } else { stream });
         }
         true

@@ -2,13 +2,16 @@
 
 use bytes::Bytes;
 
-use super::{FlvError, FlvReader, Kind, TsMuxer};
+use super::{Event, FlvError, FlvReader, Kind, TsMuxer};
 
 /// Converts the video and audio messages of an RTMP stream to MPEG-TS.
 #[derive(Debug, Default)]
 pub struct Pushed {
     reader: FlvReader,
     muxer: TsMuxer,
+    /// The decoder configuration of the video.
+    config: Bytes,
+    key_frame: Option<Bytes>,
 }
 
 impl Pushed {
@@ -35,14 +38,72 @@ impl Pushed {
         self.muxer.name_left_out(&names.filter(|name| name.contains("sound")).collect::<Vec<_>>());
         let mut out = Vec::new();
         while let Some(event) = self.reader.next() {
+            match &event {
+                Event::Streams(streams) => {
+                    self.config = streams.video.as_ref().map(|video| video.config.clone()).unwrap_or_default();
+                    self.key_frame = None;
+                }
+                Event::Sample(sample) if sample.kind == Kind::Video && sample.key => {
+                    self.key_frame = Some(sample.data.clone());
+                }
+                Event::Sample(_) => {}
+            }
             self.muxer.write(&mut out, event);
         }
         out
+    }
+
+    /// The decoder configuration and the newest key frame of the output, as in MP4. Viewers begin with these.
+    #[must_use]
+    pub fn key_frame(&self) -> Option<(Bytes, Bytes)> {
+        Some((self.config.clone(), self.key_frame.clone()?))
     }
 
     /// The names of the streams left out, each once, in order of appearance.
     #[must_use]
     pub fn left_out(&self) -> &[String] {
         self.reader.queue.left_out()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{Reader, h264},
+        *,
+    };
+
+    /// The key frame that comes out for a real one, whose configuration record has the parameter sets as `spoil` leaves them.
+    fn key_frame(spoil: impl Fn(&[u8]) -> Vec<u8>) -> Option<(Bytes, Bytes)> {
+        let mut reader = Reader::default();
+        reader.push(include_bytes!("black.flv")).expect("it is FLV");
+        reader.flush();
+        let (Some(Event::Streams(streams)), Some(Event::Sample(picture))) = (reader.next(), reader.next()) else {
+            panic!("it begins with its streams")
+        };
+        let config = streams.video.expect("it has video").config;
+        let sets: Vec<Vec<u8>> =
+            h264::parameter_sets(&config).expect("it is whole").iter().map(|set| spoil(set)).collect();
+        let record =
+            [&config[..6], &[0, sets[0].len() as u8], &sets[0], &[1, 0, sets[1].len() as u8], &sets[1]].concat();
+        let mut pushed = Pushed::default();
+        for (packet, body) in [(0, &record[..]), (1, &picture.data)] {
+            pushed.take(Kind::Video, 0, &[&[0x17, packet, 0, 0, 0], body].concat().into()).expect("it is H.264");
+        }
+        pushed.flush();
+        pushed.output();
+        pushed.key_frame()
+    }
+
+    #[test]
+    fn doubled_first_bytes_of_parameter_sets_are_mended() {
+        let plain = key_frame(<[u8]>::to_vec);
+        assert!(plain.is_some());
+        assert_eq!(key_frame(|set| [&set[..1], set].concat()), plain);
+    }
+
+    #[test]
+    fn there_is_no_key_frame_without_usable_parameter_sets() {
+        assert_eq!(key_frame(|set| set[..2].to_vec()), None);
     }
 }

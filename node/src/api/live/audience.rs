@@ -7,14 +7,14 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use axum::http::Uri;
 use banyan_gossip::TrackName;
 use serde::{Deserialize, Serialize};
 
-use super::{query_value, split_live_path, usher::Usher};
+use super::{invitation::Invitations, query_value, reach, split_live_path, usher::Usher};
 use crate::{
     Node,
     net::{
@@ -28,6 +28,8 @@ pub(crate) const TAG: &str = "http-seats";
 pub(super) const QUESTION: &str = "banyan/seats";
 /// Maximum number of addresses in an offer.
 pub(super) const ADDRESSES_MAX: usize = 8;
+/// Maximum number of viewers of a port. Its other connections are left for pages, so that a viewer beyond this is told why.
+const VIEWERS_MAX: usize = 600;
 /// The key derivation context of passes.
 const PASS_CONTEXT: &str = "banyan 2026 pass of a viewer";
 
@@ -42,6 +44,8 @@ struct Inner {
     seats: u16,
     key: [u8; 32],
     nonce: String,
+    /// Set if the port has a password.
+    invitations: OnceLock<Invitations>,
     /// One entry for each running response: the id that a page has given, or `None` for another player.
     viewers: Mutex<Vec<Option<u32>>>,
     usher: tokio::sync::Mutex<Usher>,
@@ -70,6 +74,24 @@ impl Audience {
         let (seats, nonce) = random().map_or((0, String::new()), |nonce| (seats, bs58::encode(nonce).into_string()));
         let key = blake3::derive_key(PASS_CONTEXT, password.as_bytes());
         Self(Arc::new(Inner { address: Some(address), seats, key, nonce, ..Inner::default() }))
+    }
+
+    pub(in super::super) fn has_port(&self) -> bool {
+        self.0.address.is_some()
+    }
+
+    /// Makes the port admit `invitations`.
+    pub(crate) fn set_invitations(&self, invitations: Invitations) {
+        let _ = self.0.invitations.set(invitations);
+    }
+
+    pub(in super::super) fn invitations(&self) -> Option<&Invitations> {
+        self.0.invitations.get()
+    }
+
+    /// Whether the port takes no more viewers.
+    pub(super) fn is_full(&self) -> bool {
+        lock(&self.0.viewers).len() >= VIEWERS_MAX
     }
 
     pub(super) fn has_seats(&self) -> bool {
@@ -103,7 +125,7 @@ impl Audience {
             let known = node.status().await.map(|status| status.addresses).unwrap_or_default();
             let ips = ips_of(&known).filter(|ip| ip.is_ipv4() || bound.is_ipv6());
             addresses.extend(ips.map(|ip| SocketAddr::new(ip, bound.port())));
-            addresses.sort_by_key(|address| (address.ip().is_loopback(), *address));
+            reach::sort(&mut addresses);
             addresses.dedup();
             addresses.truncate(ADDRESSES_MAX);
         }

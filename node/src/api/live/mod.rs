@@ -17,11 +17,17 @@
 pub(crate) mod audience;
 pub(crate) mod follow;
 mod hls;
+pub(crate) mod invitation;
 mod pages;
 mod pour;
+mod reach;
+pub(crate) mod turnout;
 mod usher;
 
-use std::{convert::Infallible, net::Ipv4Addr};
+use std::{
+    convert::Infallible,
+    net::{IpAddr, Ipv4Addr},
+};
 
 use axum::{
     Router,
@@ -43,7 +49,7 @@ use crate::text::percent_decode;
 
 pub(crate) use audience::Audience;
 pub(super) use hls::Playlists;
-pub(super) use usher::public_origin;
+pub(super) use usher::public_origins;
 
 pub(super) fn routes() -> Router<Shared> {
     pages::routes().route("/live/{*rest}", get(live)).route("/segments/{*rest}", get(segment))
@@ -79,6 +85,9 @@ async fn live(
             Body::new(StreamBody::new(stream::empty::<Result<Frame<Bytes>, Infallible>>())),
         ));
     }
+    if audience.is_full() && extensions.get::<IpAddr>().is_some() {
+        return Err(ApiError::too_many_connections());
+    }
     let viewer = query_value(&uri, "viewer");
     let seated =
         audience.seat(viewer.as_ref().and_then(|id| id.parse().ok()), shared.node.video.add_viewer(track.clone()));
@@ -90,11 +99,16 @@ async fn live(
 }
 
 async fn segment(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    let unknown = || ApiError::unknown_route(uri.path());
-    let rest = uri.path().strip_prefix("/segments/").ok_or_else(unknown)?;
+    let (track, name) = split_segment_path(&uri)?;
+    hls::segment(&shared, &track, name)
+}
+
+/// The track and the file name of a path below `/segments/`.
+fn split_segment_path(uri: &Uri) -> Result<(TrackName, &str), ApiError> {
+    let rest = uri.path().strip_prefix("/segments/").ok_or_else(|| ApiError::unknown_route(uri.path()))?;
     // A path without a track name means the track ".", because clients remove a `.` component from a path.
     let (track, name) = rest.rsplit_once('/').unwrap_or((".", rest));
-    hls::segment(&shared, &parse_track(track)?, name)
+    Ok((parse_track(track)?, name))
 }
 
 /// The track and the file extension of a path below `/live/`.

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::{
     super::{error::ApiError, json_view},
     audience::{ADDRESSES_MAX, Audience, Offer, QUESTION, TAG, ips_of},
-    query_value,
+    query_value, reach,
 };
 use crate::{
     Node,
@@ -102,23 +102,26 @@ pub(super) async fn seats(
         }));
     }
     let known = node.known_tracks().await?.tracks.into_iter().find(|known| known.track == track.as_str());
-    let (state, address) =
-        (known.map(|known| known.state), if ip.is_loopback() { public_origin(node, audience).await } else { None });
+    let state = known.map(|known| known.state);
+    let address = if ip.is_loopback() { public_origins(node, audience).await.into_iter().next() } else { None };
     Ok(json_view(Seats { node: node.peer_id().to_string(), state, address, seats }))
 }
 
-/// An origin at which other machines can open `/watch`: that of this node, or else of a node with seats.
-pub(in super::super) async fn public_origin(node: &Node, audience: &Audience) -> Option<String> {
-    let is_public = |address: &SocketAddr| !address.ip().is_loopback();
-    let mut found = audience.offer(node).await.addresses.into_iter().find(is_public);
-    if found.is_none() {
-        let status = node.status().await.ok()?;
-        let ip = ips_of(&status.addresses).find(|ip| !ip.is_loopback())?;
-        let (mut usher, viewer) = (audience.usher().lock().await, Viewer { id: None, ip, avoids: Vec::new() });
-        usher.ask(node, &viewer).await;
-        found = usher.rank(&viewer, node.peer_id(), Instant::now()).first().map(|(_, address)| *address);
+/// The origins at which other machines can open `/watch`, the likeliest first: those of this node, or else of nodes with seats.
+pub(in super::super) async fn public_origins(node: &Node, audience: &Audience) -> Vec<String> {
+    let mut found = audience.offer(node).await.addresses;
+    found.retain(|address| !address.ip().is_loopback());
+    if found.is_empty() {
+        let own = node.status().await.map(|status| status.addresses).unwrap_or_default();
+        let mut own: Vec<SocketAddr> = ips_of(&own).map(|ip| SocketAddr::new(ip, 0)).collect();
+        reach::sort(&mut own);
+        if let Some(ip) = own.iter().map(SocketAddr::ip).find(|ip| !ip.is_loopback()) {
+            let (mut usher, viewer) = (audience.usher().lock().await, Viewer { id: None, ip, avoids: Vec::new() });
+            usher.ask(node, &viewer).await;
+            found.extend(usher.rank(&viewer, node.peer_id(), Instant::now()).into_iter().map(|(_, address)| address));
+        }
     }
-    found.map(|address| format!("http://{address}"))
+    found.iter().map(|address| format!("http://{address}")).collect()
 }
 
 impl Usher {

@@ -9,6 +9,7 @@ use std::{
 };
 
 use blake3::Hash;
+use serde::{Deserialize, Serialize};
 
 /// The lifetime of a ticket.
 pub(super) const TICKET_LIFETIME: Duration = Duration::from_secs(10 * 60);
@@ -29,6 +30,13 @@ pub(super) struct Gate {
     closed: bool,
 }
 
+/// What a gate needs to admit its browsers again after a restart: the hashes of their tokens, and their users.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Admitted {
+    tokens: Vec<[u8; 32]>,
+    users: Vec<u32>,
+}
+
 impl Gate {
     /// A gate without any tickets or tokens.
     pub(super) const fn new(now: Instant) -> Self {
@@ -39,6 +47,18 @@ impl Gate {
             last_used: now,
             closed: false,
         }
+    }
+
+    /// A gate for the browsers that an earlier one has admitted.
+    #[cfg(feature = "video")]
+    pub(super) fn resume(admitted: Admitted, now: Instant) -> Self {
+        let tokens = admitted.tokens.into_iter().take(TOKENS_MAX).map(Hash::from).collect();
+        Self { tokens, users: admitted.users.into_iter().take(USERS_MAX).collect(), ..Self::new(now) }
+    }
+
+    pub(super) fn admitted(&self) -> Admitted {
+        let tokens = self.tokens.iter().map(|token| *token.as_bytes()).collect();
+        Admitted { tokens, users: self.users.iter().copied().collect() }
     }
 
     /// Registers a ticket for the local user `uid`. Returns `false` if the page has closed.

@@ -4,7 +4,8 @@
 //! `POST /v1/open` on the unix socket opens the page, and an idle timeout closes it. Every API request must carry a token
 //! issued by the [gate] and must come from the page itself ([guard]).
 //!
-//! `POST /v1/share` opens the page for sharing a screen in the same way, on a port and with tokens of its own.
+//! `POST /v1/share` opens the page for sharing a screen in the same way, on a port and with tokens of its own. That page
+//! outlives a restart of the node: a file keeps its port and the hashes of its tokens until it closes.
 //!
 //! | route | answer |
 //! |---|---|
@@ -14,11 +15,14 @@
 
 mod gate;
 mod guard;
+#[cfg(feature = "video")]
+mod recordings;
 
 use std::{
     collections::BTreeMap,
     env, io,
     net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
     sync::{Arc, Mutex},
     time::Instant,
 };
@@ -36,7 +40,7 @@ use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use self::gate::Gate;
+use self::gate::{Admitted, Gate};
 use super::{
     Shared,
     body::read,
@@ -51,26 +55,47 @@ use super::{
 };
 use crate::{
     net::system::{lock, random},
-    platform::users,
+    platform::{files::write_private, users},
     views::{
         View,
         open::{OpenRequest, Opened},
     },
 };
 
-const FILES: [(&str, &str, &str); 7] = [
+const FILES: [(&str, &str, &str); 8] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/library/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
     ("/library/main.js", SCRIPT, include_str!("page/main.js")),
     ("/library/node.js", SCRIPT, include_str!("page/node.js")),
     ("/library/titles.js", SCRIPT, include_str!("page/titles.js")),
     ("/library/folders.js", SCRIPT, include_str!("page/folders.js")),
+    ("/library/recordings.js", SCRIPT, include_str!("page/recordings.js")),
     ("/library/jobs.js", SCRIPT, include_str!("page/jobs.js")),
 ];
 /// The response to connections from other local users.
 const REFUSAL: &[u8] =
     b"HTTP/1.1 403 Forbidden\r\ncontent-type: text/plain\r\ncontent-length: 53\r\nconnection: close\r\n\r\n\
     this page is for the user who ran `banyan open` alone";
+
+/// The page for sharing is not opened again if its last browser was admitted longer ago than this.
+#[cfg(feature = "video")]
+const RESUME_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(12 * 3600);
+
+/// What the page for sharing needs of the program around the node.
+#[cfg(feature = "video")]
+#[derive(Debug, Clone, Default)]
+pub(super) struct Sharing {
+    pub(super) audience: super::live::Audience,
+    /// The file in which the page is [`Kept`].
+    pub(super) file: Option<PathBuf>,
+}
+
+/// An open page, as its file holds it.
+#[derive(Debug, Serialize, Deserialize)]
+struct Kept {
+    port: u16,
+    admitted: Admitted,
+}
 
 /// The pages that have been opened, by name.
 #[derive(Debug, Clone, Default)]
@@ -81,7 +106,7 @@ pub(super) struct Pages(Arc<tokio::sync::Mutex<BTreeMap<&'static str, Arc<Page>>
 enum Purpose {
     Library,
     #[cfg(feature = "video")]
-    Sharing(crate::Node, super::live::Audience),
+    Sharing(Sharing),
 }
 
 impl Purpose {
@@ -92,12 +117,21 @@ impl Purpose {
             Self::Sharing(..) => "for sharing",
         }
     }
+
+    fn file(&self) -> Option<PathBuf> {
+        match self {
+            Self::Library => None,
+            #[cfg(feature = "video")]
+            Self::Sharing(sharing) => sharing.file.clone(),
+        }
+    }
 }
 
 #[derive(Debug)]
 struct Page {
     address: SocketAddr,
     gate: Mutex<Gate>,
+    file: Option<PathBuf>,
 }
 
 /// The routes `POST /v1/open` and `POST /v1/share`, which are served only on the unix socket.
@@ -117,8 +151,27 @@ async fn open_sharing(
     extensions: axum::http::Extensions,
     body: Body,
 ) -> Result<Response, ApiError> {
-    let purpose = Purpose::Sharing(shared.node.clone(), extensions.get().cloned().unwrap_or_default());
+    let purpose = Purpose::Sharing(extensions.get().cloned().unwrap_or_default());
     open(shared, purpose, uri, body).await
+}
+
+/// Opens the page for sharing again, on the same port, if it was open when the node stopped.
+#[cfg(feature = "video")]
+pub(super) async fn resume_sharing(shared: Shared, sharing: Sharing) {
+    let mut opened = shared.pages.0.lock().await;
+    let Some(file) = &sharing.file else { return };
+    let Ok(modified) = tokio::fs::metadata(file).await.and_then(|about| about.modified()) else { return };
+    let text = tokio::fs::read(file).await.unwrap_or_default();
+    let Ok(Kept { port, admitted }) = serde_json::from_slice(&text) else { return };
+    let purpose = Purpose::Sharing(sharing);
+    let name = purpose.name();
+    if modified.elapsed().unwrap_or_default() > RESUME_AGE_MAX || opened.contains_key(name) {
+        return;
+    }
+    match start(&shared, purpose, port, Gate::resume(admitted, Instant::now())).await {
+        Ok(page) => drop(opened.insert(name, page)),
+        Err(error) => tracing::warn!(%error, "the page {name} cannot be opened again: run `banyan share`"),
+    }
 }
 
 async fn open(shared: Shared, purpose: Purpose, uri: Uri, body: Body) -> Result<Response, ApiError> {
@@ -131,7 +184,8 @@ async fn open(shared: Shared, purpose: Purpose, uri: Uri, body: Body) -> Result<
     let page = match opened.get(name) {
         Some(page) if lock(&page.gate).add_ticket(&ticket, uid, Instant::now()) => Arc::clone(page),
         _ => {
-            let page = start(&shared, purpose).await.map_err(|error| open_failed(&error))?;
+            let page =
+                start(&shared, purpose, 0, Gate::new(Instant::now())).await.map_err(|error| open_failed(&error))?;
             lock(&page.gate).add_ticket(&ticket, uid, Instant::now());
             opened.insert(name, Arc::clone(&page));
             page
@@ -141,13 +195,19 @@ async fn open(shared: Shared, purpose: Purpose, uri: Uri, body: Body) -> Result<
     Ok(json_view(Opened { url, expires_s: gate::TICKET_LIFETIME.as_secs() }))
 }
 
-/// Listens on a free port until the page is idle or the node's API stops.
-async fn start(shared: &Shared, purpose: Purpose) -> io::Result<Arc<Page>> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-    let page = Arc::new(Page { address: listener.local_addr()?, gate: Mutex::new(Gate::new(Instant::now())) });
+/// Listens on `port`, or on a free one for 0, until the page is idle or the node's API stops.
+async fn start(shared: &Shared, purpose: Purpose, port: u16, gate: Gate) -> io::Result<Arc<Page>> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+    let page = Arc::new(Page { address: listener.local_addr()?, gate: Mutex::new(gate), file: purpose.file() });
     let (node, stopping) = (shared.node.clone(), shared.stopping.clone());
     let name = purpose.name();
-    let port = Port { listener, page: Arc::clone(&page), purpose };
+    let port = Port {
+        listener,
+        page: Arc::clone(&page),
+        #[cfg(feature = "video")]
+        node: node.clone(),
+        purpose,
+    };
     let idle = Arc::clone(&page);
     tracing::info!(address = %page.address, "the page {name} is open for this machine's user");
     tokio::spawn(async move {
@@ -162,6 +222,9 @@ async fn until_idle(page: &Page, stopping: &CancellationToken) {
         while let Some(due) = { lock(&page.gate).close_if_idle(Instant::now()) } {
             tokio::time::sleep_until(due.into()).await;
         }
+        if let Some(file) = &page.file {
+            let _ = tokio::fs::remove_file(file).await;
+        }
     };
     tokio::select! {
         () = idle => {}
@@ -173,6 +236,8 @@ async fn until_idle(page: &Page, stopping: &CancellationToken) {
 struct Port {
     listener: TcpListener,
     page: Arc<Page>,
+    #[cfg(feature = "video")]
+    node: crate::Node,
     purpose: Purpose,
 }
 
@@ -201,14 +266,19 @@ impl Listener for Port {
         match &self.purpose {
             Purpose::Library => {}
             #[cfg(feature = "video")]
-            Purpose::Sharing(node, audience) => {
+            Purpose::Sharing(Sharing { audience, .. }) => {
                 let allows = Arc::new(move |token: &str| lock(&guarded.gate).allows(token, Instant::now()));
-                return super::share::routes(api, node.clone(), audience.clone(), allows).route("/session", session);
+                return super::share::routes(api, self.node.clone(), audience.clone(), allows)
+                    .route("/session", session);
             }
         }
+        #[cfg(feature = "video")]
+        let routes = recordings::routes(self.node.clone());
+        #[cfg(not(feature = "video"))]
+        let routes = Router::new();
         FILES
             .into_iter()
-            .fold(Router::new(), |router, (path, kind, text)| router.route(path, get(async move || file(kind, text))))
+            .fold(routes, |router, (path, kind, text)| router.route(path, get(async move || file(kind, text))))
             .route("/session", session)
             .method_not_allowed_fallback(async || not_allowed("GET"))
             .fallback_service(api)
@@ -240,6 +310,13 @@ async fn create_session(page: Arc<Page>, body: Body) -> Result<Response, ApiErro
     let token = new_secret().map_err(|error| open_failed(&error))?;
     if !lock(&page.gate).redeem(&ticket, &token, Instant::now()) {
         return Err(guard::unauthorized());
+    }
+    if let Some(file) = page.file.clone() {
+        let kept = Kept { port: page.address.port(), admitted: lock(&page.gate).admitted() };
+        let written = tokio::task::spawn_blocking(move || write_private(&file, &serde_json::to_vec(&kept)?)).await;
+        if let Ok(Err(error)) = written {
+            tracing::warn!(%error, "the page will not outlive a restart of the node");
+        }
     }
     let home = env::home_dir().filter(|home| home.is_absolute()).map(|home| home.display().to_string());
     Ok(json_view(Session { token, home }))

@@ -1,6 +1,6 @@
 // The pages for viewers: a list of what is on, or one track, as large as the screen.
 
-import { invite } from './invite.js';
+import { invite, only } from './invite.js';
 import { PREFIX, element, livePath, view } from './node.js';
 import { Source } from './player.js';
 import { Previews } from './previews.js';
@@ -50,6 +50,8 @@ class Viewer extends Watch {
   constructor(parts) {
     super(parts);
     this.seats = new Seats(track);
+    /** The last time that the player had much left to play. A source that delivers in bursts is silent meanwhile. */
+    this.fedAt = 0;
   }
 
   async live(_, kind, signal) {
@@ -59,11 +61,12 @@ class Viewer extends Watch {
       this.isOver = state === 'ended';
       try {
         if (!this.isOver || !hasShown) await this.sit(seat, kind, signal);
-        hasShown = true;
+        [hasShown, this.isFull] = [true, false];
       } catch (error) {
         if (signal.aborted) return;
         // The viewer may have missed the end, and with it the order to clear the screen.
         hasShown = false;
+        this.isFull = error.code === 'too_many_connections';
         // The source may have restarted with another container.
         if (error.code === 'unplayable') throw error;
         if (error.code !== 'unknown_track' || state === 'live') this.seats.fail(seat);
@@ -80,7 +83,7 @@ class Viewer extends Watch {
     const begun = performance.now();
     const probe = async () => {
       for (let renewed = begun; !stop.signal.aborted; await pause(PROBE_MS / 4)) {
-        const silence = () => performance.now() - Math.max(begun, this.lastData);
+        const silence = () => performance.now() - Math.max(begun, this.lastData, this.fedAt);
         if (silence() < PROBE_MS && performance.now() - renewed < RENEW_MS) continue;
         const answer = await this.seats.ask(seat).catch(() => null);
         if (silence() > (answer ? DEAD_MS : PROBE_MS) && (!answer || answer.state === 'live')) break;
@@ -97,21 +100,33 @@ class Viewer extends Watch {
     }
   }
 
+  /** What stands in the middle of the screen when there is nothing to see. */
+  notice() {
+    const { player } = this;
+    const isQuiet = !this.lastData || (this.isQuietFor(AGAIN_MS) && performance.now() - this.fedAt > AGAIN_MS);
+    if (this.isUnplayable || player?.refuses?.('video')) return 'This cannot be shown here';
+    if (player?.isCleared) return 'This has ended';
+    if (player?.isPaused) return '';
+    if (this.isFull && isQuiet) return 'Too many are watching. Waiting for a free seat';
+    if (!this.lastData) return 'Waiting for the picture';
+    if (player && isQuiet) return this.isOver ? 'This has ended' : 'No picture at the moment';
+    if (player?.blackouts) return `This browser shows no picture. Trying again${player.refuses('sound') ? ' without sound' : ''}`;
+    return '';
+  }
+
   report() {
     const { player } = this;
-    let words = '';
-    if (this.isUnplayable || player?.refuses?.('video')) words = 'This cannot be shown here';
-    else if (player?.isCleared) words = 'This has ended';
-    else if (player?.isPaused) words = 'Paused';
-    else if (!this.lastData) words = 'Waiting for the picture';
-    else if (player && this.isQuietFor(AGAIN_MS)) words = this.isOver ? 'This has ended' : 'No picture at the moment';
-    else if (player?.refuses?.('sound') || this.leftOut.includes('sound')) words = 'Without sound';
+    if (this.hasReserve()) this.fedAt = performance.now();
+    const lacksSound = player?.refuses?.('sound') || this.leftOut.includes('sound');
+    const [notice, words] = [this.notice(), player?.isPaused ? 'Paused' : lacksSound ? 'Without sound' : ''];
+    if (at('notice').textContent !== notice) at('notice').textContent = notice;
     if (this.sum.textContent !== words) this.sum.textContent = words;
     at('sound').hidden = !player?.video.muted || player.isCleared || player.hasSound?.() === false;
   }
 
   complain(error) {
     this.isUnplayable = error.code === 'unplayable';
+    this.isFull = error.code === 'too_many_connections';
   }
 }
 
@@ -120,6 +135,8 @@ function playByItself(screen) {
   const video = element('video', { src: livePath(track, 'm3u8'), controls: '', autoplay: '', playsinline: '' });
   video.muted = true;
   video.addEventListener('error', () => setTimeout(() => video.load(), AGAIN_MS));
+  for (const kind of ['error', 'loadstart']) video.addEventListener(kind, () => { at('notice').textContent = 'Waiting for the picture'; });
+  for (const kind of ['loadeddata', 'suspend']) video.addEventListener(kind, () => { at('notice').textContent = ''; });
   screen.replaceChildren(video);
 }
 
@@ -128,6 +145,7 @@ async function play() {
   document.title = track;
   at('player').hidden = false;
   at('player-title').textContent = track;
+  at('back').hidden = only !== null;
   at('sound').addEventListener('click', () => {
     screen.querySelector('video').muted = false;
     at('sound').hidden = true;
@@ -135,7 +153,7 @@ async function play() {
   at('full').addEventListener('click', () => {
     const video = screen.querySelector('video');
     if (document.fullscreenElement) document.exitFullscreen();
-    else if (screen.requestFullscreen) screen.requestFullscreen();
+    else if (screen.requestFullscreen) at('stage').requestFullscreen();
     else video?.webkitEnterFullscreen?.();
   });
   at('invite').addEventListener('click', async () => {
@@ -154,5 +172,6 @@ async function play() {
   }
 }
 
+at('loading').hidden = true;
 if (track) play();
 else list();

@@ -7,7 +7,9 @@
 //! | route | answer |
 //! |---|---|
 //! | `GET /`, `/share/…`, `/page/…` | the page, the same for everybody |
-//! | `GET /sharing` | a name for the track, and where viewers can watch |
+//! | `GET /sharing?track=` | a name for the track, or whether this one is free; and where viewers can watch |
+//! | `GET /sharing/{track}?session=` | how many watch, who records, and an invitation |
+//! | `GET /sharing/{track}?session=&picture=` | the newest key frame as viewers get it, for the page to decode |
 //! | `POST /sharing/{track}?session=&number=` | publishes the next tags; number 0 begins a session |
 //! | `DELETE /sharing/{track}?session=` | ends a session, and clears the screens of its viewers |
 //!
@@ -26,8 +28,9 @@ use axum::{
     http::{HeaderValue, Method, StatusCode, Uri, header},
     middleware::{self, Next},
     response::{IntoResponse, Response},
-    routing::{get, post},
+    routing::get,
 };
+use banyan_gossip::TrackName;
 use serde::Serialize;
 
 use self::sessions::Sessions;
@@ -36,16 +39,27 @@ use super::{
     error::ApiError,
     http::single_header,
     json_view,
-    live::{Audience, parse_track, public_origin, query_value},
+    live::{
+        Audience, parse_track, public_origins, query_value,
+        turnout::{self, Turnout},
+    },
     not_allowed,
     page::{SCRIPT, file},
 };
-use crate::{Node, net::guessing::WRONG_SECRET_DELAY, text::percent_decode, views::View};
+use crate::{
+    Node,
+    net::{guessing::WRONG_SECRET_DELAY, system::now_ms},
+    text::percent_decode,
+    views::View,
+};
 
-const FILES: [(&str, &str, &str); 7] = [
+const FILES: [(&str, &str, &str); 10] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/share/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
     ("/share/main.js", SCRIPT, include_str!("page/main.js")),
+    ("/share/share.js", SCRIPT, include_str!("page/share.js")),
+    ("/share/proof.js", SCRIPT, include_str!("page/proof.js")),
+    ("/share/board.js", SCRIPT, include_str!("page/board.js")),
     ("/share/encoder.js", SCRIPT, include_str!("page/encoder.js")),
     ("/share/uplink.js", SCRIPT, include_str!("page/uplink.js")),
     ("/share/ticker.js", SCRIPT, include_str!("page/ticker.js")),
@@ -69,8 +83,27 @@ struct Desk {
 #[derive(Debug, Serialize)]
 struct Sharing {
     track: String,
-    /// An origin at which other machines can open `/watch`.
+    /// Whether the track has a publisher.
+    is_taken: bool,
+    /// The first of `addresses`.
     address: Option<String>,
+    /// The origins at which other machines can open `/watch`, the likeliest first.
+    addresses: Vec<String>,
+    /// Whether this node has a port for viewers, if only on loopback.
+    has_port: bool,
+}
+
+/// The answer to `GET /sharing/{track}`.
+#[derive(Debug, Serialize)]
+struct Lesson {
+    #[serde(flatten)]
+    turnout: Turnout,
+    /// What opens the track without the password of this node's port, if that has one.
+    invitation: Option<String>,
+}
+
+impl View for Lesson {
+    const SCHEMA: &'static str = "banyan.lesson/v1";
 }
 
 impl View for Sharing {
@@ -83,7 +116,10 @@ pub(super) fn routes(api: Router, node: Node, audience: Audience, allows: Allows
         .into_iter()
         .fold(Router::new(), |router, (path, kind, text)| router.route(path, get(async move || file(kind, text))))
         .route("/sharing", get(describe))
-        .route("/sharing/{*track}", post(take).delete(take).fallback(async || not_allowed("POST, DELETE")))
+        .route(
+            "/sharing/{*track}",
+            get(report).post(take).delete(take).fallback(async || not_allowed("GET, POST, DELETE")),
+        )
         .with_state(Desk { node, audience, sessions: Sessions::default() })
         .fallback_service(api)
         .layer(middleware::from_fn(move |request, next| guard_request(Arc::clone(&allows), request, next)))
@@ -107,23 +143,47 @@ async fn guard_request(allows: Allows, request: Request, next: Next) -> Response
     response
 }
 
-async fn describe(State(desk): State<Desk>) -> Result<Response, ApiError> {
-    let track = desk.node.status().await?.label.map_or_else(|| "screen".to_owned(), |label| format!("screen/{label}"));
-    Ok(json_view(Sharing { track, address: public_origin(&desk.node, &desk.audience).await }))
+async fn describe(State(desk): State<Desk>, uri: Uri) -> Result<Response, ApiError> {
+    let track = match (query_value(&uri, "track"), desk.node.status().await?.label) {
+        (Some(track), _) => TrackName::new(&track)?.into(),
+        (None, Some(label)) => format!("screen/{label}"),
+        (None, None) => "screen".to_owned(),
+    };
+    let is_taken =
+        desk.node.known_tracks().await?.tracks.iter().any(|known| known.track == track && known.state == "live");
+    let addresses = public_origins(&desk.node, &desk.audience).await;
+    let address = addresses.first().cloned();
+    Ok(json_view(Sharing { track, is_taken, address, addresses, has_port: desk.audience.has_port() }))
+}
+
+/// Answers only for a running session, so that the key for sharing opens nobody else's track.
+async fn report(State(desk): State<Desk>, uri: Uri) -> Result<Response, ApiError> {
+    let track = track_of(&uri)?;
+    let key_frame = desk.sessions.key_frame(&track, number(&uri, "session")?)?;
+    if query_value(&uri, "picture").is_none() {
+        let invitation = desk.audience.invitations().map(|invitations| invitations.issue(&track, now_ms() / 1000));
+        return Ok(json_view(Lesson { turnout: turnout::survey(&desk.node, &track).await, invitation }));
+    }
+    let Some((config, picture)) = key_frame else { return Ok(StatusCode::NO_CONTENT.into_response()) };
+    Ok([&(config.len() as u32).to_be_bytes()[..], &config, &picture].concat().into_response())
+}
+
+fn track_of(uri: &Uri) -> Result<TrackName, ApiError> {
+    parse_track(uri.path().strip_prefix("/sharing/").unwrap_or_default())
+}
+
+fn number(uri: &Uri, name: &str) -> Result<u64, ApiError> {
+    let number = query_value(uri, name).and_then(|number| number.parse().ok());
+    number
+        .ok_or_else(|| ApiError::bad_argument(format!("{name} is missing, or no number"), "write ?session=7&number=0"))
 }
 
 async fn take(State(desk): State<Desk>, method: Method, uri: Uri, body: Body) -> Result<StatusCode, ApiError> {
-    let track = parse_track(uri.path().strip_prefix("/sharing/").unwrap_or_default())?;
-    let number = |name| {
-        let number = query_value(&uri, name).and_then(|number| number.parse::<u64>().ok());
-        number.ok_or_else(|| {
-            ApiError::bad_argument(format!("{name} is missing, or no number"), "write ?session=7&number=0")
-        })
-    };
+    let track = track_of(&uri)?;
     if method == Method::DELETE {
-        desk.sessions.end(&track, number("session")?).await;
+        desk.sessions.end(&track, number(&uri, "session")?).await;
     } else {
-        let (session, number) = (number("session")?, number("number")?);
+        let (session, number) = (number(&uri, "session")?, number(&uri, "number")?);
         let too_large = || {
             let message = "the body of the request has more than 8 MiB";
             ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", message, "send fewer pictures at once")

@@ -13,7 +13,7 @@ use axum::http::StatusCode;
 use banyan_gossip::TrackName;
 use bytes::{Buf, Bytes};
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     time::timeout,
 };
 use tokio_util::sync::CancellationToken;
@@ -32,6 +32,9 @@ const TAG_TAIL_BYTES: usize = 4;
 /// A request's number, its body, and where its result goes.
 type Delivery = (u64, Bytes, oneshot::Sender<Result<(), ApiError>>);
 
+/// A decoder configuration and a key frame.
+type KeyFrame = (Bytes, Bytes);
+
 /// The sessions of a port, by track and id.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sessions(Arc<Mutex<BTreeMap<(TrackName, u64), Session>>>);
@@ -40,6 +43,7 @@ pub(super) struct Sessions(Arc<Mutex<BTreeMap<(TrackName, u64), Session>>>);
 #[derive(Debug, Clone)]
 struct Session {
     inbox: mpsc::Sender<Delivery>,
+    key_frame: watch::Receiver<Option<KeyFrame>>,
     stop: CancellationToken,
     /// Cancelled when the task has ended, and its track is free.
     ended: CancellationToken,
@@ -64,8 +68,10 @@ impl Sessions {
                     return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", message, hint));
                 }
                 let (inbox, deliveries) = mpsc::channel(1);
-                let session = Session { inbox, stop: CancellationToken::new(), ended: CancellationToken::new() };
-                let task = publish(node.clone(), key.0.clone(), deliveries, session.stop.clone());
+                let (published, key_frame) = watch::channel(None);
+                let session =
+                    Session { inbox, key_frame, stop: CancellationToken::new(), ended: CancellationToken::new() };
+                let task = publish(node.clone(), key.0.clone(), deliveries, published, session.stop.clone());
                 let ended = session.ended.clone().drop_guard();
                 tokio::spawn(async move {
                     task.await;
@@ -80,6 +86,14 @@ impl Sessions {
         result.await.map_err(|_| over())?
     }
 
+    /// The newest key frame that a running session has published, if any.
+    pub(super) fn key_frame(&self, track: &TrackName, session: u64) -> Result<Option<KeyFrame>, ApiError> {
+        match lock(&self.0).get(&(track.clone(), session)) {
+            Some(session) if !session.inbox.is_closed() => Ok(session.key_frame.borrow().clone()),
+            _ => Err(over()),
+        }
+    }
+
     /// Ends a session, and waits until its track is free. So if the page's next session is refused, somebody else has the track.
     pub(super) async fn end(&self, track: &TrackName, session: u64) {
         let Some(session) = lock(&self.0).get(&(track.clone(), session)).cloned() else { return };
@@ -88,7 +102,13 @@ impl Sessions {
     }
 }
 
-async fn publish(node: Node, track: TrackName, mut deliveries: mpsc::Receiver<Delivery>, stop: CancellationToken) {
+async fn publish(
+    node: Node,
+    track: TrackName,
+    mut deliveries: mpsc::Receiver<Delivery>,
+    published: watch::Sender<Option<KeyFrame>>,
+    stop: CancellationToken,
+) {
     let mut begun = Publication::begin(&node, track.clone()).await.map_err(ApiError::from);
     let mut next = 0;
     loop {
@@ -106,6 +126,9 @@ async fn publish(node: Node, track: TrackName, mut deliveries: mpsc::Receiver<De
             Ok(publication) => forward(publication, tags).await,
         };
         let has_failed = result.is_err();
+        if let (Ok(publication), false) = (&begun, has_failed) {
+            published.send_replace(publication.key_frame());
+        }
         if next == 0 && !has_failed {
             tracing::info!(%track, "a browser shares");
         }

@@ -90,6 +90,8 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let broker = mqtt.as_ref().map(Mqtt::address);
     #[cfg(not(feature = "mqtt"))]
     let broker = None;
+    #[cfg(feature = "video")]
+    let data_dir = data_dir(&args)?;
     let mut builder = builder(&args)?;
     if let Some(interval) = supervisor.watchdog() {
         let supervisor = Arc::clone(&supervisor);
@@ -108,8 +110,14 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let config = Arc::new(RwLock::new(config));
     let controls = Controls { log: Some(Arc::clone(&log)), config: Some(Arc::clone(&config)) };
     #[cfg(feature = "video")]
-    let server =
-        tokio::spawn(api::serve_beside(node.clone(), socket, audience, controls, stop.clone().cancelled_owned()));
+    let server = tokio::spawn(api::serve_beside(
+        node.clone(),
+        socket,
+        audience,
+        data_dir,
+        controls,
+        stop.clone().cancelled_owned(),
+    ));
     #[cfg(not(feature = "video"))]
     let server = tokio::spawn(api::serve_with(node.clone(), socket, controls, stop.clone().cancelled_owned()));
     let http = http.map(|http| tokio::spawn(api::serve_http(node.clone(), http, stop.clone().cancelled_owned())));

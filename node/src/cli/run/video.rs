@@ -11,7 +11,7 @@ use super::{Run, args::parse_http, settings::data_dir};
 use crate::{
     Node,
     api::{
-        live::Audience,
+        live::{Audience, invitation::Invitations, turnout},
         share::https::{Https, self_signed},
     },
     cli::{
@@ -99,6 +99,15 @@ pub(super) async fn start(
 ) -> Outcome {
     let (video, data_dir) = (&args.video, data_dir(args)?);
     tasks.spawn(stop.clone().run_until_cancelled_owned(audience.clone().answer_ushers(node.clone())));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(turnout::answer(node.clone())));
+    if let (Some(_), Some(password)) = (args.http, &args.http_password)
+        && !password.0.is_empty()
+    {
+        match Invitations::load(&data_dir, &password.0) {
+            Ok(invitations) => audience.set_invitations(invitations),
+            Err(error) => tracing::warn!(%error, "viewers cannot be invited, so all of them need the password"),
+        }
+    }
     if let Some(address) = video.rtsp {
         let password = args.http_password.as_ref().map(|password| password.0.as_str());
         let server = Server::bind(address, password).await.map_err(|error| cannot_listen("rtsp", address, &error))?;

@@ -95,6 +95,15 @@ pub(crate) fn medium(interface: &str) -> Medium {
     }
 }
 
+/// The interfaces with a default route for IPv4. Empty on other systems than Linux.
+#[cfg(feature = "video")]
+pub(crate) fn default_interfaces() -> Vec<String> {
+    let table = fs::read_to_string("/proc/net/route").unwrap_or_default();
+    let routes = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    // Column 7 is the mask of the destination.
+    routes.filter(|route| route.get(7) == Some(&"00000000")).map(|route| route[0].to_owned()).collect()
+}
+
 /// The speed of a network card or a bond in Mbit/s, if it reports one.
 pub(crate) fn speed_mbit(interface: &str) -> Option<u64> {
     let is_real = is_card(interface) || has(interface, "bonding");

@@ -70,6 +70,12 @@ pub(crate) fn is_card(interface: &str) -> bool {
     !interface.starts_with("vEthernet")
 }
 
+/// The interfaces with a default route. They are not looked up on Windows.
+#[cfg(feature = "video")]
+pub(crate) const fn default_interfaces() -> Vec<String> {
+    Vec::new()
+}
+
 /// Whether an interface is wired, wireless or a tunnel, judging by the names that Windows and common VPNs use.
 pub(crate) fn medium(interface: &str) -> Medium {
     let name = interface.to_lowercase();

@@ -4,6 +4,7 @@ import { element } from '/page/node.js';
 import { Folders } from './folders.js';
 import { Jobs, isActive, percent, title } from './jobs.js';
 import { Names, enter, explain, sentences, tell, view } from './node.js';
+import { play, recordingOf, recordingPath } from './recordings.js';
 import { Titles } from './titles.js';
 
 // While something is under way, while nothing is, and while nobody looks: that keeps the page open.
@@ -32,7 +33,8 @@ let answer = () => {};
 async function act(action, { name, id }, version, card) {
   card?.fail('');
   try {
-    if (action === 'cancel') await tell(`/v1/library/jobs/${id ?? jobs.at(name)?.id}/cancel`);
+    if (action === 'play') play(name, version.package);
+    else if (action === 'cancel') await tell(`/v1/library/jobs/${id ?? jobs.at(name)?.id}/cancel`);
     else {
       if (['remove', 'uninstall'].includes(action) && !await sure(action, name, version)) return;
       // An update is to whatever is newest then; all else is done to the version that was shown.
@@ -72,10 +74,13 @@ async function readRoom() {
 }
 
 async function readPlaces(library) {
-  const here = library.titles.flatMap(({ versions }) => versions).filter((version) => ['complete', 'installed', 'damaged'].includes(version.here));
+  const here = library.titles.flatMap(({ name, versions }) => versions.map((version) => ({ ...version, name })))
+    .filter((version) => ['complete', 'installed', 'damaged'].includes(version.here));
   const unknown = here.filter((version) => !places.has(keyOf(version))).slice(0, PLACES_MAX);
   await Promise.all(unknown.map(async (version) => {
-    places.set(keyOf(version), await view(`/v1/library/packages/${version.package}`).catch(() => ({})));
+    const place = await view(`/v1/library/packages/${version.package}`).catch(() => ({}));
+    if (recordingOf(version.name)) place.recording = await view(recordingPath(version.package)).catch(() => null);
+    places.set(keyOf(version), place);
   }));
 }
 

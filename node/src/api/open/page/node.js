@@ -57,6 +57,14 @@ const own = () => ({ ...json, authorization: `Bearer ${kept.read(TOKEN)}` });
 /** The view of a route; throws what the node says is wrong. */
 export const view = (path) => answer(path, { headers: own() });
 
+/** The bytes of a route; throws what the node says is wrong. */
+export async function part(path, signal) {
+  const response = await fetch(path, { headers: own(), signal });
+  if (response.ok) return new Uint8Array(await response.arrayBuffer());
+  const { data } = await response.json();
+  throw Object.assign(new Error(data.message), data);
+}
+
 /** Has the node do something. */
 export const tell = (path, body = {}, method = 'POST') => answer(path, { method, headers: own(), body: JSON.stringify(body) });
 

@@ -3,24 +3,26 @@
 import { bytes, element } from '/page/node.js';
 import { percent } from './jobs.js';
 import { List, explain, write } from './node.js';
+import { length, recordingOf } from './recordings.js';
 
 const TITLES_MAX = 300;
 
-const ACTIONS = { get: 'Get', install: 'Install', update: 'Update', uninstall: 'Uninstall', remove: 'Remove', cancel: 'Cancel' };
+const ACTIONS = { play: 'Play', get: 'Get', install: 'Install', update: 'Update', uninstall: 'Uninstall', remove: 'Remove', cancel: 'Cancel' };
 const many = (number, one, more) => `${number.toLocaleString('en')} ${number === 1 ? one : more}`;
 const isHere = ({ here }) => here === 'complete' || here === 'installed' || here === 'damaged';
 
 /** What can be done to a title, the likeliest first, and the version that it is done to. */
-function actions({ versions }, job, place) {
+function actions({ name, versions }, job, place) {
   const [newest] = versions;
   const here = versions.find(isHere);
   if (job) return [['cancel'], newest];
-  if (!here) return [['get', 'install'], newest];
+  if (!here) return [recordingOf(name) ? ['get'] : ['get', 'install'], newest];
   // What was made by hand the node leaves alone.
   const own = place(here)?.made_here;
   if (!isHere(newest)) return own ? [['get'], newest] : [['update', 'remove'], here];
   if (newest.here === 'damaged') return [own ? [] : ['get', 'remove'], newest];
-  const first = newest.here === 'installed' ? 'uninstall' : 'install';
+  const plays = recordingOf(name) && place(here)?.recording !== null;
+  const first = newest.here === 'installed' ? 'uninstall' : plays ? 'play' : 'install';
   return [own ? [first] : [first, 'remove'], newest];
 }
 
@@ -65,7 +67,9 @@ class Card {
     this.version = version;
     write(this.name, title.name);
     const older = title.versions.length - 1;
-    write(this.facts, [newest.version, bytes(newest.bytes), older > 0 && `and ${many(older, 'other version', 'other versions')}`]
+    const { length_s: seconds, missing_s: missing } = this.shelf.place(version)?.recording ?? {};
+    const recorded = [recordingOf(title.name)?.when ?? newest.version, Number.isInteger(seconds) && length(seconds), missing && `${length(missing)} missing`];
+    write(this.facts, [...recorded, bytes(newest.bytes), older > 0 && `and ${many(older, 'other version', 'other versions')}`]
       .filter(Boolean).join(' · '));
     write(this.who, this.shelf.who(title));
     write(this.state, state(title, job));
@@ -80,7 +84,7 @@ class Card {
     const focused = this.buttons.find(([, button]) => button === document.activeElement);
     for (const [action, button] of this.buttons) {
       button.hidden = !possible.includes(action);
-      button.classList.toggle('main', action === possible[0] && ['get', 'install', 'update'].includes(action));
+      button.classList.toggle('main', action === possible[0] && ['play', 'get', 'install', 'update'].includes(action));
       button.style.setProperty('order', possible.indexOf(action));
     }
     if (focused?.[1].hidden) this.buttons.find(([action]) => action === possible[0])[1].focus();

@@ -5,6 +5,8 @@
 
 export const FRAME_MS = 40;
 const KEY_FRAME_MS = 2000;
+/** The encoder follows the source to a size that has lasted this long. Each change restarts the viewers' players. */
+const RESIZE_MS = 500;
 const SIDE_MAX = 1920;
 const PIXELS_MAX = 1920 * 1088;
 /** The baseline profile, which has no B-frames, at level 4. */
@@ -43,6 +45,8 @@ export class Encoder {
   /** `failed` gets the error of a codec. */
   constructor(video, hasSound, uplink, failed) {
     Object.assign(this, { video, uplink, begun: performance.now(), keyAt: -Infinity, ratedAt: 0, share: 1, samples: 0, soundMs: 0 });
+    /** When the source last had a new picture, and when the encoder last gave one. */
+    [this.movedAt, this.encodedAt] = [this.begun, this.begun];
     this.pictures = new VideoEncoder({ output: (chunk, about) => this.sendPicture(chunk, about), error: failed });
     if (!hasSound) return;
     this.sound = new AudioEncoder({ output: (chunk) => this.sendSound(chunk), error: failed });
@@ -65,14 +69,25 @@ export class Encoder {
     }
     const keyFrame = this.configure() || now - this.keyAt >= KEY_FRAME_MS - FRAME_MS / 2;
     if (keyFrame) this.keyAt = now;
-    const frame = new VideoFrame(this.video, { timestamp: Math.round(now) * 1000 });
+    const captured = new VideoFrame(this.video);
+    if (captured.timestamp !== this.capturedAt) [this.capturedAt, this.movedAt] = [captured.timestamp, performance.now()];
+    const frame = new VideoFrame(captured, { timestamp: Math.round(now) * 1000 });
+    captured.close();
     this.pictures.encode(frame, { keyFrame });
     frame.close();
   }
 
+  /** The size of the source, once that has stopped changing. */
+  settledSize() {
+    const size = [this.video.videoWidth, this.video.videoHeight];
+    if (`${size}` !== `${this.newestSize}`) [this.newestSize, this.resizedAt] = [size, performance.now()];
+    if (!this.size || performance.now() - this.resizedAt >= RESIZE_MS) this.size = size;
+    return this.size;
+  }
+
   /** Fits the encoder to the size of the source and to the uplink. Returns whether the size has changed. */
   configure() {
-    const { videoWidth, videoHeight } = this.video;
+    const [videoWidth, videoHeight] = this.settledSize();
     const scale = Math.min(1, SIDE_MAX / Math.max(videoWidth, videoHeight), Math.sqrt(PIXELS_MAX / (videoWidth * videoHeight)));
     const [width, height] = [videoWidth, videoHeight].map((side) => Math.max(16, 2 * Math.floor(side * scale / 2)));
     const bitrate = Math.round(Math.max(RATE_MIN, this.share * Math.max(BITS_PER_PIXEL_S * width * height, 4 * RATE_MIN)));
@@ -97,6 +112,7 @@ export class Encoder {
 
   sendPicture(chunk, about) {
     const [ms, record] = [Math.round(chunk.timestamp / 1000), about?.decoderConfig?.description];
+    this.encodedAt = performance.now();
     if (record) this.uplink.send(9, ms, [0x17, 0, 0, 0, 0], new Uint8Array(record));
     this.uplink.send(9, ms, [chunk.type === 'key' ? 0x17 : 0x27, 1, 0, 0, 0], bytesOf(chunk));
     this.uplink.flush();

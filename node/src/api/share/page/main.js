@@ -1,112 +1,104 @@
-// The page for sharing: gets a secret, captures a screen or a camera, and keeps a session with the node going.
+// The page for sharing: gets a secret, settles the name and the microphone, and captures a screen or a camera.
 
-import { showInvitation } from '../page/invite.js';
-import { Encoder, FRAME_MS, SAMPLE_RATE, abilities } from './encoder.js';
-import { Uplink, ask } from './uplink.js';
+import { at, say, show } from './board.js';
+import { FRAME_MS, abilities } from './encoder.js';
+import { REFUSALS, REOPEN, Share, TAKEN } from './share.js';
+import { ask, endClosed } from './uplink.js';
 
-const AGAIN_MS = 1000;
-/** A page that waited for the name would go on air when nobody expects it. */
-const TAKEN = 'Somebody else shares under this name, so you are not sharing. Choose another name, or try again later.';
-/** What ends a share for good, by the node's error code. After other errors the page begins a new session. */
-const REFUSALS = {
-  already_published: TAKEN,
-  conflict: TAKEN,
-  taken_over: TAKEN,
-  denied: 'This page is no longer admitted. Open it anew.',
-  forbidden: 'This node may not share under this name.',
-  invalid_name: 'A name has letters, digits, dots, hyphens and slashes, and no spaces.',
-};
+/** A microphone that was opened for a capture that does not follow is closed after this long. */
+const READY_MS = 60000;
 
-const at = (id) => document.getElementById(id);
-const show = (id) => ['login', 'choice', 'running'].forEach((part) => { at(part).hidden = part !== id; });
-const say = (words) => { if (at('state').textContent !== words) at('state').textContent = words; };
 const can = await abilities();
-let [secret, share] = [sessionStorage.getItem('secret'), null];
+let [secret, share, isBeginning] = [sessionStorage.getItem('secret'), null, false];
+/** What is settled while the page waits for a second click: `{place, microphone, timer}`. */
+let ready = null;
 
-/** A running share. It outlives its sessions, so nobody has to choose the screen again when the network has been away. */
-class Share {
-  constructor(track, streams) {
-    Object.assign(this, { track, streams, retryAt: 0, encoder: null, uplink: null });
-    at('preview').srcObject = new MediaStream(streams[0].getVideoTracks());
-    at('preview').play().catch(() => {});
-    streams[0].getVideoTracks()[0].addEventListener('ended', () => this.stop(''));
-    const sounds = streams.filter((stream) => can.sound && stream.getAudioTracks().length);
-    // If mixing fails, the encoder sends silence.
-    if (sounds.length) this.mix(sounds).catch(() => {});
-    this.ticker = new Worker('share/ticker.js');
-    this.ticker.onmessage = () => this.tick();
-    this.ticker.postMessage(FRAME_MS);
-  }
+/** The nearest name that a track may have: `Französisch 7b` becomes `Franzosisch-7b`. */
+function spell(name) {
+  const plain = name.replaceAll('ß', 'ss').normalize('NFKD').replace(/\p{M}/gu, '');
+  return plain.replace(/[^\w./-]+/g, '-').replace(/([./])\1+/g, '$1').replace(/^[./-]+|[./-]+$/g, '');
+}
 
-  async mix(streams) {
-    this.audio = new AudioContext({ sampleRate: SAMPLE_RATE });
-    await this.audio.audioWorklet.addModule('share/tap.js');
-    const tap = new AudioWorkletNode(this.audio, 'tap', { channelCount: 2, channelCountMode: 'explicit' });
-    tap.port.onmessage = ({ data }) => this.encoder?.takeSound(data);
-    this.inputs = streams.map((stream) => this.audio.createMediaStreamSource(stream));
-    this.inputs.forEach((input) => input.connect(tap));
-    // The tap writes silence. Some browsers run only the nodes that lead to an output.
-    tap.connect(this.audio.destination);
-  }
-
-  tick() {
-    if (share !== this || !at('preview').videoWidth || performance.now() < this.retryAt) return;
-    try {
-      this.uplink ??= new Uplink(secret, this.track, (error) => this.fail(error));
-      this.encoder ??= new Encoder(at('preview'), Boolean(this.audio), this.uplink, (error) => this.fail(error));
-      this.encoder.tick();
-      if (this.uplink.number === 0) return;
-      const isSlow = this.encoder.share < 0.5 || this.uplink.backlog() > AGAIN_MS;
-      say(`You are sharing${this.audio ? '' : ', without sound'}.${isSlow ? ' The network is slow.' : ''}`);
-    } catch (error) {
-      this.fail(error);
+/** What the node says of the name in the field; or `null`, after saying why the name will not do. */
+async function checkName() {
+  const name = at('track').value.trim();
+  let words = TAKEN;
+  try {
+    await endClosed(secret);
+    // A browser drops a lone dot from a path.
+    const place = await ask(secret, `sharing?track=${encodeURIComponent(name === '.' ? '' : name)}`);
+    if (!place.is_taken) return place;
+  } catch (error) {
+    words = REFUSALS[error.refusal] ?? `The node does not answer. ${REOPEN}`;
+    if (error.refusal === 'invalid_name') {
+      at('track').value = spell(name);
+      words = spell(name) ? `A name has only A to Z, digits and . _ - /. Click again to share as “${spell(name)}”.` : 'Give the lesson a name of A to Z and digits.';
     }
   }
+  say(words, 'bad');
+  at('track').focus();
+  return null;
+}
 
-  fail(error) {
-    this.endSession();
-    this.retryAt = performance.now() + AGAIN_MS;
-    if (REFUSALS[error.refusal]) this.stop(REFUSALS[error.refusal]);
-    else say(`Interrupted, trying again (${error.message})`);
+/** Settles all that could ask or fail behind the shared window. A microphone that is missing or refused is no obstacle. */
+async function prepare() {
+  const place = await checkName();
+  if (!place) return;
+  let microphone = null;
+  if (at('microphone').checked && can.sound) {
+    say('Answer the browser’s question about the microphone.');
+    microphone = await navigator.mediaDevices.getUserMedia({ audio: true }).catch(() => null);
   }
+  ready = { place, microphone, timer: setTimeout(unprepare, READY_MS) };
+}
 
-  endSession() {
-    this.encoder?.close();
-    this.uplink?.close();
-    [this.encoder, this.uplink] = [null, null];
-  }
+function unprepare() {
+  clearTimeout(ready?.timer);
+  ready?.microphone?.getTracks().forEach((track) => track.stop());
+  ready = null;
+}
 
-  stop(words) {
-    this.endSession();
-    this.ticker.terminate();
-    this.audio?.close();
-    this.streams.flatMap((stream) => stream.getTracks()).forEach((track) => track.stop());
-    [share, at('preview').srcObject] = [null, null];
-    show('choice');
-    say(words);
+/** Shares what `capture` gives. Capturing a screen `needsClick`: one that is only a few seconds old. */
+async function begin(capture, needsClick) {
+  const wasReady = Boolean(ready);
+  if (!wasReady) await prepare();
+  if (!ready) return;
+  const { place, microphone, timer } = ready;
+  const hasClick = navigator.userActivation?.isActive ?? true;
+  clearTimeout(timer);
+  try {
+    say('Choose what to share.');
+    const streams = [await capture(), microphone].filter(Boolean);
+    ready = null;
+    share = new Share(secret, place, streams, can.sound, (words) => {
+      show('choice');
+      say(words || 'Sharing has stopped. The class sees nothing.', words && 'bad');
+    });
+    show('running');
+    if (location.protocol === 'https:') localStorage.setItem('track', place.track);
+  } catch (error) {
+    if (needsClick && !wasReady && ready && (!hasClick || error.name === 'InvalidStateError')) {
+      ready.timer = setTimeout(unprepare, READY_MS);
+      say('Now click “Share a screen or window” again.');
+      return;
+    }
+    unprepare();
+    say(error.name === 'NotAllowedError' ? 'The browser was not allowed to share.' : `Nothing to share: ${error.message}`, 'bad');
   }
 }
 
-/** Shares what `capture` gives. A microphone that is missing or refused is no obstacle. */
-async function begin(capture) {
-  const track = at('track').value.trim();
-  try {
-    const streams = [await capture()];
-    if (at('microphone').checked && can.sound) streams.push(...await navigator.mediaDevices.getUserMedia({ audio: true }).then((stream) => [stream], () => []));
-    share?.stop('');
-    share = new Share(track, streams);
-    // The browser's own "stop sharing" may have come while it asked for the microphone.
-    if (streams[0].getVideoTracks()[0].readyState === 'ended') {
-      share.stop('');
-      return;
-    }
-  } catch (error) {
-    say(error.name === 'NotAllowedError' ? 'The browser was not allowed to share.' : `Nothing to share: ${error.message}`);
-    return;
-  }
-  show('running');
-  const { address } = await ask(secret, 'sharing').catch(() => ({}));
-  showInvitation(at('invitation'), track, address);
+function onClick(id, capture, needsClick) {
+  at(id).addEventListener('click', async () => {
+    if (isBeginning) return;
+    isBeginning = true;
+    await begin(capture, needsClick).finally(() => { isBeginning = false; });
+  });
+}
+
+/** The name to begin with. Several teachers use one node over HTTPS, so there each browser has a name of its own. */
+function defaultName(named) {
+  if (location.protocol !== 'https:') return named;
+  return localStorage.getItem('track') ?? `${named}-${1000 + crypto.getRandomValues(new Uint32Array(1))[0] % 9000}`;
 }
 
 /** Tries the secret. On loopback it comes from `banyan share`; over HTTPS it is the key that the user types. */
@@ -114,11 +106,11 @@ async function enter(words) {
   try {
     const { track } = await ask(secret, 'sharing');
     sessionStorage.setItem('secret', secret);
-    at('track').value = new URLSearchParams(location.search).get('track') ?? track;
+    at('track').value = new URLSearchParams(location.search).get('track') ?? defaultName(track);
     show('choice');
     say('');
   } catch (error) {
-    say(error.refusal ? words : 'The node does not answer.');
+    say(error.refusal ? words : 'The node does not answer.', 'bad');
   }
 }
 
@@ -126,7 +118,7 @@ async function start() {
   const ticket = location.hash.slice(1);
   history.replaceState(null, '', location.pathname + location.search);
   if (!can.video || !navigator.mediaDevices) {
-    say('This browser cannot share. It needs WebCodecs with H.264, as Chrome and Edge have.');
+    say('This browser cannot share. It needs WebCodecs with H.264, as Chrome, Edge and Firefox have.', 'bad');
   } else if (location.protocol === 'https:') {
     show('login');
     if (secret) await enter('');
@@ -139,8 +131,10 @@ async function start() {
 
 const frameRate = 1000 / FRAME_MS;
 at('screen-button').hidden = !navigator.mediaDevices?.getDisplayMedia;
-at('screen-button').addEventListener('click', () => begin(() => navigator.mediaDevices.getDisplayMedia({ video: { frameRate }, audio: true })));
-at('camera-button').addEventListener('click', () => begin(() => navigator.mediaDevices.getUserMedia({ video: { frameRate, width: 1280, facingMode: 'environment' } })));
+onClick('screen-button', () => navigator.mediaDevices.getDisplayMedia({ video: { frameRate }, audio: true }), true);
+onClick('camera-button', () => navigator.mediaDevices.getUserMedia({ video: { frameRate, width: 1280, facingMode: 'environment' } }), false);
+for (const id of ['track', 'microphone']) at(id).addEventListener('input', unprepare);
+at('mute').addEventListener('click', () => share.mute(!share.isMuted));
 at('stop').addEventListener('click', () => share?.stop(''));
 at('login').addEventListener('submit', (event) => {
   event.preventDefault();

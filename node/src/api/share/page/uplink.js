@@ -10,12 +10,18 @@ const GIVE_UP_MS = 5000;
 const BODY_BYTES_MAX = 4 * 1024 * 1024;
 
 /** Sends a request with the secret; throws what the node says is wrong. */
-export async function ask(secret, path, options = {}) {
+async function request(secret, path, options = {}) {
   const headers = { authorization: `Bearer ${encodeURIComponent(secret)}` };
   const response = await fetch(path, { headers, signal: AbortSignal.timeout(REQUEST_MS), ...options });
-  const { data } = response.status === 204 ? {} : await response.json();
-  if (!response.ok) throw Object.assign(new Error(data.message), { refusal: data.code });
-  return data;
+  if (response.ok) return response;
+  const { data } = await response.json();
+  throw Object.assign(new Error(data.message), { refusal: data.code });
+}
+
+/** The data in the answer to a request, if it has any. */
+export async function ask(secret, path, options) {
+  const response = await request(secret, path, options);
+  return response.status === 204 ? undefined : (await response.json()).data;
 }
 
 /** The paths of this page's closed sessions that the node may still have. */
@@ -27,6 +33,9 @@ async function end(secret, path) {
   unended.delete(path);
 }
 
+/** Ends the closed sessions of this page, which would look like somebody else's. */
+export const endClosed = (secret) => Promise.all([...unended].map((path) => end(secret, path)));
+
 export class Uplink {
   /** `failed` gets the error that has ended the session. */
   constructor(secret, track, failed) {
@@ -37,6 +46,11 @@ export class Uplink {
   /** The age of the oldest tag that the node has not confirmed, in milliseconds. */
   backlog() {
     return this.queue.length ? performance.now() - this.queue[0].at : 0;
+  }
+
+  /** The newest key frame that the node has published, behind its configuration and that one's length. Empty if there is none. */
+  async keyFrame() {
+    return new Uint8Array(await (await request(this.secret, `${this.path}&picture=`)).arrayBuffer());
   }
 
   /** Queues a tag of `type` 8 (sound) or 9 (video), whose body is `parts`. */
@@ -66,6 +80,7 @@ export class Uplink {
       }
       this.queue.splice(0, tags.length);
       this.number += 1;
+      this.answeredAt = Date.now();
     }
     this.isBusy = false;
   }
@@ -74,8 +89,7 @@ export class Uplink {
   async post(body) {
     for (;;) {
       try {
-        // An earlier session of this page would look like somebody else's.
-        if (this.number === 0) await Promise.all([...unended].map((path) => end(this.secret, path)));
+        if (this.number === 0) await endClosed(this.secret);
         if (this.isClosed) return;
         this.hasPosted = true;
         await ask(this.secret, `${this.path}&number=${this.number}`, { method: 'POST', body });

@@ -1,0 +1,83 @@
+//! How many watch a track in the whole mesh, and whether it is recorded. The page for sharing shows both.
+//!
+//! The sharing node asks the members of the track's tree by the question [`QUESTION`], whose payload is the track's name.
+
+use std::time::Duration;
+
+use banyan_gossip::TrackName;
+use banyan_topics::Outcome;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Node,
+    topics::{AskOptions, Target},
+};
+
+const QUESTION: &str = "banyan/turnout";
+/// Maximum number of members that are asked.
+const MEMBERS_MAX: usize = 64;
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The viewers and recorders of a track, at one node or at all.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(in super::super) struct Turnout {
+    viewers: usize,
+    /// The number of nodes that record the track at the moment, and of those that should but cannot.
+    recording: usize,
+    failing: usize,
+    /// The number of members that were not asked, or did not answer in time.
+    unknown: usize,
+}
+
+impl Turnout {
+    fn here(node: &Node, track: &str) -> Self {
+        let mut turnout = Self { viewers: node.video.viewers().remove(track).unwrap_or(0), ..Self::default() };
+        if let Some(recorder) = node.video.recorders().iter().find(|recorder| recorder.track == track) {
+            turnout.recording = recorder.is_recording().into();
+            turnout.failing = recorder.trouble.is_some().into();
+        }
+        turnout
+    }
+
+    const fn add(&mut self, other: &Self) {
+        self.viewers = self.viewers.saturating_add(other.viewers);
+        self.recording = self.recording.saturating_add(other.recording);
+        self.failing = self.failing.saturating_add(other.failing);
+    }
+}
+
+/// Answers other nodes, from this node's first viewer or recorder until it has left.
+pub(crate) async fn answer(node: Node) {
+    node.video.used().await;
+    let Ok(mut responder) = node.answer(QUESTION) else { return };
+    while let Some(question) = responder.next().await {
+        let turnout = Turnout::here(&node, str::from_utf8(&question.payload).unwrap_or_default());
+        // The asker may have given up.
+        let _ = responder.reply(&question, serde_json::to_vec(&turnout).expect("it has no maps"));
+    }
+}
+
+pub(in super::super) async fn survey(node: &Node, track: &TrackName) -> Turnout {
+    let mut turnout = Turnout::here(node, track.as_str());
+    let members = node.tree(track).await.map(|tree| tree.nodes).unwrap_or_default();
+    let members =
+        members.iter().filter_map(|member| member.peer_id.parse().ok()).filter(|peer| *peer != node.peer_id());
+    let members: Vec<Target> = members.map(Target::Peer).collect();
+    if members.is_empty() {
+        return turnout;
+    }
+    turnout.unknown = members.len();
+    let options =
+        members.into_iter().take(MEMBERS_MAX).fold(AskOptions::default().timeout(ASK_TIMEOUT), AskOptions::to);
+    let Ok(mut answers) = node.ask_peers(QUESTION, track.to_string(), options).await else { return turnout };
+    while let Some(answer) = answers.next().await {
+        match answer.outcome {
+            Outcome::Answered(theirs) => turnout.add(&serde_json::from_slice(&theirs).unwrap_or_default()),
+            // A node without a responder has had neither a viewer nor a recorder.
+            Outcome::NoResponder => {}
+            _ => continue,
+        }
+        turnout.unknown = turnout.unknown.saturating_sub(1);
+    }
+    turnout
+}

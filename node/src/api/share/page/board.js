@@ -1,0 +1,54 @@
+// What the teacher reads: the state, how many watch, whether the lesson is recorded, and the invitation.
+
+import { showInvitation } from '../page/invite.js';
+
+export const at = (id) => document.getElementById(id);
+export const show = (id) => ['login', 'choice', 'running'].forEach((part) => { at(part).hidden = part !== id; });
+
+function write(id, words, level = '') {
+  if (at(id).textContent !== words) at(id).textContent = words;
+  at(id).className = level;
+}
+
+/** Shows the state; `level` is `good`, `warn` or `bad`. The title repeats it, because the tab is hidden during a lesson. */
+export function say(words, level = '') {
+  write('state', words, level);
+  const title = level ? words : 'Share';
+  if (document.title !== title) document.title = title;
+}
+
+/** Shows what the node knows of viewers and recorders; nothing for `null`. */
+export function showTurnout(turnout) {
+  write('viewers', turnout ? `${turnout.unknown ? 'At least ' : ''}${turnout.viewers} watching` : '');
+  if (!turnout) write('recorded', '');
+  else if (turnout.recording) write('recorded', '● Recorded', 'on');
+  else if (turnout.failing) write('recorded', 'Recording fails', 'warn');
+  else write('recorded', turnout.unknown ? 'No recording known' : 'Not recorded');
+}
+
+/** The QR code of one lesson, and the choice among the node's addresses. */
+export class Invitation {
+  constructor(track) {
+    Object.assign(this, { track, addresses: null, secret: null });
+    at('invitation').replaceChildren();
+    at('others').hidden = true;
+    at('address').onchange = () => this.draw();
+  }
+
+  /** `secret` opens the lesson without the port's password. The first one stays, so that the code does not change. */
+  update(addresses, secret) {
+    if (`${addresses}` === this.addresses) return;
+    this.addresses = `${addresses}`;
+    this.secret ??= secret;
+    // An address by which this browser has reached the node from another machine is proven.
+    const proven = addresses.find((address) => new URL(address).hostname === location.hostname);
+    const chosen = [at('address').value, proven].find((address) => addresses.includes(address)) ?? addresses[0];
+    at('address').replaceChildren(...addresses.map((address) => new Option(new URL(address).host, address, false, address === chosen)));
+    at('others').hidden = addresses.length < 2;
+    this.draw();
+  }
+
+  draw() {
+    showInvitation(at('invitation'), this.track, at('address').value, this.secret ? `?only=${this.secret}` : '?only');
+  }
+}

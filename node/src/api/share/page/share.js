@@ -1,0 +1,149 @@
+// A running share. It outlives its sessions, so nobody has to choose the screen again when the network or the node has been away.
+
+import { Invitation, at, say, showTurnout } from './board.js';
+import { Encoder, FRAME_MS, SAMPLE_RATE } from './encoder.js';
+import { prove } from './proof.js';
+import { Uplink, ask } from './uplink.js';
+
+const AGAIN_MS = 1000;
+const LOOK_MS = 2000;
+/** After this long without a new picture, from the source or at the node, the page no longer says that it shares. */
+const STALL_MS = 3000;
+/** A page that waited longer for its node, or at all for its name, would go on air when nobody expects it. */
+const AWAY_MS = 120000;
+export const TAKEN = 'Somebody else shares under this name. Choose another name, or try again later.';
+export const REOPEN = location.protocol === 'https:' ? 'Open this page anew.' : 'Run `banyan share` again.';
+/** What ends a share for good, by the node's error code. After other errors the page begins a new session. */
+export const REFUSALS = {
+  already_published: TAKEN,
+  conflict: TAKEN,
+  taken_over: TAKEN,
+  denied: `This page is no longer admitted. ${REOPEN}`,
+  forbidden: 'This node may not share under this name.',
+};
+
+export class Share {
+  /** `place` is what the node has said of the track; the first of `streams` has the video; `stopped` gets the last words. */
+  constructor(secret, place, streams, hasSound, stopped) {
+    Object.assign(this, { secret, place, streams, stopped, track: place.track, retryAt: 0, lookAt: 0, awaySince: null, isOver: false });
+    Object.assign(this, { encoder: null, uplink: null, isProven: false, turnout: null, isMuted: false });
+    [this.source] = streams[0].getVideoTracks();
+    at('preview').srcObject = new MediaStream([this.source]);
+    at('preview').play().catch(() => {});
+    this.source.addEventListener('ended', () => this.stop(''));
+    const sounds = streams.filter((stream) => hasSound && stream.getAudioTracks().length);
+    // If mixing fails, the encoder sends silence.
+    if (sounds.length) this.mix(sounds).catch(() => {});
+    at('mute').hidden = sounds.length === 0;
+    this.mute(false);
+    this.invitation = new Invitation(this.track);
+    showTurnout(null);
+    say('Waiting for the first picture…');
+    this.ticker = new Worker('share/ticker.js');
+    this.ticker.onmessage = () => this.tick();
+    this.ticker.postMessage(FRAME_MS);
+  }
+
+  async mix(streams) {
+    this.audio = new AudioContext({ sampleRate: SAMPLE_RATE });
+    await this.audio.audioWorklet.addModule('share/tap.js');
+    const tap = new AudioWorkletNode(this.audio, 'tap', { channelCount: 2, channelCountMode: 'explicit' });
+    tap.port.onmessage = ({ data }) => this.encoder?.takeSound(data);
+    this.inputs = streams.map((stream) => this.audio.createMediaStreamSource(stream));
+    this.inputs.forEach((input) => input.connect(tap));
+    // The tap writes silence. Some browsers run only the nodes that lead to an output.
+    tap.connect(this.audio.destination);
+  }
+
+  mute(isMuted) {
+    this.isMuted = isMuted;
+    for (const track of this.streams.flatMap((stream) => stream.getAudioTracks())) track.enabled = !isMuted;
+    at('mute').setAttribute('aria-pressed', isMuted);
+    at('mute').textContent = isMuted ? 'Unmute' : 'Mute';
+  }
+
+  tick() {
+    if (this.isOver || !at('preview').videoWidth || performance.now() < this.retryAt) return;
+    // The wall clock also runs while the lid is closed.
+    if (Date.now() - (this.awaySince ?? Date.now()) > AWAY_MS) {
+      this.stop('Sharing was interrupted for two minutes, and has stopped.');
+      return;
+    }
+    try {
+      if (!this.uplink) this.beginSession();
+      this.encoder.tick();
+    } catch (error) {
+      this.fail(error);
+      return;
+    }
+    if (!this.isProven) return;
+    say(...this.state());
+    if (performance.now() >= this.lookAt) this.look();
+  }
+
+  beginSession() {
+    const uplink = new Uplink(this.secret, this.track, (error) => this.fail(error));
+    this.uplink = uplink;
+    this.encoder = new Encoder(at('preview'), Boolean(this.audio), uplink, (error) => this.fail(error));
+    prove(uplink).then((isProven) => {
+      if (uplink.isClosed) return;
+      if (isProven) [this.isProven, this.awaySince] = [true, null];
+      else this.stop('This browser makes video that viewers cannot play, so nothing is shared. Try another browser.');
+    });
+  }
+
+  /** The words and the level of the state of a proven session. */
+  state() {
+    const { encoder, uplink, place } = this;
+    const now = performance.now();
+    if (uplink.backlog() > STALL_MS) return ['No picture reaches the node. Trying again…', 'bad'];
+    if (now - encoder.encodedAt > STALL_MS) return ['The browser gives no picture at the moment.', 'bad'];
+    // Screens and tabs send nothing while they do not change. A window does, unless it is minimised.
+    if (this.source.getSettings().displaySurface === 'window' && now - encoder.movedAt > STALL_MS) return ['The class sees a still picture. Is the shared window minimised?', 'warn'];
+    const isHidden = place.addresses.length === 0 && !this.turnout?.viewers;
+    if (isHidden && !place.has_port) return ['The node has your picture, but nobody can watch yet.', 'warn'];
+    const isSlow = encoder.share < 0.5 || uplink.backlog() > AGAIN_MS;
+    const notes = [isHidden && 'Only this machine can watch.', !this.audio && 'There is no sound.', this.isMuted && 'The sound is muted.', isSlow && 'The network is slow.'];
+    return [['You are sharing.', ...notes].filter(Boolean).join(' '), isSlow || isHidden ? 'warn' : 'good'];
+  }
+
+  /** Asks the node who watches and records, and for its addresses, which change when a laptop joins another network. */
+  async look() {
+    const { uplink } = this;
+    this.lookAt = Infinity;
+    const answers = [ask(this.secret, uplink.path), ask(this.secret, `sharing?track=${encodeURIComponent(this.track)}`)];
+    const [turnout, place] = await Promise.all(answers).catch(() => [null, this.place]);
+    this.lookAt = performance.now() + LOOK_MS;
+    if (uplink.isClosed) return;
+    [this.turnout, this.place] = [turnout, place];
+    showTurnout(turnout);
+    if (turnout) this.invitation.update(place.addresses, turnout.invitation);
+  }
+
+  fail(error) {
+    if (this.isOver) return;
+    this.awaySince ??= this.uplink?.answeredAt ?? Date.now();
+    this.endSession();
+    this.retryAt = performance.now() + AGAIN_MS;
+    if (REFUSALS[error.refusal]) this.stop(REFUSALS[error.refusal]);
+    else say(`Interrupted: the class sees nothing. Trying again… (${error.message})`, 'bad');
+  }
+
+  endSession() {
+    this.encoder?.close();
+    this.uplink?.close();
+    [this.encoder, this.uplink, this.isProven] = [null, null, false];
+    showTurnout(null);
+  }
+
+  stop(words) {
+    if (this.isOver) return;
+    this.isOver = true;
+    this.endSession();
+    this.ticker.terminate();
+    this.audio?.close();
+    this.streams.flatMap((stream) => stream.getTracks()).forEach((track) => track.stop());
+    at('preview').srcObject = null;
+    this.stopped(words);
+  }
+}

@@ -1,0 +1,271 @@
+//! A lesson from end to end: what the teacher's page says and survives, what an assembly gets, and playing the recording.
+
+#![cfg(feature = "video")]
+
+use std::{
+    fs,
+    io::{Read, Write},
+    net::TcpStream,
+    path::Path,
+};
+
+use serde_json::Value;
+
+use crate::kit::{
+    fleet::has,
+    process::{LIMIT, until},
+    stage::{Source, Stage, ask},
+    webdriver::Browser,
+};
+
+/// A window whose size the test can change, and a microphone. `asked` lists what the page has asked for.
+const DEVICES: &str = "window.asked = [];
+    navigator.mediaDevices.getDisplayMedia = async () => {
+        asked.push('screen');
+        window.canvas = Object.assign(document.createElement('canvas'), { width: 160, height: 90 });
+        window.painter = setInterval(() => canvas.getContext('2d').fillRect(0, 0, 99, 99), 200);
+        const stream = canvas.captureStream();
+        stream.getTracks()[0].getSettings = () => ({ displaySurface: 'window' });
+        return stream;
+    };
+    navigator.mediaDevices.getUserMedia = async () => {
+        asked.push('microphone');
+        return window.microphone = new AudioContext().createMediaStreamDestination().stream;
+    };";
+const SHARES: &str = "You are sharing.";
+
+fn has_browser() -> bool {
+    has("chromedriver") && has("chromium")
+}
+
+fn holds(browser: &mut Browser, condition: &str) {
+    until(condition, || browser.run(&format!("return Boolean({condition})")) == true);
+}
+
+fn says(browser: &mut Browser, words: &str) {
+    holds(browser, &format!("document.body.innerText.includes('{words}')"));
+}
+
+fn click(browser: &mut Browser, selector: &str) {
+    holds(browser, &format!("document.querySelector('{selector}')?.checkVisibility()"));
+    browser.run(&format!("document.querySelector('{selector}').click()"));
+}
+
+fn printed(stage: &Stage, words: &[&str]) -> String {
+    String::from_utf8(stage.node.run(words).stdout).expect("it is text").trim().to_owned()
+}
+
+/// A browser at the page for sharing the track `t`. `script` runs before the page's own.
+fn open_teacher(stage: &Stage, script: &str) -> Browser {
+    let mut browser = Browser::open(900, 700);
+    browser.run_before_pages(&format!("{DEVICES}{script}"));
+    browser.go(&printed(stage, &["share", "t", "--print"]));
+    holds(&mut browser, "document.getElementById('track').value");
+    browser
+}
+
+#[test]
+fn page_asks_before_the_capture_tells_what_the_class_gets_and_outlives_its_node() {
+    if !has_browser() {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let desk = Stage::start(folder.path(), "a", &[]);
+    let mut teacher = open_teacher(&desk, "");
+    for (name, words) in [("", "Give the lesson a name"), ("Französisch 7b", "Franzosisch-7b")] {
+        teacher.run(&format!("document.getElementById('track').value = '{name}'"));
+        click(&mut teacher, "#screen-button");
+        says(&mut teacher, words);
+    }
+    assert_eq!(teacher.run("return asked.join()"), "");
+    click(&mut teacher, "#screen-button");
+    says(&mut teacher, SHARES);
+    says(&mut teacher, "Not recorded");
+    assert_eq!(teacher.run("return asked.join()"), "microphone,screen");
+
+    let kept = folder.path().join("kept").display().to_string();
+    let peer = desk.node.address();
+    let settings =
+        ["--bootstrap", &peer, "--record", "Franzosisch-7b", "--record-quota", "9MiB", "--record-dir", &kept];
+    let other = Stage::start(folder.path(), "b", &settings);
+    let _viewers = [&desk, &other].map(|stage| request(&stage.address("http"), "/live/Franzosisch-7b.ts", ""));
+    says(&mut teacher, "2 watching");
+    says(&mut teacher, "Recorded");
+
+    click(&mut teacher, "#mute");
+    holds(&mut teacher, "!microphone.getTracks()[0].enabled");
+
+    drop(desk);
+    says(&mut teacher, "Interrupted");
+    let _desk = Stage::start(folder.path(), "a", &[]);
+    says(&mut teacher, SHARES);
+
+    teacher.run("clearInterval(painter)");
+    says(&mut teacher, "minimised");
+}
+
+#[test]
+fn page_never_says_that_it_shares_video_that_cannot_be_decoded() {
+    if !has_browser() {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let desk = Stage::start(folder.path(), "a", &[]);
+    // Each picture keeps the length and the kind of its first unit and the beginning of a slice, and is noise from there on.
+    let spoil = "EncodedVideoChunk.prototype.copyTo = (bytes) => {
+            bytes.fill(0x80).set([0, 0, (bytes.length - 4) >> 8, bytes.length - 4, 0x65, 0x88, 0x10]);
+        };
+        setInterval(() => { window.hasClaimed ||= document.body.innerText.includes('You are sharing'); }, 20);";
+    let mut teacher = open_teacher(&desk, spoil);
+    click(&mut teacher, "#screen-button");
+    says(&mut teacher, "viewers cannot play");
+    assert_eq!(teacher.run("return hasClaimed"), false);
+}
+
+#[test]
+fn resized_lesson_is_one_recording_that_the_library_plays_from_any_place() {
+    if !has_browser() {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let library = folder.path().join("library");
+    fs::create_dir(&library).expect("it is made");
+    let settings = ["--library", library.to_str().expect("it is text"), "--record", "t", "--record-quota", "99MiB"];
+    let desk = Stage::start(folder.path(), "a", &settings);
+    let mut browser = open_teacher(&desk, "");
+    click(&mut browser, "#screen-button");
+    until("two key frames of the first size", || count_key_frames(&library, 160) >= 2);
+    browser.run("canvas.width = 240");
+    until("two key frames of the second size", || count_key_frames(&library, 240) >= 2);
+    click(&mut browser, "#stop");
+
+    browser.go(&printed(&desk, &["open", "--print"]));
+    holds(&mut browser, r"/\d:\d\d.* · \d+ s · /.test(document.querySelector('.facts')?.textContent)");
+    assert_eq!(browser.run("return document.querySelectorAll('.title').length"), 1);
+    click(&mut browser, "[data-action=play]");
+    holds(&mut browser, "(window.film = document.getElementById('film')).duration > 3");
+    for (place, width) in [("film.duration - 0.3", 240), ("0.5", 160)] {
+        browser.run(&format!("film.pause(); film.currentTime = {place}"));
+        holds(&mut browser, &format!("!film.seeking && film.readyState >= 2 && film.videoWidth === {width}"));
+    }
+    assert_eq!(ask(&desk.address("http"), "GET /v1/library/recordings/t/index", "", b"").0, 404);
+}
+
+/// The key frames of that width in the recordings of `library`.
+fn count_key_frames(library: &Path, width: u16) -> usize {
+    use banyan_node::media::remux::{Event, Kind, Reader};
+    let (mut count, mut is_wanted) = (0, false);
+    for name in fs::read_dir(library).expect("it is there").flatten().map(|entry| entry.file_name()) {
+        let mut reader = Reader::default();
+        let _ = reader.push(&fs::read(library.join(&name).join(&name).with_extension("mp4")).unwrap_or_default());
+        while let Some(event) = reader.next() {
+            match event {
+                Event::Streams(streams) => is_wanted = streams.video.is_some_and(|video| video.size.0 == width),
+                Event::Sample(sample) => count += usize::from(is_wanted && sample.kind == Kind::Video && sample.key),
+            }
+        }
+    }
+    count
+}
+
+/// Sends a request that leaves its connection open, as a browser's does. Returns the connection and the head of the response.
+fn request(address: &str, path: &str, headers: &str) -> (TcpStream, String) {
+    let mut stream = TcpStream::connect(address).expect("it listens");
+    stream.set_read_timeout(Some(LIMIT)).expect("it is not zero");
+    let request = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n{headers}\r\n");
+    stream.write_all(request.as_bytes()).expect("it is taken");
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        let mut byte = [0];
+        stream.read_exact(&mut byte).expect("it is answered");
+        head.push(byte[0].into());
+    }
+    (stream, head)
+}
+
+#[test]
+fn idle_connections_of_an_assembly_keep_nobody_from_the_page() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let stage = Stage::start(folder.path(), "a", &[]);
+    let address = stage.address("http");
+    let mut idle = Vec::new();
+    for _ in 0..300 * 5 {
+        let (stream, head) = request(&address, "/watch/t", "");
+        assert!(head.starts_with("HTTP/1.1 200"), "{head}");
+        if !head.contains("connection: close") {
+            idle.push(stream);
+        }
+    }
+    assert!(!idle.is_empty());
+}
+
+#[test]
+fn invitation_of_a_share_opens_its_track_and_no_other_without_the_password() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let stage = Stage::start(folder.path(), "a", &["--http-password", "secret"]);
+    let page = printed(&stage, &["share", "--print"]);
+    let (port, ticket) = page["http://".len()..].split_once("/#").expect("it has a ticket");
+    let field = |answer: (u16, String), name: &str| {
+        let answer: Value = serde_json::from_str(answer.1.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
+        answer["data"][name].as_str().expect("it has the field").to_owned()
+    };
+    let token = field(ask(port, "POST /session", "", format!(r#"{{"ticket":"{ticket}"}}"#).as_bytes()), "token");
+    let bearer = format!("authorization: Bearer {token}\r\n");
+    assert_eq!(ask(port, "GET /sharing/t?session=1", &bearer, b"").0, 404);
+    assert_eq!(ask(port, "POST /sharing/t?session=1&number=0", &bearer, b"").0, 204);
+    let invitation = field(ask(port, "GET /sharing/t?session=1", &bearer, b""), "invitation");
+
+    let address = stage.address("http");
+    let (_, head) = request(&address, &format!("/watch/t?only={invitation}"), "");
+    let cookie = head.lines().find_map(|line| line.strip_prefix("set-")).expect("it sets a cookie");
+    for (path, status) in [("/page/viewer.js", 200), ("/live/t.mp4", 200), ("/live/u.mp4", 401), ("/v1/tracks", 401)] {
+        assert_eq!(ask(&address, &format!("HEAD {path}"), &format!("{cookie}\r\n"), b"").0, status, "{path}");
+    }
+}
+
+#[test]
+fn viewers_page_says_that_it_waits_and_tries_a_black_screen_again_without_sound() {
+    if !has_browser() {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let stage = Stage::start(folder.path(), "a", &[]);
+    let mut browser = Browser::open(390, 700);
+    // This browser takes video with sound, reports no error, and shows nothing.
+    browser.run_before_pages(
+        "const plain = MediaSource.prototype.addSourceBuffer;
+        MediaSource.prototype.addSourceBuffer = function (type) {
+            return type.includes('mp4a') ? { addEventListener() {}, appendBuffer() {} } : plain.call(this, type);
+        };",
+    );
+    browser.go(&format!("http://{}/watch/t?only", stage.address("http")));
+    holds(&mut browser, "document.getElementById('notice').textContent.includes('Waiting')");
+    assert_eq!(browser.run("return document.getElementById('back').hidden"), true);
+    let _source = Source::start(&stage.node, "t");
+    holds(
+        &mut browser,
+        "document.querySelector('video')?.played.length && !document.getElementById('notice').textContent",
+    );
+    says(&mut browser, "Without sound");
+
+    // The jitter buffer in virtual time. Each burst has the media since the last one; the result is the time spent without data.
+    let standing = |bursts: &str| {
+        format!(
+            "return import('/page/reserve.js').then(({{ Reserve }}) => {{
+                const reserve = new Reserve();
+                let [now, end, position, standing] = [0, 0, 0, 0];
+                for (const burst of {bursts}) {{
+                    if (end) standing += Math.max(0, position + burst - end);
+                    [now, position] = [now + burst, Math.min(position + burst, end)];
+                    reserve.arrive(now, end, false);
+                    end += burst;
+                    position = Math.max(position, reserve.position(now, end) ?? 0);
+                }}
+                return standing;
+            }})"
+        )
+    };
+    for bursts in ["[10, 10, 10, 10]", "[10, 10, 2, 1, 10, 3, 10]"] {
+        assert_eq!(browser.run(&standing(bursts)), 0, "{bursts}");
+    }
+}
