@@ -7,7 +7,7 @@ use mqtt_proto::v5::{Disconnect, DisconnectReasonCode as Reason};
 
 use crate::{
     ConnectionId, Server,
-    record::{self, ENDED},
+    record::{self, ENDED, Witness},
     session::State,
     visits,
 };
@@ -74,7 +74,9 @@ impl Server {
                     "the will of client {client:?} is not published: the client may not write {topic:?}"
                 ));
             }
-            (Some((will, _)), Some(record)) => record::publish_will(topics, now, will, record, session.claimed),
+            (Some((will, _)), Some(record)) => {
+                record::publish_will(topics, now, will, (record, session.claimed), Witness::Server)
+            }
             (Some((will, _)), None) => topics.put(now, will).map(drop),
             (None, _) => Ok(()),
         };

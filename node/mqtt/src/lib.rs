@@ -15,6 +15,7 @@ mod ending;
 mod failover;
 mod limits;
 mod moving;
+mod orphans;
 mod record;
 mod requests;
 mod rights;

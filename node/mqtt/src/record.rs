@@ -7,7 +7,10 @@
 use std::sync::Arc;
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Draft, Message, Now, Packer, RECORDS, STAMP_STEP, Topic, TopicError, Topics, Unpacker};
+use banyan_topics::{
+    Draft, Message, Now, Packer, RECORDS, STAMP_STEP, Topic, TopicError, Topics, Unpacker,
+    unstable::{FACT, GUESS},
+};
 use bytes::Bytes;
 
 use crate::access::User;
@@ -15,8 +18,11 @@ use crate::access::User;
 /// The version of the format, and its first number. Fields may be added at the end.
 const VERSION: u64 = 2;
 /// Offsets from the stamp of a claim: the connection has ended and its will is dealt with; the session has ended too.
-pub(crate) const DISCONNECTED: u64 = 1;
-pub(crate) const ENDED: u64 = 2;
+pub(crate) const DISCONNECTED: u64 = FACT;
+pub(crate) const ENDED: u64 = FACT + 1;
+/// The same two, if the record is closed in the stead of a server that is lost.
+pub(crate) const GUESSED_DISCONNECTED: u64 = GUESS;
+pub(crate) const GUESSED_ENDED: u64 = GUESS + 1;
 
 /// The contents of a record. The record of a session that has ended is empty.
 #[derive(Debug, Clone)]
@@ -74,18 +80,30 @@ pub(crate) fn write(
     topics.put_at(now, Draft { retain: true, qos: 0, ..Draft::new(topic.clone(), payload) }, stamp).map(drop)
 }
 
+/// Who publishes a will.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Witness {
+    /// The server that has seen the connection end.
+    Server,
+    /// A node that has only lost that server.
+    Other,
+}
+
 /// Publishes the will of the connection that has claimed `record` at `claim`. A retained will ranks just above that
 /// connection's last word, not at the present time: the client may have come back since, on a node that is cut off.
 pub(crate) fn publish_will(
     topics: &mut Topics,
     now: Now,
     will: Draft,
-    record: &Topic,
-    claim: u64,
+    (record, claim): (&Topic, u64),
+    witness: Witness,
 ) -> Result<(), TopicError> {
-    let rank =
-        if will.retain { claim.max(stamp(topics, &will.topic)).saturating_add(DISCONNECTED) } else { now.unix_us };
-    topics.put_will(now, will, rank, (record, claim)).map(drop)
+    let (above, mark) = match witness {
+        Witness::Server => (FACT, claim),
+        Witness::Other => (GUESS, claim + GUESS),
+    };
+    let rank = if will.retain { claim.max(stamp(topics, &will.topic)).saturating_add(above) } else { now.unix_us };
+    topics.put_will(now, will, rank, (record, mark)).map(drop)
 }
 
 impl Record {

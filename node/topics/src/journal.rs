@@ -5,10 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use crate::{
-    Message,
-    wire::{Field, Parts, put_message},
-};
+use crate::{Message, wire::Field};
 
 /// The beginning of a file of this version.
 pub const HEADER: &[u8] = b"banyan-values 1\n";
@@ -35,8 +32,7 @@ pub fn append(message: &Arc<Message>, out: &mut Vec<u8>) {
     let at = out.len();
     out.extend([0; 4]);
     // Store an age of 0: the real age is computed from the wall clock when the file is read.
-    // What marks a will is left out, so that the record stays one of version 1.
-    put_message(message, Parts { source: true, will: false }, out, message.born);
+    message.put(out, message.born);
     let length = (out.len() - at - 4) as u32;
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
     let hash = blake3::hash(&out[at..]);

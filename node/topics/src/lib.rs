@@ -34,7 +34,11 @@ pub use name::{Filter, Topic, is_plain_text};
 /// The types that only other crates of Banyan need.
 #[doc(hidden)]
 pub mod unstable {
-    pub use crate::{machine::SharedMessages, scope::Scope};
+    pub use crate::{
+        machine::SharedMessages,
+        message::{FACT, GUESS, RETRACTION},
+        scope::Scope,
+    };
 }
 
 /// Microseconds on the monotonic clock of one node, since its start. Earlier times are negative.

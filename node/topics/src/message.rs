@@ -62,13 +62,34 @@ pub struct Draft {
     pub client: Option<Handle>,
 }
 
+/// Added to the claim in the mark of a will: another node than the client's server has published the will.
+pub const GUESS: u64 = 1;
+/// Added to the claim in the mark of a will: the message is no will, but takes a guess back.
+pub const RETRACTION: u64 = 2;
+/// What a client's own server writes of a connection ranks at least this far above the claim. Guesses rank below.
+pub const FACT: u64 = 4;
+
 /// The MQTT connection to which a will belongs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Will {
     /// The topic of the client's record.
     pub(crate) record: Topic,
-    /// The stamp that the record had during the connection.
+    /// The stamp that the record had during the connection, plus [`GUESS`] or [`RETRACTION`] if the message is one.
     pub(crate) stamp: u64,
+}
+
+impl Will {
+    pub(crate) const fn claim(&self) -> u64 {
+        self.stamp - self.stamp % STAMP_STEP
+    }
+
+    pub(crate) const fn is_guess(&self) -> bool {
+        self.stamp % STAMP_STEP == GUESS
+    }
+
+    pub(crate) const fn is_retraction(&self) -> bool {
+        self.stamp % STAMP_STEP == RETRACTION
+    }
 }
 
 impl Draft {
@@ -147,9 +168,21 @@ impl Message {
         self.will.as_ref().is_some_and(|will| will.record == *record)
     }
 
-    /// Whether `other` is this message, or the same will as another node has published it.
+    /// Whether the message is the will of an MQTT client, or takes one back.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_will(&self) -> bool {
+        self.will.is_some()
+    }
+
+    /// Whether `other` is this message, the same will as another node has published it, or its repetition by a retraction.
     pub(crate) fn is_twin(&self, other: &Self) -> bool {
-        self.id == other.id || (self.will.is_some() && self.will == other.will && self.stamp == other.stamp)
+        let repeats = match (&self.will, &other.will) {
+            (Some(will), _) | (_, Some(will)) if will.is_retraction() => true,
+            (Some(one), Some(other)) => one.record == other.record && one.claim() == other.claim(),
+            _ => false,
+        };
+        self.id == other.id || (repeats && self.draft.payload == other.draft.payload)
     }
 
     /// Whether this last value may be a record that ends a connection. It must not overtake the will: a node that has the record

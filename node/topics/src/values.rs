@@ -51,7 +51,7 @@ pub(crate) struct Entry {
 pub(crate) struct Past {
     /// If the last value is a will: the last one that was none.
     pub(crate) before_will: Option<Arc<Message>>,
-    /// For a client's record: the stamp of the connection whose will was delivered last, and that message.
+    /// For a client's record: the claim of the connection whose will was delivered last, and that message.
     pub(crate) delivered_will: Option<(u64, MessageId)>,
 }
 

@@ -368,7 +368,7 @@ impl Field for Added {
 
 impl Field for Arc<Message> {
     fn put(&self, out: &mut Vec<u8>, now: Micros) {
-        put_message(self, Parts { source: true, will: true }, out, now);
+        put_message(self, true, out, now);
     }
 
     fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
@@ -378,7 +378,7 @@ impl Field for Arc<Message> {
 
 impl Field for Sourceless {
     fn put(&self, out: &mut Vec<u8>, now: Micros) {
-        put_message(&self.0, Parts { source: false, will: true }, out, now);
+        put_message(&self.0, false, out, now);
     }
 
     fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
@@ -386,17 +386,10 @@ impl Field for Sourceless {
     }
 }
 
-/// The optional parts of a message that are to be written.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Parts {
-    pub(crate) source: bool,
-    pub(crate) will: bool,
-}
-
-pub(crate) fn put_message(message: &Message, parts: Parts, out: &mut Vec<u8>, now: Micros) {
+fn put_message(message: &Message, with_source: bool, out: &mut Vec<u8>, now: Micros) {
     let Message { id, draft, stamp, born, will } = message;
-    put_head(parts.source.then(|| id.source()), (id.number, *stamp, *born), out, now);
-    put_body(draft, will.as_deref().filter(|_| parts.will), out);
+    put_head(with_source.then(|| id.source()), (id.number, *stamp, *born), out, now);
+    put_body(draft, will.as_deref(), out);
 }
 
 fn put_head(source: Option<Source>, (number, stamp, born): (u64, u64, Micros), out: &mut Vec<u8>, now: Micros) {

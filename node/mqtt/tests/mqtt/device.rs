@@ -19,6 +19,7 @@ pub(crate) const KEEP_ALIVE: Time = 6 * S;
 pub(crate) struct Device {
     pub(crate) hello: v5::Connect,
     pub(crate) filters: Vec<(&'static str, QoS)>,
+    pub(crate) says_online: bool,
     /// The node that it wants to be connected to; `None` while it is switched off.
     pub(crate) home: Option<usize>,
     /// The node, its epoch, and the connection there.
@@ -69,6 +70,7 @@ impl Mesh {
         self.devices.push(Device {
             hello,
             filters,
+            says_online: true,
             home: None,
             link: None,
             is_connected: false,
@@ -216,7 +218,7 @@ impl Mesh {
         };
         let filters: Vec<_> =
             own.filters.iter().map(|(filter, qos)| ((*filter).try_into().expect("a filter"), options(*qos))).collect();
-        let will = own.hello.last_will.clone();
+        let will = if own.says_online { own.hello.last_will.clone() } else { None };
         for (id, message) in own.sending.clone() {
             let release = || v5::Pubrel::new_success(id.try_into().expect("not 0")).into();
             self.say(

@@ -81,10 +81,7 @@ fn a_will_is_taken_back_for_a_client_that_was_only_cut_off() {
         mesh.isolate(0, 0);
         mesh.run(5 * S);
         let seen = watchers.map(|watcher| mesh.devices[watcher].payloads("up/").join(" "));
-        assert_eq!(
-            (seen, mesh.devices[device].resumed.len()),
-            (["online online".into(), "online offline online".into()], 1)
-        );
+        assert_eq!((seen, mesh.devices[device].resumed.len()), (["online".into(), "online offline online".into()], 1));
     }
 }
 

@@ -11,3 +11,4 @@ mod random;
 mod rights;
 mod saved;
 mod sessions;
+mod wills;

@@ -16,7 +16,7 @@ use crate::{
 /// Seeds that have shown faults.
 const KNOWN: [u64; 12] = [344, 1114, 1153, 1195, 1276, 2170, 2265, 9049, 11342, 20890, 24142, 184_606_504];
 
-fn seeds() -> Vec<u64> {
+pub(crate) fn seeds() -> Vec<u64> {
     let Ok(text) = std::env::var("BANYAN_SEEDS") else { return (0..150).chain(KNOWN).collect() };
     let (from, to) = text.split_once("..").expect("BANYAN_SEEDS is FROM..TO");
     (from.parse().expect("a number")..to.parse().expect("a number")).collect()

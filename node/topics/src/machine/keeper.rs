@@ -3,14 +3,18 @@
 //! Keepers also share *records*: last values below [`RECORDS`], in which MQTT servers tell each other where their clients are.
 //! This module only carries records and reports their changes. `banyan-mqtt` says what they mean.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use banyan_gossip::PeerId;
 use banyan_tree::Right;
 
 use super::{Handle, Now, Subscription, Topics, peers::Peer};
 use crate::{
-    Filter, MILLISECOND, Message, Micros, RECORDS, SECOND, STAMP_STEP, Topic,
+    Filter, MILLISECOND, Message, Micros, RECORDS, SECOND, Topic,
     advert::{Advert, Levels},
     wire::Frame,
 };
@@ -31,11 +35,15 @@ pub(super) struct Keeper {
     since: Micros,
     expects_peers: bool,
     is_starting: bool,
-    is_informed: bool,
-    /// The records that other nodes have changed or contradicted.
+    pub(super) is_informed: bool,
+    /// The records that other nodes have changed.
     changed: BTreeSet<Topic>,
     /// The records of the clients that are connected to this node.
-    present: BTreeSet<Topic>,
+    pub(super) present: BTreeSet<Topic>,
+    /// The open records of this node whose connections another node has taken for dead.
+    pub(super) contradicted: BTreeSet<Topic>,
+    /// The retained wills that are not believed, and not retracted yet, by their topics.
+    pub(super) guesses: BTreeMap<Topic, Arc<Message>>,
 }
 
 impl Topics {
@@ -51,9 +59,17 @@ impl Topics {
         let listener = self.add_listener();
         let expects_peers =
             expects_peers || self.values.below("", None).any(|entry| entry.message.id.writer != self.me.writer);
-        let (changed, present) = Default::default();
-        let (since, is_starting, is_informed) = (self.now, true, false);
-        self.keeper = Some(Keeper { listener, since, expects_peers, is_starting, is_informed, changed, present });
+        self.keeper = Some(Keeper {
+            listener,
+            since: self.now,
+            expects_peers,
+            is_starting: true,
+            is_informed: false,
+            changed: BTreeSet::new(),
+            present: BTreeSet::new(),
+            contradicted: BTreeSet::new(),
+            guesses: BTreeMap::new(),
+        });
         self.values.keep_all(&self.config);
         self.config.filters += 1;
         let filter = Filter::new(&format!("{RECORDS}#")).expect("it is a filter");
@@ -146,6 +162,14 @@ impl Topics {
         self.peers.get(&node).is_some_and(|peer| peer.is_live() && peer.over < epoch)
     }
 
+    /// The time since this node has last heard from `node`; `None` if it has not since its own start.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn silence(&self, node: PeerId) -> Option<Duration> {
+        let heard = self.peers.get(&node)?.heard?;
+        Some(Duration::from_micros((self.now - heard).unsigned_abs()))
+    }
+
     /// The keepers that can be reached, in the order of their ids. This node is among them if it is one.
     pub fn keepers(&self) -> impl Iterator<Item = PeerId> {
         let is_keeper = |peer: &Peer| peer.is_live() && peer.advert.is_keeper && peer.over < peer.advert.epoch;
@@ -176,7 +200,7 @@ impl Topics {
         if entry.message.will.is_some() { entry.past.as_ref()?.before_will.as_ref() } else { Some(&entry.message) }
     }
 
-    /// The next record that another node has changed, or contradicted by a will.
+    /// The next record that another node has changed.
     pub fn poll_changed(&mut self) -> Option<Topic> {
         self.keeper.as_mut()?.changed.pop_first()
     }
@@ -192,29 +216,12 @@ impl Topics {
 
     /// Handles a message that has become the last value of its topic.
     pub(super) fn on_value_kept(&mut self, message: &Message) {
-        let Some(keeper) = self.keeper.as_mut().filter(|_| message.id.source() != self.me) else { return };
-        let contradicted = message.will.as_ref().map(|will| &will.record).filter(|of| keeper.present.contains(*of));
-        if let Some(record) = contradicted.or(Some(message.topic()).filter(|topic| topic.is_record())) {
-            keeper.changed.insert(record.clone());
+        if let Some(keeper) = &mut self.keeper
+            && message.id.source() != self.me
+            && message.topic().is_record()
+        {
+            keeper.changed.insert(message.topic().clone());
             self.woken.insert(keeper.listener);
         }
-    }
-
-    /// Whether to deliver `message`. Not so a will whose client has connected again, or that another node has published too.
-    pub(super) fn admit(&mut self, message: &Message) -> bool {
-        let Some(will) = &message.will else { return true };
-        let source = message.id.source();
-        let is_present = self.keeper.as_ref().is_some_and(|keeper| keeper.present.contains(&will.record));
-        let Some(entry) = self.values.get_mut(&will.record) else { return true };
-        // A record may overtake the log. If the will's own writer knows of a later connection, that began after the will.
-        let is_outlived =
-            entry.message.stamp / STAMP_STEP > will.stamp / STAMP_STEP && entry.message.id.source() != source;
-        let delivered = &mut entry.past.get_or_insert_default().delivered_will;
-        let is_repeated = delivered.is_some_and(|(stamp, id)| stamp == will.stamp && id != message.id);
-        if source != self.me && (is_present || is_outlived || is_repeated) {
-            return false;
-        }
-        *delivered = Some((will.stamp, message.id));
-        true
     }
 }

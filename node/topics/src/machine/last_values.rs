@@ -105,6 +105,9 @@ impl Topics {
     /// Merges a last value; returns `false` if there was no room.
     /// `vouched` is the writer's epoch, or 0 if another node sent it.
     pub(super) fn merge_value(&mut self, message: &Arc<Message>, vouched: u64) -> bool {
+        if self.sets_aside(message) {
+            return true;
+        }
         let (topic, writer) = (message.topic(), message.id.writer);
         let was_orphan = self.values.get(topic).is_some_and(|entry| entry.orphan);
         let merged = self.values.merge(message, writer == self.me.writer, &self.config);

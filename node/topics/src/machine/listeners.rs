@@ -280,8 +280,8 @@ impl Topics {
                 Some(Entry::Value { topic, version, .. }) => {
                     let value = self.values.get(&topic).map(|entry| &entry.message);
                     let is_wanted = |value: &&Arc<Message>| {
-                        value.stamp == version.0
-                            && (value.id.number == version.1 || value.will.is_some())
+                        // A twin replaces a value without another entry.
+                        ((value.stamp, value.id.number) == version || value.is_will())
                             && self.allows(Right::Subscribe, &topic, &self.me.writer)
                     };
                     let Some(value) = value.filter(is_wanted) else { continue };

@@ -17,6 +17,7 @@ mod receive;
 mod roll;
 mod serve;
 mod upkeep;
+mod wills;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -46,6 +46,8 @@ pub(super) struct Peer {
     pub(super) confirmed: Option<Micros>,
     /// When this node's stream to the peer last ended.
     pub(super) parted: Micros,
+    /// When bytes had last come on that stream.
+    pub(super) heard: Option<Micros>,
 }
 
 /// A stream that this node has opened.
@@ -322,6 +324,7 @@ impl Topics {
         if let Some(peer) = self.peers.get_mut(&id) {
             if client.epoch.is_some() {
                 (peer.parted, self.disturbed) = (self.now, self.now);
+                peer.heard = Some(client.heard);
             }
             self.due.losses |= peer.advert.epoch < peer.epoch;
             let has_lasted = client.epoch.is_some() && self.now - client.opened > BACKOFF.1;

@@ -1,0 +1,152 @@
+//! The wills of clients whose server is lost. An *orphan* is an open record for which no running node has a session.
+//!
+//! Such a will is a guess: the server may only be cut off, and the client may be back under another id. So it is not published if
+//! anybody has written on its topic since the server was last heard. `node/topics/src/machine/wills.rs` has what else refutes it.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use banyan_topics::{Draft, Filter, Handle, Item, Message, Now, STAMP_STEP, Subscription, Topic, Topics};
+
+use crate::{
+    Server,
+    record::{self, GUESSED_DISCONNECTED, GUESSED_ENDED, Record, Witness, claim_of},
+};
+
+/// Time for the clients of a lost node to connect elsewhere, before their wills are published.
+const WILL_GRACE: Duration = Duration::from_secs(2);
+/// Each server waits this much longer than the one before it in the order of ids, so that only one publishes a will.
+const TURN: Duration = Duration::from_secs(1);
+/// A server that is noticed to be lost was still running this long before, however quiet it has been.
+const NOTICE_MAX: Duration = Duration::from_secs(10);
+
+/// The orphans, by the topics of their records.
+pub(crate) type Orphans = BTreeMap<Topic, Orphan>;
+
+#[derive(Debug)]
+pub(crate) struct Orphan {
+    /// The stamp of the record.
+    stamp: u64,
+    /// When this server closes the record.
+    due: Instant,
+    /// When the client's server was last known to run; `None` if that was before this node's start.
+    alive: Option<Instant>,
+    /// A listener to the topic of the will, from that time on.
+    listener: Handle,
+}
+
+impl Orphan {
+    /// Whether anybody has written on the topic of `will` since the loss of the server in `found`.
+    fn is_outdated(&self, topics: &mut Topics, now: Now, found: &Record, will: &Draft) -> bool {
+        let is_news =
+            |message: &Message| !message.is_will() && (message.id().writer, message.id().epoch) != found.holder;
+        while let Some(item) = topics.poll_item(now, self.listener) {
+            if matches!(item, Item::Message(message) if is_news(&message)) {
+                return true;
+            }
+        }
+        let Some(value) = topics.value(&will.topic) else { return false };
+        is_news(value) && value.unix_us() > self.stamp && self.alive.is_none_or(|at| topics.age(value) < now.at - at)
+    }
+}
+
+impl Server {
+    /// Returns the record `topic` and its stamp, if its node is gone or is this one, and there is no session for it here.
+    fn orphan(&self, topics: &Topics, topic: &Topic) -> Option<(Record, u64)> {
+        if self.client_of(topic).is_some() || !topic.as_str().starts_with(&record::prefix()) {
+            return None;
+        }
+        let value = topics.value(topic)?;
+        let found = Record::read(topics, value)?;
+        let (node, epoch) = found.holder;
+        (node == topics.me().0 || (found.is_open && !topics.is_running(node, epoch)))
+            .then_some((found, value.unix_us()))
+    }
+
+    /// Sets or clears the time at which this server closes the record `topic` in its holder's stead.
+    pub(crate) fn review_orphan(&mut self, topics: &mut Topics, now: Now, topic: &Topic) {
+        let orphan = self.orphan(topics, topic);
+        let Some(failover) = &mut self.failover else { return };
+        if failover.orphans.get(topic).map(|known| known.stamp) == orphan.as_ref().map(|(_, stamp)| *stamp) {
+            return;
+        }
+        if let Some(known) = failover.orphans.remove(topic) {
+            topics.remove_listener(now, known.listener);
+        }
+        let Some((found, stamp)) = orphan else { return };
+        let turn = topics.keepers().take_while(|node| *node != topics.me().0).count() as u32;
+        let delay = Duration::from_secs(found.will.as_ref().map_or(0, |(_, delay_s)| (*delay_s).into()));
+        let Some(due) = now.at.checked_add(delay.max(WILL_GRACE) + TURN * turn) else { return };
+        let silence = topics.silence(found.holder.0).map(|silence| silence.min(NOTICE_MAX));
+        let listener = topics.add_listener();
+        if let Some(filter) = found.will.and_then(|(will, _)| Filter::new(will.topic.as_str()).ok()) {
+            let since = silence.unwrap_or(NOTICE_MAX);
+            // At the limit of filters only a retained message is noticed.
+            let _ = topics.subscribe(
+                now,
+                listener,
+                Subscription { since, values: false, synced: false, ..Subscription::new(vec![filter]) },
+            );
+        }
+        let alive = silence.and_then(|silence| now.at.checked_sub(silence));
+        failover.orphans.insert(topic.clone(), Orphan { stamp, due, alive, listener });
+        self.set_timeout(due);
+    }
+
+    /// Publishes the wills of the orphans that are due, and closes their records.
+    pub(crate) fn close_orphans(&mut self, topics: &mut Topics, now: Now) {
+        let Some(failover) = &mut self.failover else { return };
+        let (due, later): (Orphans, _) =
+            std::mem::take(&mut failover.orphans).into_iter().partition(|(_, orphan)| orphan.due <= now.at);
+        failover.orphans = later;
+        if !topics.is_informed() {
+            // All records are reviewed again when the peers have been heard.
+            failover.reviewed = None;
+        }
+        if let Some(next) = failover.orphans.values().map(|orphan| orphan.due).min() {
+            self.set_timeout(next);
+        }
+        let mut lost = 0;
+        for (topic, orphan) in due {
+            if topics.is_informed()
+                && let Some((found, stamp)) = self.orphan(topics, &topic)
+            {
+                let claim = claim_of(stamp).min(u64::MAX - STAMP_STEP);
+                self.guess_will(topics, now, &orphan, &found, (&topic, claim));
+                let is_own = found.holder.0 == topics.me().0;
+                lost += usize::from(is_own && found.lasts && found.holder != topics.me());
+                let closed = Record { is_open: false, will: None, ..found };
+                // A record that cannot be written is closed by the next server.
+                let _ = if is_own {
+                    record::write(topics, now, &topic, None, (claim + GUESSED_ENDED).max(stamp.saturating_add(1)))
+                } else {
+                    record::write(topics, now, &topic, closed.lasts.then_some(&closed), claim + GUESSED_DISCONNECTED)
+                };
+            }
+            topics.remove_listener(now, orphan.listener);
+        }
+        if lost > 0 {
+            self.warn(format!("{lost} lasting sessions and their queues were lost when this node last stopped"));
+        }
+    }
+
+    fn guess_will(&mut self, topics: &mut Topics, now: Now, orphan: &Orphan, found: &Record, claim: (&Topic, u64)) {
+        let Some((will, _)) = &found.will else { return };
+        if orphan.is_outdated(topics, now, found, will) {
+            return;
+        }
+        if let Some((client, user)) = &found.author
+            && !self.access.rights(client, user).may_write(&will.topic)
+        {
+            return self.warn(format!(
+                "the will of client {client:?} of a lost node is not published: the client may not write {:?} here",
+                will.topic.as_str()
+            ));
+        }
+        if let Err(error) = record::publish_will(topics, now, will.clone(), claim, Witness::Other) {
+            self.warn(format!("the will of a client of a lost node is not published: {error}"));
+        }
+    }
+}

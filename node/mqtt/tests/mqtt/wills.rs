@@ -1,0 +1,116 @@
+//! A will that another node publishes is a guess, and loses to every fact.
+
+use banyan_topics::Config;
+use mqtt_proto::{QoS, v5};
+
+use crate::{
+    mesh::{Mesh, S},
+    random::seeds,
+};
+
+const UP: [(&str, QoS); 1] = [("up/#", QoS::Level1)];
+
+/// Adds a device without a fixed id.
+fn nameless(mesh: &mut Mesh, retains: bool, says_online: bool) -> usize {
+    let device = mesh.add(false, &[]);
+    let own = &mut mesh.devices[device];
+    own.hello.client_id = "".into();
+    own.hello.last_will.as_mut().expect("it has a will").retain = retains;
+    own.says_online = says_online;
+    device
+}
+
+fn say_goodbye(mesh: &mut Mesh, device: usize) {
+    mesh.say(device, v5::Disconnect::new_normal());
+    mesh.send_to(device, None, true);
+}
+
+#[test]
+fn cuts_and_restarts_of_idle_nodes_call_no_healthy_client_offline() {
+    let mut guessed = 0;
+    for seed in seeds().into_iter().step_by(3) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let (busy, idle) = (rng.usize(1..=2), rng.usize(1..=2));
+        // The order of the ids says which node guesses first.
+        let mut nodes: Vec<usize> = (0..busy + idle).collect();
+        rng.shuffle(&mut nodes);
+        let (busy, idle) = nodes.split_at(busy);
+        let mut mesh = Mesh::new(seed, nodes.len(), Config::default());
+        let skew = [1, 20_000, 3_600_000_000][rng.usize(..3)];
+        for node in &mut mesh.nodes {
+            node.skew = rng.u64(..skew);
+        }
+        let watchers: Vec<usize> = nodes.iter().map(|node| mesh.plug(*node, false, &UP)).collect();
+        for watcher in &watchers[busy.len()..] {
+            mesh.devices[*watcher].hello.last_will = None;
+            mesh.send_to(*watcher, mesh.devices[*watcher].home, true);
+        }
+        let devices: Vec<usize> = (0..4).map(|_| nameless(&mut mesh, rng.bool(), rng.bool())).collect();
+        for _ in 0..30 {
+            let (device, node) = (devices[rng.usize(..devices.len())], idle[rng.usize(..idle.len())]);
+            match rng.u8(..10) {
+                0..3 => mesh.isolate(node, rng.usize(1..3)),
+                3..5 => mesh.isolate(node, 0),
+                5 => {
+                    mesh.kill(node);
+                    mesh.start(node);
+                }
+                _ if mesh.devices[device].home.is_none() => {
+                    mesh.send_to(device, Some(busy[rng.usize(..busy.len())]), true)
+                }
+                _ if mesh.devices[device].is_connected => say_goodbye(&mut mesh, device),
+                _ => {}
+            }
+            let longest = [400, 3 * S, 12 * S][rng.usize(..3)];
+            mesh.run(rng.u64(1..longest));
+        }
+        for node in idle {
+            mesh.isolate(*node, 0);
+        }
+        mesh.run(15 * S);
+        for topic in devices.iter().map(|device| format!("up/{device}")) {
+            let replay = format!("BANYAN_SEEDS={seed}..{}: {topic}", seed + 1);
+            for (node, watcher) in nodes.iter().zip(&watchers) {
+                let is_called_offline = mesh.devices[*watcher].payloads(&topic).contains(&"offline");
+                assert!(!is_called_offline || idle.contains(node), "{replay} on node {node}");
+                guessed += usize::from(is_called_offline);
+                let value = mesh.values(*node).remove(&topic);
+                assert!(value.as_deref() != Some("offline"), "{replay} is retained on node {node}");
+                assert_eq!(value, mesh.values(busy[0]).remove(&topic), "{replay}");
+            }
+        }
+    }
+    assert!(guessed > 0, "no idle node has published a will");
+}
+
+#[test]
+fn a_client_that_is_back_under_another_id_stays_online() {
+    for (nodes, retains) in [(1, true), (1, false), (2, true), (2, false), (3, true), (3, false)] {
+        let mut mesh = Mesh::new(1, nodes, Config::default());
+        let device = nameless(&mut mesh, retains, true);
+        let watcher = mesh.add(false, &[("up/0", QoS::Level1)]);
+        mesh.send_to(watcher, Some(nodes - 1), true);
+        mesh.send_to(device, Some(0), true);
+        mesh.run(2 * S);
+        mesh.kill(0);
+        if nodes == 1 {
+            mesh.start(0);
+        }
+        mesh.send_to(device, Some(nodes - 1), false);
+        mesh.run(15 * S);
+        assert!(!mesh.devices[watcher].payloads("up/0").contains(&"offline"), "{nodes} {retains}");
+        assert_eq!(mesh.values(nodes - 1).get("up/0").map(String::as_str), retains.then_some("online"));
+    }
+}
+
+#[test]
+fn a_write_from_before_the_loss_does_not_keep_a_will_back() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let (device, other) = (mesh.plug(0, false, &[]), mesh.plug(1, false, &[]));
+    mesh.publish(other, "up/0", "busy", 1, true);
+    mesh.run(20 * S);
+    mesh.kill(0);
+    mesh.send_to(device, None, false);
+    mesh.run(10 * S);
+    assert_eq!(mesh.values(1)["up/0"], "offline");
+}

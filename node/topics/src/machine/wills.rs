@@ -1,0 +1,185 @@
+//! Which wills of MQTT clients a keeper believes.
+//!
+//! A will that a node publishes for the client of a lost server is a *guess*, and **a guess loses to every fact**. The facts are in
+//! the client's record: its server still runs, its server has ended the connection, or the client has connected again.
+//! A keeper that knows such a fact does not deliver the guess, and does not make it a last value. It writes the value that it has
+//! once more, just above the guess. This *retraction* reaches only the listeners that have got the guess.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Now, Topics};
+use crate::{
+    Draft, Message, RECORDS_MAX, STAMP_STEP, Topic,
+    message::{FACT, RETRACTION, Will},
+};
+
+/// What a node makes of a will.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Standing {
+    Believed,
+    /// The client's server seems to run. It will refute the guess, unless it has died a moment ago.
+    Doubted,
+    Refuted,
+}
+
+impl Topics {
+    fn standing(&self, message: &Message, will: &Will) -> Standing {
+        let (Some(keeper), Some(record)) = (&self.keeper, self.value(&will.record)) else { return Standing::Believed };
+        if message.id.source() == self.me || will.is_retraction() || record.stamp < will.claim() {
+            return Standing::Believed;
+        }
+        if keeper.present.contains(&will.record) {
+            return Standing::Refuted;
+        }
+        let server = record.id.source();
+        // A record may overtake the log. If the will's own writer knows of a later connection, that began after the will.
+        if !will.is_guess() || server == message.id.source() {
+            return Standing::Believed;
+        }
+        match record.stamp - will.claim() {
+            FACT.. => Standing::Refuted,
+            0 if server == self.me => Standing::Refuted,
+            0 if self.is_running(server.writer, server.epoch) => Standing::Doubted,
+            _ => Standing::Believed,
+        }
+    }
+
+    /// Whether to deliver a message of a log. Only a will or a retraction may be left out.
+    pub(super) fn admit(&mut self, message: &Message) -> bool {
+        let Some(will) = &message.will else { return true };
+        if self.standing(message, will) != Standing::Believed {
+            self.note_contradiction(&will.record, will.claim());
+            return false;
+        }
+        let is_own = message.id.source() == self.me;
+        let is_late = !is_own && self.is_overtaken(message, will);
+        let Some(record) = self.values.get_mut(&will.record) else { return true };
+        let delivered = &mut record.past.get_or_insert_default().delivered_will;
+        let is_repeated = delivered.is_some_and(|(claim, id)| claim == will.claim() && id != message.id);
+        if will.is_retraction() {
+            if is_repeated {
+                *delivered = None;
+            }
+            return is_repeated;
+        }
+        if is_late || (is_repeated && !is_own) {
+            return false;
+        }
+        *delivered = Some((will.claim(), message.id));
+        true
+    }
+
+    /// Whether a third node has had the client since its will, or has replaced the will as a last value.
+    fn is_overtaken(&self, message: &Message, will: &Will) -> bool {
+        let source = message.id.source();
+        if let Some(record) = self.value(&will.record)
+            && record.id.source() != source
+            && record.stamp >= will.claim().saturating_add(STAMP_STEP)
+        {
+            return true;
+        }
+        message.is_retained()
+            && self.value(message.topic()).is_some_and(|value| {
+                value.id.source() != source && value.will.is_none() && value.rank() > message.rank()
+            })
+    }
+
+    /// Whether a message must not become a last value now, because it is a guess that this keeper does not believe.
+    pub(super) fn sets_aside(&mut self, message: &Arc<Message>) -> bool {
+        let Some(will) = &message.will else { return self.sets_closing_aside(message) };
+        if !self.would_win(message) || self.standing(message, will) == Standing::Believed {
+            return false;
+        }
+        let Some(keeper) = &mut self.keeper else { return false };
+        if keeper.guesses.len() >= RECORDS_MAX {
+            return false;
+        }
+        if keeper.guesses.get(message.topic()).is_none_or(|other| other.rank() < message.rank()) {
+            keeper.guesses.insert(message.topic().clone(), Arc::clone(message));
+        }
+        self.wake_keeper();
+        self.note_contradiction(&will.record, will.claim());
+        true
+    }
+
+    /// Whether `message` closes the record of a connection in the stead of a server that runs.
+    fn sets_closing_aside(&mut self, message: &Message) -> bool {
+        if self.keeper.is_none() || !message.is_closing_record() {
+            return false;
+        }
+        let Some(open) = self.value(message.topic()) else { return false };
+        let server = open.id.source();
+        let is_guess = open.stamp.is_multiple_of(STAMP_STEP)
+            && (1..FACT).contains(&message.stamp.wrapping_sub(open.stamp))
+            && server.writer != message.id.writer;
+        if !is_guess || !self.is_running(server.writer, server.epoch) {
+            return false;
+        }
+        self.note_contradiction(message.topic(), open.stamp);
+        true
+    }
+
+    fn would_win(&self, message: &Message) -> bool {
+        self.value(message.topic()).is_none_or(|value| value.rank() < message.rank())
+    }
+
+    /// Tells the server here, if another node has taken its connection `claim` for dead.
+    fn note_contradiction(&mut self, record: &Topic, claim: u64) {
+        if self.value(record).is_some_and(|open| open.stamp == claim && open.id.source() == self.me)
+            && let Some(keeper) = &mut self.keeper
+        {
+            keeper.contradicted.insert(record.clone());
+            self.wake_keeper();
+        }
+    }
+
+    /// The next open record of this node that another node has taken for that of a dead connection.
+    #[doc(hidden)]
+    pub fn poll_contradicted(&mut self) -> Option<Topic> {
+        self.keeper.as_mut()?.contradicted.pop_first()
+    }
+
+    /// Decides on the retained guesses that were set aside. Call it when the keeper's listener is woken.
+    #[doc(hidden)]
+    pub fn review_guesses(&mut self, now: Now) {
+        let Some(keeper) = &mut self.keeper else { return };
+        // A retraction repeats the value here, which must be the newest.
+        if keeper.guesses.is_empty() || !keeper.is_informed {
+            return;
+        }
+        for (topic, guess) in std::mem::take(&mut keeper.guesses) {
+            let Some(will) = &guess.will else { continue };
+            if !self.would_win(&guess) {
+                continue;
+            }
+            match self.standing(&guess, will) {
+                Standing::Doubted => {
+                    if let Some(keeper) = &mut self.keeper {
+                        keeper.guesses.insert(topic, guess);
+                    }
+                }
+                Standing::Refuted => self.retract(now, &guess, will),
+                Standing::Believed => {
+                    // Listeners get it as a value, so this node's own guess would be a repetition.
+                    self.admit(&guess);
+                    self.merge_value(&guess, 0);
+                }
+            }
+        }
+    }
+
+    fn retract(&mut self, now: Now, guess: &Message, will: &Will) {
+        let former = match self.value(guess.topic()) {
+            Some(value) if !value.is_void(self.now) => Draft {
+                expiry_s: value.draft.expiry_s.map(|seconds| seconds.saturating_sub(self.age_s(value))),
+                ..value.draft.clone()
+            },
+            _ => Draft::new(guess.topic().clone(), Bytes::new()),
+        };
+        let draft = Draft { retain: true, receipt: false, qos: former.qos.min(1), client: None, ..former };
+        // Where the rules forbid this node the topic, they have forbidden the will of its client too.
+        let _ = self.put_will(now, draft, guess.stamp.saturating_add(1), (&will.record, will.claim() + RETRACTION));
+    }
+}
