@@ -1,10 +1,12 @@
 //! Handles CONNECT: authenticates the client, and creates or resumes its session.
 
 use std::{
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use banyan_gossip::PeerId;
 use banyan_topics::{Draft, Now, PROPERTIES_BYTES_MAX, Topic, Topics};
 use mqtt_proto::{
     Protocol,
@@ -27,6 +29,8 @@ use crate::{
 const WRONG_PASSWORD_DELAY: Duration = Duration::from_secs(1);
 /// Longest wait for the other servers to confirm a session.
 const ROLL_WAIT: Duration = Duration::from_secs(2);
+/// Longest wait for the record of a session that its holder has just given to a third node.
+const RECORD_WAIT: Duration = Duration::from_secs(1);
 
 /// A CONNECT packet that is accepted, and not answered yet.
 #[derive(Debug)]
@@ -34,8 +38,10 @@ pub(crate) struct Waiting {
     client: Arc<str>,
     connect: Connect,
     will: Option<(Draft, u32)>,
-    /// Whether the session has been looked for on other nodes.
-    is_fetched: bool,
+    /// The node that was last asked for the session.
+    asked: Option<PeerId>,
+    /// When the first node has failed to give it.
+    missed: Option<Instant>,
     /// When the other servers were asked to confirm the session.
     roll: Option<Instant>,
 }
@@ -50,7 +56,7 @@ impl Server {
             "" => format!("banyan-{}", &record::level(&format!("{:?} {id}", topics.me()))[..16]).into(),
             name => name.into(),
         };
-        let admitted = self.access.admit(&connection.login, connection.origin.is_local);
+        let admitted = self.access.admit(&connection.login, connection.origin);
         let will = match admitted.and_then(|_| check(&connect).map_err(|code| (code, ""))) {
             Ok(_) if self.waiting.len() >= self.limits.sessions => {
                 return self.refuse(now, id, &client, (Code::ServerBusy, ""));
@@ -60,8 +66,11 @@ impl Server {
         };
         (connection.state, connection.deadline) = (State::Waiting, None);
         self.strangers.remove(&id);
-        self.waiting.insert(id, Waiting { client, connect, will, is_fetched: false, roll: None });
-        self.try_admit(topics, now, id);
+        let is_behind = self.waiting.values().any(|earlier| earlier.client == client);
+        self.waiting.insert(id, Waiting { client, connect, will, asked: None, missed: None, roll: None });
+        if !is_behind {
+            self.try_admit(topics, now, id);
+        }
     }
 
     fn refuse(&mut self, now: Now, id: ConnectionId, client: &str, (code, why): (Code, &str)) {
@@ -78,28 +87,31 @@ impl Server {
 
     /// Admits the waiting connections that need wait no longer, and reads what they have sent meanwhile.
     pub(crate) fn review_waiting(&mut self, topics: &mut Topics, now: Now) {
-        for id in self.waiting.keys().copied().filter(|_| topics.is_informed()).collect::<Vec<_>>() {
-            if self.try_admit(topics, now, id) {
-                self.woken.insert(id);
-                self.handle_bytes(topics, now, id, &[]);
+        let all: Vec<_> = self.waiting.iter().map(|(id, waiting)| (*id, Arc::clone(&waiting.client))).collect();
+        // The connections of one client are answered in their order.
+        let mut held = BTreeSet::new();
+        for (id, client) in all {
+            if held.contains(&client) || !self.try_admit(topics, now, id) {
+                held.insert(client);
+                continue;
+            }
+            self.woken.insert(id);
+            self.handle_bytes(topics, now, id, &[]);
+            if self.connections.get(&id).is_some_and(|connection| connection.is_hung_up) {
+                self.handle_closed(topics, now, id);
             }
         }
     }
 
     /// Answers the CONNECT of a waiting connection, unless it must wait longer. Returns whether it is answered.
     fn try_admit(&mut self, topics: &mut Topics, now: Now, id: ConnectionId) -> bool {
-        let Some(waiting) = self.waiting.get_mut(&id).filter(|_| topics.is_informed()) else { return false };
-        let client = Arc::clone(&waiting.client);
-        let is_here = self.sessions.contains_key(&client) || self.moves.fetched.contains_key(&client);
-        if !std::mem::replace(&mut waiting.is_fetched, true) && !waiting.connect.clean_start && !is_here {
-            self.fetch(topics, now, &client);
-        }
-        if self.moves.fetched.contains_key(&client) || self.awaits_roll(topics, now, id) {
+        let Some(client) = self.waiting.get(&id).map(|waiting| Arc::clone(&waiting.client)) else { return false };
+        if !topics.is_informed() || self.awaits_session(topics, now, id, &client) || self.awaits_roll(topics, now, id) {
             return false;
         }
         let Some((waiting, connection)) = self.waiting.remove(&id).zip(self.connections.get(&id)) else { return false };
         // The passwords may have changed while it waited.
-        let admitted = self.access.admit(&connection.login, connection.origin.is_local);
+        let admitted = self.access.admit(&connection.login, connection.origin);
         let resumes = |user| {
             Ok((user, self.open_session(topics, now, &client, waiting.connect.clean_start).map_err(|code| (code, ""))?))
         };
@@ -113,6 +125,34 @@ impl Server {
             Err(refusal) => self.refuse(now, id, &client, refusal),
         }
         true
+    }
+
+    /// Whether a connection must wait for its session to come from another node.
+    fn awaits_session(&mut self, topics: &mut Topics, now: Now, id: ConnectionId, client: &Arc<str>) -> bool {
+        if self.has_session(client) {
+            return self.moves.fetched.contains_key(client);
+        }
+        let (Some(holder), Some(waiting)) = (self.holder_of(topics, client), self.waiting.get_mut(&id)) else {
+            return false;
+        };
+        if waiting.connect.clean_start {
+            return false;
+        }
+        if waiting.asked != Some(holder) && topics.keepers().any(|node| node == holder) {
+            waiting.asked = Some(holder);
+            self.fetch(topics, now, client, holder);
+            return self.has_session(client);
+        }
+        let has_third_node = topics.keepers().any(|node| node != holder && node != topics.me().0);
+        if waiting.asked.is_some() && has_third_node {
+            let until = *waiting.missed.get_or_insert(now.at) + RECORD_WAIT;
+            if now.at < until {
+                self.set_timeout(until);
+                return true;
+            }
+        }
+        self.warn(format!("the session of client {client:?} has not come from its node; it gets a new one"));
+        false
     }
 
     /// Whether a connection that would resume a session must wait for the other servers to confirm that it is the client's last.
@@ -160,6 +200,8 @@ impl Server {
         let forbidden =
             will.as_ref().map(|(will, _)| will.topic.clone()).filter(|topic| !session.rights.may_write(topic));
         (session.connection, session.since, session.will, session.birth) = (Some(id), now.at, will, None);
+        session.earlier_absence = Duration::ZERO;
+        connection.is_presumed = is_resumed && topics.has_stopped_keeper();
         session.expiry_s = expiry_s.min(self.policy.expiry_s);
         connection.is_unconfirmed =
             roll.is_some_and(|called| is_resumed && !topics.resume_listener(now, session.listener, called));
@@ -221,20 +263,6 @@ impl Server {
         self.make_room(topics, now)?;
         self.insert_session(client, Session::new(Arc::clone(client), topics.add_listener(), now.at));
         Ok(false)
-    }
-
-    /// At the limit of sessions, ends the one that has been away longest.
-    pub(crate) fn make_room(&mut self, topics: &mut Topics, now: Now) -> Result<(), Code> {
-        if self.sessions.len() >= self.limits.sessions {
-            let away = self.sessions.iter().filter(|(_, session)| session.connection.is_none());
-            let (oldest, session) = away.min_by_key(|(_, session)| session.since).ok_or(Code::QuotaExceeded)?;
-            let (oldest, queued) = (Arc::clone(oldest), topics.queued(session.listener) + session.in_flight.len());
-            self.warn(format!(
-                "the limit of sessions is reached: that of client {oldest:?} is ended, with {queued} messages"
-            ));
-            self.end_session(topics, now, &oldest, Reason::QuotaExceeded);
-        }
-        Ok(())
     }
 
     pub(crate) fn insert_session(&mut self, client: &Arc<str>, mut session: Session) {

@@ -46,6 +46,7 @@ impl Server {
         if has_lost {
             session.ending = Some(topics.queued(session.listener));
         }
+        let had_missed = connection.has_missed;
         // Deliveries are sent in order, so the sent ones are at the front of the queue.
         let mut sent = session.in_flight.iter().take_while(|delivery| delivery.sent).count();
         let mut bytes: usize = session.in_flight.iter().take(sent).map(Delivery::bytes).sum();
@@ -67,7 +68,10 @@ impl Server {
                 session.ending = session.ending.map(|left| left - 1);
                 let is_doubtful = message.draft().qos == 2 && topics.is_doubtful(session.listener, &message);
                 let is_queued = session.enqueue(message, kind);
-                self.counters.dropped += u64::from(!is_queued && kind == Kind::Late);
+                if !is_queued && kind == Kind::Late {
+                    self.counters.dropped += 1;
+                    connection.has_missed = true;
+                }
                 if is_queued && is_doubtful && kind != Kind::First && session.in_flight[sent].qos == 2 {
                     session.in_flight.pop_back();
                     topics.set_broken(session.listener);
@@ -88,9 +92,17 @@ impl Server {
             }
         }
         let is_spent = session.ending == Some(0) && session.in_flight.is_empty();
-        if has_lost {
+        let misses = connection.has_missed && !had_missed;
+        if has_lost || misses {
             let who = connection.describe(&client);
-            self.warn(format!("{who} has lost messages of QoS 1 or 2; its session ends when the others are delivered"));
+            if has_lost {
+                self.warn(format!(
+                    "{who} has lost messages of QoS 1 or 2; its session ends when the others are delivered"
+                ));
+            }
+            if misses {
+                self.warn(format!("{who} misses messages of QoS 0 that are older than --mqtt-qos0-age"));
+            }
         }
         if is_spent { Err(client) } else { Ok(()) }
     }

@@ -15,9 +15,12 @@ use crate::{
 impl Server {
     /// Ends a connection, and tells a client of version 5 the reason.
     pub(crate) fn disconnect(&mut self, topics: &mut Topics, now: Now, id: ConnectionId, reason: Option<Reason>) {
+        if self.waiting.remove(&id).is_some() {
+            // Another connection of the client may wait behind this one.
+            self.set_timeout(now.at);
+        }
         let Some(connection) = self.connections.get_mut(&id) else { return };
         self.woken.insert(id);
-        self.waiting.remove(&id);
         self.strangers.insert(id);
         (connection.deadline, connection.status_due, connection.input) = (None, None, bytes::BytesMut::new());
         let client = match (std::mem::replace(&mut connection.state, State::Closing), reason) {
@@ -47,6 +50,7 @@ impl Server {
             Some(Reason::ServerShuttingDown) => {}
             Some(reason) => self.warn(format!("{who} is disconnected: {reason:?}")),
         }
+        self.return_unsent(&client);
         self.review_groups_of(topics, now, &client);
         self.expire(topics, now, &client);
     }
@@ -67,6 +71,9 @@ impl Server {
 
     pub(crate) fn publish_will(&mut self, topics: &mut Topics, now: Now, client: &str) {
         let Some(session) = self.sessions.get_mut(client) else { return };
+        if let Some((will, _)) = &mut session.will {
+            will.client = Some(session.listener);
+        }
         let published = match (session.will.take(), &session.record) {
             (Some((will, _)), _) if !session.rights.may_write(&will.topic) => {
                 let topic = will.topic.as_str();
@@ -104,14 +111,23 @@ impl Server {
         self.suspend(topics, now);
     }
 
-    /// Ends all connections, and publishes all wills. Returns the lasting sessions for [`Server::restore`], and their number.
-    pub fn suspend(&mut self, topics: &mut Topics, now: Now) -> (Vec<u8>, usize) {
+    pub(crate) fn disconnect_all(&mut self, topics: &mut Topics, now: Now) {
         self.review_records(topics, now);
-        // All wills come first, so that they are in the queues that are packed.
+        // All are away at once, also for each other's wills.
+        for session in self.sessions.values() {
+            topics.set_away(session.listener, true);
+        }
         for id in self.connections.keys().copied().collect::<Vec<_>>() {
             let is_connected = self.listener(id).is_some();
             self.disconnect(topics, now, id, is_connected.then_some(Reason::ServerShuttingDown));
         }
+    }
+
+    /// Ends all connections, and publishes all wills. Returns the bytes for [`Server::restore`], which may be none, and the number
+    /// of lasting sessions in them.
+    pub fn suspend(&mut self, topics: &mut Topics, now: Now) -> (Vec<u8>, usize) {
+        // All wills come first, so that they are in the queues that are packed.
+        self.disconnect_all(topics, now);
         let clients: Vec<Arc<str>> = self.sessions.keys().cloned().collect();
         for client in &clients {
             self.publish_will(topics, now, client);
@@ -119,8 +135,9 @@ impl Server {
         }
         clients.iter().for_each(|client| self.take_shares(topics, now, client, false));
         let saved = self.save(topics, now, &clients);
-        clients.iter().for_each(|client| self.abandon(topics, now, client));
+        clients.iter().for_each(|client| self.forget_packed(topics, now, client));
         self.stop_offering(topics, now);
+        self.end_handover(topics, now);
         self.failover = None;
         (saved, clients.len())
     }

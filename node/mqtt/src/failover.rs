@@ -10,7 +10,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use banyan_topics::{Draft, Handle, Now, STAMP_STEP, Topic, TopicError, Topics, unstable::RETRACTION};
+use banyan_topics::{
+    Draft, Handle, Item, Now, STAMP_STEP, Topic, TopicError, Topics,
+    unstable::{ADOPTED, RETRACTION},
+};
 use mqtt_proto::v5::DisconnectReasonCode as Reason;
 
 use crate::{
@@ -56,6 +59,18 @@ impl Session {
         }
     }
 
+    /// Claims the client id for a session that has come from another node without its client.
+    pub(crate) fn claim_adopted(&mut self, topics: &mut Topics, now: Now) {
+        // The least stamp, which beats no connection that this node has yet to hear of.
+        let _ = self.claim(topics, now, 0);
+        if let Some(topic) = &self.record
+            && self.will.is_none()
+        {
+            self.is_open = false;
+            let _ = record::write(topics, now, topic, Some(&self.to_record(topics)), self.claimed + ADOPTED);
+        }
+    }
+
     fn to_record(&self, topics: &Topics) -> Record {
         // Nodes of version 0.2.0 publish any will that a record has.
         let will = self.permitted_will().cloned().map(|(will, delay_s)| (will, delay_s.min(self.expiry_s)));
@@ -89,6 +104,7 @@ impl Server {
         self.failover = Some(Failover { listener, reviewed: None, clients: BTreeMap::new(), orphans: Orphans::new() });
         self.watched.push_back((listener, true));
         self.offer_sessions(topics, now);
+        self.accept_handovers(topics, now);
         self.forget_shares(topics, now);
     }
 
@@ -116,8 +132,12 @@ impl Server {
         while let Some(record) = topics.poll_contradicted() {
             self.take_will_back(topics, now, &record);
         }
-        // The listener only makes the records come at once; they are read as last values.
-        while topics.poll_item(now, listener).is_some() {}
+        // The listener makes the records come at once, but they are read as last values.
+        while let Some(item) = topics.poll_item(now, listener) {
+            if let Item::Message(message) = item {
+                self.take_pass(topics, now, &message);
+            }
+        }
     }
 
     pub(crate) fn client_of(&self, record: &Topic) -> Option<Arc<str>> {
@@ -169,7 +189,7 @@ impl Server {
     fn review_visits(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
         let Some(client) = self.client_of(record) else { return };
         let connection = self.sessions.get(&client).and_then(|session| self.connections.get(&session.connection?));
-        if connection.is_some_and(|connection| connection.is_unconfirmed) {
+        if connection.is_some_and(|connection| connection.is_unconfirmed || connection.is_presumed) {
             self.end_if_forked(topics, now, &client);
         }
     }

@@ -6,6 +6,7 @@
 //!
 //! This crate is an inner part of `banyan-node`. Its items may change.
 
+mod abandoned;
 mod access;
 mod acks;
 mod codec;
@@ -13,9 +14,12 @@ mod connect;
 mod deliver;
 mod ending;
 mod failover;
+mod handover;
 mod limits;
 mod moving;
 mod orphans;
+mod parcel;
+mod passing;
 mod record;
 mod requests;
 mod rights;
@@ -25,6 +29,7 @@ mod server;
 mod session;
 mod shared;
 mod status;
+mod takeovers;
 mod visits;
 
 pub use limits::Limits;

@@ -1,4 +1,4 @@
-//! Carries lasting sessions to another node, each as a [`Packer`]'s parcel. The [file of sessions](crate::saved) holds such parcels too.
+//! Carries lasting sessions to another node, each as a [parcel](crate::parcel).
 //!
 //! The node to which a client connects *fetches* the session: it asks the holder for the parcel, piece by piece. The holder
 //! gives the session up with the first piece. If a later piece fails, the session is lost, and the client is told so by CONNACK.
@@ -10,21 +10,22 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Filter, Handle, Now, Outcome, Packer, Question, RECORDS, Topic, Topics, Unpacker};
+use banyan_topics::{Handle, Now, Outcome, Packer, Question, RECORDS, Topic, Topics, Unpacker};
 use bytes::Bytes;
 
 use crate::{
     Server,
     access::User,
+    parcel::{self, Unpacked},
     record::{self, Record},
-    session::{Delivery, Session, Subscription},
 };
 
-/// The beginning of a parcel for another node, and of the file of sessions of version 0.2.0.
-const HEADER: &[u8] = b"banyan-sessions 2\n";
-/// The size of the first piece and the wait for it, then those of the others. A client waits meanwhile, and the holder may have
-/// died a moment ago.
-const PIECES: [(usize, Duration); 2] = [(32 << 10, Duration::from_secs(2)), (512 << 10, Duration::from_secs(10))];
+/// The size of the first piece, and that of the others.
+const PIECE_BYTES: [usize; 2] = [32 << 10, 512 << 10];
+/// The wait for a piece. It ends earlier if the holder is found dead; one that is only slow gives the session up in any case.
+const PIECE_WAIT: Duration = Duration::from_secs(10);
+/// A group that comes with a session begins this long before the request, with what was still on its way to the holder.
+const GROUP_OVERLAP: Duration = Duration::from_secs(1);
 /// No further session is given or fetched while the parcels in that direction have this many bytes.
 const PARCELS_BYTES_MAX: usize = 256 << 20;
 
@@ -33,7 +34,7 @@ const PARCELS_BYTES_MAX: usize = 256 << 20;
 pub(crate) struct Moves {
     responder: Option<Handle>,
     /// The parcels that other nodes are fetching, each with the time at which it is dropped.
-    given: BTreeMap<(PeerId, String), (Bytes, Instant)>,
+    pub(crate) given: BTreeMap<(PeerId, String), (Bytes, Instant)>,
     pub(crate) fetched: BTreeMap<Arc<str>, Fetch>,
 }
 
@@ -41,7 +42,10 @@ pub(crate) struct Moves {
 pub(crate) struct Fetch {
     from: PeerId,
     ask: Handle,
+    began: Instant,
     bytes: Vec<u8>,
+    /// Whether the will in the client's record is still to be published. The record that says otherwise may be on its way.
+    has_will: bool,
 }
 
 fn question() -> Topic {
@@ -66,33 +70,30 @@ impl Server {
         moves.fetched.values().for_each(|fetch| topics.forget_ask(fetch.ask));
     }
 
-    /// Begins to fetch the session of `client`, if another node that can be reached has one.
-    pub(crate) fn fetch(&mut self, topics: &mut Topics, now: Now, client: &Arc<str>) {
-        let found = topics.value(&record::topic(client)).and_then(|value| Record::decode(value));
-        let Some((holder, _)) = found.filter(|found| found.lasts && self.failover.is_some()).map(|found| found.holder)
-        else {
-            return;
-        };
-        if holder == topics.me().0 {
-            return;
-        }
-        if topics.keepers().any(|node| node == holder) {
-            self.ask_piece(topics, now, client, holder, Vec::new());
-        } else {
-            self.warn(format!(
-                "the session of client {client:?} is on a node that cannot be reached; it gets a new one"
-            ));
-        }
+    /// The other node that has a lasting session of `client`.
+    pub(crate) fn holder_of(&self, topics: &Topics, client: &str) -> Option<PeerId> {
+        self.failover.as_ref()?;
+        let found = Record::decode(topics.value(&record::topic(client))?)?;
+        (found.lasts && found.holder.0 != topics.me().0).then_some(found.holder.0)
     }
 
-    fn ask_piece(&mut self, topics: &mut Topics, now: Now, client: &Arc<str>, from: PeerId, bytes: Vec<u8>) {
+    /// Whether the session of `client` is here, or on its way here.
+    pub(crate) fn has_session(&self, client: &str) -> bool {
+        self.sessions.contains_key(client) || self.moves.fetched.contains_key(client)
+    }
+
+    /// Begins to fetch the session of `client`.
+    pub(crate) fn fetch(&mut self, topics: &mut Topics, now: Now, client: &Arc<str>, from: PeerId) {
+        self.ask_piece(topics, now, client, Fetch { from, ask: 0, began: now.at, bytes: Vec::new(), has_will: true });
+    }
+
+    fn ask_piece(&mut self, topics: &mut Topics, now: Now, client: &Arc<str>, fetch: Fetch) {
         let mut request = Packer::default();
-        request.bytes(&**client).number(bytes.len() as u64);
-        let (_, patience) = PIECES[usize::from(!bytes.is_empty())];
-        match topics.ask(now, (question(), request.finish().into()), patience, &[(from, true)]) {
+        request.bytes(&**client).number(fetch.bytes.len() as u64);
+        match topics.ask(now, (question(), request.finish().into()), PIECE_WAIT, &[(fetch.from, true)]) {
             Ok(ask) => {
                 self.watched.push_back((ask, true));
-                self.moves.fetched.insert(Arc::clone(client), Fetch { from, ask, bytes });
+                self.moves.fetched.insert(Arc::clone(client), Fetch { ask, ..fetch });
             }
             Err(error) => self.warn(format!("the session of client {client:?} cannot be fetched: {error}")),
         }
@@ -116,38 +117,50 @@ impl Server {
             let Some(fetch) = self.moves.fetched.remove(&client) else { continue };
             topics.forget_ask(fetch.ask);
             self.watched.push_back((fetch.ask, false));
-            if self.take_piece(topics, now, &client, fetch, &answer.outcome).is_none() {
-                self.warn(format!("the session of client {client:?} has not come from its node; it gets a new one"));
+            if let Outcome::Answered(piece) = &answer.outcome
+                && self.take_piece(topics, now, &client, fetch, piece).is_none()
+            {
+                self.warn(format!(
+                    "the session of client {client:?} is lost: it is damaged, or a limit or a rule forbids it here"
+                ));
             }
         }
     }
 
-    /// Returns the piece that another node asks for, preceded by the size of the parcel.
+    /// Returns the piece that another node asks for, preceded by the size of the parcel, and followed by whether a will is pending.
     fn give(&mut self, topics: &mut Topics, now: Now, asked: &Question) -> Option<Bytes> {
         let mut request = Unpacker::new(&asked.payload, Duration::ZERO);
         let (client, offset): (_, usize) = (request.text()?, request.number()?);
-        let (key, until) = ((asked.from, client.to_owned()), now.at + 2 * PIECES[1].1);
+        let (key, until) = ((asked.from, client.to_owned()), now.at + 2 * PIECE_WAIT);
+        let has_will = offset > 0 || self.sessions.get(client)?.will.is_some();
         let parcel = if offset == 0 {
             let given: usize = self.moves.given.values().map(|(parcel, _)| parcel.len()).sum();
             self.sessions.get(client).filter(|session| session.expiry_s > 0 && given < PARCELS_BYTES_MAX)?;
             self.take_shares(topics, now, client, true);
             let parcel = self.sessions.get(client)?.seal(topics, now, asked.from);
-            self.sessions.get_mut(client)?.in_flight.clear();
-            self.abandon(topics, now, client);
+            self.forget_packed(topics, now, client);
             // If the asker never claims the client, its will is still due.
             self.review_orphan(topics, now, &record::topic(client));
             parcel.into()
         } else {
             self.moves.given.remove(&key)?.0
         };
-        let end = parcel.len().min(offset.checked_add(PIECES[usize::from(offset > 0)].0)?);
+        let end = parcel.len().min(offset.checked_add(PIECE_BYTES[usize::from(offset > 0)])?);
         let mut piece = Packer::default();
-        piece.number(parcel.len() as u64).bytes(parcel.get(offset..end)?);
+        piece.number(parcel.len() as u64).bytes(parcel.get(offset..end)?).number(has_will);
         if end < parcel.len() {
             self.moves.given.insert(key, (parcel, until));
             self.set_timeout(until);
         }
         Some(piece.finish().into())
+    }
+
+    /// Drops a session that goes on in its parcel. Its deliveries are in there, so they do not return to their groups.
+    pub(crate) fn forget_packed(&mut self, topics: &mut Topics, now: Now, client: &str) {
+        if let Some(session) = self.sessions.get_mut(client) {
+            session.in_flight.clear();
+        }
+        self.abandon(topics, now, client);
     }
 
     fn take_piece(
@@ -156,45 +169,58 @@ impl Server {
         now: Now,
         client: &Arc<str>,
         mut fetch: Fetch,
-        outcome: &Outcome,
+        answer: &[u8],
     ) -> Option<()> {
-        let Outcome::Answered(answer) = outcome else { return None };
         let mut answer = Unpacker::new(answer, Duration::ZERO);
         let (length, piece): (usize, _) = (answer.number()?, answer.bytes().filter(|piece| !piece.is_empty())?);
         fetch.bytes.extend_from_slice(piece);
+        // Nodes of version 0.2.0 do not say.
+        fetch.has_will &= answer.flag().unwrap_or(true);
         if fetch.bytes.len() < length {
             let others: usize = self.moves.fetched.values().map(|other| other.bytes.len()).sum();
             return (others + fetch.bytes.len() < PARCELS_BYTES_MAX)
-                .then(|| self.ask_piece(topics, now, client, fetch.from, fetch.bytes));
+                .then(|| self.ask_piece(topics, now, client, fetch));
         }
-        let (_, body) = open(&fetch.bytes)?;
-        let mut parcel = Unpacker::new(body, Duration::ZERO);
-        parcel.text().filter(|name| *name == &**client)?;
-        let unpacked = Unpacked::read(topics, now, (client, fetch.from), Duration::ZERO, &mut parcel)?;
-        let user = User::unpack(&mut parcel).unwrap_or(User::Unknown);
-        self.adopt(topics, now, unpacked, user)?;
-        // The client may have given up waiting. Then it must find the session here next time, and its last will is still due.
-        let session = self.sessions.get_mut(client)?;
-        let last = topics.value(&record::topic(client)).and_then(|value| Record::read(topics, value));
-        session.will = last.and_then(|last| last.will).map(|(will, delay_s)| (will, delay_s.max(1)));
-        // The least stamp, which beats no connection that this node has yet to hear of.
-        let _ = session.claim(topics, now, 0);
+        let (_, body) = parcel::open(&fetch.bytes)?;
+        let (mut unpacked, mut user) = unseal(topics, now, (client, fetch.from), body)?;
+        if unpacked.refused > 0 && topics.free_filters().0 == 0 {
+            topics.remove_listener(now, unpacked.session.listener);
+            self.make_room_for_filters(topics, now, unpacked.session.subscription_count() + unpacked.refused);
+            (unpacked, user) = unseal(topics, now, (client, fetch.from), body)?;
+        }
+        self.adopt(topics, now, unpacked, user, now.at - fetch.began + GROUP_OVERLAP)?;
+        // No client may be waiting. Then it must find the session here next time, and its last will is still due.
+        let Some(session) = self.sessions.get_mut(client) else { return Some(()) };
+        if fetch.has_will {
+            let last = topics.value(&record::topic(client)).and_then(|value| Record::read(topics, value));
+            session.will = last.and_then(|last| last.will).map(|(will, delay_s)| (will, delay_s.max(1)));
+        }
+        session.claim_adopted(topics, now);
         self.expire(topics, now, client);
         Some(())
     }
 
-    /// Makes an unpacked session one of this server. Returns `None` if a limit or a rule forbids the session.
-    pub(crate) fn adopt(&mut self, topics: &mut Topics, now: Now, unpacked: Unpacked, user: User) -> Option<()> {
-        let Unpacked { mut session, shared, age, is_whole } = unpacked;
+    /// Makes an unpacked session one of this server. Its groups get the messages of the time `since` too. Returns `None` if a
+    /// limit or a rule forbids the session.
+    pub(crate) fn adopt(
+        &mut self,
+        topics: &mut Topics,
+        now: Now,
+        unpacked: Unpacked,
+        user: User,
+        since: Duration,
+    ) -> Option<()> {
+        let Unpacked { mut session, shared, refused } = unpacked;
         let client = Arc::clone(&session.client);
-        if !is_whole || self.sessions.contains_key(&client) || self.make_room(topics, now).is_err() {
+        session.expiry_s = session.expiry_s.min(self.policy.expiry_s);
+        if refused > 0 || self.sessions.contains_key(&client) || self.make_room(topics, now).is_err() {
             topics.remove_listener(now, session.listener);
             return None;
         }
         session.set_user(topics, &self.access, user);
         self.insert_session(&client, session);
         for (name, subscription) in shared {
-            if let Err(error) = self.join_group(topics, now, &client, (&name, subscription), age) {
+            if let Err(error) = self.join_group(topics, now, &client, (&name, subscription), since) {
                 self.warn(format!("client {client:?} has lost its subscription to {name:?}: {error}"));
             }
         }
@@ -203,133 +229,12 @@ impl Server {
     }
 }
 
-/// A session that has been read from a parcel. It has a listener already, so it must be given to [`Server::adopt`].
-pub(crate) struct Unpacked {
-    session: Session,
-    /// The shared subscriptions, which are still to be joined.
-    shared: Vec<(String, Subscription)>,
-    age: Duration,
-    /// Whether the limits and rules of this node allow all its subscriptions.
-    is_whole: bool,
-}
-
-impl Unpacked {
-    /// Reads what [`Session::pack`] has written `age` ago on the node `from`. Returns `None` if the parcel is malformed.
-    pub(crate) fn read(
-        topics: &mut Topics,
-        now: Now,
-        (client, from): (&Arc<str>, PeerId),
-        age: Duration,
-        parcel: &mut Unpacker<'_>,
-    ) -> Option<Self> {
-        let (listener, handles) = topics.unpack_allowed(now, from, parcel)?;
-        let mut session = Session::new(Arc::clone(client), listener, now.at);
-        let Some(shared) = session.unpack(topics, from, age, &handles, parcel) else {
-            topics.remove_listener(now, listener);
-            return None;
-        };
-        Some(Self { session, shared, age, is_whole: handles.values().all(Option::is_some) })
+/// Reads the body of the parcel of `client` from the node `from`.
+fn unseal(topics: &mut Topics, now: Now, (client, from): (&Arc<str>, PeerId), body: &[u8]) -> Option<(Unpacked, User)> {
+    let mut parcel = Unpacker::new(body, Duration::ZERO);
+    if parcel.text()? != &**client {
+        return None;
     }
-}
-
-/// Checks what [`Session::seal`] has returned. Returns its time of day and the rest.
-pub(crate) fn open(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let (hash, rest) = bytes.strip_prefix(HEADER)?.split_first_chunk::<32>()?;
-    let (time, body) = rest.split_first_chunk()?;
-    (blake3::hash(rest) == *hash).then_some((u64::from_be_bytes(*time), body))
-}
-
-impl Session {
-    /// The session for the node `to`: the header, the hash of the rest, the time of day, the client id, the session and its user.
-    fn seal(&self, topics: &mut Topics, now: Now, to: PeerId) -> Vec<u8> {
-        let mut parcel = Packer::default();
-        parcel.bytes(&*self.client);
-        self.pack(topics, now, to, &mut parcel);
-        self.user.pack(&mut parcel);
-        let rest = [&now.unix_us.to_be_bytes()[..], &parcel.finish()].concat();
-        [HEADER, blake3::hash(&rest).as_bytes(), &rest].concat()
-    }
-
-    pub(crate) fn pack(&self, topics: &mut Topics, now: Now, to: PeerId, out: &mut Packer) {
-        topics.pack_listener(now, self.listener, to, out);
-        let away_s = if self.connection.is_some() { 0 } else { now.at.saturating_duration_since(self.since).as_secs() };
-        out.number(self.expiry_s).number(away_s).number(self.claimed).number(self.serial);
-        out.number(self.last_packet_id);
-        out.number(self.visits.len() as u64);
-        self.visits.iter().for_each(|visit| _ = out.number(*visit));
-        out.number(self.unreleased.len() as u64);
-        self.unreleased.iter().for_each(|id| _ = out.number(*id));
-        out.number(self.subscription_count() as u64);
-        for (filter, options) in self.all_subscriptions() {
-            out.bytes(filter).number(options.handle).number(options.qos).number(options.id.unwrap_or(0));
-            out.number(options.no_local).number(options.retain_as_published);
-        }
-        let is_readable =
-            |delivery: &&Delivery| delivery.message.as_ref().is_none_or(|message| topics.may_read(to, message.topic()));
-        let deliveries: Vec<_> =
-            self.in_flight.iter().filter(|delivery| delivery.qos > 0).filter(is_readable).collect();
-        out.number(deliveries.len() as u64);
-        for delivery in deliveries {
-            out.number(delivery.packet_id).number(delivery.qos).number(delivery.retain).number(delivery.dup);
-            out.number(delivery.subscription_ids.len() as u64);
-            delivery.subscription_ids.iter().for_each(|id| _ = out.number(*id));
-            out.number(delivery.message.is_some());
-            delivery.message.iter().for_each(|message| topics.pack_message(message, out));
-        }
-    }
-
-    /// Reads what follows the listener. Returns the shared subscriptions, which are still to be joined.
-    fn unpack(
-        &mut self,
-        topics: &Topics,
-        from: PeerId,
-        age: Duration,
-        handles: &BTreeMap<Handle, Option<Handle>>,
-        input: &mut Unpacker<'_>,
-    ) -> Option<Vec<(String, Subscription)>> {
-        let (expiry_s, away_s): (u32, u64) = (input.number()?, input.number()?);
-        let spent_s = u32::try_from(away_s.saturating_add(age.as_secs())).unwrap_or(u32::MAX);
-        self.expiry_s = if expiry_s == u32::MAX { expiry_s } else { expiry_s.saturating_sub(spent_s) };
-        (self.claimed, self.serial, self.last_packet_id) =
-            (record::claim_of(input.number()?), input.number()?, input.number()?);
-        self.visits = (0..input.number::<usize>()?).map(|_| input.number()).collect::<Option<_>>()?;
-        self.unreleased = (0..input.number::<u16>()?).map(|_| input.number()).collect::<Option<_>>()?;
-        let (mut shared, identifier) = (Vec::new(), |id: &u32| (1..1 << 28).contains(id));
-        for _ in 0..input.number::<usize>()? {
-            let (filter, handle, qos, id) =
-                (input.text()?, input.number()?, input.number::<u8>()?.min(2), input.number()?);
-            let (no_local, retain_as_published) = (input.flag()?, input.flag()?);
-            let subscription =
-                Subscription { handle, qos, no_local, retain_as_published, id: Some(id).filter(identifier) };
-            if crate::shared::split(filter).is_some() {
-                shared.push((filter.to_owned(), subscription));
-            } else if let Some(handle) = *handles.get(&handle)? {
-                let subscription = Subscription { handle, ..subscription };
-                self.subscriptions(filter).insert(Filter::new(filter).ok()?, subscription);
-            }
-        }
-        for _ in 0..input.number::<u16>().filter(|count| *count <= 2 * crate::IN_FLIGHT_MAX)? {
-            let (packet_id, qos, retain, dup) =
-                (input.number::<u16>()?.max(1), input.number::<u8>()?.clamp(1, 2), input.flag()?, input.flag()?);
-            let ids = (0..input.number::<usize>()?).map(|_| input.number().filter(identifier));
-            let subscription_ids = ids.collect::<Option<_>>()?;
-            let message = if input.flag()? { Some(topics.unpack_message(input)?) } else { None };
-            // Messages are not signed, so the node that hands one over needs the right to write it.
-            message
-                .as_ref()
-                .is_none_or(|message| from == topics.me().0 || topics.may_write(from, message.topic()))
-                .then_some(())?;
-            self.in_flight.push_back(Delivery {
-                message,
-                packet_id,
-                qos,
-                retain,
-                subscription_ids,
-                group: None,
-                sent: false,
-                dup,
-            });
-        }
-        Some(shared)
-    }
+    let unpacked = Unpacked::read(topics, now, (client, from), Duration::ZERO, &mut parcel)?;
+    Some((unpacked, User::unpack(&mut parcel).unwrap_or(User::Unknown)))
 }

@@ -40,15 +40,18 @@ pub(crate) struct Orphan {
 impl Orphan {
     /// Whether anybody has written on the topic of `will` since the loss of the server in `found`.
     fn is_outdated(&self, topics: &mut Topics, now: Now, found: &Record, will: &Draft) -> bool {
-        let is_news =
-            |message: &Message| !message.is_will() && (message.id().writer, message.id().epoch) != found.holder;
+        let is_news = |message: &Message| {
+            !message.is_will()
+                && message.unix_us() > self.stamp
+                && (message.id().writer, message.id().epoch) != found.holder
+        };
         while let Some(item) = topics.poll_item(now, self.listener) {
             if matches!(item, Item::Message(message) if is_news(&message)) {
                 return true;
             }
         }
         let Some(value) = topics.value(&will.topic) else { return false };
-        is_news(value) && value.unix_us() > self.stamp && self.alive.is_none_or(|at| topics.age(value) < now.at - at)
+        is_news(value) && self.alive.is_none_or(|at| topics.age(value) < now.at - at)
     }
 }
 

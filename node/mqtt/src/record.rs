@@ -9,7 +9,7 @@ use std::sync::Arc;
 use banyan_gossip::PeerId;
 use banyan_topics::{
     Draft, Message, Now, Packer, RECORDS, STAMP_STEP, Topic, TopicError, Topics, Unpacker,
-    unstable::{FACT, GUESS},
+    unstable::{ADOPTED, FACT, GUESS},
 };
 use bytes::Bytes;
 
@@ -19,7 +19,7 @@ use crate::access::User;
 const VERSION: u64 = 2;
 /// Offsets from the stamp of a claim: the connection has ended and its will is dealt with; the session has ended too.
 pub(crate) const DISCONNECTED: u64 = FACT;
-pub(crate) const ENDED: u64 = FACT + 1;
+pub(crate) const ENDED: u64 = ADOPTED + 1;
 /// The same two, if the record is closed in the stead of a server that is lost.
 pub(crate) const GUESSED_DISCONNECTED: u64 = GUESS;
 pub(crate) const GUESSED_ENDED: u64 = GUESS + 1;

@@ -112,6 +112,7 @@ impl Server {
         }
         let mut codes = Vec::new();
         for (filter, options) in &subscribe.topics {
+            self.make_room_for_filters(topics, now, 1);
             let mut request = self.request(topics, now, id, client)?;
             let (is_bridge, who) = (request.connection.is_bridge, request.connection.describe(client));
             let (no_local, retain_as_published) =

@@ -27,7 +27,7 @@ impl Server {
             let had_will = session.permitted_will().is_some();
             let mut user = session.user.clone();
             if let Some((id, connection)) = session.connection.and_then(|id| self.connections.get_key_value(&id)) {
-                if let Ok(admitted) = self.access.admit(&connection.login, connection.origin.is_local) {
+                if let Ok(admitted) = self.access.admit(&connection.login, connection.origin) {
                     user = admitted;
                 } else {
                     session.will = None;

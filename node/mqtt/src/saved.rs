@@ -1,7 +1,7 @@
 //! The file in which lasting sessions outlive a restart.
 //!
 //! After its first line the file is a sequence of CBOR records (RFC 8742). Each session is a record. So is each queued message,
-//! which is stored once however many sessions wait for it. A record has its own hash, and begins with a mark by which the reader
+//! which is stored once however many sessions wait for it, and so is the node's log. A record has its own hash, and begins with a mark by which the reader
 //! finds the next record behind damage. So damage costs only the sessions that it touches.
 
 use std::{sync::Arc, time::Duration};
@@ -13,8 +13,8 @@ use serde_bytes::{ByteBuf, Bytes};
 use crate::{
     Server,
     access::User,
-    moving::{self, Unpacked},
-    record,
+    parcel::{self, Unpacked},
+    record::{self, Record},
 };
 
 const HEADER: &[u8] = b"banyan-sessions 3\n";
@@ -51,10 +51,12 @@ enum Item {
         index: u64,
         message: ByteBuf,
     },
+    /// The log of one epoch of this node, for the sessions of nodes that are down too.
+    Log(ByteBuf),
 }
 
 impl Server {
-    /// Returns the file with the sessions of `clients`.
+    /// Returns the file with the sessions of `clients`, or no bytes if there is nothing to save.
     pub(crate) fn save(&self, topics: &mut Topics, now: Now, clients: &[Arc<str>]) -> Vec<u8> {
         let sessions: Vec<_> = clients.iter().filter_map(|client| self.sessions.get(client)).collect();
         let mut file = HEADER.to_vec();
@@ -70,7 +72,13 @@ impl Server {
                 Entry { saved_us: now.unix_us, sessions: sessions.len(), item }.append_to(&mut file);
             }
         }
-        file
+        if self.failover.is_some() && has_sessions_elsewhere(topics) {
+            for log in topics.pack_logs() {
+                Entry { saved_us: now.unix_us, sessions: sessions.len(), item: Item::Log(log.into()) }
+                    .append_to(&mut file);
+            }
+        }
+        if file.len() == HEADER.len() { Vec::new() } else { file }
     }
 
     /// Continues the sessions that [`Server::suspend`] has returned. The same bytes must never be restored twice: their
@@ -81,10 +89,10 @@ impl Server {
     pub fn restore(&mut self, topics: &mut Topics, now: Now, saved: &[u8]) -> Result<(), UnreadableSessions> {
         let is_whole = if let Some(records) = saved.strip_prefix(HEADER) {
             self.restore_records(topics, now, records)
-        } else if let Some((saved_us, parcel)) = moving::open(saved) {
+        } else if let Some((saved_us, parcel)) = parcel::open(saved) {
             self.restore_parcel(topics, now, age(now, saved_us), parcel)
         } else {
-            false
+            saved.is_empty()
         };
         if is_whole { Ok(()) } else { Err(UnreadableSessions { restored: self.sessions.len() }) }
     }
@@ -109,6 +117,7 @@ impl Server {
                 Item::Message { index, message } => {
                     topics.unpack_apart(now, age(now, entry.saved_us), index, &message, &mut messages);
                 }
+                Item::Log(log) => is_whole &= topics.unpack_log(now, age(now, entry.saved_us), &log).is_some(),
             }
         }
         let Some((saved_us, count)) = first else { return is_whole };
@@ -118,7 +127,7 @@ impl Server {
             let mut parcel = Unpacker::with_messages(&bytes, age, messages);
             if let Some(unpacked) = Unpacked::read(topics, now, (&client, topics.me().0), age, &mut parcel) {
                 let user = User::unpack(&mut parcel).unwrap_or(User::Unknown);
-                self.resume_saved(topics, now, &client, unpacked, user);
+                self.resume_saved(topics, now, &client, (unpacked, user), age);
             } else {
                 self.warn(format!("the saved session of client {client:?} is damaged, and is dropped"));
                 is_whole = false;
@@ -135,13 +144,20 @@ impl Server {
             let Some(unpacked) = Unpacked::read(topics, now, (&client, topics.me().0), age, &mut parcel) else {
                 return false;
             };
-            self.resume_saved(topics, now, &client, unpacked, User::Unknown);
+            self.resume_saved(topics, now, &client, (unpacked, User::Unknown), age);
         }
         true
     }
 
-    fn resume_saved(&mut self, topics: &mut Topics, now: Now, client: &str, unpacked: Unpacked, user: User) {
-        match self.adopt(topics, now, unpacked, user) {
+    fn resume_saved(
+        &mut self,
+        topics: &mut Topics,
+        now: Now,
+        client: &str,
+        (unpacked, user): (Unpacked, User),
+        age: Duration,
+    ) {
+        match self.adopt(topics, now, unpacked, user, age) {
             Some(()) => self.review_session(topics, now, &record::topic(client)),
             None => self.warn(format!("the session of client {client:?} is dropped: a limit or a rule forbids it now")),
         }
@@ -179,6 +195,12 @@ impl Entry {
         }
         Some((ciborium::from_reader(&contents[..]).ok()?, rest))
     }
+}
+
+fn has_sessions_elsewhere(topics: &Topics) -> bool {
+    let prefix = record::prefix();
+    let mut records = topics.values_below(&prefix).filter_map(|value| Record::decode(value));
+    records.any(|found| found.lasts && found.holder.0 != topics.me().0)
 }
 
 const fn age(now: Now, saved_us: u64) -> Duration {

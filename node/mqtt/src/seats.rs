@@ -6,6 +6,8 @@
 //!
 //! - A seat grows a little in the future, when the others know of it.
 //! - A seat shrinks in the past, behind the last message taken. The others remember what they have skipped, and take it then.
+//! - The share of a node that is lost goes to the others. They list these *takeovers* in their records, so that the node leaves
+//!   those messages alone if it was only cut off.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,7 +19,7 @@ use banyan_gossip::PeerId;
 use banyan_topics::{Message, MessageId, Now, Packer, Topics, Unpacker};
 use bytes::Bytes;
 
-use crate::record::word;
+use crate::{record::word, takeovers::Takeovers};
 
 /// The version of the record's format, and its first number.
 const VERSION: u64 = 1;
@@ -25,6 +27,8 @@ const VERSION: u64 = 1;
 pub(crate) const GROWTH_DELAY: Duration = Duration::from_millis(300);
 /// How long skipped messages are remembered, in microseconds. It covers the time to notice that a node is lost.
 const MEMORY_US: u64 = 10_000_000;
+/// Time for all nodes behind a cut to come back, after the first.
+const REUNION: Duration = Duration::from_secs(5);
 /// A stamp that is further from this node's clock than this many microseconds is not believed.
 const SKEW_US_MAX: u64 = 1_000_000;
 /// Changes that a record lists, and that are remembered of each seat.
@@ -42,24 +46,31 @@ pub(crate) struct Seats {
     newest: u64,
     /// The recent messages that have fallen to other nodes, with their times. The logs have their contents.
     skipped: VecDeque<(u64, MessageId)>,
+    /// Whether this node's record is out of date.
+    has_changed: bool,
 }
 
 #[derive(Debug, Default)]
 struct Seat {
     /// The node's weight from each time on.
     weights: BTreeMap<u64, u32>,
-    /// The record that was read last, while the node runs.
+    /// The record that was read last.
     record: Option<MessageId>,
-    /// When the node was lost with connected members.
+    /// When the node was lost.
     lost: Option<u64>,
+    /// Whether the node had connected members when it was lost.
+    was_serving: bool,
+    takeovers: Takeovers,
+    /// Whether the node takes the messages that are passed to it. One of version 0.2.0 does not.
+    takes_passes: bool,
 }
 
 impl Seats {
-    /// Sets the number of this node's connected members; `None` if it has no members. Returns the new record if the seat changes.
-    pub(crate) fn set_own(&mut self, now: Now, connected: Option<usize>) -> Option<Bytes> {
+    /// Sets the number of this node's members that take messages; `None` if it has no members.
+    pub(crate) fn set_own(&mut self, now: Now, connected: Option<usize>) {
         let weight = connected.map_or(0, |count| (AWAY as usize + count).min(WEIGHT_MAX as usize) as u32);
         if weight == self.own.last() {
-            return None;
+            return;
         }
         if weight > self.own.last() {
             let is_alone = self.others.values().all(|seat| seat.last() == 0);
@@ -72,12 +83,31 @@ impl Seats {
             self.own.shrink(earliest.max(first).max(self.newest.saturating_add(1)), weight);
         }
         self.own.trim();
+        if weight == 0 {
+            self.own.takeovers.close(|_| true);
+        }
+        self.has_changed = true;
+    }
+
+    /// This node's record, if it has changed.
+    pub(crate) fn poll_record(&mut self) -> Option<Bytes> {
+        if !std::mem::take(&mut self.has_changed) {
+            return None;
+        }
         let mut record = Packer::default();
         record.number(VERSION);
-        for (from, weight) in self.own.weights.iter().rev().take(CHANGES_MAX[0]) {
+        // Always the same number of pairs, behind which a node of version 0.2.0 stops reading.
+        for (from, weight) in self.own.weights.iter().rev().cycle().take(CHANGES_MAX[0]) {
             record.number(*from).number(*weight);
         }
+        self.own.takeovers.pack(&mut record);
         Some(record.finish().into())
+    }
+
+    /// The other node to which `message` is passed. Without `must_leave` that is one with connected members.
+    pub(crate) fn heir(&self, message: &Message, must_leave: bool) -> Option<PeerId> {
+        let heirs = self.others.iter().filter(|(_, seat)| seat.takes_passes && (must_leave || seat.last() > AWAY));
+        heirs.filter_map(|(node, seat)| Some((seat.bid(node, message, u64::MAX)?, *node))).max().map(|(_, node)| node)
     }
 
     /// Whether this node's seat is still to grow.
@@ -85,34 +115,50 @@ impl Seats {
         self.own.weight_at(now.unix_us) < self.own.last()
     }
 
+    /// How long no message should be divided, because a cut is healing. Its messages may come before the records that say
+    /// what the other side has taken.
+    pub(crate) fn pause(&self, topics: &Topics) -> Option<Duration> {
+        if !self.others.values().any(Seat::is_missed) {
+            return None;
+        }
+        REUNION.checked_sub(topics.since_return()?).filter(|left| !left.is_zero())
+    }
+
     /// Reads the records below `prefix`. Returns the skipped messages that fall to this node now.
     pub(crate) fn review(&mut self, topics: &Topics, now: Now, prefix: &str) -> Vec<Arc<Message>> {
-        let is_current = |record: &&Arc<Message>| {
-            let id = record.id();
-            id.writer != topics.me().0 && topics.is_running(id.writer, id.epoch) && !record.payload().is_empty()
-        };
-        let records: BTreeMap<_, _> =
-            topics.values_below(prefix).filter(is_current).map(|record| (record.id().writer, record)).collect();
         let mut has_changed = false;
-        for (node, seat) in &mut self.others {
-            let epoch = records.get(node).map(|record| record.id().epoch);
-            if seat.record.take_if(|read| Some(read.epoch) != epoch).is_some() {
-                seat.lost = (seat.last() > AWAY).then_some(now.unix_us);
-                seat.shrink(now.unix_us, 0);
+        for record in topics.values_below(prefix).filter(|record| !record.payload().is_empty()) {
+            let id = record.id();
+            let is_running = topics.is_running(id.writer, id.epoch);
+            // The record of a node without members is final, and holds although that node has stopped.
+            let is_final = record.draft().expiry_s.is_some();
+            if id.writer == topics.me().0 || !(is_running || is_final) {
+                continue;
+            }
+            let seat = self.others.entry(id.writer).or_default();
+            if seat.lost.is_none() && seat.record.is_some_and(|read| read.epoch != id.epoch) {
+                seat.lose(now);
+            }
+            // A node that was cut off is back when its present record has come.
+            let is_back = seat.lost.is_some() && is_running && topics.has_values_of(id.writer);
+            if seat.record.replace(id) != Some(id) || is_back {
+                seat.read(record, time_of(topics, now, record));
                 has_changed = true;
             }
         }
-        for (node, record) in records {
-            let seat = self.others.entry(node).or_default();
-            if seat.record.replace(record.id()) != Some(record.id()) {
-                seat.read(record, time_of(topics, now, record));
+        for (node, seat) in &mut self.others {
+            if seat.lost.is_none() && seat.record.is_some_and(|read| !topics.is_running(*node, read.epoch)) {
+                seat.lose(now);
                 has_changed = true;
             }
         }
         if !has_changed {
             return Vec::new();
         }
-        self.others.retain(|_, seat| seat.record.is_some() || now.unix_us.abs_diff(seat.changed()) < 60 * MEMORY_US);
+        self.others.retain(|_, seat| seat.lost.is_none_or(|lost| now.unix_us.abs_diff(lost) < 60 * MEMORY_US));
+        let lost: Vec<u64> =
+            self.others.iter().filter(|(_, seat)| seat.lost.is_some()).map(|(node, _)| word(node)).collect();
+        self.has_changed |= self.own.takeovers.close(|node| !lost.contains(&node));
         let mut taken = Vec::new();
         for (time, skipped) in std::mem::take(&mut self.skipped) {
             let Some(message) = topics.logged(skipped) else { continue };
@@ -132,15 +178,36 @@ impl Seats {
     }
 
     fn takes_at(&mut self, me: PeerId, message: &Message, time: u64, skipped_max: usize) -> bool {
-        let rival = self.others.iter().filter_map(|(node, seat)| seat.bid(node, message, time)).max();
-        let is_taken = rival.is_none() || self.own.bid(&me, message, time) >= rival;
+        let own = self.own.bid(&me, message, time);
+        let is_outbid = self.others.iter().any(|(node, seat)| seat.bid(node, message, time) > own);
+        let is_taken = !is_outbid && !self.is_taken_over(me, message, time);
         if is_taken {
             self.newest = self.newest.max(time);
+            if own.is_none() {
+                self.has_changed |= self.own.begin_at(time);
+            }
+            for (node, seat) in &self.others {
+                if seat.is_missed() && seat.lost <= Some(time) {
+                    self.has_changed |= self.own.takeovers.add(word(node), message.id());
+                }
+            }
         } else {
             self.skipped.push_back((time, message.id()));
             self.skipped.drain(..self.skipped.len().saturating_sub(skipped_max));
         }
         is_taken
+    }
+
+    /// Whether `message` has fallen to another node while that one had lost this node, and all others with a higher bid.
+    fn is_taken_over(&self, me: PeerId, message: &Message, time: u64) -> bool {
+        self.others.iter().any(|(taker, seat)| {
+            let bid = seat.bid(taker, message, time);
+            if bid.is_none() || !seat.takeovers.has(word(&me), message.id()) {
+                return false;
+            }
+            let mut higher = self.others.iter().filter(|(node, other)| other.bid(node, message, time) > bid);
+            higher.all(|(node, _)| seat.takeovers.has(word(node), message.id()))
+        })
     }
 }
 
@@ -164,6 +231,30 @@ impl Seat {
         self.weights.range_mut(from..).for_each(|(_, weight)| *weight = most.min(*weight));
     }
 
+    /// Extends the seat back to `time`, at which no node had one. Returns whether that is a change.
+    fn begin_at(&mut self, time: u64) -> bool {
+        let Some((&first, &weight)) = self.weights.first_key_value() else { return false };
+        if time >= first {
+            return false;
+        }
+        if weight == AWAY {
+            self.weights.remove(&first);
+        }
+        self.weights.insert(time, AWAY);
+        true
+    }
+
+    /// Whether the node had members when it was lost.
+    fn is_missed(&self) -> bool {
+        self.lost.is_some_and(|lost| self.weight_at(lost.saturating_sub(1)) > 0)
+    }
+
+    fn lose(&mut self, now: Now) {
+        self.lost = Some(now.unix_us);
+        self.was_serving = self.last() > AWAY;
+        self.shrink(now.unix_us, 0);
+    }
+
     fn trim(&mut self) {
         while self.weights.len() > CHANGES_MAX[1] {
             self.weights.pop_first();
@@ -182,15 +273,20 @@ impl Seat {
         if let Some((&first, _)) = changes.first_key_value().filter(|_| is_known) {
             self.weights.retain(|from, _| *from < first);
             self.weights.append(&mut changes);
-            self.lost = None;
             self.trim();
         }
+        self.lost = None;
+        let takeovers = Takeovers::unpack(&mut input);
+        self.takes_passes = is_known && takeovers.is_some();
+        self.takeovers = takeovers.unwrap_or_default();
     }
 
     /// The claim of `node` to a message; the greatest wins. Connected members come before those that are away.
     fn bid(&self, node: &PeerId, message: &Message, time: u64) -> Option<(bool, u64)> {
         // A lost node may have delivered its last messages or not. Only QoS 1 may come twice.
-        let is_open = message.draft().qos == 1 && self.lost.is_some_and(|lost| lost.saturating_sub(time) < MEMORY_US);
+        let is_open = message.draft().qos == 1
+            && self.was_serving
+            && self.lost.is_some_and(|lost| lost.saturating_sub(time) < MEMORY_US);
         let weight = Some(self.weight_at(time)).filter(|weight| *weight > 0 && !is_open)?;
         let seed = mix(mix(word(node)) ^ mix(word(&message.id().writer) ^ message.id().number));
         let draws = (0..(weight - AWAY).max(1)).map(|member| mix(seed.wrapping_add(member.into())));

@@ -16,6 +16,7 @@ use crate::{
     codec::{self, Input},
     connect::Waiting,
     failover::Failover,
+    handover::Handover,
     limits::Policy,
     moving::Moves,
     session::{Connection, Session, State},
@@ -42,6 +43,8 @@ pub struct Origin {
     pub transport: &'static str,
     /// Whether the client is a program on this machine. While no password is set, only those are admitted.
     pub is_local: bool,
+    /// Whether the port admits clients without a user name.
+    pub admits_anonymous: bool,
 }
 
 /// The MQTT server of one node.
@@ -66,6 +69,7 @@ pub struct Server {
     pub(crate) groups: Groups,
     pub(crate) failover: Option<Failover>,
     pub(crate) moves: Moves,
+    pub(crate) handover: Handover,
     pub(crate) counters: Counters,
     pub(crate) started: Option<Instant>,
     pub(crate) watched: VecDeque<(Handle, bool)>,
@@ -94,6 +98,7 @@ impl Server {
             groups: Groups::new(),
             failover: None,
             moves: Moves::default(),
+            handover: Handover::default(),
             counters: Counters::default(),
             started: None,
             watched: VecDeque::new(),
@@ -116,7 +121,7 @@ impl Server {
 
     /// Registers a new connection, and returns its id. `is_local` says whether the client runs on this machine.
     pub fn accept(&mut self, now: Now, is_local: bool) -> ConnectionId {
-        let origin = Origin { address: ([0; 4], 0).into(), transport: "TCP", is_local };
+        let origin = Origin { address: ([0; 4], 0).into(), transport: "TCP", is_local, admits_anonymous: false };
         self.started.get_or_insert(now.at);
         if self.strangers.len() >= self.limits.strangers
             && let Some(oldest) = self.strangers.pop_first()
@@ -253,6 +258,13 @@ impl Server {
     /// Handles a connection that either end has closed.
     pub fn handle_closed(&mut self, topics: &mut Topics, now: Now, id: ConnectionId) {
         self.review_records(topics, now);
+        if let Some(connection) = self.connections.get_mut(&id)
+            && connection.state == State::Waiting
+            && !connection.input.is_empty()
+        {
+            connection.is_hung_up = true;
+            return;
+        }
         self.disconnect(topics, now, id, None);
         self.connections.remove(&id);
         self.unsaved.remove(&id);
@@ -265,6 +277,7 @@ impl Server {
         self.review_records(topics, now);
         self.review_moves(topics, now);
         self.review_waiting(topics, now);
+        self.review_handover(topics, now);
         self.review_groups(topics, now);
     }
 

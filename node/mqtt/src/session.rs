@@ -45,6 +45,12 @@ pub(crate) struct Connection {
     pub(crate) roll: Option<Instant>,
     /// Whether the session was resumed although a server could not confirm that the client has had no other meanwhile.
     pub(crate) is_unconfirmed: bool,
+    /// Whether the session was resumed while another server had stopped in good order, and was taken to be off.
+    pub(crate) is_presumed: bool,
+    /// Whether the client has closed the connection while its CONNECT waited. What it has sent is still to be read.
+    pub(crate) is_hung_up: bool,
+    /// Whether the log has said that messages for this client were too late.
+    pub(crate) has_missed: bool,
     /// The longest silence that the client is allowed.
     pub(crate) keep_alive: Option<Duration>,
     /// The client's limit on unacknowledged messages. The next two fields are its limits on packet size and topic aliases.
@@ -88,6 +94,9 @@ impl Connection {
             heard: now,
             roll: None,
             is_unconfirmed: false,
+            is_presumed: false,
+            is_hung_up: false,
+            has_missed: false,
             keep_alive: None,
             in_flight_max: 0,
             packet_bytes_max: usize::MAX,
@@ -129,6 +138,8 @@ pub(crate) struct Session {
     pub(crate) expiry_s: u32,
     /// When the client last connected or disconnected.
     pub(crate) since: Instant,
+    /// How long the client had been away when the session came here, from another node or from before a restart.
+    pub(crate) earlier_absence: Duration,
     pub(crate) user: User,
     /// The present rights of `user`.
     pub(crate) rights: Rights,
@@ -192,6 +203,7 @@ impl Session {
             connection: None,
             expiry_s: 0,
             since,
+            earlier_absence: Duration::ZERO,
             user: User::Unknown,
             rights: Rights::All,
             record: None,
@@ -236,14 +248,24 @@ impl Session {
         self.exact.get(topic.as_str()).into_iter().chain(wild)
     }
 
+    /// How long the client has been away.
+    pub(crate) fn absence(&self, now: Instant) -> Duration {
+        match self.connection {
+            Some(_) => Duration::ZERO,
+            None => self.earlier_absence + now.saturating_duration_since(self.since),
+        }
+    }
+
     /// Returns `[when the will message is due, when the session expires]`.
     pub(crate) fn deadlines(&self) -> [Option<Instant>; 2] {
-        let after = |seconds: u32| {
-            self.since.checked_add(Duration::from_secs(seconds.into())).filter(|_| self.connection.is_none())
-        };
-        [
-            self.will.as_ref().and_then(|(_, delay_s)| after(*delay_s)),
-            after(self.expiry_s).filter(|_| self.expiry_s < u32::MAX),
-        ]
+        if self.connection.is_some() {
+            return [None; 2];
+        }
+        let will =
+            self.will.as_ref().and_then(|(_, delay_s)| self.since.checked_add(Duration::from_secs((*delay_s).into())));
+        if self.expiry_s == u32::MAX {
+            return [will, None];
+        }
+        [will, self.since.checked_add(Duration::from_secs(self.expiry_s.into()).saturating_sub(self.earlier_absence))]
     }
 }

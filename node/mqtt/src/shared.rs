@@ -1,24 +1,33 @@
 //! Shared subscriptions: `$share/GROUP/FILTER`. Each message goes to one connected member of the group, on whichever node.
 //!
-//! The [seats](crate::seats) say to which node a message falls. That node hands it to its members in turn.
+//! The [seats](crate::seats) say to which node a message falls. That node hands it to its members in turn, or
+//! [passes](crate::passing) it on if they do not take it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Bound,
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use banyan_topics::{Draft, Filter, Handle, Item, Message, Now, RECORDS, Topic, TopicError, Topics};
 
 use crate::{
-    Server, record,
+    Server, passing, record,
     seats::{GROWTH_DELAY, Seats},
     session::{Delivery, Session, Subscription},
 };
 
 /// A member is passed over while this many messages for it are unsent.
 const UNSENT_MAX: usize = 8;
+/// The members of a node count as absent when none has had room for this long.
+const STALL: Duration = Duration::from_secs(2);
+/// Most messages of a group that are passed at once, and the pause after them. A backlog must not flood the log.
+const PASSES: (usize, Duration) = (256, Duration::from_millis(100));
+/// Most bytes of passed messages that wait in a group. It is twice the log through which they come.
+const DUE_BYTES_MAX: usize = 64 << 20;
+/// The memory of a waiting message beside its payload, in bytes.
+const DUE_OVERHEAD_BYTES: usize = 512;
 /// Skipped messages that all groups together remember; 56 bytes each.
 const SKIPPED_MAX: usize = 1 << 18;
 /// The record of a node that has no members any more counts as a removal after this many seconds.
@@ -28,7 +37,8 @@ const LAST_RECORD_S: u32 = 60;
 #[derive(Debug)]
 pub(crate) struct Group {
     listener: Handle,
-    /// The beginning of the topics of the group's records. Each node adds its id.
+    /// What stands for the group in topics, and the beginning of the topics of its records. Each node adds its id.
+    pub(crate) level: String,
     prefix: String,
     members: BTreeSet<Arc<str>>,
     seats: Seats,
@@ -36,6 +46,12 @@ pub(crate) struct Group {
     last: Arc<str>,
     /// Messages that fall to this node, and wait for a member with room.
     due: VecDeque<Arc<Message>>,
+    /// An upper bound for the size of the passed messages in `due`.
+    passed_bytes: usize,
+    /// Since when a message has waited in vain for a member.
+    stuck: Option<Instant>,
+    /// When the next messages may be passed on.
+    next_pass: Instant,
 }
 
 pub(crate) type Groups = BTreeMap<Arc<str>, Group>;
@@ -61,6 +77,15 @@ fn prefix() -> String {
     format!("{RECORDS}groups/")
 }
 
+/// The beginning of the topics of the records of the group with this `level`.
+pub(crate) fn prefix_of(level: &str) -> String {
+    format!("{}{level}/", prefix())
+}
+
+fn own_record(topics: &Topics, prefix: &str) -> Option<Topic> {
+    Topic::new(&format!("{prefix}{}", topics.me().0)).ok()
+}
+
 impl Server {
     /// Adds `client` to the group `name`. A group that is new on this node gets the messages of the time `since` too.
     pub(crate) fn join_group(
@@ -74,6 +99,10 @@ impl Server {
         if !self.groups.contains_key(name) {
             // The whole name is checked too, which bounds the name of the group.
             let filter = Filter::new(name).and_then(|_| Filter::new(split(name).unwrap_or_default()))?;
+            let level = record::level(name);
+            // What is older than this node's last seat in the group has been served.
+            let former = own_record(topics, &prefix_of(&level)).and_then(|topic| topics.value(&topic));
+            let since = former.map_or(since, |record| since.min(topics.age(record)));
             let asked = banyan_topics::Subscription {
                 since,
                 values: false,
@@ -84,14 +113,17 @@ impl Server {
             let listener = topics.add_listener();
             topics.subscribe(now, listener, asked).inspect_err(|_| topics.remove_listener(now, listener))?;
             self.watched.push_back((listener, true));
-            let prefix = format!("{}{}/", prefix(), record::level(name));
             let group = Group {
                 listener,
-                prefix,
+                prefix: prefix_of(&level),
+                level,
                 members: BTreeSet::new(),
                 seats: Seats::default(),
                 last: "".into(),
                 due: VecDeque::new(),
+                passed_bytes: 0,
+                stuck: None,
+                next_pass: now.at,
             };
             self.groups.insert(name.into(), group);
         }
@@ -125,6 +157,16 @@ impl Server {
         }
     }
 
+    /// Gives the messages that were never sent to a member who has just been disconnected back to its groups.
+    pub(crate) fn return_unsent(&mut self, client: &str) {
+        let Some(session) = self.sessions.get_mut(client) else { return };
+        let (unsent, kept) = std::mem::take(&mut session.in_flight)
+            .into_iter()
+            .partition(|delivery| delivery.group.is_some() && !delivery.dup);
+        session.in_flight = kept;
+        self.return_to_groups(&unsent);
+    }
+
     /// Updates all groups, because the rights of their members have changed.
     pub(crate) fn review_all_members(&mut self, topics: &mut Topics, now: Now) {
         for name in self.groups.keys().cloned().collect::<Vec<_>>() {
@@ -149,26 +191,23 @@ impl Server {
         let Some(group) = self.groups.get_mut(name) else { return };
         let members = group.members.iter().filter_map(|client| self.sessions.get(client));
         topics.set_scopes(group.listener, members.clone().map(|session| session.rights.read_scope()).collect());
-        let connected = members.filter(|session| session.connection.is_some()).count();
-        let is_empty = group.members.is_empty();
-        group.due.extend(group.seats.review(topics, now, &group.prefix));
-        if let Some(record) = group.seats.set_own(now, (!is_empty).then_some(connected))
-            && self.failover.is_some()
-            && let Ok(topic) = Topic::new(&format!("{}{}", group.prefix, topics.me().0))
-        {
-            let expiry_s = is_empty.then_some(LAST_RECORD_S);
-            // A record that cannot be written was reported when the client connected.
-            let _ = topics.put(now, Draft { retain: true, qos: 0, expiry_s, ..Draft::new(topic, record) });
+        let is_away = members.clone().all(|session| session.connection.is_none());
+        topics.set_away(group.listener, is_away);
+        if members.clone().any(has_room) {
+            group.stuck = None;
         }
-        topics.set_away(group.listener, connected == 0);
-        if is_empty {
-            let left = std::iter::from_fn(|| group.next(topics, now, 0));
-            let dropped = left.filter(|message| message.draft().qos > 0).count();
+        group.due.extend(group.seats.review(topics, now, &group.prefix));
+        group.update_seat(topics, now, &self.sessions, self.failover.is_some());
+        if group.members.is_empty() {
+            let mut dropped = 0;
+            while let Some(message) = group.next(topics, now, 0) {
+                dropped += usize::from(!group.pass(topics, now, &message, true) && message.draft().qos > 0);
+            }
             topics.remove_listener(now, group.listener);
             self.watched.push_back((group.listener, false));
             self.groups.remove(name);
             if dropped > 0 {
-                self.warn(format!("{name:?} has no member here any more; {dropped} messages for it are dropped"));
+                self.warn(format!("{name:?} has no member any more; {dropped} messages for it are dropped"));
             }
         }
         self.set_timeout(now.at);
@@ -190,9 +229,10 @@ impl Server {
     /// Removes the records of groups that this node had before it was restarted.
     pub(crate) fn forget_shares(&mut self, topics: &mut Topics, now: Now) {
         let prefix = prefix();
-        let own = topics
-            .values_below(&prefix)
-            .filter(|value| value.id().writer == topics.me().0 && !value.payload().is_empty());
+        // A final record expires by itself.
+        let own = topics.values_below(&prefix).filter(|value| {
+            value.id().writer == topics.me().0 && !value.payload().is_empty() && value.draft().expiry_s.is_none()
+        });
         for topic in own.map(|value| value.topic().clone()).collect::<Vec<_>>() {
             let _ = topics.put(now, Draft { retain: true, qos: 0, ..Draft::new(topic, Default::default()) });
         }
@@ -206,7 +246,13 @@ impl Server {
         }
         let Some(group) = self.groups.get_mut(name) else { return };
         group.due.extend(group.seats.review(topics, now, &group.prefix));
-        while let Some(message) = group.next(topics, now, skipped_max) {
+        let mut passed = 0;
+        let pause = group.seats.pause(topics);
+        let mut again = pause.map(|left| now.at + left);
+        while topics.is_informed()
+            && pause.is_none()
+            && let Some(message) = group.next(topics, now, skipped_max)
+        {
             match group.choose(&self.sessions, &message) {
                 Choice::Connected(client) => {
                     if let Some(session) = self.sessions.get_mut(&client) {
@@ -215,11 +261,40 @@ impl Server {
                         self.woken.extend(session.connection);
                     }
                     group.last = client;
+                    group.stuck = None;
                 }
                 Choice::Absent(listener) => topics.requeue(listener, &message),
-                Choice::Later => return group.due.push_front(message),
+                Choice::Later => {
+                    let stalls = *group.stuck.get_or_insert(now.at) + STALL;
+                    let from = if group.connected(&self.sessions) == 0 {
+                        group.next_pass
+                    } else {
+                        group.next_pass.max(stalls)
+                    };
+                    if now.at < from {
+                        again = Some(from);
+                    } else if group.pass(topics, now, &message, false) {
+                        passed += 1;
+                        if passed == PASSES.0 {
+                            group.next_pass = now.at + PASSES.1;
+                        }
+                        continue;
+                    }
+                    group.due.push_front(message);
+                    break;
+                }
                 Choice::Nobody => {}
             }
+        }
+        if group.stuck.is_some()
+            && group.due.is_empty()
+            && group.members.iter().filter_map(|client| self.sessions.get(client)).any(has_room)
+        {
+            group.stuck = None;
+        }
+        group.update_seat(topics, now, &self.sessions, self.failover.is_some());
+        if let Some(at) = again {
+            self.set_timeout(at);
         }
     }
 
@@ -235,7 +310,57 @@ impl Server {
     }
 }
 
+/// Whether a member is connected, and can be given another message.
+fn has_room(member: &Session) -> bool {
+    member.connection.is_some()
+        && member.in_flight.iter().rev().take_while(|delivery| !delivery.sent).count() < UNSENT_MAX
+}
+
 impl Group {
+    fn connected(&self, sessions: &BTreeMap<Arc<str>, Session>) -> usize {
+        self.members.iter().filter_map(|client| sessions.get(client)?.connection).count()
+    }
+
+    /// Sets this node's seat to its members that take messages, and writes the record if the server `has_failover`.
+    fn update_seat(
+        &mut self,
+        topics: &mut Topics,
+        now: Now,
+        sessions: &BTreeMap<Arc<str>, Session>,
+        has_failover: bool,
+    ) {
+        let is_stalled = self.stuck.is_some_and(|since| since + STALL <= now.at);
+        let taking = if is_stalled { 0 } else { self.connected(sessions) };
+        self.seats.set_own(now, (!self.members.is_empty()).then_some(taking));
+        if let Some(record) = self.seats.poll_record()
+            && has_failover
+            && let Some(topic) = own_record(topics, &self.prefix)
+        {
+            let expiry_s = self.members.is_empty().then_some(LAST_RECORD_S);
+            // A record that cannot be written was reported when the client connected.
+            let _ = topics.put(now, Draft { retain: true, qos: 0, expiry_s, ..Draft::new(topic, record) });
+        }
+    }
+
+    /// Passes `message` to another node; see [`Seats::heir`]. Returns whether it is passed.
+    fn pass(&self, topics: &mut Topics, now: Now, message: &Arc<Message>, must_leave: bool) -> bool {
+        self.seats.heir(message, must_leave).is_some_and(|heir| passing::pass(topics, now, &self.level, heir, message))
+    }
+
+    /// Takes a message that another node has passed. Returns whether there is room for it.
+    pub(crate) fn take_passed(&mut self, message: Arc<Message>) -> bool {
+        let size = |message: &Arc<Message>| DUE_OVERHEAD_BYTES + message.payload().len();
+        if self.passed_bytes >= DUE_BYTES_MAX {
+            self.passed_bytes = self.due.iter().map(size).sum();
+        }
+        let has_room = self.passed_bytes < DUE_BYTES_MAX;
+        if has_room {
+            self.passed_bytes += size(&message);
+            self.due.push_back(message);
+        }
+        has_room
+    }
+
     fn choose(&self, sessions: &BTreeMap<Arc<str>, Session>, message: &Message) -> Choice {
         let in_turn = self.members.range::<str, _>((Bound::Excluded(&*self.last), Bound::Unbounded));
         let mut absent_reader = None;
@@ -248,7 +373,7 @@ impl Group {
             }
             if session.connection.is_none() {
                 absent_reader.get_or_insert(session.listener);
-            } else if session.in_flight.iter().rev().take_while(|delivery| !delivery.sent).count() < UNSENT_MAX {
+            } else if has_room(session) {
                 return Choice::Connected(Arc::clone(&session.client));
             } else {
                 has_busy_reader = true;

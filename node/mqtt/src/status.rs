@@ -60,7 +60,7 @@ impl Server {
                 id: Arc::clone(client),
                 user: connection.and_then(|connection| connection.login.user.clone()),
                 connection: connection.map(|open| (open.origin.address, open.origin.transport, version(open.version))),
-                since: now.at.saturating_duration_since(session.since),
+                since: session.earlier_absence + now.at.saturating_duration_since(session.since),
                 serial: session.serial,
                 lasts: session.expiry_s > 0,
                 subscriptions: session.subscription_count(),

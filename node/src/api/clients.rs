@@ -1,10 +1,14 @@
-//! The list of this node's MQTT clients.
+//! The list of this node's MQTT clients, and the removal of their sessions.
 
-use axum::{extract::State, http::Uri, response::Response};
+use axum::{
+    extract::State,
+    http::{StatusCode, Uri},
+    response::Response,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Shared, error::ApiError, json_view, query};
-use crate::{Node, views::View};
+use crate::{Node, text, views::View};
 
 /// `GET /v1/status/clients`: the MQTT sessions on this node, in the order of their ids.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,10 +47,42 @@ pub(super) async fn list(State(shared): State<Shared>, uri: Uri) -> Result<Respo
     Ok(json_view(ClientsView { clients: sessions(&shared.node) }))
 }
 
+/// `DELETE /v1/clients/{id}`: ends a session, and answers with those that are left.
+pub(super) async fn remove(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
+    query::expect_none(&uri)?;
+    // A client id may be longer than other names, and have control characters.
+    let raw = uri.path().strip_prefix("/v1/clients/").unwrap_or_default();
+    let id = text::percent_decode(raw).ok_or_else(|| ApiError::bad_encoding(raw))?;
+    if !remove_session(&shared.node, &id) {
+        let message = format!("this node has no session of client {:?}", id.chars().take(64).collect::<String>());
+        return Err(ApiError::new(
+            StatusCode::NOT_FOUND,
+            "not_found",
+            message,
+            "banyan clients lists those of each node",
+        ));
+    }
+    Ok(json_view(ClientsView { clients: sessions(&shared.node) }))
+}
+
+#[cfg(feature = "mqtt")]
+fn ports(node: &Node) -> Vec<std::sync::Arc<crate::mqtt::port::Port>> {
+    crate::net::system::lock(&node.topics.mqtt_ports).iter().filter_map(std::sync::Weak::upgrade).collect()
+}
+
+#[cfg(feature = "mqtt")]
+fn remove_session(node: &Node, id: &str) -> bool {
+    ports(node).iter().any(|port| port.with(|server, topics, now| server.remove_session(topics, now, id)))
+}
+
+#[cfg(not(feature = "mqtt"))]
+const fn remove_session(_: &Node, _: &str) -> bool {
+    false
+}
+
 #[cfg(feature = "mqtt")]
 fn sessions(node: &Node) -> Vec<ClientView> {
-    let ports: Vec<_> =
-        crate::net::system::lock(&node.topics.mqtt_ports).iter().filter_map(std::sync::Weak::upgrade).collect();
+    let ports = ports(node);
     let all =
         ports.iter().flat_map(|port| port.with(|server, topics, now| server.sessions(topics, now).collect::<Vec<_>>()));
     all.map(|session| ClientView {

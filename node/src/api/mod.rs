@@ -36,6 +36,7 @@
 //! | `GET /v1/questions/{name}`, `POST /v1/answers/{id}?failed=` | the questions to this node as JSON lines; the answer to one |
 //! | `GET /v1/status/topics` | counters of topics and questions |
 //! | `GET /v1/status/clients` | the MQTT clients of this node |
+//! | `DELETE /v1/clients/{id}` | ends the session of an MQTT client |
 //! | `GET /v1/library` | the [library](crate::views::library): what the mesh has |
 //! | `GET /v1/library/packages/{package}` | one package: name, name@version, or the first digits of its id |
 //! | `GET /v1/library/jobs`, `/v1/library/jobs/{id}`, `/v1/library/jobs/{id}/explain` | the library's jobs |

@@ -248,6 +248,7 @@ const ROUTES: &[Route] = &[
     ),
     ("get", "/v1/status/topics", "Counters of topics and questions", &[], Nothing, View("banyan.topics/v1")),
     ("get", "/v1/status/clients", "The MQTT clients of this node", &[], Nothing, Other("application/json")),
+    ("delete", "/v1/clients/{id}", "Ends the session of an MQTT client", &[], Nothing, Other("application/json")),
     ("get", "/v1/library", "What the mesh has", &[], Nothing, View("banyan.library/v1")),
     ("get", "/v1/library/packages/{package}", "One package", &[], Nothing, View("banyan.package/v1")),
     ("get", "/v1/library/jobs", "What is being done", &[], Nothing, View("banyan.jobs/v1")),

@@ -40,6 +40,10 @@ pub(super) fn routes() -> Router<Shared> {
     Router::new()
         .route("/v1/status/topics", get(status))
         .route("/v1/status/clients", get(super::clients::list))
+        .route(
+            "/v1/clients/{*id}",
+            axum::routing::delete(super::clients::remove).fallback(async || not_allowed("DELETE")),
+        )
         .route("/v1/topics", get(listen))
         .route("/v1/topics/{*topic}", writes)
 }

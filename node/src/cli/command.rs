@@ -45,9 +45,9 @@ pub(crate) enum Command {
     /// Show this node's counters of topics, questions and MQTT.
     #[command(after_help = topics::EXAMPLES)]
     Topics(Read),
-    /// List the MQTT clients of this node.
+    /// List the MQTT clients of this node, or remove their sessions.
     #[command(after_help = topics::clients::EXAMPLES)]
-    Clients(Read),
+    Clients(topics::clients::Clients),
     /// Draw the relay tree of a track.
     Tree(show::Tree),
     /// Watch the mesh live: the tree, peers, tracks, rates, repairs.

@@ -10,7 +10,6 @@ use std::{
 use banyan_mqtt::{ConnectionId, unstable::Origin};
 use banyan_topics::Handle;
 use futures::FutureExt;
-use futures_rustls::TlsAcceptor;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -20,9 +19,11 @@ use tokio::{
 };
 
 use super::{
+    listen::Listen,
     port::Port,
     transport::{self, Stream},
 };
+use crate::net::tls::Certificate;
 
 /// The maximum size of one read, and the approximate size of one write, in bytes.
 const CHUNK_BYTES: usize = 32 * 1024;
@@ -52,10 +53,10 @@ impl Client {
         Self { port: Arc::clone(port), id, address, wake, listener: None, out: Vec::new(), written: 0 }
     }
 
-    pub(super) async fn serve(mut self, stream: TcpStream, tls: Option<TlsAcceptor>) {
+    pub(super) async fn serve(mut self, stream: TcpStream, listen: Listen, certificate: Option<&Certificate>) {
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
-        let mut stream = self.handshake(stream, tls).await;
+        let mut stream = self.handshake(stream, listen, if listen.is_tls { certificate } else { None }).await;
         let is_orderly = match &mut stream {
             Some(stream) => self.read_and_write(stream).await.is_ok(),
             None => false,
@@ -77,10 +78,10 @@ impl Client {
     }
 
     /// Sets up TLS and WebSocket. The connection counts as one without CONNECT meanwhile, with the same limits of number and time.
-    async fn handshake(&self, stream: TcpStream, tls: Option<TlsAcceptor>) -> Option<Stream> {
+    async fn handshake(&self, stream: TcpStream, listen: Listen, tls: Option<&Certificate>) -> Option<Stream> {
         let deadline = self.port.with(|server, _, _| server.deadline(self.id))?;
         let opened = tokio::select! {
-            opened = transport::open(stream, tls, self.port.packet_bytes_max) => opened,
+            opened = transport::open(stream, tls, listen.takes_websocket) => opened,
             () = sleep_until(deadline.into()) => Err(io::Error::other("it has not begun in time")),
             () = self.wake.notified() => return None,
         };
@@ -88,7 +89,12 @@ impl Client {
             Ok(opened) => {
                 // Any page on the web can make a browser connect to a loopback address.
                 let is_local = self.address.ip().is_loopback() && !opened.is_foreign_page;
-                let origin = Origin { address: self.address, transport: opened.transport, is_local };
+                let origin = Origin {
+                    address: self.address,
+                    transport: opened.transport,
+                    is_local,
+                    admits_anonymous: listen.is_anonymous,
+                };
                 self.port.with(|server, _, _| server.set_origin(self.id, origin));
                 return Some(opened.stream);
             }

@@ -2,7 +2,10 @@
 //! nothing else.
 
 mod client;
+mod client_hello;
 pub(crate) mod files;
+pub(crate) mod listen;
+mod pieces;
 pub(crate) mod port;
 mod saved;
 mod transport;
@@ -26,7 +29,7 @@ use tokio::{
     time::sleep_until,
 };
 
-use self::{client::Client, files::Files, port::Port};
+use self::{client::Client, files::Files, listen::Listen, port::Port};
 use crate::{Node, net::repeats::Repeats};
 
 /// Pause after a connection could not be accepted.
@@ -46,8 +49,8 @@ pub struct MqttListenError {
 /// A TCP port for MQTT clients.
 #[derive(Debug)]
 pub struct Mqtt {
-    /// The sockets, each with whether its clients speak TLS.
-    listeners: Vec<(TcpListener, bool)>,
+    /// The sockets, each with the settings of its port.
+    listeners: Vec<(TcpListener, Listen)>,
     address: SocketAddr,
     settings: Settings,
 }
@@ -72,33 +75,38 @@ impl Mqtt {
     /// [`MqttListenError`].
     pub async fn bind(address: SocketAddr, password: Option<&str>) -> Result<Self, MqttListenError> {
         let settings = Settings { access: Access::with_password(password), ..Settings::default() };
-        Self::bind_all((address, false), &[], settings).await
+        Self::bind_all(Listen::at(address, false), &[], settings).await
     }
 
-    /// Listens on several addresses, each given with whether its clients speak TLS.
+    /// Listens on several ports.
     pub(crate) async fn bind_all(
-        first: (SocketAddr, bool),
-        others: &[(SocketAddr, bool)],
+        first: Listen,
+        others: &[Listen],
         settings: Settings,
     ) -> Result<Self, MqttListenError> {
-        let (mut listeners, mut first_bound) = (Vec::new(), None);
-        for &(address, is_tls) in [first].iter().chain(others) {
-            let failed = |source| MqttListenError { address, source };
-            let listener = TcpListener::bind(address).await.map_err(failed)?;
-            let address = listener.local_addr().map_err(failed)?;
-            if !(address.ip().is_loopback() || settings.access.has_passwords() || settings.access.anonymous) {
-                tracing::warn!(
-                    %address,
-                    "without --mqtt-password, --mqtt-password-file or --mqtt-anonymous only clients that connect to 127.0.0.1 or ::1 are admitted"
-                );
+        let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
+        for listen in [first].iter().chain(others) {
+            for (listener, address) in listen.bind().await? {
+                let admits_others = settings.access.has_passwords() || settings.access.anonymous || listen.is_anonymous;
+                if !(address.ip().is_loopback() || admits_others) {
+                    tracing::warn!(
+                        %address,
+                        "without --mqtt-password, --mqtt-password-file or --mqtt-anonymous only clients that connect to 127.0.0.1 or ::1 are admitted"
+                    );
+                }
+                if !addresses.is_empty() || listen.is_tls {
+                    tracing::info!(%address, "MQTT: listening{}", if listen.is_tls { " for TLS" } else { "" });
+                }
+                addresses.push(address);
+                listeners.push((listener, *listen));
             }
-            if first_bound.is_some() || is_tls {
-                tracing::info!(%address, "MQTT: listening{}", if is_tls { " for TLS" } else { "" });
-            }
-            first_bound.get_or_insert(address);
-            listeners.push((listener, is_tls));
         }
-        Ok(Self { listeners, address: first_bound.unwrap_or(first.0), settings })
+        if let Some(issuer) = settings.files.certificate.as_ref().and_then(|certificate| certificate.missing_issuer()) {
+            tracing::warn!(
+                "MQTT: the certificate has no chain, so clients must trust {issuer:?} itself; --mqtt-ca-file adds a chain"
+            );
+        }
+        Ok(Self { listeners, address: addresses[0], settings })
     }
 
     /// The address that the server listens on.
@@ -110,8 +118,8 @@ impl Mqtt {
     /// Serves clients until `stop` completes or the node has left the mesh. Stop the server before the node, so that the
     /// clients' last-will messages can still be published.
     ///
-    /// From this call on the node stores all last values of the mesh. Lasting sessions are saved in its data directory at the
-    /// end. If a node has several servers, only the first shares its clients with other nodes and saves its sessions.
+    /// From this call on the node stores all last values of the mesh. At the end lasting sessions are handed to another
+    /// node, or saved in the data directory. If a node has several servers, only the first shares its clients with other nodes and saves its sessions.
     pub async fn serve(self, node: Node, stop: impl Future<Output = ()>) {
         let Self { listeners, settings, .. } = self;
         let (port, is_first) = Port::open(&node.topics, &settings);
@@ -128,10 +136,10 @@ impl Mqtt {
         if let Some(file) = &file {
             saved::restore(&port, file).await;
         }
+        let certificate = files.certificate.clone();
         // One task serves all connections, so packets are handled in order of arrival. With a task per connection, a PUBLISH
         // would often overtake another client's SUBSCRIBE.
         let (mut clients, mut stop, mut pause, mut turn) = (FuturesUnordered::new(), std::pin::pin!(stop), None, 0);
-        let certificate = files.certificate.clone();
         let mut upkeep = std::pin::pin!(async { tokio::join!(files.watch(&port, access), port.watch_disk()) });
         let mut failures = Repeats::default();
         loop {
@@ -146,10 +154,9 @@ impl Mqtt {
                     pause = None;
                     port.with(Server::handle_timeout);
                 }
-                (accepted, is_tls) = accept(&listeners, &mut turn), if pause.is_none() => match accepted {
+                (accepted, listen) = accept(&listeners, &mut turn), if pause.is_none() => match accepted {
                     Ok((stream, from)) => {
-                        let tls = certificate.as_ref().filter(|_| is_tls).map(|certificate| certificate.acceptor());
-                        clients.push(Client::accept(&port, from).serve(stream, tls));
+                        clients.push(Client::accept(&port, from).serve(stream, listen, certificate.as_deref()));
                     }
                     Err(error) => {
                         failures.warn_of_accept("an MQTT client", &error);
@@ -159,19 +166,41 @@ impl Mqtt {
             }
         }
         drop(listeners);
-        let (sessions, count) = port.with(Server::suspend);
+        port.with(Server::hand_over);
         let farewells = async { while clients.next().await.is_some() {} };
-        tokio::join!(farewells, saved::save(&node.topics, file, sessions, count));
+        let end = async {
+            tokio::select! {
+                () = finish_handover(&port) => {}
+                () = node.closed() => {}
+            }
+            let (sessions, count) = port.with(Server::suspend);
+            saved::save(&node.topics, file, sessions, count).await;
+        };
+        tokio::join!(farewells, end);
     }
 }
 
-/// The next connection on any of `listeners`, and whether it speaks TLS. `turn` rotates the first to be asked.
-async fn accept(listeners: &[(TcpListener, bool)], turn: &mut usize) -> (io::Result<(TcpStream, SocketAddr)>, bool) {
+/// Drives a stopping server until no other node will take any more of its sessions.
+async fn finish_handover(port: &Port) {
+    while !port.with(|server, _, _| server.is_handed_over()) {
+        let due = port.poll_timeout();
+        tokio::select! {
+            () = port.woken.notified() => port.with(Server::handle_woken),
+            () = sleep_until(due.unwrap_or_else(Instant::now).into()), if due.is_some() => port.with(Server::handle_timeout),
+        }
+    }
+}
+
+/// The next connection on any of `listeners`, and its port. `turn` rotates the first to be asked.
+async fn accept(
+    listeners: &[(TcpListener, Listen)],
+    turn: &mut usize,
+) -> (io::Result<(TcpStream, SocketAddr)>, Listen) {
     *turn = (*turn + 1) % listeners.len();
     poll_fn(|context| {
-        for (listener, is_tls) in listeners[*turn..].iter().chain(&listeners[..*turn]) {
+        for (listener, listen) in listeners[*turn..].iter().chain(&listeners[..*turn]) {
             if let Poll::Ready(accepted) = listener.poll_accept(context) {
-                return Poll::Ready((accepted, *is_tls));
+                return Poll::Ready((accepted, *listen));
             }
         }
         Poll::Pending

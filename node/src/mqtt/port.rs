@@ -24,7 +24,6 @@ const LOG_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct Port {
     pub(super) hub: Arc<Hub>,
-    pub(super) packet_bytes_max: usize,
     state: Mutex<State>,
     /// Notified when the server has work of its own, or another timeout.
     pub(super) woken: Arc<Notify>,
@@ -54,12 +53,10 @@ impl Port {
     pub(super) fn open(hub: &Arc<Hub>, settings: &Settings) -> (Arc<Self>, bool) {
         let server =
             hub.with(|_, now| Server::with_settings(settings.access.clone(), settings.limits, settings.policy, now));
-        let packet_bytes_max = settings.policy.packet_bytes();
         let budgets = [LogBudget { full_at: Instant::now(), left_out: 0 }; 2];
         let state = Mutex::new(State { server, wakers: BTreeMap::new(), clients: 0, budgets });
         let close_permits = Semaphore::new(CLOSING_MAX);
-        let port =
-            Arc::new(Self { hub: Arc::clone(hub), packet_bytes_max, state, woken: Arc::default(), close_permits });
+        let port = Arc::new(Self { hub: Arc::clone(hub), state, woken: Arc::default(), close_permits });
         port.read_disk();
         let mut ports = lock(&hub.mqtt_ports);
         ports.retain(|other| other.strong_count() > 0);

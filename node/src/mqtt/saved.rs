@@ -44,11 +44,12 @@ pub(super) async fn restore(port: &Port, file: &Path) {
     }
 }
 
-/// Writes `count` packed sessions to `file`.
+/// Writes `count` packed sessions, and the log that is packed with them, to `file`.
 pub(super) async fn save(hub: &Hub, file: Option<PathBuf>, sessions: Vec<u8>, count: usize) {
     let file = match file {
-        _ if count == 0 => return,
+        _ if sessions.is_empty() => return,
         Some(file) => file,
+        None if count == 0 => return,
         None => {
             return tracing::warn!("MQTT: {count} lasting sessions end, because there is no data directory for them");
         }
@@ -60,6 +61,8 @@ pub(super) async fn save(hub: &Hub, file: Option<PathBuf>, sessions: Vec<u8>, co
         })
     });
     match write.await.unwrap_or_else(|error| Err(error.to_string())) {
+        Ok(()) if count == 0 => {}
+        Err(error) if count == 0 => tracing::warn!("MQTT: the log is not saved; {error}"),
         Ok(()) => tracing::info!("MQTT: {count} lasting sessions are saved"),
         Err(error) => {
             tracing::warn!("{error}");

@@ -2,14 +2,14 @@
 
 use std::io;
 
-use futures_rustls::TlsAcceptor;
 use tokio::{
-    io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader},
+    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, BufReader},
     net::TcpStream,
 };
 use tokio_util::compat::{FuturesAsyncReadCompatExt, TokioAsyncReadCompatExt};
 
-use super::websocket;
+use super::{client_hello, websocket};
+use crate::net::tls::Certificate;
 
 /// The first byte of a TLS handshake.
 const TLS: u8 = 0x16;
@@ -32,7 +32,11 @@ pub(super) struct Opened {
 }
 
 /// Does the handshakes of a new connection. The error says what is wrong with the client.
-pub(super) async fn open(stream: TcpStream, tls: Option<TlsAcceptor>, packet_bytes_max: usize) -> io::Result<Opened> {
+pub(super) async fn open(
+    mut stream: TcpStream,
+    tls: Option<&Certificate>,
+    takes_websocket: bool,
+) -> io::Result<Opened> {
     let mut first = [0];
     if stream.peek(&mut first).await? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
@@ -41,7 +45,11 @@ pub(super) async fn open(stream: TcpStream, tls: Option<TlsAcceptor>, packet_byt
         (None, false) => (Box::new(stream), ["TCP", "WebSocket"]),
         (None, true) => return Err(io::Error::other("it speaks TLS, and this port does not; see --mqtt-tls")),
         (Some(_), false) => return Err(io::Error::other("this port is for TLS, and it speaks none")),
-        (Some(tls), true) => {
+        (Some(certificate), true) => {
+            let hello = client_hello::read(&mut stream).await?;
+            let tls = certificate.acceptor_with_records(client_hello::record_bytes_max(&hello));
+            let (reader, writer) = stream.into_split();
+            let stream = tokio::io::join(io::Cursor::new(hello).chain(reader), writer);
             let failed = |error| io::Error::other(format!("its TLS handshake has failed: {error}"));
             (Box::new(tls.accept(stream.compat()).await.map_err(failed)?.compat()), ["TLS", "WebSocket with TLS"])
         }
@@ -50,6 +58,9 @@ pub(super) async fn open(stream: TcpStream, tls: Option<TlsAcceptor>, packet_byt
     if stream.fill_buf().await?.first() != Some(&b'G') {
         return Ok(Opened { stream: Box::new(stream), transport: names[0], is_foreign_page: false });
     }
-    let (stream, is_foreign_page) = websocket::accept(stream, packet_bytes_max).await?;
+    if !takes_websocket {
+        return Err(io::Error::other("it speaks HTTP, and this port of --mqtt-listen lacks the word websocket"));
+    }
+    let (stream, is_foreign_page) = websocket::accept(stream).await?;
     Ok(Opened { stream: Box::new(stream), transport: names[1], is_foreign_page })
 }

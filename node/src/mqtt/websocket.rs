@@ -17,28 +17,30 @@ use futures::{SinkExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio_websockets::{Limits, Message, ServerBuilder, WebSocketStream};
 
-use super::transport::Duplex;
+use super::{
+    pieces::{PIECE_BYTES, Pieces},
+    transport::Duplex,
+};
 
 /// Largest opening request, in bytes, and most headers in it.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
 const HEADERS_MAX: usize = 64;
-/// Largest message that is sent, and that is read from a client which has not been answered yet, in bytes.
+/// Largest message that is sent, in bytes.
 const MESSAGE_BYTES: usize = 128 * 1024;
 /// The constant that RFC 6455 appends to the client's key.
 const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// A WebSocket as a stream of bytes.
 pub(super) struct WebSocket<S> {
-    socket: WebSocketStream<S>,
+    socket: WebSocketStream<Pieces<S>>,
     /// The rest of the last message.
     unread: Bytes,
-    packet_bytes_max: usize,
     /// Whether the last message was a ping.
     owes_pong: bool,
 }
 
 /// Answers the opening request on the buffered `stream`. Also returns whether the client is a page from another machine.
-pub(super) async fn accept<S: Duplex>(mut stream: S, packet_bytes_max: usize) -> io::Result<(WebSocket<S>, bool)> {
+pub(super) async fn accept<S: Duplex>(mut stream: S) -> io::Result<(WebSocket<S>, bool)> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") && head.len() < REQUEST_BYTES_MAX {
         head.push(stream.read_u8().await?);
@@ -49,8 +51,9 @@ pub(super) async fn accept<S: Duplex>(mut stream: S, packet_bytes_max: usize) ->
     stream.write_all(answer.as_ref().map_or(refusal, |(text, _)| text).as_bytes()).await?;
     stream.flush().await?;
     let (_, is_foreign_page) = answer.ok_or_else(|| io::Error::other("it speaks HTTP, and asks for no WebSocket"))?;
-    let socket = ServerBuilder::new().limits(Limits::default().max_payload_len(Some(MESSAGE_BYTES))).serve(stream);
-    Ok((WebSocket { socket, unread: Bytes::new(), packet_bytes_max, owes_pong: false }, is_foreign_page))
+    let socket =
+        ServerBuilder::new().limits(Limits::default().max_payload_len(Some(PIECE_BYTES))).serve(Pieces::new(stream));
+    Ok((WebSocket { socket, unread: Bytes::new(), owes_pong: false }, is_foreign_page))
 }
 
 /// The answer to an opening request, and whether a page from another machine has sent it; `None` for any other request.
@@ -109,9 +112,6 @@ impl<S: Duplex> AsyncRead for WebSocket<S> {
 
 impl<S: Duplex> AsyncWrite for WebSocket<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        // The first packet is CONNACK, and a client that it refuses is disconnected.
-        let bytes_max = self.packet_bytes_max.max(MESSAGE_BYTES);
-        self.socket.limits_mut().set_max_payload_len(Some(bytes_max));
         ready!(self.socket.poll_ready_unpin(context)).map_err(io::Error::other)?;
         let bytes = &bytes[..bytes.len().min(MESSAGE_BYTES)];
         self.socket.start_send_unpin(Message::binary(Bytes::copy_from_slice(bytes))).map_err(io::Error::other)?;
@@ -141,7 +141,7 @@ mod tests {
         let request =
             b"GET / HTTP/1.1\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: a\r\n\r\n";
         client.write_all(request).now_or_never().expect("it fits").expect("writes");
-        let (mut socket, _) = accept(server, 1024).now_or_never().expect("the request is there").expect("accepts");
+        let (mut socket, _) = accept(server).now_or_never().expect("the request is there").expect("accepts");
         // Frames with a mask of zeros: 1,000 pings of 125 bytes, then a binary message of one byte.
         let ping = [&[0x89, 0x80 | 125][..], &[0; 4 + 125]].concat();
         let frames = [ping.repeat(1_000), vec![0x82, 0x80 | 1, 0, 0, 0, 0, 42]].concat();
@@ -158,6 +158,26 @@ mod tests {
             assert!(sent < 32 * 1024 && byte.is_none(), "{sent} bytes were taken");
         }
         assert_eq!((0..TURNS).find_map(|_| turn(true).1), Some(42), "the connection goes on");
+    }
+
+    #[tokio::test]
+    async fn frames_of_any_size_and_their_continuations_are_read_as_one_stream() {
+        let (mut client, server) = tokio::io::duplex(1001);
+        let mut bytes =
+            b"GET / HTTP/1.1\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: a\r\n\r\n"
+                .to_vec();
+        let mut sent = Vec::new();
+        let mask = [1, 2, 3, 4];
+        for (first, length) in [(0x82, 5 * MESSAGE_BYTES + 3), (0x02, PIECE_BYTES), (0x00, 0), (0x80, 126), (0x82, 1)] {
+            let payload: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
+            bytes.extend([first, 0x80 | 127].into_iter().chain((length as u64).to_be_bytes()).chain(mask));
+            bytes.extend(payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask));
+            sent.extend(payload);
+        }
+        let mut got = vec![0; sent.len()];
+        let read = async { accept(server).await.expect("accepts").0.read_exact(&mut got).await };
+        let (written, read) = tokio::join!(client.write_all(&bytes), read);
+        assert!(written.is_ok() && read.is_ok() && got == sent);
     }
 
     #[test]

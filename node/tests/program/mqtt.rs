@@ -157,22 +157,32 @@ fn a_queue_survives_a_restart_and_a_move_and_a_standby_has_the_values() {
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
     let at = folder.path();
-    let standby = Broker::start(at, "b", "--mqtt 127.0.0.1:0");
+    let mut standby = Broker::start(at, "b", "--mqtt 127.0.0.1:0");
     let flags = format!("--mqtt 127.0.0.1:0 --bootstrap {}", standby.node.address());
     let mut first = Broker::start(at, "a", &flags);
     let recorder = "mosquitto_sub -c -i recorder -q 2 -t 'data/#' -W 30";
     output(at, &format!("{recorder} {0} -E; seq 20 | mosquitto_pub {0} -q 2 -t data/a -l", first.plain()));
+    output(at, &format!("mosquitto_pub {} -q 1 -r -t met -m yes", standby.plain()));
+    output(at, &format!("mosquitto_sub {} -t met -C 1 -W 30", first.plain()));
     first.node.signal("TERM");
     assert_eq!(first.node.ended(), Some(0));
 
-    let first = Broker::start(at, "a", &flags);
-    output(at, &format!("mosquitto_pub {} -q 1 -r -t state -m on", first.plain()));
-    let clients = first.node.json(&["clients"]).expect("it answers");
+    let clients = standby.node.json(&["clients"]).expect("it answers");
     let client = clients["clients"].as_array().into_iter().flatten().find(|client| client["id"] == "recorder");
     assert_eq!(client.map(|client| &client["queued"]), Some(&20.into()));
-    assert!(said(&first.node, &["clients"]).1.contains("recorder"));
-    until("the standby has it", || standby.node.json(&["topics"]).is_some_and(|topics| topics["stored_values"] == 1));
-    assert_eq!(output(at, &format!("{recorder} {} -C 20", standby.plain())), output(at, "seq 20"));
+    assert!(said(&standby.node, &["clients"]).1.contains("recorder"));
+
+    // The last node keeps the session in its file.
+    standby.node.signal("TERM");
+    assert_eq!(standby.node.ended(), Some(0));
+    let standby = Broker::start(at, "b", "--mqtt 127.0.0.1:0");
+    let first = Broker::start(at, "a", &format!("--mqtt 127.0.0.1:0 --bootstrap {}", standby.node.address()));
+    output(at, &format!("mosquitto_pub {} -q 1 -r -t state -m on", first.plain()));
+    until("the standby has it", || standby.node.json(&["topics"]).is_some_and(|topics| topics["stored_values"] == 2));
+    assert_eq!(output(at, &format!("{recorder} {} -C 20", first.plain())), output(at, "seq 20"));
+    let (code, listed, ..) = said(&first.node, &["clients", "--remove", "recorder"]);
+    assert!(code == 0 && !listed.contains("recorder"), "{listed}");
+    assert_eq!(said(&first.node, &["clients", "--remove", "recorder"]).0, 3);
     drop(first);
     assert_eq!(output(at, &format!("mosquitto_sub {} -t state -C 1 -W 30", standby.plain())), "on\n");
 }

@@ -205,6 +205,17 @@ impl Inbox {
         }
     }
 
+    pub(crate) fn retain_messages(&mut self, listener: Handle, is_wanted: impl Fn(&Message) -> bool) {
+        let Some(queue) = self.queues.get_mut(&listener) else { return };
+        for _ in 0..queue.entries.len() {
+            if matches!(queue.entries.front(), Some(Entry::Message(message, ..)) if !is_wanted(message)) {
+                queue.pop(&mut self.bytes);
+            } else {
+                queue.entries.rotate_left(1);
+            }
+        }
+    }
+
     /// Frees the spare capacity that bursts have left in the queues.
     pub(crate) fn sweep(&mut self) {
         self.queues.values_mut().for_each(|queue| queue.entries.shrink_to(2 * queue.entries.len()));

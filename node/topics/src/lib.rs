@@ -36,7 +36,7 @@ pub use name::{Filter, Topic, is_plain_text};
 pub mod unstable {
     pub use crate::{
         machine::SharedMessages,
-        message::{FACT, GUESS, RETRACTION},
+        message::{ADOPTED, FACT, GUESS, RETRACTION},
         scope::Scope,
     };
 }

@@ -123,6 +123,15 @@ impl Default for Log {
 }
 
 impl Log {
+    /// An empty log with this [`Log::horizon`].
+    pub(crate) fn with_horizon(number: u64, time: Micros) -> Self {
+        let mut log = Self::default();
+        log.index.forgotten = number;
+        log.index.forgotten_reliable = number;
+        log.index.forgotten_born = (time - 1).max(-TIME_MAX);
+        log
+    }
+
     pub(crate) const fn len(&self) -> usize {
         self.reliable.len() + self.lossy.len()
     }
@@ -160,9 +169,26 @@ impl Log {
 
     /// Records that the messages `numbers` were lost before they reached this node.
     pub(crate) fn insert_lost(&mut self, numbers: &std::ops::Range<u64>, topic: &Topic, is_lossy: bool, now: Micros) {
-        self.note(topic, now);
-        let run = Run { end: numbers.end, is_lossy, first_born: -TIME_MAX, last_born: now };
+        self.insert_run(numbers, topic, is_lossy, [-TIME_MAX, now]);
+    }
+
+    /// Like [`Log::insert_lost`], with the times at which the first and the last of the messages were written.
+    pub(crate) fn insert_run(
+        &mut self,
+        numbers: &std::ops::Range<u64>,
+        topic: &Topic,
+        is_lossy: bool,
+        [first_born, last_born]: [Micros; 2],
+    ) {
+        self.note(topic, last_born);
+        let run = Run { end: numbers.end, is_lossy, first_born, last_born };
         self.index.insert(numbers.start, run, topic.as_str().as_bytes());
+    }
+
+    /// The times for [`Log::insert_run`] of the run that has the message `number`.
+    pub(crate) fn times_of_run(&self, number: u64) -> [Micros; 2] {
+        let run = self.index.runs.before(number + 1).next();
+        run.map_or([-TIME_MAX, self.newest], |run| [run.head.first_born, run.head.last_born])
     }
 
     fn note(&mut self, topic: &Topic, born: Micros) {

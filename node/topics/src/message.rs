@@ -68,6 +68,8 @@ pub const GUESS: u64 = 1;
 pub const RETRACTION: u64 = 2;
 /// What a client's own server writes of a connection ranks at least this far above the claim. Guesses rank below.
 pub const FACT: u64 = 4;
+/// Added to the claim of a record: a node has taken the session over without a connection of the client.
+pub const ADOPTED: u64 = FACT + 1;
 
 /// The MQTT connection to which a will belongs.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,6 +10,7 @@ use mqtt_proto::v5::ConnectReasonCode as Code;
 
 pub(crate) use self::acl::Rights;
 pub use self::{acl::Acl, passwords::Passwords};
+use crate::server::Origin;
 
 /// The error for a line of a password file or ACL file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -30,6 +31,8 @@ pub struct Access {
     pub users: Option<Passwords>,
     /// Whether to admit clients that give no user name and no password.
     pub anonymous: bool,
+    /// Whether some port admits them although `anonymous` is not set; see [`Origin::admits_anonymous`].
+    pub has_anonymous_port: bool,
     /// The rights of clients. Without it they may do all that the node may.
     pub acl: Option<Acl>,
 }
@@ -88,18 +91,19 @@ impl Access {
     }
 
     /// Returns the user of a client, or the code and the reason of its refusal.
-    pub(crate) fn admit(&self, login: &Login, is_local: bool) -> Result<User, (Code, &'static str)> {
+    pub(crate) fn admit(&self, login: &Login, origin: Origin) -> Result<User, (Code, &'static str)> {
+        let anonymous = self.anonymous || origin.admits_anonymous;
         let (name, given) = (login.user.as_deref(), login.password.as_deref());
         let own = self.users.as_ref().zip(name).and_then(|(users, name)| users.verify(name, given));
         let user = match own {
             Some(true) => name,
             Some(false) => return Err((Code::BadUserNameOrPassword, "its password is wrong or missing")),
-            None if !self.has_passwords() && (is_local || self.anonymous) => name,
+            None if !self.has_passwords() && (origin.is_local || anonymous) => name,
             None if !self.has_passwords() => {
                 let why = "it is on another machine or in a browser, and no password, password file or anonymous access is set";
                 return Err((Code::NotAuthorized, why));
             }
-            None if self.anonymous && name.is_none_or(str::is_empty) && given.is_none_or(<[u8]>::is_empty) => None,
+            None if anonymous && name.is_none_or(str::is_empty) && given.is_none_or(<[u8]>::is_empty) => None,
             // Hashes are compared in constant time. Beside a list of users, the common password proves no name.
             None if given.map(blake3::hash).is_some_and(|given| Some(given) == self.password) => {
                 name.filter(|_| self.users.is_none())
@@ -119,7 +123,9 @@ impl Access {
             // Nothing may be lost on a guess. The queue is checked when the client is back.
             (User::Unknown, _) => return Rights::All,
             (User::Named(name), Some(users)) if !users.contains(name) => return Rights::none(),
-            (User::Nameless, Some(_)) if !self.anonymous && self.password.is_none() => return Rights::none(),
+            (User::Nameless, Some(_)) if !self.anonymous && !self.has_anonymous_port && self.password.is_none() => {
+                return Rights::none();
+            }
             (User::Named(name), _) => Some(&**name),
             (User::Nameless, _) => None,
         };

@@ -22,7 +22,7 @@ fn bench(anonymous: bool) -> Bench {
     bench.server.set_access(
         &mut bench.topics,
         bench.now,
-        Access { password, users: Some(users), anonymous, acl: Some(acl) },
+        Access { password, users: Some(users), anonymous, acl: Some(acl), ..Access::default() },
     );
     bench
 }

@@ -20,6 +20,10 @@ pub(crate) struct Device {
     pub(crate) hello: v5::Connect,
     pub(crate) filters: Vec<(&'static str, QoS)>,
     pub(crate) says_online: bool,
+    /// Whether it knows the addresses of all nodes, and tries the next if one does not serve.
+    pub(crate) roams: bool,
+    /// Whether it has stopped reading.
+    pub(crate) hangs: bool,
     /// The node that it wants to be connected to; `None` while it is switched off.
     pub(crate) home: Option<usize>,
     /// The node, its epoch, and the connection there.
@@ -33,7 +37,7 @@ pub(crate) struct Device {
     pub(crate) began: Vec<Time>,
     /// What it has received: topic, payload, and the RETAIN flag.
     pub(crate) got: Vec<(String, String, bool)>,
-    /// Its messages of QoS 2 that are not complete; `None` after PUBREC.
+    /// Its messages of QoS 1 and 2 that are not complete; `None` after PUBREC.
     sending: BTreeMap<u16, Option<v5::Publish>>,
     unreleased: BTreeSet<Pid>,
     last_id: u16,
@@ -71,6 +75,8 @@ impl Mesh {
             hello,
             filters,
             says_online: true,
+            roams: false,
+            hangs: false,
             home: None,
             link: None,
             is_connected: false,
@@ -131,13 +137,16 @@ impl Mesh {
         if own.is_connected {
             own.last_id += 1;
             let message = v5::Publish { retain, ..publish(topic, payload, qos, own.last_id) };
-            own.sending.extend((qos == 2).then(|| (own.last_id, Some(message.clone()))));
+            own.sending.extend((qos == 2 || (qos == 1 && own.roams)).then(|| (own.last_id, Some(message.clone()))));
             self.say(device, message);
         }
         self.devices[device].is_connected
     }
 
     pub(crate) fn step(&mut self, device: usize) {
+        if self.devices[device].hangs {
+            return;
+        }
         let read = self.link(device).and_then(|(node, id)| {
             let own = self.nodes[node].running.as_mut()?;
             own.connections
@@ -163,6 +172,9 @@ impl Mesh {
             });
             self.devices[device].link = id.map(|id| (home, self.nodes[home].epoch, id));
             self.say(device, self.devices[device].hello.clone());
+        } else if self.devices[device].link.is_none() && self.devices[device].roams {
+            self.devices[device].home = Some((home + 1) % self.nodes.len());
+            self.devices[device].next = now + self.rng.u64(..2 * S);
         }
     }
 
@@ -195,6 +207,7 @@ impl Mesh {
                 own.sending.insert(received.pid.value(), None);
                 self.say(device, v5::Pubrel::new_success(received.pid));
             }
+            Packet::Puback(ack) => drop(own.sending.remove(&ack.pid.value())),
             Packet::Pubcomp(complete) => drop(own.sending.remove(&complete.pid.value())),
             _ => {}
         }

@@ -94,3 +94,69 @@ fn what_waits_for_a_lasting_member_survives_a_restart_and_a_move() {
     }
     assert_eq!(received(&mesh, &[member]), Vec::from_iter(0..60));
 }
+
+#[test]
+fn each_message_of_qos_2_goes_to_one_member_across_cuts() {
+    for seed in 0..12 {
+        let mut mesh = Mesh::new(seed, 3, Config::default());
+        let members: Vec<usize> = (0..2 + seed as usize % 2).map(|node| mesh.plug(node, false, &GROUP)).collect();
+        let writers = [0, 1, 2].map(|node| mesh.plug(node, false, &[]));
+        for number in 0..400 {
+            match number {
+                20 | 250 => mesh.isolate(seed as usize / 2 % 2, 1),
+                170 | 330 => mesh.isolate(seed as usize / 2 % 2, 0),
+                _ => {}
+            }
+            mesh.publish(writers[number % 3], "data/a", &number.to_string(), 2, false);
+            mesh.run(100);
+        }
+        mesh.run(10 * S);
+        let all = received(&mesh, &members);
+        let wrong: Vec<u32> = (0..400).filter(|number| all.iter().filter(|got| *got == number).count() != 1).collect();
+        assert_eq!(wrong, [0; 0], "seed {seed}");
+    }
+}
+
+#[test]
+fn the_share_of_a_member_that_hangs_goes_to_another_node() {
+    for lasts in [false, true] {
+        let mut mesh = Mesh::new(1, 2, Config::default());
+        let hanging = mesh.add(lasts, &GROUP);
+        mesh.devices[hanging].hello.properties.receive_max = Some(1);
+        mesh.devices[hanging].hello.keep_alive = 0;
+        mesh.send_to(hanging, Some(0), true);
+        let (worker, writer) = (mesh.plug(1, false, &GROUP), mesh.plug(1, false, &[]));
+        mesh.devices[hanging].hangs = true;
+        write(&mut mesh, writer, 0..1000, 1);
+        mesh.run(20 * S);
+        assert_eq!(received(&mesh, &[worker]).len(), 1000 - 9, "one is in flight, and eight wait behind it");
+        mesh.send_to(hanging, None, true);
+        mesh.run(S);
+        mesh.devices[hanging].hangs = false;
+        if lasts {
+            assert_eq!(received(&mesh, &[worker]).len(), 1000 - 1);
+            mesh.send_to(hanging, Some(0), true);
+            mesh.run(2 * S);
+        }
+        assert_eq!(received(&mesh, &[hanging, worker]), Vec::from_iter(0..1000));
+        if lasts {
+            write(&mut mesh, writer, 1000..1100, 1);
+            mesh.run(S);
+            assert!(received(&mesh, &[hanging]).len() > 20, "it gets its share again");
+        }
+    }
+}
+
+#[test]
+fn the_only_member_moves_under_load_and_gets_each_message_once() {
+    for seed in 0..10 {
+        let mut mesh = Mesh::new(seed, 3, Config::default());
+        let (member, writer) = (mesh.plug(0, true, &GROUP), mesh.plug(seed as usize % 3, false, &[]));
+        for turn in 0..4 {
+            write(&mut mesh, writer, turn * 500..turn * 500 + 500, 2);
+            mesh.send_to(member, Some((turn as usize + 1) % 2), true);
+        }
+        mesh.run(3 * S);
+        assert_eq!(received(&mesh, &[member]), Vec::from_iter(0..2000), "seed {seed}");
+    }
+}

@@ -16,10 +16,18 @@ use mqtt_proto::{
     v5::{self, Packet},
 };
 
-pub(crate) const LOCAL: Origin =
-    Origin { address: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9), transport: "TCP", is_local: true };
-pub(crate) const REMOTE: Origin =
-    Origin { address: SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 7)), 9), transport: "TCP", is_local: false };
+pub(crate) const LOCAL: Origin = Origin {
+    address: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9),
+    transport: "TCP",
+    is_local: true,
+    admits_anonymous: false,
+};
+pub(crate) const REMOTE: Origin = Origin {
+    address: SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 7)), 9),
+    transport: "TCP",
+    is_local: false,
+    admits_anonymous: false,
+};
 
 pub(crate) struct Bench {
     pub(crate) server: Server,

@@ -1,10 +1,12 @@
 //! The MQTT server of one node, driven by hand, and meshes of them in virtual time.
 
+mod abandoned;
 mod access;
 mod bounds;
 mod device;
 mod failover;
 mod groups;
+mod handover;
 mod kit;
 mod mesh;
 mod random;

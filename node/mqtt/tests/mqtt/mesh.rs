@@ -6,7 +6,10 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_mqtt::{ConnectionId, Limits, Server};
+use banyan_mqtt::{
+    ConnectionId, Limits, Server,
+    unstable::{Access, Policy},
+};
 use banyan_topics::{Config, Handle, MessageId, Now, Output, PeerRow, Presence, StreamId, Tags, Topics, journal};
 
 use crate::device::Device;
@@ -23,6 +26,11 @@ pub(crate) struct Mesh {
     pub(crate) now: Time,
     pub(crate) nodes: Vec<Node>,
     pub(crate) devices: Vec<Device>,
+    /// The devices that each publish a number in every step, by turns with QoS 1 and 2, and the next number.
+    pub(crate) load: Vec<usize>,
+    pub(crate) loaded: u32,
+    /// The access with which a node starts.
+    pub(crate) access: Access,
     base: Instant,
     config: Config,
     pipes: Vec<Pipe>,
@@ -44,6 +52,7 @@ pub(crate) struct Node {
     pub(crate) warnings: Vec<String>,
     values: Vec<u8>,
     sessions: Option<Vec<u8>>,
+    is_stopping: bool,
     has_left: bool,
 }
 
@@ -84,6 +93,9 @@ impl Mesh {
             now: 0,
             nodes,
             devices: Vec::new(),
+            load: Vec::new(),
+            loaded: 0,
+            access: Access::default(),
             base,
             config,
             pipes: Vec::new(),
@@ -177,9 +189,9 @@ impl Mesh {
         self.trace(format_args!("n{node} starts"));
         let (now, own) = (self.clock(node), &mut self.nodes[node]);
         let stored = journal::load(&own.values).expect("the format is known").values;
-        (own.epoch, own.has_left) = (own.epoch + 1, false);
+        (own.epoch, own.is_stopping, own.has_left) = (own.epoch + 1, false, false);
         let mut topics = Topics::new(peer(node), own.epoch, self.config.clone(), stored, now);
-        let mut server = Server::new(None, Limits::default());
+        let mut server = Server::with_settings(self.access.clone(), Limits::default(), Policy::default(), now);
         server.join(&mut topics, now, own.epoch > 1);
         own.sessions
             .take()
@@ -207,9 +219,26 @@ impl Mesh {
         self.gossip(node);
     }
 
+    /// Makes a node end its connections and offer its sessions, unless it has done so.
+    pub(crate) fn begin_to_leave(&mut self, node: usize) {
+        if !std::mem::replace(&mut self.nodes[node].is_stopping, true) {
+            self.with(node, |own, now| own.server.hand_over(&mut own.topics, now));
+        }
+    }
+
     /// Stops a node in good order.
     pub(crate) fn leave(&mut self, node: usize) {
         self.trace(format_args!("n{node} leaves"));
+        self.begin_to_leave(node);
+        while self.with(node, |own, _| own.server.is_handed_over()) == Some(false) {
+            self.run(STEP);
+        }
+        self.stop_alone(node);
+    }
+
+    /// Stops a node in good order, without handing its sessions over.
+    pub(crate) fn stop_alone(&mut self, node: usize) {
+        self.nodes[node].is_stopping = true;
         self.nodes[node].sessions = self.with(node, |own, now| own.server.suspend(&mut own.topics, now).0);
         self.with(node, |own, now| own.topics.leave(now));
         for _ in 0..30 {
@@ -224,7 +253,7 @@ impl Mesh {
 
     /// Whether a node accepts clients.
     pub(crate) fn serves(&self, node: usize) -> bool {
-        self.nodes[node].running.is_some() && self.nodes[node].sessions.is_none()
+        self.nodes[node].running.is_some() && !self.nodes[node].is_stopping
     }
 
     /// The serial number of the session of `client` on a node.
@@ -303,6 +332,11 @@ impl Mesh {
                 if self.pump(at) { at += 1 } else { drop(self.pipes.remove(at)) }
             }
             (0..self.devices.len()).for_each(|device| self.step(device));
+            for device in self.load.clone() {
+                let qos = self.loaded as u8 % 2 + 1;
+                let is_sent = self.publish(device, &format!("data/{qos}"), &self.loaded.to_string(), qos, false);
+                self.loaded += u32::from(is_sent);
+            }
         }
     }
 

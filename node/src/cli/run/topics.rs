@@ -20,7 +20,7 @@ use crate::{
         args::path,
         exit::{Failure, Outcome},
     },
-    mqtt::{Mqtt, Settings, files::Files},
+    mqtt::{Mqtt, Settings, files::Files, listen::Listen},
     net::tls::Certificate,
 };
 use crate::{net::topics::Settings as TopicSettings, text};
@@ -65,12 +65,18 @@ pub(crate) struct MqttArgs {
     /// Serve MQTT and WebSocket clients with TLS on this address: 0.0.0.0:8883; may be repeated
     #[arg(long, value_name = "IP:PORT", value_delimiter = ',', value_parser = parse_mqtt)]
     mqtt_tls: Vec<SocketAddr>,
+    /// An MQTT port with settings of its own: "*:1883", "[::]:8883 tls websocket", "localhost:1884 anonymous"; may be repeated
+    #[arg(long, value_name = "PORT", value_delimiter = ',')]
+    mqtt_listen: Vec<Listen>,
     /// The certificate for --mqtt-tls and its chain, in PEM; read again when it changes
     #[arg(long, value_name = "FILE", value_parser = path())]
     mqtt_cert_file: Option<PathBuf>,
     /// The private key of that certificate, in PEM [default: it is in the same file]
     #[arg(long, value_name = "FILE", value_parser = path())]
     mqtt_key_file: Option<PathBuf>,
+    /// Certificates of authorities, in PEM, that complete its chain; clients are not checked against them
+    #[arg(long, value_name = "FILE", value_parser = path())]
+    mqtt_ca_file: Option<PathBuf>,
     /// MQTT users and their passwords, as mosquitto_passwd writes them; read again when it changes
     #[arg(long, value_name = "FILE", value_parser = path())]
     mqtt_password_file: Option<PathBuf>,
@@ -101,15 +107,16 @@ pub(crate) struct MqttArgs {
 #[cfg(feature = "mqtt")]
 pub(super) fn mqtt_settings(run: &Run) -> Outcome<Settings> {
     let args = &run.mqtt_more;
-    let certificate = match (&args.mqtt_cert_file, args.mqtt_tls.is_empty()) {
-        (Some(chain), false) => {
-            Some(Arc::new(Certificate::load(chain, args.mqtt_key_file.as_ref().unwrap_or(chain)).map_err(|error| {
-                Failure::usage(
-                    error.to_string(),
-                    "name the certfile of mosquitto by --mqtt-cert-file, and its keyfile by --mqtt-key-file",
-                )
-            })?))
-        }
+    let certificate = match (&args.mqtt_cert_file, ports(run).iter().all(|port| !port.is_tls)) {
+        (Some(chain), false) => Some(Arc::new(
+            Certificate::load(chain, args.mqtt_key_file.as_ref().unwrap_or(chain), args.mqtt_ca_file.as_deref())
+                .map_err(|error| {
+                    Failure::usage(
+                        error.to_string(),
+                        "name the certfile of mosquitto by --mqtt-cert-file, and its keyfile by --mqtt-key-file",
+                    )
+                })?,
+        )),
         (None, false) => {
             return Err(Failure::usage(
                 "--mqtt-tls needs a certificate",
@@ -137,18 +144,27 @@ pub(super) fn mqtt_settings(run: &Run) -> Outcome<Settings> {
         qos0_age: args.mqtt_qos0_age.unwrap_or(policy.qos0_age),
     };
     let password = run.mqtt_password.as_ref().map(|password| password.0.as_str());
-    let access = Access { users, anonymous: args.mqtt_anonymous, acl, ..Access::with_password(password) };
+    let has_anonymous_port = args.mqtt_listen.iter().any(|port| port.is_anonymous);
+    let access =
+        Access { users, anonymous: args.mqtt_anonymous, has_anonymous_port, acl, ..Access::with_password(password) };
     Ok(Settings { access, files, limits, policy, is_alone: args.no_mqtt_failover })
 }
 
 /// Binds the MQTT ports; `None` if the settings name none.
 #[cfg(feature = "mqtt")]
 pub(super) async fn bind_mqtt(run: &Run) -> Outcome<Option<Mqtt>> {
-    let (settings, args) = (mqtt_settings(run)?, &run.mqtt_more);
-    let plain = run.mqtt.iter().chain(&args.mqtt_websocket).map(|address| (*address, false));
-    let addresses: Vec<_> = plain.chain(args.mqtt_tls.iter().map(|address| (*address, true))).collect();
-    let Some((first, others)) = addresses.split_first() else { return Ok(None) };
+    let settings = mqtt_settings(run)?;
+    let ports = ports(run);
+    let Some((first, others)) = ports.split_first() else { return Ok(None) };
     Ok(Some(Mqtt::bind_all(*first, others, settings).await?))
+}
+
+#[cfg(feature = "mqtt")]
+fn ports(run: &Run) -> Vec<Listen> {
+    let args = &run.mqtt_more;
+    let plain = run.mqtt.iter().chain(&args.mqtt_websocket).map(|address| Listen::at(*address, false));
+    let tls = args.mqtt_tls.iter().map(|address| Listen::at(*address, true));
+    plain.chain(tls).chain(args.mqtt_listen.iter().copied()).collect()
 }
 
 fn size(text: &str, least: usize, most: usize) -> Result<usize, String> {

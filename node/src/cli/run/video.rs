@@ -118,7 +118,7 @@ pub(super) async fn start(
             |error: &dyn Display| Failure::usage(error.to_string(), "share-certificate takes a readable PEM file");
         let chain = video.share_certificate.clone().map_or_else(|| self_signed(&data_dir, address), Ok);
         let chain = chain.map_err(|error| unusable(&format!("cannot make a certificate: {error}")))?;
-        let certificate = Certificate::load(&chain, video.share_certificate_key.as_ref().unwrap_or(&chain));
+        let certificate = Certificate::load(&chain, video.share_certificate_key.as_ref().unwrap_or(&chain), None);
         let certificate = Arc::new(certificate.map_err(|error| unusable(&error))?);
         let listener = TcpListener::bind(address).await.map_err(|error| cannot_listen("https", address, &error))?;
         tracing::info!("browsers can share at https://{}/", listener.local_addr().unwrap_or(address));

@@ -1,11 +1,15 @@
 //! `banyan clients`.
 
+use clap::Args;
+use hyper::Method;
+
 use crate::{
     api::clients::{ClientView, ClientsView},
     cli::{
         exit::Outcome,
+        library::percent_encode,
         render::table::table,
-        show::items,
+        show::{client, items},
         watch::{Read, read},
     },
     views::View,
@@ -13,9 +17,23 @@ use crate::{
 
 pub(in crate::cli) const EXAMPLES: &str = "EXAMPLES:
   banyan clients
-  banyan clients --watch";
+  banyan clients --watch
+  banyan clients --remove old-dashboard           end a session, and drop its queue";
 
-pub(in crate::cli) async fn list(args: Read) -> Outcome {
+#[derive(Debug, Args)]
+pub(crate) struct Clients {
+    /// End the sessions with these client ids first, and drop their queues
+    #[arg(long, value_name = "ID", num_args = 1.., value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    remove: Vec<String>,
+    #[command(flatten)]
+    read: Read,
+}
+
+pub(in crate::cli) async fn list(Clients { remove, read: args }: Clients) -> Outcome {
+    for id in remove {
+        let path = format!("/v1/clients/{}", percent_encode(&id));
+        client(&args.show)?.send::<ClientsView>(Method::DELETE, &path, None::<&()>).await?;
+    }
     let render = |style, view: &ClientsView| {
         if view.clients.is_empty() {
             return "no MQTT clients on this node\n".to_owned();

@@ -44,6 +44,8 @@ pub(super) struct Place {
     pub(super) gap_reported: bool,
     /// The messages before this number were delivered before the listener was moved here.
     pub(super) inherited: u64,
+    /// Whether this node has stopped while it followed the writer, and has not followed it since.
+    pub(super) was_cut_by_stop: bool,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -250,6 +252,9 @@ impl Topics {
             let state = if has_passed { State::Closed } else { State::Idle };
             interest.places.insert(source, Place { state, ..Place::default() });
             if has_passed {
+                if interest.asked.reliable && interest.offers.contains_key(&(source, source.writer)) {
+                    self.set_broken(interest.listener);
+                }
                 self.report_gap(interest, Gap { writer: source.writer, count: None, reason: GapReason::WriterLost });
             }
         }
@@ -280,14 +285,17 @@ impl Topics {
 
     /// Requests the epoch `source` from its writer or a holder, or gives up on it. Returns whether the epoch was closed.
     fn find_provider(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) -> bool {
-        let Place { span, lost, over, gap_reported, .. } = interest.places[&source];
+        let Place { span, lost, over, gap_reported, was_cut_by_stop, .. } = interest.places[&source];
         let direct = self.clients.get(&source.writer);
         if direct.is_some_and(|client| client.epoch == Some(source.epoch) && client.wants.contains_key(&id)) {
             self.follow(id, interest, source, review);
             return false;
         }
         let end = self.peers.get(&source.writer).and_then(|peer| peer.end).filter(|(epoch, _)| *epoch == source.epoch);
-        if span.zip(end).is_some_and(|(span, (_, end))| span.next >= end) {
+        let own_offer = interest.offers.get(&(source, source.writer));
+        let end = end.map(|(_, end)| end).or(own_offer.map(|offer| offer.end));
+        let is_earlier = span.is_none() && own_offer.is_some_and(|offer| offer.newest < interest.since);
+        if is_earlier || span.zip(end).is_some_and(|(span, end)| span.next >= end) {
             interest.close(source);
             return true;
         }
@@ -316,6 +324,10 @@ impl Topics {
         let is_late = lost.is_some_and(|since| self.now - since >= micros(self.config.log_age));
         if (is_settled || is_late) && !gap_reported {
             interest.places.entry(source).or_default().gap_reported = true;
+            // The writer has gone on after this node's stop, and has acknowledged what nobody has any more.
+            if was_cut_by_stop && interest.asked.reliable {
+                self.set_broken(interest.listener);
+            }
             self.report_gap(interest, Gap { writer: source.writer, count: None, reason: GapReason::WriterLost });
         }
         if is_settled {

@@ -170,6 +170,20 @@ impl Topics {
         Some(Duration::from_micros((self.now - heard).unsigned_abs()))
     }
 
+    /// The time since a peer that was cut off has last come back; `None` if none has.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn since_return(&self) -> Option<Duration> {
+        Some(Duration::from_micros((self.now - self.returned?).unsigned_abs()))
+    }
+
+    /// Whether `node` has sent all its last values on the present stream.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_values_of(&self, node: PeerId) -> bool {
+        self.clients.get(&node).is_some_and(|client| client.has_listed)
+    }
+
     /// The keepers that can be reached, in the order of their ids. This node is among them if it is one.
     pub fn keepers(&self) -> impl Iterator<Item = PeerId> {
         let is_keeper = |peer: &Peer| peer.is_live() && peer.advert.is_keeper && peer.over < peer.advert.epoch;

@@ -195,10 +195,14 @@ impl Topics {
             let Some(value) = self.values.get(topic).map(|entry| &entry.message) else { return false };
             let interests = self.trie.covering(topic.as_str()).into_iter().filter_map(|id| self.interests.get(&id));
             let mut own = interests.filter(|interest| interest.listener == listener);
-            if *at > due || own.any(|interest| self.expects(interest, value)) {
+            if *at > due || own.clone().any(|interest| self.expects(interest, value)) {
                 return true;
             }
-            self.inbox.push(listener, Entry::value(value, false), false);
+            // A node that has just started may learn of a value only after the subscription that it precedes.
+            let is_first = !value.is_will()
+                && !value.is_void(self.now)
+                && own.all(|interest| value.born < interest.since && interest.asked.values);
+            self.inbox.push(listener, Entry::value(value, is_first), false);
             self.woken.insert(listener);
             false
         });

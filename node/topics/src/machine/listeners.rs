@@ -317,6 +317,19 @@ impl Topics {
         self.age(message).as_secs().try_into().unwrap_or(u32::MAX)
     }
 
+    /// Drops the queued messages of `listener` for which `is_wanted` returns `false`.
+    #[doc(hidden)]
+    pub fn retain_queued(&mut self, listener: Handle, is_wanted: impl Fn(&Message) -> bool) {
+        self.inbox.retain_messages(listener, is_wanted);
+    }
+
+    /// The number of filters that subscriptions may still add, and the limit of all.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn free_filters(&self) -> (usize, usize) {
+        (self.config.filters.saturating_sub(self.filters), self.config.filters)
+    }
+
     /// Appends a message that another listener has received to the queue of `listener`.
     pub fn requeue(&mut self, listener: Handle, message: &Arc<Message>) {
         self.inbox.push_message(message, std::iter::once((listener, message.draft.qos > 0)));

@@ -11,6 +11,7 @@ mod last_values;
 mod listeners;
 mod offers;
 mod parcel;
+mod past_logs;
 mod peers;
 mod questions;
 mod receive;
@@ -101,6 +102,8 @@ pub struct Topics {
     roll_called: Option<Micros>,
     /// When a stream to or from another node last began or ended.
     disturbed: Micros,
+    /// When a peer last answered on a new stream, in the epoch in which its former stream had ended.
+    returned: Option<Micros>,
 
     /// The known nodes. This node itself has an entry here, and in `clients` and `served`.
     peers: BTreeMap<PeerId, Peer>,
@@ -179,6 +182,7 @@ impl Topics {
             keeper: None,
             roll_called: None,
             disturbed: -TIME_MAX,
+            returned: None,
             live_rows: 0,
             first_met: None,
             membership: 0,

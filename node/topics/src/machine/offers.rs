@@ -43,6 +43,8 @@ struct Copied {
     /// Whether access rules have kept some of the writer's messages from this node. Such an incomplete copy is not served
     /// to other nodes.
     incomplete: bool,
+    /// For an earlier epoch of this node, of which it has the whole log: the number of its messages.
+    own_end: Option<u64>,
 }
 
 impl Copies {
@@ -72,6 +74,17 @@ impl Copies {
                 step(log);
             }
         });
+    }
+
+    /// Adds the whole `log` of an earlier epoch of this node, which has had `end` messages.
+    pub(super) fn add_own_past(&mut self, source: Source, config: &Config, log: Log, end: u64) {
+        self.change(source, config, |copied| *copied = log);
+        self.all.entry(source).or_default().own_end = Some(end);
+    }
+
+    /// What [`Copies::add_own_past`] has added, oldest first.
+    pub(super) fn own_past(&self, me: PeerId) -> impl DoubleEndedIterator<Item = (Source, &Log, u64)> {
+        self.all.range(epochs(me)).filter_map(|(source, copied)| Some((*source, &copied.log, copied.own_end?)))
     }
 
     pub(super) fn mark_incomplete(&mut self, source: Source) {
@@ -158,6 +171,10 @@ impl Topics {
     fn coverage(&self, source: Source, filters: &[Filter]) -> Option<Span> {
         let copied = self.copies.all.get(&source).filter(|copied| !copied.incomplete)?;
         let (start, since) = copied.log.horizon();
+        if let Some(next) = copied.own_end {
+            let has_any = filters.iter().any(|filter| Levels::matching(filter).overlaps(copied.log.levels));
+            return has_any.then_some(Span { start, next, since });
+        }
         let mut covered = Span { start, next: u64::MAX, since };
         for filter in filters {
             let ids = [&self.trie, &self.retired_trie].into_iter().flat_map(|trie| trie.covering(filter.as_str()));

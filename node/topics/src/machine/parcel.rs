@@ -20,6 +20,7 @@ use super::{
 use crate::{
     Filter, Message, MessageId, Micros, TIME_MAX, Topic,
     inbox::{Doubt, Entry, Share},
+    message::Source,
     micros,
     wire::{Field, put_slice, take_slice},
 };
@@ -30,6 +31,11 @@ const MESSAGE: u64 = 1;
 const RELIABLE_MESSAGE: u64 = 2;
 const CORRECTION: u64 = 3;
 const FIRST_VALUE: u64 = 4;
+
+/// The states of a position in a parcel. Only a parcel for this node itself has the last.
+const OPEN: u64 = 0;
+const CLOSED: u64 = 1;
+const CUT_BY_STOP: u64 = 2;
 
 /// Writes a parcel, or any other sequence of numbers and byte strings.
 #[derive(Debug, Default)]
@@ -237,8 +243,7 @@ impl Topics {
             packer.number(interest.places.len() as u64);
             for (source, place) in &interest.places {
                 source.put(&mut packer.out, 0);
-                // The listener has all that this node has written, and after a restart that epoch is over.
-                packer.number(place.state == State::Closed || (*source == self.me && to == self.me.writer));
+                packer.number(self.packed_state(*source, place, to));
                 packer.number(place.position(self.cursor(*source)).map_or(0, |next| next.saturating_add(1)));
             }
         }
@@ -246,6 +251,17 @@ impl Topics {
         let known = if to == self.me.writer { BTreeMap::new() } else { self.listed_values(listener) };
         packer.number(known.len() as u64);
         known.iter().for_each(|(topic, value)| _ = packer.number(*topic).number(value.stamp));
+    }
+
+    fn packed_state(&self, source: Source, place: &Place, to: PeerId) -> u64 {
+        match place.state {
+            State::Closed => CLOSED,
+            _ if to != self.me.writer => OPEN,
+            // The listener has all that this node has written, and after a restart that epoch is over.
+            _ if source == self.me => CLOSED,
+            _ if place.was_cut_by_stop || self.is_current(source) => CUT_BY_STOP,
+            _ => OPEN,
+        }
     }
 
     /// The last values that `listener` has got or will get, by the hashes of their topics.
@@ -363,10 +379,13 @@ impl Topics {
         let since = Duration::from_micros((parcel.field::<Micros>()?.max(0) + parcel.age).unsigned_abs());
         let mut places = BTreeMap::new();
         for _ in 0..parcel.number::<usize>()? {
-            let (source, is_closed, next) = (parcel.field()?, parcel.flag()?, parcel.number::<u64>()?.checked_sub(1));
+            let (source, state, next) =
+                (parcel.field()?, parcel.number::<u64>()?, parcel.number::<u64>()?.checked_sub(1));
             // `add_interest` advances the clock by 1.
             let span = next.map(|next| Span { start: next, next, since: self.now + 1 });
-            places.insert(source, Place::inherited(span, is_closed));
+            let mut place = Place::inherited(span, state == CLOSED);
+            place.was_cut_by_stop = state == CUT_BY_STOP;
+            places.insert(source, place);
         }
         let Ok(id) = self.add_interest(listener, Subscription { filters, since, values, synced: false, reliable })
         else {

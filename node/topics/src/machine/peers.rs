@@ -92,6 +92,11 @@ impl Peer {
         self.presence == Some(Presence::Live)
     }
 
+    /// Whether the peer has sent the end of its log, and has not been seen in a later epoch.
+    pub(super) fn has_stopped(&self) -> bool {
+        self.end.is_some_and(|(epoch, _)| epoch == self.epoch)
+    }
+
     pub(super) fn note_epoch(&mut self, epoch: u64) {
         self.epoch = self.epoch.max(epoch);
         self.over = self.over.max(self.epoch.saturating_sub(1));
@@ -306,6 +311,9 @@ impl Topics {
         client.epoch = Some(epoch);
         if id != self.me.writer {
             self.disturbed = self.now;
+        }
+        if peer.heard.is_some() && peer.epoch == epoch {
+            self.returned = Some(self.now);
         }
         peer.refused = false;
         peer.note_epoch(epoch);

@@ -144,7 +144,8 @@ impl Topics {
                 if asked != holder {
                     return;
                 }
-                place.state = State::Idle;
+                // The writer itself has all of its earlier epoch.
+                place.state = if holder == source.writer && !untrusted { State::Closed } else { State::Idle };
                 if !untrusted {
                     self.recalled_to(id, source, end);
                     if last && !self.is_current(source) {
@@ -207,6 +208,9 @@ impl Topics {
         }
         let reason = if asked == State::Asked {
             (place.state, place.gap_reported) = (State::Attached { caught_up: false }, false);
+            place.was_cut_by_stop = false;
+            GapReason::Expired
+        } else if matches!(asked, State::Recalling { holder, .. } if holder == source.writer) {
             GapReason::Expired
         } else {
             GapReason::WriterLost

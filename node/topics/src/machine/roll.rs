@@ -72,7 +72,7 @@ impl Topics {
     }
 
     /// The other keepers that have not confirmed since `time`. After [`Config::log_age`](crate::Config::log_age) without a
-    /// stream, a keeper counts as gone: the logs bridge no longer partition either.
+    /// stream, a keeper counts as gone: the logs bridge no longer partition either. So does one that [has stopped](Peer::has_stopped).
     fn unconfirmed(&self, time: Micros) -> impl Iterator<Item = (PeerId, Option<&Peer>)> {
         let prefix = marks();
         let marked: Vec<_> = self.values.below(&prefix, None).map(|mark| mark.message.id.writer).collect();
@@ -81,8 +81,19 @@ impl Topics {
         keepers.map(|id| (id, self.peers.get(&id))).filter(move |(_, peer)| {
             let (confirmed, parted) = peer.map_or((None, 0), |peer| (peer.confirmed, peer.parted));
             confirmed < Some(time)
+                && !peer.is_some_and(Peer::has_stopped)
                 && (peer.is_some_and(Peer::is_live) || self.now - parted < micros(self.config.log_age))
         })
+    }
+
+    /// Whether a keeper has stopped in good order, and is taken to be off. It may be running again behind a cut.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_stopped_keeper(&self) -> bool {
+        let prefix = marks();
+        self.values
+            .below(&prefix, None)
+            .any(|mark| self.peers.get(&mark.message.id.writer).is_some_and(Peer::has_stopped))
     }
 
     /// Until when this node has the records of all keepers; `None` if all have confirmed since `time`.

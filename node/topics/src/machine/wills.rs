@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::{Now, Topics};
 use crate::{
     Draft, Message, RECORDS_MAX, STAMP_STEP, Topic,
-    message::{FACT, RETRACTION, Will},
+    message::{ADOPTED, FACT, RETRACTION, Will},
 };
 
 /// What a node makes of a will.
@@ -77,6 +77,7 @@ impl Topics {
         if let Some(record) = self.value(&will.record)
             && record.id.source() != source
             && record.stamp >= will.claim().saturating_add(STAMP_STEP)
+            && record.stamp % STAMP_STEP != ADOPTED
         {
             return true;
         }

@@ -1,0 +1,59 @@
+//! Sessions whose clients are away make room for those who are here, and can be removed by hand.
+
+use std::sync::Arc;
+
+use banyan_topics::{Now, Topics};
+use mqtt_proto::v5::{ConnectReasonCode as Code, DisconnectReasonCode as Reason};
+
+use crate::Server;
+
+/// Absent sessions leave one in this many of the node's filters free, for listeners that are no MQTT clients.
+const FREE_SHARE: usize = 64;
+
+impl Server {
+    /// At the limit of sessions, ends the one that has been away longest.
+    pub(crate) fn make_room(&mut self, topics: &mut Topics, now: Now) -> Result<(), Code> {
+        if self.sessions.len() >= self.limits.sessions && !self.evict(topics, now, "sessions", 0) {
+            return Err(Code::QuotaExceeded);
+        }
+        Ok(())
+    }
+
+    /// Ends the sessions that have been away longest, until the node has room for `count` more filters.
+    pub(crate) fn make_room_for_filters(&mut self, topics: &mut Topics, now: Now, count: usize) {
+        loop {
+            let (free, limit) = topics.free_filters();
+            if count > limit || free >= count + limit / FREE_SHARE || !self.evict(topics, now, "filters", 1) {
+                return;
+            }
+        }
+    }
+
+    /// Ends the session that has been away longest among those with at least `filters`. Returns whether there was one.
+    fn evict(&mut self, topics: &mut Topics, now: Now, limit: &str, filters: usize) -> bool {
+        let away = self
+            .sessions
+            .values()
+            .filter(|session| session.connection.is_none() && session.subscription_count() >= filters);
+        let Some(oldest) = away.max_by_key(|session| session.absence(now.at)) else { return false };
+        let client = Arc::clone(&oldest.client);
+        let queued = topics.queued(oldest.listener) + oldest.in_flight.len();
+        self.warn(format!(
+            "the limit of {limit} is reached: the session of client {client:?} is ended, with {queued} messages"
+        ));
+        self.end_session(topics, now, &client, Reason::QuotaExceeded);
+        true
+    }
+
+    /// Ends the session of `client` and its connection, as if it had expired. Returns whether there was one.
+    #[doc(hidden)]
+    pub fn remove_session(&mut self, topics: &mut Topics, now: Now, client: &str) -> bool {
+        self.review_records(topics, now);
+        let is_here = self.sessions.contains_key(client);
+        if is_here {
+            self.end_session(topics, now, client, Reason::AdministrativeAction);
+            self.inform(format!("the session of client {client:?} is removed"));
+        }
+        is_here
+    }
+}

@@ -1,0 +1,62 @@
+//! A message of a group that has fallen to a node whose members hang or have left is *passed* to another node with members.
+//!
+//! The pass is a message below the records, so it comes once, also across a cut.
+
+use std::sync::Arc;
+
+use banyan_gossip::PeerId;
+use banyan_topics::{Draft, Message, Now, Packer, RECORDS, Topic, Topics, Unpacker};
+
+use crate::{Server, seats::Seats, shared};
+
+/// The beginning of the topics of the passes to `node`. The level of the group follows.
+fn prefix(node: PeerId) -> String {
+    format!("{RECORDS}passes/{node}/")
+}
+
+/// Passes `message` of the group with this `level` to the node `to`. Returns whether it is passed.
+pub(crate) fn pass(topics: &mut Topics, now: Now, level: &str, to: PeerId, message: &Arc<Message>) -> bool {
+    // All keepers get the pass.
+    if !topics.keepers().all(|node| topics.may_read(node, message.topic())) {
+        return false;
+    }
+    let Ok(topic) = Topic::new(&(prefix(to) + level)) else { return false };
+    let mut packed = Packer::default();
+    topics.pack_message(message, &mut packed);
+    topics.put(now, Draft { qos: message.draft().qos.min(1), ..Draft::new(topic, packed.finish().into()) }).is_ok()
+}
+
+impl Server {
+    /// Takes `record` if it is a pass to this node.
+    pub(crate) fn take_pass(&mut self, topics: &mut Topics, now: Now, record: &Message) {
+        if record.is_retained() {
+            return;
+        }
+        let Some(level) = record.topic().as_str().strip_prefix(&prefix(topics.me().0)) else { return };
+        let Some(message) = topics.unpack_message(&mut Unpacker::new(record.payload(), topics.age(record))) else {
+            return;
+        };
+        // Messages are not signed, so the node that passes one needs the right to write it.
+        if !topics.may_write(record.id().writer, message.topic()) {
+            return self.warn(format!(
+                "a message on {:?} for a group is dropped: a rule forbids it",
+                message.topic().as_str()
+            ));
+        }
+        if let Some(group) = self.groups.values_mut().find(|group| group.level == level) {
+            if !group.take_passed(message) {
+                self.warn("a group has no room for a message that another node has passed to it".to_owned());
+            }
+            return self.set_timeout(now.at);
+        }
+        // The members here have left meanwhile.
+        let mut seats = Seats::default();
+        seats.review(topics, now, &shared::prefix_of(level));
+        if !seats.heir(&message, true).is_some_and(|heir| pass(topics, now, level, heir, &message)) {
+            self.warn(format!(
+                "a message on {:?} is dropped: its group has no member any more",
+                message.topic().as_str()
+            ));
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! The messages of a group that a node has divided without a node that it had lost; see [`seats`](crate::seats).
+
+use banyan_topics::{MessageId, Packer, Unpacker};
+
+use crate::record::word;
+
+/// Most takeovers in a record. Beyond it the closed ones are forgotten, and then a message may go to two members.
+const TAKEOVERS_MAX: usize = 64;
+
+/// The takeovers of one node, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct Takeovers(Vec<Takeover>);
+
+/// A range of one writer's messages. Nodes are named by their [`word`].
+#[derive(Debug)]
+struct Takeover {
+    lost: u64,
+    /// The writer and its epoch.
+    writer: (u64, u64),
+    first: u64,
+    last: u64,
+    /// Whether the node is still lost. The range then has no end, so that the record need not follow each message.
+    is_open: bool,
+}
+
+impl Takeovers {
+    /// Notes that the message `id` was taken without the node `lost`. Returns whether the record changes.
+    pub(crate) fn add(&mut self, lost: u64, id: MessageId) -> bool {
+        let writer = (word(&id.writer), id.epoch);
+        if let Some(open) =
+            self.0.iter_mut().find(|range| range.is_open && range.lost == lost && range.writer == writer)
+        {
+            open.last = open.last.max(id.number);
+            return false;
+        }
+        if self.0.len() >= TAKEOVERS_MAX {
+            let Some(closed) = self.0.iter().position(|range| !range.is_open) else { return false };
+            self.0.remove(closed);
+        }
+        self.0.push(Takeover { lost, writer, first: id.number, last: id.number, is_open: true });
+        true
+    }
+
+    /// Ends the ranges of the nodes for which `is_back` holds. Returns whether the record changes.
+    pub(crate) fn close(&mut self, is_back: impl Fn(u64) -> bool) -> bool {
+        let mut has_changed = false;
+        for range in self.0.iter_mut().filter(|range| range.is_open && is_back(range.lost)) {
+            range.is_open = false;
+            has_changed = true;
+        }
+        has_changed
+    }
+
+    /// Whether the message `id` was divided without the node `lost`.
+    pub(crate) fn has(&self, lost: u64, id: MessageId) -> bool {
+        let mut ranges =
+            self.0.iter().filter(|range| range.lost == lost && range.writer == (word(&id.writer), id.epoch));
+        ranges.any(|range| range.first <= id.number && (range.is_open || id.number <= range.last))
+    }
+
+    pub(crate) fn pack(&self, out: &mut Packer) {
+        out.number(self.0.len() as u64);
+        for range in &self.0 {
+            out.number(range.lost).number(range.writer.0).number(range.writer.1);
+            out.number(range.first).number(range.last).number(range.is_open);
+        }
+    }
+
+    pub(crate) fn unpack(input: &mut Unpacker<'_>) -> Option<Self> {
+        let mut all = Vec::new();
+        for _ in 0..input.number::<usize>()?.min(TAKEOVERS_MAX) {
+            all.push(Takeover {
+                lost: input.number()?,
+                writer: (input.number()?, input.number()?),
+                first: input.number()?,
+                last: input.number()?,
+                is_open: input.flag()?,
+            });
+        }
+        Some(Self(all))
+    }
+}

@@ -1,0 +1,189 @@
+//! Nodes that stop in good order.
+
+use std::collections::BTreeSet;
+
+use banyan_topics::Config;
+use mqtt_proto::{QoS, v5};
+
+use crate::{
+    kit::{connect, publish},
+    mesh::{Mesh, S},
+    random::seeds,
+};
+
+const DATA: [(&str, QoS); 1] = [("data/#", QoS::Level2)];
+const GROUP: [(&str, QoS); 1] = [("$share/g/data/#", QoS::Level2)];
+
+/// Adds a device with a lasting session and a will delay of 20 s, which knows the addresses of all nodes.
+fn roamer(mesh: &mut Mesh, node: usize, filters: &[(&'static str, QoS)]) -> usize {
+    let device = mesh.add(true, filters);
+    let own = &mut mesh.devices[device];
+    own.roams = true;
+    own.hello.last_will.as_mut().expect("it has a will").properties.delay_interval = Some(20);
+    mesh.send_to(device, Some(node), true);
+    device
+}
+
+#[test]
+fn a_rolling_update_under_load_loses_nothing_and_sends_no_will() {
+    for seed in seeds().into_iter().step_by(16) {
+        let nodes = 2 + seed as usize / 16 % 2;
+        let mut mesh = Mesh::new(seed, nodes, Config::default());
+        let readers = [0, 1].map(|node| roamer(&mut mesh, node, &[DATA[0], ("up/#", QoS::Level1)]));
+        let workers = [0, mesh.rng.usize(..2)].map(|node| roamer(&mut mesh, node, &GROUP));
+        let writers = [0, 1].map(|node| roamer(&mut mesh, node, &[]));
+        mesh.run(2 * S);
+        mesh.load = writers.to_vec();
+        for node in 0..nodes {
+            let pause = mesh.rng.u64(2 * S..5 * S);
+            mesh.run(pause);
+            mesh.leave(node);
+            let downtime = mesh.rng.u64(..5 * S);
+            mesh.run(downtime);
+            mesh.start(node);
+        }
+        mesh.run(3 * S);
+        mesh.load.clear();
+        mesh.run(25 * S);
+        let replay = format!("BANYAN_SEEDS={seed}..{}", seed + 1);
+        assert!(mesh.loaded > 400, "{replay}");
+        for audience in [&readers[..1], &readers[1..], &workers] {
+            for qos in [1, 2] {
+                let topic = format!("data/{qos}");
+                let got: Vec<_> = audience.iter().flat_map(|device| mesh.devices[*device].payloads(&topic)).collect();
+                let distinct: BTreeSet<u32> = got.iter().map(|payload| payload.parse().expect("a number")).collect();
+                let missing: Vec<_> =
+                    (0..mesh.loaded).filter(|number| number % 2 + 1 == qos && !distinct.contains(number)).collect();
+                assert_eq!(missing, [0; 0], "{replay}: devices {audience:?} lack these");
+                assert!(qos == 1 || got.len() == distinct.len(), "{replay}: devices {audience:?} got one twice");
+            }
+        }
+        for device in &mesh.devices {
+            assert!(device.resumed[1..].iter().all(|is_resumed| *is_resumed), "{replay}");
+            assert!(!device.payloads("up/").contains(&"offline"), "{replay}");
+        }
+    }
+}
+
+#[test]
+fn a_delayed_will_goes_with_its_session_and_comes_once() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let device = roamer(&mut mesh, 0, &[]);
+    let watcher = mesh.plug(1, false, &[("up/0", QoS::Level1)]);
+    mesh.send_to(device, None, false);
+    mesh.leave(0);
+    mesh.run(10 * S);
+    assert_eq!(mesh.devices[watcher].payloads("up/"), ["online"]);
+    mesh.start(0);
+    mesh.run(30 * S);
+    assert_eq!(mesh.devices[watcher].payloads("up/"), ["online", "offline"]);
+}
+
+#[test]
+fn what_was_acknowledged_survives_orderly_stops_in_any_order_or_the_client_is_told() {
+    let mut whole = 0;
+    let seeds: Vec<u64> = seeds().into_iter().step_by(3).collect();
+    for &seed in &seeds {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let nodes = rng.usize(2..=3);
+        let mut mesh = Mesh::new(seed, nodes, Config::default());
+        let (reader, writer) = (mesh.plug(0, true, &DATA), mesh.add(false, &[]));
+        mesh.send_to(reader, None, true);
+        let mut written = Vec::new();
+        for step in 0..rng.usize(3..12) {
+            let node = rng.usize(..nodes);
+            match rng.u8(..5) {
+                _ if !mesh.serves(node) => mesh.start(node),
+                0..2 => mesh.leave(node),
+                2 => {
+                    let running: Vec<usize> = (0..nodes).filter(|node| mesh.serves(*node)).collect();
+                    running.iter().for_each(|node| mesh.begin_to_leave(*node));
+                    running.iter().for_each(|node| mesh.leave(*node));
+                }
+                _ => {}
+            }
+            if let Some(node) = (0..nodes).map(|next| (node + next) % nodes).find(|node| mesh.serves(*node)) {
+                mesh.send_to(writer, Some(node), true);
+                mesh.run(4 * S);
+                assert!(mesh.publish(writer, "data/a", &step.to_string(), 1, false));
+                written.push(step.to_string());
+                mesh.run(1);
+                mesh.send_to(writer, None, true);
+            }
+        }
+        for node in 0..nodes {
+            if !mesh.serves(node) {
+                mesh.start(node);
+            }
+            mesh.run(rng.u64(..6 * S));
+        }
+        mesh.run(S);
+        mesh.send_to(reader, Some(rng.usize(..nodes)), true);
+        mesh.run(15 * S);
+        let device = &mesh.devices[reader];
+        let is_whole = written.iter().all(|payload| device.payloads("data/").contains(&payload.as_str()));
+        let is_told = device.resumed[1..].contains(&false);
+        assert!(
+            is_whole || is_told,
+            "BANYAN_SEEDS={seed}..{}: {:?} of {written:?}",
+            seed + 1,
+            device.payloads("data/")
+        );
+        whole += usize::from(is_whole && !is_told);
+    }
+    assert!(whole * 10 >= seeds.len() * 9, "only {whole} of {} sessions are whole", seeds.len());
+}
+
+#[test]
+fn a_client_is_told_if_a_writer_has_crashed_while_its_node_was_down() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let (reader, writer) = (mesh.plug(0, true, &DATA), mesh.plug(1, false, &[]));
+    mesh.publish(writer, "data/a", "first", 1, false);
+    mesh.send_to(reader, None, true);
+    mesh.run(S);
+    mesh.stop_alone(0);
+    mesh.publish(writer, "data/a", "lost", 1, false);
+    mesh.kill(1);
+    (0..2).for_each(|node| mesh.start(node));
+    mesh.send_to(reader, Some(0), true);
+    mesh.run(15 * S);
+    assert_eq!(mesh.devices[reader].payloads("data/"), ["first"]);
+    assert_eq!(mesh.devices[reader].resumed, [false, true, false]);
+}
+
+#[test]
+fn what_a_client_sends_before_connack_is_read_although_it_has_gone() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let reader = mesh.plug(0, false, &DATA);
+    for number in 0..6 {
+        let packets: [v5::Packet; 3] = [
+            connect("script", 100).into(),
+            publish("data/a", &number.to_string(), 0, 0).into(),
+            v5::Disconnect::new_normal().into(),
+        ];
+        mesh.with(number / 3, |own, now| {
+            let id = own.server.accept(now, true);
+            for packet in packets {
+                own.server.handle_bytes(&mut own.topics, now, id, packet.encode().expect("it is small").as_ref());
+            }
+            own.server.handle_closed(&mut own.topics, now, id);
+        });
+        mesh.run(if number == 2 { S } else { 1 });
+    }
+    mesh.run(2 * S);
+    assert_eq!(mesh.devices[reader].payloads("data/"), ["0", "1", "2", "3", "4", "5"]);
+    assert_eq!([0, 1].map(|node| mesh.with(node, |own, _| own.server.clients())), [Some(1), Some(0)]);
+}
+
+#[test]
+fn a_new_node_delivers_the_values_that_it_learns_late_as_retained() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    mesh.isolate(1, 1);
+    let writer = mesh.plug(0, false, &[]);
+    mesh.publish(writer, "lamp", "on", 1, true);
+    mesh.run(5 * S);
+    let reader = mesh.plug(1, false, &[("lamp", QoS::Level1)]);
+    mesh.isolate(1, 0);
+    mesh.run(5 * S);
+    assert_eq!(mesh.devices[reader].got, [("lamp".into(), "on".into(), true)]);
+}
