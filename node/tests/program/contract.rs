@@ -124,6 +124,7 @@ const COMMANDS: &[(&str, Case)] = &[
     ("banyan-config", Not("it has commands of its own")),
     ("banyan-config-show", Shows(&["config", "show"], "banyan.config/v1", "banyan.setting/v1")),
     ("banyan-config-check", Not("it asks no node; see below")),
+    ("banyan-config-from-mosquitto", Not("its output is a file; mqtt.rs checks it")),
     ("banyan-config-init", Not("its output is a file")),
     ("banyan-library", Shows(&["library"], "banyan.library/v1", "banyan.title/v1")),
     ("banyan-library-list", Shows(&["library", "list"], "banyan.library/v1", "banyan.title/v1")),

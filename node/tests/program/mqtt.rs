@@ -75,6 +75,59 @@ fn output(folder: &Path, script: &str) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
+/// Writes the settings for a `mosquitto.conf` to `a.toml`, with ports that the system chooses.
+fn translate(folder: &Path, conf: &str) {
+    fs::write(folder.join("old.conf"), conf).expect("it is written");
+    let settings = output(folder, &format!("'{}' config from-mosquitto old.conf", env!("CARGO_BIN_EXE_banyan")));
+    fs::write(folder.join("a.toml"), settings.replace(":1883", ":0").replace(":8883", ":0")).expect("it is written");
+}
+
+#[test]
+fn a_port_has_its_own_anonymous_access_and_tls_has_its_chain_and_small_records() {
+    if !["mosquitto_pub", "mosquitto_passwd", "openssl"].into_iter().all(has) {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let at = folder.path();
+    output(
+        at,
+        "new='openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes'
+        $new -keyout ca.key -out ca.crt -subj /CN=root
+        $new -keyout middle.key -out middle.crt -subj /CN=middle -CA ca.crt -CAkey ca.key
+        $new -keyout server.key -out plain.crt -subj /CN=localhost -CA middle.crt -CAkey middle.key
+        printf '\\357\\273\\277' | cat - plain.crt > server.crt
+        mosquitto_passwd -c -b passwd anna pw",
+    );
+    translate(
+        at,
+        "per_listener_settings true\nlistener 1883 127.0.0.1\nallow_anonymous true\nlistener 8883 localhost
+        password_file passwd\ncertfile server.crt\nkeyfile server.key\ncafile middle.crt",
+    );
+    let broker = Broker::start(at, "a", "--config a.toml");
+    let (plain, tls) = (broker.plain(), broker.tls());
+    output(at, &format!("mosquitto_pub {plain} -q 1 -r -t a -m {}", "x".repeat(3000)));
+    assert!(!sh(at, &format!("mosquitto_pub {tls} -q 1 -t a -m b")).status.success());
+    assert_eq!(output(at, &format!("mosquitto_sub {tls} -u anna -P pw -t a -C 1 -W 30")).len(), 3001);
+
+    // CONNECT and SUBSCRIBE; the input ends when the value has come.
+    let client = format!(
+        r"{{ printf '\020\027\0\4MQTT\4\302\0\0\0\1c\0\4anna\0\2pw\202\6\0\1\0\1a\0'; timeout 30 sh -c 'until grep -qsa xxx got; do sleep 0.1; done'; }} |
+        openssl s_client -quiet -no_ign_eof -nocommands -tls1_2 -maxfraglen 512 -msg -msgfile records -connect 127.0.0.1:{} > got",
+        broker.port_after("listening for TLS")
+    );
+    output(at, &client);
+    let records = fs::read_to_string(at.join("records")).expect("it is written");
+    let lengths =
+        records.lines().filter_map(|line| line.trim().strip_prefix("17 03 03 ")).filter(|length| length.len() == 5);
+    let longest = lengths.map(|length| usize::from_str_radix(&length.replace(' ', ""), 16).expect("it is hex")).max();
+    assert!(longest.is_some_and(|bytes| (512..600).contains(&bytes)), "{longest:?}");
+
+    let mut page =
+        std::net::TcpStream::connect(format!("127.0.0.1:{}", broker.port_after("mqtt       "))).expect("it listens");
+    std::io::Write::write_all(&mut page, b"GET / HTTP/1.1\r\n").expect("it is open");
+    broker.line("lacks the word websocket");
+}
+
 #[test]
 fn the_settings_from_mosquitto_admit_its_users_with_their_rights_and_follow_its_files() {
     if !["mosquitto_pub", "mosquitto_passwd", "openssl"].into_iter().all(has) {
@@ -84,13 +137,8 @@ fn the_settings_from_mosquitto_admit_its_users_with_their_rights_and_follow_its_
     let at = folder.path();
     output(at, &format!("{CERTIFICATE}; mosquitto_passwd -c -b passwd anna pw; mosquitto_passwd -b passwd plug pw"));
     fs::write(at.join("acl"), "user anna\ntopic #\ntopic read $SYS/#\npattern dev/%u/#\n").expect("it is written");
-    let mut settings =
-        example("# /etc/banyan/default.toml, in the end").replace("/etc/banyan/", &format!("{}/", at.display()));
-    for port in [1883, 8883, 9001] {
-        settings = settings.replace(&format!("0.0.0.0:{port}"), "127.0.0.1:0");
-    }
-    let settings: Vec<_> = settings.lines().filter(|line| !line.starts_with("key-file")).collect();
-    fs::write(at.join("a.toml"), settings.join("\n")).expect("it is written");
+    let conf = "password_file passwd\nacl_file acl\nlistener 1883 127.0.0.1\nlistener 8883 127.0.0.1\ncertfile server.crt\nkeyfile server.key";
+    translate(at, conf);
     let broker = Broker::start(at, "a", "--config a.toml");
     let (plain, tls) = (broker.plain(), broker.tls());
     broker.line("the mesh has no key");

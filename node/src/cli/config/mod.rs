@@ -1,6 +1,8 @@
 //! `banyan config`: settings, from the command line, the environment and a file.
 
 mod file;
+#[cfg(feature = "mqtt")]
+mod mosquitto;
 mod settings;
 mod table;
 
@@ -37,6 +39,10 @@ pub(crate) enum ConfigCommand {
     /// Write a file that names every setting and sets none
     #[command(after_help = EXAMPLES)]
     Init(Init),
+    /// Print the settings that replace a mosquitto.conf, and what will differ
+    #[cfg(feature = "mqtt")]
+    #[command(after_help = EXAMPLES)]
+    FromMosquitto(mosquitto::FromMosquitto),
 }
 
 #[derive(Debug, Args)]
@@ -76,6 +82,8 @@ pub(crate) async fn config(command: ConfigCommand) -> Outcome {
         }
         ConfigCommand::Check(args) => check(&args),
         ConfigCommand::Init(args) => init(&args),
+        #[cfg(feature = "mqtt")]
+        ConfigCommand::FromMosquitto(args) => mosquitto::convert(&args),
     }
 }
 
@@ -155,6 +163,7 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan config init                              write ~/.config/banyan/default.toml, all of it commented out
   banyan config init - | less
   banyan config check /etc/banyan/default.toml
+  banyan config from-mosquitto /etc/mosquitto/mosquitto.conf
   banyan config show --origin                     where each setting of the node that runs comes from";
 
 #[cfg(test)]

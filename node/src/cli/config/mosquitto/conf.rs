@@ -1,0 +1,150 @@
+//! Reads a `mosquitto.conf` and the files that it includes, as mosquitto 2.0 does.
+
+use std::{
+    fs::{self, File},
+    io::Read,
+    path::{Path, PathBuf},
+};
+
+use super::options::{Fate, Reach, classify};
+
+/// Largest file, in bytes, and most files in a folder of `include_dir`.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILES_MAX: usize = 256;
+/// Most lines with an option in all files.
+const LINES_MAX: usize = 10_000;
+
+/// A line with an option.
+#[derive(Debug, Clone)]
+pub(super) struct Line {
+    /// The file and the number of the line.
+    pub(super) place: String,
+    pub(super) name: String,
+    pub(super) value: String,
+    pub(super) fate: Fate,
+}
+
+/// The lines of one listener, or those of the whole broker.
+#[derive(Debug, Default)]
+pub(super) struct Section(pub(super) Vec<Line>);
+
+#[derive(Debug, Default)]
+pub(super) struct Conf {
+    pub(super) broker: Section,
+    /// The lines before the first `listener` of each file. They make a listener if they have `port` or `bind_address`.
+    pub(super) default_listener: Section,
+    /// Each begins with its line `listener`.
+    pub(super) listeners: Vec<Section>,
+    lines: usize,
+}
+
+impl Section {
+    /// The last line of the option `name`.
+    pub(super) fn line(&self, name: &str) -> Option<&Line> {
+        self.0.iter().rfind(|line| line.name == name)
+    }
+
+    pub(super) fn value(&self, name: &str) -> Option<&str> {
+        self.line(name).map(|line| line.value.as_str())
+    }
+
+    pub(super) fn flag(&self, name: &str) -> Option<bool> {
+        self.line(name).map(|line| matches!(line.word(), "true" | "1"))
+    }
+}
+
+impl Line {
+    /// The first word of the value. For most options mosquitto ignores the rest.
+    pub(super) fn word(&self) -> &str {
+        self.value.split_whitespace().next().unwrap_or_default()
+    }
+}
+
+/// Reads the file `path`. The error is a message for people.
+pub(super) fn read(path: &Path) -> Result<Conf, String> {
+    let mut conf = Conf::default();
+    conf.read_file(path, true)?;
+    Ok(conf)
+}
+
+impl Conf {
+    fn read_file(&mut self, path: &Path, is_main: bool) -> Result<(), String> {
+        let mut listener = None;
+        for (text, number) in text_of(path)?.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..) {
+            if text.is_empty() || text.starts_with('#') {
+                continue;
+            }
+            let place = format!("{}:{number}", path.display());
+            self.lines += 1;
+            if self.lines > LINES_MAX {
+                return Err(format!("{place}: there are more than {LINES_MAX} options"));
+            }
+            let (name, value) = text.split_once([' ', '\t']).unwrap_or((text, ""));
+            let (reach, fate) = match name {
+                "listener" | "port" | "bind_address" | "include_dir" => (Reach::Listener, Fate::Translated),
+                _ => classify(name),
+            };
+            let line = Line { place, name: name.to_owned(), value: value.trim().to_owned(), fate };
+            if fate == Fate::Translated && line.value.is_empty() {
+                return Err(format!("{}: {name} has no value", line.place));
+            }
+            let is_per_listener = self.broker.flag("per_listener_settings") == Some(true);
+            match name {
+                "include_dir" if is_main => {
+                    for included in files_in(Path::new(&line.value))? {
+                        self.read_file(&included, false)?;
+                    }
+                }
+                "include_dir" => self.broker.0.push(Line {
+                    fate: Fate::Restricts(
+                        "an included file includes no others in mosquitto 2.0, but may in other versions",
+                    ),
+                    ..line
+                }),
+                "listener" => {
+                    listener = Some(self.listeners.len());
+                    self.listeners.push(Section(vec![line]));
+                }
+                "port" | "bind_address" => self.default_listener.0.push(line),
+                _ if reach == Reach::Broker || (reach == Reach::Security && !is_per_listener) => {
+                    self.broker.0.push(line)
+                }
+                _ => match listener {
+                    Some(index) => self.listeners[index].0.push(line),
+                    None => self.default_listener.0.push(line),
+                },
+            }
+        }
+        Ok(())
+    }
+}
+
+fn text_of(path: &Path) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(format!("{} has more than 1 MiB", path.display()));
+    }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// The files `*.conf` in `folder`, in the order of mosquitto: that of the alphabet, with a capital before its small letter.
+fn files_in(folder: &Path) -> Result<Vec<PathBuf>, String> {
+    let failed = |error| format!("cannot read {}: {error}", folder.display());
+    let mut files = Vec::new();
+    for entry in fs::read_dir(folder).map_err(failed)? {
+        let path = entry.map_err(failed)?.path();
+        if path.extension().is_some_and(|extension| extension == "conf") {
+            files.push(path);
+        }
+        if files.len() > FILES_MAX {
+            return Err(format!("{} has more than {FILES_MAX} files", folder.display()));
+        }
+    }
+    files.sort_by_cached_key(|path| {
+        path.to_string_lossy().bytes().map(|byte| (byte.to_ascii_uppercase(), byte)).collect::<Vec<_>>()
+    });
+    Ok(files)
+}

@@ -1,0 +1,120 @@
+//! What the options of mosquitto mean to a node.
+
+/// What becomes of an option.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fate {
+    /// It becomes a setting, or a part of one.
+    Translated,
+    /// It concerns only the process of mosquitto, its log or its database.
+    Irrelevant,
+    /// It has no counterpart, and this is what a node does.
+    Differs(&'static str),
+    /// It keeps clients out in a way that a node cannot, unless it is `false`.
+    Restricts(&'static str),
+    /// It belongs to a bridge.
+    Bridge,
+}
+
+/// What an option applies to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    Broker,
+    Listener,
+    /// The listener if `per_listener_settings` is set, else the broker.
+    Security,
+}
+
+pub(super) fn classify(name: &str) -> (Reach, Fate) {
+    use Fate::{Bridge, Differs, Irrelevant, Restricts, Translated};
+    use Reach::{Broker, Listener, Security};
+    match name {
+        "acl_file" | "allow_anonymous" | "password_file" => (Security, Translated),
+        "cafile" | "certfile" | "keyfile" | "listener_allow_anonymous" | "protocol" | "socket_domain" => {
+            (Listener, Translated)
+        }
+        "max_packet_size" | "message_size_limit" | "per_listener_settings" | "persistent_client_expiration" => {
+            (Broker, Translated)
+        }
+
+        "auth_plugin" | "plugin" => (Security, Restricts("a node has no plugins")),
+        "clientid_prefixes" => (Broker, Restricts("a node admits any client id")),
+        "psk_hint" => (Listener, Restricts("a node has no TLS with pre-shared keys")),
+        "require_certificate" | "use_identity_as_username" | "use_subject_as_username" => {
+            (Listener, Restricts("a node does not check certificates of clients"))
+        }
+        "bind_interface" => (Listener, Restricts("a node binds addresses, not interfaces")),
+        "mount_point" => (Listener, Restricts("a node puts no prefix before topics")),
+        "use_username_as_clientid" => (Listener, Restricts("clients of a node choose their ids")),
+
+        "allow_zero_length_clientid" | "auto_id_prefix" => {
+            (Broker, Differs("a client without an id gets one that begins with banyan-"))
+        }
+        "allow_duplicate_messages" => (Broker, Differs("a message comes once, however many filters match it")),
+        "capath" => (Listener, Differs("only mqtt-ca-file completes a chain")),
+        "check_retain_source" => (Broker, Differs("a retained message stays when its writer loses the right")),
+        "ciphers" | "ciphers_tls1.3" | "dhparamfile" | "tls_version" => {
+            (Listener, Differs("a node speaks TLS 1.2 and 1.3, with ECDHE and AES-GCM or ChaCha20"))
+        }
+        "crlfile" | "psk_file" => (Broker, Differs("clients prove themselves only by passwords")),
+        "http_dir" => (Listener, Differs("the port serves no files")),
+        "max_connections" => {
+            (Listener, Differs("mqtt-max-sessions limits all ports together, to 4096 unless it is set"))
+        }
+        "max_inflight_bytes" | "max_inflight_messages" => {
+            (Broker, Differs("up to 256 messages or 512 KiB are in flight to a client"))
+        }
+        "max_keepalive" => (Broker, Differs("each client has the keep-alive that it asks for")),
+        "max_qos" => (Listener, Differs("clients may use QoS 2")),
+        "max_queued_bytes" | "max_queued_messages" | "memory_limit" => {
+            (Broker, Differs("topics-queue limits all queues together, to 128 MiB unless it is set"))
+        }
+        "max_topic_alias" => (Listener, Differs("a client has 64 topic aliases")),
+        "queue_qos0_messages" => (Broker, Differs("messages of QoS 0 do not wait for a client that is away")),
+        "retain_available" => (Broker, Differs("clients may retain messages")),
+        "sys_interval" => (Broker, Differs("the topics of $SYS come every 10 s")),
+        "tls_engine" | "tls_engine_kpass_sha1" | "tls_keyform" => (Listener, Differs("the key must be a file in PEM")),
+        "upgrade_outgoing_qos" => (Broker, Differs("a message is never delivered with more than its own QoS")),
+        "autosave_interval" | "autosave_on_changes" | "persistence" => (
+            Broker,
+            Differs(
+                "a node stores retained messages at once, unless topics-save-interval is set, and sessions when it stops",
+            ),
+        ),
+        "connection" => (Broker, Differs("a node opens no bridge; let the other broker open it")),
+
+        "connection_messages"
+        | "persistence_file"
+        | "persistence_location"
+        | "pid_file"
+        | "retry_interval"
+        | "set_tcp_nodelay"
+        | "store_clean_interval"
+        | "user"
+        | "websockets_headers_size"
+        | "websockets_log_level" => (Broker, Irrelevant),
+        _ if ["log_", "auth_opt_", "plugin_opt_", "auth_plugin_"].iter().any(|prefix| name.starts_with(prefix)) => {
+            (Broker, Irrelevant)
+        }
+
+        "address"
+        | "addresses"
+        | "cleansession"
+        | "clientid"
+        | "idle_timeout"
+        | "keepalive_interval"
+        | "notification_topic"
+        | "notifications"
+        | "notifications_local_only"
+        | "password"
+        | "restart_timeout"
+        | "round_robin"
+        | "start_type"
+        | "threshold"
+        | "topic"
+        | "try_private"
+        | "username" => (Broker, Bridge),
+        _ if ["bridge_", "local_", "remote_"].iter().any(|prefix| name.starts_with(prefix)) => (Broker, Bridge),
+
+        _ => (Broker, Restricts("this option is unknown, and may keep clients out")),
+    }
+}
