@@ -4,6 +4,8 @@ mod abandoned;
 mod access;
 mod bounds;
 mod device;
+#[cfg(unix)]
+mod differential;
 mod failover;
 mod groups;
 mod handover;
