@@ -56,9 +56,10 @@ pub(super) fn file(kind: &'static str, text: impl IntoResponse) -> impl IntoResp
 mod tests {
     #[test]
     fn page_follows_every_kind_of_event() {
-        let views = include_str!("../../../proto/src/views/events.rs");
-        let kinds = views.lines().filter_map(|line| line.trim().strip_prefix("Self::")?.split_once("{ .. } => \""));
-        let kinds: Vec<&str> = kinds.filter_map(|(_, kind)| kind.strip_suffix("\",")).collect();
+        let schema = schemars::schema_for!(crate::views::Event).to_value();
+        let variants = schema["oneOf"].as_array().expect("an enum has variants");
+        let kinds: Vec<&str> =
+            variants.iter().map(|variant| variant["properties"]["event"]["const"].as_str().expect("a tag")).collect();
         assert!(kinds.len() >= 19, "{kinds:?}");
         for kind in kinds {
             assert!(include_str!("node.js").contains(&format!("'{kind}'")), "node.js does not listen for {kind}");
