@@ -143,7 +143,7 @@ fn write(cuts: &mut Vec<Cut>, bytes: Vec<u8>) {
 mod tests {
     use super::{super::Reader, *};
 
-    const RECORDED: &[u8] = include_bytes!("../../../tests/media/h264-aac.ts");
+    const RECORDED: &[u8] = include_bytes!("../../samples/h264-aac.ts");
 
     fn samples(stream: &[u8]) -> Vec<Sample> {
         let mut reader = Reader::default();
@@ -171,7 +171,7 @@ mod tests {
         let small = include_bytes!("black.flv");
         let mut reel = Reel::new(Duration::MAX, u64::MAX);
         let mut pictures = 0;
-        for part in [&small[..], include_bytes!("../../../tests/media/silent.flv"), small] {
+        for part in [&small[..], include_bytes!("../../samples/silent.flv"), small] {
             follower.push(part).expect("it is known");
             follower.restart();
             reel.take_from(&mut follower, &mut cuts);

@@ -206,8 +206,8 @@ mod tests {
         *,
     };
 
-    const H264_AAC: &[u8] = include_bytes!("../../../tests/media/h264-aac.ts");
-    const H265: &[u8] = include_bytes!("../../../tests/media/h265.ts");
+    const H264_AAC: &[u8] = include_bytes!("../../samples/h264-aac.ts");
+    const H265: &[u8] = include_bytes!("../../samples/h265.ts");
 
     /// The samples of a recorded stream, and its sound if there is any.
     fn recorded(stream: &[u8]) -> (Vec<Sample>, Option<Stream>) {

@@ -123,11 +123,11 @@ fn aac_comes_out_of_every_packing() {
 #[test]
 fn what_the_sender_describes_and_writes_is_received_as_it_was() {
     let recorded: [&[u8]; 5] = [
-        include_bytes!("../../../tests/media/h264-aac.ts"),
-        include_bytes!("../../../tests/media/h265.ts"),
-        include_bytes!("../../../tests/media/h264-mp3.flv"),
-        include_bytes!("../../../tests/media/ac3.ts"),
-        include_bytes!("../../../tests/media/latm.ts"),
+        include_bytes!("../../samples/h264-aac.ts"),
+        include_bytes!("../../samples/h265.ts"),
+        include_bytes!("../../samples/h264-mp3.flv"),
+        include_bytes!("../../samples/ac3.ts"),
+        include_bytes!("../../samples/latm.ts"),
     ];
     for (case, stream) in recorded.into_iter().enumerate() {
         let (mut follower, mut out, mut messages) = (Follower::default(), Vec::new(), Messages::default());
@@ -164,7 +164,7 @@ fn unknown_sound_is_left_out_and_unknown_video_refused() {
 
 #[test]
 fn rtp_is_taken_off_mpeg_ts_alone() {
-    let ts = &include_bytes!("../../../tests/media/h264-aac.ts")[..7 * 188];
+    let ts = &include_bytes!("../../samples/h264-aac.ts")[..7 * 188];
     assert_eq!(without_rtp(&packet(33, 1, 2, ts)), ts);
     for other in [ts, &ts[5..], &packet(33, 1, 2, b"other data"), &[]] {
         assert_eq!(without_rtp(other), other);

@@ -31,7 +31,7 @@ fn samples() -> Vec<Sample> {
             vec![$(Sample {
                 name: $name,
                 container: Container::$container,
-                stream: include_bytes!(concat!("../../../tests/media/", $name)),
+                stream: include_bytes!(concat!("../../samples/", $name)),
                 found: Found { headers: Option::<Range<usize>>::into_iter($headers).collect(), starts: $starts.to_vec() },
             }),*]
         };

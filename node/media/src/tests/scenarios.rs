@@ -144,7 +144,7 @@ fn too_large_a_header_is_none() {
 
 #[test]
 fn samples_are_cut_at_whole_frames() {
-    let wav = include_bytes!("../../../tests/media/pcm24.wav");
+    let wav = include_bytes!("../../samples/pcm24.wav");
     let (pieces, container) = cut(wav, &[1, 60, 30, 5, 1, 1, 1, 9, 5000, 7]);
     assert_eq!(container, Some(Container::Wav));
     assert!(join(&pieces) == wav);

@@ -18,10 +18,10 @@ use super::{
 
 /// Half a second of stereo at 48 kHz, with the number of frames that ffprobe counts and their duration in ticks.
 const TELEVISION: [(&str, &[u8], usize, u32); 4] = [
-    ("ac3", include_bytes!("../../../../tests/media/ac3.ts"), 16, 2_880),
-    ("eac3", include_bytes!("../../../../tests/media/eac3.ts"), 16, 2_880),
-    ("mp2", include_bytes!("../../../../tests/media/mp2.ts"), 21, 2_160),
-    ("latm", include_bytes!("../../../../tests/media/latm.ts"), 25, 1_920),
+    ("ac3", include_bytes!("../../../samples/ac3.ts"), 16, 2_880),
+    ("eac3", include_bytes!("../../../samples/eac3.ts"), 16, 2_880),
+    ("mp2", include_bytes!("../../../samples/mp2.ts"), 21, 2_160),
+    ("latm", include_bytes!("../../../samples/latm.ts"), 25, 1_920),
 ];
 
 #[test]
@@ -49,7 +49,7 @@ fn mp2_that_the_standard_forbids_is_named() {
 
 #[test]
 fn mp3_goes_through_every_container_and_can_be_dropped() {
-    let flv = include_bytes!("../../../../tests/media/h264-mp3.flv");
+    let flv = include_bytes!("../../../samples/h264-mp3.flv");
     let sound = coded(&followed(flv).0, Kind::Sound);
     assert!(sound.len() > 110, "three seconds in frames of 26 ms");
     let ts = converted(Converter::to_ts(), &converted(Converter::to_mp4(), flv).0).0;
@@ -96,7 +96,7 @@ fn sound_that_rtmp_drops_is_named_to_viewers() {
 
 #[test]
 fn h265_keeps_its_aspect_ratio_in_mp4() {
-    let wide = include_bytes!("../../../../tests/media/h265-wide.ts");
+    let wide = include_bytes!("../../../samples/h265-wide.ts");
     let aspect = |ts| Geometry::default().aspect_of(&parted(events(ts, &[])).0.video.expect("it has video"));
     assert_eq!([aspect(wide), aspect(SAMPLES[1].1)], [Some((7, 5)), None]);
     assert!(contains(&converted(Converter::to_mp4(), wide).0, b"pasp\0\0\0\x07\0\0\0\x05"));

@@ -11,12 +11,12 @@ use super::*;
 type Recorded = (&'static str, &'static [u8], Option<Codec>, Option<Codec>);
 
 const SAMPLES: [Recorded; 6] = [
-    ("ts", include_bytes!("../../../../tests/media/h264-aac.ts"), Some(Codec::H264), Some(Codec::Aac)),
-    ("h265", include_bytes!("../../../../tests/media/h265.ts"), Some(Codec::H265), None),
-    ("sound", include_bytes!("../../../../tests/media/aac.ts"), None, Some(Codec::Aac)),
-    ("mp4", include_bytes!("../../../../tests/media/keyframes.mp4"), Some(Codec::H264), Some(Codec::Aac)),
-    ("frames", include_bytes!("../../../../tests/media/frames.mp4"), Some(Codec::H264), Some(Codec::Aac)),
-    ("flv", include_bytes!("../../../../tests/media/h264-aac.flv"), Some(Codec::H264), Some(Codec::Aac)),
+    ("ts", include_bytes!("../../../samples/h264-aac.ts"), Some(Codec::H264), Some(Codec::Aac)),
+    ("h265", include_bytes!("../../../samples/h265.ts"), Some(Codec::H265), None),
+    ("sound", include_bytes!("../../../samples/aac.ts"), None, Some(Codec::Aac)),
+    ("mp4", include_bytes!("../../../samples/keyframes.mp4"), Some(Codec::H264), Some(Codec::Aac)),
+    ("frames", include_bytes!("../../../samples/frames.mp4"), Some(Codec::H264), Some(Codec::Aac)),
+    ("flv", include_bytes!("../../../samples/h264-aac.flv"), Some(Codec::H264), Some(Codec::Aac)),
 ];
 
 /// Demuxes a stream that is read in chunks of `sizes`. The last read takes the rest.

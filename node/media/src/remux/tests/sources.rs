@@ -18,9 +18,9 @@ use super::{
 const TS: &[u8] = SAMPLES[0].1;
 const FRAGMENTS: &[u8] = SAMPLES[3].1;
 /// The index is before the data.
-const WHOLE: &[u8] = include_bytes!("../../../../tests/media/whole.mp4");
+const WHOLE: &[u8] = include_bytes!("../../../samples/whole.mp4");
 /// The index is behind the data, the video has B pictures, wide pixels and a rotation, and the sound a PCE.
-const FILM: &[u8] = include_bytes!("../../../../tests/media/film.mp4");
+const FILM: &[u8] = include_bytes!("../../../samples/film.mp4");
 
 /// All samples of a finished stream, and the number of its `Streams` events.
 pub(super) fn followed(stream: &[u8]) -> (Vec<Sample>, usize) {
@@ -66,7 +66,7 @@ fn with_table(pid: u16, table: u8, content: &[u8]) -> Vec<u8> {
 #[test]
 fn mp4_gives_the_same_frames_however_its_data_is_addressed() {
     let expected = followed(FRAGMENTS).0;
-    let absolute = include_bytes!("../../../../tests/media/absolute.mp4");
+    let absolute = include_bytes!("../../../samples/absolute.mp4");
     for kind in [Kind::Video, Kind::Sound] {
         assert!(coded(&expected, kind).len() >= 30);
         for stream in [&absolute[..], WHOLE] {
@@ -184,7 +184,7 @@ fn film_keeps_its_channels_aspect_and_rotation_through_both_containers() {
 
 #[test]
 fn files_of_three_seconds_play_evenly_and_go_on_in_a_loop() {
-    let webm = include_bytes!("../../../../tests/media/vp8-opus.webm");
+    let webm = include_bytes!("../../../samples/vp8-opus.webm");
     for (name, file) in
         [("film", FILM), ("whole", WHOLE), ("fragments", FRAGMENTS), ("ts", TS), ("flv", SAMPLES[5].1), ("webm", webm)]
     {
@@ -209,7 +209,7 @@ proptest! {
 
     #[test]
     fn damaged_files_are_played_without_a_panic(file: Index, changes in vec((any::<Index>(), any::<u8>()), 0..20)) {
-        let mut file = file.get(&[FILM, WHOLE, FRAGMENTS, TS, include_bytes!("../../../../tests/media/live.webm")]).to_vec();
+        let mut file = file.get(&[FILM, WHOLE, FRAGMENTS, TS, include_bytes!("../../../samples/live.webm")]).to_vec();
         changes.iter().for_each(|(at, byte)| *at.get_mut(&mut file) = *byte);
         // A damaged count may promise millions of samples.
         if let Ok(mut playback) = Playback::new(Cursor::new(&file)) {
