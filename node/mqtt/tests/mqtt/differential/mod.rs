@@ -215,7 +215,10 @@ fn compare(seed: u64) -> Result<usize, String> {
 #[test]
 fn the_clients_of_several_nodes_see_what_those_of_one_mosquitto_see() {
     if !Mosquitto::is_installed() {
-        return println!("skipped: mosquitto is not installed");
+        assert!(std::env::var_os("REQUIRE_TEST_TOOLS").is_none(), "this test needs mosquitto");
+        // The harness hides what a passing test prints, but not what it writes to the stream itself.
+        let _ = std::io::Write::write_all(&mut std::io::stderr(), b"SKIPPED: the comparison needs mosquitto\n");
+        return;
     }
     let seeds: BTreeSet<u64> = match std::env::var_os("BANYAN_SEEDS") {
         Some(_) => crate::random::seeds().into_iter().collect(),
