@@ -10,14 +10,19 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     changes::{Changes, Removal, Terms},
-    link_list::{LINK_LIST, LINK_LIST_BYTES_MAX},
+    link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, nested_path},
     manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
     path::PackagePath,
     scan,
     store::{Kind, Store, StoreError, parent, path_of},
     transaction::modified_ns,
+    wishes::Wishes,
 };
 
+/// The bits of a mode that a sending gives exactly: the permissions and the sticky bit.
+pub(crate) const MODE_BITS: u32 = 0o1777;
+/// Stands for the mode 0, since 0 itself says that a file has no mode.
+pub const NO_RIGHTS: u32 = 0o10000;
 /// Room for the fields that a receiver adds before it saves attributes, in bytes.
 const RECEIVER_BYTES_MAX: usize = 128;
 
@@ -51,6 +56,15 @@ pub struct Attributes {
     /// Of a sending, unless its sender has version 0.2.0 or older.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) terms: Option<Terms>,
+    /// Whether a sent folder lies one level deep in its package, because it has names that packages keep for themselves.
+    #[serde(default, rename = "n", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) nested: bool,
+    /// Whether the sender has [`Wishes`], without which a receiver must not go on.
+    #[serde(default, rename = "w", skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_wishes: bool,
+    /// Set by the receiver of a sending, until that is in place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) wishes: Option<Wishes>,
     /// Set by the receiver of a sending: whether it has these attributes from the node that pushed it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) pushed: bool,
@@ -61,7 +75,7 @@ pub struct Attributes {
 
 /// Whether permission bits keep the group or others from reading.
 pub(crate) const fn is_private(mode: u32) -> bool {
-    mode & 0o777 != 0 && mode & 0o044 != 0o044
+    mode & (0o777 | NO_RIGHTS) != 0 && mode & 0o044 != 0o044
 }
 
 /// The set of all ancestor folders of `paths`.
@@ -158,7 +172,7 @@ impl Attributes {
         modes: impl Iterator<Item = u32>,
         entries: Vec<(String, u32, i64)>,
     ) -> Self {
-        let exact_files = modes.flat_map(|mode| ((mode & 0o777) as u16).to_be_bytes()).collect();
+        let exact_files = modes.flat_map(|mode| ((mode & (MODE_BITS | NO_RIGHTS)) as u16).to_be_bytes()).collect();
         let exact = Self { exact_files, exact_entries: entries, ..self.clone() };
         if exact.encode().len() <= Self::exact_bytes_max(manifest).min(MANIFEST_BYTES_MAX) { exact } else { self }
     }
@@ -172,10 +186,46 @@ impl Attributes {
             .map(|mode| Some(u32::from(u16::from_be_bytes(*mode))).filter(|mode| *mode != 0))
     }
 
-    /// Adds the sender's terms.
+    /// Adds the sender's terms, and says that it has wishes.
     #[must_use]
     pub fn with_terms(self, terms: Terms) -> Self {
-        Self { terms: Some(terms), ..self }
+        Self { terms: Some(terms), has_wishes: true, ..self }
+    }
+
+    /// Whether the sender has wishes, which the receiver has to ask for.
+    #[must_use]
+    pub const fn has_wishes(&self) -> bool {
+        self.has_wishes
+    }
+
+    /// Adds the wishes that the sender has told.
+    #[must_use]
+    pub fn with_wishes(self, wishes: Wishes) -> Self {
+        Self { wishes: Some(wishes), ..self }
+    }
+
+    /// The wishes that the sender has told.
+    #[must_use]
+    pub const fn wishes(&self) -> Option<&Wishes> {
+        self.wishes.as_ref()
+    }
+
+    /// Says whether a sent folder lies one level deep in its package.
+    #[must_use]
+    pub fn with_nested(self, nested: bool) -> Self {
+        Self { nested, ..self }
+    }
+
+    /// The path in its package of the file or folder that was sent as `name`.
+    #[must_use]
+    pub fn source_in_package(&self, name: &str) -> String {
+        if self.nested || self.single_file { nested_path(name) } else { String::new() }
+    }
+
+    /// What the sending with these attributes has changed at this receiver, if `repeat` are those of the same command.
+    #[must_use]
+    pub fn changes_of(&self, repeat: &Self) -> Option<Changes> {
+        if self.terms.is_some() && self.terms == repeat.terms { self.changes } else { None }
     }
 
     /// The sender's terms, if it has named any.
@@ -193,7 +243,7 @@ impl Attributes {
     /// These attributes as a receiver saves them that has them from the node that pushes the sending.
     #[must_use]
     pub fn into_pushed(self) -> Self {
-        Self { pushed: true, changes: None, ..self }
+        Self { pushed: true, changes: None, wishes: None, ..self }
     }
 
     /// These attributes for, or from, a node that only passes the package on. A sender allows removals only to those whom it
@@ -203,7 +253,7 @@ impl Attributes {
         if let Some(Terms { removal: removal @ Removal::Allowed, .. }) = &mut self.terms {
             *removal = Removal::Guarded;
         }
-        Self { pushed: false, changes: None, ..self }
+        Self { pushed: false, changes: None, has_wishes: false, wishes: None, ..self }
     }
 
     /// Whether this node has the attributes from the node that pushed the sending.
@@ -242,12 +292,11 @@ impl Attributes {
         self.stored_bytes
     }
 
-    /// Whether `other` gives the files the same dates and private modes, and is the same kind of sending.
-    #[must_use]
-    pub fn is_alike(&self, other: &Self) -> bool {
-        (&self.modified_ns, &self.private_files) == (&other.modified_ns, &other.private_files)
-            && (&self.private_folders, self.top_mode) == (&other.private_folders, other.top_mode)
-            && self.single_file == other.single_file
+    /// Whether `other` differs at most in what belongs to one command: its serial, and what it may remove.
+    pub(crate) fn is_repeated_by(&self, other: &Self) -> bool {
+        let lasting =
+            |it: &Self| (it.terms.map(|terms| terms.source), Self { terms: None, changes: None, ..it.clone() });
+        lasting(self) == lasting(other)
     }
 
     /// Encodes the attributes as CBOR.
@@ -268,11 +317,16 @@ impl Attributes {
     /// Decodes attributes. `None` if they are malformed or do not match the files and folders of `manifest`.
     #[must_use]
     pub fn decode(bytes: &[u8], manifest: &Manifest) -> Option<Self> {
-        let files = manifest.files();
         // Check the size first: a decoded number takes up to sixteen times its encoded size.
         if bytes.len() > Self::exact_bytes_max(manifest) + RECEIVER_BYTES_MAX {
             return None;
         }
+        Self::decode_saved(bytes, manifest)
+    }
+
+    /// Decodes attributes that this node has saved, and that may have wishes of any size.
+    pub(crate) fn decode_saved(bytes: &[u8], manifest: &Manifest) -> Option<Self> {
+        let files = manifest.files();
         let attributes: Self = ciborium::de::from_reader_with_recursion_limit(bytes, 8).ok()?;
         let folders = folders_of(files.iter().map(|file| file.path.as_str()));
         let fits = attributes.modified_ns.len() == files.len()
@@ -302,9 +356,16 @@ impl Attributes {
         place: impl Fn(usize) -> Option<String>,
     ) -> Result<(), StoreError> {
         let folders = self.private_folders.iter().map(|(path, mode)| (path_of(dir, path.as_str()), *mode));
-        let files = self.private_files.iter().filter_map(|(index, mode)| Some((place(*index as usize)?, *mode)));
+        let mut files = self.private_files.iter().filter_map(|(index, mode)| Some((place(*index as usize)?, *mode)));
         let top = self.top_mode.map(|mode| (dir.to_owned(), mode));
-        top.into_iter().chain(folders).chain(files).try_for_each(|(path, mode)| store.restrict(&path, mode))
+        for (path, mode) in top.into_iter().chain(folders) {
+            match store.restrict(&path, mode) {
+                // All files of that folder are in place already.
+                Err(error) if error.is_not_found() => {}
+                restricted => restricted?,
+            }
+        }
+        files.try_for_each(|(path, mode)| store.restrict(&path, mode))
     }
 }
 
@@ -367,6 +428,7 @@ mod tests {
             let folders = (0..=count).map(|number| number.to_string()).chain([String::new()]);
             let attributes = Attributes::of_sending(files, folders.map(|path| (path, 0o700)), true)
                 .with_single_file(true)
+                .with_nested(true)
                 .with_stored_bytes(Some(u64::MAX))
                 .with_terms(Terms { removal: Removal::Allowed, source: u64::MAX, serial: u32::MAX });
             assert!(attributes.encode_for_any(&manifest).len() <= Attributes::bytes_max(&manifest), "{count}");

@@ -62,6 +62,20 @@ pub struct Changes {
     pub folders: u32,
 }
 
+/// What a sending does at one path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Change {
+    /// The folder lacked the path.
+    Added,
+    /// The path gets another content or mode.
+    Changed,
+    /// The path holds something that no sending has put there, and gets what is sent.
+    Restored,
+    /// The source has lost the path.
+    Removed,
+}
+
 /// The reason to think that a source was sent by mistake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Doubt {

@@ -22,6 +22,7 @@ pub mod catalog;
 mod cbor;
 mod changes;
 pub mod download;
+mod excludes;
 pub mod journal;
 mod link_list;
 pub mod manifest;
@@ -38,14 +39,16 @@ pub mod store;
 pub mod transaction;
 pub mod unpack;
 pub mod wire;
+mod wishes;
 
 /// Items for the other crates of this workspace only. They may change in any release.
 #[doc(hidden)]
 pub mod unstable {
-    pub use crate::changes::{Changes, Doubt, Estimate, REFUSAL_PREFIX, Refusal, Removal, Terms};
+    pub use crate::changes::{Change, Changes, Doubt, Estimate, REFUSAL_PREFIX, Refusal, Removal, Terms};
     pub use crate::download::seeders::{CongestedSeeders, Swarm};
     pub use crate::download::surroundings::{Position, Surroundings};
-    pub use crate::link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, substitute};
+    pub use crate::excludes::{Excludes, TooManyRules};
+    pub use crate::link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, nested_path, substitute};
     pub use crate::path::fold;
     pub use crate::piece::{hash_piece, hashes_of_pieces};
     pub use crate::sending::Sender;
@@ -56,5 +59,6 @@ pub mod unstable {
         ops::{is_zero, stretches},
         raw_names,
     };
-    pub use crate::transaction::review::Approval;
+    pub use crate::transaction::mirror::{Applied, Made, Mirror, OLD_COPIES_MAX, Site, Survey, Update, old_name};
+    pub use crate::wishes::Wishes;
 }

@@ -2,13 +2,13 @@
 //!
 //! A manifest has only plain files, under names that every system can hold. The link list is one of these files, so the
 //! package's id covers it. It names the symbolic links, and the further names of files, which become hard links. A file
-//! whose own name no package may have travels under a substitute in [`LINKS_DIR`], and gets its own name as a hard link.
-//! So the rest of the library only ever deals with plain files.
+//! whose own name no package may have travels under a substitute in [`LINKS_DIR`], and the list has its own name.
+//! So transfers only ever deal with plain files.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    manifest::{FILES_MAX, MANIFEST_BYTES_MAX, Manifest},
+    manifest::{FILES_MAX, MANIFEST_BYTES_MAX},
     path::{PATH_BYTES_MAX, PackagePath, fold},
     sentinel::SENTINEL,
     store::{TREE_DEPTH_MAX, parts, raw_names::is_canonical},
@@ -48,6 +48,12 @@ pub fn is_taken(name: &str) -> bool {
         || name.starts_with(crate::path::OWN_PREFIX)
 }
 
+/// The path in its package of a single file called `name`, and of a folder that holds a [taken](is_taken) name.
+#[must_use]
+pub fn nested_path(name: &str) -> String {
+    if is_taken(name) { format!("files/{name}") } else { name.to_owned() }
+}
+
 /// The path under which the file at `path` travels if no package may have that name.
 #[must_use]
 pub fn substitute(path: &str) -> String {
@@ -74,11 +80,6 @@ impl LinkList {
             is_text(path) && parts(path).is_ok_and(is_inside) && !matches!(link, Link::Symbolic(text) if !is_text(text))
         };
         (list.0.len() <= FILES_MAX && list.0.iter().all(is_valid)).then_some(list)
-    }
-
-    /// Whether every hard link is to a file of `manifest`.
-    pub(crate) fn fits(&self, manifest: &Manifest) -> bool {
-        self.0.iter().all(|(_, link)| !matches!(link, Link::Hard(file) if manifest.file(file).is_none()))
     }
 }
 

@@ -16,6 +16,8 @@ use crate::{
 
 /// The beginning of a sending's version. The sender follows.
 const VERSION_PREFIX: &str = "sent-by-";
+/// The ending of the version of a dry run, which so gets a title and an id of its own.
+const DRY_RUN: &str = "-dry-run";
 /// Number of characters at the end of a peer id that name a sender, as in the tables of the command line.
 const SENDER_CHARS: usize = 8;
 /// Number of digits of a Unix time, from 2001 to 2286.
@@ -48,6 +50,18 @@ impl Sender {
         };
         let author = || authors.first().map_or(Self(String::new()), |author| Self::of_peer(author.peer));
         Self::of_version(&title.version).or_else(|| dated_sentinel(title).is_some_and(has_sentinel).then(author))
+    }
+
+    /// The sender under which this one makes a dry run.
+    #[must_use]
+    pub fn for_dry_run(&self) -> Self {
+        Self(format!("{}{DRY_RUN}", self.0))
+    }
+
+    /// The real sender, if this is that of a dry run.
+    #[must_use]
+    pub fn of_dry_run(&self) -> Option<Self> {
+        self.0.strip_suffix(DRY_RUN).map(|sender| Self(sender.to_owned()))
     }
 
     /// The version that names this sender.

@@ -46,8 +46,16 @@ pub(crate) enum Said {
     Read { file: usize, offset: u64, bytes: usize },
     /// The job has begun. Reads may follow until it ends.
     Begun(Box<JobView>),
+    /// The names of the nodes that a [`Retire`] has selected.
+    Retired(Vec<String>),
     /// No job has begun.
     Refused(ErrorView),
+}
+
+/// A request in place of an order: to forget the nodes that these choices select, and that are off.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Retire {
+    pub(crate) retire: Vec<String>,
 }
 
 /// A reader of the frames in a body.
@@ -97,6 +105,13 @@ pub(super) async fn send(State(shared): State<Shared>, uri: Uri, body: Body) -> 
     query::expect_none(&uri)?;
     let mut answers = Frames::new(body);
     let order = timeout(ANSWER_TIMEOUT, answers.next(ORDER_BYTES_MAX)).await.ok().flatten();
+    let short = order.as_ref().filter(|bytes| bytes.len() <= FRAME_BYTES_MAX);
+    if let Some(Retire { retire }) = short.and_then(|bytes| decode(bytes)) {
+        check_choices(&retire)?;
+        let said = shared.node.sender().retire(&retire).await.map_or_else(|it| Said::Refused(it.view()), Said::Retired);
+        let bytes = frame(&[&encode(&said).unwrap_or_default()]);
+        return Ok(([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response());
+    }
     let order = tokio::task::spawn_blocking(move || decode::<Order>(&order?)).await.ok().flatten();
     let order = order.filter(|order| order.listing.source.is_absolute()).ok_or_else(|| {
         ApiError::bad_argument(
@@ -104,9 +119,7 @@ pub(super) async fn send(State(shared): State<Shared>, uri: Uri, body: Body) -> 
             "use the `banyan send` of this node's version",
         )
     })?;
-    if order.to.is_empty() || order.to.len() > CHOICES_MAX.0 || order.to.iter().any(|to| to.len() > CHOICES_MAX.1) {
-        return Err(ApiError::bad_argument("--to takes 1 to 256 names of at most 256 bytes", "use a pattern or a tag"));
-    }
+    check_choices(&order.to)?;
     let (say, said) = mpsc::channel(1);
     let library = shared.node.sender();
     tokio::spawn(async move { shared.stopping.run_until_cancelled(converse(library, order, answers, say)).await });
@@ -115,6 +128,13 @@ pub(super) async fn send(State(shared): State<Shared>, uri: Uri, body: Body) -> 
         Some((Ok::<_, Infallible>(frame(&[&bytes])), said))
     });
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from_stream(frames)).into_response())
+}
+
+fn check_choices(choices: &[String]) -> Result<(), ApiError> {
+    if choices.is_empty() || choices.len() > CHOICES_MAX.0 || choices.iter().any(|it| it.len() > CHOICES_MAX.1) {
+        return Err(ApiError::bad_argument("--to takes 1 to 256 names of at most 256 bytes", "use a pattern or a tag"));
+    }
+    Ok(())
 }
 
 /// Begins the sending, and passes the node's reads on to the command. Ends when the command or the sending does.

@@ -68,7 +68,7 @@ pub fn check_length(path: &Path) -> Result<(), SocketError> {
 /// The parts of a file's metadata that not every system has. Each is 0 on the others.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Identity {
-    /// The permission bits.
+    /// The permission bits, with the sticky bit.
     pub(crate) mode: u32,
     pub(crate) device: u64,
     pub(crate) inode: u64,
@@ -83,8 +83,10 @@ pub(crate) struct Identity {
 /// A signal to the program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Signal {
-    /// A request to end, from Ctrl-C or a supervisor.
+    /// A request to end, from Ctrl-C, or on Windows also from a supervisor.
     End,
+    /// SIGTERM: a request to end from `kill` or a supervisor.
+    Terminate,
     /// SIGHUP: either the terminal was closed, or the settings should be reloaded.
     Hangup,
 }

@@ -72,7 +72,7 @@ async fn every_node_gets_a_line_and_the_exit_code_says_whether_all_have_it() {
     let (code, text) = send(&sender, &at("mine/site"), "label=taker").await;
     assert_eq!(code, Some(0), "{text}");
     for (path, text) in [("local/page", "page"), ("version.ini", "mine")] {
-        assert_eq!(fs::read_to_string(at("taker/site/site").join(path)).expect("reads"), text);
+        assert_eq!(fs::read_to_string(at("taker/site").join(path)).expect("reads"), text);
     }
     assert_eq!(fs::read_dir(at("mine")).expect("lists").count(), 2, "no outbox is left");
     let library = sender.node.library().expect("it has shared an outbox");

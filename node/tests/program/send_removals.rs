@@ -1,38 +1,37 @@
 //! What a sending removes at its receivers, what it says of that, and modes after a crash.
 
 use std::{
-    collections::BTreeMap,
     fs,
     os::unix::fs::{MetadataExt, PermissionsExt, symlink},
+    thread::sleep,
+    time::{Duration, Instant},
 };
 
-use banyan_node::library::manifest::PackageId;
-use ciborium::cbor;
 use serde_json::{Value, json};
 
 use crate::{
-    kit::process::{Process, until},
+    kit::process::{LIMIT, Process, until},
     sending::{Lab, ended, has_line, newest_job},
 };
 
 impl Lab {
     /// Writes files that hold their own names into `dir`.
-    fn fill(&self, dir: &str, names: &[&str]) {
+    pub(crate) fn fill(&self, dir: &str, names: &[&str]) {
         names.iter().for_each(|name| self.write(&format!("{dir}/{name}"), name));
     }
 
-    fn holds(&self, dir: &str, names: &[&str]) -> bool {
+    pub(crate) fn holds(&self, dir: &str, names: &[&str]) -> bool {
         names.iter().all(|name| self.at(dir).join(name).symlink_metadata().is_ok())
     }
 
     /// Sends, and expects the exit `code` and `part` in the output.
     #[track_caller]
-    fn expect(&self, words: &[&str], code: i32, part: &str) {
+    pub(crate) fn expect(&self, words: &[&str], code: i32, part: &str) {
         let (found, text) = self.send(words);
         assert!(found == Some(code) && text.contains(part), "{found:?} {text}");
     }
 
-    fn report(&self, words: &[&str]) -> Value {
+    pub(crate) fn report(&self, words: &[&str]) -> Value {
         let output = self.command(&[words, &["--format", "json"]].concat()).output().expect("it runs");
         serde_json::from_slice::<Value>(&output.stdout).expect("it is JSON")["data"].take()
     }
@@ -143,26 +142,23 @@ fn modes_arrive_although_the_receiver_died_before_it_had_saved_them() {
 fn recovery_sets_the_exact_modes_without_the_sender() {
     let lab = Lab::new();
     let pc = lab.taker("pc");
-    let set_mode = |path, mode| fs::set_permissions(lab.at(path), fs::Permissions::from_mode(mode)).expect("sets it");
-    lab.fill("data", &["shared"]);
-    set_mode("data/shared", 0o666);
+    let names: Vec<String> = (0..300).map(|number| format!("{number}/shared")).collect();
+    lab.fill("data", &["first"]);
     lab.expect(&["data"], 0, "1 added");
-    drop(pc);
-
-    // The disk as it is after the last rename of a commit.
-    set_mode("pc.lib/data/shared", 0o644);
-    let receipt = fs::read(lab.at("pc.lib/data/.banyan-receipt")).expect("reads");
-    let receipt: BTreeMap<String, ciborium::Value> = ciborium::from_reader(&receipt[..]).expect("decodes");
-    let part = |name: &str| receipt[name].as_bytes().expect("is bytes");
-    let package = PackageId::of(part("manifest"));
-    let mut intent = Vec::new();
-    let record = cbor!({"target" => "package", "old" => null, "new" => package}).expect("encodes");
-    ciborium::into_writer(&record, &mut intent).expect("encodes");
-    lab.write("pc.lib/.banyan/get/data/intent", [blake3::hash(&intent).as_bytes(), &intent[..]].concat());
-    for name in ["manifest", "attributes"] {
-        lab.write(&format!("pc.lib/.banyan/get/data/{name}"), part(name));
+    for name in &names {
+        lab.fill("data", &[name]);
+        fs::set_permissions(lab.at("data").join(name), fs::Permissions::from_mode(0o666)).expect("sets it");
     }
-    let _pc = lab.start("pc");
-    until("it has recovered", || !lab.at("pc.lib/.banyan/get/data").exists());
-    assert_eq!(lab.at("pc.lib/data/shared").metadata().expect("looks").mode() & 0o777, 0o666);
+    lab.expect(&["data", "--detach"], 0, "has begun");
+    let deadline = Instant::now() + LIMIT;
+    while !lab.at("pc.lib/data/0").exists() {
+        assert!(Instant::now() < deadline, "the commit begins");
+        sleep(Duration::from_micros(200));
+    }
+    drop(pc);
+    lab.desk.signal("STOP");
+    let library = lab.at("pc.lib");
+    let _pc = Process::start(lab.folder.path(), "pc", &["--library", library.to_str().expect("it is text")]);
+    let mode = |name| library.join("data").join(name).metadata().expect("looks").mode() & 0o777;
+    assert!(names.iter().all(|name| mode(name) == 0o666));
 }

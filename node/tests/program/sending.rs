@@ -59,7 +59,7 @@ impl Lab {
         self.start_with(name, &[])
     }
 
-    fn start_with(&self, name: &str, more: &[&str]) -> Process {
+    pub(crate) fn start_with(&self, name: &str, more: &[&str]) -> Process {
         let library = self.at(&format!("{name}.lib"));
         fs::create_dir_all(&library).expect("makes");
         let library = library.to_str().expect("it is text");
@@ -166,8 +166,8 @@ fn sending_outlives_its_terminal_its_command_and_a_restart_of_the_receiver() {
     signal(&child, "HUP");
     until("more has arrived", || newest_job(&pc)["bytes"].as_u64() >= Some(4 << 20));
     assert!(child.try_wait().expect("it is ours").is_none());
-    signal(&child, "KILL");
-    ended(child);
+    signal(&child, "TERM");
+    assert!(ended(child).1.contains("the sending goes on"));
     drop(pc);
     let _pc = lab.start("pc");
     until("it has arrived", || fs::read(lab.at("pc.lib/image/image")).is_ok_and(|found| found == image));
@@ -269,14 +269,11 @@ fn receivers_program_runs_when_a_repeat_makes_up_for_a_failed_delivery() {
     }
 }
 
-/// The mode, the date, and the content or link text of everything below `dir`, except the library's own files.
+/// The mode, the date, and the content or link text of everything below `dir`.
 fn described(dir: &Path) -> BTreeMap<PathBuf, (u32, i64, i64, Vec<u8>)> {
     let mut all = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("lists").map(|entry| entry.expect("lists")) {
         let (name, found) = (PathBuf::from(entry.file_name()), entry.metadata().expect("looks"));
-        if name.to_string_lossy().contains("banyan") || name == Path::new("version.ini") {
-            continue;
-        }
         let text = fs::read_link(entry.path()).map(|text| text.into_os_string().into_encoded_bytes());
         let content = text.or_else(|_| fs::read(entry.path())).unwrap_or_default();
         if found.is_dir() {
@@ -393,9 +390,12 @@ fn work_in_a_folder_that_was_sent_and_a_renamed_package_can_be_sent_on() {
         ["game", "backup"].iter().for_each(|dir| lab.write(&format!("{dir}/{path}"), text));
     }
     fs::rename(lab.at("pc.lib/hello"), lab.at("work")).expect("renames");
-    fs::write(lab.at("work/.banyan-home"), "work").expect("writes");
+    for (path, text) in [(".banyan-package", "marker"), (".banyan-home", "work"), ("version.ini", "version=sent-by-a")]
+    {
+        lab.write(&format!("work/{path}"), text);
+    }
     assert_eq!(["work", "backup", "game"].map(|dir| lab.send(&[dir]).0), [Some(0), Some(0), Some(2)]);
-    assert!(lab.at("pc.lib/work/work/answer").is_file());
+    assert!(lab.at("pc.lib/work/answer").is_file());
 }
 
 #[test]
@@ -447,6 +447,12 @@ fn single_files_land_in_the_inbox_and_replace_only_their_own_earlier_selves() {
         assert_eq!((lab.send(&["proxy.conf"]).0, &*read("proxy.conf")), (Some(0), "on"));
         assert_eq!(at("proxy.conf").metadata().expect("looks").mode() & 0o777, 0o600);
         assert_eq!(fs::read_dir(inbox.path()).expect("lists").count(), 4);
+        assert_eq!(fs::read_dir(lab.at("pc.lib/proxy.conf")).expect("lists").count(), 1, "no hidden old copy");
+
+        fs::rename(at("proxy.conf"), at("archive")).expect("renames");
+        assert_eq!(lab.send(&["proxy.conf"]).0, Some(0));
+        fs::write(at("proxy.conf"), "used").expect("writes");
+        assert_eq!(read("archive"), "on");
     }
 }
 

@@ -12,14 +12,11 @@ use super::{
     home::HOME,
     inventory::{self, INVENTORY, Written},
     layout::{INSTALLED_DIR, INSTALLED_MARKER, PACKAGE_MARKER},
-    leftovers::{self, LEFTOVERS, Leftovers},
     links,
     receipt::RECEIPT,
     report::{Listing, Report},
 };
 use crate::{
-    attributes::is_private,
-    changes::{Found, Item},
     link_list::{Link, LinkList},
     path::fold,
     scan::KEPT_MANIFEST,
@@ -31,7 +28,7 @@ const NAME_BYTES_MAX: usize = 240;
 /// Name of the file that is created and moved to test whether a folder can be changed.
 const PROBE: &str = ".banyan-probe";
 /// The names of the library's metadata files at the top of a package or of `local/`.
-const RECORDS: [&str; 7] = [HOME, INVENTORY, LEFTOVERS, INSTALLED_MARKER, PACKAGE_MARKER, RECEIPT, KEPT_MANIFEST];
+const RECORDS: [&str; 6] = [HOME, INVENTORY, INSTALLED_MARKER, PACKAGE_MARKER, RECEIPT, KEPT_MANIFEST];
 
 /// Decides which files modified by the user keep their names. The other modified files get the suffix `.old`. The rule
 /// applies only to files that are the same in the old and the new package.
@@ -52,8 +49,6 @@ pub(super) struct Move<'a> {
     pub(super) report_prefix: &'a str,
     pub(super) stay: KeepRule,
     pub(super) sentinel: &'a str,
-    /// What the library has written, and is carried all the same.
-    pub(super) leftovers: &'a Leftovers,
     /// Whether the folder has a `local/` that is carried over separately.
     pub(super) skips_local: bool,
     /// Whether an earlier attempt may have moved files without syncing the moves.
@@ -120,9 +115,8 @@ fn is_record(path: &str) -> bool {
     name == PROBE || RECORDS.contains(&path.strip_suffix(".tmp").unwrap_or(path))
 }
 
-/// Removes from `old` the links of its sending that are as the library made them, and are not `staying`. The others are
-/// carried like the user's.
-pub(super) fn remove_links<S: Store>(store: &S, old: &str, staying: &Leftovers) -> Result<(), StoreError> {
+/// Removes from `old` the links of its sending that are as the library made them. The others are the user's.
+pub(super) fn remove_links<S: Store>(store: &S, old: &str) -> Result<(), StoreError> {
     let LinkList(list) = links::read(store, old)?.unwrap_or_default();
     if list.is_empty() {
         return Ok(());
@@ -130,7 +124,7 @@ pub(super) fn remove_links<S: Store>(store: &S, old: &str, staying: &Leftovers) 
     let known = FoldedInventory::read(store, old)?;
     for (path, link) in list.iter().rev() {
         let place = path_of(old, path);
-        if !staying.contains_key(path) && links::is_there(store, old, path, link)? {
+        if links::is_there(store, old, path, link)? {
             match link {
                 Link::Folder if store.list(&place)?.is_empty() => store.remove_dir(&place)?,
                 Link::Folder => {}
@@ -200,8 +194,7 @@ impl<S: Store> Carrier<'_, S> {
             // Move a user's folder as a whole, so that it keeps its mode and programs that run in it keep working.
             let is_empty = self.store.list(&place)?.is_empty();
             let is_users = self.before.has_nothing_in(&path) || (is_empty && self.before.files.is_none());
-            let stays = is_users || (is_empty && self.what.leftovers.contains_key(&path));
-            if stays && inventory::look(self.store, &path_of(self.what.new, &path))?.is_none() {
+            if is_users && inventory::look(self.store, &path_of(self.what.new, &path))?.is_none() {
                 self.carry(&path, false, (!is_empty).then_some("/"))?;
             } else {
                 self.folder(&path)?;
@@ -211,9 +204,6 @@ impl<S: Store> Carrier<'_, S> {
     }
 
     fn file(&mut self, path: &str, found: &Metadata) -> Result<(), StoreError> {
-        if self.what.leftovers.get(path).is_some_and(|item| *item != Item::Folder) {
-            return self.carry(path, false, Some(""));
-        }
         let written = self.before.entry(path, found)?;
         let successor = self.after.get(path);
         if written.is_some_and(|written| self.before.is_intact(written, path, found)) {
@@ -256,20 +246,13 @@ impl<S: Store> Carrier<'_, S> {
 
     /// The destination in the new folder for the file at `path`. Creates its parent folders durably.
     fn free_place(&mut self, path: &str, replaces: bool) -> Result<String, StoreError> {
-        let (mut below, mut from) = (String::new(), self.what.old.to_owned());
+        let mut below = String::new();
         for dir in parent(path).split('/').filter(|dir| !dir.is_empty()) {
             below = self.free_name(path_of(&below, dir), Some(Kind::Dir))?;
-            from = path_of(&from, dir);
             let place = path_of(self.what.new, &below);
             if !self.durable.contains(&place) {
                 if self.store.metadata(&place)?.is_none() {
                     self.store.create_dir(&place)?;
-                }
-                // A folder that exists only for what is carried stays as private as it was.
-                if self.after.has_nothing_in(&below)
-                    && let Some(mode) = self.store.mode(&from)?.filter(|mode| is_private(*mode))
-                {
-                    self.store.restrict(&place, mode)?;
                 }
                 // Make the folder durable first: if a crash undid its creation, the files moved into it would be lost.
                 self.store.sync_dir(parent(&place))?;
@@ -324,7 +307,6 @@ pub(super) fn list_users_files<S: Store>(
     }
     let LinkList(list) = links::read(store, dir)?.unwrap_or_default();
     let list: BTreeMap<String, Link> = list.into_iter().collect();
-    let leftovers = leftovers::read(store, dir)?;
     walk(store, dir, &mut |place, kind| {
         let path = place[dir.len()..].trim_start_matches('/');
         if list.get(path).map_or(Ok(false), |link| links::is_there(store, dir, path, link))? {
@@ -332,11 +314,6 @@ pub(super) fn list_users_files<S: Store>(
         }
         let is_installed = report_prefix.is_empty() && path.split('/').next() == Some(INSTALLED_DIR);
         if kind == Kind::Dir || is_record(path) || is_installed {
-            return Ok(());
-        }
-        if let Some(item) = leftovers.get(path)
-            && matches!(leftovers::examine(store, place, item)?, Found::Intact(_))
-        {
             return Ok(());
         }
         let Some(found) = store.metadata(place)? else { return Ok(()) };

@@ -18,7 +18,7 @@ use crate::{
 /// The inventory's name in its folder.
 pub(super) const INVENTORY: &str = ".banyan-unpacked";
 /// Size limit of an inventory, enough for the largest package allowed.
-pub(super) const INVENTORY_BYTES_MAX: u64 = 384 * 1024 * 1024;
+const INVENTORY_BYTES_MAX: u64 = 384 * 1024 * 1024;
 const CHUNK_BYTES: u64 = 256 * 1024;
 /// Placeholder modification time for a file that must be hashed before it is trusted.
 pub(super) const UNKNOWN_NS: i64 = i64::MIN;

@@ -84,7 +84,17 @@ impl Work {
         self.child_path("probe")
     }
 
-    /// The file that says that links may have been made in `new/`.
+    /// The commit record of a mirror's update.
+    pub(super) fn plan(&self) -> String {
+        self.child_path("plan")
+    }
+
+    /// The folder with the files that travel under substitute names, once a mirror's update is committed.
+    pub(super) fn substitutes(&self) -> String {
+        self.child_path("substitutes")
+    }
+
+    /// The file by which version 0.2.0 says that it may have made links in `new/`.
     pub(super) fn has_links(&self) -> String {
         self.child_path("has-links")
     }

@@ -8,7 +8,6 @@
 //!     .banyan-home               NAME: under another name the folder is the user's
 //!     .banyan-receipt            what was fetched, and who made it
 //!     .banyan-unpacked           inventory of the fetched files: all else in the folder is the user's
-//!     .banyan-leftovers          files of earlier sendings that a later one has left in place
 //!     .banyan-manifest           its manifest, if the disk does not keep modes
 //!     local/                     what was unpacked; its being there says: installed
 //!       .banyan-installed        marker: unpacked by this library
@@ -24,8 +23,9 @@
 //!       new/                     the package to be, its sentinel as `.banyan-sentinel`
 //!       old/                     the package that it has replaced
 //!       intent                   the decision
-//!       has-links                new/ may hold the links of a sending
+//!       plan                     the decision, if the download is for a mirror
 //!       probe                    was moved here to see whether users' files can be; or a link on its way to new/
+//!     sent/HASH                  the record of a mirror: a folder that was sent, and is updated in place
 //!     do/NAME/                   an install, uninstall or removal; alike: new/ old/ intent
 //! ```
 //!
@@ -50,13 +50,12 @@ mod install;
 mod intent;
 mod inventory;
 mod layout;
-mod leftovers;
 mod links;
+pub(crate) mod mirror;
 mod rebase;
 mod receipt;
 mod recovery;
 mod report;
-pub(crate) mod review;
 mod unchanged;
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl<S: Store> Library<S> {
-    /// Switches a paused download, if any, to `manifest`. Complete files that are the same in both versions stay.
+    /// Switches a paused download, if any, to `manifest`. The pieces of files that are the same in both versions stay.
     ///
     /// # Errors
     /// The package is busy, or the disk fails.
@@ -32,9 +32,12 @@ impl<S: Store> Library<S> {
         for (index, file) in old.files().iter().enumerate().filter(|(_, file)| !self.is_sentinel(file)) {
             let same = manifest.files().binary_search_by(|other| other.path.cmp(&file.path)).ok();
             let same = same.filter(|same| manifest.files()[*same].root == file.root && file.size > 0);
-            match same.filter(|_| old.pieces_of(index).all(|piece| have.contains(Piece(piece)))) {
-                Some(same) => kept.extend(manifest.pieces_of(same).map(Piece)),
-                None => remove_tree(store, &self.staged(name, file))?,
+            match same {
+                Some(same) if old.pieces_of(index).any(|piece| have.contains(Piece(piece))) => {
+                    let pairs = old.pieces_of(index).zip(manifest.pieces_of(same));
+                    kept.extend(pairs.filter(|(old, _)| have.contains(Piece(*old))).map(|(_, new)| Piece(new)));
+                }
+                _ => remove_tree(store, &self.staged(name, file))?,
             }
         }
         // Nothing of the old version may come back after a crash, not even an empty folder.

@@ -12,7 +12,6 @@ use super::{
     home::HOME,
     inventory::{self, INVENTORY, Written},
     layout::{self, PACKAGE_MARKER},
-    leftovers::LEFTOVERS,
 };
 use crate::{
     attributes::Attributes,
@@ -65,7 +64,7 @@ impl Receipt {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let Stored { title, authors, manifest, attributes } = ciborium::from_reader(bytes).ok()?;
         let title = title.and_then(|(name, version)| Title::new(&name, &version).ok());
         let manifest = Arc::new(Manifest::decode(&manifest).ok()?);
@@ -126,7 +125,7 @@ impl<S: Store> Library<S> {
     #[doc(hidden)]
     pub fn disown(self: &Arc<Self>, name: &str) -> Result<(), TransactionError> {
         let _claim = self.claim(name, "a change of owner")?;
-        for record in [PACKAGE_MARKER, HOME, RECEIPT, INVENTORY, LEFTOVERS] {
+        for record in [PACKAGE_MARKER, HOME, RECEIPT, INVENTORY] {
             remove_tree(&self.store, &path_of(name, record))?;
             self.store.sync_dir(name)?;
         }

@@ -6,11 +6,9 @@ use super::{
     intent,
     intent::Target,
     layout,
-    leftovers::{self, Leftovers},
 };
 use crate::{
-    attributes::Attributes,
-    manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
+    manifest::{MANIFEST_BYTES_MAX, PackageId},
     sending,
     sentinel::SENTINEL_BYTES_MAX,
     store::{Kind, Store, StoreError, parent, path_of, read_all, remove_tree},
@@ -65,9 +63,12 @@ impl<S: Store> Library<S> {
             Some(metadata) if metadata.kind == Kind::Dir => {}
             Some(_) => return Err(TransactionError::NotOwned(work.dir.clone())),
         }
+        if let Some(applied) = self.finish_update(work)? {
+            let new = Some(applied.mirror.receipt.manifest.id());
+            return Ok(Some(Recovery::Finished(Intent { target: Target::Package, old: None, new })));
+        }
         if let Some(intent) = intent::read(&self.store, &work.intent())? {
-            let saved = self.saved_attributes(work)?;
-            self.finish(work, intent, saved.as_ref().map(|(manifest, attributes)| (manifest, attributes)), true)?;
+            self.finish(work, intent, true)?;
             return Ok(Some(Recovery::Finished(intent)));
         }
         if self.store.metadata(&work.old())?.is_some() {
@@ -84,28 +85,8 @@ impl<S: Store> Library<S> {
         Ok(Some(Recovery::Undone))
     }
 
-    /// The manifest and the attributes of the download in `work`, if it still has both.
-    fn saved_attributes(&self, work: &Work) -> Result<Option<(Manifest, Attributes)>, TransactionError> {
-        if work.area != Area::Get {
-            return Ok(None);
-        }
-        let manifest = self.download_manifest(work)?.and_then(|bytes| Manifest::decode(&bytes).ok());
-        let Some(manifest) = manifest else { return Ok(None) };
-        Ok(self.paused_attributes(&work.name, &manifest)?.map(|attributes| (manifest, attributes)))
-    }
-
     /// Commits `intent` and carries it out.
     pub(super) fn decide(&self, work: &Work, intent: Intent) -> Result<Report, TransactionError> {
-        self.decide_with(work, intent, None)
-    }
-
-    /// As [`Library::decide`], for a `download` with this manifest and these attributes.
-    pub(super) fn decide_with(
-        &self,
-        work: &Work,
-        intent: Intent,
-        download: Option<(&Manifest, &Attributes)>,
-    ) -> Result<Report, TransactionError> {
         if intent.old.is_some() {
             // Check before the commit: an entry that cannot be moved or removed would block recovery forever.
             carry::check_movable(&self.store, &intent.place(&work.name), &work.probe()).map_err(
@@ -116,18 +97,12 @@ impl<S: Store> Library<S> {
             )?;
         }
         intent::write(&self.store, &work.intent(), &intent)?;
-        self.finish(work, intent, download, false)
+        self.finish(work, intent, false)
     }
 
     /// Carries out the remaining steps of `intent`. `again` means that an earlier attempt may have done steps without
     /// syncing them.
-    fn finish(
-        &self,
-        work: &Work,
-        intent: Intent,
-        download: Option<(&Manifest, &Attributes)>,
-        again: bool,
-    ) -> Result<Report, TransactionError> {
+    fn finish(&self, work: &Work, intent: Intent, again: bool) -> Result<Report, TransactionError> {
         let mut report = Report::default();
         let target = intent.place(&work.name);
         let above = parent(&target);
@@ -146,16 +121,8 @@ impl<S: Store> Library<S> {
             self.store.sync_dir(above)?;
             self.store.sync_dir(&work.dir)?;
         }
-        // Exact modes are set while the intent is there, so that recovery sets them too. A mode that cannot be set must
-        // not block recovery forever.
-        let exact = match download {
-            Some((manifest, attributes)) if attributes.was_pushed() && self.owned(&work.name)? == intent.new => {
-                self.apply_exact(&work.name, manifest, attributes).map(drop)
-            }
-            _ => Ok(()),
-        };
         self.clean(work)?;
-        exact.map(|()| report)
+        Ok(report)
     }
 
     /// Moves users' files from `old/` to `new/`. If both folders hold the same package, the operation is a repair. A
@@ -187,27 +154,19 @@ impl<S: Store> Library<S> {
         let is_folder = |dir| Ok::<_, StoreError>(self.store.metadata(dir)?.is_some_and(|it| it.kind == Kind::Dir));
         let has_local = is_folder(&old_local)? && is_folder(&new_local)?;
         let sentinel = &*self.sentinel;
-        let leftovers = &leftovers::read(&self.store, &new)?;
-        let package = Move {
-            old: &old,
-            new: &new,
-            report_prefix: "",
-            stay: in_package,
-            sentinel,
-            leftovers,
-            skips_local: has_local,
-            again,
-        };
+        let package =
+            Move { old: &old, new: &new, report_prefix: "", stay: in_package, sentinel, skips_local: has_local, again };
         if intent.target == Target::Package {
-            leftovers::remove(&self.store, &old, leftovers)?;
-            carry::remove_links(&self.store, &old, leftovers)?;
+            carry::remove_links(&self.store, &old)?;
             carry::carry_over(&self.store, package, report)?;
         }
         if has_local {
             let (old, new, report_prefix) = (&*old_local, &*new_local, layout::INSTALLED_DIR);
-            let leftovers = &Leftovers::new();
-            let local = Move { old, new, report_prefix, stay: in_local, leftovers, skips_local: false, ..package };
-            carry::carry_over(&self.store, local, report)?;
+            carry::carry_over(
+                &self.store,
+                Move { old, new, report_prefix, stay: in_local, skips_local: false, ..package },
+                report,
+            )?;
         }
         Ok(())
     }
@@ -227,17 +186,8 @@ impl<S: Store> Library<S> {
         }
         let report_prefix = if intent.target == Target::Package { "" } else { layout::INSTALLED_DIR };
         let (new, sentinel) = (&*work.fresh(), &*self.sentinel);
-        let leftovers = &Leftovers::new();
-        let stray = Move {
-            old: target,
-            new,
-            report_prefix,
-            stay: KeepRule::None,
-            sentinel,
-            leftovers,
-            skips_local: false,
-            again: true,
-        };
+        let stray =
+            Move { old: target, new, report_prefix, stay: KeepRule::None, sentinel, skips_local: false, again: true };
         carry::carry_over(&self.store, stray, report)?;
         remove_tree(&self.store, target)?;
         Ok(self.store.sync_dir(parent(target))?)
@@ -266,8 +216,8 @@ impl<S: Store> Library<S> {
         // resumes a partly removed download nor rolls back a committed operation.
         let steps = [
             vec![work.journal(), work.manifest()],
-            vec![work.fresh(), work.old(), work.probe(), work.attributes(), work.has_links()],
-            vec![work.intent()],
+            vec![work.fresh(), work.old(), work.probe(), work.attributes(), work.has_links(), work.substitutes()],
+            vec![work.intent(), work.plan()],
         ];
         for step in steps {
             for path in step {

@@ -3,7 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{View, library::JobView};
+use super::{
+    View,
+    library::{JobView, JobsView},
+};
 
 /// `GET /v1/library/jobs/{id}`: a job, and for one of `banyan send` what it has changed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -18,6 +21,44 @@ pub struct JobReport {
     /// The nodes that `banyan send` is meant for, in the order of `sources`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub receivers: Vec<ReceiverView>,
+    /// The first 1,000 paths that `banyan send` has left out because they changed, vanished or cannot be sent.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<SkippedView>,
+    /// Whether this is `banyan send --dry-run`, so that all changes are only those that it would make.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+}
+
+/// The output of `banyan send` for several paths: a list of jobs.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct JobReports {
+    /// As in each job, for all of them together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed: Option<bool>,
+    /// The jobs, in the order of the paths.
+    pub jobs: Vec<JobReport>,
+}
+
+impl View for JobReports {
+    const SCHEMA: &'static str = JobsView::SCHEMA;
+}
+
+/// A path that a sending has left out.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SkippedView {
+    /// The path from the folder that is sent.
+    pub path: String,
+    /// Why it was left out.
+    pub reason: String,
+}
+
+/// A change that a dry run has found.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct ChangeView {
+    /// `add`, `change`, `remove`, or `restore` for a file that no sending has made as it is.
+    pub change: String,
+    /// The path from the folder at the receiver. That of a folder ends with a slash.
+    pub path: String,
 }
 
 impl View for JobReport {
@@ -31,6 +72,12 @@ pub struct ReceiverView {
     pub peer_id: String,
     /// The node's display name.
     pub label: Option<String>,
+    /// `done`, `pending`, `refused`, `failed`, `gone`, or `unknown` for a name that no node has.
+    pub outcome: String,
+    /// Why the node has refused or failed.
+    pub reason: Option<String>,
+    /// The path of the file or folder at the node.
+    pub path: Option<String>,
     /// Whether a file or folder was added, changed or removed there. Null if the node has the sending but has not told
     /// its changes, as version 0.2.0 does not.
     pub changed: Option<bool>,
@@ -38,6 +85,11 @@ pub struct ReceiverView {
     pub files: Option<FileCounts>,
     /// Whether the sending was refused there because of what it would remove.
     pub needs_delete: bool,
+    /// How the node's program for arrivals has failed. It runs again at each repeat until it succeeds.
+    pub program_failure: Option<String>,
+    /// Of a dry run: the first 10,000 changes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub would: Vec<ChangeView>,
 }
 
 /// The numbers of files that a sending has touched at one receiver. A link counts as a file.
@@ -57,13 +109,26 @@ impl JobReport {
     /// The report on `job`, which is a sending if it has `receivers`.
     #[must_use]
     pub fn new(job: JobView, receivers: Vec<ReceiverView>) -> Self {
-        let changed = if receivers.iter().any(|receiver| receiver.changed == Some(true)) {
-            Some(true)
-        } else if receivers.is_empty() || receivers.iter().any(|receiver| receiver.changed.is_none()) {
-            None
-        } else {
-            Some(false)
-        };
-        Self { job, changed, receivers }
+        let changed = any_changed(&receivers.iter().map(|receiver| receiver.changed).collect::<Vec<_>>());
+        Self { job, changed, receivers, skipped: Vec::new(), dry_run: false }
+    }
+}
+
+impl JobReports {
+    /// The report on all `jobs`.
+    #[must_use]
+    pub fn new(jobs: Vec<JobReport>) -> Self {
+        Self { changed: any_changed(&jobs.iter().map(|job| job.changed).collect::<Vec<_>>()), jobs }
+    }
+}
+
+/// Whether any of `parts` has changed. `None` if only a part that has not told may have.
+fn any_changed(parts: &[Option<bool>]) -> Option<bool> {
+    if parts.contains(&Some(true)) {
+        Some(true)
+    } else if parts.is_empty() || parts.contains(&None) {
+        None
+    } else {
+        Some(false)
     }
 }

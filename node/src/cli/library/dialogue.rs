@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    api::send::{DATA, FRAME_BYTES_MAX, Frames, Said, UNREAD, decode, encode, frame},
+    api::send::{DATA, FRAME_BYTES_MAX, Frames, Retire, Said, UNREAD, decode, encode, frame},
     cli::{
         client::{Client, Streamed},
         exit::{Exit, Failure, Outcome},
@@ -30,8 +30,24 @@ pub(super) async fn begin(client: &Client, order: Order) -> Outcome<(JobView, Ab
     })?;
     let (begun, job) = oneshot::channel();
     let reader = AbortOnDropHandle::new(tokio::spawn(answer(Arc::new(order.listing), response, answers, begun)));
-    let gone = || Failure::new(Exit::Unreachable, "the node went away", "start it again with `banyan run`");
     Ok((job.await.map_err(|_| gone())??, reader))
+}
+
+/// Lets the node forget the nodes that `choices` select, and that are off. Returns their names.
+pub(super) async fn retire(client: &Client, choices: Vec<String>) -> Outcome<Vec<String>> {
+    let (request, body) = mpsc::channel(1);
+    request.try_send(frame(&[&encode(&Retire { retire: choices }).unwrap_or_default()])).expect("the channel is new");
+    drop(request);
+    let mut response = client.converse("/v1/send", body).await?;
+    match Frames::new(&mut response.body).next(FRAME_BYTES_MAX).await.and_then(|bytes| decode(&bytes)) {
+        Some(Said::Retired(names)) => Ok(names),
+        Some(Said::Refused(error)) => Err(error.into()),
+        _ => Err(gone()),
+    }
+}
+
+fn gone() -> Failure {
+    Failure::new(Exit::Unreachable, "the node went away", "start it again with `banyan run`")
 }
 
 /// Follows what the node says, until it says no more.
@@ -46,6 +62,7 @@ async fn answer(
         match decode(&frames.next(FRAME_BYTES_MAX).await?)? {
             Said::Begun(job) => begun.take()?.send(Ok(*job)).ok()?,
             Said::Refused(error) => begun.take()?.send(Err(error.into())).ok()?,
+            Said::Retired(_) => return None,
             Said::Read { file, offset, bytes } => {
                 let (listing, mut last) = (Arc::clone(&listing), open.take());
                 let read = move || (read(&listing, &mut last, (file, offset), bytes.min(FRAME_BYTES_MAX)), last);

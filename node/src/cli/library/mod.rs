@@ -3,6 +3,7 @@
 mod args;
 mod bar;
 mod dialogue;
+mod lists;
 mod send;
 mod wait;
 mod watch;
@@ -93,7 +94,7 @@ async fn send_folder_request(method: Method, what: &str, Root { path, show }: Ro
 
 async fn jobs(Jobs { id, read: how }: Jobs) -> Outcome {
     let line = |report: &JobReport| items(JobReport::SCHEMA, std::slice::from_ref(report));
-    let table = |style, report: &JobReport| render::job(style, &report.job) + &render::changes(&report.receivers);
+    let table = |style, report: &JobReport| render::job(style, &report.job) + &render::changes(report);
     let lines = |jobs: &JobsView| items(JobView::SCHEMA, &jobs.jobs);
     match id {
         Some(id) => read(&how, &format!("/v1/library/jobs/{id}"), table, line).await,

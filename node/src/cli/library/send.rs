@@ -9,11 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_library::unstable::{Removal, Sender};
+use banyan_library::unstable::{Excludes, Removal, Sender, Wishes};
 use clap::Args;
 use hyper::Method;
 
-use super::{dialogue, wait};
+use super::{dialogue, lists, wait};
 use crate::{
     api::query::parse_timeout,
     cli::{
@@ -21,7 +21,7 @@ use crate::{
         client::Client,
         exit::{Exit, Failure, Outcome, one_line},
         render::library::deliveries,
-        show::{client, items, print, print_view},
+        show::{client, print, print_view},
         signals::Signals,
     },
     library::{
@@ -31,7 +31,10 @@ use crate::{
     net::library::{LibraryError, Links, Listing, Order},
     platform::{Signal, files::canonical},
     text::{self, some_of},
-    views::{View, sending::JobReport},
+    views::{
+        library::JobView,
+        sending::{JobReport, JobReports},
+    },
 };
 
 /// The lowest rate limit, in bytes a second. Below it, receivers would take the sender for stalled.
@@ -40,18 +43,35 @@ const RATE_MIN: u64 = 64 * 1024;
 const RECORD_BYTES_MAX: u64 = 1024;
 /// After Ctrl-C, the command waits this long for the job's end, to show how far each node has come.
 const CANCEL_TIME: Duration = Duration::from_secs(3);
-/// Maximum number of symbolic links that a warning names.
-const LINKS_NAMED_MAX: usize = 5;
+/// Maximum number of paths that a message names.
+const NAMED_MAX: usize = 5;
+/// The hint for a sending that has left out some paths.
+const SKIPPED_HINT: &str = "the rest is sent; --exclude leaves such paths out without an error";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Send {
     /// Files or folders to send; several are sent one after the other
-    #[arg(value_name = "FILE|DIR", required = true)]
+    #[arg(value_name = "FILE|DIR", required_unless_present = "forget")]
     paths: Vec<PathBuf>,
-    /// To whom: all, a label or a pattern like 'pc-*', tag:KEY, tag:KEY=VALUE, site=NAME or a peer id; several with commas
+    /// To whom: all, a label or a pattern like 'pc-*', tag:KEY, tag:KEY=VALUE, site=NAME or a peer id; several with commas, or @FILE
     #[arg(long, value_name = "TARGETS", default_value = "all", value_delimiter = ',')]
     to: Vec<String>,
+    /// Put it into this folder at the receivers: a path from their library, or an absolute path within one
+    #[arg(long, value_name = "PATH")]
+    into: Option<String>,
+    /// Update a folder of that name although this node has not sent it
+    #[arg(long)]
+    adopt: bool,
+    /// List what would change at the receivers, and change nothing
+    #[arg(long, conflicts_with_all = ["detach", "keep_offering"])]
+    dry_run: bool,
+    /// Leave out what matches this pattern, as for rsync: '*.log', /build, cache/; may be repeated
+    #[arg(long, value_name = "PATTERN", allow_hyphen_values = true)]
+    exclude: Vec<String>,
+    /// Read such patterns from a file, one a line; may be repeated
+    #[arg(long, value_name = "FILE")]
+    exclude_from: Vec<PathBuf>,
     /// Exit with 9 unless at least this many nodes have it
     #[arg(long, value_name = "N", conflicts_with = "detach")]
     expect: Option<usize>,
@@ -64,7 +84,7 @@ pub(crate) struct Send {
     /// Bytes a second that may leave this node: 500K, 10M
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     rate: Option<u64>,
-    /// Send symbolic and hard links within a folder as copies, for disks that cannot hold links
+    /// Send links as copies of what they lead to, also outside of the folder
     #[arg(long)]
     copy_links: bool,
     /// Remove sent files that the source lacks, even if it is empty, is another one, or has lost most of its files
@@ -73,6 +93,12 @@ pub(crate) struct Send {
     /// Remove nothing at the receivers
     #[arg(long, conflicts_with = "delete")]
     no_delete: bool,
+    /// Replace files that were changed at a receiver without keeping them as NAME.old
+    #[arg(long)]
+    overwrite: bool,
+    /// Send nothing, and no longer wait for these nodes, which are off for good; as for --to
+    #[arg(long, value_name = "TARGETS", value_delimiter = ',', conflicts_with_all = ["paths", "dry_run"])]
+    forget: Vec<String>,
     /// Do not wait for the receivers: the node goes on by itself
     #[arg(long)]
     detach: bool,
@@ -84,6 +110,7 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan run --library ~/library --library-accept all      on the nodes that are to get it
   banyan send disk.img                                     to every node
   banyan send slides/ notes.pdf --to pc-1,pc-2
+  banyan send course --into teaching --adopt --exclude .git --to @room.txt --dry-run
   banyan send disk.img --to 'room-*' --rate 20M --keep-offering 8h --detach";
 
 fn parse_rate(text: &str) -> Result<u64, String> {
@@ -96,37 +123,75 @@ pub(crate) async fn send(args: Send) -> Outcome {
         return Err(Failure::usage("the second path would wait until the first is no longer offered", "add --detach"));
     }
     let client = client(&args.show)?;
+    if !args.forget.is_empty() {
+        let names = dialogue::retire(&client, lists::targets(&args.forget)?).await?;
+        let text = one_line(&format!("forgot {}", names.join(", "))) + "\n";
+        return if args.show.format == Format::Table { print(&text) } else { Ok(()) };
+    }
+    let args = Send { to: lists::targets(&args.to)?, ..args };
+    let excludes = lists::excludes(&args.exclude, &args.exclude_from)?;
+    let links = if args.copy_links {
+        Links::Followed
+    } else if cfg!(windows) {
+        Links::Copied
+    } else {
+        Links::Kept
+    };
     // All are listed first, so that a mistyped path sends nothing. A signal still ends the process here.
-    let links = if args.copy_links || cfg!(windows) { Links::Copied } else { Links::Kept };
-    let listings: Vec<Listing> = args.paths.iter().map(|path| list(path, links)).collect::<Outcome<_>>()?;
+    let listings: Vec<Listing> =
+        args.paths.iter().map(|path| list(path, (links, &excludes))).collect::<Outcome<_>>()?;
     let is_twice = |(at, listing): &(usize, &Listing)| listings[..*at].iter().any(|other| other.name == listing.name);
     if let Some((_, listing)) = listings.iter().enumerate().find(is_twice) {
         let message = format!("two of them are called {}, and one would replace the other", listing.name);
         return Err(Failure::usage(message, "send the folder that holds both"));
     }
+    let wishes =
+        Wishes { into: args.into.clone(), adopt: args.adopt, overwrite: args.overwrite, excludes, ..Wishes::default() };
+    // A program that reads JSON expects one document.
+    let is_one_document = args.show.format == Format::Json && listings.len() > 1;
+    let mut output = Output { format: args.show.format, gathered: is_one_document.then(Vec::new) };
+    let sent = send_all(&client, (&args, &wishes), listings, &mut output).await;
+    if let Some(jobs) = output.gathered {
+        print_view(Format::Json, JobReports::new(jobs), |_, _| String::new())?;
+    }
+    sent
+}
+
+/// Sends each of `listings`, also after one has failed.
+async fn send_all(
+    client: &Client,
+    (args, wishes): (&Send, &Wishes),
+    listings: Vec<Listing>,
+    output: &mut Output,
+) -> Outcome {
     let (mut signals, mut failure) = (Signals::listen()?, None::<Failure>);
     let started = Instant::now();
     for listing in listings {
         let (mut begun, timeout) =
             (None, args.timeout.map(|time| if args.detach { time } else { time.saturating_sub(started.elapsed()) }));
-        let place = listing.place.clone();
         let sent = tokio::select! {
             biased;
-            () = interruption(&mut signals) => None,
-            sent = send_one(&client, &args, (listing, timeout), &mut begun) => Some(sent),
+            signal = interruption(&mut signals) => Err(signal),
+            sent = send_one(client, (args, wishes), (listing, timeout), (&mut begun, output)) => Ok(sent),
         };
-        let Some(sent) = sent else {
-            if let Some(id) = begun {
-                let job = client.send(Method::POST, &format!("/v1/library/jobs/{id}/cancel"), None::<&()>).await?;
-                if let Ok(Ok(job)) = tokio::time::timeout(CANCEL_TIME, wait::follow(&client, job, Format::Json)).await {
-                    print_outcome(args.show.format, &report(&client, job.id).await?, &place)?;
-                }
+        let sent = match (sent, begun) {
+            (Ok(sent), _) => sent,
+            (Err(Signal::Terminate), Some(id)) => {
+                let hint = format!("`banyan library jobs {id}` shows it, and `banyan library cancel {id}` stops it");
+                return Err(Failure::new(Exit::Partial, "the command was ended, and the sending goes on", hint));
             }
-            return Err(Failure::new(
-                Exit::Partial,
-                "the sending was interrupted",
-                "send it again: what has arrived stays",
-            ));
+            (Err(_), begun) => {
+                if let Some(id) = begun {
+                    let job = client.send(Method::POST, &format!("/v1/library/jobs/{id}/cancel"), None::<&()>).await?;
+                    if let Ok(Ok(job)) =
+                        tokio::time::timeout(CANCEL_TIME, wait::follow(client, job, Format::Json)).await
+                    {
+                        output.show(report(client, job.id).await?)?;
+                    }
+                }
+                let hint = "send it again: what has arrived stays";
+                return Err(Failure::new(Exit::Partial, "the sending was interrupted", hint));
+            }
         };
         failure = match (failure, sent.err()) {
             (Some(mut first), Some(next)) => {
@@ -140,12 +205,17 @@ pub(crate) async fn send(args: Send) -> Outcome {
 }
 
 /// Waits for a signal that asks to stop. The end of the terminal's session does not.
-async fn interruption(signals: &mut Signals) {
-    while signals.next_kind().await == Signal::Hangup {}
+async fn interruption(signals: &mut Signals) -> Signal {
+    loop {
+        match signals.next_kind().await {
+            Signal::Hangup => {}
+            signal => return signal,
+        }
+    }
 }
 
 /// Lists the file or folder `given`. It is sent under the name that it is given by, also if that is a link. Blocks.
-fn list(given: &Path, links: Links) -> Outcome<Listing> {
+fn list(given: &Path, how: (Links, &Excludes)) -> Outcome<Listing> {
     let source = canonical(given).map_err(|error| {
         let exit = if error.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
         Failure::new(exit, format!("{}: {error}", given.display()), "name a file or folder that you can read")
@@ -157,7 +227,7 @@ fn list(given: &Path, links: Links) -> Outcome<Listing> {
     let name = given.file_name().or(source.file_name()).and_then(|name| name.to_str()).map(str::to_owned);
     let name = name
         .ok_or_else(|| Failure::usage(format!("{} has no name in UTF-8", given.display()), "give it another name"))?;
-    Listing::of(source, name, links).map_err(|problems| {
+    Listing::of(source, name, how).map_err(|problems| {
         Failure::usage(
             format!("{} cannot be sent: {problems}", given.display()),
             "change that, or send it as an archive",
@@ -182,12 +252,11 @@ fn is_fetched_package(dir: &Path) -> bool {
 /// Sends one file or folder within `timeout`, and prints the outcome. Sets `begun` to the job's id as soon as there is one.
 async fn send_one(
     client: &Client,
-    args: &Send,
+    (args, wishes): (&Send, &Wishes),
     (listing, timeout): (Listing, Option<Duration>),
-    begun: &mut Option<u64>,
+    (begun, output): (&mut Option<u64>, &mut Output),
 ) -> Outcome {
-    let (place, format) = (listing.place.clone(), args.show.format);
-    let Send { keep_offering, rate, detach, .. } = *args;
+    let Send { keep_offering, rate, detach, dry_run, .. } = *args;
     let removal = if args.delete {
         Removal::Allowed
     } else if args.no_delete {
@@ -197,32 +266,55 @@ async fn send_one(
     };
     let serial = fastrand::u32(..);
     let begin = async |listing: Listing, can_copy_links| {
-        if !listing.copied_links.is_empty() {
-            let links = one_line(&some_of(&listing.copied_links, LINKS_NAMED_MAX, ", "));
-            // The terminal may be gone.
-            let _ = writeln!(io::stderr(), "warning: symbolic links arrive as copies of what they lead to: {links}");
-        }
-        let to = args.to.clone();
-        let order = Order { listing, to, timeout, keep_offering, rate, detach, can_copy_links, removal, serial };
+        warn("symbolic links arrive as copies of what they lead to", &listing.copied_links);
+        warn("these links lead out of the folder, and --copy-links sends what they lead to", &listing.stray_links);
+        let (to, wishes) = (args.to.clone(), wishes.clone());
+        let order = Order {
+            listing,
+            to,
+            timeout,
+            keep_offering,
+            rate,
+            detach,
+            can_copy_links,
+            removal,
+            serial,
+            wishes,
+            dry_run,
+        };
         dialogue::begin(client, order).await
     };
+    let skipped: Vec<String> = listing.skipped.iter().map(|(path, reason)| format!("{path}: {reason}")).collect();
     let with_links = listing.has_links().then(|| listing.clone());
     let (job, _reader) = match (begin(listing, true).await, with_links) {
         // All get copies if some receiver cannot hold links. A folder that cannot be copied goes only to the others.
         (Err(failure), Some(listing)) if failure.view.code == LibraryError::NoLinks.code() => {
-            let copied = Listing::of(listing.source.clone(), listing.name.clone(), Links::Copied);
+            let copied = Listing::of(listing.source.clone(), listing.name.clone(), (Links::Copied, &wishes.excludes));
             begin(copied.unwrap_or(listing), false).await?
         }
         (begun, _) => begun?,
     };
     if detach {
-        return print_view(format, job, |_, job| format!("job {0} has begun: see `banyan library jobs {0}`\n", job.id));
+        output.show_begun(job)?;
+        if skipped.is_empty() {
+            return Ok(());
+        }
+        let message = format!("the sending leaves out {}", some_of(&skipped, NAMED_MAX, "; "));
+        return Err(Failure::new(Exit::Partial, message, SKIPPED_HINT));
     }
     *begun = Some(job.id);
-    let job = wait::follow(client, job, format).await?;
+    let job = wait::follow(client, job, output.format).await?;
     let report = report(client, job.id).await?;
-    print_outcome(format, &report, &place)?;
-    verdict(&report, args.expect)
+    let verdict = verdict(&report, args.expect);
+    output.show(report).and(verdict)
+}
+
+/// Warns of `links`, if there are any.
+fn warn(text: &str, links: &[String]) {
+    if !links.is_empty() {
+        // The terminal may be gone.
+        let _ = writeln!(io::stderr(), "warning: {text}: {}", one_line(&some_of(links, NAMED_MAX, ", ")));
+    }
 }
 
 /// The job `id`, with what it has changed at each receiver.
@@ -230,29 +322,44 @@ async fn report(client: &Client, id: u64) -> Outcome<JobReport> {
     client.view(&format!("/v1/library/jobs/{id}")).await
 }
 
-/// Prints how far the ended `job` has come at each node. `place` is the path of what was sent within its package.
-fn print_outcome(format: Format, job: &JobReport, place: &str) -> Outcome {
-    match format {
-        Format::Jsonl => print(&items(JobReport::SCHEMA, std::slice::from_ref(job))),
-        _ => print_view(format, job.clone(), |style, job| deliveries(style, job, |folder| place_in(folder, place))),
+/// The standard output of the command.
+struct Output {
+    format: Format,
+    /// Set if the jobs are printed together at the end.
+    gathered: Option<Vec<JobReport>>,
+}
+
+impl Output {
+    /// Shows how far the ended job has come at each node.
+    fn show(&mut self, report: JobReport) -> Outcome {
+        match &mut self.gathered {
+            Some(gathered) => gathered.push(report),
+            None => print_view(self.format, report, deliveries)?,
+        }
+        Ok(())
+    }
+
+    /// Shows a job that the command does not wait for.
+    fn show_begun(&mut self, job: JobView) -> Outcome {
+        if self.gathered.is_some() {
+            return self.show(JobReport::new(job, Vec::new()));
+        }
+        print_view(self.format, job, |_, job| format!("job {0} has begun: see `banyan library jobs {0}`\n", job.id))
     }
 }
 
-/// The path of what was sent at a receiver that stores the package in `folder`, with the separator of its system.
-fn place_in(folder: &str, place: &str) -> String {
-    let separator = if folder.starts_with('/') { "/" } else { "\\" };
-    place.split_terminator('/').fold(folder.to_owned(), |path, name| path + separator + name)
-}
-
 /// Fails unless every node that was meant has what the ended job has sent, and they are as many as `expected`.
-fn verdict(JobReport { job, receivers, .. }: &JobReport, expected: Option<usize>) -> Outcome {
+fn verdict(JobReport { job, receivers, skipped, dry_run, .. }: &JobReport, expected: Option<usize>) -> Outcome {
     let count = |state: &str| job.sources.iter().filter(|target| target.state.starts_with(state)).count();
     let (have, all) = (count("done"), job.sources.len().max(expected.unwrap_or(0)));
     if job.state == "done" && have == all {
         return Ok(());
     }
-    let message = format!("{have} of {all} nodes have {}", job.name);
+    let message = format!("{have} of {all} nodes {} {}", if *dry_run { "would have" } else { "have" }, job.name);
     Err(match job.error.as_ref().filter(|error| error.code != "push_failed") {
+        Some(error) if have == all && !skipped.is_empty() => {
+            Failure::new(Exit::Partial, format!("{message}, but {}", error.message), SKIPPED_HINT)
+        }
         Some(error) => {
             let exit = if error.code == "timeout" { Exit::Timeout } else { Exit::Partial };
             Failure::new(exit, format!("{}: {message}", error.message), "send it again: what has arrived stays")
@@ -268,7 +375,10 @@ fn verdict(JobReport { job, receivers, .. }: &JobReport, expected: Option<usize>
                     "a node takes it if it runs with --library DIR --library-accept all; --to leaves nodes out",
                 ),
                 (unknown > 0, "`banyan peers` shows the names"),
-                (count("lost") > 0 || all > job.sources.len(), "--keep-offering 8h waits for nodes that are off"),
+                (
+                    count("lost") > 0 || all > job.sources.len(),
+                    "--keep-offering 8h waits for nodes that are off, and `banyan send --forget NAME` retires one",
+                ),
             ];
             let hints: Vec<&str> = hints.into_iter().filter_map(|(applies, hint)| applies.then_some(hint)).collect();
             Failure::new(

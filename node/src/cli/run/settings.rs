@@ -27,7 +27,26 @@ pub(in crate::cli) fn check(args: &Run) -> Outcome {
     cameras::parse_feeds(&args.source)?;
     #[cfg(feature = "mqtt")]
     super::topics::mqtt_settings(args)?;
+    args.library_on_arrival.as_deref().map_or(Ok(()), check_program)?;
     Ok(builder(args)?.check()?)
+}
+
+/// Fails unless `program` can be run. A bare name is looked for in `PATH`.
+fn check_program(program: &std::path::Path) -> Outcome {
+    let mut places = vec![program.to_owned()];
+    if program.parent() == Some("".as_ref()) {
+        let folders = std::env::var_os("PATH").unwrap_or_default();
+        places = std::env::split_paths(&folders).map(|folder| folder.join(program)).collect();
+    }
+    let can_run = |place: &std::path::PathBuf| match place.metadata() {
+        Ok(found) => found.is_file() && (cfg!(windows) || crate::platform::files::identity(&found).mode & 0o111 != 0),
+        Err(_) => cfg!(windows) && place.with_extension("exe").is_file(),
+    };
+    if places.iter().any(can_run) {
+        return Ok(());
+    }
+    let message = format!("library-on-arrival {}: no such program", program.display());
+    Err(Failure::usage(message, "give the path of a file that can be executed"))
 }
 
 /// The absolute path of the inbox `folder`. It must lie in no library, where a file `version.ini` would share it.

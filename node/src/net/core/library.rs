@@ -62,6 +62,7 @@ impl Core {
         match request {
             LibraryRequest::Rows { since, reply } => drop(reply.send(self.library_rows(since))),
             LibraryRequest::Peers(reply) => drop(reply.send(self.peers().peers)),
+            LibraryRequest::Twins(reply) => drop(reply.send(self.mismatches.twins(now).collect())),
             LibraryRequest::Positions { is_flowing, reply } => {
                 if is_flowing {
                     self.mesh.survey_sites(now);

@@ -26,6 +26,7 @@ use super::{disk_sync::DiskSync, sync_together};
 use crate::{
     library::store::{Access, DIR_ENTRIES_MAX, DirEntry, Kind, Metadata, Store, StoreError, path_of},
     net::side_by_side::in_parts,
+    platform::files::is_hole,
 };
 
 /// A store in a folder on disk. A writable folder is locked exclusively by this process.
@@ -200,7 +201,7 @@ fn change_mode(file: &impl AsFd, path: &str, change: impl FnOnce(RawMode) -> Raw
 // Modes have only 16 bits on macOS and the BSDs.
 #[cfg_attr(target_os = "linux", expect(clippy::useless_conversion, reason = "other systems need it"))]
 fn permissions(stat: &fs::Stat) -> u32 {
-    u32::from(stat.st_mode & 0o777)
+    u32::from(stat.st_mode & 0o1777)
 }
 
 fn kind(mode: RawMode) -> Kind {
@@ -265,6 +266,10 @@ impl Store for FsStore {
     }
 
     fn read_at(&self, file: &FsFile, offset: u64, buffer: &mut [u8]) -> Result<usize, StoreError> {
+        if is_hole(&file.file, offset, buffer.len()) {
+            buffer.fill(0);
+            return Ok(buffer.len());
+        }
         loop {
             match file.file.read_at(buffer, offset) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -443,7 +448,7 @@ impl Store for FsStore {
 
     fn set_mode(&self, path: &str, mode: u32) -> Result<(), StoreError> {
         // The set-group-id bit that a folder has inherited stays.
-        change_mode(&self.open_any(path)?, path, |before| (before & !0o777) | (mode & 0o777) as RawMode)
+        change_mode(&self.open_any(path)?, path, |before| (before & !0o1777) | (mode & 0o1777) as RawMode)
     }
 
     fn set_time(&self, path: &str, modified_ns: i64) {

@@ -1,53 +1,217 @@
 //! The program that this node's user has chosen to run when something that was pushed or sent is in place.
+//!
+//! Its run is a *debt*. The debt is written into the library before the commit, and struck when the program has succeeded.
+//! Until then the program runs again at each start of the node and each repeat. A folder's *turn* keeps its commits
+//! and its runs apart, so no update changes files under the program.
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     process::Stdio,
-    sync::Arc,
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
-use tokio::{process::Command, time::timeout};
+use banyan_gossip::PeerId;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    process::Command,
+    sync::{OwnedMutexGuard, oneshot},
+    time::timeout,
+};
 
-use super::{Job, LibraryError, Shared, lock};
+use super::{Job, LibraryError, Root, Shared, lock};
+use crate::library::{
+    manifest::PackageId,
+    store::{read_all, replace_file},
+};
 
 /// A program that has not ended after this time is killed.
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
+/// The file in a library that lists its debts.
+const DEBTS_FILE: &str = ".banyan/owed";
+/// Maximum number of debts of a library. Beyond it, nothing more arrives.
+const DEBTS_MAX: usize = 4096;
+const DEBTS_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-impl Shared {
-    /// Delivers a package that was in `folder` before the job began. It arrives only if the inbox lacked its file, as after
-    /// a failed delivery.
-    pub(super) async fn deliver_again(self: &Arc<Self>, job: &Arc<Job>, folder: PathBuf) -> Result<(), LibraryError> {
-        if self.deliver(job).await? {
-            if let Some((_, changes)) = &mut *lock(&job.changes)
-                && !changes.is_any()
-            {
-                changes.added = 1;
-            }
-            self.run_on_arrival(job, folder).await;
-        }
-        Ok(())
+/// A run of the program that is owed. It counts only while its package is in its folder.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Debt {
+    folder: String,
+    package: PackageId,
+    name: String,
+    sender: PeerId,
+    /// The sender's label, which the node may not know again just after a restart.
+    label: String,
+}
+
+/// The turns of the folders that have a commit or a run, by their absolute paths.
+#[derive(Debug, Default)]
+pub(super) struct Turns(Mutex<BTreeMap<PathBuf, Weak<tokio::sync::Mutex<()>>>>);
+
+impl Debt {
+    /// The debt for the package of `job`, which `sender` has pushed into `folder`.
+    pub(super) fn new(job: &Job, folder: &str, sender: PeerId) -> Self {
+        Self { folder: folder.to_owned(), package: job.package, name: job.name.clone(), sender, label: String::new() }
+    }
+}
+
+impl Turns {
+    async fn take(&self, folder: PathBuf) -> OwnedMutexGuard<()> {
+        let turn = {
+            let mut turns = lock(&self.0);
+            turns.retain(|_, turn| turn.strong_count() > 0);
+            let turn = turns.get(&folder).and_then(Weak::upgrade).unwrap_or_default();
+            turns.insert(folder, Arc::downgrade(&turn));
+            turn
+        };
+        turn.lock_owned().await
+    }
+}
+
+impl Root {
+    /// Blocks.
+    fn debts(&self) -> Result<Vec<Debt>, LibraryError> {
+        let bytes = read_all(self.library.store(), DEBTS_FILE, DEBTS_BYTES_MAX)?.unwrap_or_default();
+        Ok(ciborium::from_reader(&bytes[..]).unwrap_or_default())
     }
 
-    /// Runs the program, if there is one and the job's package was pushed into `folder`. Its failure does not fail the
-    /// job, since the package is in place. The pusher is told of it.
-    pub(super) async fn run_on_arrival(&self, job: &Job, folder: PathBuf) {
-        let Some((program, pusher)) = self.on_arrival.as_deref().zip(job.pusher()) else { return };
-        job.set_phase("running", "running its program");
-        let label = lock(&self.state).labels.get(&pusher.to_string()).cloned().unwrap_or_default();
-        let file = job.delivered.get().map(|file| file.display().to_string()).unwrap_or_default();
-        let variables = [
-            ("BANYAN_NAME", job.name.clone()),
-            ("BANYAN_FILE", file),
-            ("BANYAN_SENDER", pusher.to_string()),
-            ("BANYAN_SENDER_LABEL", label),
-        ];
-        let ran =
-            self.stop.run_until_cancelled(job.cancelled.run_until_cancelled(run(program, &folder, variables))).await;
-        if let Some(Err(reason)) = ran.flatten() {
-            tracing::warn!(name = job.name, program = %program.display(), reason, "the program for arrivals has failed");
-            job.add_remark(format!("its program for arrivals {reason}"));
+    /// Blocks.
+    fn save_debts(&self, debts: &[Debt]) -> Result<(), LibraryError> {
+        let mut bytes = Vec::new();
+        ciborium::into_writer(debts, &mut bytes).expect("writing to memory does not fail");
+        Ok(replace_file(self.library.store(), DEBTS_FILE, &bytes)?)
+    }
+
+    /// Strikes the debt for `package` in `folder`, if there is one. Blocks.
+    pub(super) fn strike_debt(&self, folder: &str, package: PackageId) -> Result<(), LibraryError> {
+        let _alone = lock(&self.debts_lock);
+        let (struck, left): (Vec<Debt>, Vec<Debt>) =
+            self.debts()?.into_iter().partition(|debt| debt.folder == folder && debt.package == package);
+        if struck.is_empty() { Ok(()) } else { self.save_debts(&left) }
+    }
+}
+
+impl Shared {
+    /// Waits until no commit and no program works on `folder`.
+    pub(super) async fn turn_for(&self, job: &Job, folder: PathBuf) -> Result<OwnedMutexGuard<()>, LibraryError> {
+        tokio::select! {
+            biased;
+            turn = self.turns.take(folder) => Ok(turn),
+            () = job.cancelled.cancelled() => Err(LibraryError::Cancelled),
+            () = self.stop.cancelled() => Err(LibraryError::Unavailable),
         }
+    }
+
+    /// Records `debt` durably, if the node has a program. The debt for what is in the folder now stays, in case the
+    /// commit fails. Blocks.
+    pub(super) fn owe(&self, root: &Root, mut debt: Debt) -> Result<(), LibraryError> {
+        if self.on_arrival.is_none() {
+            return Ok(());
+        }
+        debt.label = lock(&self.state).labels.get(&debt.sender.to_string()).cloned().unwrap_or_default();
+        let _alone = lock(&root.debts_lock);
+        let mut debts = root.debts()?;
+        let in_place = root.package_in(&debt.folder).filter(|package| *package != debt.package);
+        debts.retain(|other| other.folder != debt.folder || Some(other.package) == in_place);
+        if debts.len() >= DEBTS_MAX {
+            return Err(LibraryError::Busy(format!("its program for arrivals has failed for {DEBTS_MAX} folders")));
+        }
+        debts.push(debt);
+        root.save_debts(&debts)
+    }
+
+    /// Runs the program if it is owed for the job's package in `folder`, and waits for it unless the job is cancelled.
+    /// Its failure does not fail the job, since the package is in place. The pusher is told of it.
+    pub(super) async fn pay_for(
+        self: &Arc<Self>,
+        job: &Job,
+        (root, folder): (&Arc<Root>, &str),
+        turn: OwnedMutexGuard<()>,
+    ) {
+        if self.on_arrival.is_none() {
+            return;
+        }
+        job.set_phase("running", "running its program");
+        let (shared, root, folder) = (Arc::clone(self), Arc::clone(root), folder.to_owned());
+        let (tell, told) = oneshot::channel();
+        let file = job.delivered.get().cloned();
+        self.spawn(async move {
+            let paid = shared.pay(root, folder, file).await;
+            drop(turn);
+            // The job may have been cancelled.
+            let _ = tell.send(paid);
+        });
+        let reason = match job.cancelled.run_until_cancelled(told).await {
+            Some(Ok(Ok(()))) => return,
+            Some(Ok(Err(reason))) => reason,
+            Some(Err(_)) | None => "is still running".to_owned(),
+        };
+        job.add_remark(format!("its program for arrivals {reason}"));
+        if let Some(outcome) = &mut *lock(&job.outcome) {
+            outcome.program_failure = Some(reason);
+        }
+    }
+
+    /// Runs the program for the debts that `root` has from before it was opened.
+    pub(super) async fn pay_old_debts(self: Arc<Self>, root: Arc<Root>) {
+        if self.on_arrival.is_none() || root.is_read_only() {
+            return;
+        }
+        let reading = Arc::clone(&root);
+        for Debt { folder, package, .. } in self.blocking(move || reading.debts()).await.unwrap_or_default() {
+            let Some(_turn) = self.stop.run_until_cancelled(self.turns.take(root.path.join(&folder))).await else {
+                return;
+            };
+            let (shared, at, top) = (Arc::clone(&self), Arc::clone(&root), folder.clone());
+            let prepare = move || {
+                if at.package_in(&top) != Some(package) {
+                    // Its commit has not happened, and a download that goes on owes it anew.
+                    return at.strike_debt(&top, package).map(|()| None);
+                }
+                shared.make_up_delivery((&at, &top), &|| !shared.stop.is_cancelled()).map(Some)
+            };
+            match self.blocking(prepare).await {
+                // A failure is logged.
+                Ok(Some(file)) => drop(self.pay(Arc::clone(&root), folder, file).await),
+                Ok(None) => {}
+                Err(error) => tracing::warn!(folder, %error, "cannot run the program for arrivals"),
+            }
+        }
+    }
+
+    /// Runs the program if it is owed for what is in `folder`, which has `file` in the inbox. The error says how it failed.
+    async fn pay(&self, root: Arc<Root>, folder: String, file: Option<PathBuf>) -> Result<(), String> {
+        let Some(program) = &self.on_arrival else { return Ok(()) };
+        let at = Arc::clone(&root);
+        let find = move || {
+            let package = at.package_in(&folder);
+            Ok(at.debts()?.into_iter().find(|debt| debt.folder == folder && Some(debt.package) == package))
+        };
+        let Some(debt) = self.blocking(find).await.map_err(|error| format!("was not started: {error}"))? else {
+            return Ok(());
+        };
+        let mut argument = root.path.join(&debt.folder);
+        let mut file = file.unwrap_or_default();
+        if argument.is_file() {
+            file.clone_from(&argument);
+            argument.pop();
+        }
+        let variables = [
+            ("BANYAN_NAME", debt.name.clone()),
+            ("BANYAN_FILE", file.display().to_string()),
+            ("BANYAN_SENDER", debt.sender.to_string()),
+            ("BANYAN_SENDER_LABEL", debt.label.clone()),
+        ];
+        let ran = self.stop.run_until_cancelled(run(program, &argument, variables)).await;
+        if let Err(reason) = ran.unwrap_or_else(|| Err("was stopped with the node".to_owned())) {
+            tracing::warn!(name = debt.name, program = %program.display(), reason, "the program for arrivals has failed");
+            return Err(reason);
+        }
+        if let Err(error) = self.blocking(move || root.strike_debt(&debt.folder, debt.package)).await {
+            tracing::warn!(%error, "the program for arrivals will run once more");
+        }
+        Ok(())
     }
 }
 

@@ -65,8 +65,12 @@ impl Shared {
                 let asked = timeout(TIMEOUT, self.question(peer, BlobKind::Manifest(request)));
                 let (Ok(Some(Ok(bytes))), manifest) = (asked.await, Arc::clone(manifest)) else { continue };
                 if let Ok(Some(attributes)) = self.spawn_blocking(move || Attributes::decode(&bytes, &manifest)).await {
-                    let attributes = if is_pushed { attributes.into_pushed() } else { attributes.into_second_hand() };
-                    return (authors, Some(attributes));
+                    if !is_pushed {
+                        return (authors, Some(attributes.into_second_hand()));
+                    }
+                    if let Some(attributes) = self.with_wishes(peer, job.package, attributes.into_pushed()).await {
+                        return (authors, Some(attributes));
+                    }
                 }
             }
             (authors, None)

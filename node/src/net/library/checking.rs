@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use banyan_library::unstable::Mirror;
+
 use super::{
     Job, LibraryError, Root, Shared,
     root::{Content, Local, differences, list_paths, now_ns},
 };
 use crate::library::{
-    attributes::Attributes,
     manifest::Manifest,
     transaction::{Audit, Depth, Report},
     unpack::{Archives, Installer, Limits, Unpacker},
@@ -34,6 +35,11 @@ impl Shared {
         self.check_folders(true).await;
         // The folder may have been deleted a moment ago.
         let here = self.find_local(job.package).ok().filter(|(root, folder, _)| !root.forget_if_gone(folder));
+        // A sending can be installed only while it lies here as the package that version 0.2.0 has made of it.
+        let is_package = here.as_ref().is_some_and(|(_, _, local)| matches!(local.content, Content::Copy(..)));
+        if job.is_sending() && !(install && is_package) {
+            return self.receive(job, install).await;
+        }
         let Some((root, folder, local)) = here else { return self.fetch(job, install, None).await };
         job.set_phase("running", "checking");
         let bytes = local.entry().bytes;
@@ -44,16 +50,17 @@ impl Shared {
         let finding = self.blocking(move || check(&checked.0, &checked.1, local, &checked.2, install_now)).await;
         self.refresh();
         let title = format!("{} {}", job.name, job.version);
-        let finding = match finding? {
-            Finding::Fine(edited) => self.outdated_sending(job).await?.map_or(Finding::Fine(edited), Finding::Damaged),
-            finding => finding,
-        };
-        match finding {
+        match finding? {
             Finding::Fine(edited) => {
                 let state = if install_now { "installed" } else { "here" };
                 job.note([format!("{title} is {state} already")].into_iter().chain(edited));
-                self.deliver_again(job, root.path.join(folder)).await
+                if job.pushed.is_some() {
+                    let turn = self.turn_for(job, root.path.join(&folder)).await?;
+                    self.pay_for(job, (&root, &folder), turn).await;
+                }
+                Ok(())
             }
+            Finding::Damaged(_) if job.is_sending() => self.receive(job, install).await,
             Finding::Damaged(local) => self.fetch(job, install, Some(local)).await,
             Finding::Install(damage) => {
                 job.set_phase("running", "unpacking");
@@ -70,32 +77,6 @@ impl Shared {
                 Ok(())
             }
         }
-    }
-
-    /// The local copy of the job's package, if that is sent again and has to be made anew: it lacks a link or a folder, or
-    /// has other dates or private modes, or leftovers to remove. Otherwise gives it the exact modes that it has at the sender now.
-    async fn outdated_sending(self: &Arc<Self>, job: &Arc<Job>) -> Result<Option<Local>, LibraryError> {
-        let Some(pushed) = job.pushed.as_ref().filter(|_| job.is_sending()) else { return Ok(None) };
-        let (root, folder, local) = self.find_local(job.package)?;
-        let Some(receipt) = local.receipt().filter(|_| local.fetched) else { return Ok(None) };
-        let (_, now) = self.fetch_metadata(job, &receipt.manifest, &[pushed.by]).await?;
-        let now = now.ok_or_else(|| LibraryError::NoSource(format!("the modes of {}", job.name)))?;
-        let (receipt, job) = (receipt.clone(), Arc::clone(job));
-        self.blocking(move || {
-            let is_alike = receipt.attributes.as_ref().is_some_and(|before| before.is_alike(&now));
-            if !is_alike || !root.library.has_its_links(&folder, &receipt.manifest)? {
-                return Ok(Some(local));
-            }
-            let Some(changes) = root.library.repeat(&folder, &receipt, &now)? else { return Ok(Some(local)) };
-            let source = |attributes: &Attributes| attributes.terms().map(|terms| terms.source);
-            if source(&now).is_some() && receipt.attributes.as_ref().and_then(source) != source(&now) {
-                // The receipt names the new source now.
-                root.record_arrival(&folder, job.package)?;
-            }
-            job.note_changes(&now, changes);
-            Ok(None)
-        })
-        .await
     }
 }
 
@@ -165,6 +146,7 @@ pub(super) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Res
     };
     let in_package = match &local.content {
         Content::Made(manifest, _) => root.hash_again(folder, &mut progress).map(|found| compare(manifest, &found)),
+        Content::Sent(mirror, _) => verify_mirror(root, mirror, &mut progress),
         _ => root.audit(folder, job.package, Depth::Content, &mut progress).map(|local| local.damage()),
     };
     if job.cancel.is_cancelled() {
@@ -187,6 +169,17 @@ pub(super) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Res
     let clauses: Vec<String> = [in_package, in_local, edited].into_iter().flatten().collect();
     let text = format!("{} is not what it was: {}", root.path.join(folder).display(), clauses.join("; "));
     Err(if is_authors { LibraryError::BadPackage(text) } else { LibraryError::Damaged(text) })
+}
+
+/// Rereads the files of `mirror`, and describes those that differ. Blocks.
+fn verify_mirror(
+    root: &Root,
+    mirror: &Mirror,
+    progress: &mut dyn FnMut(u64) -> bool,
+) -> Result<Option<String>, LibraryError> {
+    let verified = Arc::new(root.library.verify_mirror(mirror, progress)?);
+    let unread = || LibraryError::Io(format!("{} cannot be read", mirror.site.top));
+    Ok(root.set_mirror(verified, false).ok_or_else(unread)?.damage())
 }
 
 /// Lists the files in which `found` differs from `known`; `None` if none differs.

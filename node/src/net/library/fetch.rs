@@ -2,24 +2,26 @@
 //! puts the package in place.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{Removal, Sender};
+use banyan_library::unstable::Sender;
 use tokio::time::sleep;
 
 use super::{
     Kind, LibraryError, Shared, State,
+    arrival::Debt,
     checking::unpacker,
     disk::DiskDownload,
     held::Partial,
     jobs::{HOLDING, Job},
     lock,
     placing::Paused,
-    receiving, reuse, room,
+    reuse::{self, Places},
+    room,
     root::{Local, Purpose, Root},
     transfer::TICK_INTERVAL,
 };
@@ -29,8 +31,8 @@ use crate::library::{
     catalog::Holding,
     manifest::Manifest,
     sentinel::Title,
-    store::StoreError,
-    transaction::{Report, TransactionError},
+    store::{StoreError, path_of},
+    transaction::{INSTALLED_DIR, Report, TransactionError},
 };
 
 /// A pushed job that waits for permission to install fails if the pushing peer is disconnected for this long.
@@ -44,18 +46,8 @@ impl Shared {
         install: bool,
         damaged: Option<Local>,
     ) -> Result<(), LibraryError> {
-        let mut result = self.try_fetch(job, install, damaged.clone()).await;
-        if result.is_err() && !job.may_link() {
-            result = self.try_fetch(job, install, damaged).await;
-        }
-        // Nobody at this machine has asked for what was sent, so what cannot arrive must not take up the disk.
-        if job.is_sending()
-            && matches!(result, Err(LibraryError::DiskFull(_) | LibraryError::BadPackage(_)))
-            && let Some(Paused { root, folder, .. }) = self.paused_download(job, self.writable_roots()?).await?
-        {
-            self.abandon(&root, folder).await?;
-        }
-        result
+        let result = self.try_fetch(job, install, damaged.clone()).await;
+        if result.is_err() && !job.may_link() { self.try_fetch(job, install, damaged).await } else { result }
     }
 
     async fn try_fetch(
@@ -80,28 +72,15 @@ impl Shared {
         };
         let title = Title::new(&job.name, &job.version).map_err(|error| LibraryError::BadPackage(error.to_string()))?;
         let receipt = damaged.as_ref().and_then(Local::receipt).filter(|receipt| !receipt.authors.is_empty());
-        // A repeated sending may have other dates or modes.
-        let is_sent_now = job.is_sending() && job.pushed.is_some();
-        let (authors, attributes) = match (receipt, &paused) {
-            // The authors are saved with the download.
-            (_, Some(paused)) if job.is_sending() && !is_sent_now => {
-                (Vec::new(), self.resumed_attributes(job, paused).await?)
-            }
-            (Some(receipt), _) if !is_sent_now => (receipt.authors.clone(), receipt.attributes.clone()),
-            _ => self.fetch_metadata(job, &manifest, &self.metadata_sources(job, &liars)).await?,
+        let (authors, attributes) = match receipt {
+            Some(receipt) => (receipt.authors.clone(), receipt.attributes.clone()),
+            None => self.fetch_metadata(job, &manifest, &self.metadata_sources(job, &liars)).await?,
         };
-        if is_sent_now && attributes.is_none() && !job.cancelled.is_cancelled() {
-            // Private files would arrive readable for all.
-            return Err(LibraryError::NoSource(format!("the modes of {}", job.name)));
-        }
         let sender = Sender::of_package(&title, &manifest, &authors);
         let root = match paused {
             Some(paused) => paused.root,
             None => self.root_for(roots, title.name.clone(), sender.clone()).await?,
         };
-        if is_sent_now && let Some((sender, attributes)) = sender.clone().zip(attributes.as_ref()) {
-            self.refuse_early(job, &root, sender, (&manifest, attributes)).await?;
-        }
         let purpose = Purpose {
             package: job.package,
             name: title.name.clone(),
@@ -111,24 +90,27 @@ impl Shared {
             had_by: lock(&job.past_holders).iter().copied().collect(),
             authors,
             sender,
-            was_pushed: job.pushed.is_some(),
+            pushed_by: job.pusher(),
             withdrawn_s: None,
         };
-        let (folder, Purpose { had_by, authors, .. }, opened) =
+        let (folder, Purpose { had_by, authors, pushed_by, .. }, opened) =
             self.open_download(job, &root, purpose, (&manifest, attributes)).await?;
         lock(&job.past_holders).extend(had_by);
         let Some((opened, attributes)) = opened else {
+            let turn = self.turn_for(job, root.path.join(&folder)).await?;
             let result = self.put_in_place(job, &root, &folder, None, authors, install).await;
             self.refresh();
             result?;
-            return self.deliver_again(job, root.path.join(folder)).await;
+            self.pay_for(job, (&root, &folder), turn).await;
+            return Ok(());
         };
         if needs_holder && !opened.have().is_full() && self.holders(job).is_empty() {
             drop(opened);
             self.abandon(&root, folder).await?;
             return Err(no_source());
         }
-        let opened = self.reuse_shifted(job, (&root, &folder), opened, self.metadata_sources(job, &liars)).await?;
+        let old = (&root, Places::Package(folder.clone()));
+        let opened = self.reuse_shifted(job, old, opened, self.metadata_sources(job, &liars)).await?;
         let partial = Arc::new(Partial {
             root: Arc::clone(&root),
             folder: folder.clone(),
@@ -136,6 +118,7 @@ impl Shared {
             manifest,
             authors: authors.clone(),
             attributes,
+            in_place: BTreeMap::new(),
             have: Mutex::new(opened.have().clone()),
         });
         lock(&self.state).partials.insert(job.package, Arc::clone(&partial));
@@ -143,20 +126,20 @@ impl Shared {
         let result = async {
             let download = self.fetch_pieces(job, opened, &partial, liars).await?;
             self.wait_for_pusher(job).await?;
-            let download = self.renew_attributes(job, download).await?;
-            self.put_in_place(job, &root, &folder, Some(download), authors, install).await
+            let turn = self.turn_for(job, root.path.join(&folder)).await?;
+            if let Some(pusher) = job.pusher().or(pushed_by) {
+                let (shared, root, debt) = (Arc::clone(self), Arc::clone(&root), Debt::new(job, &folder, pusher));
+                self.blocking(move || shared.owe(&root, debt)).await?;
+            }
+            self.put_in_place(job, &root, &folder, Some(download), authors, install).await.map(|()| turn)
         };
         let result = result.await;
         lock(&self.state).partials.remove(&job.package);
-        if (job.is_withdrawn() && result.is_err()) || matches!(result, Err(LibraryError::Removal(_))) {
-            self.shelve(&root, folder.clone(), job.package).await?;
-        } else if job.cancelled.is_cancelled() && result.is_err() {
+        if job.cancelled.is_cancelled() && result.is_err() {
             self.abandon(&root, folder.clone()).await?;
         }
         self.refresh();
-        result?;
-        self.deliver(job).await?;
-        self.run_on_arrival(job, root.path.join(folder)).await;
+        self.pay_for(job, (&root, &folder), result?).await;
         Ok(())
     }
 
@@ -186,9 +169,7 @@ impl Shared {
             } else {
                 Vec::new()
             };
-            // A sender repeats for the sake of other machines, and must not fill this disk by that.
-            let may_insist = !(job.is_sending() && job.pushed.is_some());
-            let opened = begin(&root, &folder, (&manifest, attributes.as_ref()), (&unchanged, may_insist));
+            let opened = begin(&root, &folder, (&manifest, attributes.as_ref()), &unchanged);
             if opened.is_err() && root.library.paused(&folder)?.is_none() {
                 // Forget the download, or it would fail again at each start of the node.
                 root.save_purpose(&folder, None)?;
@@ -200,13 +181,14 @@ impl Shared {
             };
             let keep_going = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
             download.link_unchanged(&unchanged, &keep_going)?;
-            reuse::fill(&mut download, (&root, &folder), &shared.donors(&root, &folder), &job, &keep_going)?;
+            let old = [folder.clone(), path_of(&folder, INSTALLED_DIR)].map(Places::Package);
+            reuse::fill(&mut download, (&root, &old), &shared.donors(&root, &folder), &job, &keep_going)?;
             Ok((folder, purpose, Some((download, attributes))))
         })
         .await
     }
 
-    async fn abandon(&self, root: &Arc<Root>, folder: String) -> Result<(), LibraryError> {
+    pub(super) async fn abandon(&self, root: &Arc<Root>, folder: String) -> Result<(), LibraryError> {
         let abandon = move |root: &Root| {
             // The files go first: a full disk has no room to rewrite the record.
             root.library.abandon(&folder)?;
@@ -268,10 +250,7 @@ impl Shared {
             }
             let report = match download {
                 // An existing installation is updated together with the package.
-                Some(mut download) => {
-                    if job.is_sending() {
-                        receiving::approve(root, &folder, &job, &mut download)?;
-                    }
+                Some(download) => {
                     let unpacker = (install || installed.is_some()).then(unpacker);
                     download.commit_reporting(&job.name, authors, unpacker, &job.cancel).inspect_err(|error| {
                         if matches!(error, TransactionError::Incomplete(_)) {
@@ -290,13 +269,7 @@ impl Shared {
             }
             job.note_outcome(before.and_then(|before| replacement_note(&job, &before)), &report);
             root.record_arrival(&folder, job.package)?;
-            let local = root.packages().get(&folder).cloned();
-            let attributes = local.as_ref().and_then(|local| local.receipt()?.attributes.as_ref());
-            let lead = match attributes.map(Attributes::removal) {
-                Some(Removal::Never) => "what was changed there, or in the way, is now",
-                _ => "what was changed there is now",
-            };
-            if let Some(remark) = report.renamed.after(lead) {
+            if let Some(remark) = report.renamed.after("what was changed there is now") {
                 job.add_remark(remark);
             }
             Ok(())
@@ -328,10 +301,10 @@ fn begin(
     root: &Root,
     folder: &str,
     (manifest, attributes): (&Arc<Manifest>, Option<&Attributes>),
-    (unchanged, may_insist): (&[usize], bool),
+    unchanged: &[usize],
 ) -> Result<Option<DiskDownload>, LibraryError> {
     if root.library.paused(folder)?.is_none() {
-        room::check(root, (manifest, attributes), unchanged, may_insist)?;
+        room::check(root, (manifest, attributes), unchanged, true)?;
     }
     match root.library.download(folder, Arc::clone(manifest)) {
         // The paused download is of another version, which is no longer wanted.

@@ -237,6 +237,7 @@ impl Shared {
         }
         let (root, recovered) = opened?;
         self.spawn(Arc::clone(self).watch(Arc::clone(&root)));
+        self.spawn(Arc::clone(self).pay_old_debts(Arc::clone(&root)));
         for (folder, outcome) in recovered.done {
             if let Recovery::Download(package) = outcome {
                 self.resume(&root, folder, package).await;

@@ -1,6 +1,7 @@
 //! The packages that this node holds in any library folder: complete ones and running downloads.
 
 use std::{
+    collections::BTreeMap,
     ops::Range,
     sync::{Arc, Mutex},
     time::Duration,
@@ -38,6 +39,8 @@ pub(super) struct Partial {
     pub(super) manifest: Arc<Manifest>,
     pub(super) authors: Vec<Author>,
     pub(super) attributes: Option<Attributes>,
+    /// The files that lie in a mirror already, by index, with their paths in the store.
+    pub(super) in_place: BTreeMap<usize, String>,
     /// Pieces that were checked and written.
     pub(super) have: Mutex<PieceSet>,
 }
@@ -61,6 +64,8 @@ pub(super) enum Held {
 pub(super) enum Opened {
     Stored(Arc<Root>, FsFile),
     Sent(Arc<Parcel>, ParcelFile),
+    /// The sentinel or the link list in the record of a mirror.
+    Made(Vec<u8>),
 }
 
 impl Opened {
@@ -76,6 +81,10 @@ impl Opened {
                 Some(())
             }
             Self::Sent(parcel, file) => parcel.read(file, offset, buffer),
+            Self::Made(bytes) => {
+                buffer.copy_from_slice(bytes.get(usize::try_from(offset).ok()?..)?.get(..buffer.len())?);
+                Some(())
+            }
         }
     }
 }
@@ -134,6 +143,14 @@ impl Held {
                 (found.size == entry.size && audit.modified_ns.get(file) == Some(&modified_ns(&found)))
                     .then_some(opened)
             }
+            Self::Complete { local: Local { content: Content::Sent(mirror, _), .. }, .. } => {
+                if let Some(bytes) = mirror.made(entry) {
+                    return Some(Opened::Made(bytes.to_vec()));
+                }
+                let path = mirror.place_of(file)?;
+                let (opened, found) = (store.open(&path, Access::Read).ok()?, store.metadata(&path).ok()??);
+                mirror.is_unchanged(file, &found).then_some(opened)
+            }
             Self::Complete { root, folder, .. } => {
                 let dir = root.library.place(folder).ok()??;
                 store.open(&path_of(&dir, entry.path.as_str()), Access::Read).ok().or_else(|| {
@@ -143,7 +160,8 @@ impl Held {
                 })
             }
             Self::Partial(partial) => {
-                store.open(&partial.root.library.staged(&partial.folder, entry), Access::Read).ok()
+                let staged = partial.root.library.staged(&partial.folder, entry);
+                store.open(partial.in_place.get(&file).unwrap_or(&staged), Access::Read).ok()
             }
             Self::Sent(_) => None,
         };

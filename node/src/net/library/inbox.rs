@@ -1,7 +1,7 @@
 //! The *inbox*: the folder in which this node's user wants single files that were sent, under their own names.
 //!
-//! The package stays in the library, so that a repeat costs nothing. The inbox gets a hard link to its file, or a copy if
-//! it is on another disk. A file there is replaced only if the same sender has sent it, and it has not changed since.
+//! The file stays in the library, so that a repeat costs nothing. The inbox gets a hard link to it, or a copy if it is on
+//! another disk or the file has a further name already. A file there is replaced only if the same sender has sent it, and it has not changed since.
 
 use std::{
     fs::{self, File, Metadata},
@@ -10,20 +10,20 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use banyan_library::unstable::{LINK_LIST, stretches};
+use banyan_library::unstable::{Mirror, OLD_COPIES_MAX, old_name, stretches};
 use serde::{Deserialize, Serialize};
 
-use super::{Job, LibraryError, Root, Shared, held::Opened, lock};
+use super::{LibraryError, Root, Shared, held::Opened, lock};
 use crate::{
     library::{
         attributes::Attributes,
         manifest::FileEntry,
         path::{PART_BYTES_MAX, PackagePath},
         piece::{Hash, PIECE_BYTES},
-        sentinel::{SENTINEL, Title},
-        store::{Access, Store, StoreError, path_of, read_all, replace_file},
+        sentinel::Title,
+        store::{Access, Store, StoreError, read_all, replace_file},
     },
-    platform::files::{open_plain, private},
+    platform::files::{identity, open_plain, private},
 };
 
 /// The file in a library that lists what it has put into an inbox.
@@ -50,12 +50,12 @@ struct Delivery {
 }
 
 /// The result of a delivery.
-struct Delivered {
-    place: PathBuf,
+pub(super) struct Delivered {
+    pub(super) place: PathBuf,
     /// The new place of a changed file that had to make way.
-    set_aside: Option<PathBuf>,
+    pub(super) set_aside: Option<PathBuf>,
     /// Whether the inbox lacked the file.
-    is_new: bool,
+    pub(super) is_new: bool,
 }
 
 /// The file of a sending in the library.
@@ -66,31 +66,70 @@ struct Sent<'a> {
     entry: &'a FileEntry,
 }
 
-impl Shared {
-    /// Puts the job's package into the inbox, if there is one and the package is a single file that was sent. Returns
-    /// whether the inbox lacked the file.
-    pub(super) async fn deliver(self: &Arc<Self>, job: &Arc<Job>) -> Result<bool, LibraryError> {
-        if self.inbox.is_none() || !job.is_sending() {
-            return Ok(false);
-        }
-        let (root, folder, local) = self.find_local(job.package)?;
-        let (shared, job) = (Arc::clone(self), Arc::clone(job));
-        self.blocking(move || {
-            let receipt = local.receipt().filter(|it| it.attributes.as_ref().is_some_and(Attributes::is_single_file));
-            let is_content = |file: &&FileEntry| ![SENTINEL, LINK_LIST].contains(&file.path.as_str());
-            let entry = receipt.and_then(|receipt| receipt.manifest.files().iter().find(is_content));
-            let Some((inbox, entry)) = shared.inbox.as_ref().zip(entry) else { return Ok(false) };
-            let sent = Sent { root: &root, path: path_of(&folder, entry.path.as_str()), entry };
-            let keep_going = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
-            let Delivered { place, set_aside, is_new } = inbox.deliver(&sent, &local.title, &keep_going)?;
-            if let Some(name) = set_aside.as_deref().and_then(Path::file_name) {
-                job.add_remark(format!("what was changed in its inbox is now {}", name.display()));
-            }
-            job.delivered.get_or_init(|| place);
-            Ok(is_new)
-        })
-        .await
+/// What a delivery calls: before it changes the inbox, and to ask whether it is still wanted.
+type Hooks<'a> = (&'a dyn Fn() -> Result<(), LibraryError>, &'a dyn Fn() -> bool);
+
+/// The index in the manifest and the path in the store of the file of `mirror`, if that is one for the inbox: a single
+/// file whose sender has named no folder.
+fn single_file(mirror: &Mirror) -> Option<(usize, String)> {
+    if !mirror.site.inner.is_empty() || !mirror.receipt.attributes.as_ref().is_some_and(Attributes::is_single_file) {
+        return None;
     }
+    (0..mirror.receipt.manifest.files().len()).find_map(|file| Some((file, mirror.place_of(file)?)))
+}
+
+/// Whether `mirror` is a file for the inbox, and has a further name there or wherever the user has moved it. Blocks.
+pub(super) fn has_other_names(root: &Root, mirror: &Mirror) -> bool {
+    single_file(mirror).is_some_and(|(_, path)| is_shared(&root.path.join(path)))
+}
+
+fn is_shared(file: &Path) -> bool {
+    file.symlink_metadata().is_ok_and(|found| found.is_file() && identity(&found).names > 1)
+}
+
+impl Shared {
+    /// Puts the mirror at `top` into the inbox, if there is one and the mirror is a single file. A file that was changed
+    /// there is kept as an old copy, unless `overwrite` is set. Blocks.
+    pub(super) fn deliver(
+        &self,
+        (root, top): (&Arc<Root>, &str),
+        overwrite: bool,
+        hooks: Hooks<'_>,
+    ) -> Result<Option<Delivered>, LibraryError> {
+        let Some((inbox, mirror)) = self.inbox.as_ref().and_then(|inbox| Some((inbox, root.mirror(top)?))) else {
+            return Ok(None);
+        };
+        let Some(((file, path), title)) = single_file(&mirror).zip(mirror.receipt.title.as_ref()) else {
+            return Ok(None);
+        };
+        let sent = Sent { root, path, entry: &mirror.receipt.manifest.files()[file] };
+        inbox.deliver(&sent, (title, overwrite), hooks).map(Some)
+    }
+
+    /// The place in the inbox of the mirror at `top`. Delivers it if a restart came between its commit and that. Blocks.
+    pub(super) fn make_up_delivery(
+        &self,
+        (root, top): (&Arc<Root>, &str),
+        keep_going: &dyn Fn() -> bool,
+    ) -> Result<Option<PathBuf>, LibraryError> {
+        let Some(mirror) = self.inbox.as_ref().and_then(|_| root.mirror(top)) else { return Ok(None) };
+        let Some(((file, _), title)) = single_file(&mirror).zip(mirror.receipt.title.clone()) else { return Ok(None) };
+        let (title, hash) = ((title.name, title.version), mirror.receipt.manifest.files()[file].root);
+        let done = deliveries(root)?.into_iter().find(|it| it.title == title && it.hash == hash);
+        match done.filter(|it| it.place.symlink_metadata().is_ok()) {
+            Some(Delivery { place, .. }) => Ok(Some(place)),
+            None if root.library.audit_mirror(&mirror)?.is_intact() => {
+                Ok(self.deliver((root, top), false, (&|| Ok(()), keep_going))?.map(|delivered| delivered.place))
+            }
+            None => Err(LibraryError::Damaged(format!("{top} is no longer what was sent"))),
+        }
+    }
+}
+
+/// Blocks.
+fn deliveries(root: &Root) -> Result<Vec<Delivery>, LibraryError> {
+    let bytes = read_all(root.library.store(), RECORD_FILE, RECORD_BYTES_MAX)?.unwrap_or_default();
+    Ok(ciborium::from_reader(&bytes[..]).unwrap_or_default())
 }
 
 impl Inbox {
@@ -102,8 +141,8 @@ impl Inbox {
     fn deliver(
         &self,
         sent: &Sent<'_>,
-        Title { name, version }: &Title,
-        keep_going: &dyn Fn() -> bool,
+        (Title { name, version }, overwrite): (&Title, bool),
+        (before_change, keep_going): Hooks<'_>,
     ) -> Result<Delivered, LibraryError> {
         let (inbox, store) = (lock(&self.0), sent.root.library.store());
         if !is_file_name(name) {
@@ -113,25 +152,31 @@ impl Inbox {
             true => StoreError::from_io(&inbox.join(name).display().to_string(), error).into(),
             false => LibraryError::Cancelled,
         };
-        let bytes = read_all(store, RECORD_FILE, RECORD_BYTES_MAX)?.unwrap_or_default();
-        let mut deliveries: Vec<Delivery> = ciborium::from_reader(&bytes[..]).unwrap_or_default();
+        let mut deliveries = deliveries(sent.root)?;
         deliveries.retain(|it| it.place.parent() == Some(inbox.as_path()) && it.place.symlink_metadata().is_ok());
         let title = (name.clone(), version.clone());
         let earlier = deliveries.iter().position(|it| it.title == title).map(|at| deliveries.remove(at));
         if let Some(earlier) = earlier.as_ref().filter(|it| it.hash == sent.entry.root && sent.is_like(&it.place)) {
             return Ok(Delivered { place: earlier.place.clone(), set_aside: None, is_new: false });
         }
+        before_change()?;
         let unfinished = inbox.join(UNFINISHED);
         let put = || {
             sent.put_at(&unfinished, keep_going)?;
             let (place, set_aside) = match earlier {
-                Some(earlier) if has_content(&earlier.place, &earlier.hash) => (earlier.place, None),
+                Some(earlier)
+                    if (overwrite && !earlier.place.is_dir()) || has_content(&earlier.place, &earlier.hash) =>
+                {
+                    (earlier.place, None)
+                }
                 Some(Delivery { place, .. }) => {
                     let taken = place.file_name().unwrap_or_default().to_string_lossy();
-                    let aside = free_place(&inbox, |number| match number {
-                        1 => fitted(&taken, ".old"),
-                        _ => fitted(&taken, &format!(".old{number}")),
-                    });
+                    let mut names = (1..=OLD_COPIES_MAX).map(|number| inbox.join(old_name(&taken, number)));
+                    let Some(aside) = names.find(|aside| aside.symlink_metadata().is_err()) else {
+                        return Err(io::Error::other(format!(
+                            "it was changed there, and has {OLD_COPIES_MAX} old copies; delete some, or use --overwrite"
+                        )));
+                    };
                     fs::rename(&place, &aside)?;
                     (place, Some(aside))
                 }
@@ -172,7 +217,8 @@ impl Sent<'_> {
         let _ = fs::remove_file(to);
         // The store follows no link on the way to the file.
         let opened = self.root.library.store().open(&self.path, Access::Read)?;
-        if fs::hard_link(self.place(), to).is_ok() {
+        // A write in the inbox must not change a file that the user has moved out of it.
+        if !is_shared(&self.place()) && fs::hard_link(self.place(), to).is_ok() {
             return Ok(());
         }
         let (from, mut copy) = (Opened::Stored(Arc::clone(self.root), opened), private().create_new(true).open(to)?);

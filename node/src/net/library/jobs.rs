@@ -10,10 +10,10 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{Changes, Sender};
+use banyan_library::unstable::Sender;
 use tokio_util::sync::CancellationToken;
 
-use super::{LibraryError, lock, port::Port};
+use super::{LibraryError, lock, port::Port, receiving::Outcome};
 use crate::{
     library::{
         download::{Progress, SourceState, Why},
@@ -23,12 +23,14 @@ use crate::{
     views::{
         Event,
         library::{ExplainView, JobView, SourceView},
-        sending::ReceiverView,
+        sending::{ReceiverView, SkippedView},
     },
 };
 
-/// Maximum number of running or waiting jobs.
+/// Maximum number of running or waiting jobs, apart from the sendings of this node.
 const RUNNING_MAX: usize = 64;
+/// Maximum number of those sendings. Most of them only wait for nodes to come on.
+pub(super) const SENDINGS_MAX: usize = 1024;
 /// Number of finished jobs that are remembered.
 const ENDED_MAX: usize = 256;
 /// Minimum interval between two progress events of a job.
@@ -118,10 +120,12 @@ pub(super) struct Job {
     pub(super) first_offer: OnceLock<PeerId>,
     /// The place in the inbox at which the job has put a file that was sent.
     pub(super) delivered: OnceLock<std::path::PathBuf>,
-    /// At a receiver: the serial of the sending, and what it has changed here.
-    pub(super) changes: Mutex<Option<(u32, Changes)>>,
+    /// At a receiver: what the sending has done here.
+    pub(super) outcome: Mutex<Option<Outcome>>,
     /// At a sender: the nodes that are meant, and what has changed at each.
     pub(super) receivers: Mutex<Vec<ReceiverView>>,
+    /// At a sender: the first of the paths that could not be sent.
+    pub(super) skipped: Mutex<Vec<SkippedView>>,
     /// Remarks for the pushing peer beside the outcome, such as users' files that had to make way.
     remarks: Mutex<Vec<String>>,
     is_withdrawn: AtomicBool,
@@ -234,6 +238,11 @@ impl Job {
     /// Whether the job's package is a sending, whose id stays the same when it is repeated.
     pub(super) fn is_sending(&self) -> bool {
         Sender::of_version(&self.version).is_some()
+    }
+
+    /// Whether the job's package is the dry run of a sending.
+    pub(super) fn is_dry_run(&self) -> bool {
+        Sender::of_version(&self.version).is_some_and(|sender| sender.of_dry_run().is_some())
     }
 
     /// The peer that has pushed the package, before the job began or while it ran.
@@ -382,15 +391,17 @@ impl Jobs {
         port: &Port,
         pushed: Option<Pushed>,
     ) -> Result<Arc<Job>, LibraryError> {
-        let mut running = self.jobs.values().filter(|job| !job.is_over());
+        let running = self.jobs.values().filter(|job| !job.is_over());
         if let Some(job) = running.clone().find(|job| job.is_on_title(name, version)) {
             let (id, kind) = (job.id, job.kind.word());
             return Err(LibraryError::Busy(format!("{name}: job {id}, {kind}, is running")));
         }
-        if running.nth(RUNNING_MAX - 1).is_some() {
-            return Err(LibraryError::Busy(format!("{RUNNING_MAX} jobs are running")));
+        let is_sent = |kind: Kind, version: &str| kind == Kind::Push && Sender::of_version(version).is_some();
+        let most = if is_sent(kind, version) { SENDINGS_MAX } else { RUNNING_MAX };
+        if running.filter(|job| is_sent(job.kind, &job.version) == is_sent(kind, version)).count() >= most {
+            return Err(LibraryError::Busy(format!("{most} jobs are running")));
         }
-        while self.jobs.len() >= RUNNING_MAX + ENDED_MAX {
+        while self.jobs.values().filter(|job| job.is_over()).count() > ENDED_MAX {
             let Some(oldest) = self.jobs.values().find(|job| job.is_over()).map(|job| job.id) else { break };
             self.jobs.remove(&oldest);
         }
@@ -428,8 +439,9 @@ impl Jobs {
             offered_by: Mutex::default(),
             first_offer: OnceLock::new(),
             delivered: OnceLock::new(),
-            changes: Mutex::default(),
+            outcome: Mutex::default(),
             receivers: Mutex::default(),
+            skipped: Mutex::default(),
             remarks: Mutex::default(),
             is_withdrawn: AtomicBool::new(false),
             may_link: AtomicBool::new(true),

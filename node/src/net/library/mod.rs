@@ -56,7 +56,7 @@ use banyan_gossip::PeerId;
 use banyan_library::unstable::Sender;
 use tokio::{
     runtime::Handle,
-    sync::{Notify, mpsc, watch},
+    sync::{Notify, Semaphore, mpsc, watch},
     task::JoinHandle,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -78,6 +78,7 @@ use crate::{
         sending::JobReport,
     },
 };
+use arrival::Turns;
 use buffers::Buffers;
 use folders::Folder;
 pub(super) use folders::Memory;
@@ -94,6 +95,9 @@ use source::Sources;
 /// Capacity of the queue of incoming streams that wait to be served.
 const INCOMING_STREAMS_MAX: usize = 64;
 
+/// Maximum number of sendings that are pushed at the same time. A receiver runs twice as many jobs.
+const ROUNDS_MAX: usize = 32;
+
 /// The state that all tasks of a library share.
 #[derive(Debug)]
 struct Shared {
@@ -103,6 +107,7 @@ struct Shared {
     accept: Accept,
     /// The program to run when something that was pushed is in place.
     on_arrival: Option<PathBuf>,
+    turns: Turns,
     inbox: Option<Inbox>,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -111,6 +116,8 @@ struct Shared {
     memory: tokio::sync::Mutex<Memory>,
     data_dir: Option<PathBuf>,
     sent_hashes: Hashes,
+    /// Limits the sendings that are pushed at the same time.
+    rounds: Semaphore,
     roster: Mutex<Roster>,
     ledger: Mutex<Ledger>,
     started: Instant,
@@ -238,6 +245,7 @@ impl Library {
             allow,
             accept,
             on_arrival,
+            turns: Turns::default(),
             inbox: inbox.map(Inbox::new),
             stop,
             tasks,
@@ -245,7 +253,8 @@ impl Library {
             state: Mutex::new(state),
             memory: Memory::load(data_dir).into(),
             data_dir: data_dir.map(Path::to_owned),
-            sent_hashes: Hashes::default(),
+            sent_hashes: Hashes::new(data_dir),
+            rounds: Semaphore::new(ROUNDS_MAX),
             roster: Roster::load(data_dir).into(),
             ledger: Ledger::load(data_dir).into(),
             started: Instant::now(),
@@ -405,7 +414,8 @@ impl Library {
         // The job is read first: once it has ended, its receivers are final.
         let view = job.view();
         let receivers = lock(&job.receivers).clone();
-        Ok(JobReport::new(view, receivers))
+        let skipped = lock(&job.skipped).clone();
+        Ok(JobReport { skipped, dry_run: job.is_dry_run(), ..JobReport::new(view, receivers) })
     }
 
     /// Explains what limits the speed of a job.

@@ -66,6 +66,8 @@ pub(crate) enum LibraryRequest {
     Rows { since: Option<u64>, reply: oneshot::Sender<Option<Rows>> },
     /// Requests all known peers, including those that are dead or have left.
     Peers(oneshot::Sender<Vec<Peer>>),
+    /// Requests the peers that were lately seen as two processes at once.
+    Twins(oneshot::Sender<Vec<PeerId>>),
     /// Requests the peers' positions; the reply is `None` unless there are several sites. If `is_flowing` is set, also
     /// checks for saturated links. A check before data flows would find nothing, and would delay the next check.
     Positions { is_flowing: bool, reply: oneshot::Sender<Option<BTreeMap<PeerId, Position>>> },
@@ -188,6 +190,13 @@ impl Port {
         let (reply, answer) = oneshot::channel();
         self.send(LibraryRequest::Peers(reply)).await;
         answer.await.ok()
+    }
+
+    /// The peers whose identity two machines have, because a data directory was copied.
+    pub(super) async fn twins(&self) -> Vec<PeerId> {
+        let (reply, answer) = oneshot::channel();
+        self.send(LibraryRequest::Twins(reply)).await;
+        answer.await.unwrap_or_default()
     }
 
     /// Advertises the digest `library` in this node's row.

@@ -71,8 +71,8 @@ impl Shared {
         let is_sending = Sender::of_version(&offer.version).is_some();
         if let Ok((_, _, local)) = self.find_local(offer.package)
             && local.intact_manifest().is_some()
-            && (!local.fetched
-                || (!is_sending && lock(&self.state).jobs.on_title(&offer.name, &offer.version).is_some()))
+            && !is_sending
+            && (!local.fetched || lock(&self.state).jobs.on_title(&offer.name, &offer.version).is_some())
         {
             return Ok(Handling::AlreadyHere);
         }
@@ -110,9 +110,12 @@ impl Shared {
     pub(super) fn place_blob(&self, peer: &PeerId, request: PackageId) -> Option<Vec<u8>> {
         let (root, folder, _) = self.accept.permits(peer).then(|| self.find_local(request_id(request)).ok())??;
         let state = lock(&self.state);
-        let place = match state.jobs.last_on_package(request_id(request)).and_then(|job| job.delivered.get()) {
+        let job = state.jobs.last_on_package(request_id(request));
+        // Several mirrors may hold the same sending.
+        let top = job.and_then(|job| Some(lock(&job.outcome).as_ref()?.top.clone()));
+        let place = match job.and_then(|job| job.delivered.get()) {
             Some(file) => format!("{IN_INBOX}{}", file.display()),
-            None => root.path.join(folder).display().to_string(),
+            None => top.unwrap_or_else(|| root.path.join(folder).display().to_string()),
         };
         Some(place.into_bytes())
     }
@@ -204,6 +207,8 @@ impl Shared {
             None => match (job.and_then(|job| job.error()), holding) {
                 (Some(error), _) => PushState::Failed(shortened(error.to_string())),
                 (None, Some(Holding::Installed)) => PushState::Done,
+                // A dry run leaves nothing here, and the folder of a sending is its user's at once.
+                (None, _) if job.is_some_and(|job| job.is_sending()) => PushState::Done,
                 (None, Some(Holding::Complete)) if incoming.offer.install => PushState::Ready,
                 (None, Some(Holding::Complete)) => PushState::Done,
                 (None, _) => PushState::Failed(LibraryError::NotFound("it is not there any more".into()).to_string()),

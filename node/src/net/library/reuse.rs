@@ -3,22 +3,48 @@
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
-use super::{Job, LibraryError, Root, Shared, disk::DiskDownload, lock};
+use banyan_library::unstable::Site;
+
+use super::{Job, LibraryError, Root, Shared, disk::DiskDownload, lock, root::Content};
 use crate::{
     library::{
         manifest::{FileEntry, Manifest},
         piece::{Hash, PIECE_BYTES, Piece},
         store::{Access, Store, path_of},
-        transaction::{INSTALLED_DIR, TransactionError},
+        transaction::TransactionError,
     },
     net::fs_store::FsFile,
 };
 
+/// Where the files of a manifest lie in a root, or may lie.
+#[derive(Debug, Clone)]
+pub(super) enum Places {
+    /// Under their paths in this folder.
+    Package(String),
+    Mirror(Site),
+}
+
 /// A folder from which pieces may be copied: it holds, or once held, the files of `manifest`.
 pub(super) struct Donor {
     root: Arc<Root>,
-    folder: String,
+    places: Places,
     manifest: Arc<Manifest>,
+}
+
+impl Places {
+    /// The path of `file` in the root's store.
+    pub(super) fn of(&self, file: &FileEntry) -> Option<String> {
+        match self {
+            Self::Package(folder) => Some(path_of(folder, file.path.as_str())),
+            Self::Mirror(site) => site.path(file.path.as_str()).map(|path| site.place(path)),
+        }
+    }
+
+    /// Whether anything is there. Blocks.
+    pub(super) fn exist_in(&self, root: &Root) -> bool {
+        let (Self::Package(top) | Self::Mirror(Site { top, .. })) = self;
+        root.library.store().metadata(top).is_ok_and(|found| found.is_some())
+    }
 }
 
 impl Shared {
@@ -31,11 +57,11 @@ impl Shared {
             for (name, local) in &*root.packages() {
                 let is_replaced = Arc::ptr_eq(&root, into) && name == folder;
                 if let Some(manifest) = local.manifest().filter(|_| is_replaced || self.allow.permits(&local.entry())) {
-                    donors.push(Donor {
-                        root: Arc::clone(&root),
-                        folder: name.clone(),
-                        manifest: Arc::clone(manifest),
-                    });
+                    let places = match &local.content {
+                        Content::Sent(mirror, _) => Places::Mirror(mirror.site.clone()),
+                        _ => Places::Package(name.clone()),
+                    };
+                    donors.push(Donor { root: Arc::clone(&root), places, manifest: Arc::clone(manifest) });
                 }
             }
         }
@@ -43,10 +69,10 @@ impl Shared {
     }
 }
 
-/// Copies missing pieces from local files into the download in `folder` of `root`. Blocks.
+/// Copies missing pieces from local files into `download`, which replaces the files at `old` in `root`. Blocks.
 pub(super) fn fill(
     download: &mut DiskDownload,
-    (root, folder): (&Root, &str),
+    (root, old): (&Root, &[Places]),
     donors: &[Donor],
     job: &Job,
     keep_going: &dyn Fn() -> bool,
@@ -68,20 +94,14 @@ pub(super) fn fill(
         for file in donor.manifest.files() {
             let pieces: Vec<Piece> =
                 piece_hashes(file).iter().filter_map(|hash| wanted.get(hash)).flatten().copied().collect();
-            copier.copy(&donor.root, &path_of(&donor.folder, file.path.as_str()), pieces)?;
+            copier.copy(&donor.root, (&donor.places, file), pieces)?;
         }
     }
     // Also try the files at the same paths, even if no hash matched. They may be in no manifest. Or a file may have
     // grown beyond one piece, which changes the hash of its first piece.
-    for dir in [folder.to_owned(), path_of(folder, INSTALLED_DIR)] {
-        if root.library.store().metadata(&dir).is_ok_and(|found| found.is_some()) {
-            for (index, file) in manifest.files().iter().enumerate() {
-                copier.copy(
-                    root,
-                    &path_of(&dir, file.path.as_str()),
-                    manifest.pieces_of(index).map(Piece).collect(),
-                )?;
-            }
+    for places in old.iter().filter(|places| places.exist_in(root)) {
+        for (index, file) in manifest.files().iter().enumerate() {
+            copier.copy(root, (places, file), manifest.pieces_of(index).map(Piece).collect())?;
         }
     }
     Ok(())
@@ -106,13 +126,20 @@ struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    /// Tries to copy `pieces` from the file at `path`. Pieces that are missing or differ are left to be downloaded.
-    fn copy(&mut self, root: &Root, path: &str, mut pieces: Vec<Piece>) -> Result<(), LibraryError> {
+    /// Tries to copy `pieces` from `file` at `places`. Pieces that are missing or differ are left to be downloaded.
+    fn copy(
+        &mut self,
+        root: &Root,
+        (places, file): (&Places, &FileEntry),
+        mut pieces: Vec<Piece>,
+    ) -> Result<(), LibraryError> {
         pieces.retain(|piece| !self.download.have().contains(*piece));
         if pieces.is_empty() {
             return Ok(());
         }
-        let Ok(file) = root.library.store().open(path, Access::Read) else { return Ok(()) };
+        let Some(Ok(file)) = places.of(file).map(|path| root.library.store().open(&path, Access::Read)) else {
+            return Ok(());
+        };
         for piece in pieces {
             if !(self.keep_going)() {
                 return Ok(());

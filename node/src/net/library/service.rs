@@ -19,7 +19,7 @@ use super::{
     held::Held,
     jobs::{Kind, Pushed},
     lock,
-    receiving::TERMS_QUESTION,
+    receiving::MIRRORS_QUESTION,
     root::{Content, Fault, Purpose, Root},
     send::LINKS_QUESTION,
     source::BlobKind,
@@ -56,17 +56,16 @@ impl Shared {
     }
 
     /// The response to a catalog request of `peer`. Questions that older nodes do not know use the same message: for a
-    /// package's authors, path, remark, changes or anchors, and whether link lists and terms are carried out.
+    /// package's authors, path, remark or anchors, and whether link lists and mirrors are known.
     pub(super) async fn catalog_response(&self, peer: &PeerId, digest: [u8; 32]) -> Option<Vec<u8>> {
         if digest == LINKS_QUESTION {
             return cfg!(unix).then(Vec::new);
         }
-        if digest == TERMS_QUESTION {
+        if digest == MIRRORS_QUESTION {
             return Some(Vec::new());
         }
         let request = PackageId(digest);
         let known = self.own_catalog(digest).or_else(|| self.authors_blob(request));
-        let known = known.or_else(|| self.changes_blob(peer, request));
         match known.or_else(|| self.place_blob(peer, request)).or_else(|| self.remark_blob(peer, request)) {
             None => self.anchors_blob(request).await,
             known => known,

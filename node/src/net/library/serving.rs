@@ -236,10 +236,13 @@ impl Shared {
                         let bytes = self.spawn_blocking(encode).await.map_err(io::Error::other)?;
                         send_blob(id, &bytes, answers).await;
                     }
-                    None => match self.attributes_blob(package).await {
-                        Some(bytes) => send_blob(id, &bytes, answers).await,
-                        None => Answer::Gone(id).put(&mut out),
-                    },
+                    None => {
+                        match self.attributes_blob(package).await.or_else(|| self.sending_blob(&session.peer, package))
+                        {
+                            Some(bytes) => send_blob(id, &bytes, answers).await,
+                            None => Answer::Gone(id).put(&mut out),
+                        }
+                    }
                 },
                 Ask::Follow(id, package) => match self.held(package) {
                     Some(held) if !lock(follows).is_full() => {

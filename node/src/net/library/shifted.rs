@@ -11,12 +11,12 @@ use banyan_gossip::PeerId;
 use banyan_library::unstable::{ANCHOR_BYTES, Versions, anchor, search};
 use tokio::time::timeout;
 
-use super::{Job, LibraryError, Root, Shared, disk::DiskDownload, held::Opened, source::BlobKind};
+use super::{Job, LibraryError, Root, Shared, disk::DiskDownload, held::Opened, reuse::Places, source::BlobKind};
 use crate::library::{
     catalog::CATALOG_BYTES_MAX,
     manifest::{Manifest, PackageId},
     piece::{PIECE_BYTES, Piece},
-    store::{Access, Store, path_of},
+    store::{Access, Metadata, Store},
     transaction::TransactionError,
 };
 
@@ -62,25 +62,29 @@ impl Shared {
         self.spawn_blocking(read).await.ok()
     }
 
-    /// Copies into `download` the missing pieces that lie elsewhere in the same file of the version in `folder`. `peers`
+    /// Copies into `download` the missing pieces that lie elsewhere in the same file of the version at `old`. `peers`
     /// are asked for the anchors only if there is such a file.
     pub(super) async fn reuse_shifted(
         self: &Arc<Self>,
         job: &Arc<Job>,
-        (root, folder): (&Arc<Root>, &str),
+        (root, old): (&Arc<Root>, Places),
         mut download: DiskDownload,
         peers: Vec<PeerId>,
     ) -> Result<DiskDownload, LibraryError> {
         let manifest = Arc::clone(download.manifest());
-        let Some(old) = root.packages().get(folder).and_then(|local| local.manifest().cloned()) else {
-            return Ok(download);
+        let lacks_several = |file: &usize| {
+            manifest.pieces_of(*file).filter(|piece| !download.have().contains(Piece(*piece))).count() > 1
         };
-        let may_have_moved = |file: &usize| {
-            let missing = manifest.pieces_of(*file).filter(|piece| !download.have().contains(Piece(*piece)));
-            missing.count() > 1
-                && old.file(&manifest.files()[*file].path).is_some_and(|it| it.size > PIECE_BYTES.into())
+        let files = (0..manifest.files().len()).filter(lacks_several);
+        let mut files: Vec<(usize, String)> =
+            files.filter_map(|file| Some((file, old.of(&manifest.files()[file])?))).collect();
+        let at = Arc::clone(root);
+        let keep_large = move || {
+            let is_large = |found: Metadata| found.size > PIECE_BYTES.into();
+            files.retain(|(_, path)| at.library.store().metadata(path).is_ok_and(|found| found.is_some_and(is_large)));
+            Ok(files)
         };
-        let files: Vec<usize> = (0..manifest.files().len()).filter(may_have_moved).collect();
+        let files = self.blocking(keep_large).await?;
         if files.is_empty() {
             return Ok(download);
         }
@@ -95,13 +99,13 @@ impl Shared {
         };
         let asked = self.stop.run_until_cancelled(job.cancelled.run_until_cancelled(ask)).await;
         let Some(bytes) = asked.flatten().flatten() else { return Ok(download) };
-        let (root, folder, job, stop) = (Arc::clone(root), folder.to_owned(), Arc::clone(job), self.stop.clone());
+        let (root, job, stop) = (Arc::clone(root), Arc::clone(job), self.stop.clone());
         self.blocking(move || {
             let sums = bytes.as_chunks().0.iter().map(|bytes| u64::from_be_bytes(*bytes));
             let anchors: BTreeMap<u32, u64> = anchored(&manifest).map(|piece| piece.0).zip(sums).collect();
             let keep_going = || !job.cancel.is_cancelled() && !stop.is_cancelled();
-            for file in files {
-                let (store, path) = (root.library.store(), path_of(&folder, manifest.files()[file].path.as_str()));
+            for (file, path) in files {
+                let store = root.library.store();
                 let (Ok(old), Ok(Some(found))) = (store.open(&path, Access::Read), store.metadata(&path)) else {
                     continue;
                 };

@@ -1,6 +1,7 @@
 //! Owner-only files and folders, and free disk space.
 
 use std::{
+    collections::BTreeSet,
     ffi::{OsStr, OsString},
     fs::{self, File, OpenOptions},
     io::{self, Write},
@@ -106,7 +107,7 @@ pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
 pub(crate) fn identity(metadata: &fs::Metadata) -> Identity {
     let changed_ns = metadata.ctime().saturating_mul(1_000_000_000).saturating_add(metadata.ctime_nsec());
     Identity {
-        mode: metadata.mode() & 0o777,
+        mode: metadata.mode() & 0o1777,
         device: metadata.dev(),
         inode: metadata.ino(),
         names: metadata.nlink(),
@@ -133,6 +134,46 @@ pub(crate) fn open_plain(path: &Path) -> io::Result<File> {
 /// Fills `buffer` from `offset` of `file`, which no other thread reads.
 pub(crate) fn read_exact_at(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
     file.read_exact_at(buffer, offset)
+}
+
+/// Whether the `bytes` bytes from `offset` lie in a hole of `file`, and so need not be read. Short ranges are not looked up.
+#[cfg(any(target_os = "linux", target_os = "macos", target_os = "freebsd"))]
+pub(crate) fn is_hole(file: &File, offset: u64, bytes: usize) -> bool {
+    /// Reading less costs no more than asking.
+    const BYTES_MIN: usize = 64 * 1024;
+    if bytes < BYTES_MIN {
+        return false;
+    }
+    let end = offset.saturating_add(bytes as u64);
+    match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(offset)) {
+        Ok(data) => data >= end,
+        // No data follows, or the file ends before.
+        Err(rustix::io::Errno::NXIO) => file.metadata().is_ok_and(|metadata| metadata.len() >= end),
+        Err(_) => false,
+    }
+}
+
+/// Always `false`: this system does not tell where a file's holes are.
+#[cfg(not(any(target_os = "linux", target_os = "macos", target_os = "freebsd")))]
+pub(crate) const fn is_hole(_: &File, _offset: u64, _bytes: usize) -> bool {
+    false
+}
+
+/// The inode numbers of the files that a process has mapped so that it can write to them, as far as `/proc` shows this
+/// user. Such writes need not give a file a new date.
+pub(crate) fn mapped_for_writing() -> BTreeSet<u64> {
+    let mut inodes = BTreeSet::new();
+    for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        let maps = fs::read(process.path().join("maps")).unwrap_or_default();
+        for line in String::from_utf8_lossy(&maps).lines().filter(|line| !line.ends_with(" (deleted)")) {
+            // The fields are the addresses, the rights, the offset, the device and the inode.
+            let mut fields = line.split_ascii_whitespace().skip(1);
+            if matches!(fields.next().map(str::as_bytes), Some([_, b'w', _, b's'])) {
+                inodes.extend(fields.nth(2).and_then(|inode| inode.parse::<u64>().ok()));
+            }
+        }
+    }
+    inodes
 }
 
 #[cfg(test)]

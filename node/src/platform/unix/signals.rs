@@ -32,7 +32,7 @@ impl Signals {
     pub(crate) async fn next(&mut self) -> Signal {
         tokio::select! {
             _ = self.interrupt.recv() => Signal::End,
-            _ = self.terminate.recv() => Signal::End,
+            _ = self.terminate.recv() => Signal::Terminate,
             Some(()) = async { self.hangup.as_mut()?.recv().await } => Signal::Hangup,
         }
     }

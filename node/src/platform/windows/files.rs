@@ -4,6 +4,7 @@
 //! created elsewhere gets its own list.
 
 use std::{
+    collections::BTreeSet,
     env,
     ffi::{OsStr, OsString},
     fs::{self, File, OpenOptions},
@@ -138,6 +139,16 @@ pub(crate) fn read_exact_at(file: &File, offset: u64, buffer: &mut [u8]) -> io::
     let mut file = file;
     file.seek(SeekFrom::Start(offset))?;
     file.read_exact(buffer)
+}
+
+/// Always `false`: holes are read like data here.
+pub(crate) const fn is_hole(_: &File, _offset: u64, _bytes: usize) -> bool {
+    false
+}
+
+/// Empty: Windows does not tell which files are mapped.
+pub(crate) const fn mapped_for_writing() -> BTreeSet<u64> {
+    BTreeSet::new()
 }
 
 #[cfg(test)]

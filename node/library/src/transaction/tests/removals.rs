@@ -1,43 +1,66 @@
-//! What an update by a sending removes, keeps and refuses.
+//! Updates of mirrors: what they remove, keep and refuse, also after a crash.
 
 use super::*;
 use crate::{
     attributes::Attributes,
     changes::{Changes, Doubt, Refusal, Removal, Terms},
+    link_list::{LINK_LIST, Link, LinkList},
     store::sim::{Fault, Keep, What},
+    transaction::mirror::{OLD_COPIES_MAX, Site, Survey, old_name},
 };
 
-/// A sending whose files hold their own paths.
-fn sending(paths: &[&str]) -> Origin {
-    let files = paths.iter().map(|path| ((*path).to_owned(), path.as_bytes().to_vec()));
+/// A sending from words: `path=content`, or a path that is its own content.
+fn sending(words: &[&str]) -> Origin {
+    let files = words.iter().map(|word| word.split_once('=').unwrap_or((word, word)));
+    let files = files.map(|(path, content)| (path.to_owned(), content.as_bytes().to_vec()));
     Origin::of(files.chain([("version.ini".to_owned(), b"name=p\nversion=sent-by-abcdefgh\n".to_vec())]).collect())
 }
 
-/// Pushes `origin` from the source with the number `source`.
+/// Pushes `origin` from the source with the number `source`. Paths that fail count as a failure of the disk.
 fn send(
     library: &Arc<Library<SimStore>>,
     origin: &Origin,
     removal: Removal,
     source: u64,
 ) -> Result<Result<Changes, Refusal>, TransactionError> {
-    let files = origin.manifest.files().iter().map(|_| None);
-    let attributes = Attributes::of_sending(files, std::iter::empty(), true);
-    let mut download = fetch(library, origin, &mut Vec::new())?;
-    download.set_attributes(&attributes.with_terms(Terms { removal, source, serial: 0 }).into_pushed())?;
-    let approval = match library.review("p", &origin.manifest)? {
-        Ok(approval) => approval,
-        Err(refusal) => {
-            drop(download);
-            return library.abandon("p").map(|()| Err(refusal));
-        }
+    let manifest = Arc::clone(&origin.manifest);
+    let attributes = Attributes::of_sending(manifest.files().iter().map(|_| None), std::iter::empty(), true);
+    let attributes = attributes.with_terms(Terms { removal, source, serial: 0 }).into_pushed();
+    let site = Site { top: "p".to_owned(), inner: String::new() };
+    let earlier = library.mirrors()?.pop().map_or_else(|| library.former_mirror("p"), |it| Ok(Some(it)))?;
+    let (at, mut survey) = ((&site, earlier.as_ref()), Survey::default());
+    let in_place = library.files_in_place(at, &manifest, &mut survey, &mut |_| true)?;
+    library.rebase("w", &manifest)?;
+    let mut download = library.download_for_mirror("w", Arc::clone(&manifest), in_place.keys().copied().collect())?;
+    for piece in download.have().missing().collect::<Vec<_>>() {
+        download.write_piece(Instant::now(), piece, origin.piece(piece))?;
+    }
+    let made = download.seal()?;
+    let receipt = Receipt { manifest, title: None, authors: Vec::new(), attributes: Some(attributes) };
+    let update = match library.plan(at, (&receipt, made), (&mut survey, Some(&in_place)), &mut |_| true)? {
+        Ok(update) => update,
+        Err(refusal) => return Ok(Err(refusal)),
     };
-    let changes = approval.changes();
-    download.approve(approval);
-    download.commit(None, &Cancel::default()).map(|()| Ok(changes))
+    let changes = update.changes();
+    let applied = download.commit_update(update)?;
+    if applied.faults == Listing::default() { Ok(Ok(changes)) } else { Err(TransactionError::Broken) }
 }
 
 fn holds(disk: &SimStore, paths: &[&str]) -> Vec<bool> {
     paths.iter().map(|path| disk.metadata(&format!("p/{path}")).expect("looks").is_some()).collect()
+}
+
+/// The files below `dir`, as `path=content`.
+fn files(disk: &SimStore, dir: &str) -> String {
+    let mut all = Vec::new();
+    let mut visit = |path: &str, kind| {
+        if kind == crate::store::Kind::File {
+            all.push(format!("{}={}", &path[dir.len() + 1..], String::from_utf8_lossy(&read(disk, path).expect("is"))));
+        }
+        Ok(())
+    };
+    crate::store::walk(disk, dir, &mut visit).expect("walks");
+    all.join(" ")
 }
 
 #[test]
@@ -57,35 +80,124 @@ fn leftovers_stay_until_they_are_deleted_and_users_files_stay_for_good() {
     assert_eq!(holds(&disk, &["a", "d/b", "e", "d/c", "d/mine", "x"]), [false, false, false, true, true, true]);
 }
 
+/// Stops `next` at every operation, cuts the power in several ways, and expects the files `before` or `after`.
+fn crash_everywhere(base: &SimStore, (next, removal): (&Origin, Removal), after: &str) {
+    base.settle();
+    let before = files(base, "p");
+    for at in 0.. {
+        let disk = base.fork();
+        let library = open(&disk);
+        disk.plan(Fault { at: disk.operations() + at, what: What::StopAfter });
+        let is_done = send(&library, next, removal, 1).is_ok();
+        for keep in [Keep::None, Keep::All, Keep::Names, Keep::Random(at), Keep::Random(!at)] {
+            let disk = disk.lose_power(keep);
+            let library = open(&disk);
+            let is_new = library.mirrors().expect("reads").iter().any(|it| it.receipt.manifest == next.manifest);
+            assert_eq!(files(&disk, "p"), if is_new { after } else { &before }, "{removal:?} {at} {keep:?}");
+            assert!(is_new || !is_done, "{removal:?} {at} {keep:?}");
+        }
+        if is_done {
+            break;
+        }
+    }
+}
+
 #[test]
 fn crash_at_any_step_removes_exactly_what_the_commit_would() {
     let base = SimStore::new();
-    for (paths, removal) in [(&["left/over", "a"][..], Removal::Guarded), (&["a", "d/b"], Removal::Never)] {
+    for (paths, removal) in [(&["left/over=1", "a=2"][..], Removal::Guarded), (&["a=2", "d/b=3"], Removal::Never)] {
         send(&open(&base), &sending(paths), removal, 1).expect("works").expect("is taken");
     }
-    write(&base, "p/mine", b"mine");
-    base.settle();
-    let (next, paths) = (sending(&["a", "new"]), ["mine", "a", "left/over", "d/b", "new"]);
+    write(&base, "p/mine", b"4");
     for (removal, after) in [
-        (Removal::Never, [true, true, true, true, true]),
-        (Removal::Guarded, [true, true, true, false, true]),
-        (Removal::Allowed, [true, true, false, false, true]),
+        (Removal::Never, "a=2 d/b=3 left/over=1 mine=4 new=5"),
+        (Removal::Guarded, "a=2 left/over=1 mine=4 new=5"),
+        (Removal::Allowed, "a=2 mine=4 new=5"),
     ] {
-        for at in 0.. {
-            let disk = base.fork();
-            let library = open(&disk);
-            disk.plan(Fault { at: disk.operations() + at, what: What::StopAfter });
-            let is_done = send(&library, &next, removal, 1).is_ok();
-            for keep in [Keep::None, Keep::All, Keep::Random(at)] {
-                let disk = disk.lose_power(keep);
-                let is_new = open(&disk).owned("p").expect("looks") == Some(next.id());
-                let expected = if is_new { after } else { [true, true, true, true, false] };
-                assert_eq!(holds(&disk, &paths), expected, "{removal:?} {at} {keep:?}");
-                assert!(is_new || !is_done, "{removal:?} {at} {keep:?}");
-            }
-            if is_done {
-                break;
-            }
+        crash_everywhere(&base, (&sending(&["a=2", "new=5"]), removal), after);
+    }
+}
+
+#[test]
+fn crash_at_any_step_of_changes_of_kind_loses_no_edit() {
+    let base = SimStore::new();
+    let first = sending(&["edited=1", "file=2", "dir/a=3", "used/a=4", "same=5", "newer=6"]);
+    send(&open(&base), &first, Removal::Guarded, 1).expect("works").expect("is taken");
+    write(&base, "p/edited", b"mine");
+    write(&base, "p/used/mine", b"mine");
+    let next = sending(&["edited=1", "file/deep/a=7", "dir=8", "used=9", "same=5", "newer=0"]);
+    let after = "dir=8 edited=1 edited.old=mine file/deep/a=7 newer=0 same=5 used=9 used.old/mine=mine";
+    crash_everywhere(&base, (&next, Removal::Allowed), after);
+}
+
+#[test]
+fn crash_at_any_step_leaves_a_former_mirror_a_package_or_plain_files() {
+    let base = with_package(&sending(&["a=1", "b=2", "c=3"]), false);
+    write(&base, "p/mine", b"4");
+    crash_everywhere(&base, (&sending(&["a=1", "b=5"]), Removal::Guarded), "a=1 b=5 mine=4");
+}
+
+#[test]
+fn work_between_a_crash_and_the_restart_is_kept() {
+    let base = SimStore::new();
+    send(&open(&base), &sending(&["a=1", "b=2", "c=3"]), Removal::Guarded, 1).expect("works").expect("is taken");
+    let next = sending(&["a=4", "b=2"]);
+    for at in 0.. {
+        let disk = base.fork();
+        let library = open(&disk);
+        disk.plan(Fault { at: disk.operations() + at, what: What::StopAfter });
+        let is_done = send(&library, &next, Removal::Guarded, 1).is_ok();
+        let disk = disk.lose_power(Keep::All);
+        ["p/a", "p/c"].iter().for_each(|path| write(&disk, path, b"x"));
+        send(&open(&disk), &next, Removal::Guarded, 1).expect("works").expect("is taken");
+        assert_eq!(files(&disk, "p"), "a=4 a.old=x b=2 c=x", "{at}");
+        if is_done {
+            break;
         }
+    }
+}
+
+#[test]
+fn changes_that_leave_size_and_date_as_they_were_are_neither_replaced_nor_removed() {
+    let disk = SimStore::new();
+    let library = open(&disk);
+    send(&library, &sending(&["a=1", "b=2"]), Removal::Guarded, 1).expect("works").expect("is taken");
+    for path in ["p/a", "p/b"] {
+        disk.write_keeping_time(path, b"x");
+    }
+    send(&library, &sending(&["a=3"]), Removal::Allowed, 1).expect("works").expect("is taken");
+    assert_eq!(files(&disk, "p"), "a=3 a.old=x b=x");
+}
+
+#[test]
+fn old_copies_are_bounded_and_none_is_lost() {
+    let disk = SimStore::new();
+    let (library, origin) = (open(&disk), sending(&["a=sent"]));
+    for number in 1..=OLD_COPIES_MAX + 1 {
+        send(&library, &origin, Removal::Guarded, 1).expect("works").expect("is taken");
+        write(&disk, "p/a", &[number as u8]);
+    }
+    assert!(send(&library, &origin, Removal::Guarded, 1).is_err());
+    assert_eq!(read(&disk, "p/a"), Some(vec![OLD_COPIES_MAX as u8 + 1]));
+    assert!((1..=OLD_COPIES_MAX).all(|number| read(&disk, &old_name("p/a", number)) == Some(vec![number as u8])));
+}
+
+#[test]
+fn links_of_a_sending_outlive_every_crash_and_never_pass_for_the_users() {
+    let with_links = |links: Vec<(&str, Link)>| {
+        let list = LinkList(links.into_iter().map(|(path, link)| (path.to_owned(), link)).collect());
+        let mut files = sending(&["data"]).files;
+        files.insert(LINK_LIST.to_owned(), list.encode());
+        Origin::of(files)
+    };
+    let data = || Link::Hard("data".parse().expect("valid"));
+    let base = SimStore::new();
+    let first = with_links(vec![("aux", Link::Folder), ("aux/a", data()), ("nul", data())]);
+    send(&open(&base), &first, Removal::Guarded, 1).expect("works").expect("is taken");
+    let second = with_links(vec![("con", Link::Folder), ("con/b", data()), ("nul", data())]);
+    crash_everywhere(&base, (&second, Removal::Guarded), "con/b=data data=data nul=data");
+    // A link replaces no file, and the simulated disk has no symbolic links.
+    for unfit in [("data", Link::Folder), ("data/below", Link::Folder), ("a", Link::Symbolic("b".to_owned()))] {
+        assert!(send(&open(&base.fork()), &with_links(vec![unfit]), Removal::Allowed, 1).is_err());
     }
 }

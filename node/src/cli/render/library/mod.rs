@@ -12,7 +12,7 @@ use super::{
 use crate::{
     cli::exit::one_line,
     views::library::{ExplainView, JobView, JobsView, LibraryView, PackageView, SourceView, TitleView, VersionView},
-    views::sending::{FileCounts, JobReport, ReceiverView},
+    views::sending::{ChangeView, FileCounts, JobReport, ReceiverView, SkippedView},
 };
 
 /// Number of digits of a package id shown in tables.
@@ -162,7 +162,7 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
                 source.label.clone().unwrap_or_else(|| short(&source.peer_id).to_owned()),
                 amount(source.bytes),
                 rate(source.rate),
-                if is_sending(job) { delivery(source, str::to_owned) } else { source.state.clone() },
+                if is_sending(job) { delivery(source, None, is_dry_run(job)) } else { source.state.clone() },
             ]
         };
         let rows: Vec<_> = job.sources.iter().map(row).collect();
@@ -173,40 +173,55 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
     text
 }
 
-/// The outcome of a push at each target, and the job's note. `place` maps a target's package folder to the path of the sent file.
-pub(crate) fn deliveries(style: Style, report: &JobReport, place: impl Fn(&str) -> String) -> String {
+/// The outcome of a sending at each target, its changes, and the job's note.
+pub(crate) fn deliveries(style: Style, report: &JobReport) -> String {
     let job = &report.job;
-    let row = |target: &SourceView| {
-        vec![target.label.clone().unwrap_or_else(|| short(&target.peer_id).to_owned()), delivery(target, &place)]
+    let row = |(target, receiver): (&SourceView, &ReceiverView)| {
+        vec![receiver_name(receiver).to_owned(), delivery(target, receiver.path.as_deref(), report.dry_run)]
     };
-    let mut rows: Vec<_> = job.sources.iter().map(row).collect();
+    let mut rows: Vec<_> = job.sources.iter().zip(&report.receivers).map(row).collect();
     rows.sort();
     let note = job.note.as_ref().map(|note| one_line(note) + "\n").unwrap_or_default();
-    table(style, &["NODE", "OUTCOME"], &rows) + &changes(&report.receivers) + &note
+    table(style, &["NODE", "OUTCOME"], &rows) + &changes(report) + &note
 }
 
-/// What a sending has changed, with one line for all `receivers` that have the same counts.
-pub(crate) fn changes(receivers: &[ReceiverView]) -> String {
-    let mut groups: BTreeMap<FileCounts, Vec<&str>> = BTreeMap::new();
-    for receiver in receivers {
+fn receiver_name(receiver: &ReceiverView) -> &str {
+    receiver.label.as_deref().unwrap_or(short(&receiver.peer_id))
+}
+
+/// What a sending has changed and left out. Receivers with the same changes share their lines.
+pub(crate) fn changes(report: &JobReport) -> String {
+    let mut groups: BTreeMap<(FileCounts, &[ChangeView]), Vec<&str>> = BTreeMap::new();
+    for receiver in &report.receivers {
         if let Some(files) = receiver.files {
-            groups.entry(files).or_default().push(receiver.label.as_deref().unwrap_or(short(&receiver.peer_id)));
+            groups.entry((files, &receiver.would)).or_default().push(receiver_name(receiver));
         }
     }
-    let line = |(FileCounts { added, changed, removed, kept }, mut names): (FileCounts, Vec<&str>)| {
+    let mut lines = Vec::new();
+    for ((FileCounts { added, changed, removed, kept }, would), mut names) in groups {
         names.sort_unstable();
         let kept = if kept > 0 { format!(", {kept} kept") } else { String::new() };
-        format!("files at {}: {added} added, {changed} changed, {removed} removed{kept}\n", one_line(&names.join(", ")))
-    };
-    groups.into_iter().map(line).collect()
+        let lead = if report.dry_run { "dry run" } else { "files" };
+        let names = one_line(&names.join(", "));
+        lines.push(format!("{lead} at {names}: {added} added, {changed} changed, {removed} removed{kept}\n"));
+        lines.extend(would.iter().map(|it| format!("  {:<7} {}\n", one_line(&it.change), one_line(&it.path))));
+    }
+    for SkippedView { path, reason } in &report.skipped {
+        lines.push(one_line(&format!("left out {path}: {reason}")) + "\n");
+    }
+    lines.concat()
 }
 
-/// How far a sending has come at `target`.
-fn delivery(target: &SourceView, place: impl Fn(&str) -> String) -> String {
+/// How far a sending has come at `target`, where it lies at `path`.
+fn delivery(target: &SourceView, path: Option<&str>, is_dry_run: bool) -> String {
     match target.state.split_once(": ").unwrap_or((&target.state, "")) {
-        ("done", "") => "has it".to_owned(),
-        ("done", folder) => format!("has it: {}", place(folder)),
-        ("done, in its inbox", file) => format!("has it: {file}"),
+        ("done" | "done, in its inbox", folder) => {
+            let has = if is_dry_run { "would have it" } else { "has it" };
+            match path.unwrap_or(folder) {
+                "" => has.to_owned(),
+                path => format!("{has}: {path}"),
+            }
+        }
         ("refused", "it has no library") => "has no library".to_owned(),
         ("refused", reason) => format!("refuses: {reason}"),
         ("lost", _) if target.peer_id.is_empty() => "is not known: off for long, or mistyped".to_owned(),
@@ -219,6 +234,10 @@ fn delivery(target: &SourceView, place: impl Fn(&str) -> String) -> String {
 /// Whether `job` is that of a `banyan send` at this node.
 fn is_sending(job: &JobView) -> bool {
     job.kind == "push" && job.version.as_deref().and_then(Sender::of_version).is_some()
+}
+
+fn is_dry_run(job: &JobView) -> bool {
+    job.version.as_deref().and_then(Sender::of_version).is_some_and(|sender| sender.of_dry_run().is_some())
 }
 
 /// Why a job is not faster.

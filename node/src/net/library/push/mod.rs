@@ -178,11 +178,12 @@ impl Push {
             targets => ahead_bytes(bytes, targets),
         };
         let offers = Offers::new(self.manifest.piece_sizes(), ahead_bytes, self.pending());
-        lock(&self.shared.state).pushes.insert(self.job.package, offers);
+        lock(&self.shared.state).pushes.insert(self.manifest.id(), offers);
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
         let result = self.follow(&events, &mut inbox).await;
         drop(inbox);
         let mut served = Vec::new();
+        let mut answered = Vec::new();
         for (peer, target) in self.targets.iter_mut().filter(|(_, target)| target.commands.is_some()) {
             if result.is_err() && target.can_succeed() {
                 target.send_command(Command::Withdraw(self.job.id));
@@ -190,17 +191,26 @@ impl Push {
             target.send_command(Command::Detach(self.job.id));
             target.commands = None;
             served.extend(target.is_done().then_some(*peer));
+            // One that has failed may have changed some files.
+            if target.caveat.is_none()
+                && matches!(target.state, State::Reported(PushState::Done | PushState::Failed(_)))
+            {
+                answered.push(*peer);
+            }
         }
-        if let Some(offers) = lock(&self.shared.state).pushes.remove(&self.job.package) {
+        if let Some(offers) = lock(&self.shared.state).pushes.remove(&self.manifest.id()) {
             self.targets.iter_mut().for_each(|(peer, target)| target.bytes = offers.have_bytes(peer));
         }
         if self.asks_for_paths {
-            let (paths, changes) = (self.ask_for_paths(&served), self.ask_for_changes(&served));
-            let (paths, changes) = join(paths, changes).await;
-            for ((peer, answers), changes) in paths.into_iter().zip(changes) {
+            let (paths, outcomes) = join(self.ask_for_paths(&served), self.ask_for_outcomes(&answered)).await;
+            for (peer, answers) in paths {
                 if let Some(target) = self.targets.get_mut(&peer) {
                     (target.place, target.remark) = answers;
-                    target.changes = changes;
+                }
+            }
+            for (peer, outcome) in answered.into_iter().zip(outcomes) {
+                if let Some(target) = self.targets.get_mut(&peer) {
+                    target.outcome = outcome;
                 }
             }
         }
@@ -209,7 +219,7 @@ impl Push {
 
     /// Asks the `served` targets where they have stored the package, and what had to make way.
     async fn ask_for_paths(&self, served: &[PeerId]) -> Vec<(PeerId, (Option<String>, Option<String>))> {
-        let (shared, package) = (&self.shared, self.job.package);
+        let (shared, package) = (&self.shared, self.manifest.id());
         let text = |peer, what| async move {
             let bytes = timeout(PATH_TIMEOUT, shared.question(peer, what)).await.ok()??.ok()?;
             String::from_utf8(bytes).ok().filter(|text| text.len() <= PATH_BYTES_MAX)
@@ -226,7 +236,7 @@ impl Push {
         // Each target then appears in about the same number of offers.
         let others = self.targets.range(peer..).skip(1).chain(self.targets.range(..peer));
         let offer = Offer {
-            package: self.job.package,
+            package: self.manifest.id(),
             name: self.job.name.clone(),
             version: self.job.version.clone(),
             install: self.activate_when.is_some(),
@@ -294,14 +304,14 @@ impl Push {
         let targets: Vec<PeerId> =
             self.targets.iter().filter(|(_, it)| it.can_succeed()).map(|(peer, _)| *peer).collect();
         let far = Surroundings { me: self.shared.me, peers, pusher: None }.exempt(&targets);
-        if let Some(offers) = lock(&self.shared.state).pushes.get_mut(&self.job.package) {
+        if let Some(offers) = lock(&self.shared.state).pushes.get_mut(&self.manifest.id()) {
             far.into_iter().for_each(|peer| offers.exempt(Instant::now(), peer));
         }
     }
 
     fn give_up_lost(&mut self) {
         let mut state = lock(&self.shared.state);
-        let mut offers = state.pushes.get_mut(&self.job.package);
+        let mut offers = state.pushes.get_mut(&self.manifest.id());
         for (peer, target) in self.targets.iter_mut().filter(|(_, target)| target.is_pending()) {
             if target.away_since.is_some_and(|since| since.elapsed() > LOST_AFTER) {
                 target.state = State::Lost;
@@ -315,7 +325,7 @@ impl Push {
     /// Offers more pieces to the targets.
     fn offer_pieces(&self) {
         let mut state = lock(&self.shared.state);
-        if let Some(offers) = state.pushes.get_mut(&self.job.package)
+        if let Some(offers) = state.pushes.get_mut(&self.manifest.id())
             && std::iter::from_fn(|| offers.poll_offer(Instant::now())).count() > 0
         {
             self.shared.news.send_replace(());
@@ -325,7 +335,7 @@ impl Push {
     fn on_event(&mut self, peer: PeerId, event: SourceEvent) {
         let Some(target) = self.targets.get_mut(&peer) else { return };
         let mut state = lock(&self.shared.state);
-        let Some(offers) = state.pushes.get_mut(&self.job.package) else { return };
+        let Some(offers) = state.pushes.get_mut(&self.manifest.id()) else { return };
         let now = Instant::now();
         match event {
             SourceEvent::Push(said) => {
@@ -419,7 +429,7 @@ impl Push {
 
     fn report_progress(&self) {
         let state = lock(&self.shared.state);
-        let offers = state.pushes.get(&self.job.package);
+        let offers = state.pushes.get(&self.manifest.id());
         let whole = self.manifest.bytes();
         let view = |(peer, target): (&PeerId, &Target)| {
             let peer_id = peer.to_string();

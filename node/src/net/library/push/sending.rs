@@ -7,12 +7,9 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Changes;
+use banyan_library::unstable::{Change, raw_names::shown};
 use futures::future::join_all;
-use tokio::{
-    sync::mpsc,
-    time::{sleep, timeout},
-};
+use tokio::{sync::mpsc, time::sleep};
 
 use super::{
     Push, TARGETS_MAX,
@@ -21,23 +18,30 @@ use super::{
 use crate::library::wire::PushState;
 use crate::net::library::{
     Job, LibraryError, Shared, lock,
-    receiving::changes_id,
+    receiving::Outcome,
     send::{Clearance, Known, Sending, Standing},
-    source::{BlobKind, SourceEvent},
+    source::SourceEvent,
 };
 use crate::views::{
     library::SourceView,
-    sending::{FileCounts, ReceiverView},
+    sending::{ChangeView, FileCounts, ReceiverView, SkippedView},
 };
 
 /// The interval between checks for nodes that have come on.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// Timeout for a target to tell its changes.
-const CHANGES_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of times that a sending begins again without files that have changed. Each time drops all that have by then.
+const REPACKS_MAX: usize = 16;
+/// Maximum number of further rounds for targets that have the sending, but have not said so of this command.
+const CONFIRMATIONS_MAX: usize = 2;
+/// Maximum number of skipped paths that a job lists.
+const SKIPPED_LISTED_MAX: usize = 1000;
+/// The reason given for a target whose identity two machines have.
+const TWINS: &str = "two machines have its identity, and at most one was reached: its data directory was copied; \
+                     on the clone, stop the node and remove the file `identity` there";
 
 impl Shared {
     /// Carries out the job of a sending, and ends it.
-    pub(in crate::net::library) async fn run_sending(self: Arc<Self>, job: Arc<Job>, sending: Arc<Sending>) {
+    pub(in crate::net::library) async fn run_sending(self: Arc<Self>, job: Arc<Job>, mut sending: Arc<Sending>) {
         let had_it = |peer| (peer, Target::new(State::Reported(PushState::Done), None));
         let mut push = Push {
             shared: Arc::clone(&self),
@@ -51,18 +55,77 @@ impl Shared {
             barrier_open: false,
             sending: Some(Arc::clone(&sending)),
         };
-        let result = push.rounds(&sending).await;
+        let mut result = push.rounds(&sending).await;
+        for _ in 0..REPACKS_MAX {
+            if result.is_ok() || !sending.parcel.can_go_on() || push.job.cancelled.is_cancelled() {
+                break;
+            }
+            match self.repack(&sending).await {
+                Ok(next) => sending = next,
+                Err(error) => {
+                    result = Err(error);
+                    break;
+                }
+            }
+            push.begin_again(&sending);
+            result = push.rounds(&sending).await;
+        }
+        if result.is_ok() && !sending.parcel.skipped.is_empty() {
+            let count = sending.parcel.skipped.len();
+            let files = if count == 1 { "1 path was".to_owned() } else { format!("{count} paths were") };
+            result = Err(LibraryError::Changed(format!("{files} left out")));
+        }
         if result != Err(LibraryError::Unavailable) {
             self.forget(sending.saved.clone()).await;
         }
-        lock(&self.state).sendings.remove(&push.job.package);
+        lock(&self.state).sendings.remove(&push.manifest.id());
         self.refresh();
         push.end(result);
     }
 }
 
 impl Push {
+    /// Goes on with `sending`, which has fewer files than the one before, for the targets that lack that one.
+    fn begin_again(&mut self, sending: &Arc<Sending>) {
+        self.manifest = Arc::clone(&sending.parcel.manifest);
+        self.sending = Some(Arc::clone(sending));
+        self.targets.retain(|_, target| target.is_done());
+    }
+
+    /// Runs a round, as soon as few enough other sendings do. A target that tells of another command has joined the
+    /// offer to a job that had already read its terms and wishes, and is asked again.
+    async fn confirmed_round(&mut self) -> Result<(), LibraryError> {
+        let shared = Arc::clone(&self.shared);
+        let _permit = tokio::select! {
+            permit = shared.rounds.acquire() => permit,
+            () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
+            () = shared.stop.cancelled() => return Err(LibraryError::Unavailable),
+        };
+        let asked: Vec<PeerId> = self.pending().collect();
+        let mut rounds_left = CONFIRMATIONS_MAX;
+        loop {
+            let result = self.round().await;
+            let is_unconfirmed = |it: &Target| it.is_done() && it.caveat.is_none() && it.outcome.is_none();
+            let mut unconfirmed = asked.clone();
+            unconfirmed.retain(|peer| self.targets.get(peer).is_some_and(is_unconfirmed));
+            if unconfirmed.is_empty()
+                || rounds_left == 0
+                || !matches!(result, Ok(()) | Err(LibraryError::PushFailed(_)))
+            {
+                self.fail(&unconfirmed, "it does not confirm what it has done");
+                return result;
+            }
+            rounds_left -= 1;
+            for (_, target) in self.targets.iter_mut().filter(|(peer, _)| unconfirmed.contains(peer)) {
+                *target = Target::new(State::Offered, target.label.clone());
+            }
+        }
+    }
+
     async fn rounds(&mut self, sending: &Sending) -> Result<(), LibraryError> {
+        let skipped = sending.parcel.skipped.iter().take(SKIPPED_LISTED_MAX);
+        *lock(&self.job.skipped) =
+            skipped.map(|(path, reason)| SkippedView { path: shown(path), reason: reason.clone() }).collect();
         loop {
             let known = self.shared.known_nodes().await?;
             self.update_targets(sending, &known)?;
@@ -73,7 +136,14 @@ impl Push {
             let asked: Vec<PeerId> = self.pending().collect();
             if !asked.is_empty() {
                 self.job.set_phase("running", "pushing");
-                let result = self.round().await;
+                let result = self.confirmed_round().await;
+                let twins = self.shared.port.twins().await;
+                self.fail(&twins, TWINS);
+                let has_met_other_bytes =
+                    |it: &Target| it.reason().is_some_and(|it| it.ends_with("while it was being sent"));
+                if self.targets.values().any(has_met_other_bytes) {
+                    self.shared.distrust_hashes(sending);
+                }
                 if sending.parcel.has_links() {
                     // An older node that could not be asked before has taken the link list for a plain file.
                     let done = asked.iter().copied().filter(|peer| self.targets.get(peer).is_some_and(Target::is_done));
@@ -125,41 +195,21 @@ impl Push {
         self.attach(peer, events);
     }
 
-    /// Asks each of the `served` targets what the sending has changed there.
-    pub(super) async fn ask_for_changes(&self, served: &[PeerId]) -> Vec<Option<Changes>> {
+    /// Asks each of `targets` what this command has done there.
+    pub(super) async fn ask_for_outcomes(&self, targets: &[PeerId]) -> Vec<Option<Outcome>> {
         let ask = |peer: PeerId| async move {
             let serial = self.sending.as_ref()?.parcel.terms.serial;
-            let asked = self.shared.question(peer, BlobKind::Catalog(changes_id(self.job.package).0));
-            let bytes = timeout(CHANGES_TIMEOUT, asked).await.ok()??.ok()?;
-            let (told, changes): (u32, Changes) = ciborium::de::from_reader_with_recursion_limit(&bytes[..], 8).ok()?;
-            (told == serial).then_some(changes)
+            self.shared.outcome_at(peer, self.manifest.id()).await.filter(|outcome| outcome.serial == serial)
         };
-        join_all(served.iter().copied().map(ask)).await
+        join_all(targets.iter().copied().map(ask)).await
     }
 
     /// Updates the job's receivers, if this is the push of a sending. `views` has the targets, then the unknown choices.
     pub(super) fn report_receivers(&self, views: &[SourceView]) {
-        if self.sending.is_none() {
-            return;
-        }
+        let Some(sending) = &self.sending else { return };
         let mut targets = self.targets.values();
-        let receiver = |view: &SourceView| {
-            let target = targets.next();
-            let changes = target.and_then(|target| target.changes);
-            ReceiverView {
-                peer_id: view.peer_id.clone(),
-                label: view.label.clone(),
-                changed: if target.is_some_and(Target::is_done) { changes.map(|it| it.is_any()) } else { Some(false) },
-                files: changes.map(|Changes { added, changed, removed, kept, .. }| FileCounts {
-                    added,
-                    changed,
-                    removed,
-                    kept,
-                }),
-                needs_delete: target.is_some_and(Target::needs_delete),
-            }
-        };
-        *lock(&self.job.receivers) = views.iter().map(receiver).collect();
+        let inner = &sending.parcel.listing().place;
+        *lock(&self.job.receivers) = views.iter().map(|view| receiver_view(view, targets.next(), inner)).collect();
     }
 
     fn fail(&mut self, peers: &[PeerId], reason: &str) {
@@ -206,5 +256,41 @@ impl Push {
             return Err(LibraryError::TimedOut("the time is up".to_owned()));
         }
         sending.parcel.check()
+    }
+}
+
+/// The view of `target`, or of a choice that selects no node. What is sent lies at `inner` in its package.
+fn receiver_view(view: &SourceView, target: Option<&Target>, inner: &str) -> ReceiverView {
+    let outcome = target.and_then(|target| target.outcome.as_ref());
+    let changes = outcome.map(|outcome| outcome.changes);
+    let listed = |(change, path): &(Change, String)| {
+        let change = match change {
+            Change::Added => "add",
+            Change::Changed => "change",
+            Change::Restored => "restore",
+            Change::Removed => "remove",
+        };
+        ChangeView { change: change.to_owned(), path: path.clone() }
+    };
+    ReceiverView {
+        peer_id: view.peer_id.clone(),
+        label: view.label.clone(),
+        outcome: target.map_or("unknown", Target::state_word).to_owned(),
+        reason: target.and_then(Target::reason).cloned(),
+        path: target.and_then(|target| target.path(inner)),
+        changed: match changes {
+            Some(changes) => Some(changes.is_any()),
+            None if target.is_some_and(Target::is_done) => None,
+            None => Some(false),
+        },
+        files: changes.map(|it| FileCounts {
+            added: it.added,
+            changed: it.changed,
+            removed: it.removed,
+            kept: it.kept,
+        }),
+        needs_delete: target.is_some_and(Target::needs_delete),
+        program_failure: outcome.and_then(|outcome| outcome.program_failure.clone()),
+        would: outcome.iter().flat_map(|outcome| &outcome.listed).map(listed).collect(),
     }
 }

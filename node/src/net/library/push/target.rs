@@ -2,13 +2,14 @@
 
 use std::time::Instant;
 
-use banyan_library::unstable::{Changes, REFUSAL_PREFIX};
+use banyan_library::unstable::REFUSAL_PREFIX;
 use tokio::sync::mpsc;
 
 use crate::{
     library::wire::PushState,
     net::library::{
         pushed::IN_INBOX,
+        receiving::Outcome,
         source::Command,
         targets::{Absence, Absent},
     },
@@ -29,8 +30,8 @@ pub(super) struct Target {
     pub(super) place: Option<String>,
     /// The target's remark on files that had to make way.
     pub(super) remark: Option<String>,
-    /// What a sending has changed at the target, if the target has told it.
-    pub(super) changes: Option<Changes>,
+    /// What a sending has done at the target, if the target has told it.
+    pub(super) outcome: Option<Outcome>,
     /// Set if the target of a sending cannot guard its files: what the user has to know of that.
     pub(super) caveat: Option<&'static str>,
 }
@@ -59,7 +60,7 @@ impl Target {
             bytes: 0,
             place: None,
             remark: None,
-            changes: None,
+            outcome: None,
             caveat: None,
         }
     }
@@ -99,6 +100,41 @@ impl Target {
 
     pub(super) const fn is_ready(&self) -> bool {
         matches!(self.state, State::Reported(PushState::Ready | PushState::Done))
+    }
+
+    /// The target's state as one word.
+    pub(super) fn state_word(&self) -> &'static str {
+        match &self.state {
+            State::Offered | State::Reported(PushState::Fetching | PushState::Ready) => "pending",
+            State::Reported(PushState::Done) => "done",
+            State::Reported(PushState::Refused(_)) => "refused",
+            State::Reported(PushState::Failed(_)) if self.needs_delete() => "refused",
+            State::Reported(PushState::Failed(_)) | State::Misbehaved(_) => "failed",
+            State::Lost => "gone",
+        }
+    }
+
+    /// The reason of a refusal or a failure.
+    pub(super) fn reason(&self) -> Option<&String> {
+        match &self.state {
+            State::Reported(PushState::Refused(reason) | PushState::Failed(reason)) | State::Misbehaved(reason) => {
+                Some(reason)
+            }
+            _ => None,
+        }
+    }
+
+    /// The path at the target of what was sent, which lies at `inner` in its package.
+    pub(super) fn path(&self, inner: &str) -> Option<String> {
+        if let Some(outcome) = &self.outcome {
+            return Some(outcome.path.clone());
+        }
+        let place = self.place.as_deref().filter(|_| self.is_done())?;
+        if let Some(file) = place.strip_prefix(IN_INBOX) {
+            return Some(file.to_owned());
+        }
+        let separator = if place.starts_with('/') { "/" } else { "\\" };
+        Some(inner.split_terminator('/').fold(place.to_owned(), |path, name| path + separator + name))
     }
 
     pub(super) fn state_text(&self) -> String {

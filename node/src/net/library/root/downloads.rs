@@ -42,9 +42,9 @@ pub(in crate::net::library) struct Purpose {
     /// The node that has sent the package; `None` if it is no sending.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::net::library) sender: Option<Sender>,
-    /// Whether a peer has pushed the package, and nobody at this node has asked for it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(in crate::net::library) was_pushed: bool,
+    /// The peer that has pushed the package; `None` if this node's user has asked for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::net::library) pushed_by: Option<PeerId>,
     /// The Unix time in seconds at which the sender withdrew the package. The download then waits for a repeat.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::net::library) withdrawn_s: Option<u64>,
@@ -73,7 +73,7 @@ impl Root {
         let before = self.saved_purposes().remove(&folder).filter(|before| before.package == purpose.package);
         if let Some(before) = before {
             author::merge(&mut purpose.authors, before.authors);
-            purpose.was_pushed |= before.was_pushed;
+            purpose.pushed_by = purpose.pushed_by.or(before.pushed_by);
             if purpose.had_by.is_empty() {
                 purpose.had_by = before.had_by;
             }
@@ -86,6 +86,11 @@ impl Root {
     /// The folder of the unfinished download of `package`. Blocks.
     pub(in crate::net::library) fn folder_reserved_for(&self, package: PackageId) -> Option<String> {
         self.saved_purposes().into_iter().find(|(_, purpose)| purpose.package == package).map(|(folder, _)| folder)
+    }
+
+    /// Whether a package is being fetched into `folder`. A sending only borrows such a name for its work folder. Blocks.
+    pub(in crate::net::library) fn is_reserved_for_package(&self, folder: &str) -> bool {
+        self.saved_purposes().get(folder).is_some_and(|purpose| Sender::of_version(&purpose.version).is_none())
     }
 
     /// The folder to fetch the title `name` into, which `sender` has sent or an author shares: the title's existing
@@ -133,7 +138,8 @@ impl Root {
     /// Whether the user has put something in `folder` that seems to be the package `name`. A download is then refused,
     /// rather than put beside it.
     fn is_in_the_way(&self, folder: &str, name: &str) -> bool {
-        let is_ours = self.library.whereabouts(folder).is_ok_and(|found| found.is_some());
+        let is_ours =
+            self.library.whereabouts(folder).is_ok_and(|found| found.is_some()) || self.mirror(folder).is_some();
         !is_ours && self.title(folder, name).ok().flatten().is_none_or(|title| title.name == name)
     }
 
@@ -205,7 +211,7 @@ pub(super) fn is_named_after(folder: &str, plain: &str) -> bool {
 }
 
 /// The folder name for the title `name`, with unsafe characters replaced.
-pub(super) fn folder_for(name: &str) -> String {
+pub(in crate::net::library) fn folder_for(name: &str) -> String {
     let plain = |char: char| if char.is_alphanumeric() || " ._-+()[]".contains(char) { char } else { '_' };
     let mut folder: String = name.chars().map(plain).collect();
     while folder.len() > 200 {

@@ -5,7 +5,7 @@ use std::{
     time::SystemTime,
 };
 
-use banyan_library::unstable::Sender;
+use banyan_library::unstable::{Mirror, Sender};
 
 use crate::library::{
     author::Author,
@@ -37,6 +37,8 @@ pub(in crate::net::library) enum Content {
     /// Fetched: the *receipt* (the manifest and metadata saved with the download) defines the package. The audit lists
     /// the files that differ from the receipt.
     Copy(Arc<Receipt>, Arc<Audit>),
+    /// Sent: plain files, whose record lies outside of the folder. The audit lists those that differ from the record.
+    Sent(Arc<Mirror>, Arc<Audit>),
     /// Fetched without a receipt and modified since. Only a peer that has the package can supply its manifest.
     Unknown(PackageId),
 }
@@ -46,6 +48,7 @@ impl Local {
         match &self.content {
             Content::Made(manifest, _) => manifest.id(),
             Content::Copy(receipt, _) => receipt.manifest.id(),
+            Content::Sent(mirror, _) => mirror.receipt.manifest.id(),
             Content::Unknown(package) => *package,
         }
     }
@@ -54,18 +57,23 @@ impl Local {
         match &self.content {
             Content::Made(manifest, _) => Some(manifest),
             Content::Copy(receipt, _) => Some(&receipt.manifest),
+            Content::Sent(mirror, _) => Some(&mirror.receipt.manifest),
             Content::Unknown(_) => None,
         }
     }
 
     /// The manifest, if all files that it lists are intact.
     pub(in crate::net::library) fn intact_manifest(&self) -> Option<&Arc<Manifest>> {
-        self.manifest().filter(|_| !matches!(&self.content, Content::Copy(_, audit) if !audit.is_intact()))
+        match &self.content {
+            Content::Copy(_, audit) | Content::Sent(_, audit) if !audit.is_intact() => None,
+            _ => self.manifest(),
+        }
     }
 
     pub(in crate::net::library) fn receipt(&self) -> Option<&Receipt> {
         match &self.content {
             Content::Copy(receipt, _) => Some(receipt),
+            Content::Sent(mirror, _) => Some(&mirror.receipt),
             Content::Made(..) | Content::Unknown(_) => None,
         }
     }
@@ -94,7 +102,9 @@ impl Local {
     pub(in crate::net::library) fn damage(&self) -> Option<String> {
         match &self.content {
             Content::Made(..) => None,
-            Content::Copy(_, audit) => differences(&audit.missing, audit.changed.iter().chain(&audit.edited), ""),
+            Content::Copy(_, audit) | Content::Sent(_, audit) => {
+                differences(&audit.missing, audit.changed.iter().chain(&audit.edited), "")
+            }
             Content::Unknown(_) => Some("files differ, and only a peer that has the package can tell which".to_owned()),
         }
     }

@@ -6,6 +6,7 @@ mod changes;
 mod copies;
 mod downloads;
 mod local;
+mod mirrors;
 mod scanning;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use banyan_library::unstable::Mirror;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -31,7 +33,7 @@ use self::{
 };
 pub(super) use self::{
     changes::ScanReason,
-    downloads::Purpose,
+    downloads::{Purpose, folder_for},
     local::{Content, Local, differences, list_paths},
 };
 use super::{LibraryError, Shared, lock};
@@ -87,6 +89,8 @@ pub(super) struct Root {
     pub(super) is_outbox: bool,
     /// The packages, by folder.
     packages: Mutex<BTreeMap<String, Local>>,
+    /// The records of what was sent, by the path of its top. Those that are there are also in `packages`.
+    mirrors: Mutex<BTreeMap<String, Arc<Mirror>>>,
     /// The problems and notes, by folder; folders without any are omitted.
     remarks: Mutex<BTreeMap<String, Remarks>>,
     /// The root's current faults that concern no single folder, each with its message.
@@ -102,6 +106,8 @@ pub(super) struct Root {
     sources: Mutex<BTreeMap<String, Sources>>,
     /// Held while the record of downloads is rewritten.
     purposes_lock: Mutex<()>,
+    /// Held while the record of debts is rewritten.
+    pub(super) debts_lock: Mutex<()>,
     pub(super) scanning: AtomicBool,
     /// The package that was last refused as too large for the disk.
     pub(super) too_large: Mutex<Option<PackageId>>,
@@ -147,6 +153,7 @@ impl Root {
             path,
             library,
             packages: Mutex::default(),
+            mirrors: Mutex::default(),
             remarks: Mutex::default(),
             faults: Mutex::default(),
             hashes: Mutex::new(Hashes::new(index)),
@@ -156,12 +163,14 @@ impl Root {
             change_signal: Notify::new(),
             sources: Mutex::new(sources),
             purposes_lock: Mutex::default(),
+            debts_lock: Mutex::default(),
             scanning: AtomicBool::new(false),
             too_large: Mutex::default(),
             operations: AtomicUsize::new(0),
             operation_lock: tokio::sync::Mutex::default(),
             closed_token: CancellationToken::new(),
         };
+        root.load_mirrors();
         Ok((Arc::new(root), recovered))
     }
 
@@ -226,6 +235,9 @@ impl Root {
             || LibraryError::NotFound(format!("{folder} is no folder in {} that is not shared", self.path.display()));
         if folder.starts_with('.') || !self.is_folder(folder) {
             return Err(refused());
+        }
+        if self.mirror(folder).is_some() {
+            return Err(LibraryError::NotFound(format!("{folder} was sent; to share it as your own, first rename it")));
         }
         if self.library.fetched(folder)?.is_some() {
             let fetched = self.library.receipt(folder)?.and_then(|receipt| receipt.title);
@@ -306,7 +318,7 @@ impl Root {
 
     /// Forgets `folder` if it no longer exists. Returns whether it is gone.
     pub(super) fn forget_if_gone(&self, folder: &str) -> bool {
-        let is_gone = !self.is_folder(folder);
+        let is_gone = !self.is_folder(folder) && self.mirror(folder).is_none();
         if is_gone {
             self.packages().remove(folder);
             lock(&self.remarks).remove(folder);

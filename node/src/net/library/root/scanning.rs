@@ -1,6 +1,7 @@
 //! Scans the folders of a root: all of them at the start and periodically, otherwise only those that have changed.
 
 use std::{
+    collections::BTreeSet,
     path::Path,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
@@ -18,7 +19,7 @@ use crate::library::{
     scan::{self, Contents, Index, ScanError},
     sentinel::{SENTINEL, SENTINEL_BYTES_MAX, Title, TitleError, is_called},
     store::{Kind, Store, StoreError, path_of, read_all},
-    transaction::{Depth, INSTALLED_DIR, INSTALLED_MARKER, PACKAGE_MARKER, Receipt, TransactionError},
+    transaction::{Depth, INSTALLED_DIR, INSTALLED_MARKER, OWN_DIR, PACKAGE_MARKER, Receipt, TransactionError},
 };
 
 /// Minimum interval between saves of the hash index, which covers all packages and is large. A full scan ignores the
@@ -85,7 +86,10 @@ impl Root {
         let entries = self.library.store().list("");
         self.set_fault(super::Fault::Unreadable, entries.as_ref().err().map(ToString::to_string));
         let Ok(entries) = entries else { return Ok(()) };
-        let is_there = |folder: &str| entries.binary_search_by(|entry| (*entry.name).cmp(folder)).is_ok();
+        let mirrors: BTreeSet<String> = lock(&self.mirrors).keys().cloned().collect();
+        let is_there = |folder: &str| {
+            mirrors.contains(folder) || entries.binary_search_by(|entry| (*entry.name).cmp(folder)).is_ok()
+        };
         self.packages().retain(|folder, _| is_there(folder));
         lock(&self.remarks).retain(|folder, _| is_there(folder));
         {
@@ -97,6 +101,7 @@ impl Root {
             hashes.saved_at = None;
         }
         let names = entries.into_iter().map(|entry| entry.name).filter(|name| !name.starts_with('.'));
+        let names = names.filter(|name| !mirrors.contains(name)).chain(mirrors.iter().cloned());
         let mut due: Vec<(String, ScanReason)> = names.map(|name| (name, ScanReason::Quiet)).collect();
         due.retain(|(folder, _)| !lock(&self.changes).is_pending(folder));
         self.read_folders(&due, stop).map_err(|_| Interrupted)
@@ -145,7 +150,9 @@ impl Root {
         let reading = self.read(folder, due, &mut hashes.index, keep_going);
         if matches!(
             reading,
-            Ok(Reading::Nothing | Reading::UsersCopy | Reading::Package(Local { content: Content::Copy(..), .. }))
+            Ok(Reading::Nothing
+                | Reading::UsersCopy
+                | Reading::Package(Local { content: Content::Copy(..) | Content::Sent(..), .. }))
         ) {
             hashes.index.retain(folder, |_| false);
         }
@@ -185,7 +192,10 @@ impl Root {
                 if local.fetched { "`banyan library get` mends it" } else { "it was fetched by another library" };
             format!("{folder}: not offered to others: {damage}; {cure}")
         });
-        let foreign = local.intact_manifest().and_then(|manifest| windows_names_warning(folder, manifest));
+        let foreign = match &local.content {
+            Content::Sent(..) => None,
+            _ => local.intact_manifest().and_then(|manifest| windows_names_warning(folder, manifest)),
+        };
         let others = foreign.into_iter().chain(self.reserved_folder_warning(folder, &local)).collect();
         self.set_remarks(folder, Remarks { problem, others, ..Remarks::default() });
         self.packages().insert(folder.to_owned(), local);
@@ -208,7 +218,14 @@ impl Root {
         index: &mut Index,
         keep_going: &dyn Fn() -> bool,
     ) -> Result<Reading, ReadError> {
+        if let Some(mirror) = self.mirror(folder) {
+            return Ok(Reading::Package(self.read_mirror(mirror)?));
+        }
         let store = self.library.store();
+        // Only mirrors lie under hidden names or deeper down.
+        if folder.starts_with('.') || folder.contains('/') {
+            return Ok(Reading::Nothing);
+        }
         if store.metadata(folder)?.is_none_or(|metadata| metadata.kind != Kind::Dir) {
             return Ok(Reading::Nothing);
         }
@@ -377,6 +394,9 @@ impl Root {
         let parts: Vec<_> = path.iter().map(|part| part.to_string_lossy()).collect();
         let parts: Vec<&str> = parts.iter().map(AsRef::as_ref).collect();
         let [folder, inside @ ..] = &parts[..] else { return };
+        if *folder != OWN_DIR {
+            self.on_change_in_mirrors(&parts);
+        }
         let change = match inside {
             _ if folder.starts_with('.') => return,
             // Some systems report a folder when a file in it is written.
@@ -387,6 +407,7 @@ impl Root {
             _ => match self.packages().get(*folder).map(|local| &local.content) {
                 Some(Content::Copy(receipt, _)) if has_path(&receipt.manifest, &inside.join("/")) => Change::Final,
                 Some(Content::Copy(..) | Content::Unknown(_)) => return,
+                Some(Content::Sent(..)) if !matches!(inside, [name] if is_called(name, SENTINEL)) => return,
                 _ if matches!(inside, [name] if is_called(name, SENTINEL)) => Change::Final,
                 _ => Change::Partial,
             },

@@ -52,7 +52,7 @@ fn titles_with_one_folder_name_do_not_replace_each_other() {
         had_by: Vec::new(),
         authors: Vec::new(),
         sender: None,
-        was_pushed: false,
+        pushed_by: None,
         withdrawn_s: None,
     };
     root.save_purpose("C_", Some(purpose)).expect("writes");

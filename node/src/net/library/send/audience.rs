@@ -48,6 +48,27 @@ impl Choice {
         }
     }
 
+    /// Whether the choice is the label of `names` in another case, or one of the two has a domain that the other lacks.
+    fn resembles(&self, peer: &PeerId, names: &Names) -> bool {
+        let (Self::Nodes(Target::Label(given)), Some(label)) = (self, &names.label) else { return false };
+        let (given, label) = (given.trim_end_matches('.').to_lowercase(), label.to_lowercase());
+        let is_like =
+            |given: &str, label: &str| Target::Label(given.to_owned()).matches(peer, Some(label), &names.tags);
+        let host = |name: &str| name.split('.').next().unwrap_or_default().to_owned();
+        // Without its domain, a pattern such as `*.lab` would select everybody.
+        let is_host = !given.contains(['*', '?']) && host(&given) == label;
+        is_like(&given, &label) || is_like(&given, &host(&label)) || is_host
+    }
+
+    /// The `known` nodes that the choice selects. Labels that only resemble it count if none is the same.
+    fn selects(&self, known: &Known) -> Vec<PeerId> {
+        let those = |is: fn(&Self, &PeerId, &Names) -> bool| -> Vec<PeerId> {
+            known.iter().filter(|(peer, (names, _))| is(self, peer, names)).map(|(peer, _)| *peer).collect()
+        };
+        let exact = those(Self::matches);
+        if exact.is_empty() { those(Self::resembles) } else { exact }
+    }
+
     /// Whether the choice names a single node, so that no others can turn up.
     fn is_one_node(&self) -> bool {
         match self {
@@ -84,20 +105,21 @@ impl Audience {
     ) -> impl Iterator<Item = (PeerId, &'a Names, Standing)> {
         let live = known.values().filter(|(_, standing)| *standing != Standing::Gone);
         let live: BTreeSet<&String> = live.filter_map(|(names, _)| names.label.as_ref()).collect();
+        let chosen: BTreeSet<PeerId> = self.0.iter().flat_map(|choice| choice.selects(known)).collect();
         known.iter().map(|(peer, (names, standing))| (*peer, names, *standing)).filter(
             move |(peer, names, standing)| {
                 let has_successor = *standing == Standing::Gone
                     && !names.has_twin
                     && names.label.as_ref().is_some_and(|it| live.contains(it));
                 let is_by_id = self.0.contains(&Choice::Nodes(Target::Peer(*peer)));
-                is_by_id || (!has_successor && self.0.iter().any(|choice| choice.matches(peer, names)))
+                is_by_id || (!has_successor && chosen.contains(peer))
             },
         )
     }
 
     /// The choices that select none of the `known` nodes, as the user would write them.
     pub(in crate::net::library) fn unmatched(&self, known: &Known) -> Vec<String> {
-        let is_unmatched = |choice: &&Choice| !known.iter().any(|(peer, (names, _))| choice.matches(peer, names));
+        let is_unmatched = |choice: &&Choice| choice.selects(known).is_empty();
         let text = |choice: &Choice| match choice {
             Choice::Nodes(Target::Label(label)) => label.clone(),
             Choice::Nodes(target) => target.to_string(),
@@ -136,6 +158,7 @@ mod tests {
             ("all", &[1, 2, 4, 5][..]),
             ("pc2,desk", &[2, 4, 5]),
             ("label=pc*", &[1, 2]),
+            ("PC1,pc2.lab.example.,*.lab", &[1, 2]),
             ("tag:room=b", &[2, 4]),
             ("site=north", &[1, 2]),
             (&peer(3).to_string(), &[3]),

@@ -1,9 +1,10 @@
 //! Hashes the files of a sending on several threads, and remembers the hashes for a repeat.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeMap, VecDeque},
+    fs,
     panic::resume_unwind,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
@@ -14,8 +15,9 @@ use std::{
 use banyan_library::unstable::{hash_piece, hashes_of_pieces};
 
 use super::{
-    listing::{Listing, Stamp},
-    parcel::Files,
+    listing::{Listing, Unread},
+    parcel::{Files, ReadFault},
+    remembered::{self, SourceHashes},
 };
 use crate::{
     library::piece::{self, FileHashes, Hash, PIECE_BYTES},
@@ -33,32 +35,68 @@ const PIECES_MAX: u64 = crate::library::manifest::MANIFEST_BYTES_MAX as u64 / 32
 /// Says whether the hashing is still wanted.
 pub(super) type KeepGoing<'a> = &'a (dyn Fn() -> bool + Sync);
 
-/// The hashes of the files that were sent last, by source and path. The newest source is last.
+/// The hashes of the files that were sent last.
 #[derive(Debug, Default)]
-pub(in crate::net::library) struct Hashes(Mutex<VecDeque<(PathBuf, Arc<SourceHashes>)>>);
+pub(in crate::net::library) struct Hashes {
+    /// By source; the newest source is last.
+    recent: Mutex<VecDeque<(PathBuf, Arc<SourceHashes>)>>,
+    data_dir: Option<PathBuf>,
+}
 
-type SourceHashes = HashMap<String, (Stamp, FileHashes)>;
+/// The hashes of a file, or the reason to leave it out.
+type Hashed = Result<FileHashes, Unread>;
 
 impl Hashes {
+    pub(in crate::net::library) fn new(data_dir: Option<&Path>) -> Self {
+        Self { recent: Mutex::default(), data_dir: data_dir.map(Path::to_owned) }
+    }
+
+    fn file_of(&self, listing: &Listing) -> Option<PathBuf> {
+        self.data_dir.as_deref().map(|dir| remembered::file_of(dir, listing.source_id()))
+    }
+
+    /// Forgets the hashes of the source of `listing`, of which one has turned out wrong. Blocks briefly.
+    pub(super) fn forget(&self, listing: &Listing) {
+        lock(&self.recent).retain(|(path, _)| *path != listing.source);
+        if let Some(file) = self.file_of(listing) {
+            // There may be none.
+            let _ = fs::remove_file(file);
+        }
+    }
+
     /// The hashes of all `files`, in order. Only those that have changed since they were last sent are read. Blocks.
-    pub(super) fn of(&self, files: &Files, keep_going: KeepGoing<'_>) -> Result<Vec<FileHashes>, LibraryError> {
+    pub(super) fn of(&self, files: &Files, keep_going: KeepGoing<'_>) -> Result<Vec<Hashed>, LibraryError> {
         let Listing { source, files: listed, .. } = &files.listing;
-        let known = lock(&self.0).iter().find(|(path, _)| path == source).map(|(_, known)| Arc::clone(known));
+        let saved = self.file_of(&files.listing);
+        let recent = lock(&self.recent).iter().find(|(path, _)| path == source).map(|(_, known)| Arc::clone(known));
+        let known = recent.or_else(|| remembered::load(saved.as_ref()?).map(Arc::new));
         let remembered = |index: usize| {
+            if let Some(unread) = files.left_out.get(&index) {
+                return Some(Err(unread.clone()));
+            }
             let (stamp, hashes) = known.as_ref()?.get(&listed[index].path)?;
             // Without a command, a file that the node cannot read is to be reported now.
             let is_valid = *stamp == listed[index].stamp && (files.command.is_some() || files.open(index).is_ok());
-            is_valid.then(|| hashes.clone())
+            is_valid.then(|| Ok(hashes.clone()))
         };
         let (begun_ns, all) = (now_ns(), (0..listed.len()).map(remembered).collect::<Vec<_>>());
         let unknown: Vec<usize> = (0..listed.len()).filter(|index| all[*index].is_none()).collect();
         let mut fresh = hash(files, &unknown, keep_going)?.into_iter();
-        let all: Vec<FileHashes> = all.into_iter().filter_map(|hashes| hashes.or_else(|| fresh.next())).collect();
-        let settled = known.filter(|_| unknown.is_empty()).unwrap_or_else(|| {
-            let settled = listed.iter().zip(&all).filter(|(file, _)| file.stamp.is_settled(begun_ns));
-            Arc::new(settled.map(|(file, hashes)| (file.path.clone(), (file.stamp, hashes.clone()))).collect())
-        });
-        let mut sources = lock(&self.0);
+        let all: Vec<Hashed> = all.into_iter().filter_map(|hashes| hashes.or_else(|| fresh.next())).collect();
+        let settled = match known {
+            Some(known) if unknown.is_empty() => known,
+            _ => {
+                let settled = listed.iter().zip(&all).filter(|(file, _)| file.stamp.is_settled(begun_ns));
+                let settled =
+                    settled.filter_map(|(file, it)| Some((file.path.clone(), (file.stamp, it.clone().ok()?))));
+                let settled = settled.collect();
+                if let Some(Err(error)) = saved.map(|file| remembered::save(&file, &settled)) {
+                    tracing::warn!(%error, "what is sent will be read again after a restart");
+                }
+                Arc::new(settled)
+            }
+        };
+        let mut sources = lock(&self.recent);
         sources.retain(|(path, _)| path != source);
         if sources.len() == REMEMBERED_MAX {
             sources.pop_front();
@@ -70,7 +108,7 @@ impl Hashes {
 
 /// Reads and hashes the files with the indices `which`. The threads take neighbouring pieces, so a disk still reads nearly
 /// in order. Blocks.
-fn hash(files: &Files, which: &[usize], keep_going: KeepGoing<'_>) -> Result<Vec<FileHashes>, LibraryError> {
+fn hash(files: &Files, which: &[usize], keep_going: KeepGoing<'_>) -> Result<Vec<Hashed>, LibraryError> {
     let size = |file: usize| files.listing.files[file].stamp.size;
     // An empty file is opened, too.
     let count = |file: usize| piece::count(size(file)).max(1);
@@ -80,20 +118,29 @@ fn hash(files: &Files, which: &[usize], keep_going: KeepGoing<'_>) -> Result<Vec
     let offsets = |file: usize| (0..count(file)).map(move |piece| (file, piece * u64::from(PIECE_BYTES)));
     let (pieces, next): (Vec<(usize, u64)>, _) =
         (which.iter().copied().flat_map(offsets).collect(), AtomicUsize::new(0));
+    let unread: Mutex<BTreeMap<usize, Unread>> = Mutex::default();
     let work = || {
         let (mut found, mut open, mut buffer) = (Vec::new(), None, vec![0; PIECE_BYTES as usize]);
         while let Some(&(file, offset)) = pieces.get(next.fetch_add(1, Ordering::Relaxed)) {
             if !keep_going() {
                 return Err(LibraryError::Cancelled);
             }
+            if offset > 0 && lock(&unread).contains_key(&file) {
+                continue;
+            }
             let opened = match open.take() {
-                Some((last, opened)) if last == file => opened,
-                _ => files.open(file)?,
+                Some((last, opened)) if last == file => Ok(opened),
+                _ => files.open(file),
             };
             let bytes = &mut buffer[..(size(file) - offset).min(PIECE_BYTES.into()) as usize];
-            files.read((file, opened.as_ref()), offset, bytes)?;
-            found.push(((file, offset), hash_piece(size(file), offset, bytes)));
-            open = Some((file, opened));
+            match opened.and_then(|opened| files.read((file, opened.as_ref()), offset, bytes).map(|()| opened)) {
+                Ok(opened) => {
+                    found.push(((file, offset), hash_piece(size(file), offset, bytes)));
+                    open = Some((file, opened));
+                }
+                Err(ReadFault::OfFile(why)) => drop(lock(&unread).insert(file, why)),
+                Err(ReadFault::OfSending(error)) => return Err(error),
+            }
         }
         Ok(found)
     };
@@ -108,18 +155,19 @@ fn hash(files: &Files, which: &[usize], keep_going: KeepGoing<'_>) -> Result<Vec
         }
         Ok::<Vec<((usize, u64), Hash)>, LibraryError>(found)
     })?;
+    let mut unread = std::mem::take(&mut *lock(&unread));
+    found.retain(|((file, _), _)| !unread.contains_key(file));
     found.sort_by_key(|(place, _)| *place);
-    let of_file = |pieces: &[((usize, u64), Hash)]| {
-        let ((file, _), _) = pieces[0];
-        hashes_of_pieces(size(file), pieces.iter().map(|(_, hash)| *hash).collect())
+    let mut found = found.into_iter().map(|(_, hash)| hash);
+    let of_file = |file: &usize| match unread.remove(file) {
+        Some(why) => Err(why),
+        None => Ok(hashes_of_pieces(size(*file), found.by_ref().take(count(*file) as usize).collect())),
     };
-    Ok(found.chunk_by(|((one, _), _), ((other, _), _)| one == other).map(of_file).collect())
+    Ok(which.iter().map(of_file).collect())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::{super::walk::Links, *};
     use crate::library::piece::FileHasher;
 
@@ -132,10 +180,11 @@ mod tests {
             fastrand::Rng::with_seed(name as u64).fill(&mut bytes);
             fs::write(dir.path().join(name.to_string()), &bytes).expect("writes");
             hasher.update(&bytes);
-            expected.push(hasher.finish());
+            expected.push(Ok(hasher.finish()));
         }
-        let listing = Listing::of(dir.path().to_owned(), "work".to_owned(), Links::Kept).expect("lists");
-        let files = Files { listing, command: None };
+        let listing =
+            Listing::of(dir.path().to_owned(), "work".to_owned(), (Links::Kept, &Default::default())).expect("lists");
+        let files = Files::new(listing, None);
         assert_eq!(Hashes::default().of(&files, &|| true), Ok(expected));
         assert_eq!(Hashes::default().of(&files, &|| false), Err(LibraryError::Cancelled));
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::platform::{
     Identity,
-    files::{identity, name_of, open_plain, read_exact_at},
+    files::{identity, is_hole, name_of, open_plain, read_exact_at},
 };
 
 /// A file or folder, with all that it holds.
@@ -36,6 +36,12 @@ pub(crate) struct Listing {
     pub(super) hole_bytes: u64,
     /// The symbolic links that are listed as copies of their targets.
     pub(crate) copied_links: Vec<String>,
+    /// The symbolic links that are kept, and lead out of the source by a relative path.
+    #[serde(default)]
+    pub(crate) stray_links: Vec<String>,
+    /// The paths from the source that cannot be sent, each with the reason.
+    #[serde(default)]
+    pub(crate) skipped: Vec<(String, String)>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -57,8 +63,6 @@ pub(super) struct ListedFolder {
     pub(super) modified_ns: i64,
     /// Whether the manifest has the folder. Otherwise the link list has it.
     pub(super) is_plain: bool,
-    /// Whether the manifest has nothing in the folder.
-    pub(super) is_empty: bool,
 }
 
 /// The metadata by which a change of a file is noticed. Times are in nanoseconds since 1970.
@@ -128,6 +132,16 @@ impl Stamp {
     }
 }
 
+impl Unread {
+    /// The reason for a message that names the file before it.
+    pub(super) fn reason(&self) -> String {
+        match self {
+            Self::Changed => "it has changed or vanished while it was being sent".to_owned(),
+            Self::Failed(reason) => reason.clone(),
+        }
+    }
+}
+
 impl From<io::Error> for Unread {
     fn from(error: io::Error) -> Self {
         Self::Failed(error.to_string())
@@ -138,6 +152,11 @@ impl Listing {
     /// Whether only receivers that carry out link lists can hold what is listed.
     pub(crate) const fn has_links(&self) -> bool {
         !self.links.0.is_empty()
+    }
+
+    /// Whether the source is a file, and no folder.
+    pub(super) const fn is_single_file(&self) -> bool {
+        self.folders.is_empty()
     }
 
     /// The number of files and symbolic links. Further names of a file do not count.
@@ -169,7 +188,12 @@ impl Listing {
 
     /// Fills `buffer` from `offset` of the `opened` file with the index `file`. Bytes of a changed file do not count. Blocks.
     pub(crate) fn read(&self, (file, opened): (usize, &File), offset: u64, buffer: &mut [u8]) -> Result<(), Unread> {
-        let read = read_exact_at(opened, offset, buffer);
+        let mut read = Ok(());
+        if is_hole(opened, offset, buffer.len()) {
+            buffer.fill(0);
+        } else {
+            read = read_exact_at(opened, offset, buffer);
+        }
         self.files.get(file).ok_or(Unread::Changed)?.stamp.check(opened)?;
         Ok(read?)
     }

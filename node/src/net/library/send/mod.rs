@@ -5,6 +5,7 @@ mod hashing;
 mod listing;
 mod parcel;
 mod read_ahead;
+mod remembered;
 mod roster;
 mod saved;
 mod unguarded;
@@ -17,7 +18,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{Removal, Sender, Terms};
+use banyan_library::unstable::{Removal, Sender, Terms, Wishes};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -26,7 +27,6 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::saved::{Saved, SavedOrder};
 pub(super) use self::{
     audience::{Audience, Known, Names, Standing},
     hashing::Hashes,
@@ -37,6 +37,10 @@ pub(super) use self::{
 pub(crate) use self::{listing::Listing, parcel::Errand};
 #[cfg(feature = "net")]
 pub(crate) use self::{listing::Unread, walk::Links};
+use self::{
+    parcel::{Files, Manner},
+    saved::{Saved, SavedOrder},
+};
 use super::{Job, Kind, Library, LibraryError, Shared, lock, root::now_s, source::BlobKind};
 use crate::{
     library::catalog::{Entry, Holding},
@@ -58,8 +62,8 @@ const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Order {
     pub(crate) listing: Listing,
-    /// The choices of an [`Audience`]. A node of version 0.2.0 misses `to` and refuses the order, instead of ignoring `removal`.
-    #[serde(rename = "choices", alias = "to")]
+    /// The choices of an [`Audience`]. A node of version 0.2.0 misses `to` and refuses the order, instead of ignoring the rest.
+    #[serde(rename = "audience", alias = "choices", alias = "to")]
     pub(crate) to: Vec<String>,
     /// The sending fails if it has not ended after this time.
     pub(crate) timeout: Option<Duration>,
@@ -77,10 +81,16 @@ pub(crate) struct Order {
     /// A random number that tells this order from a repeat.
     #[serde(default)]
     pub(crate) serial: u32,
+    /// The wishes that the user has named.
+    #[serde(default)]
+    pub(crate) wishes: Wishes,
+    /// Whether the receivers only tell what would change.
+    #[serde(default)]
+    pub(crate) dry_run: bool,
 }
 
 /// A running sending.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Sending {
     pub(super) parcel: Arc<Parcel>,
     pub(super) audience: Audience,
@@ -90,12 +100,19 @@ pub(super) struct Sending {
     pub(super) saved: Option<Arc<Saved>>,
 }
 
+impl Sending {
+    /// Whether this sending is for the same nodes and the same place as the `earlier` one of its name.
+    fn repeats(&self, earlier: &Self) -> bool {
+        self.audience == earlier.audience && self.parcel.wishes.into == earlier.parcel.wishes.into
+    }
+}
+
 impl Library {
     /// Hashes what `order` lists, and begins to push it. The job outlives the caller. Files that this node cannot open
     /// are asked for on `command`. Dropping the future stops the hashing.
     ///
     /// # Errors
-    /// The source cannot be read or has changed, no node is meant, or the same name is being sent to other nodes.
+    /// The source cannot be read or has changed, no node is meant, or the same name is kept on offer for other nodes.
     pub(crate) async fn send(&self, order: Order, command: mpsc::Sender<Errand>) -> Result<JobView, LibraryError> {
         drop(self.state()?);
         let shared = &self.shared;
@@ -130,6 +147,31 @@ impl Library {
         shared.blocking(start).await?;
         Ok(job.view())
     }
+
+    /// Stops counting the nodes that `choices` select, and that are off, among those that are meant. Returns their names.
+    ///
+    /// # Errors
+    /// A choice selects no node that is off, or the data directory cannot be written.
+    pub(crate) async fn retire(&self, choices: &[String]) -> Result<Vec<String>, LibraryError> {
+        let mut gone = self.shared.known_nodes().await?;
+        gone.retain(|_, (_, standing)| *standing == Standing::Gone);
+        let audience = Audience::new(choices);
+        let unmatched = audience.unmatched(&gone);
+        if !unmatched.is_empty() {
+            return Err(LibraryError::NotFound(format!("no node that is off is known as {}", unmatched.join(" or "))));
+        }
+        let shared = Arc::clone(&self.shared);
+        let retire = move || {
+            let mut roster = lock(&shared.roster);
+            let mut retired = Vec::new();
+            for (peer, names, _) in audience.select(&gone) {
+                roster.retire(peer);
+                retired.push(names.label.clone().unwrap_or_else(|| peer.to_string()));
+            }
+            roster.save().map(|()| retired).map_err(|error| LibraryError::Io(error.to_string()))
+        };
+        self.shared.blocking(retire).await
+    }
 }
 
 impl Shared {
@@ -143,9 +185,36 @@ impl Shared {
         let after = |time: Duration| Instant::now() + time.min(TIME_MAX);
         let (audience, deadline) = (Audience::new(&order.to), order.timeout.map(after));
         let terms = Terms { removal: order.removal, source: order.listing.source_id(), serial: order.serial };
-        let files = parcel::Files { listing: order.listing, command };
-        let parcel = Arc::new(self.pack(files, (audience.is_everybody(), order.rate, terms), deadline).await?);
+        let me = Sender::of_peer(self.me);
+        let manner = Manner {
+            sender: if order.dry_run { me.for_dry_run() } else { me },
+            is_for_all: audience.is_everybody() && !order.dry_run,
+            rate: order.rate,
+            terms,
+            wishes: order.wishes,
+        };
+        let parcel = Arc::new(self.pack(Files::new(order.listing, command), manner, deadline).await?);
         Ok(Sending { parcel, audience, deadline, offered_until: order.keep_offering.map(after), saved })
+    }
+
+    /// Registers, in place of `sending`, one without the files that have changed or failed since they were hashed.
+    pub(super) async fn repack(self: &Arc<Self>, sending: &Sending) -> Result<Arc<Sending>, LibraryError> {
+        let parcel = Arc::clone(&sending.parcel);
+        let (files, manner) = self.blocking(move || Ok(parcel.remainder())).await?;
+        let parcel = Arc::new(self.pack(files, manner, sending.deadline).await?);
+        let next = Arc::new(Sending { parcel, ..sending.clone() });
+        {
+            let mut state = lock(&self.state);
+            state.sendings.remove(&sending.parcel.manifest.id());
+            state.sendings.insert(next.parcel.manifest.id(), Arc::clone(&next));
+        }
+        self.refresh();
+        Ok(next)
+    }
+
+    /// Lets the next sending of the source of `sending` read all its files.
+    pub(super) fn distrust_hashes(&self, sending: &Sending) {
+        self.sent_hashes.forget(sending.parcel.listing());
     }
 
     /// Starts the task of a sending that is registered.
@@ -176,8 +245,8 @@ impl Shared {
 
     async fn pack(
         self: &Arc<Self>,
-        files: parcel::Files,
-        how: (bool, Option<u64>, Terms),
+        files: Files,
+        manner: Manner,
         deadline: Option<Instant>,
     ) -> Result<Parcel, LibraryError> {
         let (shared, unwanted): (_, CancellationToken) = (Arc::clone(self), self.stop.child_token());
@@ -185,7 +254,7 @@ impl Shared {
         self.blocking(move || {
             let is_late = || deadline.is_some_and(|deadline| Instant::now() >= deadline);
             let keep_going = || !unwanted.is_cancelled() && !is_late();
-            match Parcel::pack(files, (&Sender::of_peer(shared.me), &shared.sent_hashes), how, &keep_going) {
+            match Parcel::pack(files, manner, &shared.sent_hashes, &keep_going) {
                 Err(LibraryError::Cancelled) if is_late() => {
                     Err(LibraryError::TimedOut("the time was up before it was read".to_owned()))
                 }
@@ -195,8 +264,8 @@ impl Shared {
         .await
     }
 
-    /// Registers a sending and its job. An earlier sending of that name to the same nodes makes way. One that `is_resumed`
-    /// is refused if a newer one has begun since the restart.
+    /// Registers a sending and its job. An earlier sending of that name to the same nodes and place makes way. Any other
+    /// goes first, unless it is kept on offer. One that `is_resumed` is refused if a newer one has begun since the restart.
     async fn begin_sending(&self, sending: &Arc<Sending>, is_resumed: bool) -> Result<Arc<Job>, LibraryError> {
         let Parcel { title, manifest, .. } = &*sending.parcel;
         if !self.allow.permits(&Entry::new(manifest, title.clone(), Holding::Complete)) {
@@ -205,7 +274,9 @@ impl Shared {
                 title.name
             )));
         }
-        let files = self.data_dir.as_deref().map(|dir| Saved::new(dir, &sending.parcel.listing().name));
+        let is_dry_run = Sender::of_version(&title.version).is_some_and(|sender| sender.of_dry_run().is_some());
+        let data_dir = if is_dry_run { None } else { self.data_dir.as_deref() };
+        let files = data_dir.map(|dir| Saved::new(dir, &sending.parcel.listing().name));
         loop {
             {
                 let mut state = lock(&self.state);
@@ -213,13 +284,18 @@ impl Shared {
                 if is_resumed && waiting.is_none() {
                     return Err(LibraryError::Busy(format!("{} was sent anew", title.name)));
                 }
-                let is_repeated = |job: &&Arc<Job>| {
-                    job.kind == Kind::Push
-                        && state.sendings.get(&job.package).is_none_or(|it| it.audience == sending.audience)
-                };
-                match state.jobs.on_title(&title.name, &title.version).filter(is_repeated) {
-                    Some(earlier) => earlier.cancel(),
-                    None => {
+                let running = state.jobs.on_title(&title.name, &title.version).filter(|job| job.kind == Kind::Push);
+                let earlier = state.sendings.values().find(|earlier| earlier.parcel.title == *title);
+                match (running, earlier) {
+                    (Some(job), None) => job.cancel(),
+                    (Some(job), Some(earlier)) if sending.repeats(earlier) => job.cancel(),
+                    (Some(_), Some(earlier)) if earlier.offered_until.is_none() => {
+                        if sending.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                            let text = format!("the time was up while {} was being sent to others", title.name);
+                            return Err(LibraryError::TimedOut(text));
+                        }
+                    }
+                    _ => {
                         let job = state.jobs.begin(
                             Kind::Push,
                             manifest.id(),
@@ -263,6 +339,8 @@ impl Shared {
             *standing = if row.library.is_some() { Standing::Able } else { Standing::NoLibrary };
         }
         known.remove(&self.me);
+        let roster = lock(&self.roster);
+        known.retain(|peer, (_, standing)| *standing != Standing::Gone || !roster.is_retired(peer));
         Ok(known)
     }
 

@@ -1,13 +1,13 @@
 //! A *parcel*: something that this node sends, as a package whose files are read where they lie.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, BTreeSet, HashMap},
     fs::File,
     sync::{Arc, Mutex, OnceLock},
     time::{Duration, Instant},
 };
 
-use banyan_library::unstable::{LINK_LIST, LINKS_DIR, Sender, Terms};
+use banyan_library::unstable::{LINK_LIST, LINKS_DIR, Link, LinkList, Sender, Terms, Wishes};
 use bytes::Bytes;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -40,11 +40,33 @@ pub(crate) struct Errand {
 }
 
 /// The files of a listing. Those that the node cannot open are read by the command.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Files {
     pub(super) listing: Listing,
     /// `None` if the command does not stay.
     pub(super) command: Option<mpsc::Sender<Errand>>,
+    /// The files that could not be read during an earlier attempt, by index.
+    pub(super) left_out: BTreeMap<usize, Unread>,
+}
+
+/// Why a file was not read.
+#[derive(Debug, Clone)]
+pub(super) enum ReadFault {
+    /// The other files can be sent without this one.
+    OfFile(Unread),
+    OfSending(LibraryError),
+}
+
+/// How something is sent.
+#[derive(Debug, Clone)]
+pub(super) struct Manner {
+    pub(super) sender: Sender,
+    /// Whether the parcel is listed for all nodes.
+    pub(super) is_for_all: bool,
+    /// The limit of what leaves this node, in bytes a second.
+    pub(super) rate: Option<u64>,
+    pub(super) terms: Terms,
+    pub(super) wishes: Wishes,
 }
 
 /// An open file of a parcel.
@@ -63,34 +85,59 @@ pub(in crate::net::library) struct Parcel {
     pub(in crate::net::library) manifest: Arc<Manifest>,
     pub(in crate::net::library) attributes: Attributes,
     pub(in crate::net::library) terms: Terms,
+    pub(in crate::net::library) wishes: Wishes,
+    /// The paths from the source that are not sent, each with the reason.
+    pub(in crate::net::library) skipped: Vec<(String, String)>,
+    manner: Manner,
     /// The paths and contents of the files that lie on no disk: the sentinel, and the link list.
     made: Vec<(&'static str, Bytes)>,
     files: Files,
     /// For each file of the manifest, its index in the listing. `None` for those in `made`, and for empty folders.
     listed: Vec<Option<usize>>,
-    /// The first failure to read a file, which ends the sending.
-    fault: OnceLock<LibraryError>,
+    /// The first failure to read a file, with its index in the listing. It ends the push of this parcel.
+    fault: OnceLock<(usize, ReadFault)>,
     /// The limit in bytes a second, and the time until which it is used up.
     pace: Option<(u64, Mutex<Instant>)>,
 }
 
 impl Files {
+    pub(super) const fn new(listing: Listing, command: Option<mpsc::Sender<Errand>>) -> Self {
+        Self { listing, command, left_out: BTreeMap::new() }
+    }
+
     /// Opens the file with the index `file`. `None` if the command has to read it.
-    pub(super) fn open(&self, file: usize) -> Result<Option<File>, LibraryError> {
+    pub(super) fn open(&self, file: usize) -> Result<Option<File>, ReadFault> {
         match self.listing.open(file) {
             Ok(opened) => Ok(Some(opened)),
             // A service may not see the file, or see another one at its path. The command can tell.
             Err(_) if self.command.is_some() => Ok(None),
+            Err(Unread::Changed) if self.listing.source.is_dir() => Err(self.fault(file, Unread::Changed)),
             Err(Unread::Changed) => Err(self.out_of_reach(file, "it has changed, or is hidden from the node")),
             Err(Unread::Failed(reason)) => Err(self.out_of_reach(file, &reason)),
         }
     }
 
-    fn out_of_reach(&self, file: usize, reason: &str) -> LibraryError {
-        LibraryError::BadSource(format!(
+    fn fault(&self, file: usize, unread: Unread) -> ReadFault {
+        if self.listing.is_single_file() {
+            ReadFault::OfSending(self.error(file, unread))
+        } else {
+            ReadFault::OfFile(unread)
+        }
+    }
+
+    fn error(&self, file: usize, unread: Unread) -> LibraryError {
+        let path = self.listing.path_of(file).display().to_string();
+        match unread {
+            Unread::Changed => LibraryError::Changed(format!("{path} has changed while it was being sent")),
+            Unread::Failed(reason) => LibraryError::BadSource(format!("{path}: {reason}")),
+        }
+    }
+
+    fn out_of_reach(&self, file: usize, reason: &str) -> ReadFault {
+        ReadFault::OfSending(LibraryError::BadSource(format!(
             "the node cannot read {}: {reason}; a node that runs as a service or as another user needs the command to stay and read for it",
             self.listing.path_of(file).display()
-        ))
+        )))
     }
 
     /// Fills `buffer` from `offset` of a file. Blocks.
@@ -99,7 +146,7 @@ impl Files {
         (file, opened): (usize, Option<&File>),
         offset: u64,
         buffer: &mut [u8],
-    ) -> Result<(), LibraryError> {
+    ) -> Result<(), ReadFault> {
         let read = match opened {
             Some(opened) => self.listing.read((file, opened), offset, buffer),
             None => {
@@ -116,68 +163,94 @@ impl Files {
                 }
             }
         };
-        let path = || self.listing.path_of(file).display().to_string();
-        read.map_err(|unread| match unread {
-            Unread::Changed => LibraryError::Changed(format!("{} has changed while it was being sent", path())),
-            Unread::Failed(reason) => LibraryError::BadSource(format!("{}: {reason}", path())),
-        })
+        read.map_err(|unread| self.fault(file, unread))
     }
 }
 
 impl Parcel {
-    /// Hashes `files`, and makes a package of them. The same content from the same `sender` has the same id. The parcel
-    /// is listed for all nodes if `is_for_all` is set, and leaves this node at no more than `rate` bytes a second. Blocks.
+    /// Hashes `files`, and makes a package of those that can be read. The same content from the same sender has the
+    /// same id. Blocks.
     pub(super) fn pack(
         files: Files,
-        (sender, hashes): (&Sender, &Hashes),
-        (is_for_all, rate, terms): (bool, Option<u64>, Terms),
+        manner: Manner,
+        hashes: &Hashes,
         keep_going: KeepGoing<'_>,
     ) -> Result<Self, LibraryError> {
         let bad = |error: &dyn std::error::Error| LibraryError::BadSource(format!("it cannot be sent: {error}"));
-        let listing = &files.listing;
+        let (listing, sender) = (&files.listing, &manner.sender);
         let sentinel = sender.sentinel(&listing.name);
         let title = Title::new(&listing.name, &sender.version()).and_then(|_| Title::read(sentinel.as_bytes(), ""));
         let title = title.map_err(|error| bad(&error))?;
-        let paths = listing.files.iter().map(|file| PackagePath::new(&file.in_package));
-        let paths: Vec<PackagePath> = paths.collect::<Result<_, _>>().map_err(|error| bad(&error))?;
-        let mut entries = Vec::with_capacity(paths.len() + 2);
-        for ((path, file), hashes) in paths.iter().zip(&listing.files).zip(hashes.of(&files, keep_going)?) {
+        let mut entries = Vec::with_capacity(listing.files.len() + 2);
+        let mut unread = BTreeMap::new();
+        for (file, hashed) in listing.files.iter().zip(hashes.of(&files, keep_going)?) {
+            let path = PackagePath::new(&file.in_package).map_err(|error| bad(&error))?;
             let mode = if file.mode & 0o100 == 0 { MODE_FILE } else { MODE_PROGRAM };
-            entries.push(FileEntry::new(path.clone(), mode, hashes));
+            match hashed {
+                Ok(hashes) => entries.push(FileEntry::new(path, mode, hashes)),
+                Err(why) => drop(unread.insert(path, (&file.path, why))),
+            }
         }
+        let (links, skipped) = without_unread(listing, &unread);
+        let link_list = if links.0.is_empty() { Vec::new() } else { links.encode() };
         let mut made = vec![(SENTINEL, Bytes::from(sentinel))];
-        made.extend(listing.has_links().then(|| (LINK_LIST, listing.links.encode().into())));
+        made.extend((!link_list.is_empty()).then(|| (LINK_LIST, link_list.clone().into())));
         for (path, bytes) in &made {
             let mut hasher = FileHasher::new();
             hasher.update(bytes);
-            entries.push(FileEntry::new(
-                PackagePath::new(path).map_err(|error| bad(&error))?,
-                MODE_FILE,
-                hasher.finish(),
-            ));
+            let path = PackagePath::new(path).map_err(|error| bad(&error))?;
+            entries.push(FileEntry::new(path, MODE_FILE, hasher.finish()));
         }
-        let empty = listing.folders.iter().filter(|folder| folder.is_plain && folder.is_empty);
-        entries.extend(empty.filter_map(|folder| FileEntry::empty_folder(&folder.path)));
+        entries.extend(empty_folders(listing, &entries));
         let manifest = Manifest::new(entries).map_err(|error| bad(&error))?;
-        let index_of: HashMap<&PackagePath, usize> = paths.iter().zip(0..).collect();
+        let index_of: HashMap<&str, usize> = listing.files.iter().map(|file| &*file.in_package).zip(0..).collect();
         let listed: Vec<Option<usize>> =
-            manifest.files().iter().map(|file| index_of.get(&file.path).copied()).collect();
-        let attributes = attributes(listing, &manifest, &listed, (is_for_all, terms));
-        let pace = rate.map(|rate| (rate.max(1), Mutex::new(Instant::now())));
+            manifest.files().iter().map(|file| index_of.get(file.path.as_str()).copied()).collect();
+        let wishes = Wishes {
+            name: listing.name.clone(),
+            skipped: skipped.iter().map(|(path, _)| path.clone()).collect(),
+            link_list: if sender.of_dry_run().is_some() { link_list } else { Vec::new() },
+            ..manner.wishes.clone()
+        };
         Ok(Self {
             title,
+            attributes: attributes(listing, &manifest, &listed, (&manner, !links.0.is_empty())),
             manifest: Arc::new(manifest),
-            attributes,
-            terms,
+            terms: manner.terms,
+            wishes,
+            skipped,
+            pace: manner.rate.map(|rate| (rate.max(1), Mutex::new(Instant::now()))),
+            manner,
             made,
             files,
             listed,
             fault: OnceLock::new(),
-            pace,
         })
     }
 
-    pub(super) const fn listing(&self) -> &Listing {
+    /// Whether a file has failed since it was hashed, and the others can be sent without it.
+    pub(in crate::net::library) fn can_go_on(&self) -> bool {
+        matches!(self.fault.get(), Some((_, ReadFault::OfFile(_))))
+    }
+
+    /// What to pack in place of this parcel: its files without the one that has failed, and without all others that have
+    /// changed by now. Blocks.
+    pub(super) fn remainder(&self) -> (Files, Manner) {
+        let mut files = self.files.clone();
+        let all = 0..files.listing.files.len();
+        let unread: Vec<Option<Unread>> = all.map(|file| files.listing.open(file).err()).collect();
+        // A service may see none of the files.
+        if unread.iter().any(Option::is_none) {
+            let changed = unread.iter().enumerate().filter(|(_, unread)| **unread == Some(Unread::Changed));
+            files.left_out.extend(changed.map(|(file, _)| (file, Unread::Changed)));
+        }
+        if let Some((file, ReadFault::OfFile(unread))) = self.fault.get() {
+            files.left_out.insert(*file, unread.clone());
+        }
+        (files, self.manner.clone())
+    }
+
+    pub(in crate::net::library) const fn listing(&self) -> &Listing {
         &self.files.listing
     }
 
@@ -192,7 +265,7 @@ impl Parcel {
             let path = self.manifest.files().get(file)?.path.as_str();
             return self.made.iter().find(|(made, _)| *made == path).map(|(_, bytes)| ParcelFile::Made(bytes.clone()));
         };
-        self.note(self.files.open(index)).map(|opened| ParcelFile::Listed(index, opened))
+        self.note(index, self.files.open(index)).map(|opened| ParcelFile::Listed(index, opened))
     }
 
     /// Fills `buffer` from `offset` of `file`. `None` if that fails. Blocks.
@@ -202,17 +275,23 @@ impl Parcel {
                 buffer.copy_from_slice(bytes.get(usize::try_from(offset).ok()?..)?.get(..buffer.len())?);
                 Some(())
             }
-            ParcelFile::Listed(index, opened) => self.note(self.files.read((*index, opened.as_ref()), offset, buffer)),
+            ParcelFile::Listed(index, opened) => {
+                self.note(*index, self.files.read((*index, opened.as_ref()), offset, buffer))
+            }
         }
     }
 
-    fn note<T>(&self, result: Result<T, LibraryError>) -> Option<T> {
-        result.map_err(|error| self.fault.get_or_init(|| error)).ok()
+    fn note<T>(&self, file: usize, result: Result<T, ReadFault>) -> Option<T> {
+        result.map_err(|fault| self.fault.get_or_init(|| (file, fault))).ok()
     }
 
     /// Fails if a file could not be read as it was hashed.
     pub(in crate::net::library) fn check(&self) -> Result<(), LibraryError> {
-        self.fault.get().cloned().map_or(Ok(()), Err)
+        match self.fault.get().cloned() {
+            Some((file, ReadFault::OfFile(unread))) => Err(self.files.error(file, unread)),
+            Some((_, ReadFault::OfSending(error))) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Waits until the rate limit lets `bytes` more leave this node.
@@ -227,25 +306,58 @@ impl Parcel {
     }
 }
 
+/// The links of `listing` without the names of the `unread` files, which are given by their paths in the manifest. Also
+/// returns all that is skipped, sorted.
+fn without_unread(
+    listing: &Listing,
+    unread: &BTreeMap<PackagePath, (&String, Unread)>,
+) -> (LinkList, Vec<(String, String)>) {
+    let mut skipped: BTreeMap<String, String> = listing.skipped.iter().cloned().collect();
+    skipped.extend(unread.values().map(|(path, why)| ((*path).clone(), why.reason())));
+    let mut links = LinkList::default();
+    for (path, link) in &listing.links.0 {
+        if let Link::Hard(file) = link
+            && let Some((_, why)) = unread.get(file)
+        {
+            let from_source = path.strip_prefix(&listing.place).unwrap_or(path).trim_start_matches('/');
+            skipped.insert(from_source.to_owned(), why.reason());
+        } else {
+            links.0.push((path.clone(), link.clone()));
+        }
+    }
+    (links, skipped.into_iter().collect())
+}
+
+/// The entries that stand for the folders of `listing` in which the manifest has none of `files`, and no folder.
+fn empty_folders(listing: &Listing, files: &[FileEntry]) -> Vec<FileEntry> {
+    let folders = || listing.folders.iter().filter(|folder| folder.is_plain).map(|folder| folder.path.as_str());
+    let paths = files.iter().map(|file| file.path.as_str()).chain(folders());
+    let filled: BTreeSet<&str> = paths.filter_map(|path| Some(path.rsplit_once('/')?.0)).collect();
+    folders().filter(|folder| !filled.contains(folder)).filter_map(FileEntry::empty_folder).collect()
+}
+
 /// The dates and modes of what is listed. `listed` has the index in the listing of each file of `manifest`.
 fn attributes(
     listing: &Listing,
     manifest: &Manifest,
     listed: &[Option<usize>],
-    (is_for_all, terms): (bool, Terms),
+    (Manner { is_for_all, terms, .. }, has_links): (&Manner, bool),
 ) -> Attributes {
     let files = || listed.iter().map(|index| index.and_then(|index| listing.files.get(index)));
     let plain =
         listing.folders.iter().filter(|folder| folder.is_plain).map(|folder| (folder.path.clone(), folder.mode));
     // Files under substitute names may come from private folders.
-    let folders = plain.chain(listing.has_links().then(|| (LINKS_DIR.to_owned(), 0o700)));
-    let attributes =
-        Attributes::of_sending(files().map(|file| file.map(|it| (it.stamp.modified_ns, it.mode))), folders, is_for_all);
+    let folders = plain.chain(has_links.then(|| (LINKS_DIR.to_owned(), 0o700)));
+    let attributes = Attributes::of_sending(
+        files().map(|file| file.map(|it| (it.stamp.modified_ns, it.mode))),
+        folders,
+        *is_for_all,
+    );
     let folders = listing.folders.iter().filter(|it| it.mode != 0).map(|it| (it.path.clone(), it.mode, it.modified_ns));
     let links = listing.link_times.iter().map(|(path, modified_ns)| (path.clone(), 0, *modified_ns));
     let stored_bytes = (listing.hole_bytes > 0).then(|| manifest.bytes().saturating_sub(listing.hole_bytes));
-    let attributes = attributes.with_terms(terms);
-    attributes.with_single_file(listing.folders.is_empty()).with_stored_bytes(stored_bytes).with_exact(
+    let attributes = attributes.with_terms(*terms).with_nested(!listing.is_single_file() && !listing.place.is_empty());
+    attributes.with_single_file(listing.is_single_file()).with_stored_bytes(stored_bytes).with_exact(
         manifest,
         files().map(|file| file.map_or(0, |file| file.mode)),
         folders.chain(links).collect(),
@@ -264,13 +376,15 @@ mod tests {
     fn files_that_the_node_cannot_open_are_read_by_the_command() {
         let dir = tempfile::tempdir().expect("a folder");
         fs::write(dir.path().join("data"), "content").expect("writes");
-        let listing = Listing::of(dir.path().to_owned(), "work".to_owned(), Links::Kept).expect("lists");
+        let listing =
+            Listing::of(dir.path().to_owned(), "work".to_owned(), (Links::Kept, &Default::default())).expect("lists");
         let hidden = Listing { source: dir.path().join("elsewhere"), ..listing.clone() };
         let sender = Sender::of_peer(PeerId::from_key_bytes([1; 32]));
         let pack = |listing: &Listing, command| {
-            let files = Files { listing: listing.clone(), command };
             let terms = Terms { removal: Default::default(), source: 0, serial: 0 };
-            Parcel::pack(files, (&sender, &Hashes::default()), (true, None, terms), &|| true)
+            let manner =
+                Manner { sender: sender.clone(), is_for_all: true, rate: None, terms, wishes: Wishes::default() };
+            Parcel::pack(Files::new(listing.clone(), command), manner, &Hashes::default(), &|| true)
         };
         let id = pack(&listing, None).expect("packs").manifest.id();
         assert!(matches!(pack(&hidden, None), Err(LibraryError::BadSource(text)) if text.contains("service")));

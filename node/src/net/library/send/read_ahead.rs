@@ -9,6 +9,8 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
+use banyan_library::unstable::Excludes;
+
 use crate::{library::manifest::FILES_MAX, net::side_by_side::in_parts};
 
 /// Fewer folders than this get no thread of their own.
@@ -21,20 +23,24 @@ pub(super) type Entries = Vec<(OsString, io::Result<Metadata>)>;
 pub(super) struct ReadAhead(HashMap<PathBuf, Entries>);
 
 impl ReadAhead {
-    /// Reads `source` and the folders below it, level by level, as far as a package could hold them. Blocks.
-    pub(super) fn of(source: &Path) -> Self {
+    /// Reads `source` and the folders below it, level by level, as far as a package could hold them and they are
+    /// not among the `excludes`. Blocks.
+    pub(super) fn of(source: &Path, excludes: &Excludes) -> Self {
         let (mut all, mut level, seen) = (HashMap::new(), vec![source.to_owned()], AtomicUsize::new(0));
         let read_ahead = |folder: &PathBuf| {
             let entries = (seen.load(Ordering::Relaxed) <= FILES_MAX).then(|| read(folder).ok())??;
             seen.fetch_add(entries.len(), Ordering::Relaxed);
             Some((folder.clone(), entries))
         };
+        let is_sent = |folder: &PathBuf| {
+            folder.strip_prefix(source).is_ok_and(|path| !excludes.matches(&path.to_string_lossy(), true))
+        };
         while !level.is_empty() {
             let read = in_parts(&level, FOLDERS_MIN, |folders| folders.iter().filter_map(read_ahead).collect());
             level.clear();
             for (folder, entries) in read {
                 let below = entries.iter().filter(|(_, found)| found.as_ref().is_ok_and(Metadata::is_dir));
-                level.extend(below.map(|(name, _)| folder.join(name)));
+                level.extend(below.map(|(name, _)| folder.join(name)).filter(is_sent));
                 all.insert(folder, entries);
             }
         }

@@ -4,7 +4,7 @@
 //! sending, and is known from here.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     io::{self, Read},
     path::{Path, PathBuf},
@@ -30,6 +30,8 @@ pub(in crate::net::library) struct Roster {
     file: Option<PathBuf>,
     /// The names of each node and when it last took something, by its id.
     nodes: BTreeMap<String, (Names, u64)>,
+    /// The nodes that the user has retired. The peer table still has them for some minutes.
+    retired: BTreeSet<PeerId>,
 }
 
 impl Roster {
@@ -40,7 +42,7 @@ impl Roster {
             let opened = fs::File::open(file).ok()?.take(FILE_BYTES_MAX);
             serde_json::from_reader(io::BufReader::new(opened)).ok()
         };
-        Self { nodes: file.as_ref().and_then(read).unwrap_or_default(), file }
+        Self { nodes: file.as_ref().and_then(read).unwrap_or_default(), file, retired: BTreeSet::new() }
     }
 
     pub(super) fn nodes(&self, now_s: u64) -> impl Iterator<Item = (PeerId, &Names)> {
@@ -51,12 +53,26 @@ impl Roster {
     /// Records that `peer` has taken something. It takes the place of an earlier node with its label, except of a twin.
     pub(super) fn note(&mut self, now_s: u64, peer: PeerId, names: Names) {
         self.nodes.retain(|_, (known, _)| known.label.is_none() || known.has_twin || known.label != names.label);
+        self.retired.remove(&peer);
         self.nodes.insert(peer.to_string(), (names, now_s));
         if self.nodes.len() > NODES_MAX
             && let Some(oldest) = self.nodes.iter().min_by_key(|(_, (_, took_s))| *took_s).map(|(peer, _)| peer.clone())
         {
             self.nodes.remove(&oldest);
         }
+    }
+
+    /// Forgets `peer` until it is on again.
+    pub(super) fn retire(&mut self, peer: PeerId) {
+        self.nodes.remove(&peer.to_string());
+        if self.retired.len() == NODES_MAX {
+            self.retired.pop_first();
+        }
+        self.retired.insert(peer);
+    }
+
+    pub(super) fn is_retired(&self, peer: &PeerId) -> bool {
+        self.retired.contains(peer)
     }
 
     /// Writes the roster to its file. Blocks.

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use super::{Order, POLL_INTERVAL, Sending, Standing};
 use crate::{
-    net::library::{LibraryError, Shared, lock, root::now_s},
+    net::library::{LibraryError, Shared, jobs::SENDINGS_MAX, lock, root::now_s},
     platform::files::{make_private_dir, write_private},
 };
 
@@ -26,8 +26,6 @@ const FOLDER: &str = "sendings";
 const DONE: &str = "done";
 /// Size limit of either file; enough for the largest order.
 const FILE_BYTES_MAX: u64 = 257 * 1024 * 1024;
-/// Maximum number of sendings that go on; no more jobs can run.
-const RESUMED_MAX: usize = 64;
 /// A sending without `keep_offering` does not go on if it is older than this. Receivers keep its pieces as long.
 const AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// After a restart, the nodes that were on get this long to turn up.
@@ -128,7 +126,7 @@ impl Shared {
     pub(in crate::net::library) fn resume_sendings(self: &Arc<Self>) {
         let entries = self.data_dir.iter().filter_map(|dir| fs::read_dir(dir.join(FOLDER)).ok()).flatten();
         let files = entries.flatten().map(|entry| entry.path()).filter(|file| file.extension().is_none());
-        for file in files.take(RESUMED_MAX) {
+        for file in files.take(SENDINGS_MAX) {
             lock(&self.state).resumable.insert(file.clone());
             let shared = Arc::clone(self);
             self.spawn(async move {
@@ -178,7 +176,8 @@ mod tests {
     #[test]
     fn times_go_on_while_the_node_is_off() {
         let dir = tempfile::tempdir().expect("a folder");
-        let listing = Listing::of(dir.path().to_owned(), "work".to_owned(), Links::Kept).expect("lists");
+        let listing =
+            Listing::of(dir.path().to_owned(), "work".to_owned(), (Links::Kept, &Default::default())).expect("lists");
         let left = |timeout: Option<u64>, offered: Option<u64>, age_s: u64| {
             let [timeout, keep_offering] = [timeout, offered].map(|time| time.map(Duration::from_secs));
             let (listing, to) = (listing.clone(), Vec::new());
@@ -192,6 +191,8 @@ mod tests {
                 can_copy_links: false,
                 removal: Default::default(),
                 serial: 0,
+                wishes: Default::default(),
+                dry_run: false,
             };
             let order = SavedOrder { order, begun_s: 7, awaited: Vec::new() }.remainder(7 + age_s)?;
             Some([order.timeout, order.keep_offering].map(|time| time.map(|time| time.as_secs())))

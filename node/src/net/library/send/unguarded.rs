@@ -12,14 +12,14 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{Doubt, Estimate, REFUSAL_PREFIX, Refusal, Removal};
+use banyan_library::unstable::{Doubt, Estimate, REFUSAL_PREFIX, Refusal, Removal, Sender};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::{POLL_INTERVAL, Sending};
 use crate::{
     library::{catalog::Holding, manifest::PackageId},
-    net::library::{Shared, lock, receiving::TERMS_QUESTION},
+    net::library::{Shared, lock, receiving::MIRRORS_QUESTION},
     platform::files::write_private,
 };
 
@@ -102,14 +102,20 @@ impl Shared {
     /// Decides whether `sending` may be offered to `peer`. Waits for as long as the peer does not answer.
     pub(in crate::net::library) async fn clear(self: Arc<Self>, peer: PeerId, sending: Arc<Sending>) -> Clearance {
         loop {
-            match self.knows(peer, TERMS_QUESTION).await {
+            match self.knows(peer, MIRRORS_QUESTION).await {
                 Some(true) => return Clearance::Guarded,
                 Some(false) => break,
                 None => sleep(POLL_INTERVAL).await,
             }
         }
         let (parcel, removal) = (&sending.parcel, sending.parcel.terms.removal);
-        if removal == Removal::Allowed {
+        let wishes = &parcel.wishes;
+        let is_dry_run = Sender::of_version(&parcel.title.version).is_some_and(|it| it.of_dry_run().is_some());
+        let flags = [("--dry-run", is_dry_run), ("--into", wishes.into.is_some()), ("--adopt", wishes.adopt)];
+        if let Some((flag, _)) = flags.into_iter().find(|(_, is_given)| *is_given) {
+            return Clearance::Withheld(format!("its version cannot keep to {flag}: upgrade it"));
+        }
+        if removal == Removal::Allowed && wishes.skipped.is_empty() {
             return Clearance::Unguarded("its version does not count what it changes and removes");
         }
         let noted = lock(&self.ledger).entry(peer, &parcel.title.name).cloned();
@@ -121,6 +127,10 @@ impl Shared {
                 estimate = self.spawn_blocking(move || Estimate::new(&earlier, &coming)).await.ok();
                 break;
             }
+        }
+        let may_remove = estimate.as_ref().map_or(noted.is_some(), Estimate::may_remove);
+        if may_remove && !(wishes.skipped.is_empty() && wishes.excludes.is_empty()) {
+            return Clearance::Withheld("its version may remove the files that are left out: upgrade it".to_owned());
         }
         let is_file = parcel.attributes.is_single_file();
         decide(removal, (sending.outline(), is_file), noted.map(|entry| entry.outline), estimate.as_ref())

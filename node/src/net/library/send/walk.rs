@@ -1,26 +1,27 @@
 //! Makes the [`Listing`] of a file or folder.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     fs::{self, Metadata},
     io,
     path::{Path, PathBuf},
 };
 
-use banyan_library::unstable::{Link, LinkList, fold, is_taken, raw_names::shown, substitute};
+use banyan_library::unstable::{Excludes, Link, LinkList, fold, is_taken, nested_path, raw_names::shown, substitute};
 
 use super::{
     listing::{ListedFile, ListedFolder, Listing, Stamp},
-    read_ahead::ReadAhead,
+    read_ahead::{Entries, ReadAhead},
 };
 use crate::{
     library::{
+        attributes::NO_RIGHTS,
         manifest::FILES_MAX,
         path::{PATH_BYTES_MAX, PackagePath},
         store::path_of,
     },
-    net::fs_store::keeps_inodes,
-    platform::files::{canonical, identity, text_of},
+    net::{fs_store::keeps_inodes, library::root::now_ns},
+    platform::files::{canonical, identity, mapped_for_writing, text_of},
     text::some_of,
 };
 
@@ -36,13 +37,18 @@ pub(crate) enum Links {
     Kept,
     /// Links within the folder arrive as copies. Other links and such names are refused.
     Copied,
+    /// All links arrive as copies of what they lead to. Such names are refused.
+    Followed,
 }
 
 /// A walk through the source.
-struct Walk {
+struct Walk<'a> {
     listing: Listing,
     links: Links,
+    excludes: &'a Excludes,
     read_ahead: ReadAhead,
+    /// The inodes of the files that programs can change without giving them a new date.
+    mapped: BTreeSet<u64>,
     keeps_inodes: bool,
     /// The canonical paths of the folders that enclose the current entry.
     within: Vec<PathBuf>,
@@ -56,12 +62,12 @@ impl Listing {
     /// folder, or a subfolder of it if it has a name that packages keep for themselves. Blocks.
     ///
     /// # Errors
-    /// A message that names everything that cannot be sent.
-    pub(crate) fn of(source: PathBuf, name: String, links: Links) -> Result<Self, String> {
+    /// A message that names everything that the user has to change first. What only cannot be read is skipped.
+    pub(crate) fn of(source: PathBuf, name: String, (links, excludes): (Links, &Excludes)) -> Result<Self, String> {
         let holds_taken =
             |entries: fs::ReadDir| entries.flatten().any(|it| is_taken(&it.file_name().to_string_lossy()));
         let place = match fs::read_dir(&source).map_or(true, holds_taken) {
-            true => path_of(if is_taken(&name) { "files" } else { "" }, &name),
+            true => nested_path(&name),
             false => String::new(),
         };
         let listing = Self {
@@ -74,12 +80,16 @@ impl Listing {
             link_times: Vec::new(),
             hole_bytes: 0,
             copied_links: Vec::new(),
+            stray_links: Vec::new(),
+            skipped: Vec::new(),
         };
-        let (read_ahead, keeps_inodes) = (ReadAhead::of(&source), keeps_inodes(&source));
+        let (read_ahead, keeps_inodes) = (ReadAhead::of(&source, excludes), keeps_inodes(&source));
         let mut walk = Walk {
             listing,
             links,
+            excludes,
             read_ahead,
+            mapped: mapped_for_writing(),
             keeps_inodes,
             within: Vec::new(),
             shared: BTreeMap::new(),
@@ -92,17 +102,24 @@ impl Listing {
     }
 }
 
-impl Walk {
-    /// Notes what keeps the entry at `path` from being sent. Returns `false`, as the manifest gets nothing there.
-    fn problem(&mut self, path: &str, text: impl std::fmt::Display) -> bool {
+impl Walk<'_> {
+    /// Notes what keeps the entry at `path` from being sent.
+    fn problem(&mut self, path: &str, text: impl std::fmt::Display) {
         self.problems.push(format!("{}: {text}", shown(if path.is_empty() { &self.listing.name } else { path })));
-        false
+    }
+
+    /// Leaves out the entry at `path`, and lets the rest be sent.
+    fn skip(&mut self, path: &str, reason: impl std::fmt::Display) {
+        if path.is_empty() {
+            return self.problem(path, reason);
+        }
+        self.listing.skipped.push((path.to_owned(), reason.to_string()));
     }
 
     /// Whether the walk has seen as many entries as a package may have.
     const fn is_full(&self) -> bool {
-        let Listing { files, folders, links, .. } = &self.listing;
-        files.len() + folders.len() + links.0.len() + self.problems.len() > FILES_MAX
+        let Listing { files, folders, links, skipped, .. } = &self.listing;
+        files.len() + folders.len() + links.0.len() + skipped.len() + self.problems.len() > FILES_MAX
     }
 
     /// Whether a package may have the `name` of the entry at `path`, beside the earlier names of its folder in `folded`.
@@ -117,56 +134,67 @@ impl Walk {
                 return true;
             }
         };
-        self.links == Links::Copied && self.problem(path, fault)
+        if self.links != Links::Kept {
+            self.problem(path, fault);
+        }
+        false
     }
 
-    /// Lists the entry at `place`, whose path from the source is `path`. `is_plain` says whether a package may have that
-    /// path. Returns whether the manifest gets something at it.
-    fn visit(&mut self, path: String, place: &Path, metadata: io::Result<Metadata>, is_plain: bool) -> bool {
+    /// Lists the entry at `place`, whose path from the source is `path`. `is_plain` says whether a package may have it.
+    fn visit(&mut self, path: String, place: &Path, metadata: io::Result<Metadata>, is_plain: bool) {
         let metadata = match metadata {
             Ok(metadata) => metadata,
-            Err(error) => return self.problem(&path, error),
+            Err(error) => return self.skip(&path, error),
         };
         let own = if path.is_empty() { self.listing.place.clone() } else { path_of(&self.listing.place, &path) };
         if own.len() > PATH_BYTES_MAX {
-            self.problem(&path, format!("its path is longer than {PATH_BYTES_MAX} bytes"))
+            self.problem(&path, format!("its path is longer than {PATH_BYTES_MAX} bytes"));
         } else if metadata.is_file() {
-            self.file(path, own, &metadata, is_plain)
+            self.file(path, own, &metadata, is_plain);
         } else if metadata.is_dir() {
-            self.folder(&path, own, (place, &metadata), is_plain)
+            self.folder(&path, own, (place, &metadata), is_plain);
         } else if !metadata.is_symlink() {
-            self.problem(&path, "neither a file nor a folder")
+            self.skip(&path, "a socket, a named pipe or a device");
         } else if self.links == Links::Kept {
             match fs::read_link(place).map(|text| text_of(text.as_os_str())) {
                 Ok(Some(text)) => {
+                    if leads_out(&path, &text) {
+                        self.listing.stray_links.push(path);
+                    }
                     self.listing.link_times.push((own.clone(), Stamp::of(&metadata, identity(&metadata)).modified_ns));
                     self.listing.links.0.push((own, Link::Symbolic(text)));
-                    false
                 }
                 Ok(None) => self.problem(&path, "a link whose text is not UTF-8"),
-                Err(error) => self.problem(&path, error),
+                Err(error) => self.skip(&path, error),
             }
         } else {
             match canonical(place) {
-                Ok(target) if target.starts_with(&self.listing.source) => {
+                Ok(target) if self.links == Links::Followed || target.starts_with(&self.listing.source) => {
                     self.listing.copied_links.push(path.clone());
-                    self.visit(path, &target, target.symlink_metadata(), is_plain)
+                    self.visit(path, &target, target.symlink_metadata(), is_plain);
                 }
                 Ok(_) => self.problem(&path, "a link that leads out of the folder"),
+                Err(_) if self.links == Links::Followed => self.skip(&path, "a link that leads nowhere"),
                 Err(_) => self.problem(&path, "a link that leads nowhere"),
             }
         }
     }
 
     /// Lists a file, whose path in the package is `own`.
-    fn file(&mut self, path: String, own: String, metadata: &Metadata, is_plain: bool) -> bool {
+    fn file(&mut self, path: String, own: String, metadata: &Metadata, is_plain: bool) {
         let mut identity = identity(metadata);
-        identity.inode *= u64::from(self.keeps_inodes);
+        if self.mapped.contains(&identity.inode) {
+            // No hash that is made now may be taken for that of a later content.
+            identity.changed_ns = now_ns() as i64;
+        }
+        if !self.keeps_inodes {
+            identity.inode = 0;
+        }
         let is_shared = self.links == Links::Kept && identity.names > 1 && identity.inode != 0;
         let key = (identity.device, identity.inode);
         if let Some(first) = self.shared.get(&key).filter(|_| is_shared) {
             self.listing.links.0.push((own, Link::Hard(first.clone())));
-            return false;
+            return;
         }
         let in_package = match PackagePath::new(&if is_plain { own.clone() } else { substitute(&own) }) {
             Ok(in_package) => in_package,
@@ -177,49 +205,75 @@ impl Walk {
         }
         let stamp = Stamp::of(metadata, identity);
         self.listing.hole_bytes = self.listing.hole_bytes.saturating_add(identity.hole_bytes);
-        self.listing.files.push(ListedFile { path, in_package: in_package.to_string(), stamp, mode: identity.mode });
+        self.listing.files.push(ListedFile {
+            path,
+            in_package: in_package.to_string(),
+            stamp,
+            mode: sent_mode(identity.mode),
+        });
         if is_shared {
             self.shared.insert(key, in_package);
         }
-        is_plain
     }
 
     /// Lists a folder, whose path in the package is `own`.
-    fn folder(&mut self, path: &str, own: String, (place, metadata): (&Path, &Metadata), is_plain: bool) -> bool {
+    fn folder(&mut self, path: &str, own: String, (place, metadata): (&Path, &Metadata), is_plain: bool) {
         if self.within.iter().any(|above| above == place) {
             return self.problem(path, "a link to a folder that it is in");
         }
         if self.within.len() >= DEPTH_MAX {
             return self.problem(path, format!("more than {DEPTH_MAX} nested folders"));
         }
+        let entries = match self.read_ahead.take(place) {
+            Ok(entries) => entries,
+            Err(error) => return self.skip(path, error),
+        };
         if !is_plain {
             self.listing.links.0.push((own.clone(), Link::Folder));
         }
         self.within.push(place.to_owned());
-        let has_plain = self.entries(path, place, is_plain).unwrap_or_else(|error| self.problem(path, error));
+        self.entries(path, (place, entries), is_plain);
         self.within.pop();
         let identity = identity(metadata);
-        let (mode, modified_ns) = (identity.mode, Stamp::of(metadata, identity).modified_ns);
-        self.listing.folders.push(ListedFolder { path: own, mode, modified_ns, is_plain, is_empty: !has_plain });
-        is_plain
+        let (mode, modified_ns) = (sent_mode(identity.mode), Stamp::of(metadata, identity).modified_ns);
+        self.listing.folders.push(ListedFolder { path: own, mode, modified_ns, is_plain });
     }
 
-    /// Lists the entries of a folder. Returns whether the manifest gets any of them there.
-    fn entries(&mut self, path: &str, place: &Path, is_plain: bool) -> io::Result<bool> {
-        let (mut folded, mut has_plain) = (BTreeMap::new(), false);
-        for (name, metadata) in self.read_ahead.take(place)? {
+    /// Lists the `entries` of the folder at `place`.
+    fn entries(&mut self, path: &str, (place, entries): (&Path, Entries), is_plain: bool) {
+        let mut folded = BTreeMap::new();
+        for (name, metadata) in entries {
             if self.is_full() {
-                return Err(io::Error::other(format!("more than {FILES_MAX} files and folders")));
+                self.problem(path, format!("more than {FILES_MAX} files and folders"));
+                return;
             }
-            has_plain |= match text_of(&name).filter(|_| self.links == Links::Kept || name.to_str().is_some()) {
-                Some(text) => {
-                    let below = path_of(path, &text);
-                    let is_plain = self.is_plain(&below, &text, &mut folded) && is_plain;
-                    self.visit(below, &place.join(name), metadata, is_plain)
-                }
-                None => self.problem(&path_of(path, &name.to_string_lossy()), "its name is not UTF-8"),
+            let text = text_of(&name).filter(|_| self.links == Links::Kept || name.to_str().is_some());
+            let below = path_of(path, text.as_deref().unwrap_or(&name.to_string_lossy()));
+            let place = place.join(&name);
+            let is_folder = match &metadata {
+                Ok(found) if found.is_symlink() && self.links != Links::Kept => place.is_dir(),
+                found => found.as_ref().is_ok_and(Metadata::is_dir),
             };
+            if self.excludes.matches(&below, is_folder) {
+                continue;
+            }
+            match text {
+                Some(text) => {
+                    let is_plain = self.is_plain(&below, &text, &mut folded) && is_plain;
+                    self.visit(below, &place, metadata, is_plain);
+                }
+                None => self.problem(&below, "its name is not UTF-8"),
+            }
         }
-        Ok(has_plain)
     }
+}
+
+/// The mode that travels for the permission bits `mode`, which are 0 on systems without any.
+const fn sent_mode(mode: u32) -> u32 {
+    if mode == 0 && cfg!(unix) { NO_RIGHTS } else { mode }
+}
+
+/// Whether the link with `text` at `path` climbs out of the source.
+fn leads_out(path: &str, text: &str) -> bool {
+    text.split('/').take_while(|name| *name == "..").count() > path.matches('/').count()
 }

@@ -1,10 +1,12 @@
 //! A download on the disk: pieces come in any order, and at the end the package is put in place.
 
+mod for_mirror;
+
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use super::{
     Area, Cancel, Claim, Depth, Intent, Library, Listing, PACKAGE_MARKER, Receipt, Report, TransactionError, Work,
-    home, intent::Target, inventory, layout, leftovers, receipt::RECEIPT, review::Approval,
+    home, intent::Target, inventory, layout, receipt::RECEIPT,
 };
 use crate::{
     attributes::{Attributes, is_private},
@@ -44,6 +46,8 @@ pub struct Download<S: Store> {
     unsynced: BTreeSet<usize>,
     /// The files that are hard links to those of the version in place. Nothing may be written to them.
     linked: BTreeSet<usize>,
+    /// The files that lie in a mirror already, and so are left out of `new/`.
+    in_place: BTreeSet<usize>,
     /// The files that are created only when their piece comes. See [`is_made_late`].
     unmade: BTreeSet<usize>,
     /// The files that were created since the last checkpoint, and whose names are not durable.
@@ -54,8 +58,6 @@ pub struct Download<S: Store> {
     checkpoint: Checkpoint,
     /// Whether the disk stores the executable bit.
     keeps_modes: bool,
-    /// Set once a sending has been reviewed.
-    approval: Option<Approval>,
     broken: bool,
 }
 
@@ -78,10 +80,25 @@ impl<S: Store> Library<S> {
         if claim.finished.iter().any(is_this) && self.is_complete(name)? {
             return Err(TransactionError::InPlace(name.to_owned()));
         }
+        self.check_sentinel(&manifest)?;
+        self.package_or_foreign(name)?;
+        self.open_download(claim, manifest, BTreeSet::new())
+    }
+
+    fn check_sentinel(&self, manifest: &Manifest) -> Result<(), TransactionError> {
         if !manifest.files().iter().any(|file| self.is_sentinel(file) && file.size <= SENTINEL_BYTES_MAX as u64) {
             return Err(TransactionError::NoSentinel(self.sentinel.clone()));
         }
-        self.package_or_foreign(name)?;
+        Ok(())
+    }
+
+    fn open_download(
+        &self,
+        claim: Claim<S>,
+        manifest: Arc<Manifest>,
+        in_place: BTreeSet<usize>,
+    ) -> Result<Download<S>, TransactionError> {
+        let name = &claim.name;
         let work = Work::new(Area::Get, name);
         match self.download_manifest(&work)? {
             Some(found) if found != manifest.encode() => {
@@ -103,13 +120,13 @@ impl<S: Store> Library<S> {
             written: BTreeSet::new(),
             unsynced: BTreeSet::new(),
             linked: BTreeSet::new(),
+            in_place,
             unmade: BTreeSet::new(),
             unnamed: Vec::new(),
             journal: None,
             open: None,
             checkpoint: Checkpoint::new(),
             keeps_modes: true,
-            approval: None,
             broken: false,
         };
         download.open()?;
@@ -189,12 +206,6 @@ impl<S: Store> Download<S> {
         self.claim.library.paused_attributes(&self.work.name, &self.manifest)
     }
 
-    /// Lets the commit keep and record what [`Library::review`] has decided.
-    #[doc(hidden)]
-    pub fn approve(&mut self, approval: Approval) {
-        self.approval = Some(approval);
-    }
-
     /// Saves `attributes`. Private modes are applied at once, and modification times at the commit.
     ///
     /// # Errors
@@ -210,7 +221,7 @@ impl<S: Store> Download<S> {
     }
 
     fn restrict(&self, attributes: &Attributes) -> Result<(), TransactionError> {
-        let is_there = |file| self.manifest.empty_folder(file).is_none() && !self.unmade.contains(&file);
+        let is_there = |file| self.is_staged(file) && !self.unmade.contains(&file);
         let place = |file| is_there(file).then(|| self.staged(file));
         Ok(attributes.restrict(self.store(), &self.work.fresh(), place)?)
     }
@@ -221,7 +232,7 @@ impl<S: Store> Download<S> {
         // Apply the private modes again, since missing files may have been recreated.
         self.restrict(&attributes)?;
         for (file, modified_ns) in attributes.modified_ns.iter().enumerate() {
-            if let Some(modified_ns) = modified_ns.filter(|_| self.manifest.empty_folder(file).is_none()) {
+            if let Some(modified_ns) = modified_ns.filter(|_| self.is_staged(file)) {
                 // A linked file may be a running program, which cannot be opened for writing.
                 let access = if self.linked.contains(&file) { Access::Read } else { Access::Write };
                 self.store().set_modified(&self.store().open(&self.staged(file), access)?, modified_ns);
@@ -446,19 +457,12 @@ impl<S: Store> Download<S> {
         self.sync_dirs()?;
         let sentinel = path_of(&new, &library.sentinel);
         store.rename(&path_of(&new, layout::SENTINEL_STAGED), &sentinel)?;
-        library.make_links(&work, &self.manifest, attributes.as_ref())?;
         let text = read_all(store, &sentinel, SENTINEL_BYTES_MAX as u64)?.unwrap_or_default();
-        let (changes, leftovers) = match self.approval.take() {
-            Some(Approval { changes, leftovers }) => (Some(changes), leftovers),
-            None if old.is_some() => (None, leftovers::read(store, &name)?),
-            None => Default::default(),
-        };
-        leftovers::write(store, &new, &leftovers)?;
         let receipt = Receipt {
             manifest: Arc::clone(&self.manifest),
             title: Title::read(&text, title).ok(),
             authors,
-            attributes: attributes.map(|attributes| Attributes { changes, ..attributes }),
+            attributes,
         };
         remove_tree(store, &path_of(&new, RECEIPT))?;
         write_new(store, &path_of(&new, RECEIPT), &receipt.encode())?;
@@ -488,13 +492,16 @@ impl<S: Store> Download<S> {
         if cancel.is_cancelled() {
             return Err(TransactionError::Cancelled);
         }
-        let intent = Intent { target: Target::Package, old, new: Some(package) };
-        let download = receipt.attributes.as_ref().map(|attributes| (&*self.manifest, attributes));
-        Ok(Report { remarks, ..library.decide_with(&work, intent, download)? })
+        Ok(Report { remarks, ..library.decide(&work, Intent { target: Target::Package, old, new: Some(package) })? })
     }
 
     fn store(&self) -> &S {
         &self.claim.library.store
+    }
+
+    /// Whether the manifest's file with the index `file` is to be a file in `new/`.
+    fn is_staged(&self, file: usize) -> bool {
+        self.manifest.empty_folder(file).is_none() && !self.in_place.contains(&file)
     }
 
     /// The staging path of the file with index `file`.
@@ -521,6 +528,15 @@ impl<S: Store> Download<S> {
         let (mut last_dir, mut unheld) = (String::new(), Listing::default());
         for (index, entry) in self.manifest.files().iter().enumerate() {
             let path = self.staged(index);
+            if self.in_place.contains(&index) {
+                if !is_fresh {
+                    remove_tree(store, &path)?;
+                }
+                for piece in self.manifest.pieces_of(index) {
+                    have.remove(Piece(piece));
+                }
+                continue;
+            }
             if parent(&path) != last_dir {
                 last_dir = parent(&path).to_owned();
                 match create_dirs(store, &last_dir) {
@@ -576,6 +592,10 @@ impl<S: Store> Download<S> {
         text.extend(journal::record(package, text.len() as u64, have.iter()));
         replace_file(store, &journal, &text)?;
         self.journal = Some((store.open(&journal, Access::Write)?, text.len() as u64));
+        // These pieces are not in the journal, since their files are the user's to change.
+        for piece in self.in_place.iter().flat_map(|file| self.manifest.pieces_of(*file)) {
+            have.insert(Piece(piece));
+        }
         self.have = have;
         Ok(())
     }
@@ -594,7 +614,8 @@ impl<S: Store> Download<S> {
 
     /// Makes the names of all files durable.
     fn sync_dirs(&self) -> Result<(), TransactionError> {
-        let files: Vec<String> = (0..self.manifest.files().len()).map(|file| self.staged(file)).collect();
+        let files = (0..self.manifest.files().len()).filter(|file| !self.in_place.contains(file));
+        let files: Vec<String> = files.map(|file| self.staged(file)).collect();
         let dirs: BTreeSet<&str> = files.iter().map(|path| parent(path)).collect();
         Ok(sync_dirs(self.store(), &self.work.dir, dirs)?)
     }

@@ -1,0 +1,458 @@
+//! Carries out the plan of an update. Every step can be repeated after a crash.
+//!
+//! A step that fails is named and the others go on, so that a folder which the node may not write blocks nothing else.
+//! Each step looks at the disk again: users may have worked there since the plan was made, most of all after a crash.
+
+use std::{collections::BTreeSet, io};
+
+use serde_bytes::ByteBuf;
+
+use super::{
+    Entry, Library, Mirror, RECORD_BYTES_MAX, Stamp, TransactionError, Update, former,
+    plan::{Replaces, Steps},
+    survey::see,
+    tree::{self, Tree, Wanted},
+};
+use crate::{
+    changes::Item,
+    link_list::LINKS_DIR,
+    path::PART_BYTES_MAX,
+    piece::PIECE_BYTES,
+    store::{
+        Access, Kind, Metadata, Store, StoreError, create_dirs, glance, parent, path_of, read_all, remove_tree,
+        replace_file, stretches, sync_dirs,
+    },
+    transaction::{Listing, Work, inventory, layout::SENTINEL_STAGED, modified_ns},
+};
+
+/// Maximum number of old copies of one file. With that many, a file that was changed again is left as it is.
+pub const OLD_COPIES_MAX: u32 = 9;
+
+/// The result of an update.
+#[derive(Debug)]
+pub struct Applied {
+    /// The new record.
+    pub mirror: Mirror,
+    /// The new names of what had to make way.
+    pub set_aside: Listing,
+    /// The paths that are not as they were sent, each with the reason.
+    pub faults: Listing,
+}
+
+/// The name for the old copy with `number`, from 1, of the file `name`.
+#[must_use]
+pub fn old_name(name: &str, number: u32) -> String {
+    let ending = if number == 1 { ".old".to_owned() } else { format!(".old{number}") };
+    let mut stem = name.to_owned();
+    // An escaped byte must not be cut in two.
+    while (stem.len() + ending.len() > PART_BYTES_MAX || stem.ends_with('\0')) && stem.pop().is_some() {}
+    stem + &ending
+}
+
+/// The state of an update that is being carried out.
+pub(super) struct Run<'a, S> {
+    pub(super) store: &'a S,
+    pub(super) mirror: Mirror,
+    pub(super) tree: &'a Tree,
+    /// Whether an earlier attempt may have done some of the steps.
+    pub(super) again: bool,
+    pub(super) failed: BTreeSet<String>,
+    pub(super) faults: Listing,
+    set_aside: Listing,
+    /// The folders of the store whose names have changed since the last sync.
+    unsynced: BTreeSet<String>,
+}
+
+impl<S: Store> Library<S> {
+    /// Carries out an update that [is shallow](Update::is_shallow). A crash can only leave modes and dates as they were.
+    ///
+    /// # Errors
+    /// The disk fails.
+    #[doc(hidden)]
+    pub fn touch_up(&self, update: Update) -> Result<Applied, TransactionError> {
+        let Update { mirror, tree, steps, is_recorded, .. } = update;
+        let mut run = Run::new(&self.store, mirror, &tree, false);
+        run.settle(&steps)?;
+        if !is_recorded || !steps.touched.is_empty() {
+            self.save_mirror(&run.mirror)?;
+        }
+        Ok(run.end())
+    }
+
+    /// Commits `update`, whose files are durable in `work`, and carries it out.
+    pub(in crate::transaction) fn commit_update(
+        &self,
+        work: &Work,
+        update: Update,
+        has_modes: bool,
+    ) -> Result<Applied, TransactionError> {
+        let Update { mut mirror, tree, steps, .. } = update;
+        mirror.has_modes = has_modes;
+        self.stamp_staged(work, &mut mirror, &tree)?;
+        let plan = crate::cbor::encode(&(ByteBuf::from(mirror.encode()), &steps));
+        if plan.len() as u64 > RECORD_BYTES_MAX {
+            return Err(StoreError::TooMuch(work.plan(), RECORD_BYTES_MAX, "bytes").into());
+        }
+        self.store.restrict(&work.dir, 0o700)?;
+        replace_file(&self.store, &work.plan(), &plan)?;
+        self.carry_out(work, Run::new(&self.store, mirror, &tree, false), &steps)
+    }
+
+    /// Finishes the update that was committed in `work`. `None` if there is none.
+    pub(in crate::transaction) fn finish_update(&self, work: &Work) -> Result<Option<Applied>, TransactionError> {
+        let Some(bytes) = read_all(&self.store, &work.plan(), RECORD_BYTES_MAX)? else { return Ok(None) };
+        let damaged = || StoreError::from_io(&work.plan(), io::Error::other("the plan is damaged"));
+        let (record, steps): (ByteBuf, Steps) = ciborium::from_reader(&bytes[..]).map_err(|_| damaged())?;
+        let mirror = Mirror::decode(&record).ok_or_else(damaged)?;
+        let tree = tree::build(&mirror.site, &mirror.receipt, &mirror.made).ok_or_else(damaged)?;
+        if !steps.puts.iter().map(|(path, _)| path).chain(&steps.touched).all(|path| tree.wanted.contains_key(path)) {
+            return Err(damaged().into());
+        }
+        self.carry_out(work, Run::new(&self.store, mirror, &tree, true), &steps).map(Some)
+    }
+
+    /// Gives the entries of the downloaded files their stamps, which a rename does not change.
+    fn stamp_staged(&self, work: &Work, mirror: &mut Mirror, tree: &Tree) -> Result<(), StoreError> {
+        let files = mirror.receipt.manifest.files();
+        let mut staged = Vec::new();
+        for (entry, wanted) in mirror.entries.iter_mut().filter_map(|(path, it)| Some((it, tree.wanted.get(path)?))) {
+            if let (Some(file), None) = (wanted.file, entry.stamp) {
+                staged.push((entry, files[file].path.as_str()));
+            }
+        }
+        let new = work.fresh();
+        let glanced = glance(&self.store, &new, staged.iter().map(|(_, path)| *path).collect::<Vec<_>>());
+        for ((entry, path), glanced) in staged.into_iter().zip(glanced) {
+            let found = match glanced {
+                Some((found, _)) => Some(found),
+                None => self.store.metadata(&path_of(&new, path))?,
+            };
+            entry.stamp = found.as_ref().map(Stamp::of);
+        }
+        Ok(())
+    }
+
+    fn carry_out(&self, work: &Work, mut run: Run<'_, S>, steps: &Steps) -> Result<Applied, TransactionError> {
+        let store = &self.store;
+        self.clear_staging(work)?;
+        for (path, mode, _) in &steps.opened {
+            // If this fails, so do the steps in that folder, and those are named.
+            let _ = store.set_mode(&run.mirror.site.place(path), *mode);
+        }
+        if steps.has_markers {
+            let removed = former::remove_markers(store, &run.mirror.site.top);
+            run.note("", removed);
+        }
+        for (path, entry) in &steps.removals {
+            let removed = run.remove(path, entry);
+            if !run.note(path, removed) {
+                run.mirror.entries.entry(path.clone()).or_insert_with(|| entry.clone());
+            }
+        }
+        run.put_all(work, steps)?;
+        run.settle(steps)?;
+        self.save_mirror(&run.mirror)?;
+        // Without its manifest the download does not go on, and without the plan the rest is only cleared away.
+        for step in [vec![work.journal(), work.manifest()], vec![work.plan()]] {
+            step.iter().try_for_each(|path| remove_tree(store, path))?;
+            store.sync_dir(&work.dir)?;
+        }
+        self.clean(work)?;
+        Ok(run.end())
+    }
+
+    /// Leaves in `new/` only what belongs into the mirror, so that its folders can be moved as a whole.
+    fn clear_staging(&self, work: &Work) -> Result<(), StoreError> {
+        let (store, new) = (&self.store, work.fresh());
+        if store.metadata(&new)?.is_none() {
+            return Ok(());
+        }
+        if store.metadata(&path_of(&new, LINKS_DIR))?.is_some() {
+            store.rename(&path_of(&new, LINKS_DIR), &work.substitutes())?;
+        }
+        // An older version may have begun to commit this download as a package.
+        for own in former::MARKERS.into_iter().chain([SENTINEL_STAGED]) {
+            remove_tree(store, &path_of(&new, own))?;
+        }
+        store.sync_dir(&new)
+    }
+}
+
+impl<'a, S: Store> Run<'a, S> {
+    fn new(store: &'a S, mirror: Mirror, tree: &'a Tree, again: bool) -> Self {
+        Self {
+            store,
+            mirror,
+            tree,
+            again,
+            failed: BTreeSet::new(),
+            faults: Listing::default(),
+            set_aside: Listing::default(),
+            unsynced: BTreeSet::new(),
+        }
+    }
+
+    fn end(self) -> Applied {
+        Applied { mirror: self.mirror, set_aside: self.set_aside, faults: self.faults }
+    }
+
+    /// Notes the failure of a step at `path`, if it has failed. Returns whether it has succeeded.
+    pub(super) fn note(&mut self, path: &str, result: Result<(), StoreError>) -> bool {
+        let Err(error) = result else { return true };
+        let reason = match error {
+            StoreError::Io { source, .. } => source.to_string(),
+            error => error.to_string().rsplit(": ").next().unwrap_or_default().to_owned(),
+        };
+        if self.failed.insert(path.to_owned()) {
+            self.faults.push_fault(&format!("{}: {reason}", if path.is_empty() { "." } else { path }));
+        }
+        false
+    }
+
+    fn remove(&mut self, path: &str, entry: &Entry) -> Result<(), StoreError> {
+        let place = self.mirror.site.place(path);
+        self.unsynced.insert(parent(&place).to_owned());
+        match inventory::look(self.store, &place)? {
+            Some(found) if entry.item == Item::Folder && found.kind == Kind::Dir => {
+                // A folder stays for the user's files in it.
+                if self.store.list(&place)?.is_empty() { self.store.remove_dir(&place) } else { Ok(()) }
+            }
+            Some(found) if entry.stamp.is_some_and(|stamp| stamp.fits(&found)) => self.store.remove_file(&place),
+            _ => Ok(()),
+        }
+    }
+
+    /// Puts the folders in place, then the files and symbolic links, then the hard links.
+    fn put_all(&mut self, work: &Work, steps: &Steps) -> Result<(), StoreError> {
+        let tree = self.tree;
+        let above = parent(&self.mirror.site.top).to_owned();
+        let made = create_dirs(self.store, &above).and_then(|()| sync_dirs(self.store, "", [above.as_str()]));
+        self.note("", made);
+        let (folders, others): (Vec<_>, Vec<_>) =
+            steps.puts.iter().partition(|(path, _)| tree.wanted[path].item == Item::Folder);
+        let (links, files): (Vec<_>, Vec<_>) =
+            others.into_iter().partition(|(path, _)| tree.first_name(path, &tree.wanted[path]).is_some());
+        // The folders that have come with all their plain files.
+        let mut moved: BTreeSet<&str> = BTreeSet::new();
+        for (path, _) in folders {
+            match self.put_folder(work, path) {
+                Ok(has_moved) if has_moved || (!path.is_empty() && moved.contains(parent(path))) => {
+                    moved.insert(path);
+                }
+                put => drop(self.note(path, put.map(drop))),
+            }
+        }
+        self.sync()?;
+        for stage in [files, links] {
+            for (path, replaces) in stage {
+                let put = self.put(work, path, replaces, moved.contains(parent(path)));
+                if !self.note(path, put) {
+                    match replaces {
+                        Replaces::This(entry) => self.mirror.entries.insert(path.clone(), entry.clone()),
+                        Replaces::Nothing | Replaces::Any => self.mirror.entries.remove(path),
+                    };
+                }
+            }
+            self.sync()?;
+        }
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), StoreError> {
+        let mut folders = Vec::new();
+        for folder in std::mem::take(&mut self.unsynced) {
+            // A later step may have removed the folder.
+            if folder.is_empty() || see(self.store, &folder)?.is_some_and(|(found, _)| found.kind == Kind::Dir) {
+                folders.push((folder, Kind::Dir));
+            }
+        }
+        match self.store.sync_all(&folders) {
+            // The steps in a folder of another user have failed, and are named.
+            Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {
+                for (folder, _) in folders {
+                    match self.store.sync_dir(&folder) {
+                        Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::PermissionDenied => {}
+                        synced => synced?,
+                    }
+                }
+                Ok(())
+            }
+            synced => synced,
+        }
+    }
+
+    /// Makes the folder at `path`. Returns whether it was moved there from `new/`, with all that it holds.
+    fn put_folder(&mut self, work: &Work, path: &str) -> Result<bool, StoreError> {
+        let place = self.mirror.site.place(path);
+        self.unsynced.insert(parent(&place).to_owned());
+        match self.store.metadata(&place)? {
+            Some(found) if found.kind == Kind::Dir => return Ok(false),
+            Some(_) => self.set_aside(path)?,
+            None => {}
+        }
+        let staged = match self.mirror.site.in_package(path).as_str() {
+            "" => work.fresh(),
+            in_package => path_of(&work.fresh(), in_package),
+        };
+        // A folder whose name no package may have is not there, and looking for it may fail.
+        let is_staged = self.store.metadata(&staged).is_ok_and(|found| found.is_some_and(|it| it.kind == Kind::Dir));
+        if is_staged {
+            match self.store.rename(&staged, &place) {
+                Err(error) if crosses_disks(&error) => {}
+                moved => return moved.map(|()| true),
+            }
+        }
+        self.store.create_dir(&place)?;
+        self.close(&place, &self.tree.wanted[path]).map(|()| false)
+    }
+
+    /// Takes from other users the rights at `place` that `wanted` does not give them.
+    fn close(&self, place: &str, wanted: &Wanted) -> Result<(), StoreError> {
+        self.store.restrict(place, wanted.rights.applied_to(0o777))
+    }
+
+    /// Puts the file or link at `path`. `has_moved` says that its folder has come from `new/`.
+    fn put(&mut self, work: &Work, path: &str, replaces: &Replaces, has_moved: bool) -> Result<(), StoreError> {
+        let (store, tree) = (self.store, self.tree);
+        let wanted = &tree.wanted[path];
+        let place = self.mirror.site.place(path);
+        let beside = path_of(parent(&place), &format!(".banyan-{}", self.mirror.receipt.manifest.id().short()));
+        if let Some(file) = wanted.file.filter(|_| tree.first_name(path, wanted).is_none()) {
+            let in_package = self.mirror.receipt.manifest.files()[file].path.as_str();
+            let staged = match tree::below(in_package, LINKS_DIR) {
+                Some(substitute) => path_of(&work.substitutes(), substitute),
+                None if has_moved => return Ok(()),
+                None => path_of(&work.fresh(), in_package),
+            };
+            self.unsynced.insert(parent(&place).to_owned());
+            return self.put_file(path, (&staged, &beside), replaces);
+        }
+        self.unsynced.insert(parent(&place).to_owned());
+        if self.again {
+            remove_tree(store, &beside)?;
+        }
+        let found = store.metadata(&place)?;
+        let at = if found.is_some() { &beside } else { &place };
+        match (&wanted.item, tree.first_name(path, wanted)) {
+            (Item::Link(text), _) if found.is_some() && store.link_text(&place)?.as_ref() == Some(text) => {
+                return Ok(());
+            }
+            (Item::Link(text), _) => store.symbolic_link(text, at)?,
+            (_, Some(first)) if !self.failed.contains(first) => {
+                let first = self.mirror.site.place(first);
+                if found.is_some_and(|found| found.inode != 0 || self.again) && store.metadata(&first)? == found {
+                    return Ok(());
+                }
+                store.hard_link(&first, at)?;
+            }
+            _ => return Err(fault(path, "the file that it is a name of has not arrived")),
+        }
+        if found.is_some() { self.replace_from(path, &beside, replaces) } else { Ok(()) }
+    }
+
+    /// Moves the file `staged` to `path`. It goes by way of a copy at `beside` if `path` is on another disk.
+    fn put_file(&mut self, path: &str, (staged, beside): (&str, &str), replaces: &Replaces) -> Result<(), StoreError> {
+        let Some(found) = self.store.metadata(staged)? else {
+            // An earlier attempt has moved it.
+            return Ok(());
+        };
+        let place = self.mirror.site.place(path);
+        self.make_way(path, replaces)?;
+        match self.store.rename(staged, &place) {
+            Err(error) if crosses_disks(&error) => {}
+            moved => return moved,
+        }
+        remove_tree(self.store, beside)?;
+        let copied = self.copy(staged, &found, beside, &self.tree.wanted[path]);
+        let stamp = copied.inspect_err(|_| drop(remove_tree(self.store, beside)))?;
+        self.replace_from(path, beside, replaces)?;
+        if let Some(entry) = self.mirror.entries.get_mut(path) {
+            entry.stamp = stamp;
+        }
+        self.store.sync_dir(parent(&place))?;
+        self.store.remove_file(staged)
+    }
+
+    /// Copies the file `from`, which is `found`, durably and with its holes and its date. Returns the copy's stamp.
+    fn copy(&self, from: &str, found: &Metadata, to: &str, wanted: &Wanted) -> Result<Option<Stamp>, StoreError> {
+        let store = self.store;
+        let (original, copy) = (store.open(from, Access::Read)?, store.open(to, Access::Create)?);
+        self.close(to, wanted)?;
+        let mut buffer = vec![0; found.size.min(PIECE_BYTES.into()) as usize];
+        let mut offset = 0;
+        while offset < found.size {
+            let read = store.read_at(&original, offset, &mut buffer)?;
+            if read == 0 {
+                return Err(StoreError::from_io(from, io::ErrorKind::UnexpectedEof.into()));
+            }
+            for stretch in stretches(&buffer[..read]) {
+                store.write_at(&copy, offset + stretch.start as u64, &buffer[stretch])?;
+            }
+            offset += read as u64;
+        }
+        store.set_len(&copy, found.size)?;
+        store.set_modified(&copy, modified_ns(found));
+        store.sync(&copy)?;
+        Ok(store.metadata(to)?.as_ref().map(Stamp::of))
+    }
+
+    /// Renames `beside` to `path`, or else removes it.
+    fn replace_from(&mut self, path: &str, beside: &str, replaces: &Replaces) -> Result<(), StoreError> {
+        let place = self.mirror.site.place(path);
+        let renamed = self.make_way(path, replaces).and_then(|()| self.store.rename(beside, &place));
+        renamed.inspect_err(|_| drop(remove_tree(self.store, beside)))
+    }
+
+    /// Keeps what is at `path` as an old copy, unless the new entry `replaces` it.
+    fn make_way(&mut self, path: &str, replaces: &Replaces) -> Result<(), StoreError> {
+        let place = self.mirror.site.place(path);
+        let Some(found) = self.store.metadata(&place)? else { return Ok(()) };
+        if found.kind == Kind::Dir {
+            return if self.store.remove_dir(&place).is_ok() { Ok(()) } else { self.set_aside(path) };
+        }
+        let may_go = match replaces {
+            Replaces::Nothing => false,
+            Replaces::This(entry) => entry.stamp.is_some_and(|stamp| stamp.fits(&found)),
+            Replaces::Any => true,
+        };
+        if may_go || (self.again && self.has_content(&place, &found, &self.tree.wanted[path].item)) {
+            return Ok(());
+        }
+        self.set_aside(path)
+    }
+
+    /// Whether `found`, which is at `place`, is the file `item`, as after a copy by an earlier attempt.
+    fn has_content(&self, place: &str, found: &Metadata, item: &Item) -> bool {
+        let Item::File(size, hash) = item else { return false };
+        (found.kind, found.size) == (Kind::File, *size)
+            && inventory::hash(self.store, place, *size, &mut |_| true).is_ok_and(|read| read == Some(*hash))
+    }
+
+    /// Gives what is at `path` the name of an old copy, durably: the rename that follows must not outlast this one.
+    fn set_aside(&mut self, path: &str) -> Result<(), StoreError> {
+        let place = self.mirror.site.place(path);
+        let name = place.rsplit('/').next().unwrap_or(&place);
+        for number in 1..=OLD_COPIES_MAX {
+            let old = old_name(name, number);
+            let (old_path, old_place) = (path_of(parent(path), &old), path_of(parent(&place), &old));
+            if !self.tree.wanted.contains_key(&old_path) && self.store.metadata(&old_place)?.is_none() {
+                self.store.rename(&place, &old_place)?;
+                self.set_aside.push(old_path);
+                return self.store.sync_dir(parent(&place));
+            }
+        }
+        Err(fault(
+            path,
+            &format!("it was changed there, and has {OLD_COPIES_MAX} old copies; delete some, or use --overwrite"),
+        ))
+    }
+}
+
+pub(super) fn fault(path: &str, reason: &str) -> StoreError {
+    StoreError::from_io(path, io::Error::other(reason))
+}
+
+/// Whether a rename has failed because a mount point lies between its two paths.
+fn crosses_disks(error: &StoreError) -> bool {
+    matches!(error, StoreError::Io { source, .. } if source.kind() == io::ErrorKind::CrossesDevices)
+}

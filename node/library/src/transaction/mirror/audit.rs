@@ -1,0 +1,126 @@
+//! Compares a mirror with its record, and removes it.
+
+use std::io;
+
+use super::{
+    Library, Mirror, Stamp, Survey, TransactionError, record_path,
+    survey::{Look, see, see_all},
+};
+use crate::{
+    changes::Item,
+    store::{Kind, Store, StoreError, parent, remove_tree},
+    transaction::{Audit, Listing},
+};
+
+impl Mirror {
+    /// The first names of the manifest's files, each with its index there.
+    fn files(&self) -> (Vec<usize>, Vec<&str>) {
+        self.names.iter().enumerate().filter_map(|(file, name)| Some((file, name.as_deref()?))).unzip()
+    }
+}
+
+impl<S: Store> Library<S> {
+    /// The files of the last sending that are missing in `mirror`, or seem changed by their stamps. Reads none.
+    ///
+    /// # Errors
+    /// The disk fails.
+    #[doc(hidden)]
+    pub fn audit_mirror(&self, mirror: &Mirror) -> Result<Audit, TransactionError> {
+        let (files, paths) = mirror.files();
+        let mut audit = Audit::default();
+        for ((file, path), seen) in files.into_iter().zip(&paths).zip(see_all(&self.store, &mirror.site, &paths)?) {
+            match seen {
+                None => audit.missing.push(mirror.site.shown(path)),
+                Some((found, _)) if !mirror.is_unchanged(file, &found) => audit.changed.push(mirror.site.shown(path)),
+                Some(_) => {}
+            }
+        }
+        Ok(audit)
+    }
+
+    /// Reads every file of the last sending. Returns the record with what was learned, which is saved.
+    ///
+    /// # Errors
+    /// `progress` has returned `false`, or the disk fails.
+    #[doc(hidden)]
+    pub fn verify_mirror(
+        &self,
+        mirror: &Mirror,
+        progress: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<Mirror, TransactionError> {
+        let (files, paths) = mirror.files();
+        let seen = see_all(&self.store, &mirror.site, &paths)?;
+        let survey = &mut Survey::default();
+        let mut look = Look { store: &self.store, site: &mirror.site, earlier: None, survey, progress };
+        let mut verified = mirror.clone();
+        for ((file, path), seen) in files.into_iter().zip(paths).zip(seen) {
+            let sent = &mirror.receipt.manifest.files()[file];
+            let item = Item::File(sent.size, sent.root);
+            let (Some((found, _)), Some(entry)) = (seen, verified.entries.get_mut(path)) else { continue };
+            if entry.item == item {
+                entry.stamp = look.holds(path, &found, &item)?.then(|| Stamp::of(&found));
+            }
+        }
+        if verified.entries != mirror.entries && self.read_only.is_none() {
+            self.save_mirror(&verified)?;
+        }
+        Ok(verified)
+    }
+
+    /// Removes what was sent into `mirror` and is unchanged, and then its record. Returns the names that are left in its top.
+    ///
+    /// # Errors
+    /// The library is read-only, or the disk fails. The record then stays.
+    #[doc(hidden)]
+    pub fn remove_mirror(&self, mirror: &Mirror) -> Result<Listing, TransactionError> {
+        if let Some(reason) = &self.read_only {
+            return Err(TransactionError::ReadOnly(reason.clone()));
+        }
+        let (store, site) = (&self.store, &mirror.site);
+        let mut read_only = Vec::new();
+        for (path, _) in mirror.entries.iter().filter(|(_, entry)| entry.item == Item::Folder) {
+            if let Some((found, Some(mode))) = see(store, &site.place(path))?
+                && found.kind == Kind::Dir
+                && mode & 0o700 != 0o700
+            {
+                store.set_mode(&site.place(path), mode | 0o700)?;
+                read_only.push((site.place(path), mode));
+            }
+        }
+        let survey = &mut Survey::default();
+        let mut look = Look { store, site, earlier: Some(mirror), survey, progress: &mut |_| true };
+        for (path, entry) in mirror.entries.iter().rev() {
+            let place = site.place(path);
+            let Some((found, _)) = see(store, &place)? else { continue };
+            if !look.surely_holds(path, &found, &entry.item)? {
+                continue;
+            }
+            if found.kind != Kind::Dir {
+                store.remove_file(&place)?;
+            } else if store.list(&place)?.is_empty() {
+                match store.remove_dir(&place) {
+                    // A mount point is the user's.
+                    Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::ResourceBusy => {}
+                    removed => removed?,
+                }
+            }
+        }
+        for (place, mode) in read_only.into_iter().rev() {
+            if store.metadata(&place)?.is_some() {
+                store.set_mode(&place, mode)?;
+            }
+        }
+        let mut left = Listing::default();
+        match see(store, &site.top)? {
+            Some((found, _)) if found.kind == Kind::Dir => {
+                left.extend(store.list(&site.top)?.into_iter().map(|entry| entry.name));
+            }
+            Some(_) => left.push(site.shown("")),
+            None => {}
+        }
+        let record = record_path(&site.top);
+        remove_tree(store, &record)?;
+        store.sync_dir(parent(&record))?;
+        Ok(left)
+    }
+}

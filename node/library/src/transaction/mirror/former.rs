@@ -1,0 +1,73 @@
+//! *Former* mirrors: sendings that version 0.2.0 or older has put in place as packages.
+//!
+//! Such a folder stays a package until the next sending. That one reads the hidden files as the mirror's record, and
+//! removes them in its commit.
+
+use std::collections::BTreeMap;
+
+use super::{Entry, Library, Made, Mirror, Site, Stamp, TransactionError, tree};
+use crate::{
+    link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, LINKS_DIR},
+    scan::KEPT_MANIFEST,
+    sending,
+    sentinel::{SENTINEL, SENTINEL_BYTES_MAX},
+    store::{Kind, Store, StoreError, path_of, read_all, remove_tree},
+    transaction::{
+        HOME, PACKAGE_MARKER,
+        inventory::{self, INVENTORY},
+        receipt::RECEIPT,
+    },
+};
+
+/// The hidden files of a package.
+pub(super) const MARKERS: [&str; 5] = [PACKAGE_MARKER, HOME, RECEIPT, INVENTORY, KEPT_MANIFEST];
+
+impl<S: Store> Library<S> {
+    /// The record for the folder `name`, if this library has put a sending there as a package.
+    ///
+    /// # Errors
+    /// The name is not valid, or the disk fails.
+    #[doc(hidden)]
+    pub fn former_mirror(&self, name: &str) -> Result<Option<Mirror>, TransactionError> {
+        let Some(receipt) = self.owned(name)?.and(self.receipt(name)?) else { return Ok(None) };
+        let site = Site { top: name.to_owned(), inner: String::new() };
+        let mut made = Made::default();
+        for (path, bytes) in [(SENTINEL, &mut made.sentinel), (LINK_LIST, &mut made.link_list)] {
+            let read = read_all(&self.store, &path_of(name, path), LINK_LIST_BYTES_MAX as u64).ok().flatten();
+            let sent = receipt.manifest.files().iter().find(|file| file.path.as_str() == path);
+            // Without the list, the links count as the user's.
+            *bytes = read.filter(|read| sent.is_some_and(|file| blake3::hash(read) == file.root)).unwrap_or_default();
+        }
+        let Some(tree) = tree::build(&site, &receipt, &made) else { return Ok(None) };
+        let written = inventory::read(&self.store, name)?.unwrap_or_default();
+        let trusted = written.iter().filter(|it| it.differed_ns != Some(it.modified_ns));
+        let stamps: BTreeMap<_, _> =
+            trusted.map(|it| (&it.file.path, Stamp(it.file.size, it.modified_ns, 0))).collect();
+        let mut entries = BTreeMap::new();
+        for (path, wanted) in tree.wanted {
+            let stamp = wanted.file.and_then(|file| stamps.get(&receipt.manifest.files()[file].path).copied());
+            entries.insert(path, Entry { item: wanted.item, stamp, is_leftover: false });
+        }
+        let has_modes = self.store.metadata(&path_of(name, KEPT_MANIFEST))?.is_none();
+        Ok(Some(Mirror { site, receipt, made, entries, names: tree.names, has_modes, is_former: true }))
+    }
+}
+
+/// Removes from `dir`, durably, the files that made it a package.
+pub(super) fn remove_markers<S: Store>(store: &S, dir: &str) -> Result<(), StoreError> {
+    let is_sendings = match read_all(store, &path_of(dir, SENTINEL), SENTINEL_BYTES_MAX as u64) {
+        Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => false,
+        text => text?.is_some_and(|text| sending::is_sentinel(&text)),
+    };
+    if is_sendings {
+        store.remove_file(&path_of(dir, SENTINEL))?;
+    }
+    // The files there have their own names as hard links.
+    remove_tree(store, &path_of(dir, LINKS_DIR))?;
+    for marker in MARKERS {
+        if store.metadata(&path_of(dir, marker))?.is_some_and(|found| found.kind == Kind::File) {
+            store.remove_file(&path_of(dir, marker))?;
+        }
+    }
+    store.sync_dir(dir)
+}

@@ -1,0 +1,104 @@
+//! The last stage of an update: gives files, links and folders their modes and dates, and notes the files' stamps.
+
+use super::{
+    Stamp,
+    apply::{Run, fault},
+    plan::Steps,
+    survey::{Seen, see, see_all},
+    tree::{Rights, Wanted},
+};
+use crate::{
+    changes::Item,
+    store::{Kind, Store, StoreError},
+    transaction::modified_ns,
+};
+
+impl<S: Store> Run<'_, S> {
+    /// Sets the modes and dates of what `steps` have put or touch, and of all folders and links.
+    pub(super) fn settle(&mut self, steps: &Steps) -> Result<(), StoreError> {
+        let tree = self.tree;
+        let mut paths: Vec<&str> =
+            steps.puts.iter().map(|(path, _)| path).chain(&steps.touched).map(|it| &**it).collect();
+        paths.retain(|path| tree.wanted[*path].file.is_some());
+        // A folder comes after what it holds, since its mode may close it to the node.
+        let others = tree.wanted.iter().rev().filter(|(_, wanted)| wanted.file.is_none());
+        paths.extend(others.map(|(path, _)| path.as_str()));
+        paths.retain(|path| !self.failed.contains(*path));
+        for (path, _, before) in steps.opened.iter().rev() {
+            let is_exact = tree.wanted.get(path).is_some_and(|wanted| matches!(wanted.rights, Rights::Exact(_)));
+            let place = self.mirror.site.place(path);
+            if !is_exact && see(self.store, &place)?.is_some_and(|(found, _)| found.kind == Kind::Dir) {
+                let restored = self.store.set_mode(&place, *before);
+                self.note(path, restored);
+            }
+        }
+        let mut changed = Vec::new();
+        for (path, seen) in paths.iter().zip(see_all(self.store, &self.mirror.site, &paths)?) {
+            let wanted = &tree.wanted[*path];
+            let rights = if path.is_empty() { steps.top_rights.unwrap_or(wanted.rights) } else { wanted.rights };
+            match self.check(path, wanted, seen) {
+                Some(seen) => {
+                    let set = self.set(path, (wanted, rights), seen, &mut changed);
+                    self.note(path, set);
+                }
+                // After a crash, users have had time to work with what had arrived.
+                None if self.again => {}
+                None => drop(self.note(path, Err(fault(path, "it has changed while it was put in place")))),
+            }
+        }
+        // The node may no longer be allowed to open some of them. The next sending sets what a crash has undone.
+        let _ = self.store.sync_all(&changed);
+        Ok(())
+    }
+
+    /// Returns `seen` if that is still what the update has left at `path`. Otherwise the record vouches for it no longer.
+    fn check(&mut self, path: &str, wanted: &Wanted, seen: Option<Seen>) -> Option<Seen> {
+        let entry = self.mirror.entries.get_mut(path)?;
+        let planned = entry.stamp.take();
+        let (found, _) = seen?;
+        let is_it = match (&wanted.item, planned) {
+            (Item::Folder, _) => found.kind == Kind::Dir,
+            (Item::Link(_), _) => found.kind == Kind::Other,
+            (Item::File(..), Some(Stamp(size, time, _))) => {
+                let now = modified_ns(&found);
+                (found.kind, found.size) == (Kind::File, size) && (now == time || Some(now) == wanted.modified_ns)
+            }
+            (Item::File(..), None) => false,
+        };
+        if is_it && wanted.file.is_some() {
+            entry.stamp = Some(Stamp::of(&found));
+        }
+        if is_it { seen } else { None }
+    }
+
+    /// Gives the entry at `path` its date and its mode. Adds it to `changed` if its mode was another.
+    fn set(
+        &mut self,
+        path: &str,
+        (wanted, rights): (&Wanted, Rights),
+        (found, mode): Seen,
+        changed: &mut Vec<(String, Kind)>,
+    ) -> Result<(), StoreError> {
+        let (store, place) = (self.store, self.mirror.site.place(path));
+        if let Some(time) = wanted.modified_ns.filter(|time| *time != modified_ns(&found)) {
+            store.set_time(&place, time);
+            if let (Some(entry), Some(_)) = (self.mirror.entries.get_mut(path), wanted.file) {
+                entry.stamp = store.metadata(&place)?.as_ref().map(Stamp::of);
+            }
+        }
+        let Some(mode) = mode else { return Ok(()) };
+        let right = rights.applied_to(mode);
+        if right == mode || found.kind == Kind::Other || !self.mirror.has_modes {
+            return Ok(());
+        }
+        // Another name of the file may have been given the mode just now.
+        if wanted.file.is_none() || store.mode(&place)? != Some(right) {
+            store.set_mode(&place, right)?;
+        }
+        if store.mode(&place)? != Some(right) {
+            return Err(fault(path, "the node may not set its mode"));
+        }
+        changed.push((place, found.kind));
+        Ok(())
+    }
+}

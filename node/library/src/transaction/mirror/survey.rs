@@ -1,0 +1,156 @@
+//! Finds out what lies in a mirror. A file that stays is read only if neither its record nor its size tells its content.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
+
+use super::{Library, Mirror, Site, Stamp, TransactionError, tree::below};
+use crate::{
+    changes::Item,
+    link_list::{LINKS_DIR, substitute},
+    manifest::Manifest,
+    piece::Hash,
+    sentinel::SENTINEL,
+    store::{Kind, Metadata, Store, StoreError, glance},
+    transaction::inventory,
+};
+
+/// What is known of the files at a mirror's site.
+#[derive(Debug, Default)]
+pub struct Survey {
+    /// The hashes of the files that were read, by path in the store.
+    hashes: BTreeMap<String, (Stamp, Option<Hash>)>,
+}
+
+/// The metadata of an entry, and its mode if the store has any.
+pub(super) type Seen = (Metadata, Option<u32>);
+
+/// A look at one mirror.
+pub(super) struct Look<'a, S> {
+    pub(super) store: &'a S,
+    pub(super) site: &'a Site,
+    pub(super) earlier: Option<&'a Mirror>,
+    pub(super) survey: &'a mut Survey,
+    /// Is called with the bytes that were read, and cancels by returning `false`.
+    pub(super) progress: &'a mut dyn FnMut(u64) -> bool,
+}
+
+/// What is at `place`. Something in a folder that the node may not enter counts as missing.
+pub(super) fn see<S: Store>(store: &S, place: &str) -> Result<Option<Seen>, StoreError> {
+    match inventory::look(store, place) {
+        Ok(Some(found)) => Ok(Some((found, store.mode(place)?))),
+        Ok(None) => Ok(None),
+        Err(StoreError::Io { source, .. })
+            if matches!(source.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidFilename) =>
+        {
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// What is at each of `paths` of the mirror at `site`.
+pub(super) fn see_all<S: Store>(store: &S, site: &Site, paths: &[&str]) -> Result<Vec<Option<Seen>>, StoreError> {
+    let top = see(store, &site.top)?;
+    if top.is_none_or(|(found, _)| found.kind != Kind::Dir) {
+        return Ok(paths.iter().map(|path| if path.is_empty() { top } else { None }).collect());
+    }
+    let mut all = Vec::with_capacity(paths.len());
+    for (path, glanced) in paths.iter().zip(glance(store, &site.top, paths.iter().copied())) {
+        all.push(match glanced {
+            _ if path.is_empty() => top,
+            Some((found, mode)) => Some((found, Some(mode))),
+            None => see(store, &site.place(path))?,
+        });
+    }
+    Ok(all)
+}
+
+impl<S: Store> Look<'_, S> {
+    /// Whether `found`, which is at `path`, is `item`. A file that cannot be read is not.
+    pub(super) fn holds(&mut self, path: &str, found: &Metadata, item: &Item) -> Result<bool, TransactionError> {
+        match item {
+            Item::Folder => Ok(found.kind == Kind::Dir),
+            Item::Link(_) if found.kind != Kind::Other => Ok(false),
+            Item::Link(text) => Ok(self.store.link_text(&self.site.place(path))?.as_ref() == Some(text)),
+            Item::File(size, _) if found.kind != Kind::File || found.size != *size => Ok(false),
+            Item::File(_, hash) => match self.earlier.and_then(|mirror| mirror.entries.get(path)) {
+                Some(entry) if entry.stamp.is_some_and(|stamp| stamp.fits(found)) => Ok(entry.item == *item),
+                _ => Ok(self.hash(path, found)? == Some(*hash)),
+            },
+        }
+    }
+
+    /// As [`Look::holds`], but a file is always read. This decides whether it may be destroyed: a user's change need not
+    /// have given it a new date.
+    pub(super) fn surely_holds(&mut self, path: &str, found: &Metadata, item: &Item) -> Result<bool, TransactionError> {
+        let holds = self.holds(path, found, item)?;
+        match item {
+            Item::File(_, hash) if holds => Ok(self.hash(path, found)? == Some(*hash)),
+            _ => Ok(holds),
+        }
+    }
+
+    fn hash(&mut self, path: &str, found: &Metadata) -> Result<Option<Hash>, TransactionError> {
+        let place = self.site.place(path);
+        if let Some((stamp, hash)) = self.survey.hashes.get(&place)
+            && stamp.fits(found)
+        {
+            return Ok(*hash);
+        }
+        let hash = inventory::hash(self.store, &place, found.size, self.progress).ok().flatten();
+        if !(self.progress)(0) {
+            return Err(TransactionError::Cancelled);
+        }
+        self.survey.hashes.insert(place, (Stamp::of(found), hash));
+        Ok(hash)
+    }
+}
+
+impl<S: Store> Library<S> {
+    /// The files of `manifest` that lie at `site` already, by index, each with its path in the store. `earlier` is the
+    /// record of the mirror there.
+    ///
+    /// # Errors
+    /// `progress` has returned `false`, or the disk fails.
+    #[doc(hidden)]
+    pub fn files_in_place(
+        &self,
+        (site, earlier): (&Site, Option<&Mirror>),
+        manifest: &Manifest,
+        survey: &mut Survey,
+        progress: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<BTreeMap<usize, String>, TransactionError> {
+        // The link list has not arrived yet, so only the record can tell the name that a substitute stands for.
+        let mut own_names = BTreeMap::new();
+        if manifest.files().iter().filter(|file| below(file.path.as_str(), LINKS_DIR).is_some()).count() > 1 {
+            let paths = earlier.into_iter().flat_map(|mirror| mirror.entries.keys());
+            own_names.extend(paths.map(|path| (substitute(&site.in_package(path)), path.as_str())));
+        }
+        let mut files = Vec::new();
+        for (index, file) in manifest.files().iter().enumerate() {
+            let path = match file.path.as_str() {
+                SENTINEL => None,
+                _ if manifest.empty_folder(index).is_some() => None,
+                path if below(path, LINKS_DIR).is_some() => own_names.get(path).copied(),
+                path => site.path(path),
+            };
+            files.extend(path.map(|path| (index, path, Item::File(file.size, file.root))));
+        }
+        let seen = see_all(&self.store, site, &files.iter().map(|(_, path, _)| *path).collect::<Vec<_>>())?;
+        let mut look = Look { store: &self.store, site, earlier, survey, progress };
+        let mut in_place = BTreeMap::new();
+        let mut inodes = BTreeSet::new();
+        for ((index, path, item), seen) in files.into_iter().zip(seen) {
+            // Two files of the sending must not stay one file here.
+            if let Some((found, _)) = seen
+                && look.holds(path, &found, &item)?
+                && (found.inode == 0 || inodes.insert(Stamp::of(&found)))
+            {
+                in_place.insert(index, site.place(path));
+            }
+        }
+        Ok(in_place)
+    }
+}

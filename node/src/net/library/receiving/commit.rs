@@ -1,0 +1,240 @@
+//! The end of receiving a sending: commits the update, serves the inbox and the program for arrivals, and notes the outcome.
+
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+
+use banyan_library::unstable::{Applied, Changes, Made, Refusal, Removal, Survey, Update, Wishes, raw_names::shown};
+use tokio::sync::OwnedMutexGuard;
+
+use super::{Attempt, Coming, Destination, Fetched, Outcome};
+use crate::{
+    library::transaction::{Listing, TransactionError},
+    net::library::{Job, LibraryError, Root, Shared, arrival::Debt, inbox::has_other_names, lock},
+};
+
+/// Maximum number of paths that a dry run lists. With the longest paths, the answer fits into that for a manifest.
+const LISTED_MAX: usize = 10_000;
+
+/// An update that has been carried out.
+struct Committed {
+    changes: Changes,
+    set_aside: Listing,
+    faults: Listing,
+}
+
+/// Plans the update of the mirror at `to`. `None` if a file that the download has left out has changed. Blocks.
+pub(super) fn plan(
+    coming: &Coming,
+    to: &Destination,
+    made: Made,
+    known: (&mut Survey, Option<&BTreeMap<usize, String>>),
+    keep_going: &dyn Fn() -> bool,
+) -> Result<Option<Update>, LibraryError> {
+    match to.root.library.plan(to.at(), (&coming.receipt, made), known, &mut |_| keep_going()) {
+        Ok(Ok(update)) => Ok(Some(update)),
+        Ok(Err(refusal)) => Err(refused(refusal, coming)),
+        Err(TransactionError::Incomplete(_)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The error for a refused sending. A sender without terms has no flag that would help.
+fn refused(refusal: Refusal, coming: &Coming) -> LibraryError {
+    LibraryError::Removal(match coming.attributes().terms() {
+        Some(_) => refusal.to_string(),
+        None => format!("{refusal}; upgrade the sender and use --delete, or first run `banyan library remove` there"),
+    })
+}
+
+impl Coming {
+    /// The absolute path of the file or folder at `to`.
+    fn path_at(&self, to: &Destination) -> PathBuf {
+        let source = self.attributes().source_in_package(self.name());
+        to.root.path.join(to.site.place(to.site.path(&source).unwrap_or_default()))
+    }
+
+    /// Gives the job the outcome that the sender asks for, and the remark on a name that was taken.
+    fn note_outcome(&self, job: &Job, to: &Destination, outcome: Outcome) {
+        if let Some(name) = &to.avoided {
+            job.add_remark(format!("it has another {name}, which --adopt updates unless that is a package"));
+        }
+        let serial = self.attributes().terms().map_or(0, |terms| terms.serial);
+        let path = self.path_at(to).display().to_string();
+        let top = to.root.path.join(&to.site.top).display().to_string();
+        *lock(&job.outcome) = Some(Outcome { serial, path, top, ..outcome });
+    }
+}
+
+impl Shared {
+    /// Notes what the sending would change at `to`.
+    pub(super) async fn dry_run(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        coming: Coming,
+        to: Destination,
+    ) -> Result<(), LibraryError> {
+        let (stop, job) = (self.stop.clone(), Arc::clone(job));
+        self.blocking(move || {
+            let unknown = || LibraryError::NoSource(format!("the links of {}", job.name));
+            let made = coming.known_made(&to).ok_or_else(unknown)?;
+            let keep_going = || !job.cancel.is_cancelled() && !stop.is_cancelled();
+            let update = plan(&coming, &to, made, (&mut Survey::default(), None), &keep_going)?.ok_or_else(unknown)?;
+            let listed = update.listed().iter().take(LISTED_MAX).map(|(change, path)| (*change, shown(path))).collect();
+            coming.note_outcome(&job, &to, Outcome { changes: update.changes(), listed, ..Outcome::default() });
+            if update.listed().len() > LISTED_MAX {
+                job.add_remark(format!("{} more paths would change", update.listed().len() - LISTED_MAX));
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Ends the job if the mirror holds the sending, and lacks at most its modes and dates. Returns whether it does.
+    pub(super) async fn commit_shallow(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        coming: &Coming,
+        to: &Destination,
+    ) -> Result<bool, LibraryError> {
+        let is_repeat = to.earlier.as_ref().is_some_and(|it| it.receipt.manifest == coming.receipt.manifest);
+        let Some(made) = coming.known_made(to).filter(|_| is_repeat) else { return Ok(false) };
+        let turn = self.turn_for(job, to.root.path.join(&to.site.top)).await?;
+        let (shared, running, known, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
+        let touch_up = move |root: &Root| {
+            let keep_going = || !running.cancel.is_cancelled() && !shared.stop.is_cancelled();
+            let update = plan(&known, &at, made, (&mut Survey::default(), None), &keep_going)?;
+            let Some(update) = update.filter(Update::is_shallow) else { return Ok(None) };
+            let changes = update.changes();
+            if changes.is_any() {
+                shared.owe_for(&running, &known, &at)?;
+            }
+            // The sender may not have heard the outcome of its command, as after a restart.
+            let told =
+                at.earlier.as_ref().and_then(|it| it.receipt.attributes.as_ref()?.changes_of(known.attributes()));
+            let changes = if changes.is_any() { changes } else { told.unwrap_or(changes) };
+            Ok::<_, LibraryError>(Some(record(root, root.library.touch_up(update)?, changes)))
+        };
+        let Some(committed) = to.root.operate(self, touch_up).await? else { return Ok(false) };
+        let bytes = coming.receipt.manifest.bytes();
+        job.set_bytes(bytes, bytes);
+        job.note([format!("{} {} is here already", job.name, job.version)]);
+        self.conclude(job, (coming, to), committed, turn).await.map(|()| true)
+    }
+
+    /// Commits the complete download `fetched`, which was made for the mirror at `planned`.
+    pub(super) async fn commit(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        coming: Coming,
+        planned: Destination,
+        fetched: Fetched,
+    ) -> Result<Attempt, LibraryError> {
+        let turn = self.turn_for(job, planned.root.path.join(&planned.site.top)).await?;
+        job.set_phase("running", "committing");
+        let (shared, running, known) = (Arc::clone(self), Arc::clone(job), coming.clone());
+        let root = Arc::clone(&planned.root);
+        let commit = move |root: &Root| {
+            let Fetched { mut download, work, in_place, mut survey } = fetched;
+            if running.first_offer.get().is_some() {
+                download.set_attributes(known.attributes())?;
+            }
+            // Another sending or a user may have taken the place meanwhile.
+            let to = Destination::choose(&shared.writable_roots()?, &known)?;
+            if to.site != planned.site || !Arc::ptr_eq(&to.root, &planned.root) {
+                return Ok(None);
+            }
+            let made = download.seal()?;
+            let keep_going = || !running.cancel.is_cancelled() && !shared.stop.is_cancelled();
+            let coming = shared.without_hidden_copies(known, &to);
+            let Some(update) = plan(&coming, &to, made, (&mut survey, Some(&in_place)), &keep_going)? else {
+                return Ok(None);
+            };
+            if !keep_going() {
+                return Err(LibraryError::Cancelled);
+            }
+            let changes = update.changes();
+            if changes.is_any() || to.earlier.as_ref().is_none_or(|it| it.receipt.manifest != coming.receipt.manifest) {
+                shared.owe_for(&running, &coming, &to)?;
+            }
+            let committed = record(root, download.commit_update(update)?, changes);
+            if let Err(error) = root.save_purpose(&work, None) {
+                tracing::warn!(name = running.name, %error, "cannot note that a download has ended");
+            }
+            Ok(Some((to, committed)))
+        };
+        let Some((to, committed)) = root.operate(self, commit).await? else { return Ok(Attempt::Overtaken) };
+        lock(&self.state).partials.remove(&job.package);
+        let Changes { added, changed, removed, .. } = committed.changes;
+        job.note([format!("received {}: {added} added, {changed} changed, {removed} removed", job.name)]);
+        self.conclude(job, (&coming, &to), committed, turn).await.map(|()| Attempt::Done)
+    }
+
+    /// Lets a single file be replaced without an old copy if the inbox shares it. The user's changes stay there.
+    fn without_hidden_copies(&self, mut coming: Coming, to: &Destination) -> Coming {
+        if self.inbox.is_some() && to.earlier.as_ref().is_some_and(|earlier| has_other_names(&to.root, earlier)) {
+            let wishes = Wishes { overwrite: true, ..coming.wishes().clone() };
+            coming.receipt.attributes = Some(coming.attributes().clone().with_wishes(wishes));
+        }
+        coming
+    }
+
+    /// Records that the program for arrivals is owed for `coming`, if that was pushed. Blocks.
+    fn owe_for(&self, job: &Job, coming: &Coming, to: &Destination) -> Result<(), LibraryError> {
+        match coming.pushed_by {
+            Some(sender) => self.owe(&to.root, Debt::new(job, &to.site.top, sender)),
+            None => Ok(()),
+        }
+    }
+
+    /// Tells of the update, puts a single file into the inbox, and runs the program for arrivals if that is owed.
+    async fn conclude(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        (coming, to): (&Coming, &Destination),
+        Committed { changes, set_aside, faults }: Committed,
+        turn: OwnedMutexGuard<()>,
+    ) -> Result<(), LibraryError> {
+        self.refresh();
+        coming.note_outcome(job, to, Outcome { changes, ..Outcome::default() });
+        let lead = match coming.attributes().removal() {
+            Removal::Never => "what was changed there, or in the way, is now",
+            Removal::Guarded | Removal::Allowed => "what was changed there is now",
+        };
+        if let Some(remark) = set_aside.after(lead) {
+            job.note(job.view().note.into_iter().chain([remark.clone()]));
+            job.add_remark(remark);
+        }
+        let (shared, running, coming, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
+        self.blocking(move || {
+            if let Some(text) = faults.after("the rest has arrived, but not") {
+                // The program must not run on a part. The sending that completes the folder owes it anew.
+                at.root.strike_debt(&at.site.top, running.package)?;
+                let remark = running.remark();
+                return Err(LibraryError::Io(if remark.is_empty() { text } else { format!("{text}; {remark}") }));
+            }
+            let keep_going = || !running.cancel.is_cancelled() && !shared.stop.is_cancelled();
+            let owe = || shared.owe_for(&running, &coming, &at);
+            let delivered = shared.deliver((&at.root, &at.site.top), coming.wishes().overwrite, (&owe, &keep_going))?;
+            let Some(delivered) = delivered else { return Ok(()) };
+            if let Some(name) = delivered.set_aside.as_deref().and_then(std::path::Path::file_name) {
+                running.add_remark(format!("what was changed in its inbox is now {}", name.display()));
+            }
+            if let Some(outcome) = &mut *lock(&running.outcome) {
+                outcome.path = delivered.place.display().to_string();
+                if delivered.is_new && !outcome.changes.is_any() {
+                    outcome.changes.added = 1;
+                }
+            }
+            running.delivered.get_or_init(|| delivered.place);
+            Ok(())
+        })
+        .await?;
+        self.pay_for(job, (&to.root, &to.site.top), turn).await;
+        Ok(())
+    }
+}
+
+/// Lets `root` list the mirror that an update has left. Blocks.
+fn record(root: &Root, Applied { mirror, set_aside, faults }: Applied, changes: Changes) -> Committed {
+    root.set_mirror(Arc::new(mirror), faults == Listing::default());
+    Committed { changes, set_aside, faults }
+}

@@ -1,0 +1,322 @@
+//! The job that receives a sending: chooses its place, fetches the files that its mirror lacks, and commits the update.
+
+mod answers;
+mod commit;
+mod site;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, LazyLock, Mutex},
+    time::Instant,
+};
+
+use banyan_gossip::PeerId;
+use banyan_library::unstable::{LINK_LIST, Made, Sender, Survey, Wishes};
+
+pub(super) use self::answers::{MIRRORS_QUESTION, Outcome};
+use self::site::Destination;
+use super::{
+    Job, LibraryError, Shared,
+    disk::DiskDownload,
+    held::Partial,
+    lock,
+    placing::Paused,
+    reuse::{self, Places},
+    room,
+    root::Purpose,
+};
+use crate::library::{
+    attributes::Attributes,
+    piece::{PIECE_BYTES, Piece},
+    sentinel::{SENTINEL, Title},
+    store::StoreError,
+    transaction::{Receipt, TransactionError},
+};
+
+/// Maximum number of downloads for one sending. A further one is needed if a file that was in place changes meanwhile.
+const ATTEMPTS_MAX: usize = 3;
+
+/// A sending, as far as it is known before its pieces arrive.
+#[derive(Debug, Clone)]
+struct Coming {
+    /// It has a title and attributes.
+    receipt: Receipt,
+    sender: Sender,
+    /// The peer that has pushed the sending, also before a restart.
+    pushed_by: Option<PeerId>,
+}
+
+/// A download for a mirror.
+struct Fetched {
+    download: DiskDownload,
+    /// The name of its work folder.
+    work: String,
+    /// The files that it leaves out, with their paths in the store.
+    in_place: BTreeMap<usize, String>,
+    survey: Survey,
+}
+
+/// The end of one attempt.
+enum Attempt {
+    Done,
+    /// The mirror has changed during the download.
+    Overtaken,
+}
+
+impl Coming {
+    fn title(&self) -> &Title {
+        self.receipt.title.as_ref().expect("it was made with a title")
+    }
+
+    fn attributes(&self) -> &Attributes {
+        self.receipt.attributes.as_ref().expect("it was made with attributes")
+    }
+
+    /// The sender's wishes. Older senders have none.
+    fn wishes(&self) -> &Wishes {
+        static NONE: LazyLock<Wishes> = LazyLock::new(Wishes::default);
+        self.attributes().wishes().unwrap_or(&NONE)
+    }
+
+    fn name(&self) -> &str {
+        if self.wishes().name.is_empty() { &self.title().name } else { &self.wishes().name }
+    }
+
+    /// The content of the manifest's file at `path`, if that is `known`. It is empty if there is no such file.
+    fn made_file(&self, path: &str, known: &[u8]) -> Option<Vec<u8>> {
+        match self.receipt.manifest.files().iter().find(|file| file.path.as_str() == path) {
+            Some(file) => (blake3::hash(known) == file.root).then(|| known.to_vec()),
+            None => Some(Vec::new()),
+        }
+    }
+
+    /// The sentinel and the link list, if the list is known without a download. An unknown sentinel is empty.
+    fn known_made(&self, to: &Destination) -> Option<Made> {
+        let before = to.earlier.as_ref().map(|earlier| earlier.all_made().clone()).unwrap_or_default();
+        let told = self.made_file(LINK_LIST, &self.wishes().link_list);
+        let link_list = told.or_else(|| self.made_file(LINK_LIST, &before.link_list))?;
+        Some(Made { sentinel: self.made_file(SENTINEL, &before.sentinel).unwrap_or_default(), link_list })
+    }
+}
+
+impl Shared {
+    /// Brings the mirror of the job's sending up to date, or only compares the two if that is a dry run.
+    pub(super) async fn receive(self: &Arc<Self>, job: &Arc<Job>, install: bool) -> Result<(), LibraryError> {
+        if install {
+            let text = format!("{} was sent as plain files, and has nothing to install", job.name);
+            return Err(LibraryError::NotFound(text));
+        }
+        for _ in 0..ATTEMPTS_MAX {
+            match self.try_receive(job).await {
+                Ok(Attempt::Done) => return Ok(()),
+                Ok(Attempt::Overtaken) => {}
+                Err(error) => return self.clear_up(job, error).await,
+            }
+        }
+        let text = format!("its files of {} kept changing while the others arrived", job.name);
+        self.clear_up(job, LibraryError::Changed(text)).await
+    }
+
+    /// Decides what becomes of the pieces of a sending that has failed with `error`, and returns that.
+    async fn clear_up(self: &Arc<Self>, job: &Job, error: LibraryError) -> Result<(), LibraryError> {
+        if !self.stop.is_cancelled()
+            && let Ok(roots) = self.writable_roots()
+            && let Some(Paused { root, folder, .. }) = self.paused_download(job, roots).await?
+        {
+            // Nobody at this machine has asked for what was sent, so what cannot arrive must not take up the disk.
+            let is_hopeless = matches!(error, LibraryError::DiskFull(_) | LibraryError::BadPackage(_));
+            if is_hopeless || (job.cancelled.is_cancelled() && !job.is_withdrawn()) {
+                self.abandon(&root, folder).await?;
+                root.operate(self, |root| root.load_mirrors()).await;
+            } else {
+                self.shelve(&root, folder, job.package).await?;
+            }
+        }
+        self.refresh();
+        Err(error)
+    }
+
+    async fn try_receive(self: &Arc<Self>, job: &Arc<Job>) -> Result<Attempt, LibraryError> {
+        let roots = self.writable_roots()?;
+        let paused = self.paused_download(job, roots.clone()).await?;
+        let (mut coming, liars) = self.learn(job, paused.as_ref()).await?;
+        job.set_phase("running", "checking");
+        let (choosing, is_dry_run) = (coming.clone(), job.is_dry_run());
+        let choose = move || {
+            for root in roots.iter().filter(|_| !is_dry_run) {
+                if root.library.catch_up(&root.folder_for_title(&choosing.title().name, Some(&choosing.sender)))? {
+                    root.load_mirrors();
+                }
+            }
+            Destination::choose(&roots, &choosing)
+        };
+        let to = self.blocking(choose).await?;
+        if is_dry_run {
+            return self.dry_run(job, coming, to).await.map(|()| Attempt::Done);
+        }
+        match paused {
+            Some(paused) if !Arc::ptr_eq(&paused.root, &to.root) => self.abandon(&paused.root, paused.folder).await?,
+            Some(_) => {}
+            None if self.commit_shallow(job, &coming, &to).await? => return Ok(Attempt::Done),
+            None => {}
+        }
+        let mut fetched = self.open_for_mirror(job, &mut coming, &to).await?;
+        if !fetched.download.have().is_full()
+            && coming.pushed_by.is_none()
+            && to.earlier.is_some()
+            && self.holders(job).is_empty()
+        {
+            // A repair does not wait for a source to appear.
+            drop(fetched.download);
+            self.abandon(&to.root, fetched.work).await?;
+            return Err(LibraryError::NoSource(format!("a whole copy of {} {}", job.name, job.version)));
+        }
+        let old = (&to.root, Places::Mirror(to.site.clone()));
+        fetched.download = self.reuse_shifted(job, old, fetched.download, self.metadata_sources(job, &liars)).await?;
+        let partial = Arc::new(Partial {
+            root: Arc::clone(&to.root),
+            folder: fetched.work.clone(),
+            title: coming.title().clone(),
+            manifest: Arc::clone(&coming.receipt.manifest),
+            authors: coming.receipt.authors.clone(),
+            attributes: coming.receipt.attributes.clone(),
+            in_place: fetched.in_place.clone(),
+            have: Mutex::new(fetched.download.have().clone()),
+        });
+        lock(&self.state).partials.insert(job.package, Arc::clone(&partial));
+        self.refresh();
+        let result = async {
+            fetched.download = self.fetch_pieces(job, fetched.download, &partial, liars).await?;
+            // An offer that has joined the running job may be a repeat with other terms, wishes or modes.
+            if let (Some(_), Some(pusher)) = (job.first_offer.get(), job.pusher())
+                && let (_, Some(attributes)) = self.fetch_metadata(job, &coming.receipt.manifest, &[pusher]).await?
+            {
+                coming.receipt.attributes = Some(attributes);
+                coming.pushed_by = Some(pusher);
+            }
+            self.commit(job, coming, to, fetched).await
+        };
+        let result = result.await;
+        lock(&self.state).partials.remove(&job.package);
+        self.refresh();
+        result
+    }
+
+    /// Gets the manifest and the attributes of the job's sending. Also returns the peers that have sent a wrong manifest.
+    async fn learn(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        paused: Option<&Paused>,
+    ) -> Result<(Coming, BTreeSet<PeerId>), LibraryError> {
+        let here = self.find_local(job.package).ok().and_then(|(_, _, local)| local.receipt().cloned());
+        let (manifest, liars) = match paused.map(|it| &it.manifest).or(here.as_ref().map(|it| &it.manifest)) {
+            Some(manifest) => (Arc::clone(manifest), BTreeSet::new()),
+            None => self.fetch_manifest(job).await?,
+        };
+        let (authors, attributes) = match (&job.pushed, paused, here) {
+            // The authors are saved with the download.
+            (None, Some(paused), _) => (Vec::new(), self.resumed_attributes(job, paused).await?),
+            (None, None, Some(here)) => (here.authors, here.attributes.map(Attributes::into_second_hand)),
+            _ => self.fetch_metadata(job, &manifest, &self.metadata_sources(job, &liars)).await?,
+        };
+        if job.cancelled.is_cancelled() {
+            return Err(LibraryError::Cancelled);
+        }
+        // Without them, private files would arrive readable for all.
+        let attributes = attributes.ok_or_else(|| LibraryError::NoSource(format!("the modes of {}", job.name)))?;
+        let sender = Sender::of_version(&job.version).expect("the job is on a sending");
+        let sender = sender.of_dry_run().unwrap_or(sender);
+        let title = Title::new(&job.name, &sender.version());
+        let title = Some(title.map_err(|error| LibraryError::BadPackage(error.to_string()))?);
+        let receipt = Receipt { manifest, title, authors, attributes: Some(attributes) };
+        Ok((Coming { receipt, sender, pushed_by: job.pusher() }, liars))
+    }
+
+    /// Starts or resumes the download, and copies the pieces that exist locally. Completes `coming` by what an earlier
+    /// attempt has saved.
+    async fn open_for_mirror(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        coming: &mut Coming,
+        to: &Destination,
+    ) -> Result<Fetched, LibraryError> {
+        let (shared, job, known, to) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
+        let open = move || {
+            let (root, manifest) = (&to.root, &known.receipt.manifest);
+            let keep_going = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
+            let mut survey = Survey::default();
+            if let Some(made) = known.known_made(&to).filter(|_| to.earlier.is_some()) {
+                // A refusal costs no download.
+                commit::plan(&known, &to, made, (&mut survey, None), &keep_going)?;
+            }
+            let in_place = root.library.files_in_place(to.at(), manifest, &mut survey, &mut |_| keep_going())?;
+            let (work, purpose) = root.reserve(Purpose {
+                package: job.package,
+                name: job.name.clone(),
+                version: job.version.clone(),
+                install: false,
+                held_by: None,
+                had_by: lock(&job.past_holders).iter().copied().collect(),
+                authors: known.receipt.authors.clone(),
+                sender: Some(known.sender.clone()),
+                pushed_by: known.pushed_by,
+                withdrawn_s: None,
+            })?;
+            let opened = begin(&job, &known, &to, (&work, &in_place));
+            if opened.is_err() && root.library.paused(&work)?.is_none() {
+                // Forget the download, or it would fail again at each start of the node.
+                root.save_purpose(&work, None)?;
+            }
+            let mut download = opened?;
+            download.set_attributes(known.attributes())?;
+            copy_made(&mut download, &to)?;
+            let donors = shared.donors(root, &to.site.top);
+            reuse::fill(&mut download, (root, &[Places::Mirror(to.site.clone())]), &donors, &job, &keep_going)?;
+            lock(&job.past_holders).extend(&purpose.had_by);
+            Ok((Fetched { download, work, in_place, survey }, purpose))
+        };
+        let (fetched, purpose) = self.blocking(open).await?;
+        coming.receipt.authors = purpose.authors;
+        coming.pushed_by = purpose.pushed_by;
+        Ok(fetched)
+    }
+}
+
+/// Starts or resumes the download in the work folder `work`. Blocks.
+fn begin(
+    job: &Job,
+    coming: &Coming,
+    to: &Destination,
+    (work, in_place): (&str, &BTreeMap<usize, String>),
+) -> Result<DiskDownload, LibraryError> {
+    let (root, manifest) = (&to.root, &coming.receipt.manifest);
+    let in_place: Vec<usize> = in_place.keys().copied().collect();
+    match root.library.paused(work)? {
+        // A sender repeats for the sake of other machines, and must not fill this disk by that.
+        None => room::check(root, (manifest, Some(coming.attributes())), &in_place, job.pushed.is_none())?,
+        Some(paused) if paused != manifest.encode() => root.library.rebase(work, manifest)?,
+        Some(_) => {}
+    }
+    match root.library.download_for_mirror(work, Arc::clone(manifest), in_place.into_iter().collect()) {
+        Err(TransactionError::Store(StoreError::Name(names))) => Err(LibraryError::BadPackage(format!(
+            "the disk of {} cannot hold the name of {names}",
+            root.path.display()
+        ))),
+        opened => Ok(opened?),
+    }
+}
+
+/// Takes the sentinel and the link list from the mirror's record, as far as they are still the same. Blocks.
+fn copy_made(download: &mut DiskDownload, to: &Destination) -> Result<(), LibraryError> {
+    let manifest = Arc::clone(download.manifest());
+    for (index, file) in manifest.files().iter().enumerate() {
+        let bytes = to.earlier.as_ref().and_then(|earlier| earlier.made(file)).unwrap_or_default();
+        for (piece, bytes) in manifest.pieces_of(index).zip(bytes.chunks(PIECE_BYTES as usize)) {
+            match download.write_piece(Instant::now(), Piece(piece), bytes) {
+                Ok(_) | Err(TransactionError::Piece(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    Ok(())
+}

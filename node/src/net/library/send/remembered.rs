@@ -1,0 +1,58 @@
+//! The hashes of large files that were sent, kept in the data directory. A repeat after a restart then reads only what has changed.
+
+use std::{
+    collections::HashMap,
+    fs::{self, File},
+    io::{self, BufReader, Read},
+    path::{Path, PathBuf},
+};
+
+use super::listing::Stamp;
+use crate::{
+    library::piece::{FileHashes, Hash},
+    platform::files::{make_private_dir, write_private},
+};
+
+const FOLDER: &str = "sent-hashes";
+/// Smaller files are read again, which takes about as long as saving and loading their hashes.
+const SIZE_MIN: u64 = 64 * 1024;
+/// Maximum number of sources. Beyond it, the one that was saved longest ago is forgotten.
+const SOURCES_MAX: usize = 256;
+/// Size limit for reading the file of one source; enough for the largest manifest.
+const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
+/// The hashes of a source's files, by path.
+pub(super) type SourceHashes = HashMap<String, (Stamp, FileHashes)>;
+
+/// The file for the hashes of the source with the id `source`.
+pub(super) fn file_of(data_dir: &Path, source: u64) -> PathBuf {
+    data_dir.join(FOLDER).join(format!("{source:016x}"))
+}
+
+/// Blocks.
+pub(super) fn load(file: &Path) -> Option<SourceHashes> {
+    let reader = BufReader::new(File::open(file).ok()?.take(FILE_BYTES_MAX));
+    let saved: Vec<(String, Stamp, ciborium::Value)> = ciborium::from_reader(reader).ok()?;
+    let mut hashes = SourceHashes::new();
+    for (path, stamp, bytes) in saved {
+        let (root, pieces): (&Hash, &[Hash]) = bytes.as_bytes()?.as_chunks().0.split_first()?;
+        hashes.insert(path, (stamp, FileHashes { size: stamp.size, root: *root, pieces: pieces.into() }));
+    }
+    Some(hashes)
+}
+
+/// Blocks.
+pub(super) fn save(file: &Path, hashes: &SourceHashes) -> io::Result<()> {
+    let mut saved = Vec::new();
+    for (path, (stamp, hashes)) in hashes.iter().filter(|(_, (stamp, _))| stamp.size >= SIZE_MIN) {
+        saved.push((path, stamp, ciborium::Value::Bytes([&hashes.root[..], hashes.pieces.as_flattened()].concat())));
+    }
+    let Some(folder) = file.parent().filter(|_| !saved.is_empty()) else { return Ok(()) };
+    make_private_dir(folder)?;
+    let mut bytes = Vec::new();
+    ciborium::into_writer(&saved, &mut bytes).map_err(io::Error::other)?;
+    write_private(file, &bytes)?;
+    let mut files: Vec<fs::DirEntry> = fs::read_dir(folder)?.collect::<io::Result<_>>()?;
+    files.sort_by_cached_key(|file| file.metadata().and_then(|found| found.modified()).ok());
+    files.iter().rev().skip(SOURCES_MAX).try_for_each(|file| fs::remove_file(file.path()))
+}

@@ -1,0 +1,289 @@
+//! `banyan send` beside the real `rsync -aH`, on drawn trees with drawn changes at both ends, repeats and kills.
+//!
+//! `BANYAN_SEEDS=0..1000 cargo test -p banyan-node --test program send_rsync::` runs other seeds than the first three.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
+    fs,
+    ops::Range,
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{FileExt, MetadataExt, PermissionsExt, symlink},
+    },
+    path::{Path, PathBuf},
+    process::Command,
+    thread::sleep,
+    time::{Duration, Instant},
+};
+
+use fastrand::Rng;
+
+use crate::{
+    kit::process::Process,
+    sending::{Lab, ended},
+};
+
+/// Few, so that paths meet again as another kind. Some are kept by packages, and some no package may have.
+const NAMES: [&[u8]; 12] = [
+    b"a",
+    b"b",
+    b"B",
+    b"c.log",
+    b"cache",
+    b"local",
+    b"version.ini",
+    b"aux.c",
+    b"x:y z.",
+    b".hidden",
+    "\u{939}\u{93f}".as_bytes(),
+    if cfg!(target_os = "linux") { b"caf\xe9" } else { b"cafe" },
+];
+const PATTERNS: [&str; 8] = ["*.log", "cache/", "/a", "b/*", "**/B", "[ab]/cache", "a/**/b", "local/***"];
+/// The beginning of everything that the receiver's user writes.
+const USERS: &[u8] = b"user";
+const ROUNDS: usize = 4;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Content {
+    Folder,
+    /// Its first bytes, and its hash.
+    File(Vec<u8>, blake3::Hash),
+    Link(PathBuf),
+}
+
+#[derive(Debug, Clone)]
+struct Entry {
+    content: Content,
+    mode: u32,
+    modified: (i64, i64),
+    inode: u64,
+}
+
+/// Everything in a folder, by path. The empty path is the folder.
+type Tree = BTreeMap<PathBuf, Entry>;
+
+impl Content {
+    fn is_users(&self) -> bool {
+        match self {
+            Self::Folder => false,
+            Self::File(start, _) => start.starts_with(USERS),
+            Self::Link(text) => text.as_os_str().as_bytes().starts_with(USERS),
+        }
+    }
+}
+
+fn read_tree(top: &Path) -> Tree {
+    let (mut tree, mut rest) = (Tree::new(), vec![PathBuf::new()]);
+    while let Some(path) = rest.pop() {
+        let place = top.join(&path);
+        let Ok(found) = place.symlink_metadata() else { continue };
+        let content = if found.is_dir() {
+            rest.extend(fs::read_dir(&place).expect("lists").map(|entry| path.join(entry.expect("lists").file_name())));
+            Content::Folder
+        } else if found.is_symlink() {
+            Content::Link(fs::read_link(&place).expect("reads"))
+        } else {
+            let bytes = fs::read(&place).expect("reads");
+            Content::File(bytes.iter().take(16).copied().collect(), blake3::hash(&bytes))
+        };
+        let modified = (found.mtime(), found.mtime_nsec());
+        tree.insert(path, Entry { content, mode: found.mode(), modified, inode: found.ino() });
+    }
+    tree
+}
+
+/// Makes one drawn change below `top`. A change that the disk refuses is left out.
+fn change(rng: &mut Rng, top: &Path, mark: &[u8]) {
+    let tree = read_tree(top);
+    let pick = |rng: &mut Rng, is: fn(&Content) -> bool| {
+        let fitting: Vec<&PathBuf> = tree.keys().filter(|path| is(&tree[*path].content)).collect();
+        rng.choice(fitting).map(|path| top.join(path))
+    };
+    let Some(folder) = pick(rng, |content| *content == Content::Folder) else { return };
+    let place = folder.join(OsStr::from_bytes(NAMES[rng.usize(..NAMES.len())]));
+    let file = pick(rng, |content| matches!(content, Content::File(..)));
+    let text = [mark, rng.u64(..).to_string().as_bytes()].concat();
+    let clear = |place: &Path| drop(fs::remove_file(place).or_else(|_| fs::remove_dir_all(place)));
+    let set_mode = |place: &Path, mode| fs::set_permissions(place, fs::Permissions::from_mode(mode));
+    let is_root = fs::metadata(top).expect("looks").uid() == 0;
+    let _ = match (rng.u8(..16), file) {
+        (0..=2, _) => {
+            clear(&place);
+            fs::create_dir(&place).and_then(|()| fs::write(place.join("a"), text))
+        }
+        (3, _) => {
+            clear(&place);
+            symlink(OsStr::from_bytes(&text), place)
+        }
+        (4, Some(file)) if mark != USERS => fs::hard_link(file, place),
+        (5, Some(file)) => fs::File::options().write(true).open(file).and_then(|file| file.write_all_at(&text, 0)),
+        (6, Some(file)) => set_mode(&file, [0o600, 0o755, 0o444, 0o666, 0o400, 0o710][rng.usize(..6)]),
+        (7, _) if folder != top => {
+            set_mode(&folder, [0o700, 0o775, 0o1777, 0o555][rng.usize(..3 + usize::from(is_root))])
+        }
+        (8, Some(file)) => {
+            let date = std::time::UNIX_EPOCH + Duration::from_nanos(rng.u64(..1 << 60));
+            fs::File::open(file).and_then(|file| file.set_modified(date))
+        }
+        (9, Some(file)) => fs::remove_file(file),
+        (10, _) if folder != top => fs::remove_dir_all(folder),
+        (11, Some(file)) if mark != USERS => fs::rename(file, place),
+        (12, _) if mark != USERS => fs::create_dir(place),
+        (13, _) => {
+            clear(&place);
+            // More than one piece, most of it a hole.
+            fs::write(&place, &text).and_then(|()| {
+                fs::File::options().write(true).open(place)?.write_all_at(&text, rng.u64(1 << 20..3 << 19))
+            })
+        }
+        _ => {
+            clear(&place);
+            fs::write(place, if mark != USERS && rng.u8(..4) == 0 { &[][..] } else { &text })
+        }
+    };
+}
+
+/// Runs rsync, and returns whether it has done everything.
+fn rsync(flags: &[&str], from: &Path, to: &Path) -> bool {
+    let mut command = Command::new("rsync");
+    command.args(["-aH", "--modify-window=-1"]).args(flags).arg(from.join("")).arg(to);
+    command.output().expect("rsync is installed").status.success()
+}
+
+/// One folder over several sendings.
+struct Case<'a> {
+    lab: &'a Lab,
+    pc: &'a mut Option<Process>,
+    rng: Rng,
+    name: String,
+    /// The paths at the receiver that are the user's although they have no content of the user's.
+    foreign: BTreeSet<PathBuf>,
+}
+
+impl Case<'_> {
+    fn run(&mut self) {
+        let (source, there) = (self.lab.at(&self.name), self.lab.at("pc.lib").join(&self.name));
+        fs::create_dir(&source).expect("makes");
+        for _ in 0..self.rng.u8(..20) {
+            change(&mut self.rng, &source, b"sent");
+        }
+        let adopts = self.rng.u8(..4) == 0 && !source.join("version.ini").exists();
+        if adopts {
+            assert!(rsync(&[], &source, &there));
+            self.foreign.extend(read_tree(&there).into_keys());
+        }
+        for round in 0..ROUNDS {
+            if self.rng.u8(..5) > 0 {
+                for _ in 0..self.rng.u8(..8) {
+                    change(&mut self.rng, &source, b"sent");
+                }
+            }
+            let before = read_tree(&there);
+            for _ in 0..self.rng.u8(..4) {
+                change(&mut self.rng, &there, USERS);
+            }
+            // A sentinel of the user's may turn the folder into a package.
+            if there.join("version.ini").is_file() && !before.contains_key(Path::new("version.ini")) {
+                fs::remove_file(there.join("version.ini")).expect("removes");
+            }
+            self.foreign.extend(read_tree(&there).into_keys().filter(|path| !before.contains_key(path)));
+            self.round(round, adopts && round == 0, (&source, &there));
+        }
+    }
+
+    fn round(&mut self, round: usize, adopts: bool, (source, there): (&Path, &Path)) {
+        let mut excludes = Vec::new();
+        while self.rng.u8(..4) == 0 {
+            excludes.extend(["--exclude", PATTERNS[self.rng.usize(..PATTERNS.len())]]);
+        }
+        let (deletes, overwrites) = (self.rng.u8(..4) > 0, self.rng.u8(..5) == 0);
+        let mut flags = excludes.clone();
+        flags.push(if deletes { "--delete" } else { "--no-delete" });
+        flags.extend(overwrites.then_some("--overwrite"));
+        flags.extend(adopts.then_some("--adopt"));
+        let case = format!("{} round {round} {flags:?}", self.name);
+
+        let before = read_tree(there);
+        let [fresh, updated] = ["fresh", "updated"].map(|kind| self.lab.at(&format!("{}.{round}.{kind}", self.name)));
+        assert!(rsync(&excludes, source, &fresh) && (before.is_empty() || rsync(&[], there, &updated)), "{case}");
+        // It fails where excluded files are in the way of another kind.
+        let is_updated =
+            rsync(&[&excludes[..], &[if deletes { "--delete" } else { "--force" }]].concat(), source, &updated);
+        self.send(&flags, &case);
+        let (fresh, after) = (read_tree(&fresh), read_tree(there));
+
+        let mut inodes = BTreeMap::new();
+        let mut originals = BTreeMap::new();
+        for (path, sent) in &fresh {
+            let found = after.get(path).unwrap_or_else(|| panic!("{case}: {path:?} is missing"));
+            let outline = |it: &Entry| (it.content.clone(), it.mode, it.modified);
+            assert_eq!(outline(found), outline(sent), "{case}: {path:?}");
+            let are_linked_alike = *inodes.entry(sent.inode).or_insert(found.inode) == found.inode
+                && *originals.entry(found.inode).or_insert(sent.inode) == sent.inode;
+            assert!(are_linked_alike, "{case}: {path:?} has other hard links");
+        }
+        for (path, entry) in before.iter().filter(|(_, entry)| entry.content.is_users()) {
+            let is_kept = after.values().any(|found| found.content == entry.content);
+            assert!(is_kept || (overwrites && fresh.contains_key(path)), "{case}: the user's {path:?} is lost");
+        }
+        // The differences of the manual: what is the user's stays, and so do old copies and the folders of both.
+        let updated = read_tree(&updated);
+        for (path, found) in after.iter().rev().filter(|(path, _)| !fresh.contains_key(*path)) {
+            let is_old_copy = path.to_string_lossy().contains(".old");
+            if found.content.is_users() || is_old_copy || self.foreign.contains(path) || updated.contains_key(path) {
+                let is_own = found.content == Content::Folder || is_old_copy || found.content.is_users();
+                self.foreign.extend(path.ancestors().skip(usize::from(!is_own)).map(Path::to_owned));
+            } else {
+                assert!(!is_updated, "{case}: {path:?} is left");
+            }
+        }
+        for (path, kept) in updated.iter().filter(|(path, _)| is_updated && !fresh.contains_key(*path)) {
+            assert_eq!(after.get(path).map(|found| &found.content), Some(&kept.content), "{case}: {path:?}");
+        }
+    }
+
+    /// Sends until that succeeds. The receiver may be killed meanwhile: at a drawn time, or once it has committed.
+    fn send(&mut self, flags: &[&str], case: &str) {
+        let words = [&[self.name.as_str()], flags].concat();
+        if self.rng.u8(..8) == 0 {
+            let mut child = self.lab.command(&words).spawn().expect("it starts");
+            let work = self.lab.at("pc.lib/.banyan/get");
+            let awaited = ["manifest", "attributes", "plan"][self.rng.usize(..3)];
+            let has_come =
+                || fs::read_dir(&work).into_iter().flatten().flatten().any(|it| it.path().join(awaited).exists());
+            let deadline = Instant::now() + crate::kit::process::LIMIT;
+            while !has_come() && Instant::now() < deadline && child.try_wait().expect("it is ours").is_none() {
+                sleep(Duration::from_micros(200));
+            }
+            sleep(Duration::from_micros(self.rng.u64(..3000)));
+            *self.pc = None;
+            *self.pc = Some(self.lab.start("pc"));
+            if ended(child).0 == Some(0) {
+                return;
+            }
+            crate::kit::process::until("the receiver is back", || self.lab.send(&["hello"]).0 == Some(0));
+        }
+        let (code, text) = self.lab.send(&words);
+        assert_eq!(code, Some(0), "{case}: {text}");
+    }
+}
+
+fn seeds() -> Range<u64> {
+    let Ok(text) = std::env::var("BANYAN_SEEDS") else { return 0..3 };
+    let (first, end) = text.split_once("..").unwrap_or(("0", &text));
+    first.parse().expect("a number")..end.parse().expect("a number")
+}
+
+#[test]
+fn folder_ends_as_rsync_leaves_it_but_for_the_users_files() {
+    for seeds in seeds().collect::<Vec<_>>().chunks(20) {
+        let lab = Lab::new();
+        let mut pc = Some(lab.taker("pc"));
+        for seed in seeds {
+            let name = format!("seed-{seed}");
+            Case { lab: &lab, pc: &mut pc, rng: Rng::with_seed(*seed), name, foreign: BTreeSet::new() }.run();
+            println!("seed {seed} holds");
+        }
+    }
+}
