@@ -1,6 +1,6 @@
 //! A will that another node publishes is a guess, and loses to every fact.
 
-use banyan_topics::Config;
+use banyan_topics::{Config, Draft};
 use mqtt_proto::{QoS, v5};
 
 use crate::{
@@ -101,6 +101,27 @@ fn a_client_that_is_back_under_another_id_stays_online() {
         assert!(!mesh.devices[watcher].payloads("up/0").contains(&"offline"), "{nodes} {retains}");
         assert_eq!(mesh.values(nodes - 1).get("up/0").map(String::as_str), retains.then_some("online"));
     }
+}
+
+#[test]
+fn the_unmarked_guess_of_version_0_2_0_loses_to_an_orderly_end() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let watcher = mesh.add(false, &UP);
+    mesh.devices[watcher].hello.last_will = None;
+    mesh.send_to(watcher, Some(0), true);
+    mesh.run(S);
+    let device = mesh.plug(0, false, &[]);
+    let newest = mesh.with(1, |own, _| {
+        let records = own.topics.values_below("$banyan/clients/");
+        records.map(|record| (record.unix_us(), record.topic().clone())).max()
+    });
+    let (claim, record) = newest.flatten().expect("the device has a record");
+    say_goodbye(&mut mesh, device);
+    let will = Draft { retain: true, qos: 1, ..Draft::new("up/1".parse().expect("a topic"), "offline".into()) };
+    mesh.with(1, |own, now| own.topics.put_will(now, will, claim + 1, (&record, claim)).expect("it is written"));
+    mesh.run(3 * S);
+    assert_eq!(mesh.devices[watcher].payloads("up/"), ["online"]);
+    assert_eq!(mesh.values(1)["up/1"], "online");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use banyan_tree::Right;
 
 use super::{
-    Handle, Topics,
+    ADVERT_PROPAGATION, Handle, Topics,
     follow::State,
     listeners::{Interest, Phase},
 };
@@ -177,7 +177,11 @@ impl Topics {
     /// Whether a subscription will still get this message from a log.
     fn expects(&self, interest: &Interest, message: &Message) -> bool {
         let source = message.id.source();
-        let Some(place) = interest.places.get(&source) else { return false };
+        let Some(place) = interest.places.get(&source) else {
+            // A keeper gets the first value below a first level before the row that makes it follow the writer's log.
+            let is_fresh = message.born >= interest.since && self.now - message.born < ADVERT_PROPAGATION;
+            return is_fresh && self.is_current(source);
+        };
         let is_served = match place.state {
             State::Idle => self.is_current(source) && !self.is_silent(&source.writer, interest.created),
             State::Asked | State::Attached { .. } | State::Recalling { .. } => true,

@@ -34,8 +34,11 @@ impl Topics {
             return Standing::Refuted;
         }
         let server = record.id.source();
+        // A node of version 0.2.0 does not mark its guesses.
+        let is_guess =
+            will.is_guess() || (record.stamp - will.claim() < STAMP_STEP && server.writer != message.id.writer);
         // A record may overtake the log. If the will's own writer knows of a later connection, that began after the will.
-        if !will.is_guess() || server == message.id.source() {
+        if !is_guess || server == message.id.source() {
             return Standing::Believed;
         }
         match record.stamp - will.claim() {

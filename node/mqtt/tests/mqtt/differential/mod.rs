@@ -20,6 +20,8 @@ use mqtt_proto::{
 use self::brokers::{Broker, Mosquitto, Nodes};
 use crate::kit::{connect, publish};
 
+/// Seeds that have shown faults.
+const KNOWN: [u64; 2] = [20, 90];
 const CLIENTS: usize = 5;
 const USERS: [&str; 3] = ["ann", "bob", "cy"];
 const LEVELS: [QoS; 3] = [QoS::Level0, QoS::Level1, QoS::Level2];
@@ -222,7 +224,7 @@ fn the_clients_of_several_nodes_see_what_those_of_one_mosquitto_see() {
     }
     let seeds: BTreeSet<u64> = match std::env::var_os("BANYAN_SEEDS") {
         Some(_) => crate::random::seeds().into_iter().collect(),
-        None => (0..8).collect(),
+        None => (0..8).chain(KNOWN).collect(),
     };
     let (mut messages, mut failed) = (0, Vec::new());
     for seed in &seeds {
