@@ -46,6 +46,8 @@ pub(super) struct Place {
     pub(super) inherited: u64,
     /// Whether this node has stopped while it followed the writer, and has not followed it since.
     pub(super) was_cut_by_stop: bool,
+    /// Whether the copies that were last asked for are [the writer's own log](Offer::is_log).
+    pub(super) recalls_log: bool,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -81,6 +83,8 @@ pub(super) struct Offer {
     /// The holder's clock minus the local clock.
     pub(super) offset: Micros,
     pub(super) received: Micros,
+    /// Whether the copies are the writer's own log, which it has kept across a restart. Nobody has more.
+    pub(super) is_log: bool,
 }
 
 impl Place {
@@ -118,6 +122,10 @@ impl Interest {
                 place.state = State::Idle;
             }
         }
+    }
+
+    fn offered_log(&self, source: Source) -> Option<&Offer> {
+        self.offers.get(&(source, source.writer)).filter(|offer| offer.is_log)
     }
 
     /// Whether the subscription has begun a later epoch of the same writer. Messages of `source` would then be out of order.
@@ -252,7 +260,7 @@ impl Topics {
             let state = if has_passed { State::Closed } else { State::Idle };
             interest.places.insert(source, Place { state, ..Place::default() });
             if has_passed {
-                if interest.asked.reliable && interest.offers.contains_key(&(source, source.writer)) {
+                if interest.asked.reliable && interest.offered_log(source).is_some() {
                     self.set_broken(interest.listener);
                 }
                 self.report_gap(interest, Gap { writer: source.writer, count: None, reason: GapReason::WriterLost });
@@ -292,7 +300,7 @@ impl Topics {
             return false;
         }
         let end = self.peers.get(&source.writer).and_then(|peer| peer.end).filter(|(epoch, _)| *epoch == source.epoch);
-        let own_offer = interest.offers.get(&(source, source.writer));
+        let own_offer = interest.offered_log(source);
         let end = end.map(|(_, end)| end).or(own_offer.map(|offer| offer.end));
         let is_earlier = span.is_none() && own_offer.is_some_and(|offer| offer.newest < interest.since);
         if is_earlier || span.zip(end).is_some_and(|(span, end)| span.next >= end) {
@@ -313,7 +321,9 @@ impl Topics {
         if let Some((&(_, holder), &offer)) = best {
             if is_whole(&offer) || is_settled || has_history || self.now - offer.received >= GAP_WAIT_MAX {
                 interest.offers.remove(&(source, holder));
-                interest.places.entry(source).or_default().state = State::Recalling { holder, untrusted: false };
+                let place = interest.places.entry(source).or_default();
+                place.state = State::Recalling { holder, untrusted: false };
+                place.recalls_log = offer.is_log;
                 let start = span.map_or(Start::Time(interest.since + offer.offset), |span| Start::Number(span.next));
                 self.request(holder, Frame::Recall { id, source, start });
                 review.syncing = true;

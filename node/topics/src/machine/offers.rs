@@ -211,6 +211,9 @@ impl Topics {
                         since,
                         newest: log.newest,
                         clock: self.now,
+                        is_log: Added(
+                            self.copies.all.get(&source).is_some_and(|copied| copied.own_end.is_some()).into(),
+                        ),
                     });
                 }
             }

@@ -98,10 +98,11 @@ impl Topics {
     fn on_holder_reply(&mut self, holder: PeerId, frame: Frame) {
         let recalling = State::Recalling { holder, untrusted: false };
         match frame {
-            Frame::Offer { id, source, start, end, since, newest, clock } => {
+            Frame::Offer { id, source, start, end, since, newest, clock, is_log } => {
                 let offset = clock - self.now;
                 let since = if start == 0 { Micros::MIN } else { since - offset };
-                let offer = Offer { start, end, since, newest: newest - offset, offset, received: self.now };
+                let is_log = is_log.0 != 0 && holder == source.writer;
+                let offer = Offer { start, end, since, newest: newest - offset, offset, received: self.now, is_log };
                 let is_known = self.peers.contains_key(&source.writer) || self.peers.len() < PEERS_MAX;
                 let is_credible = self.may_speak_for(&holder, &source.writer, id);
                 let Some(interest) = self.interests.get_mut(&id).filter(|interest| interest.phase != Phase::Retired)
@@ -144,8 +145,7 @@ impl Topics {
                 if asked != holder {
                     return;
                 }
-                // The writer itself has all of its earlier epoch.
-                place.state = if holder == source.writer && !untrusted { State::Closed } else { State::Idle };
+                place.state = if place.recalls_log && !untrusted { State::Closed } else { State::Idle };
                 if !untrusted {
                     self.recalled_to(id, source, end);
                     if last && !self.is_current(source) {
@@ -210,7 +210,7 @@ impl Topics {
             (place.state, place.gap_reported) = (State::Attached { caught_up: false }, false);
             place.was_cut_by_stop = false;
             GapReason::Expired
-        } else if matches!(asked, State::Recalling { holder, .. } if holder == source.writer) {
+        } else if place.recalls_log {
             GapReason::Expired
         } else {
             GapReason::WriterLost
