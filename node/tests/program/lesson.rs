@@ -111,15 +111,24 @@ fn page_never_says_that_it_shares_video_that_cannot_be_decoded() {
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
     let desk = Stage::start(folder.path(), "a", &[]);
-    // Each picture keeps the length and the kind of its first unit and the beginning of a slice, and is noise from there on.
-    let spoil = "EncodedVideoChunk.prototype.copyTo = (bytes) => {
-            bytes.fill(0x80).set([0, 0, (bytes.length - 4) >> 8, bytes.length - 4, 0x65, 0x88, 0x10]);
+    // A spoilt picture looks like a key frame, and is noise behind the beginning of its slice.
+    let spoil = "window.spoils = true;
+        const plain = EncodedVideoChunk.prototype.copyTo;
+        EncodedVideoChunk.prototype.copyTo = function (bytes) {
+            if (spoils) bytes.fill(0x80).set([0, 0, (bytes.length - 4) >> 8, bytes.length - 4, 0x65, 0x88, 0x10]);
+            else plain.call(this, bytes);
         };
         setInterval(() => { window.hasClaimed ||= document.body.innerText.includes('You are sharing'); }, 20);";
     let mut teacher = open_teacher(&desk, spoil);
     click(&mut teacher, "#screen-button");
     says(&mut teacher, "viewers cannot play");
     assert_eq!(teacher.run("return hasClaimed"), false);
+
+    teacher.run("spoils = false");
+    click(&mut teacher, "#screen-button");
+    says(&mut teacher, SHARES);
+    teacher.run("spoils = true");
+    says(&mut teacher, "Viewers cannot play this picture");
 }
 
 #[test]

@@ -7,6 +7,8 @@ import { Uplink, ask } from './uplink.js';
 
 const AGAIN_MS = 1000;
 const LOOK_MS = 2000;
+/** The interval at which a running session is proven again. */
+const PROOF_MS = 10000;
 /** After this long without a new picture, from the source or at the node, the page no longer says that it shares. */
 const STALL_MS = 3000;
 /** A page that waited longer for its node, or at all for its name, would go on air when nobody expects it. */
@@ -26,7 +28,7 @@ export class Share {
   /** `place` is what the node has said of the track; the first of `streams` has the video; `stopped` gets the last words. */
   constructor(secret, place, streams, hasSound, stopped) {
     Object.assign(this, { secret, place, streams, stopped, track: place.track, retryAt: 0, lookAt: 0, awaySince: null, isOver: false });
-    Object.assign(this, { encoder: null, uplink: null, isProven: false, turnout: null, isMuted: false });
+    Object.assign(this, { encoder: null, uplink: null, isProven: false, decodes: false, turnout: null, isMuted: false });
     [this.source] = streams[0].getVideoTracks();
     at('preview').srcObject = new MediaStream([this.source]);
     at('preview').play().catch(() => {});
@@ -63,15 +65,17 @@ export class Share {
   }
 
   tick() {
-    if (this.isOver || !at('preview').videoWidth || performance.now() < this.retryAt) return;
+    if (this.isOver || performance.now() < this.retryAt) return;
     // The wall clock also runs while the lid is closed.
     if (Date.now() - (this.awaySince ?? Date.now()) > AWAY_MS) {
       this.stop('Sharing was interrupted for two minutes, and has stopped.');
       return;
     }
     try {
-      if (!this.uplink) this.beginSession();
-      this.encoder.tick();
+      if (at('preview').videoWidth) {
+        if (!this.uplink) this.beginSession();
+        this.encoder.tick();
+      }
     } catch (error) {
       this.fail(error);
       return;
@@ -85,11 +89,21 @@ export class Share {
     const uplink = new Uplink(this.secret, this.track, (error) => this.fail(error));
     this.uplink = uplink;
     this.encoder = new Encoder(at('preview'), Boolean(this.audio), uplink, (error) => this.fail(error));
-    prove(uplink).then((isProven) => {
+    this.keepProving(uplink);
+  }
+
+  /** A first proof that fails ends the share. A later one only warns: the next key frame may be good again. */
+  async keepProving(uplink) {
+    for (;;) {
+      const decodes = await prove(uplink);
       if (uplink.isClosed) return;
-      if (isProven) [this.isProven, this.awaySince] = [true, null];
-      else this.stop('This browser makes video that viewers cannot play, so nothing is shared. Try another browser.');
-    });
+      if (!decodes && !this.isProven) {
+        this.stop('This browser makes video that viewers cannot play, so nothing is shared. Try another browser.');
+        return;
+      }
+      [this.isProven, this.decodes, this.awaySince] = [true, decodes, null];
+      await new Promise((done) => setTimeout(done, decodes ? PROOF_MS : AGAIN_MS));
+    }
   }
 
   /** The words and the level of the state of a proven session. */
@@ -98,6 +112,7 @@ export class Share {
     const now = performance.now();
     if (uplink.backlog() > STALL_MS) return ['No picture reaches the node. Trying again…', 'bad'];
     if (now - encoder.encodedAt > STALL_MS) return ['The browser gives no picture at the moment.', 'bad'];
+    if (!this.decodes) return ['Viewers cannot play this picture. Stop, and share again.', 'bad'];
     // Screens and tabs send nothing while they do not change. A window does, unless it is minimised.
     if (this.source.getSettings().displaySurface === 'window' && now - encoder.movedAt > STALL_MS) return ['The class sees a still picture. Is the shared window minimised?', 'warn'];
     const isHidden = place.addresses.length === 0 && !this.turnout?.viewers;
