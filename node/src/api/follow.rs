@@ -59,6 +59,8 @@ fn write(batch: &mut BytesMut, followed: Followed, follower: &Follower) {
         Followed::Complete => NoticeKind::Complete,
         Followed::BrokenOff => NoticeKind::BrokenOff,
         Followed::Forgotten => NoticeKind::Forgotten,
+        Followed::PassedOver => NoticeKind::PassedOver,
+        Followed::Placed => NoticeKind::Start,
         Followed::OriginLost(true) => NoticeKind::OriginLost,
         Followed::OriginLost(false) => NoticeKind::OriginBack,
     };

@@ -28,7 +28,7 @@ pub(crate) struct Notice {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "notice", rename_all = "snake_case")]
 pub(crate) enum NoticeKind {
-    /// The first record of a follower.
+    /// The position at which the follower begins.
     Start,
     /// The next objects belong to the publication that the position names.
     Publication,
@@ -40,6 +40,8 @@ pub(crate) enum NoticeKind {
     BrokenOff,
     /// No member knows the position, and objects or whole publications may be missing.
     Forgotten,
+    /// The follower has passed over a publication, or a part of one, whose members were out of reach.
+    PassedOver,
     /// The publisher's node is gone.
     OriginLost,
     /// The track has a publisher again.

@@ -68,11 +68,12 @@ pub(super) async fn follow(args: &Subscribe, client: &Client) -> Outcome {
 
 /// The failure for a subscription that has missed anything.
 fn shortfall(notices: &Notices) -> Option<Failure> {
+    const KEEP: &str = "publish with a longer --keep; only running nodes that have a subscriber keep a track";
     let (message, hint) = match notices.missing {
         0 if !notices.is_uncertain => return None,
         0 => ("an unknown number of objects may be missing".to_owned(), "the warnings above say where"),
-        1 => ("an object is missing".to_owned(), "publish with a longer --keep"),
-        missing => (format!("{missing} objects are missing"), "publish with a longer --keep"),
+        1 => ("an object is missing".to_owned(), KEEP),
+        missing => (format!("{missing} objects are missing"), KEEP),
     };
     Some(Failure::new(Exit::Partial, message, hint))
 }

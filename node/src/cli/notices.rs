@@ -61,6 +61,12 @@ impl Notices {
                     "warning: no node knows this position in {track}; objects or whole publications may be missing"
                 );
             }
+            NoticeKind::PassedOver => {
+                self.is_uncertain = true;
+                eprintln!(
+                    "warning: a publication of {track} was out of reach, and is missing; --from oldest gets what is still kept"
+                );
+            }
             NoticeKind::OriginLost => eprintln!("the publisher of {track} is gone; waiting for it"),
             NoticeKind::OriginBack => eprintln!("{track} has a publisher again"),
             NoticeKind::Start | NoticeKind::Publication | NoticeKind::Complete | NoticeKind::Unknown => {}

@@ -65,6 +65,10 @@ pub enum Followed {
     /// No member knows the follower's position: its publication is forgotten, or has never come that far. Objects or whole
     /// publications may be missing.
     Forgotten,
+    /// The follower has passed over a publication, or a part of one, whose members were out of reach.
+    PassedOver,
+    /// The follower begins after a publication that had ended before it came. Only its position has changed.
+    Placed,
     /// `true` if the publisher's node is gone, `false` when the track has a publisher again.
     OriginLost(bool),
 }
@@ -162,7 +166,7 @@ impl Follower {
             history::Followed::Publication(epoch) => {
                 self.account.begin(epoch);
                 if let Some(position) = self.resumed_at.take().filter(|position| position.epoch() == epoch) {
-                    self.account.resume_at(position.id().unwrap_or_default());
+                    self.account.resume_at(epoch, position.id().unwrap_or_default());
                 }
                 Followed::Publication { epoch }
             }
@@ -184,12 +188,21 @@ impl Follower {
                 Followed::BrokenOff
             }
             history::Followed::Forgotten => {
-                // An unknown number of objects counts as one.
-                let id = self.position().id().unwrap_or(0);
-                self.shared.note_gap(self.position().epoch(), id, id + 1);
+                self.note_unknown_gap();
                 Followed::Forgotten
             }
+            history::Followed::PassedOver => {
+                self.note_unknown_gap();
+                Followed::PassedOver
+            }
+            history::Followed::Placed => Followed::Placed,
         }
+    }
+
+    /// Counts an unknown number of missing objects as one.
+    fn note_unknown_gap(&self) {
+        let id = self.position().id().unwrap_or(0);
+        self.shared.note_gap(self.position().epoch(), id, id + 1);
     }
 }
 

@@ -18,7 +18,7 @@ struct Running {
 
 impl Running {
     fn start(node: &Process, words: &str, stdout: Stdio) -> Self {
-        let words: Vec<&str> = words.split(' ').collect();
+        let words: Vec<&str> = words.split_whitespace().collect();
         let said = node.socket.with_extension(format!("{}.said", words[0]));
         let mut command = banyan(&words[..1]);
         command.args(["--framing", "lines", "--socket"]).arg(&node.socket).args(&words[1..]);
@@ -324,6 +324,107 @@ fn an_origin_keeps_its_publication_when_another_node_takes_over() {
     });
     let follower = Running::subscribe(&second, "--follow --from oldest");
     assert!(got_up_to(&second, 20).into_iter().eq(0..20), "{}", follower.said());
+}
+
+#[test]
+fn a_follower_is_told_of_a_publication_that_was_out_of_reach() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let first = Process::start(folder.path(), "first", &[]);
+    let second = join(folder.path(), "second", &first);
+    let mut follower = Running::subscribe(&first, "--position feed.position");
+    publish(&first, "", 0..10);
+    position_of(&first, |text| text.ends_with(":end\n"));
+    assert_eq!(follower.stop(), Some(0), "{}", follower.said());
+    until("the other node knows of the end", || {
+        second.json(&["tracks"]).is_some_and(|all| all["tracks"][0]["state"] == "ended")
+    });
+    let mut publisher = Running::start(&second, "publish feed", Stdio::null());
+    let mut input = publisher.input();
+    input.write_all(lines(10..20).as_bytes()).expect("it is taken");
+    until("the first node has heard of the second publication", || {
+        first
+            .json(&["tracks"])
+            .is_some_and(|all| all["tracks"][0]["state"] == "live" && all["tracks"][0]["here"].is_null())
+    });
+    drop(second);
+    until("the first node has heard of its death", || {
+        first.json(&["tracks"]).is_some_and(|all| all["tracks"][0]["state"] != "live")
+    });
+
+    publish(&first, "", 20..30);
+    let mut follower = Running::subscribe(&first, "--position feed.position");
+    assert!(got_up_to(&first, 30).into_iter().eq((0..10).chain(20..30)));
+    assert!(follower.said().contains("was out of reach"), "{}", follower.said());
+    assert_eq!(follower.stop(), Some(9));
+}
+
+#[test]
+fn a_publisher_that_returns_after_a_standby_has_published_ends_and_no_line_comes_twice() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let standby = Process::start(folder.path(), "standby", &[]);
+    let source = join(folder.path(), "source", &standby);
+    let mut follower = Running::subscribe(&standby, "--position feed.position");
+    let mut publisher = Running::start(&source, "publish feed --keep 10m --reconnect", Stdio::null());
+    let mut input = publisher.input();
+    input.write_all(lines(0..10).as_bytes()).expect("it is taken");
+    got_up_to(&standby, 10);
+    drop(source);
+    until("the standby may publish", || {
+        standby.json(&["tracks"]).is_some_and(|all| all["tracks"][0]["state"] != "live")
+    });
+    publish(&standby, "--keep 10m", 10..20);
+    got_up_to(&standby, 20);
+    let source = join(folder.path(), "source", &standby);
+    until("the publisher has resumed", || publisher.said().contains("the node is back"));
+    until("the publisher's node has given way", || {
+        source.json(&["tracks"]).is_some_and(|all| all["tracks"][0]["here"]["state"] != "origin")
+    });
+    input.write_all(lines(99..100).as_bytes()).expect("it is taken");
+    assert_eq!(publisher.exit_code(), Some(7), "{}", publisher.said());
+
+    until("the standby may publish", || {
+        standby.json(&["tracks"]).is_some_and(|all| all["tracks"][0]["state"] != "live")
+    });
+    publish(&standby, "--keep 10m", 20..30);
+    got_up_to(&standby, 30);
+    follower.stop();
+    let _follower = Running::subscribe(&standby, "--position feed.position");
+    publish(&standby, "--keep 10m", 30..40);
+    assert!(got_up_to(&standby, 40).into_iter().eq(0..40));
+}
+
+#[test]
+fn the_history_outlives_a_rolling_restart_of_its_followers_without_any_origin() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut nodes = vec![Process::start(folder.path(), "a", &[])];
+    nodes.push(join(folder.path(), "b", &nodes[0]));
+    let source = join(folder.path(), "source", &nodes[0]);
+    let _followers: Vec<Running> = nodes.iter().map(|node| Running::subscribe(node, "--follow")).collect();
+    publish(&source, "--mode reliable --keep 10m", 0..10);
+    drop(source);
+    for (at, name) in ["a", "b"].into_iter().enumerate() {
+        nodes[at].signal("TERM");
+        nodes[at].ended();
+        nodes[at] = join(folder.path(), name, &nodes[1 - at]);
+        until("the node has a copy again", || here(&nodes[at], "ring_bytes") > 0);
+    }
+    let late = join(folder.path(), "late", &nodes[0]);
+    let _late = Running::subscribe(&late, "--follow --from oldest");
+    assert!(got_up_to(&late, 10).into_iter().eq(0..10));
+}
+
+#[test]
+fn a_follower_that_came_after_a_publication_does_not_get_it_when_it_comes_back() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let source = Process::start(folder.path(), "source", &[]);
+    let sink = join(folder.path(), "sink", &source);
+    publish(&source, "--keep 10m", 0..10);
+    let mut follower = Running::subscribe(&sink, "--position feed.position");
+    position_of(&sink, |text| text.ends_with(":end\n"));
+    assert_eq!(follower.stop(), Some(0), "{}", follower.said());
+    let _follower = Running::subscribe(&sink, "--position feed.position");
+    publish(&source, "--keep 10m", 10..20);
+    assert!(got_up_to(&sink, 20).into_iter().eq(10..20));
 }
 
 #[test]

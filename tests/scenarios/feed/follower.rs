@@ -26,6 +26,8 @@ pub(super) struct Follower {
     next: Option<Spot>,
     /// Whether the follower was told that the publication of `next` is over.
     is_closed: bool,
+    /// Whether the follower has passed over any publication.
+    has_skipped: bool,
     /// The publication that was announced last.
     announced: Option<usize>,
     /// The time of the last item, if that item was a gap in this session.
@@ -48,6 +50,7 @@ impl Follower {
             position: None,
             next: None,
             is_closed: false,
+            has_skipped: false,
             announced: None,
             gap_at: None,
         }
@@ -131,6 +134,9 @@ impl Follower {
                 self.next = Some(Spot { id: to, ..next });
                 Ok(())
             }
+            Followed::Placed => Ok(()),
+            Followed::PassedOver if self.has_skipped || self.is_closed => Ok(()),
+            Followed::PassedOver => Err("was told of a publication that it has not passed over".to_owned()),
             Followed::Forgotten if self.is_closed => Ok(()),
             Followed::Forgotten => Err("was told that a true position is unknown".to_owned()),
             Followed::Complete | Followed::BrokenOff => self.close(record, item == Followed::Complete),
@@ -148,6 +154,7 @@ impl Follower {
             return Err(format!("went to publication {publication}"));
         }
         for skipped in next.publication + 1..publication {
+            self.has_skipped = true;
             record.skip(self.host, (next.publication, publication), skipped)?;
         }
         self.next = Some(Spot { publication, id: 0 });

@@ -204,7 +204,10 @@ impl World {
                 self.stir(host, track);
             }
         }
-        if let Some(local) = self.track(host, track).filter(|local| local.published && overtaken) {
+        if let Some(local) = self.track(host, track)
+            && local.published
+            && (overtaken || local.ended.is_none() && local.epochs.has_successor())
+        {
             // Of two origins the greater is followed by everyone.
             local.give_way();
             self.with_mesh(host, |mesh, now| {

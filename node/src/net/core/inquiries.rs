@@ -105,6 +105,10 @@ impl Core {
     /// Starts one round of collecting receipts. In a large mesh, a round with `skip_if_large` uses only the peer table.
     pub(super) fn canvass(&mut self, round: Round) {
         let now = Instant::now();
+        // The publisher may exit as soon as it has the answer, so its end must not wait for the next tick.
+        for watch in &round.watches {
+            self.note_end(now, &watch.track);
+        }
         let subjects: Vec<Subject> = round.watches.iter().map(|watch| watch.subject(now)).collect();
         if round.skip_if_large && self.mesh.is_crowd() {
             self.tally(now, &round, &subjects, &Answers::default());

@@ -71,6 +71,8 @@ struct Record {
     joined: Instant,
     closed: Instant,
     consumed: Option<u64>,
+    /// Whether the subscriber was a follower, which may come back with its position.
+    follows: bool,
     /// The time until which the node should stay up, so that the origin can collect this record.
     wanted_until: Instant,
 }
@@ -218,9 +220,17 @@ impl Account {
         lock(&self.ledger.0).open.entry(self.id).and_modify(|reading| reading.follows = true);
     }
 
-    /// Records that a follower has had the objects below `id` from an earlier subscription.
-    pub(crate) fn resume_at(&self, id: u64) {
-        self.counts.consumed.store(id, Relaxed);
+    /// Records that a follower has had the objects of `epoch` below `id` from an earlier subscription. If that one was on this
+    /// node, the account takes its record over.
+    pub(crate) fn resume_at(&self, epoch: u64, id: u64) {
+        let books = &mut *lock(&self.ledger.0);
+        let Some(reading) = books.open.get(&self.id) else { return };
+        let earlier = books.records.iter().rposition(|record| {
+            let is_stopped = record.follows && !books.open.contains_key(&record.account);
+            is_stopped && record.epoch == epoch && record.track == reading.shared.name
+        });
+        let consumed = earlier.and_then(|index| books.records.remove(index)?.consumed);
+        self.counts.consumed.store(consumed.map_or(id, |consumed| consumed.min(id)), Relaxed);
         self.counts.next.store(id, Relaxed);
     }
 
@@ -281,6 +291,7 @@ impl Account {
             joined: reading.joined,
             closed,
             consumed: is_confirmed.then(|| self.counts.consumed.load(Relaxed)),
+            follows: reading.follows,
             wanted_until: if is_wanted { closed + INQUIRY_WAIT } else { closed },
         });
     }
@@ -354,6 +365,20 @@ mod tests {
         assert_eq!([1, 2, 3].map(is_diverted), [false, false, true]);
         drop(account);
         assert_eq!([1, 2, 3].map(is_diverted), [false, false, true]);
+    }
+
+    #[test]
+    fn a_follower_that_comes_back_continues_its_receipt() {
+        for (before, consumed) in [([0, 1], 3), ([1, 1], 0)] {
+            let ledger = Arc::default();
+            read(&ledger, 1, &before).set_follows();
+            let mut account = open(&ledger);
+            account.begin(1);
+            account.resume_at(1, 2);
+            account.take(2);
+            drop(account);
+            assert_eq!(state(&ledger, 1), Some((false, Some(consumed))));
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! One node's replica of a track's [history](crate::relay::history): keeps it whole with the help of other members.
 //!
-//! The node *searches* when a follower waits for objects that the rings lack, and once when it joins a kept publication. In a
+//! The node *searches* when a follower waits for objects that the rings lack, and once when it finds a kept publication. In a
 //! search it asks members for their holdings, and fetches what it lacks, one slice at a time. When nothing is left to fetch,
 //! the search ends, and the followers report the remaining holes as gaps.
 
@@ -38,8 +38,10 @@ pub struct Replica {
     search: Option<Search>,
     /// The cause of the last search, and its end.
     last: Option<(Cause, Instant)>,
-    /// The publication whose history this node has copied.
-    copied: Option<u64>,
+    /// The current epoch at the time when this node copied the history; `Some(None)` if there was none.
+    copied: Option<Option<u64>>,
+    /// Whether a member has offered objects of a kept publication. The history is then worth a copy even without an origin.
+    is_offered: bool,
     /// What a member has said is kept of a publication. The word may come before the publication's first frame.
     promised: Option<(u64, Keep)>,
     /// The children that know what is kept, with their tickets.
@@ -90,6 +92,7 @@ impl Replica {
                 let running = running_epoch(mesh, name);
                 epochs.archive.learn(now, &holdings, running);
                 for held in &holdings.0 {
+                    self.is_offered |= held.keep.is_some() && !held.spans.is_empty();
                     if Some(held.epoch) == running
                         && let Some(keep) = held.keep
                     {
@@ -104,7 +107,7 @@ impl Replica {
 
     /// Does the work that is due. Call it several times a second, and after each message and fetch.
     pub fn tend<L: Line>(&mut self, now: Instant, mesh: &mut Mesh, name: &TrackName, epochs: &mut Epochs<L>) -> Tended {
-        let is_kept = self.spread_keep(mesh, name, epochs);
+        let is_kept = self.spread_keep(mesh, name, epochs) || self.is_offered;
         let live = live_epoch(mesh, name);
         let has_news = std::mem::replace(&mut epochs.archive.live, live) != live;
         let mut waits = epochs.archive.waits();
@@ -115,7 +118,7 @@ impl Replica {
         }
         let need = waits.iter().map(|(need, _)| *need).max();
         let epoch = epochs.line().map(Line::epoch);
-        let must_copy = is_kept && self.copied != epoch;
+        let must_copy = is_kept && self.copied != Some(epoch);
         if self.search.as_ref().is_some_and(|search| search.horizon.map(|horizon| horizon.epoch()) != epoch) {
             self.search = None;
         }
@@ -156,6 +159,10 @@ impl Replica {
             search.ask(now, mesh, name);
             return tended;
         }
+        if need > Some(Need::Newer) {
+            let entries = mesh.table().iter().filter_map(|(_, row)| row.tracks.get(name));
+            epochs.archive.in_rows = entries.map(|entry| entry.epoch).collect();
+        }
         let mut is_over = !waits.is_empty() || search.may_end(now, mesh, name, epochs, None);
         for wait in &waits {
             if search.may_end(now, mesh, name, epochs, Some(*wait)) {
@@ -176,7 +183,7 @@ impl Replica {
             return tended;
         }
         if need <= Some(Need::Newer) && is_kept {
-            self.copied = epoch;
+            self.copied = Some(epoch);
         }
         self.search = None;
         self.last = Some(((waits, epoch), now));

@@ -289,6 +289,13 @@ impl<L: Line> Epochs<L> {
         }
     }
 
+    /// Whether members have told of a publication that has begun after the current one, and has a greater epoch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_successor(&self) -> bool {
+        self.line.as_ref().is_some_and(|line| self.archive.after(line.epoch()).any(|later| later > line.epoch()))
+    }
+
     /// Whether a follower waits within a publication, even if this node has nothing of it.
     #[doc(hidden)]
     #[must_use]

@@ -6,7 +6,7 @@
 //! the order of the others from the members that tell of them.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -50,6 +50,8 @@ struct Waiter {
 #[derive(Debug)]
 struct Known<L> {
     epoch: u64,
+    /// The number of publications that this node had heard of before.
+    serial: u64,
     /// When the publication began, roughly; `None` if that is longer ago than an `Instant` reaches.
     began: Option<Instant>,
     /// Whether a member has said that it holds objects of the publication.
@@ -65,6 +67,10 @@ struct Known<L> {
 pub(crate) struct Archive<L> {
     /// The oldest first. The current publication is among them.
     publications: Vec<Known<L>>,
+    /// The number of publications that this node has heard of so far.
+    pub(super) heard: u64,
+    /// The epochs that rows have named at the last search, the rows of dead peers too.
+    pub(crate) in_rows: BTreeSet<u64>,
     waiters: BTreeMap<PlaceId, Waiter>,
     /// The position from which a ring is protected for a waiting follower.
     pub(crate) wanted: Option<Position>,
@@ -76,7 +82,15 @@ pub(crate) struct Archive<L> {
 
 impl<L> Default for Archive<L> {
     fn default() -> Self {
-        Self { publications: Vec::new(), waiters: BTreeMap::new(), wanted: None, live: None, memory: 0 }
+        Self {
+            publications: Vec::new(),
+            heard: 0,
+            in_rows: BTreeSet::new(),
+            waiters: BTreeMap::new(),
+            wanted: None,
+            live: None,
+            memory: 0,
+        }
     }
 }
 
@@ -90,7 +104,9 @@ impl<L: Line> Archive<L> {
     /// Adds a publication at one of the indexes `first..=last`, chosen by the time of its beginning. Returns the index.
     fn insert(&mut self, epoch: u64, began: Option<Instant>, first: usize, last: usize) -> usize {
         let earlier = self.publications[first..last].iter().take_while(|known| known.began <= began).count();
-        let known = Known { epoch, began, is_offered: false, extent: Extent::default(), line: None };
+        let serial = self.heard;
+        self.heard += 1;
+        let known = Known { epoch, serial, began, is_offered: false, extent: Extent::default(), line: None };
         self.publications.insert(first + earlier, known);
         first + earlier
     }
@@ -160,6 +176,24 @@ impl<L: Line> Archive<L> {
     /// Whether this node knows of publications, but not of `epoch`.
     pub(crate) fn has_forgotten(&self, epoch: u64) -> bool {
         !self.publications.is_empty() && self.index_of(epoch).is_none()
+    }
+
+    /// Whether this node knows of both publications, and `earlier` comes first.
+    pub(super) fn precedes(&self, earlier: u64, later: u64) -> bool {
+        matches!((self.index_of(earlier), self.index_of(later)), (Some(earlier), Some(later)) if earlier < later)
+    }
+
+    /// Whether a publication with objects lies between `earlier` and `later`, and is not among the first `heard` that this
+    /// node has heard of.
+    pub(super) fn has_news_between(&self, earlier: u64, later: u64, heard: u64) -> bool {
+        let (Some(earlier), Some(later)) = (self.index_of(earlier), self.index_of(later)) else { return false };
+        let between = self.publications.get(earlier + 1..later).unwrap_or_default();
+        between.iter().any(|known| known.serial >= heard && (known.extent.next > 0 || known.extent.ending.is_none()))
+    }
+
+    /// Whether rows name an epoch between `earlier` and `later`, of which no member in reach has told.
+    pub(super) fn has_stranger_between(&self, earlier: u64, later: u64) -> bool {
+        self.in_rows.iter().any(|epoch| earlier < *epoch && *epoch < later && self.index_of(*epoch).is_none())
     }
 
     /// Whether the publication `epoch` has begun at `time` or later.

@@ -37,6 +37,10 @@ pub enum Followed {
     /// No member knows the follower's position: its publication is forgotten, or has never come that far. Objects or whole
     /// publications may be missing.
     Forgotten,
+    /// The follower has passed over a publication, or a part of one, whose members were out of reach.
+    PassedOver,
+    /// The follower begins after a publication that had ended before it came. Only its position has changed.
+    Placed,
 }
 
 /// The result of one step of a follower.
@@ -73,6 +77,10 @@ pub struct Follow<L> {
     wants_oldest: bool,
     /// Where the follower left recent publications. The tree returns to one if the origin of a greater epoch dies.
     left: VecDeque<Position>,
+    /// The publication from which on the follower was given everything that this node then knew of.
+    anchor: u64,
+    /// The number of publications that this node had heard of when the follower last looked for one that it has passed over.
+    heard: u64,
     reading: Option<(L, ReaderId)>,
     /// The generation of the current ring when `reading` was looked up. After a change, the tree may fill another ring.
     generation: Option<u64>,
@@ -111,6 +119,8 @@ impl<L: Line> Follow<L> {
             announced: None,
             wants_oldest,
             left: VecDeque::new(),
+            anchor: next.epoch,
+            heard: epochs.archive.heard,
             reading: None,
             generation: None,
             assembler: Assembler::default(),
@@ -181,6 +191,9 @@ impl<L: Line> Follow<L> {
         if let First::AsSubscriber(start) = self.first {
             return self.begin(epochs, start);
         }
+        if self.has_passed_over(epochs) {
+            return Step::Give(Followed::PassedOver);
+        }
         let at = self.next;
         let Some(id) = at.id() else {
             return self.pass_to_successor(epochs, at);
@@ -194,22 +207,39 @@ impl<L: Line> Follow<L> {
         }
     }
 
+    /// Whether this node has just heard of a publication that belongs before the follower's present one. The follower does not
+    /// go back for it, since a position could not say which publications it has had.
+    fn has_passed_over(&mut self, epochs: &Epochs<L>) -> bool {
+        let archive = &epochs.archive;
+        if self.heard == archive.heard && self.announced == Some(self.next.epoch) {
+            return false;
+        }
+        if self.wants_oldest || !archive.precedes(self.anchor, self.next.epoch) {
+            self.anchor = self.next.epoch;
+        }
+        let heard = std::mem::replace(&mut self.heard, archive.heard);
+        heard < archive.heard && archive.has_news_between(self.anchor, self.next.epoch, heard)
+    }
+
     /// Finds the first position of a follower that started without one.
     fn begin(&mut self, epochs: &mut Epochs<L>, start: Start) -> Step {
-        if !matches!(start, Start::Id(_)) && self.is_at_new_beginning(epochs) {
+        let step = if !matches!(start, Start::Id(_)) && self.is_at_new_beginning(epochs) {
             // This node may have missed publications before that one, so the follower passes to it as from any other.
+            Step::Again
         } else if let Some((line, reader)) = epochs.take_reader(self.place) {
             self.next = Position::new(line.epoch(), line.with(|track| track.reader_id(reader)));
             self.generation = epochs.current(self.place).is_none().then_some(epochs.generation);
             self.reading = Some((line, reader));
+            Step::Again
         } else if let Some(ended) = epochs.line() {
             self.next = Position::after(ended.epoch());
+            Step::Give(Followed::Placed)
         } else {
             return Step::Wait(None);
-        }
+        };
         self.first = First::New;
         epochs.set_has_position(self.place);
-        Step::Again
+        step
     }
 
     /// Whether the follower's first reader waits at the beginning of a publication that has begun since the follower came.
@@ -305,7 +335,7 @@ impl<L: Line> Follow<L> {
             None => Followed::BrokenOff,
         };
         epochs.close_readers_up_to(now, self.place, at.epoch);
-        self.leave(if extent.ending.is_some() { Position::after(at.epoch) } else { at });
+        self.leave(epochs, if extent.ending.is_some() { Position::after(at.epoch) } else { at });
         if self.wants_oldest { Step::Again } else { Step::Give(followed) }
     }
 
@@ -329,7 +359,7 @@ impl<L: Line> Follow<L> {
             if !epochs.archive.is_answered(self.place, at) {
                 return Step::Wait(Some(Need::Successor));
             }
-            self.leave(at);
+            self.leave(epochs, at);
             return Step::Give(Followed::Forgotten);
         }
         let Some(next) = self.successor(epochs, at.epoch) else {
@@ -343,7 +373,15 @@ impl<L: Line> Follow<L> {
         if epochs.has_reader(self.place, next.epoch) || epochs.archive.has_begun_since(next.epoch, self.came) {
             self.wants_oldest = false;
         }
+        let is_after_publication = !at.is_before_all() && !self.wants_oldest;
+        if is_after_publication && self.left_at(at.epoch).is_none() {
+            self.leave(epochs, at);
+        }
         self.next = next;
+        let skips_beginning = next.id > 0 && self.left_at(next.epoch).is_none();
+        if is_after_publication && (skips_beginning || epochs.archive.has_stranger_between(at.epoch, next.epoch)) {
+            return Step::Give(Followed::PassedOver);
+        }
         Step::Again
     }
 
@@ -356,10 +394,21 @@ impl<L: Line> Follow<L> {
             }
         }
         // Whatever its place in the order, a publication comes next if it is running, or began while this follower was there.
-        let current = epochs.line().map(Line::epoch).filter(|current| *current != epoch)?;
-        let is_newer = epochs.archive.live == Some(current) || epochs.has_reader(self.place, current);
-        let entry = self.left_at(current).unwrap_or(Position::new(current, 0));
-        (is_newer && entry.id().is_some()).then_some(entry)
+        let line = epochs.line().filter(|line| line.epoch() != epoch)?;
+        let current = line.epoch();
+        let is_new = epochs.has_reader(self.place, current);
+        if !is_new && epochs.archive.live != Some(current) {
+            return None;
+        }
+        let entry = match self.left_at(current) {
+            Some(left) => left,
+            // The follower may have had any part of that publication before its restart.
+            None if !is_new && epochs.archive.precedes(current, epoch) => {
+                Position::new(current, line.with(|track| track.ring().newest()))
+            }
+            None => Position::new(current, 0),
+        };
+        if entry.id().is_some() { Some(entry) } else { None }
     }
 
     fn may_be_first(&self, epochs: &Epochs<L>, epoch: u64) -> bool {
@@ -372,10 +421,17 @@ impl<L: Line> Follow<L> {
         self.left.iter().find(|left| left.epoch == epoch).copied()
     }
 
-    fn leave(&mut self, at: Position) {
+    /// Leaves a publication. If the follower had gone back to it, the position returns to the furthest one.
+    fn leave(&mut self, epochs: &Epochs<L>, at: Position) {
+        let mut furthest = at.epoch;
+        for left in &self.left {
+            if epochs.archive.precedes(furthest, left.epoch) {
+                furthest = left.epoch;
+            }
+        }
         self.left.push_front(at);
         self.left.truncate(LEFT_MAX);
-        self.next = Position::after(at.epoch);
+        self.next = Position::after(furthest);
     }
 
     /// Moves the position to `id`, but never back: the header of a video has smaller ids than its first picture.

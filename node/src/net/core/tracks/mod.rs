@@ -246,12 +246,8 @@ impl Core {
         }
         let now = Instant::now();
         let Publishing { terms, keep, is_resumable, resumption } = publishing;
-        let former = self.tracks.get(&track).and_then(|local| local.published.as_ref());
-        if let Some(ended) = former.filter(|line| line.lock().end().is_some()) {
-            // The periodic work may not have noticed yet that the previous publication has ended, so tell the mesh now.
-            self.publications.end(&track, ended);
-            self.mesh.end_publish(now, &track);
-        }
+        // The periodic work may not have noticed yet that the previous publication has ended.
+        self.note_end(now, &track);
         let signed = terms.integrity == Integrity::Signed;
         let age = resumption.as_ref().map(|resumption| resumption.age);
         let (epoch, mut state) = match resumption {
@@ -399,6 +395,8 @@ impl Core {
             (here.sent_objects, here.sent_bytes) = (sent.objects, sent.bytes);
             here.subscribers = local.shared.lock().epochs.subscribers();
             here.missing = local.shared.losses().total();
+            // Without an origin, a node may still hold earlier publications.
+            here.ring_bytes = local.memory.bytes as u64;
             let Some(line) = local.shared.line() else { continue };
             let track = line.lock();
             here.mode = Some(if track.mode() == Mode::Live { "live" } else { "reliable" }.to_owned());

@@ -279,7 +279,10 @@ impl Core {
         };
         // Trees follow the greatest epoch, so an ended publication would hide a later one with a smaller epoch.
         let is_served = local.ended.is_some_and(|at| now.saturating_duration_since(at) >= REPUBLISH_WAIT_MAX);
-        let must_yield = self.mesh.is_overtaken(track) || is_served && self.mesh.other_origin(track).is_some();
+        // Followers do not go back, so a publication that was resumed too late is over, even if the later one has ended.
+        let is_outdated = local.ended.is_none() && local.shared.lock().epochs.has_successor();
+        let must_yield =
+            is_outdated || self.mesh.is_overtaken(track) || is_served && self.mesh.other_origin(track).is_some();
         if !must_yield {
             return;
         }
@@ -300,17 +303,24 @@ impl Core {
         self.mesh.unsubscribe(now, track);
     }
 
+    /// Tells the mesh and the register, once, that this node's publication of `track` has ended.
+    pub(in crate::net::core) fn note_end(&mut self, now: Instant, track: &TrackName) {
+        let Some(local) = self.tracks.get_mut(track) else { return };
+        let Some(line) = &local.published else { return };
+        if local.ended.is_none() && line.lock().end().is_some() {
+            local.ended = Some(now);
+            self.publications.end(track, line);
+            self.mesh.end_publish(now, track);
+        }
+    }
+
     fn close_if_done(&mut self, now: Instant, track: &TrackName, finished: bool) {
+        self.note_end(now, track);
         let Some(local) = self.tracks.get_mut(track).filter(|local| !local.leaving) else {
             return;
         };
         let fed = !local.feeds.is_empty();
-        let done = if let Some(line) = &local.published {
-            if finished && local.ended.is_none() {
-                local.ended = Some(now);
-                self.publications.end(track, line);
-                self.mesh.end_publish(now, track);
-            }
+        let done = if local.published.is_some() {
             local.ended.is_some_and(|at| now.saturating_duration_since(at) >= local.served_for) && !fed
         } else if self.mesh.is_volunteer(track) {
             // The tree itself decides when a volunteer is no longer needed.
