@@ -84,9 +84,8 @@ impl Rules {
     #[doc(hidden)]
     #[must_use]
     pub fn allow_proxy(&self, prefix: &str, publisher: Tagged<'_>, proxy: Tagged<'_>) -> bool {
-        let may_publish = |rule: &Rule, (peer, tags): Tagged<'_>| rule.publish.includes(peer, tags);
         let mut rules = self.0.iter().filter(|rule| rule.pattern.overlaps(prefix));
-        rules.all(|rule| may_publish(rule, proxy) || !may_publish(rule, publisher))
+        rules.all(|rule| rule.lets_publish(proxy) || !rule.lets_publish(publisher))
     }
 }
 
@@ -99,6 +98,13 @@ pub struct Rule {
     pattern: Pattern,
     publish: Who,
     subscribe: Who,
+}
+
+impl Rule {
+    /// Whether this rule allows the peer to publish.
+    fn lets_publish(&self, (peer, tags): Tagged<'_>) -> bool {
+        self.publish.includes(peer, tags)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,16 +145,22 @@ enum Member {
 
 impl Who {
     fn includes(&self, peer: &PeerId, tags: Option<&BTreeMap<String, String>>) -> bool {
-        let has = |member: &Member| match member {
-            Member::Peer(named) => named == peer,
-            Member::Tag(key, value) => {
-                let said = tags.and_then(|tags| tags.get(key));
-                said.is_some_and(|said| value.as_ref().is_none_or(|value| value == said))
-            }
-        };
         match self {
             Self::All => true,
-            Self::Among(members) => members.iter().any(has),
+            Self::Among(members) => members.iter().any(|member| member.matches(peer, tags)),
+        }
+    }
+}
+
+impl Member {
+    /// Whether `peer` is the named peer, or has the required tag.
+    fn matches(&self, peer: &PeerId, tags: Option<&BTreeMap<String, String>>) -> bool {
+        match self {
+            Self::Peer(named) => named == peer,
+            Self::Tag(key, value) => {
+                let Some(said) = tags.and_then(|tags| tags.get(key)) else { return false };
+                value.as_ref().is_none_or(|value| value == said)
+            }
         }
     }
 }
@@ -184,7 +196,8 @@ impl FromStr for Rule {
             return Err(RuleError::TooLong);
         }
         let (pattern, rights) = text.split_once(':').ok_or(RuleError::NoPattern)?;
-        let (mut publish, mut subscribe) = (None, None);
+        let mut publish = None;
+        let mut subscribe = None;
         for right in words(rights) {
             let (said, who) = match right.split_once('=') {
                 Some(("publish", who)) => (&mut publish, who),
@@ -216,14 +229,13 @@ impl FromStr for Pattern {
     type Err = RuleError;
 
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        let wrong = || RuleError::Pattern(excerpt(text));
         let Some(prefix) = text.strip_suffix('*') else {
-            return text.parse().map(Self::Name).map_err(|_| wrong());
+            return text.parse().map(Self::Name).map_err(|_| RuleError::Pattern(excerpt(text)));
         };
         // The prefix must be the start of some valid track name.
         let begun = format!("{prefix}x");
         let possible = prefix.len() < TRACK_MAX && TrackName::new(&begun).is_ok();
-        if possible { Ok(Self::Prefix(prefix.to_owned())) } else { Err(wrong()) }
+        if possible { Ok(Self::Prefix(prefix.to_owned())) } else { Err(RuleError::Pattern(excerpt(text))) }
     }
 }
 
@@ -243,18 +255,24 @@ impl FromStr for Member {
     type Err = RuleError;
 
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        let wrong = || RuleError::Who(excerpt(text));
         let Some(tag) = text.strip_prefix("tag:") else {
-            return text.parse().map(Self::Peer).map_err(|_| wrong());
+            return text.parse().map(Self::Peer).map_err(|_| RuleError::Who(excerpt(text)));
         };
-        let (key, value) = tag.split_once('=').map_or((tag, None), |(key, value)| (key, Some(value)));
+        let (key, value) = match tag.split_once('=') {
+            Some((key, value)) => (key, Some(value)),
+            None => (tag, None),
+        };
         // Apply the limits of tags: a rule about an impossible tag would exclude every peer.
-        let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'/' | b'-');
         let fits = (1..=TAG_KEY_BYTES_MAX).contains(&key.len())
-            && key.bytes().all(plain)
+            && key.bytes().all(is_tag_key_byte)
             && value.is_none_or(|value| value.len() <= TAG_VALUE_BYTES_MAX);
-        if fits { Ok(Self::Tag(key.to_owned(), value.map(str::to_owned))) } else { Err(wrong()) }
+        if fits { Ok(Self::Tag(key.to_owned(), value.map(str::to_owned))) } else { Err(RuleError::Who(excerpt(text))) }
     }
+}
+
+/// Whether the key of a tag may contain `byte`.
+const fn is_tag_key_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'/' | b'-')
 }
 
 /// The first 80 characters of `text`, for an error message.

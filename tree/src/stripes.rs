@@ -41,7 +41,8 @@ impl Stripes {
     /// The depth of a tree of `followers` nodes in which every run of `lenders` lenders is followed by a fork.
     #[must_use]
     pub const fn depth(lenders: u8, followers: usize) -> usize {
-        let (mut depth, mut placed) = (0, 0_usize);
+        let mut depth = 0;
+        let mut placed = 0_usize;
         while placed < followers {
             depth += 1;
             placed = placed.saturating_add(2_usize.saturating_pow((depth / (lenders as usize + 1)) as u32));

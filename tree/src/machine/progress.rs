@@ -22,7 +22,8 @@ impl Progress {
     /// Records that the ring holds the objects below `next`.
     pub(super) fn note(&mut self, now: Instant, next: u64) {
         if self.period_start.is_none_or(|start| now >= start + PERIOD) {
-            (self.starts, self.period_start) = ([self.starts[1], self.next], Some(now));
+            self.starts = [self.starts[1], self.next];
+            self.period_start = Some(now);
         }
         self.next = next;
     }

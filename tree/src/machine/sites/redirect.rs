@@ -94,7 +94,8 @@ impl Tree {
     /// The ancestor that feeds this node's site, if the site of the far `child` belongs before this site.
     pub(super) fn bypass(&self, peers: &PeerTable, child: &PeerId) -> Option<PeerId> {
         let feeder = self.root_path().iter().rev().find(|above| peers.is_far(&self.me, above))?;
-        Rank::near(peers, child).is_well_before(&Rank::near(peers, &self.me)).then_some(*feeder)
+        let is_well_before = Rank::near(peers, child).is_well_before(&Rank::near(peers, &self.me));
+        if is_well_before { Some(*feeder) } else { None }
     }
 
     /// Asks `child` to move into the site of `to`. Returns `false` if an earlier redirect of that child has just timed out.

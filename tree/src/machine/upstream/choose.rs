@@ -200,7 +200,7 @@ impl Tree {
     /// It may look full, because its row still counts this node's slot.
     fn recovered_parent(&self, now: Instant, cx: &Context<'_>, draw: &Draw) -> Option<PeerId> {
         let (peer, _) = self.upstream.given_up?;
-        (draw.origin_live && self.eligibility(now, cx, peer) == Eligibility::Open).then_some(peer)
+        if draw.origin_live && self.eligibility(now, cx, peer) == Eligibility::Open { Some(peer) } else { None }
     }
 
     /// The origin, as a last resort when every slot is taken and this node can relay.
@@ -211,7 +211,7 @@ impl Tree {
         let origin = self.source?.origin;
         let open = origin != self.me && self.eligibility(now, cx, origin) == Eligibility::Open;
         let all_full = draw.attached && !(draw.skipped_excluded || draw.too_deep || draw.below);
-        (feeds && open && !only_better && draw.origin_live && all_full).then_some(origin)
+        if feeds && open && !only_better && draw.origin_live && all_full { Some(origin) } else { None }
     }
 
     fn stuck_reason(&self, cx: &Context<'_>, draw: &Draw) -> StuckReason {

@@ -202,23 +202,22 @@ impl Tree {
         if let Some(Stripes { lenders, calling, .. }) = self.shape.load.stripes {
             let lenders = lenders.min(LENDERS_MAX);
             let is_far = usize::from(depth) > Stripes::depth(lenders, followers) + usize::from(lenders);
-            return (is_far && !calling).then_some(u8::MAX);
+            return if is_far && !calling { Some(u8::MAX) } else { None };
         }
         // On a track that is published at full speed, depth costs little, and each move pauses the whole subtree.
         if self.shape.is_unpaced() {
             return None;
         }
-        if self
-            .shape
-            .load
-            .uplink
-            .map_or(!self.is_cautious(), |uplink| self.shape.load.fitting_into(uplink) > FEW_CHILDREN)
-        {
+        let feeds_many = match self.shape.load.uplink {
+            Some(uplink) => self.shape.load.fitting_into(uplink) > FEW_CHILDREN,
+            None => !self.is_cautious(),
+        };
+        if feeds_many {
             return Some(u8::MAX);
         }
         let near = u8::try_from(2 * followers.max(1).ilog2()).unwrap_or(u8::MAX);
         // A node that cannot relay would lose its new place to the next node that can.
-        (depth > near && self.admitted_max() > 0).then_some(near.saturating_sub(1))
+        if depth > near && self.admitted_max() > 0 { Some(near.saturating_sub(1)) } else { None }
     }
 
     fn has_place(&self, now: Instant, cx: &Context<'_>, source: Source, deepest: u8, linked_only: bool) -> bool {
