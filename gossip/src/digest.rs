@@ -51,7 +51,8 @@ impl TrackDigest {
     /// Builds a digest from pairs of a track's key and whether the peer publishes that track.
     pub fn new(tracks: impl Iterator<Item = (TrackKey, bool)> + Clone) -> Self {
         let said = tracks.flat_map(|(key, published)| {
-            std::iter::once((key, Said::Here)).chain(published.then_some((key, Said::Published)))
+            let published = if published { Some((key, Said::Published)) } else { None };
+            std::iter::once((key, Said::Here)).chain(published)
         });
         let bits = said.clone().count() * BITS_PER_ENTRY;
         if bits == 0 {
@@ -68,11 +69,11 @@ impl TrackDigest {
     /// Whether the filter may contain the statement `said` about the track `key`. There are no false negatives.
     #[must_use]
     pub fn may_say(&self, key: TrackKey, said: Said) -> bool {
-        let is_set = |bit| {
-            let bit = place(bit, &self.0);
-            self.0[bit / 8] & 1 << (bit % 8) != 0
-        };
-        !self.0.is_empty() && bits_of(key, said).all(is_set)
+        !self.0.is_empty()
+            && bits_of(key, said).all(|bit| {
+                let bit = place(bit, &self.0);
+                self.0[bit / 8] & 1 << (bit % 8) != 0
+            })
     }
 
     /// Whether the digest has no entries.
@@ -95,7 +96,9 @@ impl TrackDigest {
             return false;
         }
         let upper = self.0.split_off(half);
-        self.0.iter_mut().zip(upper).for_each(|(lower, upper)| *lower |= upper);
+        for (lower, upper) in self.0.iter_mut().zip(upper) {
+            *lower |= upper;
+        }
         true
     }
 }
@@ -111,7 +114,8 @@ impl<'de> Deserialize<'de> for TrackDigest {
 
 fn bits_of(key: TrackKey, said: Said) -> impl Iterator<Item = u64> {
     let hash = mix(said as u64, [key.0]);
-    let (start, step) = (hash >> 32, hash & u64::from(u32::MAX) | 1);
+    let start = hash >> 32;
+    let step = hash & u64::from(u32::MAX) | 1;
     (0..PROBES).map(move |probe| start.wrapping_add(probe * step))
 }
 

@@ -100,7 +100,7 @@ impl RowExtension {
     /// The owner's advertisement of its topics and questions. It is opaque to gossip.
     #[must_use]
     pub fn topics(&self) -> Option<&[u8]> {
-        (!self.topics.is_empty()).then_some(&self.topics)
+        if self.topics.is_empty() { None } else { Some(&self.topics) }
     }
 
     /// The same extension, of a node that [serves history](Self::serves_history).

@@ -62,9 +62,14 @@ impl PeerId {
 impl Ord for PeerId {
     fn cmp(&self, other: &Self) -> Ordering {
         // Keys are random, so the first word nearly always decides. That saves a function call in map lookups.
-        let word = |id: &Self| u64::from_be_bytes(*id.0.first_chunk().expect("a key has 32 bytes"));
-        word(self).cmp(&word(other)).then_with(|| self.0.cmp(&other.0))
+        first_word(self).cmp(&first_word(other)).then_with(|| self.0.cmp(&other.0))
     }
+}
+
+/// The first eight bytes of the key, as a number that sorts as they do.
+#[inline]
+const fn first_word(id: &PeerId) -> u64 {
+    u64::from_be_bytes(*id.0.first_chunk().expect("a key has 32 bytes"))
 }
 
 impl PartialOrd for PeerId {

@@ -22,6 +22,13 @@ struct Count {
     times: u32,
 }
 
+impl Count {
+    /// Whether the last offence is too recent to be forgotten.
+    fn is_fresh(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.last) < FORGET_AFTER
+    }
+}
+
 impl Offence {
     /// The number of occurrences between two reports of this offence.
     const fn every(self) -> u32 {
@@ -37,15 +44,14 @@ impl Offence {
 impl Offences {
     /// Records an offence of `peer`. Returns whether to report it now.
     pub(crate) fn note(&mut self, now: Instant, peer: PeerId, offence: Offence) -> bool {
-        let fresh = |count: &Count| now.saturating_duration_since(count.last) < FORGET_AFTER;
         if self.0.len() >= OFFENDERS_MAX && !self.0.contains_key(&(peer, offence)) {
-            self.0.retain(|_, count| fresh(count));
+            self.0.retain(|_, count| count.is_fresh(now));
             if self.0.len() >= OFFENDERS_MAX {
                 return false;
             }
         }
         let count = self.0.entry((peer, offence)).or_insert(Count { last: now, times: 0 });
-        if !fresh(count) {
+        if !count.is_fresh(now) {
             count.times = 0;
         }
         count.last = now;

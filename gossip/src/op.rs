@@ -256,8 +256,7 @@ impl std::fmt::Debug for SignedOp {
 
 impl PartialEq for SignedOp {
     fn eq(&self, other: &Self) -> bool {
-        let same = |a: &Inner, b: &Inner| a.bytes == b.bytes && a.signature == b.signature;
-        Arc::ptr_eq(&self.0, &other.0) || same(&self.0, &other.0)
+        Arc::ptr_eq(&self.0, &other.0) || (self.0.bytes == other.0.bytes && self.0.signature == other.0.signature)
     }
 }
 
@@ -288,7 +287,8 @@ impl<'de> Deserialize<'de> for SignedOp {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (bytes, signature): (serde_bytes::ByteBuf, serde_bytes::ByteArray<64>) =
             Deserialize::deserialize(deserializer)?;
-        let (bytes, signature) = (bytes.into_vec().into(), signature.into_array());
+        let bytes = bytes.into_vec().into();
+        let signature = signature.into_array();
         Ok(Self(Arc::new(Inner { bytes, signature, op: OnceLock::new(), extension: OnceLock::new() })))
     }
 }

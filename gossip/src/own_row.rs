@@ -63,17 +63,21 @@ impl RowBody {
         let rest = (label, addresses, tags, capacity, relay, library);
         let Self { label, addresses, tags, capacity, relay, library, .. } = before;
         let placement_only = rest == (label, addresses, tags, capacity, relay, library);
-        let more = |of: &Self, than: &Self| of.places().any(|place| !than.places().any(|other| other == place));
         let reach = self.addresses != before.addresses || (self.free > 0) != (before.free > 0);
-        if reach || self.news != before.news || more(self, before) {
+        if reach || self.news != before.news || self.has_place_beyond(before) {
             Change::Urgent
-        } else if more(before, self) {
+        } else if before.has_place_beyond(self) {
             Change::LostPlace
         } else if placement_only {
             Change::Placement
         } else {
             Change::Other
         }
+    }
+
+    /// Whether this row has a place that `other` lacks.
+    fn has_place_beyond(&self, other: &Self) -> bool {
+        self.places().any(|place| !other.places().any(|known| known == place))
     }
 
     /// The node's places in trees, reduced to the fields that matter when other nodes choose a parent.
@@ -181,7 +185,8 @@ impl OwnRow {
             return;
         };
         if *published == self.body && *extension == self.extension {
-            (self.changed, self.due) = (None, None);
+            self.changed = None;
+            self.due = None;
             return;
         }
         let changed = *self.changed.get_or_insert(now);
@@ -214,7 +219,8 @@ impl OwnRow {
     pub(crate) fn publish(&mut self, now: Instant) {
         self.published = Some((self.body.clone(), self.extension.clone(), now));
         self.rate_clock = Some(self.rate_clock.map_or(now, |at| at.max(now)) + URGENT_INTERVAL);
-        (self.changed, self.due) = (None, None);
+        self.changed = None;
+        self.due = None;
     }
 
     /// Makes a publication due now, even if the row has not changed.

@@ -144,7 +144,10 @@ impl Suspicions {
 
     /// The suspicion of `peer`, unless it is cleared.
     pub(crate) fn of(&self, peer: &PeerId) -> Option<Suspected> {
-        let suspicion = self.suspects.get(peer).filter(|suspicion| !suspicion.cleared)?;
+        let suspicion = self.suspects.get(peer)?;
+        if suspicion.cleared {
+            return None;
+        }
         let accusers = suspicion.accusers.iter().copied().collect();
         Some(Suspected { accusers, since: suspicion.since, deadline: suspicion.deadline })
     }

@@ -32,7 +32,7 @@ impl Double {
         let outbid = !double || self.last_raise.is_none_or(|at| now.saturating_duration_since(at) >= RAISE_INTERVAL);
         if outbid {
             self.rows = self.rows.saturating_add(1);
-            self.last_raise = double.then_some(now);
+            self.last_raise = if double { Some(now) } else { None };
         }
         Verdict { outbid, double: double && outbid }
     }

@@ -67,7 +67,8 @@ impl Gossip {
 
     /// The feeds to keep; none if this node has no near link.
     fn feeds_by_site(&self) -> BTreeSet<PeerId> {
-        let (table, me) = (&self.table, &self.me);
+        let table = &self.table;
+        let me = &self.me;
         if !table.has_sites() {
             return BTreeSet::new();
         }

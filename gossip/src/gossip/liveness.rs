@@ -109,7 +109,8 @@ impl Gossip {
     }
 
     pub(super) fn apply_suspicion(&mut self, now: Instant, claim: &Claim, signed: &SignedOp) -> Applied {
-        let (own, suspect) = (claim.id.author == self.me, claim.suspect);
+        let own = claim.id.author == self.me;
+        let suspect = claim.suspect;
         let patience = self.patience();
         let accused = self.suspicions.accuse(now, &patience, claim, signed, own, &mut self.rng);
         if accused.raised && !own && self.push.is_linked(&suspect) {

@@ -330,7 +330,9 @@ impl Gossip {
     }
 
     fn open_deferred_syncs(&mut self, now: Instant) {
-        while let Some((_, peer)) = self.deferred_syncs.first().copied().filter(|(at, _)| *at <= now) {
+        while let Some((at, peer)) = self.deferred_syncs.first().copied()
+            && at <= now
+        {
             self.deferred_syncs.pop_first();
             if !self.push.is_linked(&peer) {
                 continue;
@@ -369,7 +371,8 @@ impl Gossip {
     }
 
     fn publish(&mut self, now: Instant, op: Op) {
-        let (mesh, keys) = (&self.config.mesh, &*self.keys);
+        let mesh = &self.config.mesh;
+        let keys = &*self.keys;
         let signed = match (op, &self.own.extension) {
             (Op::Row(row), Some(extension)) => SignedOp::sign_extended(row, extension, mesh, keys),
             (op, _) => SignedOp::sign(op, mesh, keys),
@@ -412,7 +415,8 @@ impl Gossip {
     }
 
     fn push_if_due(&mut self, now: Instant) {
-        let (table, me) = (&self.table, &self.me);
+        let table = &self.table;
+        let me = &self.me;
         // A node sends its own ops on every link if it is leaving, or if it has no near link that would forward them.
         let spares = self.presence == Presence::Alive && self.push.has_chosen_feeds();
         let due =

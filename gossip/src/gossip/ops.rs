@@ -126,7 +126,8 @@ impl Gossip {
             self.send_death_certificate(from, contradiction);
             return news;
         }
-        let (author, rate) = (op.id().author, self.config.author_rate);
+        let author = op.id().author;
+        let rate = self.config.author_rate;
         // Check the rate first: verifying signatures is the main cost of a flood.
         if from.is_some() && !self.rates.allow(now, &author, rate) {
             return Applied::Rejected(Reason::RateLimited);
@@ -221,7 +222,8 @@ impl Gossip {
     }
 
     pub(super) fn apply_row(&mut self, now: Instant, row: &Row, signed: &SignedOp) {
-        let (peer, incarnation) = (row.peer, row.incarnation);
+        let peer = row.peer;
+        let incarnation = row.incarnation;
         let Merged { before, new_incarnation, after } = self.table.take_row(now, peer, signed.clone());
         if new_incarnation {
             self.suspicions.forget(&peer);
@@ -260,10 +262,9 @@ const fn subject(op: &Op) -> &PeerId {
 
 /// The death certificate that overrides `op`, if `op` is a row.
 fn contradiction<'a>(op: &Op, entry: &'a Entry) -> Option<&'a SignedOp> {
-    let (Op::Row(row), (claim, signed)) = (op, entry.death()?) else {
-        return None;
-    };
-    (claim.suspect_incarnation >= row.incarnation).then_some(signed)
+    let Op::Row(row) = op else { return None };
+    let (claim, signed) = entry.death()?;
+    if claim.suspect_incarnation >= row.incarnation { Some(signed) } else { None }
 }
 
 fn compare<T: Ord>(new: T, known: T) -> Applied {

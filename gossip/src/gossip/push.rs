@@ -241,7 +241,8 @@ impl Push {
 
     /// Makes all queued ops due now, including those for the delayed links.
     pub(super) const fn make_due_now(&mut self, now: Instant) {
-        (self.due, self.delayed_until) = (Some(now), Some(now));
+        self.due = Some(now);
+        self.delayed_until = Some(now);
     }
 
     /// The time of the next push, if any op is queued.
@@ -261,7 +262,8 @@ impl Push {
         let mut batches = Vec::new();
         let delayed_is_due = self.delayed_until.is_some_and(|at| at <= now);
         if delayed_is_due || self.due.is_some_and(|at| at <= now) {
-            (self.due, self.last_push) = (None, Some(now));
+            self.due = None;
+            self.last_push = Some(now);
             let pending = std::mem::take(&mut self.pending);
             batches = self.batches(&pending, me, true, &far_site);
             if self.links.values().any(|link| !link.prompt) {

@@ -68,8 +68,8 @@ impl<'a> Shared<'a> {
         let first = self.slice?;
         let rows = 256 * SLICE.1 / self.table.len().max(1);
         let last = u8::try_from(rows.max(SLICE.0) - 1).unwrap_or(u8::MAX);
-        let within = |(peer, _): &(&PeerId, &Entry)| bucket(peer).wrapping_sub(first) <= last;
-        let entries = self.table.shared().filter(within).map(digest_entry).take(DIGEST_ENTRIES_MAX).collect();
+        let within = self.table.shared().filter(|(peer, _)| bucket(peer).wrapping_sub(first) <= last);
+        let entries = within.map(digest_entry).take(DIGEST_ENTRIES_MAX).collect();
         let buckets = (0..=last).map(|index| first.wrapping_add(index)).collect();
         Some(Message::Digest(self.digest(Some(buckets), entries, true)))
     }
@@ -109,11 +109,13 @@ impl<'a> Shared<'a> {
     /// The response to the peer's digest: the ops that the peer lacks. If this node lacks ops too, its own digest follows.
     pub(crate) fn answer_digest(&self, theirs: &Digest) -> Vec<Message> {
         let covered: Option<BTreeSet<u8>> = theirs.buckets.as_ref().map(|buckets| buckets.iter().copied().collect());
-        let covers = |peer: &PeerId| covered.as_ref().is_none_or(|covered| covered.contains(&bucket(peer)));
         let known: BTreeMap<&PeerId, &DigestEntry> = theirs.entries.iter().map(|entry| (&entry.0, entry)).collect();
         let mut lacking_there = Vec::new();
         // If the digest names a peer, send even a tombstone that is no longer shared: it corrects an outdated row.
-        let shared = self.table.shared().filter(|(peer, _)| !theirs.full && covers(peer) && !known.contains_key(peer));
+        let shared = self
+            .table
+            .shared()
+            .filter(|(peer, _)| !theirs.full && covers(covered.as_ref(), peer) && !known.contains_key(peer));
         let named = known.keys().filter_map(|peer| Some((*peer, self.table.entry(peer)?)));
         for (peer, entry) in shared.chain(named) {
             let (row, death) = known.get(peer).map_or(((0, 0), None), |theirs| (theirs.1, theirs.2));
@@ -122,9 +124,9 @@ impl<'a> Shared<'a> {
             {
                 lacking_there.push(signed.clone());
             }
-            if let Some((_, signed)) = entry
-                .death()
-                .filter(|(claim, _)| Some(claim.suspect_incarnation) > death && claim.suspect_incarnation >= row.0)
+            if let Some((claim, signed)) = entry.death()
+                && Some(claim.suspect_incarnation) > death
+                && claim.suspect_incarnation >= row.0
             {
                 lacking_there.push(signed.clone());
             }
@@ -133,8 +135,10 @@ impl<'a> Shared<'a> {
         if theirs.reply && theirs.entries.iter().any(|entry| self.lacks(entry)) {
             // A peer with a full table wants only the entries that its digest names.
             // It covers its other entries in later digests.
-            let mine =
-                self.table.shared().filter(|(peer, _)| covers(peer) && (!theirs.full || known.contains_key(peer)));
+            let mine = self
+                .table
+                .shared()
+                .filter(|(peer, _)| covers(covered.as_ref(), peer) && (!theirs.full || known.contains_key(peer)));
             let entries = mine.map(digest_entry).take(DIGEST_ENTRIES_MAX).collect();
             messages.push(Message::Digest(self.digest(theirs.buckets.clone(), entries, false)));
         }
@@ -150,6 +154,11 @@ impl<'a> Shared<'a> {
     }
 }
 
+/// Whether a digest of `buckets` covers `peer`. A digest without buckets covers all peers.
+fn covers(buckets: Option<&BTreeSet<u8>>, peer: &PeerId) -> bool {
+    buckets.is_none_or(|buckets| buckets.contains(&bucket(peer)))
+}
+
 fn digest_entry((peer, entry): (&PeerId, &Entry)) -> DigestEntry {
     DigestEntry(*peer, entry.row_version(), entry.death_incarnation())
 }
@@ -157,7 +166,8 @@ fn digest_entry((peer, entry): (&PeerId, &Entry)) -> DigestEntry {
 /// Splits `ops` into messages that stay within the size limits.
 pub(crate) fn ops_messages(ops: Vec<SignedOp>) -> Vec<Message> {
     let mut messages = Vec::new();
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     for op in ops {
         let size = op.wire_bytes();
         if !batch.is_empty() && (bytes + size > OPS_BYTES_MAX || batch.len() == OPS_MAX) {

@@ -128,7 +128,8 @@ impl Entry {
             rare.suspect &= row.incarnation <= known.0;
             if outlived {
                 // The death certificate of an earlier incarnation is obsolete.
-                (rare.death, rare.spared) = (None, false);
+                rare.death = None;
+                rare.spared = false;
             }
         }
         let kept = self.parts_to_keep(row, signed.extension().is_some_and(RowExtension::is_sparse));
@@ -158,16 +159,14 @@ impl Entry {
         let (Some(listed), Some(shown)) = (self.signed_row().and_then(SignedOp::row), self.row()) else {
             return false;
         };
-        let unlisted = |track: &TrackName| !listed.tracks.contains_key(track);
-        let is_news = |(track, part): &(TrackName, Option<TrackEntry>)| {
-            unlisted(track) && shown.tracks.get(track) != part.as_ref()
-        };
-        if !parts.iter().any(is_news) {
+        let mut unlisted = parts.iter().filter(|(track, _)| !listed.tracks.contains_key(track));
+        let is_news = unlisted.any(|(track, part)| shown.tracks.get(track) != part.as_ref());
+        if !is_news {
             return false;
         }
-        let known = shown.tracks.iter().filter(|(track, _)| unlisted(track));
+        let known = shown.tracks.iter().filter(|(track, _)| !listed.tracks.contains_key(*track));
         let mut known: BTreeMap<_, _> = known.map(|(track, entry)| (track.clone(), entry.clone())).collect();
-        for (track, part) in parts.iter().filter(|(track, _)| unlisted(track)) {
+        for (track, part) in parts.iter().filter(|(track, _)| !listed.tracks.contains_key(track)) {
             match part {
                 Some(entry) if known.len() < PARTS_MAX || known.contains_key(track) => {
                     known.insert(track.clone(), entry.clone());
@@ -215,7 +214,8 @@ impl Entry {
         }
         let spared = spare && self.is_live();
         let rare = self.rare.get_or_insert_default();
-        (rare.death, rare.spared) = (Some(signed), spared);
+        rare.death = Some(signed);
+        rare.spared = spared;
         true
     }
 
@@ -235,7 +235,8 @@ impl Entry {
         if !self.is_live() {
             self.rare.get_or_insert_default().tombstone_since.get_or_insert(now);
         } else if let Some(rare) = self.rare.as_deref_mut() {
-            (rare.tombstone_since, rare.silent) = (None, false);
+            rare.tombstone_since = None;
+            rare.silent = false;
             if rare.death.is_none() && !rare.suspect && rare.shown.is_none() {
                 self.rare = None;
             }

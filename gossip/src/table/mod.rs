@@ -183,8 +183,8 @@ impl PeerTable {
     /// A random live row. The draw is uniform in a table of up to 64 entries, and nearly uniform in a larger one.
     #[must_use]
     pub fn sample_live(&self, rng: &mut fastrand::Rng) -> Option<&Row> {
-        let place = |peer: &PeerId| u128::from_be_bytes(*peer.key_bytes().first_chunk().expect("an id has 32 bytes"));
-        let (least, greatest) = (place(self.entries.first_key_value()?.0), place(self.entries.last_key_value()?.0));
+        let least = position(self.entries.first_key_value()?.0);
+        let greatest = position(self.entries.last_key_value()?.0);
         // Extend the range by one average gap, which wraps around to the least id.
         let gap = (greatest - least) / (self.entries.len() as u128 - 1).max(1);
         let mut start = [0; 32];
@@ -230,7 +230,8 @@ impl PeerTable {
     pub(crate) fn take_row(&mut self, now: Instant, peer: PeerId, signed: SignedOp) -> Merged {
         let mut merged = Merged::default();
         self.change(now, peer, |entry| {
-            let (before, known) = (entry.status(), entry.row_version());
+            let before = entry.status();
+            let known = entry.row_version();
             let news = entry.merge_row(signed);
             merged = Merged { before, new_incarnation: known.0 < entry.row_version().0, after: entry.status() };
             news
@@ -329,6 +330,11 @@ impl PeerTable {
     }
 }
 
+/// The position of an id on the circle from which peers are sampled.
+const fn position(peer: &PeerId) -> u128 {
+    u128::from_be_bytes(*peer.key_bytes().first_chunk().expect("an id has 32 bytes"))
+}
+
 /// Indexes and sums over the entries. An entry is subtracted before it changes, and added afterwards.
 #[derive(Debug, Clone, Default)]
 struct Derived {
@@ -393,5 +399,9 @@ impl Derived {
 /// An entry's contribution to the checksums; `None` if table comparisons exclude the entry.
 fn term(peer: &PeerId, entry: &Entry) -> Option<Term> {
     let known = entry.row().is_some() || entry.death().is_some();
-    (known && entry.is_shared()).then(|| Term::new(peer, entry.row_version(), entry.death_incarnation()))
+    if known && entry.is_shared() {
+        Some(Term::new(peer, entry.row_version(), entry.death_incarnation()))
+    } else {
+        None
+    }
 }

@@ -185,12 +185,13 @@ impl TrackIndex {
     /// A snapshot of the index, for comparisons in tests.
     #[cfg(test)]
     pub(super) fn picture(&self) -> impl PartialEq + std::fmt::Debug + use<> {
-        let candidates = |publication: &Publication| {
-            let ids = publication.candidates.iter().map(|c| (c.rank, c.row.as_ref().expect("a row").clone()));
-            ids.collect::<Vec<_>>()
-        };
-        let all = self.publications.iter();
-        all.map(|(key, of)| (key.clone(), of.published, of.attached, candidates(of))).collect::<Vec<_>>()
+        let mut picture = Vec::new();
+        for (key, of) in &self.publications {
+            let candidates: Vec<_> =
+                of.candidates.iter().map(|c| (c.rank, c.row.as_ref().expect("a row").clone())).collect();
+            picture.push((key.clone(), of.published, of.attached, candidates));
+        }
+        picture
     }
 }
 
@@ -207,5 +208,5 @@ fn candidate(salt: u64, signed: &SignedOp, row: &Row, entry: &TrackEntry) -> Opt
     // The hash is well mixed, so its low half is enough.
     let tie = mix_peer(salt, &row.peer) as u32;
     let rank = rank(depth, reserved, entry.children, tie);
-    (row.believed_free() > 0).then(|| Candidate { rank, row: Some(signed.clone()) })
+    if row.believed_free() > 0 { Some(Candidate { rank, row: Some(signed.clone()) }) } else { None }
 }
