@@ -198,19 +198,24 @@ impl Mesh {
     /// Starts a census (a mesh-wide query), unless the peer table or a cached result answers `question`.
     #[doc(hidden)]
     pub fn take_census(&mut self, now: Instant, question: &Question) {
-        let table = self.table();
-        let partial = || table.iter_live().filter(|row| row.peer != self.me && is_partial(table, row));
-        let is_needed = match question {
-            Question::Tracks | Question::Track(_) => partial().next().is_some(),
-            Question::Peer(peer) => partial().any(|row| row.peer == *peer),
-            // If no row lists a track, all slots are free, and no census is needed.
-            Question::Slots => table.sparse_len() > 0 && table.iter_live().any(|row| !row.tracks.is_empty()),
-            Question::Inquiry(_) => false,
-        };
+        let is_needed = self.needs_census(question);
         let is_known = self.census.results.get(question).is_some_and(|count| now < count.fresh_until);
         if is_needed && !is_known && !self.is_counting(question) && self.has_census_room(question) {
             let id = self.rng.u64(..);
             self.join_census(now, None, id, question.clone(), Returns::default());
+        }
+    }
+
+    /// Whether the table alone cannot answer `question`.
+    fn needs_census(&self, question: &Question) -> bool {
+        let table = self.table();
+        let mut partial = table.iter_live().filter(|row| row.peer != self.me && is_partial(table, row));
+        match question {
+            Question::Tracks | Question::Track(_) => partial.next().is_some(),
+            Question::Peer(peer) => partial.any(|row| row.peer == *peer),
+            // If no row lists a track, all slots are free, and no census is needed.
+            Question::Slots => table.sparse_len() > 0 && table.iter_live().any(|row| !row.tracks.is_empty()),
+            Question::Inquiry(_) => false,
         }
     }
 
@@ -230,7 +235,8 @@ impl Mesh {
     }
 
     pub(super) fn begin_inquiry(&mut self, now: Instant, id: u64, inquiry: Inquiry, own: Statement) {
-        let (question, statements) = (Question::Inquiry(inquiry), Statements::from([(self.me, own)]));
+        let question = Question::Inquiry(inquiry);
+        let statements = Statements::from([(self.me, own)]);
         if self.admits_census(id, &question) {
             self.join_census(now, None, id, question, Returns { statements, ..Returns::default() });
         } else {
@@ -273,7 +279,9 @@ impl Mesh {
     }
 
     pub(super) fn on_returns(&mut self, now: Instant, from: PeerId, id: u64, returns: Returns, last: bool) {
-        if let Some(state) = self.census.running.get_mut(&id).filter(|state| state.pending_peers.contains(&from)) {
+        if let Some(state) = self.census.running.get_mut(&id)
+            && state.pending_peers.contains(&from)
+        {
             state.returns.merge(returns);
             if last {
                 state.pending_peers.remove(&from);
@@ -304,7 +312,10 @@ impl Mesh {
     /// Forwards the responses upstream once all have arrived or the wait is over. The initiator stores them as the result
     /// instead.
     fn advance_census(&mut self, now: Instant, id: u64) {
-        let Some(state) = self.census.running.get_mut(&id).filter(|state| !state.done) else { return };
+        let Some(state) = self.census.running.get_mut(&id) else { return };
+        if state.done {
+            return;
+        }
         let complete = state.pending_peers.is_empty();
         if !complete && !state.streaming {
             return;
@@ -344,26 +355,40 @@ impl Mesh {
     }
 
     fn own_returns(&self, question: &Question) -> Returns {
-        let (me, table) = (self.me, self.table());
+        let me = self.me;
+        let table = self.table();
         let mut returns = Returns::default();
-        let Some(row) = table.live(&me).filter(|row| is_partial(table, row)) else { return returns };
-        let place = |track: &TrackName| Some((me, track.clone(), self.trees.get(track)?.entry()?));
-        let places = || self.trees.keys().filter_map(place);
+        let Some(row) = table.live(&me) else { return returns };
+        if !is_partial(table, row) {
+            return returns;
+        }
         match question {
             Question::Tracks => {
-                let unlisted = |track: &TrackName| !table.lists(&me, track);
-                returns.places = places().filter(|(_, of, entry)| entry.role != Role::Member && unlisted(of)).collect();
-                let members = places().filter(|(.., entry)| entry.role == Role::Member);
+                returns.places = self
+                    .own_places()
+                    .filter(|(_, of, entry)| entry.role != Role::Member && !table.lists(&me, of))
+                    .collect();
+                let members = self.own_places().filter(|(.., entry)| entry.role == Role::Member);
                 returns.members = members.map(|(_, track, entry)| (track, u32::from(!entry.volunteer))).collect();
             }
-            Question::Track(track) => returns.places.extend(place(track)),
-            Question::Peer(peer) if *peer == me => returns.places = places().collect(),
+            Question::Track(track) => returns.places.extend(self.own_place(track)),
+            Question::Peer(peer) if *peer == me => returns.places = self.own_places().collect(),
             Question::Peer(_) | Question::Slots | Question::Inquiry(_) => {}
         }
         if row.free != self.slots.free() && [Question::Slots, Question::Peer(me)].contains(question) {
             returns.slots.insert(me, self.slots.free());
         }
         returns
+    }
+
+    /// This node's entry for `track`, in the form that a census returns.
+    fn own_place(&self, track: &TrackName) -> Option<(PeerId, TrackName, TrackEntry)> {
+        Some((self.me, track.clone(), self.trees.get(track)?.entry()?))
+    }
+
+    /// This node's entries for all of its tracks.
+    fn own_places(&self) -> impl Iterator<Item = (PeerId, TrackName, TrackEntry)> {
+        self.trees.keys().filter_map(|track| self.own_place(track))
     }
 
     // --- Results -----------------------------------------------------------------------------

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Row, table::Status};
+use banyan_gossip::{PeerId, Role, Row, TrackName, table::Status};
 use banyan_tree::Right;
 
 use super::inquiry::{Answers, Receipt, Subject};
@@ -128,27 +128,22 @@ impl Tally {
 
     /// Updates the list from the peer table and from the `answers` to an inquiry, in which `subject` had position `index`.
     pub fn update(&mut self, now: Instant, mesh: &Mesh, (index, subject): (u8, &Subject), answers: &Answers) {
-        let (table, track, statements) = (mesh.table(), &subject.track, &answers.statements);
+        let table = mesh.table();
+        let track = &subject.track;
+        let statements = &answers.statements;
         self.is_refused = answers.is_refused;
-        self.object_count = subject.ended_ms.map(|_| subject.objects);
-        let is_rival = |peer: &PeerId| *peer != mesh.me && mesh.allows(Right::Publish, track, peer);
-        self.overtaken |= statements.iter().any(|(peer, of)| of.rival_of.contains(&index) && is_rival(peer));
+        self.object_count = if subject.ended_ms.is_some() { Some(subject.objects) } else { None };
+        self.overtaken |=
+            statements.iter().any(|(peer, of)| of.rival_of.contains(&index) && is_rival(mesh, track, peer));
         let answered = now.min(self.asked + ANSWERED_WITHIN);
-        let time = |ages: &BTreeMap<u8, u64>| answered.checked_sub(Duration::from_millis(*ages.get(&index)?));
-        let rivals = statements.iter().filter(|(peer, _)| is_rival(peer));
-        self.rival_ended_at = rivals.filter_map(|(_, of)| time(&of.rival_ended_ms)).max();
+        let rivals = statements.iter().filter(|(peer, _)| is_rival(mesh, track, peer));
+        self.rival_ended_at = rivals.filter_map(|(_, of)| time_of(answered, *of.rival_ended_ms.get(&index)?)).max();
         let readers = statements.iter().filter(|(peer, _)| mesh.allows(Right::Subscribe, track, peer));
-        self.diverted_at = readers.filter_map(|(_, of)| time(&of.diverted_ms)).max();
+        self.diverted_at = readers.filter_map(|(_, of)| time_of(answered, *of.diverted_ms.get(&index)?)).max();
 
-        let place = |row: &Row| {
-            row.tracks
-                .get(track)
-                .filter(|entry| entry.role == Role::Member && !entry.volunteer)
-                .map(|entry| entry.epoch)
-        };
         let listed = table.iter().filter(|(status, row)| match status {
-            Status::Dead => self.object_count.is_some() && place(row) == subject.epoch,
-            status => status.is_live() && place(row).is_some(),
+            Status::Dead => self.object_count.is_some() && subscribed_epoch(row, track) == subject.epoch,
+            status => status.is_live() && subscribed_epoch(row, track).is_some(),
         });
         let stated = statements.iter().filter(|(_, of)| of.receipts.contains_key(&index)).map(|(peer, _)| *peer);
         let found: Vec<PeerId> = stated.chain(listed.map(|(_, row)| row.peer)).collect();
@@ -166,7 +161,7 @@ impl Tally {
                 Some(Status::Left) => Presence::Left,
                 Some(Status::Dead) | None => Presence::Dead,
                 Some(_) if table.extension(peer).is_some() => Presence::Silent,
-                Some(_) => Presence::Legacy(table.row(peer).and_then(place).is_some()),
+                Some(_) => Presence::Legacy(table.row(peer).and_then(|row| subscribed_epoch(row, track)).is_some()),
             };
             if entry.has_all(self.object_count) {
                 return true;
@@ -192,7 +187,7 @@ impl Tally {
         if std::mem::replace(&mut self.stable, stable) != stable {
             self.moved = now;
         }
-        self.relayed_since = is_relayed.then(|| self.relayed_since.unwrap_or(now));
+        self.relayed_since = if is_relayed { Some(self.relayed_since.unwrap_or(now)) } else { None };
     }
 
     /// Before a publication begins: removes all receivers except those known to be waiting, and returns how many remain.
@@ -258,8 +253,7 @@ impl Tally {
     /// Whether there are receivers, and each has consumed the first object or is being fed.
     #[must_use]
     pub fn is_followed(&self) -> bool {
-        let follows = |receipt: Receipt| receipt.consumed > Some(0) || receipt.open && receipt.progress > 0;
-        !self.entries.is_empty() && self.entries.values().all(|entry| entry.receipt.is_some_and(follows))
+        !self.entries.is_empty() && self.entries.values().all(|entry| entry.receipt.is_some_and(has_begun))
     }
 
     /// The receivers with their states, sorted by label.
@@ -279,4 +273,25 @@ impl Tally {
             objects,
         }
     }
+}
+
+/// Whether `peer` is another node that may publish `track`.
+fn is_rival(mesh: &Mesh, track: &TrackName, peer: &PeerId) -> bool {
+    *peer != mesh.me && mesh.allows(Right::Publish, track, peer)
+}
+
+/// The time of an event that was `age_ms` old when its statement was made, at `answered`.
+fn time_of(answered: Instant, age_ms: u64) -> Option<Instant> {
+    answered.checked_sub(Duration::from_millis(age_ms))
+}
+
+/// The epoch that `row` follows on `track`, if its node has a subscriber.
+fn subscribed_epoch(row: &Row, track: &TrackName) -> Option<u64> {
+    let entry = row.tracks.get(track)?;
+    if entry.role == Role::Member && !entry.volunteer { Some(entry.epoch) } else { None }
+}
+
+/// Whether the subscriber of `receipt` has consumed an object, or is reading its first.
+fn has_begun(receipt: Receipt) -> bool {
+    receipt.consumed > Some(0) || receipt.open && receipt.progress > 0
 }
