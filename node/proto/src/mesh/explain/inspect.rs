@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use banyan_gossip::{
     PeerId, Role, Row, TrackEntry, TrackName,
-    table::{PeerTable, Publication, Status as PeerStatus},
+    table::{PeerTable, Status as PeerStatus},
 };
 use banyan_tree::{Right, State, Tree};
 
@@ -46,13 +46,16 @@ pub fn status(mesh: &Mesh) -> Status {
 
 /// The tree's limit on children, in addition to the slot limit; `None` if there is none.
 pub(in crate::mesh) fn children_max(tree: &Tree) -> Option<u16> {
-    Some(tree.children_max()).filter(|most| *most < u16::MAX)
+    match tree.children_max() {
+        u16::MAX => None,
+        most => Some(most),
+    }
 }
 
 /// A peer's id and label.
 #[must_use]
 pub fn name(mesh: &Mesh, peer: &PeerId) -> PeerName {
-    let own = (*peer == mesh.me()).then(|| mesh.config().label.as_ref()).flatten();
+    let own = if *peer == mesh.me() { mesh.config().label.as_ref() } else { None };
     let label = own.or_else(|| mesh.table().row(peer)?.label.as_ref());
     PeerName { peer_id: peer.to_string(), label: label.map(ToString::to_string) }
 }
@@ -94,7 +97,8 @@ pub fn tracks(mesh: &Mesh) -> Tracks {
         mesh.trees().filter_map(|(track, tree)| Some((track, tree.entry()?))).collect();
     let mut entries: BTreeMap<&TrackName, Vec<(PeerId, &TrackEntry)>> =
         own.iter().map(|(track, entry)| (*track, vec![(mesh.me(), entry)])).collect();
-    let (table, counted) = (mesh.table_with_census(&Question::Tracks), mesh.census_member_counts());
+    let table = mesh.table_with_census(&Question::Tracks);
+    let counted = mesh.census_member_counts();
     for row in table.iter_live().filter(|row| row.peer != mesh.me()) {
         let is_counted = counted.is_some() && is_partial(&table, row);
         for (track, entry) in row.tracks.iter().filter(|(_, entry)| !is_counted || entry.role != Role::Member) {
@@ -104,11 +108,12 @@ pub fn tracks(mesh: &Mesh) -> Tracks {
     for track in counted.into_iter().flat_map(BTreeMap::keys) {
         entries.entry(track).or_default();
     }
-    let view = |(name, entries): (&TrackName, Vec<_>)| {
+    let mut tracks = Vec::new();
+    for (name, entries) in entries {
         let others = counted.and_then(|counted| counted.get(name)).map_or(0, |members| *members as usize);
-        track(mesh, name, &entries, others)
-    };
-    Tracks { tracks: entries.into_iter().map(view).collect() }
+        tracks.push(track(mesh, name, &entries, others));
+    }
+    Tracks { tracks }
 }
 
 /// Builds the view of one track. `counted` is the number of members that a census found in addition to `entries`.
@@ -132,11 +137,12 @@ fn track(mesh: &Mesh, track: &TrackName, entries: &[(PeerId, &TrackEntry)], coun
 /// Whether a live peer with the right to publish `track` is publishing it, or still serves an ended publication.
 #[must_use]
 pub fn has_origin(mesh: &Mesh, track: &TrackName) -> bool {
-    let publishes = |(_, origin, publication): (u64, PeerId, &Publication)| {
-        publication.is_published() && mesh.allows(Right::Publish, track, &origin)
-    };
-    mesh.tree(track).is_some_and(|tree| tree.state() == State::Origin)
-        || mesh.table().publications(track).any(publishes)
+    if mesh.tree(track).is_some_and(|tree| tree.state() == State::Origin) {
+        return true;
+    }
+    let mut publications = mesh.table().publications(track);
+    publications
+        .any(|(_, origin, publication)| publication.is_published() && mesh.allows(Right::Publish, track, &origin))
 }
 
 /// The origin that trees follow: the greatest (epoch, id) among the peers that may publish.
@@ -149,9 +155,14 @@ fn origin_of<'a>(
     track: &TrackName,
     entries: impl Iterator<Item = (PeerId, &'a TrackEntry)>,
 ) -> Option<(PeerId, &'a TrackEntry)> {
-    let counts =
-        |peer: &PeerId, entry: &TrackEntry| entry.role != Role::Member && mesh.allows(Right::Publish, track, peer);
-    entries.filter(|(peer, entry)| counts(peer, entry)).max_by_key(|(peer, entry)| (entry.epoch, *peer))
+    entries
+        .filter(|(peer, entry)| is_publisher(mesh, track, peer, entry))
+        .max_by_key(|(peer, entry)| (entry.epoch, *peer))
+}
+
+/// Whether `entry` is that of a present or past publisher whom the rules allow.
+fn is_publisher(mesh: &Mesh, track: &TrackName, peer: &PeerId, entry: &TrackEntry) -> bool {
+    entry.role != Role::Member && mesh.allows(Right::Publish, track, peer)
 }
 
 fn here(tree: &Tree) -> Option<TrackHere> {
@@ -192,10 +203,12 @@ pub(in crate::mesh) const fn role(entry: &TrackEntry) -> &'static str {
 #[must_use]
 pub fn tree(mesh: &Mesh, track: &TrackName) -> Option<TreeView> {
     let table = mesh.table_with_census(&Question::Track(track.clone()));
-    let rows = || table.iter_live().filter_map(|row| Some((row, row.tracks.get(track)?)));
-    rows().next()?;
+    let rows = table.iter_live().filter_map(|row| Some((row, row.tracks.get(track)?)));
+    let mut nodes: Vec<TreeNode> = rows.map(|(row, entry)| node(row, entry)).collect();
+    if nodes.is_empty() {
+        return None;
+    }
     let origin = origin(mesh, &table, track);
-    let mut nodes: Vec<TreeNode> = rows().map(|(row, entry)| node(row, entry)).collect();
     nodes.sort_by(|a, b| (a.depth.unwrap_or(u8::MAX), &a.peer_id).cmp(&(b.depth.unwrap_or(u8::MAX), &b.peer_id)));
     Some(TreeView {
         track: track.to_string(),
@@ -224,9 +237,8 @@ fn node(row: &Row, entry: &TrackEntry) -> TreeNode {
 #[must_use]
 pub fn sites(mesh: &Mesh, only: Option<&TrackName>) -> Sites {
     let counted = only.map(|track| mesh.table_with_census(&Question::Track(track.clone())));
-    let (table, places) = (mesh.table(), counted.as_deref().unwrap_or(mesh.table()));
-    let takes_part =
-        |peer: &&PeerId| only.is_none_or(|track| places.live(peer).is_some_and(|row| row.tracks.contains_key(track)));
+    let table = mesh.table();
+    let places = counted.as_deref().unwrap_or(mesh.table());
     let sites = table.sites().map(|(site, members)| Site {
         name: site.to_owned(),
         source: match site {
@@ -235,13 +247,15 @@ pub fn sites(mesh: &Mesh, only: Option<&TrackName>) -> Sites {
             _ => "name",
         }
         .to_owned(),
-        members: members.iter().filter(takes_part).map(|peer| name(mesh, peer)).collect(),
+        members: members.iter().filter(|peer| takes_part(places, peer, only)).map(|peer| name(mesh, peer)).collect(),
     });
     let mut copies: BTreeMap<(&TrackName, &str, &str), u32> = BTreeMap::new();
     for row in places.iter_live() {
         for (track, entry) in row.tracks.iter().filter(|(track, _)| only.is_none_or(|only| only == *track)) {
             let ends = entry.parent.and_then(|parent| table.site(&parent)).zip(table.site(&row.peer));
-            if let Some((from, to)) = ends.filter(|(from, to)| from != to) {
+            if let Some((from, to)) = ends
+                && from != to
+            {
                 *copies.entry((track, from, to)).or_default() += 1;
             }
         }
@@ -259,14 +273,22 @@ pub fn sites(mesh: &Mesh, only: Option<&TrackName>) -> Sites {
     }
 }
 
+/// Whether `peer` takes part in the track `only`. Without a track, every peer counts.
+fn takes_part(table: &PeerTable, peer: &PeerId, only: Option<&TrackName>) -> bool {
+    let Some(track) = only else { return true };
+    table.live(peer).is_some_and(|row| row.tracks.contains_key(track))
+}
+
 /// The share of a track's traffic that relays forward: as expected from the tree's shape, and as reported to this node.
 #[must_use]
 pub fn offload(mesh: &Mesh, track: &TrackName) -> Option<OffloadView> {
     let tree = tree(mesh, track)?;
     let known = mesh.offload(track);
-    let relays = || known.into_iter().flat_map(Offload::relays);
-    let mut reported: BTreeMap<String, _> =
-        relays().map(|(relay, total, children)| (relay.to_string(), (total, children))).collect();
+    let mut reported: BTreeMap<String, _> = known
+        .into_iter()
+        .flat_map(Offload::relays)
+        .map(|(relay, total, children)| (relay.to_string(), (total, children)))
+        .collect();
     let mut peers = Vec::new();
     for node in &tree.nodes {
         let (total, children) = reported.remove(&node.peer_id).unwrap_or_default();
@@ -286,14 +308,17 @@ pub fn offload(mesh: &Mesh, track: &TrackName) -> Option<OffloadView> {
         });
     }
     // The total includes peers that have died or left.
-    let all = relays().fold(Volume::default(), |sum, (_, total, _)| sum.plus(total));
+    let all = known.into_iter().flat_map(Offload::relays).fold(Volume::default(), |sum, (_, total, _)| sum.plus(total));
     let whole = tree.origin == Some(mesh.me().to_string());
     let origin = peers.iter().find(|peer| Some(&peer.peer_id) == tree.origin.as_ref());
     let fed: u64 = peers.iter().map(|peer| u64::from(peer.children)).sum();
-    let share = |of_origin: u64, of_all: u64| (of_all > 0).then(|| 100.0 - 100.0 * of_origin as f64 / of_all as f64);
+    let measured_percent = match origin {
+        Some(origin) if whole => offloaded_percent(origin.bytes, all.bytes),
+        _ => None,
+    };
     Some(OffloadView {
-        intended_percent: origin.and_then(|origin| share(origin.children.into(), fed)),
-        measured_percent: origin.filter(|_| whole).and_then(|origin| share(origin.bytes, all.bytes)),
+        intended_percent: origin.and_then(|origin| offloaded_percent(origin.children.into(), fed)),
+        measured_percent,
         objects: all.objects,
         bytes: all.bytes,
         track: tree.track,
@@ -301,4 +326,12 @@ pub fn offload(mesh: &Mesh, track: &TrackName) -> Option<OffloadView> {
         whole,
         peers,
     })
+}
+
+/// The part of `of_all` that others than the origin have sent, in percent.
+fn offloaded_percent(of_origin: u64, of_all: u64) -> Option<f64> {
+    if of_all == 0 {
+        return None;
+    }
+    Some(100.0 - 100.0 * of_origin as f64 / of_all as f64)
 }

@@ -134,25 +134,30 @@ impl Offload {
         if new.life > known.now.life {
             known.earlier_runs = known.earlier_runs.plus(known.now.total);
         }
-        (known.now, known.reported) = (new, false);
+        known.now = new;
+        known.reported = false;
     }
 
     /// The next report for `parent`, if anything changed. Totals that do not fit go into a later report.
     pub(crate) fn report(&mut self, me: PeerId, parent: PeerId) -> Option<Report> {
         if self.parent.replace(parent) != Some(parent) {
-            self.relays.values_mut().for_each(|known| known.reported = false);
+            for known in self.relays.values_mut() {
+                known.reported = false;
+            }
         }
-        let (mut report, mut room) = (Report::default(), REPORT_SHARES_MAX);
+        let mut report = Report::default();
+        let mut room = REPORT_SHARES_MAX;
         for (relay, known) in self.relays.iter_mut().filter(|(relay, known)| !known.reported && **relay != parent) {
             let Some(left) = room.checked_sub(known.now.shares()) else { continue };
-            (room, known.reported) = (left, true);
+            room = left;
+            known.reported = true;
             if *relay == me {
                 report.own = Some(known.now.clone());
             } else {
                 report.below.push((*relay, known.now.clone()));
             }
         }
-        (report != Report::default()).then_some(report)
+        if report == Report::default() { None } else { Some(report) }
     }
 
     /// For each relay: `(relay, total including the time before its restarts, totals by child since its last start)`.
@@ -183,10 +188,8 @@ impl Mesh {
     /// Handles a report. Reports from peers that are not children are ignored: a child that was just dropped may still send
     /// one.
     pub(in crate::mesh) fn on_report(&mut self, from: PeerId, track: &TrackName, report: Report) {
-        let is_child = |tree: &Tree| tree.children().any(|(child, _)| child == from);
-        if self.trees.get(track).is_some_and(is_child)
-            && self.offload.entry(track.clone()).or_default().take(self.me, from, report).is_err()
-        {
+        let is_child = self.trees.get(track).is_some_and(|tree| tree.children().any(|(child, _)| child == from));
+        if is_child && self.offload.entry(track.clone()).or_default().take(self.me, from, report).is_err() {
             self.close_link(from, ByeReason::Misbehaved, "a report beyond its bound");
         }
     }

@@ -125,10 +125,9 @@ impl RepairLog {
     /// Records the first object from a new `parent`. `gap` is the time since the last object from the former parent. `parent`
     /// need not be the parent that the repair found, because the node may have moved again.
     pub fn flows(&mut self, track: &TrackName, parent: PeerId, gap: Duration) {
-        let is_new = |entry: &&mut Entry| {
-            entry.found.is_some_and(|(found, _)| found.parent == parent || entry.from != Some(parent))
-        };
-        if let Some(entry) = self.current(track).filter(is_new) {
+        let Some(entry) = self.current(track) else { return };
+        let Some((found, _)) = entry.found else { return };
+        if found.parent == parent || entry.from != Some(parent) {
             entry.gap = Some(gap);
             self.open.remove(track);
         }
@@ -136,16 +135,18 @@ impl RepairLog {
 
     /// Adds `objects` missed objects to the track's current or just finished repair.
     pub fn missing(&mut self, now: Instant, track: &TrackName, objects: u64) {
-        let last = self.entries.iter_mut().rev().find(|entry| entry.track == *track);
-        let lately = |(_, at): (Found, Instant)| now.saturating_duration_since(at) <= MISSING_FOR;
-        if let Some(entry) = last.filter(|entry| entry.found.is_none_or(lately)) {
+        let Some(entry) = self.entries.iter_mut().rev().find(|entry| entry.track == *track) else { return };
+        let is_recent = entry.found.is_none_or(|(_, at)| now.saturating_duration_since(at) <= MISSING_FOR);
+        if is_recent {
             entry.missing = entry.missing.saturating_add(objects);
         }
     }
 
     /// Records that this node has left `track`; a repair that has found no parent counts as given up.
     pub fn closed(&mut self, track: &TrackName) {
-        if let Some(entry) = self.current(track).filter(|entry| entry.found.is_none()) {
+        if let Some(entry) = self.current(track)
+            && entry.found.is_none()
+        {
             entry.given_up = true;
         }
         self.open.remove(track);

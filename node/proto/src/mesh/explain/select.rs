@@ -26,25 +26,38 @@ pub enum NotOne {
 /// # Errors
 /// [`NotOne`].
 pub fn peer(mesh: &Mesh, text: &str) -> Result<PeerId, NotOne> {
-    let ids = || mesh.table().iter().map(|(_, row)| row.peer).chain([mesh.me()]);
-    let called = |peer: &PeerId| inspect::name(mesh, peer).label.is_some_and(|label| label == text);
-    let part = |id: &str| text.len() >= ID_PART_CHARS_MIN && (id.starts_with(text) || id.ends_with(text));
-    let first = unique_match(mesh, ids().filter(|peer| peer.to_string() == text).collect());
-    first.or_else(|| unique_match(mesh, prefer_live(mesh, ids().filter(called).collect()))).unwrap_or_else(|| {
-        unique_match(mesh, ids().filter(|peer| part(&peer.to_string())).collect()).unwrap_or(Err(NotOne::Unknown))
-    })
+    let ids: Vec<PeerId> = mesh.table().iter().map(|(_, row)| row.peer).chain([mesh.me()]).collect();
+    let by_id = ids.iter().copied().filter(|peer| peer.to_string() == text);
+    if let Some(result) = unique_match(mesh, by_id.collect()) {
+        return result;
+    }
+    let by_label = ids.iter().copied().filter(|peer| inspect::name(mesh, peer).label.as_deref() == Some(text));
+    if let Some(result) = unique_match(mesh, prefer_live(mesh, by_label.collect())) {
+        return result;
+    }
+    let by_part = ids.iter().copied().filter(|peer| abbreviates(text, &peer.to_string()));
+    unique_match(mesh, by_part.collect()).unwrap_or(Err(NotOne::Unknown))
+}
+
+/// Whether `text` is a long enough start or end of `id`.
+fn abbreviates(text: &str, id: &str) -> bool {
+    text.len() >= ID_PART_CHARS_MIN && (id.starts_with(text) || id.ends_with(text))
 }
 
 /// Returns the live peers among `peers`. If none is live, returns the suspected peers, or failing that, all peers.
 fn prefer_live(mesh: &Mesh, mut peers: Vec<PeerId>) -> Vec<PeerId> {
-    let rank = |peer: &PeerId| match mesh.table().status(peer) {
+    let best = peers.iter().map(|peer| liveness_rank(mesh, peer)).min();
+    peers.retain(|peer| Some(liveness_rank(mesh, peer)) == best);
+    peers
+}
+
+/// The rank of a peer among those of one label; the least is preferred.
+fn liveness_rank(mesh: &Mesh, peer: &PeerId) -> u8 {
+    match mesh.table().status(peer) {
         None | Some(Status::Alive) => 0,
         Some(Status::Suspect) => 1,
         Some(Status::Dead | Status::Left) => 2,
-    };
-    let best = peers.iter().map(rank).min();
-    peers.retain(|peer| Some(rank(peer)) == best);
-    peers
+    }
 }
 
 fn unique_match(mesh: &Mesh, mut peers: Vec<PeerId>) -> Option<Result<PeerId, NotOne>> {

@@ -24,14 +24,13 @@ use crate::{
 /// # Errors
 /// [`NotOne`] if it names neither, or both.
 pub fn why(mesh: &Mesh, now: Instant, what: &str) -> Result<Why, NotOne> {
-    let named = |text: &str| text.parse().ok().and_then(|name: TrackName| track(mesh, now, &name));
     if let Some(text) = what.strip_prefix("track:") {
-        return named(text).map(Why::Track).ok_or(NotOne::Unknown);
+        return track_named(mesh, now, text).map(Why::Track).ok_or(NotOne::Unknown);
     }
     if let Some(text) = what.strip_prefix("peer:") {
         return select::peer(mesh, text).and_then(|peer| detail(mesh, now, &peer)).map(Why::Peer);
     }
-    match (named(what), select::peer(mesh, what)) {
+    match (track_named(mesh, now, what), select::peer(mesh, what)) {
         (Some(track), Err(NotOne::Unknown)) => Ok(Why::Track(track)),
         (Some(_), Ok(peer)) => Err(NotOne::Ambiguous(vec![inspect::name(mesh, &peer)])),
         (_, Err(error)) => Err(error),
@@ -39,10 +38,14 @@ pub fn why(mesh: &Mesh, now: Instant, what: &str) -> Result<Why, NotOne> {
     }
 }
 
+/// Explains the track whose name is `text`, if there is one.
+fn track_named(mesh: &Mesh, now: Instant, text: &str) -> Option<WhyTrack> {
+    track(mesh, now, &text.parse().ok()?)
+}
+
 /// Explains this node's tree position and choice of parent in a track; `None` if the track is unknown.
 #[must_use]
 pub fn track(mesh: &Mesh, now: Instant, name: &TrackName) -> Option<WhyTrack> {
-    let called = |peer: &PeerId| inspect::name(mesh, peer);
     let Some(tree) = mesh.tree(name) else {
         let known = inspect::tree(mesh, name)?;
         let origin = known.origin.map(|peer_id| PeerName {
@@ -72,25 +75,28 @@ pub fn track(mesh: &Mesh, now: Instant, name: &TrackName) -> Option<WhyTrack> {
     let table = mesh.table_with_census(&Question::Track(name.clone()));
     let explained =
         tree.explain(now, &Context { peers: &table, slots: &mut mesh.slots().clone(), links: mesh.links() });
-    let past = |(ago, event)| Past { ago_ms: ms(ago), event: event_view(name, event) };
     Some(WhyTrack {
         track: name.to_string(),
         role: tree.entry().as_ref().map(inspect::role).map(str::to_owned),
         state: tree.state().to_string(),
-        origin: tree.source().map(|source| called(&source.origin)),
-        parent: tree.parent().as_ref().map(called),
+        origin: tree.source().map(|source| inspect::name(mesh, &source.origin)),
+        parent: tree.parent().as_ref().map(|peer| inspect::name(mesh, peer)),
         depth: tree.depth(),
-        root_path: tree.root_path().iter().map(called).collect(),
-        lenders: tree.lenders().iter().map(called).collect(),
-        backups: tree.backups().iter().map(called).collect(),
-        children: tree.children().map(|(child, _)| called(&child)).collect(),
+        root_path: tree.root_path().iter().map(|peer| inspect::name(mesh, peer)).collect(),
+        lenders: tree.lenders().iter().map(|peer| inspect::name(mesh, peer)).collect(),
+        backups: tree.backups().iter().map(|peer| inspect::name(mesh, peer)).collect(),
+        children: tree.children().map(|(child, _)| inspect::name(mesh, &child)).collect(),
         uplink_bytes_per_s: mesh.uplink(),
         needs_bytes_per_s: tree.load().rate,
         children_max: inspect::children_max(tree),
         search: explained.search.as_ref().map(|search| self::search(mesh, search)),
         candidates: explained.candidates.iter().map(|candidate| self::candidate(mesh, candidate)).collect(),
         candidates_total: explained.candidates_total,
-        moves: explained.recent.into_iter().map(past).collect(),
+        moves: explained
+            .recent
+            .into_iter()
+            .map(|(ago, event)| Past { ago_ms: ms(ago), event: event_view(name, event) })
+            .collect(),
     })
 }
 
@@ -161,7 +167,7 @@ pub fn detail(mesh: &Mesh, now: Instant, peer: &PeerId) -> Result<PeerDetail, No
         relay: row.relay.as_str().to_owned(),
         uplink_bytes_per_s: row.uplink,
         suspicion,
-        no_link: link.is_none().then(|| no_link(mesh, now, peer)),
+        no_link: if link.is_none() { Some(no_link(mesh, now, peer)) } else { None },
         link,
         tracks: tracks(mesh, row),
         events: Vec::new(),
@@ -171,13 +177,16 @@ pub fn detail(mesh: &Mesh, now: Instant, peer: &PeerId) -> Result<PeerDetail, No
 fn link(mesh: &Mesh, now: Instant, peer: &PeerId) -> Option<LinkDetail> {
     let link = mesh.links().link(peer)?;
     let used = mesh.trees().filter_map(|(track, _)| Some(format!("{} {track}", to_me(mesh, track, peer)?)));
-    let streams = mesh.held.contains(peer).then(|| "streams".to_owned());
+    let mut uses: Vec<String> = used.collect();
+    if mesh.held.contains(peer) {
+        uses.push("streams".to_owned());
+    }
     Some(LinkDetail {
         dialled: link.dialer,
         since_ms: ms(now.saturating_duration_since(link.since)),
         silent_ms: ms(now.saturating_duration_since(link.heard())),
         rtt_ms: link.rtt().map(ms),
-        uses: used.chain(streams).collect(),
+        uses,
     })
 }
 
@@ -196,16 +205,19 @@ fn no_link(mesh: &Mesh, now: Instant, peer: &PeerId) -> NoLink {
 }
 
 fn tracks(mesh: &Mesh, row: &Row) -> Vec<PeerTrack> {
-    let part = |(track, entry): (&TrackName, &banyan_gossip::TrackEntry)| PeerTrack {
-        track: track.to_string(),
-        role: inspect::role(entry).to_owned(),
-        depth: entry.depth,
-        parent: entry.parent.as_ref().map(|peer| inspect::name(mesh, peer)),
-        children: entry.children,
-        free: entry.free.min(row.free),
-        to_me: to_me(mesh, track, &row.peer).map(str::to_owned),
-    };
-    row.tracks.iter().map(part).collect()
+    let mut tracks = Vec::new();
+    for (track, entry) in &row.tracks {
+        tracks.push(PeerTrack {
+            track: track.to_string(),
+            role: inspect::role(entry).to_owned(),
+            depth: entry.depth,
+            parent: entry.parent.as_ref().map(|peer| inspect::name(mesh, peer)),
+            children: entry.children,
+            free: entry.free.min(row.free),
+            to_me: to_me(mesh, track, &row.peer).map(str::to_owned),
+        });
+    }
+    tracks
 }
 
 /// A peer's relation to this node in a track.
@@ -215,8 +227,10 @@ fn to_me(mesh: &Mesh, track: &TrackName, peer: &PeerId) -> Option<&'static str> 
         Some("parent")
     } else if tree.children().any(|(child, _)| child == *peer) {
         Some("child")
+    } else if tree.backups().contains(peer) {
+        Some("backup")
     } else {
-        tree.backups().contains(peer).then_some("backup")
+        None
     }
 }
 
