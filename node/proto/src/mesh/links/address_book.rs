@@ -32,13 +32,7 @@ impl AddressBook {
         if lines.next().and_then(|line| line.split_once(' ')) != Some((KIND, mesh.as_str())) {
             return Self::default();
         }
-        let contact = |line: &str| {
-            let mut words = line.split_whitespace();
-            let peer = words.next()?.parse().ok()?;
-            let addresses = words.filter(|address| address.starts_with('/') && address.len() <= ADDRESS_BYTES_MAX);
-            Some((peer, addresses.take(ADDRESSES_MAX + EXTRA_ADDRESSES_MAX).map(str::to_owned).collect()))
-        };
-        Self { contacts: lines.filter_map(contact).take(CONTACTS_MAX).collect() }
+        Self { contacts: lines.filter_map(parse_contact).take(CONTACTS_MAX).collect() }
     }
 
     /// Formats the book as text: a header, then one line for each peer with its id and its addresses.
@@ -97,6 +91,14 @@ impl AddressBook {
         }
         self.contacts != before
     }
+}
+
+/// Parses a peer and its addresses. Malformed and surplus addresses are skipped.
+fn parse_contact(line: &str) -> Option<(PeerId, Vec<String>)> {
+    let mut words = line.split_whitespace();
+    let peer = words.next()?.parse().ok()?;
+    let addresses = words.filter(|address| address.starts_with('/') && address.len() <= ADDRESS_BYTES_MAX);
+    Some((peer, addresses.take(ADDRESSES_MAX + EXTRA_ADDRESSES_MAX).map(str::to_owned).collect()))
 }
 
 #[cfg(test)]

@@ -56,8 +56,10 @@ impl Mesh {
     /// Sends `ops` to `peer`. While the link is congested, routine row updates are left out.
     pub(in crate::mesh) fn send_ops(&mut self, now: Instant, peer: PeerId, mut ops: Vec<SignedOp>) {
         // Never drop rows in a large mesh: the table comparison afterwards would cost more than sending the rows.
-        let is_small = self.table().len() <= self.config.gossip.full_digest_max;
-        let Some(link) = self.links.link(&peer).filter(|_| is_small) else {
+        if self.table().len() > self.config.gossip.full_digest_max {
+            return self.send(peer, Control::Gossip(Message::Ops(ops)));
+        }
+        let Some(link) = self.links.link(&peer) else {
             return self.send(peer, Control::Gossip(Message::Ops(ops)));
         };
         let late_at = now + link.least_rtt().unwrap_or_default() + MARKER_LATE;
@@ -77,10 +79,11 @@ impl Mesh {
             self.gossip.queue_comparison(now, peer);
         }
         outgoing.ops_since_marker += ops.len();
-        let nonce =
-            (outgoing.marker.is_none() && outgoing.ops_since_marker >= OPS_PER_MARKER).then(|| self.rng.u32(..));
+        let is_marker_due = outgoing.marker.is_none() && outgoing.ops_since_marker >= OPS_PER_MARKER;
+        let nonce = if is_marker_due { Some(self.rng.u32(..)) } else { None };
         if let Some(nonce) = nonce {
-            (outgoing.marker, outgoing.ops_since_marker) = (Some((nonce, late_at)), 0);
+            outgoing.marker = Some((nonce, late_at));
+            outgoing.ops_since_marker = 0;
         }
         if !ops.is_empty() {
             self.send(peer, Control::Gossip(Message::Ops(ops)));

@@ -173,7 +173,10 @@ impl Connector {
         now: Instant,
     ) -> Self {
         let bootstraps = vec![Bootstrap::new(now); bootstraps];
-        let lost = |addresses: &[String]| GonePeer { addresses: addresses.to_owned(), since: now, left: false };
+        let mut gone = BTreeMap::new();
+        for (peer, addresses) in book.contacts() {
+            gone.insert(peer, GonePeer { addresses: addresses.to_owned(), since: now, left: false });
+        }
         Self {
             me,
             config,
@@ -182,7 +185,7 @@ impl Connector {
             discovered: BTreeMap::new(),
             dialling: BTreeMap::new(),
             backoffs: BTreeMap::new(),
-            gone: book.contacts().map(|(peer, addresses)| (peer, lost(addresses))).collect(),
+            gone,
             revisit_at: now,
             start_phase_end: now + START_PHASE,
             alone_since: Some(now),
@@ -210,8 +213,11 @@ impl Connector {
         if peer == self.me || (self.discovered.len() >= REMEMBERED_MAX && !self.discovered.contains_key(&peer)) {
             return;
         }
-        let new = || DiscoveredPeer { addresses: Vec::new(), since: now, rank: self.rng.f64() };
-        let candidate = self.discovered.entry(peer).or_insert_with(new);
+        let candidate = self.discovered.entry(peer).or_insert_with(|| DiscoveredPeer {
+            addresses: Vec::new(),
+            since: now,
+            rank: self.rng.f64(),
+        });
         candidate.addresses = addresses;
         if !by_all {
             candidate.rank = 0.0;
@@ -277,12 +283,14 @@ impl Connector {
         let (before, last) = self.deaths;
         self.deaths = (if now < last + self.config.alarm { before.saturating_add(1) } else { 1 }, now);
         // Links lead to random members, so the fraction of dead members is the probability that a given neighbour is dead.
-        let (dead, live) = (f64::from(self.deaths.0), peers.live_len() as f64);
+        let dead = f64::from(self.deaths.0);
+        let live = peers.live_len() as f64;
         if live * (dead / (dead + live)).powf(self.config.max_links as f64) < UNNOTICED_DEATHS_ALARM {
             return;
         }
         if self.alarmed_until <= now {
-            (self.probe_at, self.answered_probes) = (now, 0);
+            self.probe_at = now;
+            self.answered_probes = 0;
         }
         self.alarmed_until = now + self.config.alarm;
     }
@@ -315,7 +323,8 @@ impl Connector {
     pub(crate) fn on_dial_failed(&mut self, now: Instant, peer: PeerId) {
         self.dialling.remove(&peer);
         if self.probes.remove(&peer) {
-            (self.probe_at, self.answered_probes) = (self.probe_at.min(now + self.config.probe.1), 0);
+            self.probe_at = self.probe_at.min(now + self.config.probe.1);
+            self.answered_probes = 0;
         }
         self.discovered.remove(&peer);
         self.start_backoff(now, peer);
@@ -328,7 +337,9 @@ impl Connector {
         };
         let backoff = self.next_backoff(now, failures);
         let entry = &mut self.bootstraps[index];
-        (entry.dialling, entry.backoff, entry.next_dial) = (false, Some(backoff), backoff.until);
+        entry.dialling = false;
+        entry.backoff = Some(backoff);
+        entry.next_dial = backoff.until;
         self.wake(now);
     }
 
@@ -341,7 +352,8 @@ impl Connector {
     /// Records that bootstrap address `index` leads to this node itself, so that it is never dialled again.
     pub(crate) fn bootstrap_is_me(&mut self, index: usize) {
         if let Some(entry) = self.bootstraps.get_mut(index) {
-            (entry.peer, entry.dialling) = (Some(self.me), false);
+            entry.peer = Some(self.me);
+            entry.dialling = false;
         }
     }
 
@@ -364,10 +376,16 @@ impl Connector {
     }
 
     fn addresses(&self, peers: &PeerTable, peer: &PeerId) -> Option<Vec<String>> {
-        let row = peers.row(peer).map(|row| row.addresses.clone()).filter(|addresses| !addresses.is_empty());
-        let found = self.discovered.get(peer).map(|candidate| &candidate.addresses);
-        let known = || found.or_else(|| self.gone.get(peer).map(|lost| &lost.addresses)).cloned();
-        row.or_else(known).filter(|addresses| !addresses.is_empty())
+        if let Some(row) = peers.row(peer)
+            && !row.addresses.is_empty()
+        {
+            return Some(row.addresses.clone());
+        }
+        let known = match self.discovered.get(peer) {
+            Some(candidate) => &candidate.addresses,
+            None => &self.gone.get(peer)?.addresses,
+        };
+        if known.is_empty() { None } else { Some(known.clone()) }
     }
 
     /// Returns the dials that are due now. `random` is the number of links that no tree uses. Idempotent; never scans the whole
@@ -398,7 +416,8 @@ impl Connector {
         for (index, entry) in self.bootstraps.iter_mut().enumerate() {
             // A second connection would replace the link and interrupt the tracks that depend on it.
             if let Some(peer) = entry.joined_through.take_if(|peer| !entry.dialling && links.link(peer).is_some()) {
-                (entry.peer, entry.next_dial) = (Some(peer), now);
+                entry.peer = Some(peer);
+                entry.next_dial = now;
             }
             let there = entry.peer.is_some_and(|peer| peer == self.me || links.link(&peer).is_some());
             if there || entry.dialling || entry.next_dial > now {
@@ -408,7 +427,8 @@ impl Connector {
             if entry.peer.is_some() && !links.is_empty() {
                 // Jitter, so that nodes that joined together do not redial together.
                 entry.next_dial = now + pause / 2 + pause.mul_f64(self.rng.f64());
-                (entry.joined_through, entry.backoff) = (entry.peer.take(), None);
+                entry.joined_through = entry.peer.take();
+                entry.backoff = None;
                 continue;
             }
             entry.dialling = true;
@@ -451,7 +471,7 @@ impl Connector {
     /// Draws one random live member. Returns `None`, without drawing again, if that member is this node or is already linked.
     fn sample_unlinked(&mut self, peers: &PeerTable, links: &Links) -> Option<PeerId> {
         let peer = peers.sample_live(&mut self.rng)?.peer;
-        (peer != self.me && links.link(&peer).is_none()).then_some(peer)
+        if peer != self.me && links.link(&peer).is_none() { Some(peer) } else { None }
     }
 
     /// Redials dead and departed peers. After a partition or a power cut, peers consider each other dead, so one of
@@ -460,7 +480,7 @@ impl Connector {
         if links.is_empty() && self.alone_since.is_none() {
             self.revisit_at = now;
         }
-        self.alone_since = links.is_empty().then(|| self.alone_since.unwrap_or(now));
+        self.alone_since = if links.is_empty() { Some(self.alone_since.unwrap_or(now)) } else { None };
         if now < self.revisit_at || (self.config.max_links == 0 && self.alone_since.is_none()) {
             return;
         }
@@ -479,8 +499,9 @@ impl Connector {
             (young || alone) && peers.live(peer).is_none()
         });
         // Peers that left gracefully are dialled only by a node without links: they may be back and know other peers.
-        let is_free = |peer: &PeerId| links.link(peer).is_none() && !self.dialling.contains_key(peer);
-        let candidates = self.gone.iter().filter(|(peer, lost)| (alone || !lost.left) && is_free(peer));
+        let candidates = self.gone.iter().filter(|(peer, lost)| {
+            (alone || !lost.left) && links.link(peer).is_none() && !self.dialling.contains_key(*peer)
+        });
         let mut candidates: Vec<PeerId> = candidates.map(|(peer, _)| *peer).collect();
         self.rng.shuffle(&mut candidates);
         let many = alone || now < self.start_phase_end;

@@ -6,7 +6,7 @@ use banyan_gossip::{PeerId, TrackName};
 use banyan_tree::{State, Tree};
 
 use super::connector::Dial;
-use crate::mesh::{Control, Link, Mesh, Output};
+use crate::mesh::{Control, Mesh, Output};
 
 /// Number of scans for idle links in each [`link_idle`](crate::mesh::Config::link_idle).
 pub(in crate::mesh) const IDLE_CHECKS: u32 = 12;
@@ -35,7 +35,6 @@ impl Mesh {
     #[doc(hidden)]
     #[must_use]
     pub fn needs_link(&self, peer: &PeerId) -> bool {
-        let is_unfed = |tree: &Tree| matches!(tree.state(), State::Seeking { .. } | State::Stalled);
         self.held.contains(peer) || (self.wanted_links.contains(peer) && self.trees.values().any(is_unfed))
     }
 
@@ -74,8 +73,8 @@ impl Mesh {
         // If random links are switched off, peers depend on their link to the bootstrap node.
         let crowded = wanted > 0 && random > 4 * wanted;
         let patience = if crowded { self.config.link_idle / CROWDED_IDLE_DIVISOR } else { self.config.link_idle };
-        let idle = |link: &Link| now.saturating_duration_since(link.used) >= patience;
-        let release = self.links.iter().filter(|(peer, link)| idle(link) && !in_use.contains(peer)).take(surplus);
+        let idle = self.links.iter().filter(|(_, link)| now.saturating_duration_since(link.used) >= patience);
+        let release = idle.filter(|(peer, _)| !in_use.contains(peer)).take(surplus);
         for peer in release.map(|(peer, _)| *peer).collect::<Vec<_>>() {
             self.send(peer, Control::Release);
         }
@@ -85,4 +84,9 @@ impl Mesh {
     pub(in crate::mesh) fn links_in_use(&self) -> BTreeSet<PeerId> {
         self.trees.values().flat_map(Tree::link_peers).chain(self.held.iter().copied()).collect()
     }
+}
+
+/// Whether `tree` seeks a parent, or has stalled.
+fn is_unfed(tree: &Tree) -> bool {
+    matches!(tree.state(), State::Seeking { .. } | State::Stalled)
 }

@@ -156,7 +156,7 @@ impl Link {
     #[must_use]
     pub fn unanswered_for(&self, now: Instant) -> Option<Duration> {
         let due = self.unanswered_since? + PING_TIMEOUT + self.rtt.unwrap_or_default();
-        (due <= now).then(|| now.saturating_duration_since(self.heard + self.slack))
+        if due <= now { Some(now.saturating_duration_since(self.heard + self.slack)) } else { None }
     }
 
     fn hear(&mut self, config: &LinkConfig, now: Instant) {
@@ -211,10 +211,10 @@ impl Link {
     /// The deadline for the parent's response, after which a backup is tried. `None` on a slow track: there, no user notices
     /// the short pauses of a busy machine, so they need no repair.
     fn backup_deadline(&self, config: &LinkConfig) -> Option<Instant> {
-        let asked = self
-            .unanswered_since
-            .filter(|_| self.slack < config.parent_lost)?
-            .max(self.heard + self.silence_before_ping(config, true));
+        if self.slack >= config.parent_lost {
+            return None;
+        }
+        let asked = self.unanswered_since?.max(self.heard + self.silence_before_ping(config, true));
         Some(asked + self.ping_timeout(config, asked) + self.rtt.unwrap_or_default())
     }
 
