@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Row, TrackEntry, TrackKey, TrackName, table::PeerTable, unstable::RowExtension};
+use banyan_gossip::{Role, TrackEntry, TrackKey, TrackName, table::PeerTable, unstable::RowExtension};
 use banyan_tree::{Source, State, Tree, VOLUNTEER_SLOTS_MIN, unstable::DOUBLING};
 
 use super::search::has_digest;
@@ -88,7 +88,13 @@ impl Budget {
         let entry = tree.entry()?;
         match self.listed.get(track) {
             _ if !self.sparse || entry.role != Role::Member => Some(entry),
-            Some(Reason::Advertised) => Some(entry).filter(has_room),
+            Some(Reason::Advertised) => {
+                if has_room(&entry) {
+                    Some(entry)
+                } else {
+                    None
+                }
+            }
             Some(Reason::Orphan) => Some(TrackEntry { parent: entry.parent.or(tree.lost_parent()), ..entry }),
             Some(Reason::Demanded | Reason::Entry) => Some(entry),
             None => None,
@@ -119,21 +125,22 @@ impl Mesh {
 
     /// Decides from the mesh size and the number of tracks whether the row is sparse (omits most followed tracks).
     pub(in crate::mesh) fn update_sparse(&mut self) {
-        let followed = || self.trees.values().filter(|tree| tree.state() != State::Origin);
+        let followed = self.trees.values().filter(|tree| tree.state() != State::Origin);
         let peers = self.table().live_len();
         let most = if self.budget.sparse { ENTRIES_MAX * 3 / 4 } else { ENTRIES_MAX };
-        let sparse = peers * followed().take(most + 1).count().max(1) > most;
+        let sparse = peers * followed.take(most + 1).count().max(1) > most;
         self.row_changed |= std::mem::replace(&mut self.budget.sparse, sparse) != sparse;
     }
 
     /// Recomputes which member entries are listed. Returns when to call again; also call it after each change of the table.
     pub(in crate::mesh) fn update_listed_tracks(&mut self, now: Instant) -> Option<Instant> {
-        let (trees, calls) = (&self.trees, self.budget.roll_calls.len());
-        let is_published = |tree: &Tree, source| tree.state() == State::Origin && tree.source() == Some(source);
+        let trees = &self.trees;
+        let calls = self.budget.roll_calls.len();
         self.budget
             .roll_calls
-            .retain(|track, (source, _)| trees.get(track).is_some_and(|of| is_published(of, *source)));
-        let (mut listed, mut pending) = (BTreeMap::new(), BTreeMap::new());
+            .retain(|track, (source, _)| trees.get(track).is_some_and(|of| is_origin_of(of, *source)));
+        let mut listed = BTreeMap::new();
+        let mut pending = BTreeMap::new();
         let legacy = self.legacy_tracks();
         let members = self.trees.keyed().filter(|(.., tree)| self.budget.sparse && tree.state() != State::Origin);
         let mut rng = self.rng.clone();
@@ -156,12 +163,14 @@ impl Mesh {
         }
         self.rng = rng;
         self.row_changed |= listed != self.budget.listed || calls != self.budget.roll_calls.len();
-        (self.budget.listed, self.budget.pending) = (listed, pending);
+        self.budget.listed = listed;
+        self.budget.pending = pending;
         self.budget.pending.values().map(|(_, due)| *due).min()
     }
 
     fn reason_to_list(&self, track: &TrackName, key: TrackKey, tree: &Tree, legacy: &Legacy<'_>) -> Option<Reason> {
-        let (table, listed) = (self.table(), self.budget.listed.get(track).copied());
+        let table = self.table();
+        let listed = self.budget.listed.get(track).copied();
         if legacy.takes_part_in(track) || self.is_roll_called(key, tree) {
             return Some(Reason::Demanded);
         }
@@ -173,29 +182,35 @@ impl Mesh {
             && has_room(&entry)
         {
             // Stop advertising only for advertisers nearer the origin. Otherwise all at one depth would stop at once.
-            let deepest = depth.saturating_sub(u8::from(listed == Some(Reason::Advertised)));
-            return self.lacks_slots(track, source, deepest).then_some(Reason::Advertised);
+            let deepest = if listed == Some(Reason::Advertised) { depth.saturating_sub(1) } else { depth };
+            return if self.lacks_slots(track, source, deepest) { Some(Reason::Advertised) } else { None };
         }
         let is_orphan = entry.depth.is_none() && tree.lost_parent().is_some();
-        let counts =
-            || self.terms_of(track, source).mode == Mode::Reliable && !(entry.volunteer && entry.children == 0);
-        let is_needed = || listed == Some(Reason::Orphan) || listed_orphans(table, track) < ORPHANS_MAX;
-        (is_orphan && counts() && is_needed()).then_some(Reason::Orphan)
+        if !is_orphan || self.terms_of(track, source).mode != Mode::Reliable {
+            return None;
+        }
+        if entry.volunteer && entry.children == 0 {
+            return None;
+        }
+        let is_needed = listed == Some(Reason::Orphan) || listed_orphans(table, track) < ORPHANS_MAX;
+        if is_needed { Some(Reason::Orphan) } else { None }
     }
 
     /// Whether the origin is full, and the other rows down to depth `deepest` list too few free slots.
     fn lacks_slots(&self, track: &TrackName, source: Source, deepest: u8) -> bool {
         let table = self.table();
-        let publication = table.publication(track, source.epoch, source.origin);
-        let Some(publication) = publication.filter(|of| of.is_published() && of.open_at(0).next().is_none()) else {
+        let Some(publication) = table.publication(track, source.epoch, source.origin) else { return false };
+        if !publication.is_published() || publication.open_at(0).next().is_some() {
             return false;
-        };
-        let entry = |row: &Row| row.tracks.get(track).map_or((0, 0), |entry| (entry.children, entry.free));
-        let fed = table.live(&source.origin).map_or(0, |row| entry(row).0);
+        }
+        let fed = table.live(&source.origin).and_then(|row| row.tracks.get(track)).map_or(0, |entry| entry.children);
         let wanted = table.live_len().saturating_sub(1 + usize::from(fed)).min(ADVERTISED_SLOTS);
         let listed =
             publication.open_down_to(deepest).filter(|row| row.peer != self.me && table.lists(&row.peer, track));
-        let free: Vec<usize> = listed.take(ADVERTISERS_MAX).map(|row| usize::from(entry(row).1)).collect();
+        let free: Vec<usize> = listed
+            .take(ADVERTISERS_MAX)
+            .map(|row| row.tracks.get(track).map_or(0, |entry| usize::from(entry.free)))
+            .collect();
         free.len() < ADVERTISERS_MAX && free.iter().sum::<usize>() < wanted
     }
 
@@ -272,6 +287,11 @@ impl Mesh {
     }
 }
 
+/// Whether this node publishes `source` in `tree`.
+fn is_origin_of(tree: &Tree, source: Source) -> bool {
+    tree.state() == State::Origin && tree.source() == Some(source)
+}
+
 /// The tracks in which nodes of version 0.1.0 take part. Those nodes find parents only through rows and digests.
 #[derive(Debug, Default)]
 struct Legacy<'a> {
@@ -288,8 +308,6 @@ impl Legacy<'_> {
 }
 
 fn listed_orphans(table: &PeerTable, track: &TrackName) -> usize {
-    let is_orphan = |peer: &PeerId, entry: &TrackEntry| entry.depth.is_none() && table.lists(peer, track);
-    let orphans =
-        table.iter_live().filter(|row| row.tracks.get(track).is_some_and(|entry| is_orphan(&row.peer, entry)));
-    orphans.take(ORPHANS_MAX).count()
+    let detached = table.iter_live().filter(|row| row.tracks.get(track).is_some_and(|entry| entry.depth.is_none()));
+    detached.filter(|row| table.lists(&row.peer, track)).take(ORPHANS_MAX).count()
 }

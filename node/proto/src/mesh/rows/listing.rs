@@ -49,8 +49,8 @@ impl Listing {
         parts: Vec<Part>,
         needed: impl Fn(&TrackName) -> bool,
     ) -> (BTreeMap<TrackName, TrackEntry>, TrackDigest) {
-        let budget = |parts: &[Part]| parts.iter().map(|(track, ..)| TrackEntry::budget(track)).sum::<usize>();
-        if budget(&parts) <= TRACKS_BUDGET_BYTES {
+        let bytes: usize = parts.iter().map(|(track, ..)| TrackEntry::budget(track)).sum();
+        if bytes <= TRACKS_BUDGET_BYTES {
             self.listed = parts.iter().map(|(track, ..)| track.clone()).collect();
             self.published.clear();
             self.unlisted = 0;
@@ -59,19 +59,12 @@ impl Listing {
         let count = parts.len();
         let placed = parts.iter().filter(|(.., entry)| entry.depth.is_some());
         let more = TrackDigest::new(placed.map(|(_, key, entry)| (*key, entry.role != Role::Member)));
-        let rank = |(track, _, entry): &Part| match (entry.role, entry.depth) {
-            (Role::Origin, _) if needed(track) => 0,
-            (_, Some(_)) if needed(track) => 1,
-            (Role::Origin | Role::Ended, _) if self.recent.contains(track) => 2,
-            (Role::Origin, _) => 3,
-            (Role::Member, Some(_)) => 4,
-            (Role::Member | Role::Ended, _) => 5,
-        };
         let mut ranked: Vec<(u8, bool, Part)> =
-            parts.into_iter().map(|part| (rank(&part), !self.listed.contains(&part.0), part)).collect();
+            parts.into_iter().map(|part| (self.rank(&part, &needed), !self.listed.contains(&part.0), part)).collect();
         ranked.sort_unstable_by(|a, b| (a.0, a.1, &a.2.0).cmp(&(b.0, b.1, &b.2.0)));
         let mut left = TRACKS_BUDGET_BYTES;
-        let (mut listed, mut published) = (BTreeMap::new(), BTreeSet::new());
+        let mut listed = BTreeMap::new();
+        let mut published = BTreeSet::new();
         for (.., (track, _, entry)) in ranked {
             if let Some(rest) = left.checked_sub(TrackEntry::budget(&track)) {
                 left = rest;
@@ -80,11 +73,25 @@ impl Listing {
                 published.insert(track);
             }
         }
-        self.news += u64::from(!published.is_subset(&self.published));
+        if !published.is_subset(&self.published) {
+            self.news += 1;
+        }
         self.published = published;
         self.listed = listed.keys().cloned().collect();
         self.unlisted = count - listed.len();
         (listed, more)
+    }
+
+    /// The priority of a track for a place in the row; the least is listed first.
+    fn rank(&self, (track, _, entry): &Part, needed: impl Fn(&TrackName) -> bool) -> u8 {
+        match (entry.role, entry.depth) {
+            (Role::Origin, _) if needed(track) => 0,
+            (_, Some(_)) if needed(track) => 1,
+            (Role::Origin | Role::Ended, _) if self.recent.contains(track) => 2,
+            (Role::Origin, _) => 3,
+            (Role::Member, Some(_)) => 4,
+            (Role::Member | Role::Ended, _) => 5,
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Said, TrackEntry, TrackName};
+use banyan_gossip::{PeerId, Role, Said, TrackEntry, TrackName, table::PeerTable};
 use banyan_tree::{
     State, Tree,
     unstable::{Directive, Offers},
@@ -82,7 +82,9 @@ impl Parts {
 
     /// Schedules a round in which the queries on all links are recomputed.
     pub(in crate::mesh) fn recompute_queries(&mut self, now: Instant) {
-        self.links.values_mut().for_each(|link| link.query_inputs = None);
+        for link in self.links.values_mut() {
+            link.query_inputs = None;
+        }
         self.schedule_round(now);
     }
 
@@ -100,8 +102,18 @@ impl Parts {
 
 /// Whether two entries are equivalent for a node that seeks a parent; exact counts are ignored.
 fn is_same_offer(one: Option<&TrackEntry>, other: Option<&TrackEntry>) -> bool {
-    let offer = |of: &TrackEntry| (of.role, of.origin, of.epoch, of.depth, of.parent, of.free > 0);
-    one.map(offer) == other.map(offer)
+    match (one, other) {
+        (Some(one), Some(other)) => {
+            one.role == other.role
+                && one.origin == other.origin
+                && one.epoch == other.epoch
+                && one.depth == other.depth
+                && one.parent == other.parent
+                && (one.free > 0) == (other.free > 0)
+        }
+        (None, None) => true,
+        _ => false,
+    }
 }
 
 impl Mesh {
@@ -113,7 +125,9 @@ impl Mesh {
     pub(in crate::mesh) fn on_parts_link_up(&mut self, now: Instant, peer: PeerId) {
         // Reset the queries: the peer may have lost the previous connection without this node noticing.
         let link = self.parts.links.entry(peer).or_default();
-        (link.lacks_query_support, link.own_queries, link.query_inputs) = (false, BTreeMap::new(), None);
+        link.lacks_query_support = false;
+        link.own_queries = BTreeMap::new();
+        link.query_inputs = None;
         if self.needs_queries() {
             self.parts.schedule_round(now);
         }
@@ -144,7 +158,8 @@ impl Mesh {
 
     /// Runs one round: sends changed entries and updates the queries.
     pub(in crate::mesh) fn exchange_parts(&mut self, now: Instant) {
-        (self.parts.at, self.parts.last_round) = (None, Some(now));
+        self.parts.at = None;
+        self.parts.last_round = Some(now);
         self.send_changed_parts(now);
         self.searches.lookups.retain(|_, (_, until)| *until > now);
         self.update_queries(now);
@@ -183,9 +198,11 @@ impl Mesh {
             };
             !self.budget.is_sparse() || !is_same_offer(before.as_ref(), entry.as_ref())
         });
-        let of =
-            |link: &Exchange| news.iter().filter(|(track, _)| link.peer_queries.contains(track)).cloned().collect();
-        let told: Vec<(PeerId, Vec<_>)> = self.parts.links.iter().map(|(peer, link)| (*peer, of(link))).collect();
+        let mut told: Vec<(PeerId, Vec<Part>)> = Vec::new();
+        for (peer, link) in &self.parts.links {
+            let asked = news.iter().filter(|(track, _)| link.peer_queries.contains(track));
+            told.push((*peer, asked.cloned().collect()));
+        }
         for (peer, parts) in told {
             self.send_parts(peer, &parts);
         }
@@ -207,11 +224,14 @@ impl Mesh {
         link.peer_queries.extend(more.iter().cloned());
         // For a track with a pending change, respond with the entry that was sent last. Then all peers hold the same entry, and
         // the next round needs only one comparison to decide whether to update them.
-        let answer = |track: &TrackName| match self.parts.changed_tracks.contains(track) {
-            true => (track.clone(), self.parts.last_sent.get(track).cloned()),
-            false => self.own_offer(track),
-        };
-        let parts: Vec<Part> = more.iter().map(answer).collect();
+        let mut parts: Vec<Part> = Vec::new();
+        for track in more {
+            if self.parts.changed_tracks.contains(track) {
+                parts.push((track.clone(), self.parts.last_sent.get(track).cloned()));
+            } else {
+                parts.push(self.own_offer(track));
+            }
+        }
         self.send_parts(from, &parts);
         for track in more.iter().chain(less) {
             self.note_demand(now, track);
@@ -220,7 +240,8 @@ impl Mesh {
 
     /// Tells the tree of `track` how many linked peers ask about it.
     pub(in crate::mesh) fn note_demand(&mut self, now: Instant, track: &TrackName) {
-        let (askers, links) = (self.parts.askers(track).count(), self.links.len());
+        let askers = self.parts.askers(track).count();
+        let links = self.links.len();
         self.direct_tree(now, track, Directive::Demand { askers, links });
     }
 
@@ -232,12 +253,20 @@ impl Mesh {
         if tree.is_some_and(|tree| tree.is_fast() && tree.state() != State::Origin) && self.budget.is_sparse() {
             return false;
         }
-        let waits = |peer: &PeerId| {
-            let part = self.table().live(peer).and_then(|row| row.tracks.get(track));
-            part.is_none_or(|part| part.role == Role::Member && (part.epoch != epoch || part.depth.is_none()))
-                && !tree.is_some_and(|tree| tree.children().any(|(child, _)| child == *peer))
-        };
-        self.parts.askers(track).any(waits)
+        self.parts.askers(track).any(|peer| self.is_waiting(peer, track, epoch))
+    }
+
+    /// Whether `peer`, which has asked for `track`, still lacks a place in the tree of `epoch`.
+    fn is_waiting(&self, peer: &PeerId, track: &TrackName, epoch: u64) -> bool {
+        if let Some(tree) = self.trees.get(track)
+            && tree.children().any(|(child, _)| child == *peer)
+        {
+            return false;
+        }
+        match self.table().live(peer).and_then(|row| row.tracks.get(track)) {
+            Some(part) => part.role == Role::Member && (part.epoch != epoch || part.depth.is_none()),
+            None => true,
+        }
     }
 
     // --- Asking ------------------------------------------------------------------------------
@@ -268,8 +297,8 @@ impl Mesh {
             return;
         }
         let Some(row) = self.table().live(&peer) else { return };
-        let is_member = |track: &&TrackName| row.tracks.get(*track).is_some_and(|entry| entry.role == Role::Member);
-        let gone: Vec<Part> = tracks.filter(is_member).map(|track| (track.clone(), None)).collect();
+        let followed = tracks.filter(|track| row.tracks.get(*track).is_some_and(|entry| entry.role == Role::Member));
+        let gone: Vec<Part> = followed.map(|track| (track.clone(), None)).collect();
         if !gone.is_empty() {
             self.gossip.take_parts(now, peer, &gone);
         }
@@ -287,26 +316,21 @@ impl Mesh {
 
     fn update_link_queries(&mut self, now: Instant, peer: PeerId, is_of_few: bool) {
         let table = self.gossip.table();
-        let link = self.parts.links.get_mut(&peer).filter(|link| !link.lacks_query_support);
-        let (Some(link), Some(row)) = (link, table.live(&peer)) else { return };
+        let Some(link) = self.parts.links.get_mut(&peer) else { return };
+        if link.lacks_query_support {
+            return;
+        }
+        let Some(row) = table.live(&peer) else { return };
         let is_sparse = table.is_sparse(&peer);
         let stamp = ((row.incarnation, row.version), self.trees.revision(), is_of_few);
         if !is_sparse && !has_digest(row) && link.own_queries.is_empty() || link.query_inputs == Some(stamp) {
             return;
         }
         let is_new_row = link.query_inputs.replace(stamp).is_some_and(|before| before.0 != stamp.0);
-        let is_below = |tree: &Tree| tree.root_path().first() == Some(&peer);
-        // A node with a near parent looks for backups in its own site.
-        let stays_near = |tree: &Tree| {
-            table.is_far(&self.me, &peer) && tree.parent().is_some_and(|parent| table.is_near(&self.me, &parent))
-        };
-        let offers = |tree: &Tree| match tree.offers() {
-            _ if is_below(tree) => Offers::None,
-            Offers::Few if tree.state() == State::Attached && stays_near(tree) => Offers::None,
-            offers => offers,
-        };
         let lookups = self.searches.lookups.iter().map(|(track, (key, _))| (track, *key, Offers::None));
-        let wanted = lookups.chain(self.trees.keyed().map(|(track, key, tree)| (track, key, offers(tree))));
+        let wanted = lookups.chain(
+            self.trees.keyed().map(|(track, key, tree)| (track, key, offers_wanted(table, &self.me, &peer, tree))),
+        );
         let named = wanted.filter(|(_, key, offers)| {
             is_sparse && (*offers == Offers::All || *offers == Offers::Few && is_of_few)
                 || row.may_say(*key, Said::Here)
@@ -331,4 +355,22 @@ impl Mesh {
             self.send(peer, Control::Ask { more: more.to_vec(), less: Vec::new() });
         }
     }
+}
+
+/// The offers of a parent that `tree` needs from `peer`.
+fn offers_wanted(table: &PeerTable, me: &PeerId, peer: &PeerId, tree: &Tree) -> Offers {
+    if tree.root_path().first() == Some(peer) {
+        return Offers::None;
+    }
+    let offers = tree.offers();
+    // A node with a near parent looks for backups in its own site.
+    if offers == Offers::Few
+        && tree.state() == State::Attached
+        && table.is_far(me, peer)
+        && let Some(parent) = tree.parent()
+        && table.is_near(me, &parent)
+    {
+        return Offers::None;
+    }
+    offers
 }

@@ -43,6 +43,13 @@ struct Search {
     false_positives: BTreeMap<PeerId, u64>,
 }
 
+impl Search {
+    /// Whether the present digest of `row` has already matched the track in error.
+    fn is_false_positive(&self, row: &Row) -> bool {
+        row.more.as_ref().map(|more| more.mark()) == self.false_positives.get(&row.peer).copied()
+    }
+}
+
 impl Searches {
     pub(in crate::mesh) const fn new(now: Instant) -> Self {
         Self { tracks: BTreeMap::new(), lookups: BTreeMap::new(), last_rival_search: now }
@@ -76,14 +83,15 @@ impl Mesh {
     /// publication should wait for all responses; otherwise it could take over another peer's track.
     #[doc(hidden)]
     pub fn checks_rivals(&mut self, now: Instant, track: &TrackName) -> bool {
-        let (key, table) = (TrackKey::of(track), self.table());
-        let is_open = |row: &Row| {
-            row.peer != self.me
-                && row.may_say(key, Said::Published)
-                && !table.lists(&row.peer, track)
-                && !self.parts.has_answered(&row.peer, track)
-        };
-        let is_unclear = table.digests() > 0 && table.iter_live().any(is_open);
+        let key = TrackKey::of(track);
+        let table = self.table();
+        let is_unclear = table.digests() > 0
+            && table.iter_live().any(|row| {
+                row.peer != self.me
+                    && row.may_say(key, Said::Published)
+                    && !table.lists(&row.peer, track)
+                    && !self.parts.has_answered(&row.peer, track)
+            });
         if is_unclear {
             self.look_for(now, track.clone());
         }
@@ -97,16 +105,17 @@ impl Mesh {
             return;
         };
         let table = self.table();
-        let is_named = |row: &Row| row.peer != self.me && row.may_say(TrackKey::of(&track), Said::Published);
-        let is_unknown = || !table.publications(&track).any(|(.., publication)| publication.is_published());
         let is_sought = self.trees.get(&track).is_some_and(|tree| tree.source().is_none());
-        if is_sought && is_unknown() && table.live(&origin).is_some_and(is_named) {
-            let (role, depth) = (Role::Origin, Some(0));
+        if !is_sought || table.publications(&track).any(|(.., publication)| publication.is_published()) {
+            return;
+        }
+        let Some(row) = table.live(&origin) else { return };
+        if row.peer != self.me && row.may_say(TrackKey::of(&track), Said::Published) {
             let entry = TrackEntry {
-                role,
+                role: Role::Origin,
                 origin: Some(origin),
                 epoch,
-                depth,
+                depth: Some(0),
                 parent: None,
                 children: 0,
                 free: 0,
@@ -120,12 +129,11 @@ impl Mesh {
     /// call again.
     pub(in crate::mesh) fn search(&mut self, now: Instant) -> Option<Instant> {
         let trees = &self.trees;
-        let needs_parent = |tree: &Tree| matches!(tree.state(), State::Seeking { .. }) && !tree.is_leaving();
         let rivals = now.saturating_duration_since(self.searches.last_rival_search) >= RIVAL_SEARCH_INTERVAL;
-        let seeks = |tree: &Tree| needs_parent(tree) || tree.state() == State::Origin;
         let lookups = &self.searches.lookups;
-        let is_sought = |track: &TrackName| lookups.contains_key(track) || trees.get(track).is_some_and(seeks);
-        self.searches.tracks.retain(|track, _| is_sought(track));
+        self.searches
+            .tracks
+            .retain(|track, _| lookups.contains_key(track) || trees.get(track).is_some_and(seeks_peers));
         let table = self.gossip.table();
         if table.digests() == 0 {
             return None;
@@ -143,8 +151,11 @@ impl Mesh {
                 continue;
             }
             let search = self.searches.tracks.entry(track.clone()).or_default();
-            if let Some(at) = search.next.filter(|at| *at > now && !origin) {
-                next = Some(next.map_or(at, |next| next.min(at)));
+            if let Some(at) = search.next
+                && at > now
+                && !origin
+            {
+                next = Some(earlier(next, at));
                 continue;
             }
             // A cached entry of an unlisted origin may be stale, so a user's lookup asks the origin itself.
@@ -152,15 +163,14 @@ impl Mesh {
             if known && search.attempts == 0 {
                 // Let the tree try its known candidates first.
                 let at = now + SEARCH_INTERVAL;
-                (search.attempts, search.next) = (1, Some(at));
-                next = Some(next.map_or(at, |next| next.min(at)));
+                search.attempts = 1;
+                search.next = Some(at);
+                next = Some(earlier(next, at));
                 continue;
             }
             let said = if known { Said::Here } else { Said::Published };
             let mut found = matching_peers(&rows, key, said, |row| {
-                let is_absent =
-                    || row.more.as_ref().map(|more| more.mark()) == search.false_positives.get(&row.peer).copied();
-                self.links.link(&row.peer).is_none() && !is_absent()
+                self.links.link(&row.peer).is_none() && !search.is_false_positive(row)
             });
             if found.is_empty() && !known && !origin {
                 found = matching_peers(&rows, key, Said::Here, |row| self.links.link(&row.peer).is_none());
@@ -171,7 +181,7 @@ impl Mesh {
             }
             if !origin && tree.is_some() && search.next.is_none() && dial_at > now {
                 search.next = Some(dial_at);
-                next = Some(next.map_or(dial_at, |next| next.min(dial_at)));
+                next = Some(earlier(next, dial_at));
                 continue;
             }
             // Prefer peers that are dialled anyway: one link serves many tracks.
@@ -182,8 +192,9 @@ impl Mesh {
             }
             if !origin {
                 let at = now + backoff((SEARCH_INTERVAL, SEARCH_INTERVAL_MAX), search.attempts);
-                (search.attempts, search.next) = (search.attempts + 1, Some(at));
-                next = Some(next.map_or(at, |next| next.min(at)));
+                search.attempts += 1;
+                search.next = Some(at);
+                next = Some(earlier(next, at));
             }
         }
         if rivals {
@@ -194,6 +205,21 @@ impl Mesh {
         }
         next
     }
+}
+
+/// Whether `tree` seeks a parent, and is not being left.
+fn needs_parent(tree: &Tree) -> bool {
+    matches!(tree.state(), State::Seeking { .. }) && !tree.is_leaving()
+}
+
+/// Whether `tree` has a reason to search: for a parent, or for a rival publisher.
+fn seeks_peers(tree: &Tree) -> bool {
+    needs_parent(tree) || tree.state() == State::Origin
+}
+
+/// The earlier of `at` and a deadline that may be unset.
+fn earlier(deadline: Option<Instant>, at: Instant) -> Instant {
+    deadline.unwrap_or(at).min(at)
 }
 
 pub(in crate::mesh) fn has_digest(row: &Row) -> bool {
