@@ -9,7 +9,7 @@ use banyan_gossip::PeerId;
 
 use super::{
     NEAR_MIN,
-    survey::{Distance, Findings},
+    survey::{Distance, Findings, peers_at},
 };
 
 /// Maximum number of far peers that are remembered.
@@ -46,24 +46,36 @@ impl FarPeers {
         findings: &Findings,
         site: impl Fn(&PeerId) -> Option<&'a str>,
     ) {
-        let share_site = |one: &PeerId, other: &PeerId| site(one).zip(site(other)).map(|(one, other)| one == other);
-        let at = |distance| findings.iter().filter(move |(_, of)| of.distance == distance).map(|(peer, _)| peer);
-        let is_near = |peer: &PeerId| findings.get(peer).is_some_and(|of| of.distance == Distance::Near);
         self.0.retain(|peer, evidence| {
             // A full uplink delays some connections more than others, which looks like a link within one site.
-            let is_refuted = is_near(peer) && share_site(peer, &evidence.witness) == Some(true);
-            share_site(me, peer) == Some(false) && !is_refuted
+            let is_near = findings.get(peer).is_some_and(|of| of.distance == Distance::Near);
+            let is_refuted = is_near && share_site(&site, peer, &evidence.witness) == Some(true);
+            share_site(&site, me, peer) == Some(false) && !is_refuted
         });
-        let was_far = |peer: &PeerId| self.0.get(peer).is_some_and(|evidence| now >= evidence.at + RELOCATION_MIN);
-        let has_left_site = at(Distance::Far).filter(|peer| share_site(me, peer) == Some(true)).count() >= NEAR_MIN;
-        if has_left_site && at(Distance::Near).count() >= NEAR_MIN && at(Distance::Near).all(was_far) {
+        let has_left_site =
+            peers_at(findings, Distance::Far).filter(|peer| share_site(&site, me, peer) == Some(true)).count()
+                >= NEAR_MIN;
+        if has_left_site
+            && peers_at(findings, Distance::Near).count() >= NEAR_MIN
+            && peers_at(findings, Distance::Near).all(|peer| self.was_far(now, peer))
+        {
             self.0.clear();
         }
         let Some((&witness, _)) = findings.iter().min_by_key(|(_, of)| of.delay) else { return };
-        for peer in at(Distance::Far) {
+        for peer in peers_at(findings, Distance::Far) {
             if self.0.len() < FAR_MAX || self.contains(peer) {
                 self.0.insert(*peer, Evidence { at: now, witness });
             }
         }
     }
+
+    /// Whether `peer` was last found far so long ago that this node may have moved since.
+    fn was_far(&self, now: Instant, peer: &PeerId) -> bool {
+        self.0.get(peer).is_some_and(|evidence| now >= evidence.at + RELOCATION_MIN)
+    }
+}
+
+/// Whether two peers are in the same site; `None` if either site is unknown.
+fn share_site<'a>(site: impl Fn(&PeerId) -> Option<&'a str>, one: &PeerId, other: &PeerId) -> Option<bool> {
+    Some(site(one)? == site(other)?)
 }

@@ -9,7 +9,7 @@ use banyan_gossip::{PeerId, table::PeerTable};
 
 use super::{
     NEAR_MIN, Notice, Sites, SurveyResult,
-    survey::{Distance, Report, Survey, indicates_queue},
+    survey::{Distance, Report, Survey, indicates_queue, peers_at},
     vote::{self, Ballot},
 };
 use crate::mesh::{Links, extension::Extension, links::connector::Connector, trees::Trees};
@@ -41,6 +41,11 @@ pub(super) struct Context<'a> {
 }
 
 impl Context<'_> {
+    /// Whether `peer` is this node's child in any tree.
+    fn has_child(&self, peer: &PeerId) -> bool {
+        self.trees.values().any(|tree| tree.children().any(|(child, _)| child == *peer))
+    }
+
     /// The least round-trip time that any link to the site of `peer` has had.
     fn idle_rtt_to_site_of(&self, peer: &PeerId) -> Option<Duration> {
         let beside = self.links.iter().filter(|(other, _)| self.table.is_near(peer, other));
@@ -100,15 +105,24 @@ impl Sites {
         let watched = std::mem::take(&mut self.watched);
         peers.sort_by_key(|peer| !watched.contains(peer));
         // Peers already known to be far need no echo request. Measure only a few of each site, and this node's children.
-        let (table, mut sampled) = (cx.table, BTreeSet::new());
-        let is_known = |peer: &PeerId| self.far.contains(peer) && table.is_far(&cx.me, peer);
-        let is_child = |peer: &PeerId| cx.trees.values().any(|tree| tree.children().any(|(child, _)| child == *peer));
+        let table = cx.table;
+        let mut sampled = BTreeSet::new();
         let count = peers.len();
         // A node that only joins a survey needs a few far peers in all, to compare the others with.
         let has_others = matches!(reach, Reach::Joined(_)) && table.sites().count() > NEAR_MIN;
         let per_site = if has_others && self.learned.is_some() { 1 } else { NEAR_MIN };
-        let mut is_sampled = |peer: &PeerId| (0..per_site).any(|nth| sampled.insert((table.site(peer), nth)));
-        peers.retain(|peer| !is_known(peer) || is_sampled(peer) || is_child(peer));
+        peers.retain(|peer| {
+            let is_known_far = self.far.contains(peer) && table.is_far(&cx.me, peer);
+            if !is_known_far {
+                return true;
+            }
+            for nth in 0..per_site {
+                if sampled.insert((table.site(peer), nth)) {
+                    return true;
+                }
+            }
+            cx.has_child(peer)
+        });
         // A survey needs at least four nodes: two sites of two nodes each.
         if count >= 3 {
             self.survey = Some((Survey::new(cx.rng.u32(..), peers), reach));
@@ -119,7 +133,7 @@ impl Sites {
     pub(super) fn on_echo(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, round: u32, hops: u8) {
         let current = self.survey.as_ref().and_then(|(survey, _)| survey.floor());
         let recent = self.last.as_ref().filter(|last| now < last.ended + SURVEY_PAUSE.0).map(|last| last.floor);
-        let idle = cx.table.is_far(&cx.me, &from).then(|| cx.idle_rtt_to_site_of(&from)).flatten();
+        let idle = if cx.table.is_far(&cx.me, &from) { cx.idle_rtt_to_site_of(&from) } else { None };
         let [floor, idle] =
             [current.or(recent), idle].map(|time| time.map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)));
         self.actions.push(Action::Send(from, Extension::Echoed(round, floor, idle, None)));
@@ -149,7 +163,7 @@ impl Sites {
         if let Some((_, until)) = self.vote.take_if(|(at, _)| *at <= now) {
             // Jitter, so that neighbours do not swap their sites in step.
             let next = now + VOTE_INTERVAL.mul_f64(0.5 + cx.rng.f64());
-            self.vote = (next < until).then_some((next, until));
+            self.vote = if next < until { Some((next, until)) } else { None };
             self.vote(cx, now + VOTE_DURATION / 2 < until);
         }
     }
@@ -161,12 +175,7 @@ impl Sites {
         if let Some(late) = &late {
             self.late = Some((late.clone(), now));
         }
-        // A single late peer may just have a slow link. Count it only if it is far, since the link between the sites may then
-        // be the cause.
-        let is_sign = |late: Vec<PeerId>| {
-            late.len() >= 2 || late.iter().any(|peer| cx.table.is_far(&cx.me, peer) || self.is_voted_far(peer))
-        };
-        let hops = match (reach, late.map(is_sign)) {
+        let hops = match (reach, late.map(|late| self.is_sign_of_queue(cx, &late))) {
             (Reach::Screening, Some(true)) => return self.begin_survey(now, cx, Reach::Begun),
             (Reach::Screening, Some(false)) => {
                 self.screened_at = Some(now);
@@ -181,23 +190,31 @@ impl Sites {
         self.survey = Some((survey, reach));
     }
 
+    /// Whether the `late` peers point to a queue between sites.
+    /// A single late peer may just have a slow link. Count it only if it is far, since the link between the sites may then
+    /// be the cause.
+    fn is_sign_of_queue(&self, cx: &Context<'_>, late: &[PeerId]) -> bool {
+        late.len() >= 2 || late.iter().any(|peer| cx.table.is_far(&cx.me, peer) || self.is_voted_far(peer))
+    }
+
     fn end_survey(&mut self, now: Instant, cx: &mut Context<'_>, survey: &Survey) {
-        let (findings, floor) = (survey.findings(now), survey.floor().unwrap_or_default());
+        let findings = survey.findings(now);
+        let floor = survey.floor().unwrap_or_default();
         // If all paths to this node's peers cross one saturated link, even the least round-trip time includes that
         // link's queue.
         let is_cut_off = survey.median_floor().is_some_and(|usual| indicates_queue(floor, usual));
-        let at = |distance| findings.iter().filter(move |(_, of)| of.distance == distance).map(|(peer, _)| *peer);
         self.far.update(now, &cx.me, &findings, |peer| cx.table.site(peer));
-        let has_far = at(Distance::Far).next().is_some();
-        let lacks_near =
-            is_cut_off || has_far && at(Distance::Near).filter(|peer| !self.far.contains(peer)).count() < NEAR_MIN;
+        let has_far = peers_at(&findings, Distance::Far).next().is_some();
+        let lacks_near = is_cut_off
+            || has_far
+                && peers_at(&findings, Distance::Near).filter(|peer| !self.far.contains(peer)).count() < NEAR_MIN;
         if has_far || self.has_been_idle_for(now, 2 * BACKOFF_RESET_AFTER) {
             self.join_pause.reset();
         }
         if !has_far {
             self.join_pause.fail();
         }
-        self.vote = (has_far && self.learns).then_some((now, now + VOTE_DURATION));
+        self.vote = if has_far && self.learns { Some((now, now + VOTE_DURATION)) } else { None };
         self.last = Some(SurveyResult { ended: now, floor, findings });
         if lacks_near {
             self.dial_for_survey(cx);
@@ -209,16 +226,15 @@ impl Sites {
         let table = cx.table;
         let Some(SurveyResult { findings, .. }) = &self.last else { return };
         let peers: BTreeSet<&PeerId> = findings.keys().chain(self.far.iter()).collect();
-        let ballot = |peer: &PeerId| Ballot {
-            peer: *peer,
-            site: table.site(peer),
-            site_size: table.site_members(peer).map_or(0, |members| members.len()),
-            distance: match findings.get(peer) {
+        let mut ballots = Vec::new();
+        for peer in peers {
+            let distance = match findings.get(peer) {
                 Some(finding) if !self.far.contains(peer) => finding.distance,
                 _ => Distance::Far,
-            },
-        };
-        let ballots: Vec<Ballot<'_>> = peers.into_iter().map(ballot).collect();
+            };
+            let site_size = table.site_members(peer).map_or(0, |members| members.len());
+            ballots.push(Ballot { peer: *peer, site: table.site(peer), site_size, distance });
+        }
         let chosen = vote::choose(cx.me, self.own(), &ballots, may_found);
         if let Some(site) = chosen {
             self.notify(Notice::SiteLearned(site.clone()));
@@ -229,7 +245,8 @@ impl Sites {
 
     /// Dials peers that may be near: a member of each site to which there is no link, then random ones.
     fn dial_for_survey(&mut self, cx: &mut Context<'_>) {
-        let (table, links) = (cx.table, cx.links);
+        let table = cx.table;
+        let links = cx.links;
         let unlinked = table.sites().filter(|(_, members)| members.iter().all(|peer| links.link(peer).is_none()));
         let mut peers: Vec<PeerId> =
             unlinked.take(SURVEY_DIALS).filter_map(|(_, of)| cx.rng.choice(of).copied()).collect();

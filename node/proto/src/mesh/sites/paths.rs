@@ -60,10 +60,10 @@ impl SurveyResult {
         is_beside: impl Fn(&PeerId) -> bool,
         least_rtt: impl Fn(&PeerId) -> Option<Duration>,
     ) -> Option<bool> {
-        let beside = || self.findings.iter().filter(|(other, _)| is_beside(other));
-        let (peer, finding) = self.findings.get_key_value(peer).or_else(|| beside().next())?;
+        let beside = self.findings.iter().filter(|(other, _)| is_beside(other));
+        let (peer, finding) = self.findings.get_key_value(peer).or_else(|| beside.clone().next())?;
         // A link that was opened while the queue stood has never seen the idle path. Other links between the two sites may have.
-        let same_path = beside().filter(|(_, of)| of.distance != Distance::Near).chain([(peer, finding)]);
+        let same_path = beside.filter(|(_, of)| of.distance != Distance::Near).chain([(peer, finding)]);
         let idle = same_path.flat_map(|(other, of)| [least_rtt(other), of.idle_rtt]).flatten().min()?;
         // Between busy hosts no peer counts as far, although the delay shows the queue.
         let at_peer = if finding.distance == Distance::Far { Duration::ZERO } else { finding.floor };

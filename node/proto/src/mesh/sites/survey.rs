@@ -120,7 +120,10 @@ impl Survey {
     /// Begins the next round. Returns its number and its peers; `None` after the last round. The peers are in random order,
     /// because a busy machine answers the last echo last.
     pub(super) fn next_round(&mut self, now: Instant, rng: &mut fastrand::Rng) -> Option<(u32, Vec<PeerId>)> {
-        let round = (self.sent.len() < ROUNDS).then(|| self.first_round.wrapping_add(self.sent.len() as u32))?;
+        if self.sent.len() >= ROUNDS {
+            return None;
+        }
+        let round = self.first_round.wrapping_add(self.sent.len() as u32);
         self.sent.push(now);
         self.window_part = rng.f64();
         let mut peers: Vec<PeerId> = self.peers.keys().copied().collect();
@@ -152,40 +155,49 @@ impl Survey {
 
     /// A peer's delay behind the quickest peer in each round. An unanswered echo counts as answered at `now`.
     fn delays(&self, now: Instant, answers: &Answers) -> Vec<Duration> {
-        let delay = |(round, sent): (usize, &Instant)| {
+        let mut delays = Vec::new();
+        for (round, sent) in self.sent.iter().enumerate() {
+            let Some(least) = self.least_rtt(round) else { continue };
             let rtt = answers.rtts[round].unwrap_or(now.saturating_duration_since(*sent));
-            Some(rtt.saturating_sub(self.least_rtt(round)?))
-        };
-        self.sent.iter().enumerate().filter_map(delay).collect()
+            delays.push(rtt.saturating_sub(least));
+        }
+        delays
     }
 
     /// Whether a peer answers clearly later than the quickest one, by the rounds so far.
     pub(super) fn is_late(&self, peer: &PeerId) -> bool {
-        let least = self.peers.get(peer).map(|answers| answers.rtts.iter().flatten().min());
-        least.zip(self.floor()).is_some_and(|(least, floor)| least.is_none_or(|least| indicates_queue(*least, floor)))
+        let Some(answers) = self.peers.get(peer) else { return false };
+        let Some(floor) = self.floor() else { return false };
+        match answers.rtts.iter().flatten().min() {
+            Some(least) => indicates_queue(*least, floor),
+            None => true,
+        }
     }
 
     /// The peers that have answered each round clearly later than the quickest peer; `None` while there are too few rounds.
     /// A queue at this node's own link delays all answers alike, and makes no peer late.
     pub(super) fn late_peers(&self, now: Instant) -> Option<Vec<PeerId>> {
+        if self.sent.len() < ROUNDS_FOR_SIGN {
+            return None;
+        }
         let floor = self.floor().unwrap_or_default();
-        let least = |answers: &Answers| self.delays(now, answers).into_iter().min();
-        let is_late = |answers: &Answers| least(answers).is_some_and(|delay| indicates_queue(delay, floor));
-        let late = self.peers.iter().filter(|(_, answers)| is_late(answers)).map(|(peer, _)| *peer);
-        (self.sent.len() >= ROUNDS_FOR_SIGN).then(|| late.collect())
+        let mut late = Vec::new();
+        for (peer, answers) in &self.peers {
+            if let Some(least) = self.delays(now, answers).into_iter().min()
+                && indicates_queue(least, floor)
+            {
+                late.push(*peer);
+            }
+        }
+        Some(late)
     }
 
     /// The result for each peer that has reported its least round-trip time.
     pub(super) fn findings(&self, now: Instant) -> Findings {
         let own = self.floor().unwrap_or_default();
         let usual = self.median_floor().unwrap_or_default();
-        let finding = |answers: &Answers| {
-            let Report { floor, idle_rtt } = answers.report;
-            let (delay, floor) = quantile(self.delays(now, answers), 4).zip(floor)?;
-            Some(Finding { distance: Distance::Unclear, delay, floor, idle_rtt })
-        };
         let mut findings: Findings =
-            self.peers.iter().filter_map(|(peer, answers)| Some((*peer, finding(answers)?))).collect();
+            self.peers.iter().filter_map(|(peer, answers)| Some((*peer, self.finding(now, answers)?))).collect();
         let noise = noise_max(findings.values().map(|finding| finding.delay).collect(), usual);
         for Finding { distance, delay, floor, .. } in findings.values_mut() {
             if *delay > noise.max(FAR_FACTOR * *floor + own / 2 + MARGIN) {
@@ -201,6 +213,18 @@ impl Survey {
         }
         findings
     }
+
+    /// The measurements of one peer, with its distance still undecided.
+    fn finding(&self, now: Instant, answers: &Answers) -> Option<Finding> {
+        let Report { floor, idle_rtt } = answers.report;
+        let (delay, floor) = quantile(self.delays(now, answers), 4).zip(floor)?;
+        Some(Finding { distance: Distance::Unclear, delay, floor, idle_rtt })
+    }
+}
+
+/// The peers that a survey has found at `distance`.
+pub(super) fn peers_at(findings: &Findings, distance: Distance) -> impl Iterator<Item = &PeerId> {
+    findings.iter().filter(move |(_, of)| of.distance == distance).map(|(peer, _)| peer)
 }
 
 /// The greatest of `delays` that noise may explain; `usual` is the median floor. A gap counts if two peers lie on each side.

@@ -48,28 +48,35 @@ pub(super) fn choose(me: PeerId, own: Option<&str>, ballots: &[Ballot<'_>], may_
             Distance::Unclear => 0,
         };
     }
-    let at = |distance| ballots.iter().filter(move |ballot| ballot.distance == distance).map(|ballot| ballot.peer);
-    let near: BTreeSet<PeerId> = at(Distance::Near).collect();
-    let is_refuted = own.is_none_or(|own| scores[own] <= 0) && at(Distance::Far).count() >= FAR_MIN;
+    let near: BTreeSet<PeerId> = peers_at(ballots, Distance::Near).collect();
+    let is_refuted = own.is_none_or(|own| scores[own] <= 0) && peers_at(ballots, Distance::Far).count() >= FAR_MIN;
     // A declared site may mark a link that is costly but not saturated. So a node leaves its declared site only if the vote
     // goes against that site, and only for a site that at least two peers support.
-    let is_open = |site: &str, score| {
-        if base(site) == own.map_or("", base) { score > 0 } else { is_refuted && score > WEIGHT_FOR }
-    };
-    let open = scores.iter().filter(|(site, score)| is_open(site, **score));
+    let open = scores.iter().filter(|(site, score)| {
+        if base(site) == own.map_or("", base) { **score > 0 } else { is_refuted && **score > WEIGHT_FOR }
+    });
     // Each node has measured only some peers, so the two parts of a split site may tie. The smaller part must then give way.
-    let size = |site: &str| ballots.iter().find(|ballot| ballot.site == Some(site)).map(|ballot| ballot.site_size);
-    let chosen = match open.min_by_key(|(site, score)| (Reverse((**score, size(site))), **site)) {
+    let chosen = match open.min_by_key(|(site, score)| (Reverse((**score, site_size(ballots, site))), **site)) {
         Some((site, _)) => (*site).to_owned(),
         None if is_refuted && may_found => new_site_name(own.unwrap_or_default(), me.min(*near.first()?)),
         None => return None,
     };
-    (own != Some(&chosen)).then_some(chosen)
+    if own == Some(&chosen) { None } else { Some(chosen) }
+}
+
+/// The peers whose ballots say `distance`.
+fn peers_at(ballots: &[Ballot<'_>], distance: Distance) -> impl Iterator<Item = PeerId> {
+    ballots.iter().filter(move |ballot| ballot.distance == distance).map(|ballot| ballot.peer)
+}
+
+/// The number of members of `site`, if a ballot comes from there.
+fn site_size(ballots: &[Ballot<'_>], site: &str) -> Option<usize> {
+    ballots.iter().find(|ballot| ballot.site == Some(site)).map(|ballot| ballot.site_size)
 }
 
 /// Names a new site that splits off `former`. Nodes with the same `least` (smallest near peer id) get the same name.
 fn new_site_name(former: &str, least: PeerId) -> String {
     let tag = blake3::keyed_hash(least.key_bytes(), former.as_bytes()).to_hex();
-    let base = Some(base(former)).filter(|base| base.len() + TAG_BYTES <= SITE_BYTES_MAX).unwrap_or_default();
+    let base = if base(former).len() + TAG_BYTES <= SITE_BYTES_MAX { base(former) } else { "" };
     format!("{base}~{}", &tag[..TAG_BYTES - 1])
 }
