@@ -38,16 +38,20 @@ impl BacklogMeter {
         self.0.take_if(|backlog| sample.is_none() || now > backlog.last_seen + BACKLOG_FOR);
         let (sent, is_behind) = sample?;
         let Some(backlog) = &mut self.0 else {
-            self.0 = is_behind.then(|| Backlog::new(now));
+            self.0 = if is_behind { Some(Backlog::new(now)) } else { None };
             return None;
         };
         backlog.sent += sent;
         let interval = now.saturating_duration_since(std::mem::replace(&mut backlog.sampled_at, now));
         if is_behind {
             // A much longer interval is a stall of this node, and says nothing about the link.
-            (backlog.last_seen, backlog.stood) = (now, backlog.stood + interval.min(2 * SAMPLE_EVERY));
+            backlog.last_seen = now;
+            backlog.stood += interval.min(2 * SAMPLE_EVERY);
         }
-        let ended = (backlog.stood >= BACKLOG_FOR).then(|| std::mem::replace(backlog, Backlog::new(now)))?;
+        if backlog.stood < BACKLOG_FOR {
+            return None;
+        }
+        let ended = std::mem::replace(backlog, Backlog::new(now));
         Some((ended.sent as f64 / now.duration_since(ended.first_seen).as_secs_f64()) as u64)
     }
 }

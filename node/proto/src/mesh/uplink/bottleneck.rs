@@ -62,12 +62,15 @@ impl Uplink {
     ///
     /// The paced children of such a node do not lag, because the unpaced track gives way. So the gauge finds no full uplink.
     pub(super) fn watch_backlog(&mut self, now: Instant, cx: &Context<'_>, traffic: &Traffic, could_shed: bool) {
-        let probed = self.capacity.estimate().filter(|estimate| could_shed && estimate.source == Source::Probed);
-        // The link of a far child, or of one that prefers to be a leaf, is the more likely cause of that child's backlog.
-        let blames_uplink =
-            |flow: &Flow| !flow.behind.is_zero() && !cx.paths.is_far(&flow.child) && !prefers_leaf(cx, &flow.child);
-        let sample = probed.map(|_| (self.gauge.last_sent(), cx.unpaced_flows(traffic).any(blames_uplink)));
-        if let Some((sent, probed)) = self.backlog.note(now, sample).zip(probed)
+        let probed = match self.capacity.estimate() {
+            Some(estimate) if could_shed && estimate.source == Source::Probed => estimate,
+            _ => {
+                self.backlog.note(now, None);
+                return;
+            }
+        };
+        let is_behind = cx.unpaced_flows(traffic).any(|flow| blames_uplink(cx, flow));
+        if let Some(sent) = self.backlog.note(now, Some((self.gauge.last_sent(), is_behind)))
             && may_fill(sent, probed.rate)
         {
             self.update_estimate(now, sent, Source::Saturated);
@@ -118,15 +121,28 @@ impl Uplink {
 
     /// Whether other nodes could relay better than this one with its `uplink`. Among equal relays a move gains nothing.
     fn gains_as_leaf(&self, now: Instant, cx: &Context<'_>, tracks: &[TrackName], uplink: u64) -> bool {
-        let (mut published, mut relayed) = (0.0, 0.0);
+        let mut published = 0.0;
+        let mut relayed = 0.0;
         for ((_, tree), of) in cx.trees.of(tracks).zip(self.uses(now, cx, tracks)) {
             let sum = if tree.state() == State::Origin { &mut published } else { &mut relayed };
             *sum += of.takes() as f64 + of.unpaced as f64;
         }
-        let counts = |part: f64| part >= PART_MIN * (published + relayed);
-        let is_narrow = || shape::usual_uplink(cx.table.iter_live()).is_some_and(|usual| uplink <= usual / 2);
-        counts(relayed) && (counts(published) || is_narrow())
+        let least = PART_MIN * (published + relayed);
+        if relayed < least {
+            return false;
+        }
+        if published >= least {
+            return true;
+        }
+        // A node that publishes little gains only if its uplink is narrow.
+        shape::usual_uplink(cx.table.iter_live()).is_some_and(|usual| uplink <= usual / 2)
     }
+}
+
+/// Whether `flow` has a backlog that this node's uplink may cause. The link of a far child, or of one that prefers to be a
+/// leaf, is the more likely cause of that child's backlog.
+fn blames_uplink(cx: &Context<'_>, flow: &Flow) -> bool {
+    !flow.behind.is_zero() && !cx.paths.is_far(&flow.child) && !prefers_leaf(cx, &flow.child)
 }
 
 /// Whether a child prefers to be a leaf. This node's uplink then decides whether it can feed that child beside the chain.

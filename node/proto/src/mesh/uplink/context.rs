@@ -43,7 +43,7 @@ impl Context<'_> {
 
     /// The mode of the publication that `tree` follows.
     pub(super) fn mode(&self, tree: &Tree) -> Option<Mode> {
-        tree.source().map(|_| signed_terms(self.deed(tree)).mode)
+        if tree.source().is_some() { Some(signed_terms(self.deed(tree)).mode) } else { None }
     }
 
     /// Whether `child` is shed, and gets nothing while a sibling lags.
@@ -53,10 +53,15 @@ impl Context<'_> {
 
     /// The flows of unpaced tracks. A chain that is being rebuilt is left out, because its children are expected to lag.
     pub(super) fn unpaced_flows<'t>(&self, traffic: &'t Traffic) -> impl Iterator<Item = &'t Flow> {
-        let counts = |tree: &Tree| tree.load().takes_all() && !tree.is_calling();
-        let unpaced = traffic.tracks.iter().filter(move |carried| self.trees.get(&carried.track).is_some_and(counts));
+        let unpaced =
+            traffic.tracks.iter().filter(move |carried| self.trees.get(&carried.track).is_some_and(is_unpaced));
         unpaced.flat_map(|carried| &carried.flows)
     }
+}
+
+/// Whether the track takes all bandwidth, and its tree is not being laid out.
+fn is_unpaced(tree: &Tree) -> bool {
+    tree.load().takes_all() && !tree.is_calling()
 }
 
 /// What the node must do after a step.

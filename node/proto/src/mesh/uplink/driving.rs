@@ -36,7 +36,10 @@ impl Mesh {
     /// The linked peers from which to borrow stripes of `track`: its lenders, and the parent as a fallback.
     #[must_use]
     pub fn lenders(&self, track: &TrackName) -> Vec<PeerId> {
-        let Some(tree) = self.trees.get(track).filter(|tree| !tree.lenders().is_empty()) else { return Vec::new() };
+        let Some(tree) = self.trees.get(track) else { return Vec::new() };
+        if tree.lenders().is_empty() {
+            return Vec::new();
+        }
         tree.lenders().iter().copied().chain(tree.parent()).filter(|peer| self.links.link(peer).is_some()).collect()
     }
 
@@ -95,10 +98,9 @@ impl Mesh {
         for track in &tracks {
             self.shape_tree(now, track);
         }
-        let staying = |mesh: &Self| mesh.trees.of(&tracks).map(|(_, tree)| usize::from(tree.staying())).sum::<usize>();
-        let before = staying(self);
+        let before = self.staying_children(&tracks);
         let is_cut = self.step_uplink(now, |uplink, cx| uplink.fit_trees(now, cx, &tracks));
-        let moved = before.saturating_sub(staying(self));
+        let moved = before.saturating_sub(self.staying_children(&tracks));
         if is_cut
             && moved > 0
             && let Some(carries) = self.uplink()
@@ -110,6 +112,11 @@ impl Mesh {
             self.step_uplink(now, |uplink, cx| uplink.widen_trees(now, cx, &tracks, &awaited));
         }
         self.step_uplink(now, |uplink, cx| uplink.warn_of_overload(now, cx));
+    }
+
+    /// The number of children on `tracks` that are not being sent away.
+    fn staying_children(&self, tracks: &[TrackName]) -> usize {
+        self.trees.of(tracks).map(|(_, tree)| usize::from(tree.staying())).sum()
     }
 
     pub(in crate::mesh) fn on_probed(&mut self, now: Instant, from: PeerId, answer: &Probed) {
@@ -140,7 +147,10 @@ impl Mesh {
     /// stripes must wait for those rows: their shape depends on the number of members.
     fn shape_tree(&mut self, now: Instant, track: &TrackName) {
         let Some((load, mode)) = self.step_uplink(now, |uplink, cx| {
-            let tree = cx.trees.get(track).filter(|tree| tree.state() == State::Origin)?;
+            let tree = cx.trees.get(track)?;
+            if tree.state() != State::Origin {
+                return None;
+            }
             Some((uplink.load_of(now, cx, tree)?, cx.mode(tree)))
         }) else {
             return;
@@ -157,9 +167,12 @@ impl Mesh {
     /// Runs a step of [`Uplink`], and carries out its actions.
     fn step_uplink<T>(&mut self, now: Instant, step: impl FnOnce(&mut Uplink, &mut Context<'_>) -> T) -> T {
         let Self { me, config, gossip, links, trees, deeds, slots, sites, rng, uplink, .. } = self;
-        let (me, table, before) = (*me, gossip.table(), uplink.findings());
+        let me = *me;
+        let table = gossip.table();
+        let before = uplink.findings();
         let paths = Paths::new(me, table, links, sites);
-        let (may_relay, max_depth) = (slots.capacity() > 0, config.tree.max_depth);
+        let may_relay = slots.capacity() > 0;
+        let max_depth = config.tree.max_depth;
         let result = step(uplink, &mut Context { me, table, links, paths, trees, deeds, may_relay, max_depth, rng });
         self.row_changed |= self.uplink.findings() != before;
         for action in std::mem::take(&mut self.uplink.actions) {

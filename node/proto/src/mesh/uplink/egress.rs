@@ -69,20 +69,24 @@ impl Egress {
 /// Whether the paths to the sites other than that of `child` have a queue too. These paths share only this site's link, so
 /// the queue is not in the link of the child's site. A survey cannot see the link of a node that is alone in its site.
 fn queues_to_third_sites(cx: &Context<'_>, child: &PeerId) -> bool {
-    let is_alone = |peer: &PeerId| cx.table.site_members(peer).is_some_and(|members| members.len() == 1);
     let third: Vec<PeerId> =
         cx.linked().filter(|peer| cx.table.is_far(&cx.me, peer) && cx.table.is_far(child, peer)).collect();
     // Each site has one vote: a large site may have a queue in its own link.
     let mut votes: BTreeMap<Option<&str>, i32> = BTreeMap::new();
     for (peer, queues) in third.iter().filter_map(|peer| Some((peer, cx.paths.has_queue(peer)?))) {
         // A lone host that has joined under load takes the queue for distance, and has no neighbour to correct that.
-        if !queues && is_alone(peer) && cx.paths.is_found_far(peer) {
+        if !queues && is_alone(cx, peer) && cx.paths.is_found_far(peer) {
             continue;
         }
         *votes.entry(cx.table.site(peer)).or_default() += if queues { 1 } else { -1 };
     }
     let most_queue = 4 * votes.values().filter(|vote| **vote > 0).count() > 3 * votes.len();
-    !third.is_empty() && (most_queue || is_alone(&cx.me))
+    !third.is_empty() && (most_queue || is_alone(cx, &cx.me))
+}
+
+/// Whether `peer` is the only member of its site.
+fn is_alone(cx: &Context<'_>, peer: &PeerId) -> bool {
+    cx.table.site_members(peer).is_some_and(|members| members.len() == 1)
 }
 
 #[cfg(test)]

@@ -83,24 +83,22 @@ impl Capacity {
 
     /// Records a measurement. Returns whether it replaced the estimate.
     pub(super) fn update(&mut self, now: Instant, rate: u64, source: Source) -> bool {
-        let exceeds = |factor: f64| self.estimate.map(|known| rate as f64 > factor * known.rate as f64);
-        // A probe beside tracks can measure twice the link. A fall to a third, or far below past traffic, is a bad moment.
-        let is_plausible = |known: u64| rate > known / 3 && self.peak as f64 <= TRAFFIC_RAISE_FACTOR * rate as f64;
         let corrects_probe =
-            self.estimate.is_some_and(|known| known.source == Source::Probed && is_plausible(known.rate));
+            self.estimate.is_some_and(|known| known.source == Source::Probed && self.is_plausible(rate, known.rate));
         let is_taken = match source {
             Source::Configured => true,
             _ if self.is_configured() => false,
             Source::Saturated => true,
-            Source::Carried => exceeds(TRAFFIC_RAISE_FACTOR) == Some(true),
-            Source::Probed => rate > 0 && exceeds(PROBE_RAISE_FACTOR) != Some(false),
-            Source::Idle => corrects_probe || exceeds(TRAFFIC_RAISE_FACTOR) == Some(true),
+            Source::Carried => self.exceeds(rate, TRAFFIC_RAISE_FACTOR) == Some(true),
+            Source::Probed => rate > 0 && self.exceeds(rate, PROBE_RAISE_FACTOR) != Some(false),
+            Source::Idle => corrects_probe || self.exceeds(rate, TRAFFIC_RAISE_FACTOR) == Some(true),
         };
         if !source.is_probe() {
             self.peak = self.peak.max(rate);
         }
         if is_taken {
-            (self.estimate, self.agreeing_probes) = (Some(Estimate { rate, source, at: now }), 0);
+            self.estimate = Some(Estimate { rate, source, at: now });
+            self.agreeing_probes = 0;
             if !self.is_below_peak() {
                 self.retry.reset();
             }
@@ -117,6 +115,17 @@ impl Capacity {
         is_taken
     }
 
+    /// Whether `rate` is more than `factor` times the estimate; `None` without an estimate.
+    fn exceeds(&self, rate: u64, factor: f64) -> Option<bool> {
+        self.estimate.map(|known| rate as f64 > factor * known.rate as f64)
+    }
+
+    /// Whether `rate` may correct the probed estimate `known`.
+    /// A probe beside tracks can measure twice the link. A fall to a third, or far below past traffic, is a bad moment.
+    fn is_plausible(&self, rate: u64, known: u64) -> bool {
+        rate > known / 3 && self.peak as f64 <= TRAFFIC_RAISE_FACTOR * rate as f64
+    }
+
     /// Whether the estimate is doubtful: the uplink has carried much more.
     fn is_below_peak(&self) -> bool {
         self.rate().is_some_and(|rate| self.peak as f64 > PROBE_RAISE_FACTOR * rate as f64)
@@ -131,8 +140,11 @@ impl Capacity {
 
     /// Whether a probe is due while a track needs the estimate.
     pub(super) fn is_due(&self, now: Instant) -> bool {
-        let is_doubted = |known: Estimate| self.is_below_peak() && now >= known.at + self.retry.wait();
-        !self.is_configured() && self.estimate.is_none_or(is_doubted)
+        if self.is_configured() {
+            return false;
+        }
+        let Some(known) = self.estimate else { return true };
+        self.is_below_peak() && now >= known.at + self.retry.wait()
     }
 
     /// The rate that a probe should test for; `None` if there is no estimate.

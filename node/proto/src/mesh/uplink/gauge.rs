@@ -125,7 +125,9 @@ impl Gauge {
         heard: impl Fn(&PeerId) -> Instant,
     ) {
         let since = std::mem::replace(&mut self.sampled_at, now);
-        let (mut meters, mut lags, mut bytes) = (BTreeMap::new(), BTreeMap::new(), traffic.packages);
+        let mut meters = BTreeMap::new();
+        let mut lags = BTreeMap::new();
+        let mut bytes = traffic.packages;
         let mut unpaced = 0;
         for carried in &traffic.tracks {
             let (track, mut meter) = self
@@ -153,7 +155,8 @@ impl Gauge {
                 lags.insert(key, lag);
             }
         }
-        (self.meters, self.lags) = (meters, lags);
+        self.meters = meters;
+        self.lags = lags;
         self.out.push(now, since, bytes + unpaced);
         self.unpaced.push(now, now, unpaced);
         self.arrived.push(now, since, traffic.tracks.iter().map(|carried| carried.arrived).sum());
@@ -166,7 +169,7 @@ impl Gauge {
         let (lagging, children) = self.count_lagging(|lag| !lag.is_far);
         let one_in = if self.full_since.is_some() { 3 } else { 2 };
         let is_full = lagging >= 2 && 4 * lagging >= 3 * children || lagging >= 4 && one_in * lagging >= children;
-        self.full_since = is_full.then(|| self.full_since.unwrap_or(now));
+        self.full_since = if is_full { Some(self.full_since.unwrap_or(now)) } else { None };
     }
 
     /// Whether the recent traffic, in and out, is below a tenth of `rate`: too little to distort a probe that has measured `rate`.
@@ -234,26 +237,27 @@ impl Gauge {
         // An only child is not blamed without a probe: no sibling shows that the uplink works.
         let has_room = room == Room::Found(true) || room != Room::Probing && self.count_lagging(|_| true).1 > 1;
         let slow = self.lags.iter().filter(|(_, lag)| lag.has_lasted(now, SLOW_AFTER));
-        let path = |((track, child), lag): (&(TrackName, PeerId), &Lag)| SlowPath {
-            track: track.clone(),
-            child: *child,
-            is_far: lag.is_far,
-            rate: lag.rate(),
-            lasted: lag.since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since)),
-        };
-        let paths: Vec<SlowPath> = slow.map(path).collect();
+        let paths: Vec<SlowPath> = slow
+            .map(|((track, child), lag)| SlowPath {
+                track: track.clone(),
+                child: *child,
+                is_far: lag.is_far,
+                rate: lag.rate(),
+                lasted: lag.since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since)),
+            })
+            .collect();
         if has_room && !paths.is_empty() { Verdict::SlowPaths(paths) } else { Verdict::Clear }
     }
 
     /// The measurements for a probe of spare bandwidth; `None` unless such a probe should begin or continue. A probe continues
     /// while any child is late, because on a full uplink children starve and catch up by turns.
     fn laggards(&self, now: Instant, room: Room) -> Option<Laggards> {
-        let is_due = |lag: &Lag| match room {
-            Room::Unknown => lag.has_lasted(now, PROBE_AFTER),
-            Room::Probing => lag.is_late(),
+        let is_due = match room {
+            Room::Unknown => self.lags.values().any(|lag| lag.has_lasted(now, PROBE_AFTER)),
+            Room::Probing => self.lags.values().any(Lag::is_late),
             Room::Found(_) => false,
         };
-        if !self.lags.values().any(is_due) {
+        if !is_due {
             return None;
         }
         let (late, others): (Vec<_>, Vec<_>) = self.lags.iter().partition(|(_, lag)| lag.is_late());
@@ -261,12 +265,15 @@ impl Gauge {
         let late: BTreeSet<PeerId> = late.into_iter().map(|((_, child), _)| *child).collect();
         let in_time: BTreeSet<PeerId> = others.into_iter().map(|((_, child), _)| *child).collect();
         let in_time = in_time.difference(&late).copied().collect();
-        Some(Laggards { out: self.carried(now), each, late, in_time }).filter(|laggards| laggards.out > 0)
+        let out = self.carried(now);
+        if out > 0 { Some(Laggards { out, each, late, in_time }) } else { None }
     }
 
     /// Records a *cut*: the uplink was found full, and children are shed. The remaining children need time to catch up, so
     /// their lag timers begin anew.
     pub(super) fn on_cut(&mut self) {
-        self.lags.values_mut().for_each(|lag| lag.since = None);
+        for lag in self.lags.values_mut() {
+            lag.since = None;
+        }
     }
 }

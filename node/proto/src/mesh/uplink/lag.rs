@@ -48,7 +48,8 @@ impl Lag {
         let took_bytes_at = *self.took_bytes_at.get_or_insert(now);
         // A running child that gets nothing pings its parent. So this child's process stands still, and no link is the limit.
         if now > took_bytes_at.max(heard) + PAUSED_AFTER {
-            (self.behind, self.since) = (Recent::default(), None);
+            self.behind = Recent::default();
+            self.since = None;
             return 0;
         }
         let buffered = flow.bytes.min(BUFFER_BYTES - self.buffered);
@@ -61,7 +62,7 @@ impl Lag {
         let is_at_end = flow.reach.is_some_and(|reach| flow.behind >= reach.mul_f64(RING_END));
         let is_stuck = is_at_end && (need == 0 || self.rate() <= need);
         let lags = flow.behind >= LATE && (is_stuck || flow.behind + CATCH_UP_MIN > before);
-        self.since = lags.then(|| self.since.unwrap_or(now));
+        self.since = if lags { Some(self.since.unwrap_or(now)) } else { None };
         bytes
     }
 

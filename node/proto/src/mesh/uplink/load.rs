@@ -20,28 +20,34 @@ impl Uplink {
 
     /// The load of a track that this node publishes.
     pub(super) fn load_of(&self, now: Instant, cx: &Context<'_>, tree: &Tree) -> Option<Load> {
-        let (meter, before) = (self.gauge.meter(tree.track())?, tree.load());
-        let followers = |load: &Load| Followers::of(cx.table, tree, load, cx.max_depth);
-        let striped = |lenders| Stripes { lenders, live: cx.mode(tree) == Some(Mode::Live), ..Stripes::default() };
+        let meter = self.gauge.meter(tree.track())?;
+        let before = tree.load();
         let lenders = tree.lenders_of_forks();
         if meter.is_unpaced {
-            let (children, lenders) = followers(&Load::default()).unpaced_shape(lenders);
-            return Some(Load { children_max: Some(children), stripes: lenders.map(striped), ..Load::default() });
+            let (children, lenders) =
+                Followers::of(cx.table, tree, &Load::default(), cx.max_depth).unpaced_shape(lenders);
+            return Some(Load { children_max: Some(children), stripes: stripes(cx, tree, lenders), ..Load::default() });
         }
         let Some(rate) = meter.rate() else {
             // The first objects looked light, and more have come.
             let is_new = cx.deed(tree).and_then(|deed| deed.age(now)).is_some_and(|age| age < Duration::from_secs(1));
-            return (is_new && before.is_light()).then(Load::default);
+            return if is_new && before.is_light() { Some(Load::default()) } else { None };
         };
         let load = Load { rate: if is_news(rate, before.rate) { rate } else { before.rate }, ..Load::default() };
+        let Some(own) = self.capacity.rate() else { return Some(load) };
         // Most tracks are too light for stripes; skip counting their followers.
-        let own = self.capacity.rate().filter(|own| load.rate > own / u64::from(CAPACITY_CEILING));
-        let lenders = own.and_then(|own| {
-            let followers = followers(&load);
-            followers.lenders(load.rate, followers.uplink.unwrap_or(own), lenders)
-        });
-        Some(Load { stripes: lenders.map(striped), ..load })
+        if load.rate <= own / u64::from(CAPACITY_CEILING) {
+            return Some(load);
+        }
+        let followers = Followers::of(cx.table, tree, &load, cx.max_depth);
+        let lenders = followers.lenders(load.rate, followers.uplink.unwrap_or(own), lenders);
+        Some(Load { stripes: stripes(cx, tree, lenders), ..load })
     }
+}
+
+/// The stripes of `tree` with that many lenders, or none.
+fn stripes(cx: &Context<'_>, tree: &Tree, lenders: Option<u8>) -> Option<Stripes> {
+    Some(Stripes { lenders: lenders?, live: cx.mode(tree) == Some(Mode::Live), ..Stripes::default() })
 }
 
 /// Whether a track's `rate` differs enough from the `announced` one.

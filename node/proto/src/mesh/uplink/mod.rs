@@ -43,7 +43,7 @@ use std::{
 
 use backlog::BacklogMeter;
 use banyan_gossip::{PeerId, TrackName, unstable::RowExtension};
-use banyan_tree::{Input, State, Tree, unstable::LIGHT_BYTES_PER_S};
+use banyan_tree::{Input, State, unstable::LIGHT_BYTES_PER_S};
 use bottleneck::Bottleneck;
 use context::{Action, Context};
 use egress::Egress;
@@ -121,22 +121,19 @@ pub(super) struct Uplink {
 
 impl Uplink {
     pub(super) fn new(now: Instant) -> Self {
-        let (widening, capacity, prober, final_probe, warnings, egress, backlog, last_fits, actions) =
-            Default::default();
-        let (gauge, shares, bottleneck) = (Gauge::new(now), Shares::new(now), Bottleneck::No);
         Self {
-            widening,
-            gauge,
-            capacity,
-            prober,
-            final_probe,
-            shares,
-            warnings,
-            egress,
-            backlog,
-            bottleneck,
-            last_fits,
-            actions,
+            widening: Widening::default(),
+            gauge: Gauge::new(now),
+            capacity: Capacity::default(),
+            prober: Prober::default(),
+            final_probe: FinalProbe::default(),
+            shares: Shares::new(now),
+            warnings: Warnings::default(),
+            egress: Egress::default(),
+            backlog: BacklogMeter::default(),
+            bottleneck: Bottleneck::No,
+            last_fits: BTreeMap::new(),
+            actions: Vec::new(),
         }
     }
 
@@ -183,33 +180,35 @@ impl Uplink {
                     self.probe_headroom(now, cx, laggards);
                 }
             }
-            Verdict::SlowPaths(paths) => paths.into_iter().for_each(|path| self.on_slow_path(now, cx, path)),
+            Verdict::SlowPaths(paths) => {
+                for path in paths {
+                    self.on_slow_path(now, cx, path);
+                }
+            }
         }
         self.probe_if_due(now, cx, is_crowded);
     }
 
     /// Gives the sample to the gauge, and asks for a survey of the links between sites if some link seems saturated.
     fn note_sample(&mut self, now: Instant, cx: &Context<'_>, traffic: &Traffic) {
-        let load = |track: &TrackName| cx.trees.get(track).map(Tree::load);
-        let need = |track: &TrackName| load(track).filter(|load| !load.takes_all()).map(|load| load.rate);
-        let heard = |child: &PeerId| cx.links.link(child).map_or(now, Link::heard);
-        let standing = |track: &TrackName, child: &PeerId| match cx.trees.get(track) {
-            Some(tree) if cx.is_waiting(tree, child) => Standing::Deferred,
-            _ if cx.paths.is_far(child) => Standing::Far,
-            _ => Standing::Near,
-        };
-        self.gauge.note(now, traffic, need, standing, heard);
-        // The backlog of an unpaced track stands at the relay before its narrowest link, which may be far from the origin.
-        let has_unpaced_backlog = |carried: &Carried| {
-            load(&carried.track).is_some_and(|load| load.takes_all())
-                && (!carried.held.is_zero() || carried.flows.iter().any(|flow| flow.behind >= lag::LATE))
-        };
-        let is_heavy = |track: &TrackName| {
-            load(track).is_some_and(|load| !load.is_light() || self.gauge.rate_of(track) >= LIGHT_BYTES_PER_S)
-        };
-        if traffic.tracks.iter().any(has_unpaced_backlog) || self.gauge.is_any_child_behind(is_heavy) {
+        self.gauge.note(
+            now,
+            traffic,
+            |track| paced_rate(cx, track),
+            |track, child| standing(cx, track, child),
+            |child| cx.links.link(child).map_or(now, Link::heard),
+        );
+        if traffic.tracks.iter().any(|carried| has_unpaced_backlog(cx, carried))
+            || self.gauge.is_any_child_behind(|track| self.is_heavy(cx, track))
+        {
             self.actions.push(Action::Survey);
         }
+    }
+
+    /// Whether `track` is heavy, by its tree's load or by its measured rate.
+    fn is_heavy(&self, cx: &Context<'_>, track: &TrackName) -> bool {
+        let Some(tree) = cx.trees.get(track) else { return false };
+        !tree.load().is_light() || self.gauge.rate_of(track) >= LIGHT_BYTES_PER_S
     }
 
     /// Records a measurement of the uplink. A new estimate changes the shares.
@@ -229,19 +228,23 @@ impl Uplink {
     /// Divides the uplink among `tracks`, and notifies each tree whose share has changed. Returns whether a full uplink has
     /// caused this division.
     fn fit_trees(&mut self, now: Instant, cx: &Context<'_>, tracks: &[TrackName]) -> bool {
-        let (uses, uplink) = (self.uses(now, cx, tracks), self.capacity.rate());
+        let uses = self.uses(now, cx, tracks);
+        let uplink = self.capacity.rate();
         let (fitting, is_cut) = self.shares.divide(now, &uses, uplink, self.gauge.lagged_at);
         // A parent's verdict of a slow link concerns all paced tracks, since they arrive through that link too.
         let is_slow =
             cx.trees.of(tracks).any(|(_, tree)| tree.parent().is_some() && tree.load().children_max == Some(0));
-        for (((track, tree), of), children_max) in cx.trees.of(tracks).zip(&uses).zip(fitting) {
+        for (((track, tree), of), fitting) in cx.trees.of(tracks).zip(&uses).zip(fitting) {
             let is_heavy_paced_relay =
                 tree.state() != State::Origin && !tree.load().is_light() && !tree.load().takes_all();
             // For a peer without a parent, a slow relay is better than none.
-            let children_max = match is_heavy_paced_relay && !of.wanted {
-                true if is_slow => 0,
-                true if self.bottleneck.is_confirmed() => children_max.min(1),
-                _ => children_max,
+            let may_be_limited = is_heavy_paced_relay && !of.wanted;
+            let children_max = if may_be_limited && is_slow {
+                0
+            } else if may_be_limited && self.bottleneck.is_confirmed() {
+                fitting.min(1)
+            } else {
+                fitting
             };
             let fit = (children_max, uplink);
             if self.last_fits.insert(track.clone(), fit).unwrap_or((u16::MAX, None)) != fit {
@@ -255,4 +258,26 @@ impl Uplink {
     fn uses(&self, now: Instant, cx: &Context<'_>, tracks: &[TrackName]) -> Vec<Use> {
         cx.trees.of(tracks).map(|(track, tree)| Use::of(now, cx, tree, self.gauge.rate_of(track))).collect()
     }
+}
+
+/// The rate that a child needs on `track`; `None` if the track is unpaced or unknown.
+fn paced_rate(cx: &Context<'_>, track: &TrackName) -> Option<u64> {
+    let load = cx.trees.get(track)?.load();
+    if load.takes_all() { None } else { Some(load.rate) }
+}
+
+/// How the lag of `child` on `track` counts.
+fn standing(cx: &Context<'_>, track: &TrackName, child: &PeerId) -> Standing {
+    match cx.trees.get(track) {
+        Some(tree) if cx.is_waiting(tree, child) => Standing::Deferred,
+        _ if cx.paths.is_far(child) => Standing::Far,
+        _ => Standing::Near,
+    }
+}
+
+/// Whether an unpaced track has a backlog here. That backlog stands at the relay before the track's narrowest link,
+/// which may be far from the origin.
+fn has_unpaced_backlog(cx: &Context<'_>, carried: &Carried) -> bool {
+    let Some(tree) = cx.trees.get(&carried.track) else { return false };
+    tree.load().takes_all() && (!carried.held.is_zero() || carried.flows.iter().any(|flow| flow.behind >= lag::LATE))
 }

@@ -37,22 +37,10 @@ impl Uplink {
     /// be slowing a full-speed track. All fixed-rate tracks then need the estimate.
     pub(super) fn probe_if_due(&mut self, now: Instant, cx: &mut Context<'_>, is_crowded: bool) {
         let own = self.capacity.rate();
-        let needs_estimate = |tree: &&Tree| {
-            let load = tree.load();
-            // A train beside a tight track finds little room in any link, delays the track, and may measure a third of the
-            // uplink or twice as much. So below a tight estimate, only the origin's children test whether the other uplinks
-            // are much wider, and the nodes that lack a place for a peer.
-            let is_worth = || load.tight_uplink().is_none() || tree.depth() == Some(1) || is_wanted(now, tree);
-            // The origin measures its uplink from the traffic to its children, so it probes only to recheck an estimate.
-            let needs_first = || tree.state() != State::Origin && is_limited_by(&load, load.uplink) && is_worth();
-            let needs_again = || is_limited_by(&load, own) || is_limited_by(&load, load.uplink);
-            let is_heavy_and_paced = load.rate > 0 && !load.takes_all() && !load.is_light();
-            is_heavy_and_paced && (is_crowded || if own.is_none() { needs_first() } else { needs_again() })
-        };
-        let needy = cx.trees.values().filter(needs_estimate).map(Tree::load);
+        let needy = cx.trees.values().filter(|tree| needs_estimate(now, tree, own, is_crowded)).map(Tree::load);
         let Some((rate, inherited)) = needy.map(|load| (load.rate, load.uplink)).max() else { return };
         let delay = *self.final_probe.delay.get_or_insert_with(|| FINAL_PROBE_DELAY.mul_f64(1.0 + cx.rng.f64()));
-        self.final_probe.at = (own.is_some() && !self.capacity.is_confirmed()).then_some(now + delay);
+        self.final_probe.at = if own.is_some() && !self.capacity.is_confirmed() { Some(now + delay) } else { None };
         // Lagging children are about to measure the uplink. A probe would take a part of it, and lower their result.
         if cx.may_relay && self.prober.may_measure(now) && !self.gauge.has_many_lagging() && self.capacity.is_due(now) {
             let expected = self.capacity.expected().max(inherited);
@@ -129,4 +117,26 @@ impl Uplink {
         let confirmed = tight.max().filter(|above| (above / 3..above.saturating_mul(3)).contains(&total));
         self.update_estimate(now, confirmed.unwrap_or(total), Source::Probed);
     }
+}
+
+/// Whether `tree` is a reason to probe the uplink, of which `own` is the present estimate.
+fn needs_estimate(now: Instant, tree: &Tree, own: Option<u64>, is_crowded: bool) -> bool {
+    let load = tree.load();
+    if load.rate == 0 || load.takes_all() || load.is_light() {
+        return false;
+    }
+    if is_crowded {
+        return true;
+    }
+    if own.is_some() {
+        return is_limited_by(&load, own) || is_limited_by(&load, load.uplink);
+    }
+    // The origin measures its uplink from the traffic to its children, so it probes only to recheck an estimate.
+    if tree.state() == State::Origin || !is_limited_by(&load, load.uplink) {
+        return false;
+    }
+    // A train beside a tight track finds little room in any link, delays the track, and may measure a third of the
+    // uplink or twice as much. So below a tight estimate, only the origin's children test whether the other uplinks
+    // are much wider, and the nodes that lack a place for a peer.
+    load.tight_uplink().is_none() || tree.depth() == Some(1) || is_wanted(now, tree)
 }

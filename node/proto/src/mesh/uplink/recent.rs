@@ -41,9 +41,11 @@ impl<T: Copy, const MILLIS: u64> Recent<T, MILLIS> {
 impl<const MILLIS: u64> Recent<u64, MILLIS> {
     /// The mean rate in the last `span`, if each sample has the time of its start. The oldest sample may reach further back.
     pub(super) fn per_second(&self, now: Instant, span: Duration) -> u64 {
-        let (mut took, mut sum) = (Duration::ZERO, 0);
+        let mut took = Duration::ZERO;
+        let mut sum = 0;
         for (since, value) in self.iter().rev() {
-            (took, sum) = (now.saturating_duration_since(since), sum + value);
+            took = now.saturating_duration_since(since);
+            sum += value;
             if took >= span {
                 break;
             }

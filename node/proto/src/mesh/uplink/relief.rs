@@ -14,11 +14,13 @@ pub(super) const NARROW_AFTER: Duration = Duration::from_secs(3);
 impl Uplink {
     /// Handles a child that lags although the uplink has room.
     pub(super) fn on_slow_path(&mut self, now: Instant, cx: &Context<'_>, path: SlowPath) {
-        let (track, peer) = (&path.track, path.child);
+        let track = &path.track;
+        let peer = path.child;
         // While a striped tree is being laid out, children are expected to lag. So is a child that waits for its siblings.
-        let Some(tree) = cx.trees.get(track).filter(|tree| !tree.is_calling() && !tree.is_deferred(&peer)) else {
+        let Some(tree) = cx.trees.get(track) else { return };
+        if tree.is_calling() || tree.is_deferred(&peer) {
             return;
-        };
+        }
         if path.is_far {
             return self.actions.push(Action::Redirect(path));
         }
@@ -26,9 +28,7 @@ impl Uplink {
             self.actions.push(Action::Event(Event::SlowChild(track.clone(), peer)));
         }
         // The shed children of other tracks would wait for the slow child too.
-        let has_waiting =
-            |tree: &Tree| !tree.is_calling() && tree.children().any(|(child, _)| cx.is_waiting(tree, &child));
-        let concerned = cx.trees.iter().filter(|(other, tree)| *other == track || has_waiting(tree));
+        let concerned = cx.trees.iter().filter(|(other, tree)| *other == track || has_waiting_child(cx, tree));
         self.actions.extend(concerned.map(|(track, _)| Action::Tree(track.clone(), Input::SlowChild { peer })));
     }
 
@@ -42,4 +42,9 @@ impl Uplink {
         }
         self.report_narrow_link(now, cx, path.track, [cx.me, path.child], path.rate);
     }
+}
+
+/// Whether a child in `tree` waits for its siblings, while the tree is not being laid out.
+fn has_waiting_child(cx: &Context<'_>, tree: &Tree) -> bool {
+    !tree.is_calling() && tree.children().any(|(child, _)| cx.is_waiting(tree, &child))
 }

@@ -1,6 +1,6 @@
 //! The shape that the origin gives the tree of a track that fills uplinks: a chain, [stripes](Stripes), or several children each.
 
-use banyan_gossip::{Role, Row, table::PeerTable};
+use banyan_gossip::{Role, Row, TrackName, table::PeerTable};
 use banyan_tree::{LENDER_SLOTS, LENDERS_MAX, Load, SHARE_ALONE, Stripes, Tree};
 
 /// The fraction `1 / REPAIR_DEPTH_PART` of the tree's depth limit is reserved for repairs.
@@ -34,13 +34,14 @@ pub(super) struct Followers {
 impl Followers {
     pub(super) fn of(table: &PeerTable, tree: &Tree, load: &Load, max_depth: u8) -> Self {
         let track = tree.track();
-        let follows = |row: &&Row| row.tracks.get(track).is_some_and(|entry| entry.role == Role::Member);
-        let uplink = usual_uplink(table.iter_live().filter(follows));
+        let uplink = usual_uplink(table.iter_live().filter(|row| follows(row, track)));
         let mut followers = Self { uplink, max_depth: max_depth.into(), ..Self::default() };
-        for row in table.iter_live().filter(follows) {
+        for row in table.iter_live().filter(|row| follows(row, track)) {
             if row.capacity > 0 && row.uplink.is_none_or(|own| load.fits_alone(own)) {
                 followers.feeders += 1;
-                followers.small_feeders += usize::from(row.capacity <= LENDER_SLOTS);
+                if row.capacity <= LENDER_SLOTS {
+                    followers.small_feeders += 1;
+                }
             } else {
                 followers.leaves += 1;
             }
@@ -69,12 +70,14 @@ impl Followers {
     /// most such leaves have only measured too little, and fewer lenders load every uplink more.
     fn lenders_max(&self, before: Option<u8>) -> Option<u8> {
         let has_enough_ends = before.is_some() && !self.has_unplaced;
-        let fit = |lenders: &u8| {
+        let depth_max = self.max_depth - self.max_depth / REPAIR_DEPTH_PART;
+        for lenders in (1..=LENDERS_MAX).rev() {
             let ends = 1 + self.feeders / (2 * usize::from(lenders + 1));
-            let depth = self.max_depth - self.max_depth / REPAIR_DEPTH_PART;
-            (has_enough_ends || self.leaves <= ends) && Stripes::depth(*lenders, self.all()) <= depth
-        };
-        (1..=LENDERS_MAX).rev().find(fit)
+            if (has_enough_ends || self.leaves <= ends) && Stripes::depth(lenders, self.all()) <= depth_max {
+                return Some(lenders);
+            }
+        }
+        None
     }
 
     /// For a full-speed track, returns `(children per node, lenders per fork)`. `before` is the current number of lenders.
@@ -90,16 +93,22 @@ impl Followers {
 
     /// The lenders that a fork needs on a track of `rate`; `None` if stripes are not needed, or do not help.
     pub(super) fn lenders(&self, rate: u64, uplink: u64, before: Option<u8>) -> Option<u8> {
-        let takes = |lenders: u8| Stripes::sent(lenders, rate) as f64 / uplink as f64;
         // Keep stripes until three children fit. Otherwise a rate near the limit would rebuild the tree again and again.
         let whole = Load { rate, ..Load::default() }.fitting_into(uplink);
-        let needed = before.map_or(whole < 2 && !self.fit_a_chain() && self.can_stripe(), |_| whole < 3);
+        let needed = if before.is_some() { whole < 3 } else { whole < 2 && !self.fit_a_chain() && self.can_stripe() };
         if !needed {
             return None;
         }
-        let least = (1..=LENDERS_MAX).find(|lenders| takes(*lenders) <= SHARE_ALONE).or(before)?;
+        let least = (1..=LENDERS_MAX)
+            .find(|lenders| Stripes::sent(*lenders, rate) as f64 / uplink as f64 <= SHARE_ALONE)
+            .or(before)?;
         Some(before.unwrap_or(LENDERS_MAX).min(self.lenders_max(before).unwrap_or(least)).max(least))
     }
+}
+
+/// Whether `row` is that of a member of the tree of `track`.
+fn follows(row: &Row, track: &TrackName) -> bool {
+    row.tracks.get(track).is_some_and(|entry| entry.role == Role::Member)
 }
 
 #[cfg(test)]

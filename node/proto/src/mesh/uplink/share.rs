@@ -66,7 +66,7 @@ impl Use {
             rate: if load.takes_all() { 0 } else { rate },
             unpaced: if load.takes_all() { seen.saturating_mul(tree.staying().into()) } else { 0 },
             // Do not count a fork's second child: lenders send most of that child's data.
-            staying: tree.staying() - u16::from(tree.is_narrow() && tree.staying() > 1),
+            staying: if tree.is_narrow() && tree.staying() > 1 { tree.staying() - 1 } else { tree.staying() },
             least: u16::from(tree.state() == State::Origin),
             reliable: cx.mode(tree) == Some(Mode::Reliable),
             inherited: load.uplink,
@@ -189,7 +189,8 @@ impl Shares {
         let live = Demand::of(uses.iter().filter(|of| !of.reliable), carries);
         // Only a peer in need gets a place beyond the estimate.
         let extra = if uses.iter().any(|of| of.wanted) { self.extra_children } else { 0 };
-        let fit = |of: &Use| {
+        let mut children_max = Vec::with_capacity(uses.len());
+        for of in &uses {
             let rivals = if of.reliable { all } else { live };
             let others = rivals.total_rate - of.takes() as f64;
             let part = match (of.is_heavy(carries), of.reliable) {
@@ -204,9 +205,9 @@ impl Shares {
             let part_max = of.rate as f64 + (left - of.rate as f64) / rivals.heavy.max(1) as f64;
             let part = if of.is_heavy(carries) { part.min(part_max) } else { part };
             let fitting = Load::fitting(of.rate, part.max(room - others), left);
-            fitting.saturating_add(extra).max(of.staying).max(of.least)
-        };
-        uses.iter().map(fit).collect()
+            children_max.push(fitting.saturating_add(extra).max(of.staying).max(of.least));
+        }
+        children_max
     }
 }
 

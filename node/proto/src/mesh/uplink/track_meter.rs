@@ -76,7 +76,8 @@ impl TrackMeter {
         let age = now.saturating_duration_since(first);
         if age < KNOWN_AFTER {
             let bytes = self.arrived.sum();
-            return (bytes as f64 / age.max(SAMPLE_EVERY).as_secs_f64() < LIGHT_BYTES_PER_S as f64).then_some(bytes);
+            let is_light = bytes as f64 / age.max(SAMPLE_EVERY).as_secs_f64() < LIGHT_BYTES_PER_S as f64;
+            return if is_light { Some(bytes) } else { None };
         }
         let [second, lasting, window] =
             [Duration::from_secs(1), Duration::from_secs(3), age].map(|span| self.arrived.per_second(now, span));

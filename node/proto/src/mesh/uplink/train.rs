@@ -84,9 +84,11 @@ impl Train {
         rng: &mut fastrand::Rng,
     ) -> Self {
         let allowed = initial.div_ceil(peers.len().max(1) as u32);
-        let lane = |to: &PeerId| Lane { to: *to, allowed, issued: 0, answered: 0, timed_from_ms: None };
         Self {
-            lanes: peers.iter().map(lane).collect(),
+            lanes: peers
+                .iter()
+                .map(|to| Lane { to: *to, allowed, issued: 0, answered: 0, timed_from_ms: None })
+                .collect(),
             nonce: TRAIN_NONCE_BIT | (u64::from(rng.u32(..)) << 16),
             sent: now,
             probe_bytes,
@@ -113,20 +115,26 @@ impl Train {
 
     /// The messages to send now.
     pub(super) fn take_probes(&mut self) -> impl Iterator<Item = (PeerId, Control)> {
-        let (nonce, bytes) = (self.nonce, self.probe_bytes as usize);
+        let nonce = self.nonce;
+        let bytes = self.probe_bytes as usize;
         self.lanes.iter_mut().flat_map(move |lane| {
-            let (to, numbers) = (lane.to, std::mem::replace(&mut lane.issued, lane.allowed)..lane.allowed);
+            let to = lane.to;
+            let numbers = std::mem::replace(&mut lane.issued, lane.allowed)..lane.allowed;
             let nonces = numbers.map(move |number| nonce + u64::from(number));
             nonces.map(move |nonce| (to, Control::Probe(Probe { nonce, reach: false, padding: vec![0; bytes] })))
         })
     }
 
     pub(super) fn on_answer(&mut self, now: Instant, from: PeerId, answer: &Probed) {
-        let (allowed, answered, untimed) = (self.allowed(), self.answered() + 1, self.untimed());
+        let allowed = self.allowed();
+        let answered = self.answered() + 1;
+        let untimed = self.untimed();
         // A peer's responses arrive in order, since they share a stream.
-        let is_next =
-            |lane: &Lane| lane.answered < lane.issued && answer.nonce == self.nonce + u64::from(lane.answered);
-        let Some(lane) = self.lanes.iter_mut().find(|lane| lane.to == from && is_next(lane)) else { return };
+        let Some(lane) = self.lanes.iter_mut().find(|lane| {
+            lane.to == from && lane.answered < lane.issued && answer.nonce == self.nonce + u64::from(lane.answered)
+        }) else {
+            return;
+        };
         lane.answered += 1;
         // Probes that wait in other lanes may never be answered in time.
         let certain = answered + lane.allowed - lane.answered;
@@ -159,12 +167,14 @@ impl Train {
 
     /// Bytes a second that reached the peers. Responses may arrive in a burst, so the whole train's duration caps the rate.
     pub(super) fn rate(&self) -> u64 {
-        let per_second = |pieces: u32, took: Duration| {
-            f64::from(pieces * self.probe_bytes) / took.max(Duration::from_millis(1)).as_secs_f64()
-        };
-        let most = 1.5 * per_second(self.answered(), self.last.saturating_duration_since(self.sent));
-        let timed = per_second(self.answered().saturating_sub(self.untimed()), self.timed_for);
+        let most = 1.5 * self.per_second(self.answered(), self.last.saturating_duration_since(self.sent));
+        let timed = self.per_second(self.answered().saturating_sub(self.untimed()), self.timed_for);
         self.best.max(timed.min(most) as u64)
+    }
+
+    /// The rate of `pieces` probes in the time `took`, in bytes per second.
+    fn per_second(&self, pieces: u32, took: Duration) -> f64 {
+        f64::from(pieces * self.probe_bytes) / took.max(Duration::from_millis(1)).as_secs_f64()
     }
 }
 

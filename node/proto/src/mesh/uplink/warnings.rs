@@ -6,7 +6,7 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, Role, Row, TrackEntry, TrackName};
-use banyan_tree::{SHARE, State, Tree};
+use banyan_tree::{Load, SHARE, State, Tree};
 
 use super::{Action, Context, Uplink};
 use crate::mesh::{Event, extension::Extension, sites::Notice};
@@ -42,7 +42,8 @@ impl Uplink {
     ) {
         let [Some(from), Some(to)] = ends.map(|end| cx.table.site(&end).map(str::to_owned)) else { return };
         let Some(tree) = cx.trees.get(&track) else { return };
-        let (reported, key) = (&mut self.warnings.narrow, (track.clone(), to.clone()));
+        let reported = &mut self.warnings.narrow;
+        let key = (track.clone(), to.clone());
         reported.retain(|_, at| now < *at + REPEAT_INTERVAL);
         if reported.len() == NARROW_MAX || reported.contains_key(&key) {
             return;
@@ -69,7 +70,8 @@ impl Uplink {
                 self.actions.push(Action::Event(Event::TooMuch(track.clone(), tree.load().rate, fits)));
             }
         }
-        (self.warnings.next_scan, self.warnings.overloaded) = (Some(now + SCAN_INTERVAL), overloaded);
+        self.warnings.next_scan = Some(now + SCAN_INTERVAL);
+        self.warnings.overloaded = overloaded;
     }
 }
 
@@ -79,30 +81,40 @@ fn deliverable_rate(cx: &Context<'_>, tree: &Tree, own: u64) -> Option<u64> {
     let others = cx.table.iter_live().filter(|row| row.peer != cx.me);
     let followers: Vec<(&Row, &TrackEntry)> =
         others.filter_map(|row| Some((row, row.tracks.get(tree.track())?))).collect();
-    // Do not count a fork's second child: lenders send most of that child's data.
-    let whole = |children: u64| if load.stripes.is_some() && children == 2 { 1 } else { children };
-    let is_overbooked = |children: u64, carries: u64| whole(children).saturating_mul(load.rate) > carries;
-    let is_short = |(row, entry): &(&Row, &TrackEntry)| {
-        let waits = entry.role == Role::Member && entry.depth.is_none();
-        waits || row.uplink.is_some_and(|carries| is_overbooked(entry.children.into(), carries))
-    };
-    if !is_overbooked(tree.children().count() as u64, own) && !followers.iter().any(is_short) {
+    let is_short = followers.iter().any(|(row, entry)| lacks_bandwidth(&load, row, entry));
+    if !is_short && !is_overbooked(&load, tree.children().count() as u64, own) {
         return None;
     }
     // Assume this node's estimate for nodes that have none.
     let relays = followers.iter().filter(|(row, _)| row.capacity > 0);
     let uplinks: Vec<u64> = relays.map(|(row, _)| row.uplink.unwrap_or(own)).collect();
     let fits = (SHARE * greatest_rate(own, &uplinks, followers.len()) as f64) as u64;
-    (fits < load.rate).then_some(fits)
+    if fits < load.rate { Some(fits) } else { None }
+}
+
+/// Whether a follower has no parent, or more children than its uplink carries.
+fn lacks_bandwidth(load: &Load, row: &Row, entry: &TrackEntry) -> bool {
+    if entry.role == Role::Member && entry.depth.is_none() {
+        return true;
+    }
+    row.uplink.is_some_and(|carries| is_overbooked(load, entry.children.into(), carries))
+}
+
+/// Whether `children` take more than an uplink `carries`.
+const fn is_overbooked(load: &Load, children: u64, carries: u64) -> bool {
+    // Do not count a fork's second child: lenders send most of that child's data.
+    let whole = if load.stripes.is_some() && children == 2 { 1 } else { children };
+    whole.saturating_mul(load.rate) > carries
 }
 
 /// The greatest track rate at which the uplinks of `origin` and `relays` can together feed all `followers`.
 fn greatest_rate(origin: u64, relays: &[u64], followers: usize) -> u64 {
-    let places = |rate: u64| relays.iter().map(|carries| carries / rate).fold(origin / rate, u64::saturating_add);
-    let (mut fits, mut most) = (0, origin);
+    let mut fits = 0;
+    let mut most = origin;
     while fits < most {
         let rate = most - (most - fits) / 2;
-        if places(rate) >= followers as u64 { fits = rate } else { most = rate - 1 }
+        let places = relays.iter().map(|carries| carries / rate).fold(origin / rate, u64::saturating_add);
+        if places >= followers as u64 { fits = rate } else { most = rate - 1 }
     }
     fits
 }

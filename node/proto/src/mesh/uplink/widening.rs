@@ -52,13 +52,16 @@ impl Uplink {
     pub(super) fn proven_children(&self, uses: &[Use]) -> Vec<u16> {
         let known = self.capacity.peak().max(self.widening.card.speed.unwrap_or(0));
         let fitting = self.shares.fitting(uses, Some(known.max(1)), false);
-        let proven = |(of, fitting): (&Use, u16)| match self.capacity.rate() {
-            _ if of.rate == 0 => UNPROVEN_CHILDREN,
-            Some(_) => u16::MAX,
-            None if fitting >= CAPACITY_CEILING => u16::MAX,
-            None => fitting.max(UNPROVEN_CHILDREN),
-        };
-        uses.iter().zip(fitting).map(proven).collect()
+        let mut proven = Vec::with_capacity(uses.len());
+        for (of, fitting) in uses.iter().zip(fitting) {
+            proven.push(match self.capacity.rate() {
+                _ if of.rate == 0 => UNPROVEN_CHILDREN,
+                Some(_) => u16::MAX,
+                None if fitting >= CAPACITY_CEILING => u16::MAX,
+                None => fitting.max(UNPROVEN_CHILDREN),
+            });
+        }
+        proven
     }
 
     /// Tells the trees of `tracks` how many children they may admit. The tracks in `awaited` have a follower without a place.
