@@ -35,12 +35,6 @@ fn pass_rate_limit(last: &mut Option<Instant>, now: Instant) -> bool {
 impl Mesh {
     /// If a track has no parent here and a request is due, asks a full member to free a slot. Returns when to call again.
     pub(super) fn request_slot(&mut self, now: Instant) -> Option<Instant> {
-        let starves = |tree: &Tree| {
-            matches!(
-                tree.state(),
-                State::Seeking { reason: None | Some(StuckReason::AllFull | StuckReason::Refused(_)) }
-            ) && tree.source().is_some()
-        };
         let starving: Vec<&TrackName> = self.trees.iter().filter(|(_, tree)| starves(tree)).map(|(of, _)| of).collect();
         let Some(track) = self.rng.choice(starving).cloned() else {
             self.fairness.starving = None;
@@ -50,12 +44,8 @@ impl Mesh {
         if now < due {
             return Some(due);
         }
-        let is_full = |peer: &PeerId| {
-            let entry =
-                self.gossip.table().live(peer).filter(|row| row.capacity > 0).and_then(|row| row.tracks.get(&track));
-            entry.is_some_and(|entry| entry.depth.is_some() && entry.free == 0)
-        };
-        let full: Vec<PeerId> = self.links.iter().map(|(peer, _)| *peer).filter(is_full).collect();
+        let full: Vec<PeerId> =
+            self.links.iter().map(|(peer, _)| *peer).filter(|peer| self.is_full_relay(peer, &track)).collect();
         let is_stuck = self.trees.get(&track).is_some_and(|tree| tree.state() != State::Seeking { reason: None });
         if let Some(member) = self.rng.choice(full)
             && is_stuck
@@ -66,6 +56,13 @@ impl Mesh {
             now + (now.saturating_duration_since(since) / 8).clamp(SLOT_REQUEST_INTERVAL.0, SLOT_REQUEST_INTERVAL.1);
         self.fairness.starving = Some((since, next));
         Some(next)
+    }
+
+    /// Whether `peer` relays, is attached to the tree of `track`, and has no free slot in that tree.
+    fn is_full_relay(&self, peer: &PeerId, track: &TrackName) -> bool {
+        let Some(row) = self.gossip.table().live(peer) else { return false };
+        let Some(entry) = row.tracks.get(track) else { return false };
+        row.capacity > 0 && entry.depth.is_some() && entry.free == 0
     }
 
     /// Handles a slot request from `from`: if this node is full, asks a random child to vacate its slot.
@@ -89,4 +86,11 @@ impl Mesh {
             self.direct_tree(now, &track, Directive::Vacate);
         }
     }
+}
+
+/// Whether `tree` knows its source, and seeks a parent for no other reason than a lack of slots.
+fn starves(tree: &Tree) -> bool {
+    let lacks_slot =
+        matches!(tree.state(), State::Seeking { reason: None | Some(StuckReason::AllFull | StuckReason::Refused(_)) });
+    lacks_slot && tree.source().is_some()
 }

@@ -38,16 +38,7 @@ impl History {
     pub fn parse(text: &str, now_ms: u64) -> Self {
         let mut lines = text.lines();
         let since_ms = lines.next().and_then(|line| line.parse().ok()).map_or(now_ms, |since: u64| since.min(now_ms));
-        let event = |line: &str| {
-            let [author, incarnation, version, at_ms, state] = line.split(' ').collect::<Vec<_>>()[..] else {
-                return None;
-            };
-            let (author, incarnation, version) =
-                (author.parse().ok()?, incarnation.parse().ok()?, version.parse().ok()?);
-            let state = if state == "shown" { State::Shown } else { State::Missed };
-            Some((OpId { author, incarnation, version }, (now_ms.min(at_ms.parse().ok()?), state)))
-        };
-        Self { since_ms, events: lines.take(HISTORY_MAX).filter_map(event).collect() }
+        Self { since_ms, events: lines.take(HISTORY_MAX).filter_map(|line| parse_event(line, now_ms)).collect() }
     }
 
     /// The history as lines of text.
@@ -106,24 +97,39 @@ impl History {
 
     /// The events that have not arrived in time; each is returned once.
     pub fn take_missed(&mut self, now_ms: u64) -> Ages {
-        let is_due = |state: &State| matches!(state, State::Awaited(due) if *due <= now_ms);
-        let due = self.events.iter_mut().filter(|(_, (_, state))| is_due(state));
-        due.map(|(id, (at_ms, state))| {
-            *state = State::Missed;
-            (*id, now_ms.saturating_sub(*at_ms))
-        })
-        .collect()
+        let mut missed = Ages::new();
+        for (id, (at_ms, state)) in &mut self.events {
+            if matches!(*state, State::Awaited(due) if due <= now_ms) {
+                *state = State::Missed;
+                missed.push((*id, now_ms.saturating_sub(*at_ms)));
+            }
+        }
+        missed
     }
 
     fn insert(&mut self, id: OpId, at_ms: u64, state: State) {
         self.events.insert(id, (at_ms, state));
-        let oldest = || self.events.iter().map(|(id, (at_ms, _))| (*at_ms, *id)).min();
-        if let Some((at_ms, id)) = (self.events.len() > HISTORY_MAX).then(oldest).flatten() {
+        if self.events.len() <= HISTORY_MAX {
+            return;
+        }
+        let oldest = self.events.iter().map(|(id, (at_ms, _))| (*at_ms, *id)).min();
+        if let Some((at_ms, id)) = oldest {
             self.events.remove(&id);
             // Add a margin: a peer may have recorded the evicted event slightly later.
             self.since_ms = self.since_ms.max(at_ms + GRACE_MS);
         }
     }
+}
+
+/// Parses one event of a stored history. A time in the future counts as `now_ms`.
+fn parse_event(line: &str, now_ms: u64) -> Option<(OpId, (u64, State))> {
+    let [author, incarnation, version, at_ms, state] = line.split(' ').collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    let id =
+        OpId { author: author.parse().ok()?, incarnation: incarnation.parse().ok()?, version: version.parse().ok()? };
+    let state = if state == "shown" { State::Shown } else { State::Missed };
+    Some((id, (now_ms.min(at_ms.parse().ok()?), state)))
 }
 
 #[cfg(test)]

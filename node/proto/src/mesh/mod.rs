@@ -154,10 +154,11 @@ impl Mesh {
     #[must_use]
     pub fn new(me: LocalPeer, config: Config, keys: Arc<dyn Keys>, mut rng: fastrand::Rng, now: Instant) -> Self {
         let capacity = config.capacity.unwrap_or(CAPACITY_CEILING).min(CAPACITY_CEILING);
-        let (peer, life) = (me.peer, me.incarnation);
+        let peer = me.peer;
+        let life = me.incarnation;
         let gossip = Gossip::new(me, config.gossip.clone(), Arc::clone(&keys), rng.fork(), now);
-        let (bootstraps, book) = (config.bootstraps, &config.address_book);
-        let connector = Connector::new(peer, config.connector.clone(), bootstraps, book, rng.fork(), now);
+        let connector =
+            Connector::new(peer, config.connector.clone(), config.bootstraps, &config.address_book, rng.fork(), now);
         let mut mesh = Self {
             me: peer,
             rng,

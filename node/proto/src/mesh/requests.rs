@@ -118,17 +118,19 @@ impl Mesh {
     /// rival: it is the publisher's former node, whose death is not known yet.
     #[must_use]
     pub fn is_overtaken(&self, track: &TrackName) -> bool {
-        let Some(entry) = self.own_entry(track).filter(|entry| entry.role != Role::Member) else {
+        let Some(entry) = self.own_entry(track) else { return false };
+        if entry.role == Role::Member {
             return false;
-        };
-        let greater = self.table().publications(track).rev();
-        let mut greater = greater.take_while(|(epoch, ..)| *epoch > entry.epoch);
-        greater.any(|(epoch, origin, _)| {
-            let other = self.table().live(&origin).and_then(|row| row.tracks.get(track));
-            let counts = |role| role == Role::Origin || (role == Role::Ended && entry.role == Role::Ended);
-            other.is_some_and(|other| counts(other.role) && other.epoch == epoch)
-                && self.allows(Right::Publish, track, &origin)
-        })
+        }
+        for (epoch, origin, _) in self.table().publications(track).rev().take_while(|(epoch, ..)| *epoch > entry.epoch)
+        {
+            let Some(other) = self.table().live(&origin).and_then(|row| row.tracks.get(track)) else { continue };
+            let counts = other.role == Role::Origin || (other.role == Role::Ended && entry.role == Role::Ended);
+            if counts && other.epoch == epoch && self.allows(Right::Publish, track, &origin) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Another live peer that publishes `track`, and has not ended that publication.
@@ -146,13 +148,12 @@ impl Mesh {
     /// node's rules forbid to subscribe, do not count.
     #[must_use]
     pub fn is_awaited(&self, track: &TrackName, epoch: u64) -> bool {
-        let waits = |entry: &TrackEntry| {
-            entry.role == Role::Member && !entry.volunteer && (entry.epoch != epoch || entry.depth.is_none())
-        };
         let mut others = self.table().iter_live().filter(|row| row.peer != self.me);
         self.has_waiting_asker(track, epoch)
-            || others
-                .any(|row| row.tracks.get(track).is_some_and(waits) && self.allows(Right::Subscribe, track, &row.peer))
+            || others.any(|row| {
+                row.tracks.get(track).is_some_and(|entry| waits_for(entry, epoch))
+                    && self.allows(Right::Subscribe, track, &row.peer)
+            })
     }
 
     /// Whether a new publication should expect a child. Sparse rows do not show the subscribers that wait.
@@ -175,8 +176,9 @@ impl Mesh {
     /// Whether `row` shows a relay that has slots to spare, but none for `track`. So its uplink is the limit. A chain at full
     /// speed forms without any estimate, and shows only in this way.
     fn is_full_with_free_slots(&self, row: &Row, track: &TrackName) -> bool {
-        let is_full = |entry: &TrackEntry| entry.role == Role::Member && entry.children > 0 && entry.free == 0;
-        row.free > self.config.tree.repair_slots && row.tracks.get(track).is_some_and(is_full)
+        let Some(entry) = row.tracks.get(track) else { return false };
+        let is_full = entry.role == Role::Member && entry.children > 0 && entry.free == 0;
+        is_full && row.free > self.config.tree.repair_slots
     }
 
     /// Marks this node's publication of `track` as ended. Its objects are still served.
@@ -350,4 +352,9 @@ impl Mesh {
         self.narrow_tree(now, track);
         self.note_demand(now, track);
     }
+}
+
+/// Whether `entry` is that of a subscriber without a place in the tree of `epoch`.
+fn waits_for(entry: &TrackEntry, epoch: u64) -> bool {
+    entry.role == Role::Member && !entry.volunteer && (entry.epoch != epoch || entry.depth.is_none())
 }

@@ -33,7 +33,9 @@ impl Mesh {
             if self.row_rebuild_deadline().is_none_or(|at| at > now) {
                 break;
             }
-            (self.row_changed, self.row_rebuilt_at, self.free_at_rebuild) = (false, now, free);
+            self.row_changed = false;
+            self.row_rebuilt_at = now;
+            self.free_at_rebuild = free;
             self.update_sparse();
             let body = self.row_body();
             let extension = self.uplink.describe(self.budget.extension().with_site(self.sites.own()));
@@ -51,7 +53,8 @@ impl Mesh {
     /// The time at which the own row must be rebuilt; `None` if it is current.
     pub(super) fn row_rebuild_deadline(&self) -> Option<Instant> {
         let pause = if self.trees.len() > FEW_TRACKS { ROW_PAUSE } else { Duration::ZERO };
-        (self.row_changed || self.slots.free() != self.free_at_rebuild).then(|| self.row_rebuilt_at + pause)
+        let is_outdated = self.row_changed || self.slots.free() != self.free_at_rebuild;
+        if is_outdated { Some(self.row_rebuilt_at + pause) } else { None }
     }
 
     pub(super) fn collect_gossip(&mut self, now: Instant) {
@@ -98,7 +101,8 @@ impl Mesh {
             Tree::Connect { peer } => self.connect(now, &track, peer),
             Tree::Open { parent, ticket, epoch, origin, depth, .. } => {
                 let source = Source { epoch, origin };
-                let (terms, age) = (self.terms_of(&track, source), self.age_of(now, &track, source));
+                let terms = self.terms_of(&track, source);
+                let age = self.age_of(now, &track, source);
                 self.direct_tree(now, &track, Directive::Reliable(terms.mode == Mode::Reliable));
                 self.outputs.push_back(Output::Open { track, parent, ticket, epoch, origin, terms, age, depth });
             }
@@ -131,8 +135,12 @@ impl Mesh {
     }
 
     fn row_body(&mut self) -> RowBody {
-        let part = |(track, key, tree)| Some((TrackName::clone(track), key, self.budget.entry(track, tree)?));
-        let parts: Vec<_> = self.trees.keyed().filter_map(part).collect();
+        let mut parts = Vec::new();
+        for (track, key, tree) in self.trees.keyed() {
+            if let Some(entry) = self.budget.entry(track, tree) {
+                parts.push((track.clone(), key, entry));
+            }
+        }
         let table = self.gossip.table();
         // Peers of older versions find a track only in rows that list it.
         let plain = table.iter_live().filter(|row| row.more.is_none());

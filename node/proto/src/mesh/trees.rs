@@ -159,7 +159,7 @@ impl Trees {
 
     /// This node's parents, if they have changed since the last call.
     pub(super) fn take_changed_parents(&mut self) -> Option<BTreeSet<PeerId>> {
-        std::mem::take(&mut self.parents_changed).then(|| self.parents.keys().copied().collect())
+        if std::mem::take(&mut self.parents_changed) { Some(self.parents.keys().copied().collect()) } else { None }
     }
 
     /// The earliest timeout of all trees. Call it after all outputs were taken.

@@ -62,8 +62,8 @@ impl Mesh {
     ) -> Result<(), Unwilling> {
         let publication = self.table().publication(track, source.epoch, source.origin);
         let key = TrackKey::of(track);
-        let unlisted = || self.table().live(&source.origin).is_some_and(|row| row.may_say(key, Said::Published));
-        let published = publication.is_some_and(|publication| publication.is_published()) || unlisted();
+        let published = publication.is_some_and(|publication| publication.is_published())
+            || self.table().live(&source.origin).is_some_and(|row| row.may_say(key, Said::Published));
         let allowed = self.allows(Right::Publish, track, &source.origin)
             && [&self.me, &from].into_iter().all(|peer| self.allows(Right::Subscribe, track, peer));
         let volunteered = self.trees.values().filter(|tree| tree.is_volunteer()).count();
@@ -96,12 +96,16 @@ impl Mesh {
 
     /// Leaves one track that has ended or is only relayed for others. Returns `false` if there is no such track.
     pub(super) fn make_room(&mut self, now: Instant) -> bool {
-        let ended = |tree: &Tree| tree.entry().is_some_and(|entry| entry.role == Role::Ended);
-        let given = self.trees.iter().find(|(_, tree)| (tree.is_volunteer() || ended(tree)) && !tree.is_leaving());
+        let given = self.trees.iter().find(|(_, tree)| (tree.is_volunteer() || has_ended(tree)) && !tree.is_leaving());
         let Some(track) = given.map(|(track, _)| track.clone()) else {
             return false;
         };
         self.tree_input(now, &track, banyan_tree::Input::Unsubscribe);
         true
     }
+}
+
+/// Whether this node has ended its publication in `tree`.
+fn has_ended(tree: &Tree) -> bool {
+    tree.entry().is_some_and(|entry| entry.role == Role::Ended)
 }

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Row, TrackEntry, TrackName};
+use banyan_gossip::{PeerId, Role, TrackName};
 use banyan_tree::{Right, State, Tree};
 
 use super::Mesh;
@@ -54,12 +54,13 @@ impl Whereabouts {
         if track.mode() != Mode::Reliable {
             return false;
         }
-        let tree = mesh.tree(name);
-        let Some((tree, source)) = tree.zip(tree.and_then(Tree::source)).filter(|(_, source)| source.epoch == epoch)
-        else {
+        let Some(tree) = mesh.tree(name) else { return false };
+        let Some(source) = tree.source() else { return false };
+        if source.epoch != epoch {
             return false;
-        };
-        let (age, mut news) = (mesh.age_of(now, name, source).unwrap_or(Duration::MAX), false);
+        }
+        let age = mesh.age_of(now, name, source).unwrap_or(Duration::MAX);
+        let mut news = false;
         if tree.state() == State::Origin {
             self.read_table(now, mesh, name, epoch);
             self.note_desertion(now, mesh, track);
@@ -69,16 +70,7 @@ impl Whereabouts {
         }
         news |= tree.state() == State::Attached && track.release_ancestors(now, tree.root_path());
         // End a dead child's claim once its children have new parents. Otherwise a chain of relays stalls until a timeout.
-        news |= track.release_claims_if(|lost, _| {
-            let may_be_orphan = |entry: &TrackEntry| entry.parent == Some(*lost) || entry.depth.is_none();
-            let is_below = |row: &&Row| row.tracks.get(name).is_some_and(may_be_orphan);
-            let has_come = |row: &Row| tree.children().any(|(child, _)| child == row.peer);
-            let is_dead = mesh.links().link(lost).is_none() && tree.has_met_orphan_of(lost);
-            // A sparse row may not list the track.
-            let is_known = |row: &Row| row.tracks.contains_key(name) || !mesh.table().is_sparse(&row.peer);
-            let sees_all = || mesh.table().iter_live().all(is_known);
-            is_dead && mesh.table().iter_live().filter(is_below).all(has_come) && sees_all()
-        });
+        news |= track.release_claims_if(|lost, _| has_adopted_orphans(mesh, name, tree, lost));
         // Rows may be stale, so trust them only early in a publication. At that stage all nodes change parents at once, and the
         // buffers are still filling.
         if age < YOUNG {
@@ -94,8 +86,7 @@ impl Whereabouts {
     /// Notes whether the origin is *deserted*: it has objects that are not stable, and none of its readers answers. That state
     /// lasts until every reader is back or gone, because TCP connections resume one by one after an outage.
     fn note_desertion(&mut self, now: Instant, mesh: &Mesh, track: &Track) {
-        let is_silent = |peer: &PeerId| mesh.links().link(peer).is_none_or(|link| link.unanswered_for(now).is_some());
-        let (absent, all) = track.count_absent(is_silent);
+        let (absent, all) = track.count_absent(|peer| is_silent(now, mesh, peer));
         self.is_deserted = track.stable() < track.newest() && absent > 0 && (absent == all || self.is_deserted);
     }
 
@@ -128,8 +119,13 @@ impl Whereabouts {
         let before = std::mem::take(&mut self.placed);
         self.wait_until = None;
         for row in mesh.table().iter_live() {
-            let entry = row.tracks.get(track).filter(|entry| entry.role == Role::Member && entry.epoch == epoch);
-            let Some(entry) = entry.filter(|entry| !entry.volunteer || entry.children > 0) else { continue };
+            let Some(entry) = row.tracks.get(track) else { continue };
+            if entry.role != Role::Member || entry.epoch != epoch {
+                continue;
+            }
+            if entry.volunteer && entry.children == 0 {
+                continue;
+            }
             if entry.depth.is_some() {
                 self.placed.insert(row.peer, None);
             } else if before.contains_key(&row.peer) || entry.parent.is_some() && mesh.table().is_sparse(&row.peer) {
@@ -142,6 +138,33 @@ impl Whereabouts {
             }
         }
     }
+}
+
+/// Whether the child `lost` is dead, and every node that may have been below it is now a child of this node.
+fn has_adopted_orphans(mesh: &Mesh, name: &TrackName, tree: &Tree, lost: &PeerId) -> bool {
+    let is_dead = mesh.links().link(lost).is_none() && tree.has_met_orphan_of(lost);
+    if !is_dead {
+        return false;
+    }
+    for row in mesh.table().iter_live() {
+        let Some(entry) = row.tracks.get(name) else {
+            // A sparse row may not list the track.
+            if mesh.table().is_sparse(&row.peer) {
+                return false;
+            }
+            continue;
+        };
+        let may_be_orphan = entry.parent == Some(*lost) || entry.depth.is_none();
+        if may_be_orphan && !tree.children().any(|(child, _)| child == row.peer) {
+            return false;
+        }
+    }
+    true
+}
+
+/// Whether `peer` has no link, or does not answer on its link.
+fn is_silent(now: Instant, mesh: &Mesh, peer: &PeerId) -> bool {
+    mesh.links().link(peer).is_none_or(|link| link.unanswered_for(now).is_some())
 }
 
 #[cfg(test)]

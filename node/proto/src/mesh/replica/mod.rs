@@ -260,7 +260,7 @@ fn first_wanted(waits: &[(Need, Position)]) -> Option<Position> {
 fn live_epoch(mesh: &Mesh, name: &TrackName) -> Option<u64> {
     let source = mesh.tree(name)?.source()?;
     let entry = mesh.table().live(&source.origin)?.tracks.get(name)?;
-    (entry.role == Role::Origin && entry.epoch == source.epoch).then_some(source.epoch)
+    if entry.role == Role::Origin && entry.epoch == source.epoch { Some(source.epoch) } else { None }
 }
 
 impl Mesh {

@@ -232,7 +232,10 @@ impl Search {
         epochs: &Epochs<L>,
         epoch: u64,
     ) -> Option<(Instant, u64)> {
-        let source = mesh.tree(name)?.source().filter(|source| source.epoch == epoch)?;
+        let source = mesh.tree(name)?.source()?;
+        if source.epoch != epoch {
+            return None;
+        }
         if source.origin == mesh.me {
             return Some((now, epochs.stored(epoch)?.with(|track| track.extent().next)));
         }
