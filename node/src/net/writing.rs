@@ -45,13 +45,23 @@ impl Parts {
         self.0.extend(batch.take());
     }
 
-    /// Writes as much as `stream` accepts in one call. Returns the number of bytes written.
+    /// Writes as much as `stream` accepts in one call, up to `bytes_max`. Returns the number of bytes written.
     pub(super) fn poll_write(
         &mut self,
         stream: &mut (impl AsyncWrite + Unpin),
         cx: &mut Context<'_>,
+        bytes_max: usize,
     ) -> Poll<Result<usize, WriteError>> {
-        let slices: Vec<_> = self.0.iter().take(SLICES_MAX).map(|part| IoSlice::new(part)).collect();
+        let mut slices = Vec::with_capacity(self.0.len().min(SLICES_MAX));
+        let mut room = bytes_max;
+        for part in self.0.iter().take(SLICES_MAX) {
+            let taken = part.len().min(room);
+            slices.push(IoSlice::new(&part[..taken]));
+            room -= taken;
+            if room == 0 {
+                break;
+            }
+        }
         let written = ready!(Pin::new(stream).poll_write_vectored(cx, &slices)).map_err(WriteError::Io)?;
         if written == 0 {
             return Poll::Ready(Err(WriteError::Closed));
@@ -76,7 +86,7 @@ pub(super) async fn write_batch(stream: &mut (impl AsyncWrite + Unpin), batch: &
     let mut parts = Parts::default();
     parts.add(batch);
     while !parts.is_empty() {
-        unless_stalled(poll_fn(|cx| parts.poll_write(stream, cx))).await?;
+        unless_stalled(poll_fn(|cx| parts.poll_write(stream, cx, usize::MAX))).await?;
     }
     unless_stalled(stream.flush().map_err(WriteError::Io)).await
 }

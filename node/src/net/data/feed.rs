@@ -65,7 +65,7 @@ pub(crate) async fn feed(
     // A child on this machine does not use the uplink, so it need not yield to live tracks.
     let live = line.lock().mode() == Mode::Live;
     let yields = (!live && remote).then(|| pace.clone());
-    let feeder = Arc::new(Feeder::new(feed, to_child, sent, live.then_some(pace)));
+    let feeder = Arc::new(Feeder::new(feed, to_child, sent, live.then_some(pace), remote));
     let _offered = line.offer_to(feeder.clone());
     let writing = write_frames(&line, &feeder, yields);
     let mut reading = pin!(read_acks(&line, reader.name, from_child, &activity, &feeder));

@@ -5,6 +5,7 @@
 //! much as the write. So the task that appended an object writes the object to all idle children itself.
 
 use std::{
+    collections::VecDeque,
     fmt,
     pin::Pin,
     sync::{
@@ -110,6 +111,10 @@ struct Sending<S> {
     batch: Batch,
     /// The unsent rest of the batch.
     parts: Parts,
+    /// The sizes of the first writes of `parts`. Each write becomes a TLS record, which the child can read only as a whole.
+    pieces: VecDeque<usize>,
+    /// Whether the child is on another machine, so that a large piece would take its time.
+    is_remote: bool,
     flushed: bool,
     /// When the last batch was built.
     filled: Instant,
@@ -132,13 +137,21 @@ impl<S> fmt::Debug for Feeder<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Feeder<S> {
-    pub(in crate::net) fn new(feed: Feed, stream: S, sent: Arc<Sent>, pace: Option<SharedPace>) -> Self {
+    pub(in crate::net) fn new(
+        feed: Feed,
+        stream: S,
+        sent: Arc<Sent>,
+        pace: Option<SharedPace>,
+        is_remote: bool,
+    ) -> Self {
         let (batch, parts, allowance) = (Batch::default(), Parts::default(), Allowance::new(BATCH_BYTES));
         let sending = Sending {
             feed,
             stream,
             batch,
             parts,
+            pieces: VecDeque::new(),
+            is_remote,
             flushed: true,
             filled: Instant::now(),
             filled_bytes: 0,
@@ -225,12 +238,20 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
 
     /// Builds the next batch from `line`. Returns its size in bytes, and the feed's result.
     fn fill(&mut self, now: Instant, line: &Line, budget_bytes: usize) -> (usize, Filled) {
-        let Self { feed, batch, parts, sent, .. } = self;
+        let Self { feed, batch, parts, pieces, sent, .. } = self;
         if self.filled_bytes > PREALLOCATE_ABOVE_BYTES {
             batch.reserve(budget_bytes + COPY_BELOW_BYTES);
         }
         let budget_bytes = feed.batch_bytes(budget_bytes);
-        let filled = feed.fill(&mut line.lock(), budget_bytes, |frame| {
+        let mut track = line.lock();
+        let piece_bytes = if self.is_remote { track.piece_bytes() } else { None };
+        let mut piece_begins = 0;
+        let filled = feed.fill(&mut track, budget_bytes, |frame| {
+            let ends_piece = piece_bytes.is_some_and(|bytes| batch.len() - piece_begins >= bytes);
+            if ends_piece && matches!(frame, Frame::Chunk(_)) {
+                pieces.push_back(batch.len() - piece_begins);
+                piece_begins = batch.len();
+            }
             sent.count(&frame);
             #[cfg(test)]
             let frame = super::liar::change(line, frame);
@@ -239,6 +260,7 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
                 frame => batch.encode(|out| frame.encode(out)),
             }
         });
+        drop(track);
         if filled.acked {
             line.acks.ring();
         }
@@ -258,7 +280,11 @@ impl<S: AsyncWrite + Unpin> Sending<S> {
 
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, WriteError>> {
         if !self.parts.is_empty() {
-            let written = ready!(self.parts.poll_write(&mut self.stream, cx))?;
+            let piece = self.pieces.front().copied().unwrap_or(usize::MAX);
+            let written = ready!(self.parts.poll_write(&mut self.stream, cx, piece))?;
+            if self.pieces.pop_front().is_some() && written < piece {
+                self.pieces.push_front(piece - written);
+            }
             self.sent.written.fetch_add(written as u64, Ordering::Relaxed);
         } else if !self.flushed {
             ready!(Pin::new(&mut self.stream).poll_flush(cx)).map_err(WriteError::Io)?;

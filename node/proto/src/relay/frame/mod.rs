@@ -20,7 +20,7 @@ pub const HEADER_BYTES: usize = 13;
 pub const CHUNK_BYTES_MAX: usize = 64 * 1024;
 /// Maximum size of a run in bytes, headers included. A larger object is never part of a run.
 pub const RUN_BYTES_MAX: usize = 64 * 1024;
-/// Maximum number of chunks in one object; an origin fills every chunk but the last.
+/// Maximum number of chunks in one object.
 pub const CHUNKS_MAX: u32 = (OBJECT_BYTES_MAX / CHUNK_BYTES_MAX) as u32;
 
 const FIRST: u8 = 0x01;
@@ -338,12 +338,18 @@ pub(super) fn encode_whole(out: &mut Vec<u8>, id: u64, payload: &[u8]) {
     out.extend_from_slice(payload);
 }
 
-/// Cuts an object into chunks, encoding each once. An empty object is one empty chunk.
+/// Cuts an object into full chunks, encoding each once. An empty object is one empty chunk.
 pub fn chunks(id: u64, payload: &[u8]) -> impl Iterator<Item = Chunk> + '_ {
-    let count = payload.len().div_ceil(CHUNK_BYTES_MAX).max(1);
+    chunks_of(id, payload, CHUNK_BYTES_MAX)
+}
+
+/// As [`chunks`], with payloads of `bytes`, or larger ones if there would be more than [`CHUNKS_MAX`].
+pub(super) fn chunks_of(id: u64, payload: &[u8], bytes: usize) -> impl Iterator<Item = Chunk> + '_ {
+    let bytes = bytes.max(payload.len().div_ceil(CHUNKS_MAX as usize)).min(CHUNK_BYTES_MAX);
+    let count = payload.len().div_ceil(bytes).max(1);
     (0..count).map(move |index| {
-        let start = index * CHUNK_BYTES_MAX;
-        let piece = &payload[start..payload.len().min(start + CHUNK_BYTES_MAX)];
+        let start = index * bytes;
+        let piece = &payload[start..payload.len().min(start + bytes)];
         let (first, last) = (index == 0, index + 1 == count);
         let mut wire = BytesMut::with_capacity(HEADER_BYTES + piece.len());
         let flags = if first { FIRST } else { 0 } | if last { LAST } else { 0 };

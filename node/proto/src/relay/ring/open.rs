@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::{Content, Entry, Position, RUN_DIVISOR, Ring};
-use crate::relay::frame::{self, Chunk, HEADER_BYTES, RUN_BYTES_MAX};
+use crate::relay::frame::{self, CHUNK_BYTES_MAX, Chunk, HEADER_BYTES, RUN_BYTES_MAX};
 
 /// Maximum size of a frame that the origin adds to a run. Larger frames gain little from being batched.
 pub(super) const OPEN_OBJECT_BYTES_MAX: usize = 4 * 1024;
@@ -30,10 +30,15 @@ impl Open {
 impl Ring {
     /// Appends an object that this node publishes. Small objects that no reader has read yet are gathered in a run.
     pub fn publish(&mut self, now: Instant, payload: &[u8]) {
+        self.publish_in_chunks(now, payload, CHUNK_BYTES_MAX);
+    }
+
+    /// As [`Ring::publish`]. An object that is too large for a run is cut into chunks of `chunk_bytes`.
+    pub(in crate::relay) fn publish_in_chunks(&mut self, now: Instant, payload: &[u8], chunk_bytes: usize) {
         let id = self.next.id;
         let bytes = HEADER_BYTES + payload.len();
         if self.seals.is_some() || bytes > OPEN_OBJECT_BYTES_MAX || id == u64::MAX {
-            for (index, chunk) in (0..).zip(frame::chunks(id, payload)) {
+            for (index, chunk) in (0..).zip(frame::chunks_of(id, payload, chunk_bytes)) {
                 self.push(now, Position { id, chunk: index }, chunk);
             }
             return;

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{Entry, Ring, open::OPEN_OBJECT_BYTES_MAX};
+use super::{Content, Entry, Ring, open::OPEN_OBJECT_BYTES_MAX};
 use crate::relay::{frame::HEADER_BYTES, history::Keep};
 
 /// The memory that an entry takes besides its frames: its place in the queue, and an allocation at the origin.
@@ -53,8 +53,10 @@ impl Ring {
         let others = self.objects.saturating_sub(objects.max(1));
         let age = now.saturating_duration_since(front.at);
         let is_old = others >= self.config.objects_min && age > self.config.age_min;
+        let is_part = matches!(&front.content, Content::Chunk(chunk) if !chunk.last);
+        let is_small = !is_part && bytes <= objects * OPEN_OBJECT_BYTES_MAX;
         match self.retention {
-            Retention::Small if bytes <= objects * OPEN_OBJECT_BYTES_MAX && self.start == u64::MAX => {
+            Retention::Small if is_small && self.start == u64::MAX => {
                 self.bytes > self.share || is_old && self.memory() > self.share
             }
             Retention::Recent | Retention::Small => self.bytes > self.share || is_old,

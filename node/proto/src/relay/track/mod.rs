@@ -31,6 +31,7 @@ pub use readers::{Owner, Read, ReaderId, ReaderKind, Start};
 pub(crate) mod backlog;
 mod history;
 mod origin;
+mod pieces;
 mod readers;
 
 /// The buffer limits and timeouts of a track.
@@ -131,6 +132,7 @@ pub struct Track {
     /// Whether the publisher sends at full speed, and so waits for acknowledgements.
     hurried: bool,
     counters: Counters,
+    pieces: pieces::Pieces,
     /// The arrival time of the last stored chunk, and the ticket of the stream that delivered it.
     last_stored: Option<(Instant, u64)>,
     /// For each recent parent's stream: its ticket, and the id after its newest object.
@@ -201,6 +203,7 @@ impl Track {
             window: Window::new(config.window_bytes),
             hurried: false,
             counters: Counters::default(),
+            pieces: pieces::Pieces::default(),
             last_stored: None,
             brought: VecDeque::new(),
             switch: None,

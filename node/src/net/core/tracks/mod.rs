@@ -267,6 +267,7 @@ impl Core {
             }
         };
         state.set_keep(keep);
+        state.set_cut_by_rate(!is_resumable);
         let line = Arc::new(Line::new(epoch, state));
         let scope = self.scope(&track, epoch, self.mesh.me());
         let sealer = signed.then(|| Sealer::start(Arc::clone(&line), scope, Arc::clone(&self.keys)));

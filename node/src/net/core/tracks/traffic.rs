@@ -74,6 +74,7 @@ impl LocalTrack {
             let mut state = line.lock();
             state.set_way(self.has_remote_child(), tree.map_or(0, Tree::delay_levels));
             state.set_hurried(tree.is_some_and(|tree| tree.load().takes_all()));
+            state.set_striped(tree.is_some_and(|tree| tree.load().stripes.is_some()));
             self.sampled = (line.epoch, state.weighed_bytes(), line.held.total(now));
             (arrived, held) = (self.sampled.1.saturating_sub(before), self.sampled.2.saturating_sub(waited_before));
             if state.waits_for_orphans() {

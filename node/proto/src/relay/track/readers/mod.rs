@@ -600,6 +600,7 @@ impl Track {
         let before = (self.lost_claims.len(), self.readers.values().filter(|reader| reader.cut_off).count());
         self.lost_claims.retain(|hold| now < hold.since + self.config.hold);
         self.ring.evict(now);
+        self.pieces.note(now, self.counters.bytes);
         if self.mode == Mode::Live {
             return self.skip_behind(now);
         }
