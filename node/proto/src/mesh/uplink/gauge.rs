@@ -188,6 +188,11 @@ impl Gauge {
         (children.values().filter(|lags| **lags).count(), children.len())
     }
 
+    /// Whether so many near children lag that the uplink counts as full, if that lasts.
+    pub(super) const fn do_most_lag(&self) -> bool {
+        self.full_since.is_some()
+    }
+
     /// Whether so many children lag that some may soon be shed: at least two, and at least one in three.
     pub(super) fn has_many_lagging(&self) -> bool {
         let (lagging, children) = self.count_lagging(|_| true);

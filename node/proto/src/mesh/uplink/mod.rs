@@ -29,6 +29,7 @@ mod recent;
 mod relief;
 mod shape;
 mod share;
+mod surge;
 #[cfg(test)]
 mod tests;
 mod track_meter;
@@ -52,6 +53,7 @@ use gauge::{Gauge, Standing, Verdict};
 use prober::Prober;
 use probing::FinalProbe;
 use share::{Shares, Use};
+use surge::Surges;
 use warnings::Warnings;
 #[doc(hidden)]
 pub use widening::Card;
@@ -103,6 +105,7 @@ pub const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct Uplink {
     widening: Widening,
+    surges: Surges,
     gauge: Gauge,
     capacity: Capacity,
     prober: Prober,
@@ -123,6 +126,7 @@ impl Uplink {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             widening: Widening::default(),
+            surges: Surges::default(),
             gauge: Gauge::new(now),
             capacity: Capacity::default(),
             prober: Prober::default(),
@@ -246,12 +250,19 @@ impl Uplink {
             } else {
                 fitting
             };
+            let sample = surge::Sample {
+                is_light: tree.is_proved_light() && self.gauge.rate_of(track) < LIGHT_BYTES_PER_S,
+                children: of.staying,
+                is_full: self.gauge.do_most_lag(),
+            };
+            let children_max = children_max.min(self.surges.limit(now, track, sample));
             let fit = (children_max, uplink);
             if self.last_fits.insert(track.clone(), fit).unwrap_or((u16::MAX, None)) != fit {
                 self.actions.push(Action::Tree(track.clone(), Input::Fit { children_max, uplink }));
             }
         }
         self.last_fits.retain(|track, _| cx.trees.contains_key(track));
+        self.surges.retain(|track| cx.trees.contains_key(track));
         is_cut
     }
 
