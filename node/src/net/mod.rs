@@ -4,6 +4,7 @@ mod activity;
 mod circuit;
 pub(crate) mod control;
 pub(crate) mod core;
+mod crypto;
 mod data;
 pub(crate) mod delivery;
 pub(crate) mod event_log;

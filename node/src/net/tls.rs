@@ -10,7 +10,6 @@ use std::{
 use futures_rustls::TlsAcceptor;
 use rustls::{
     ServerConfig,
-    crypto::aws_lc_rs::default_provider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::{CertifiedKey, SingleCertAndKey},
 };
@@ -128,7 +127,7 @@ fn configure(chain_path: &Path, key_path: &Path, authorities: Option<&Path>) -> 
     }
     let key = PrivateKeyDer::from_pem_slice(&key)
         .map_err(|_| failed(key_path, "it has no private key in PEM, or only one with a passphrase"))?;
-    let provider = Arc::new(default_provider());
+    let provider = Arc::new(super::crypto::provider());
     let key = provider.key_provider.load_private_key(key).map_err(|error| failed(key_path, error))?;
     // The certificate is searched and not parsed: rustls reads none of X.509 version 1, which `openssl x509 -req` makes.
     if key.public_key().is_some_and(|public| !chain[0].windows(public.len()).any(|part| *part == *public)) {

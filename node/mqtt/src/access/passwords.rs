@@ -5,8 +5,8 @@
 
 use std::{collections::BTreeMap, num::NonZeroU32};
 
-use aws_lc_rs::{digest, pbkdf2};
 use data_encoding::BASE64;
+use ring::{digest, pbkdf2};
 
 use super::{LineError, lines};
 

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use libp2p::{PeerId, identity::PublicKey};
 use libp2p_tls::certificate::{self, P2pCertificate};
-use rustls::{SignatureScheme, crypto::aws_lc_rs, pki_types::CertificateDer};
+use rustls::{SignatureScheme, pki_types::CertificateDer};
 use x509_parser::{certificate::X509Certificate, oid_registry::Oid, prelude::FromDer};
 
 /// The prefix that the peer signs together with the certificate's key.
@@ -120,7 +120,7 @@ fn field(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
 
 /// Verifies an ECDSA P-256 signature with SHA-256, the scheme of `libp2p-tls` certificates.
 fn verify_ecdsa(key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), Refused> {
-    let known = aws_lc_rs::default_provider().signature_verification_algorithms.mapping;
+    let known = crate::net::crypto::provider().signature_verification_algorithms.mapping;
     let ours = known.iter().find(|(scheme, _)| *scheme == SignatureScheme::ECDSA_NISTP256_SHA256);
     let algorithm = ours.and_then(|(_, algorithms)| algorithms.first()).ok_or(Refused::Signature)?;
     algorithm.verify_signature(key, message, signature).map_err(|_| Refused::Signature)

@@ -32,10 +32,7 @@ use rustls::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::{
-        CryptoProvider,
-        aws_lc_rs::{self, cipher_suite, kx_group},
-    },
+    crypto::{CryptoProvider, ring::cipher_suite},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::{
         NoServerSessionStorage,
@@ -83,11 +80,7 @@ pub(super) enum SetupError {
 
 impl Tls {
     pub(super) fn new(identity: &Keypair) -> Result<Self, SetupError> {
-        let provider = Arc::new(CryptoProvider {
-            cipher_suites: cipher_suites(),
-            kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],
-            ..aws_lc_rs::default_provider()
-        });
+        let provider = Arc::new(CryptoProvider { cipher_suites: cipher_suites(), ..crate::net::crypto::provider() });
         let (certificate, key) = certificate::generate(identity)?;
         let key = provider.key_provider.load_private_key(key)?;
         let identity = Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![certificate], key)));
