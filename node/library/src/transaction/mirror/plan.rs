@@ -178,11 +178,14 @@ impl<S: Store> Planner<'_, S> {
                 // Its state does not matter for the removals.
                 Found::Intact(None)
             } else if coming.is_none() && (is_repair || self.is_spared(path, is_folder, attributes)) {
-                self.entries.extend(seen.map(|_| (path.clone(), entry.clone())));
+                if seen.is_some() || self.is_hidden(path) {
+                    self.entries.insert(path.clone(), entry.clone());
+                }
                 continue;
             } else {
                 has_lost = true;
                 match seen {
+                    None if self.is_hidden(path) => Found::Intact(None),
                     None => Found::Missing,
                     Some((found, _)) if (found.kind == Kind::Dir) != is_folder => Found::Missing,
                     Some(_) if stays(entry, removal) => Found::Intact(None),
@@ -218,13 +221,28 @@ impl<S: Store> Planner<'_, S> {
             } else if found == Found::Intact(None)
                 && coming.is_none_or(|wanted| (wanted.item == Item::Folder) != (entry.item == Item::Folder))
                 && !self.is_respelt(path, &folded)?
-                && let Some((found, _)) = self.seen.get(path.as_str()).copied()
-                && self.look.surely_holds(path, &found, &entry.item)?
+                && self.may_remove(path, entry)?
             {
                 self.remove(path, entry);
             }
         }
         Ok(None)
+    }
+
+    fn may_remove(&mut self, path: &str, entry: &Entry) -> Result<bool, TransactionError> {
+        match self.seen.get(path).copied() {
+            Some((found, _)) => self.look.surely_holds(path, &found, &entry.item),
+            None => Ok(self.is_hidden(path)),
+        }
+    }
+
+    /// Whether a folder above `path` may not be searched. The record then stands in for a look: the steps open the folder,
+    /// and touch only what still has its recorded stamp.
+    fn is_hidden(&self, mut path: &str) -> bool {
+        while !path.is_empty() && !self.seen.contains_key(path) {
+            path = parent(path);
+        }
+        matches!(self.seen.get(path), Some((Metadata { kind: Kind::Dir, .. }, Some(mode))) if mode & 0o100 == 0)
     }
 
     /// Whether the sender has left out `path`.
@@ -254,7 +272,7 @@ impl<S: Store> Planner<'_, S> {
     }
 
     fn remove(&mut self, path: &str, entry: &Entry) {
-        let stamp = self.seen.get(path).map(|(found, _)| Stamp::of(found));
+        let stamp = self.seen.get(path).map(|(found, _)| Stamp::of(found)).or(entry.stamp);
         self.steps.removals.push((path.to_owned(), Entry { stamp, ..entry.clone() }));
         self.list(Change::Removed, path, &entry.item);
         if entry.item == Item::Folder {
@@ -355,8 +373,12 @@ impl<S: Store> Planner<'_, S> {
         let before = self.look.earlier.and_then(|mirror| mirror.entries.get(path));
         let is_folder = wanted.item == Item::Folder;
         let Some(found) = found else {
+            let replaces = match before {
+                Some(before) if !is_folder && self.is_hidden(path) => Replaces::This(before.clone()),
+                _ => Replaces::Nothing,
+            };
             self.count(Change::Added, path, &wanted.item);
-            self.steps.puts.push((path.to_owned(), Replaces::Nothing));
+            self.steps.puts.push((path.to_owned(), replaces));
             return Ok(());
         };
         let stamp = Some(Stamp::of(&found));
