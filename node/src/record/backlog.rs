@@ -46,6 +46,7 @@ impl Backlog {
     pub(super) const FULL: &str = "the disk has fallen behind by more than the buffer holds";
 
     /// A queue whose objects take their bytes from `room`, which has `room_bytes` in all; and its exit.
+    #[expect(clippy::disallowed_methods, reason = "the permits of `room` bound the queue")]
     pub(super) fn new(room: Arc<Semaphore>, room_bytes: usize) -> (Self, mpsc::UnboundedReceiver<Timed>) {
         let (queue, exit) = mpsc::unbounded_channel();
         (Self { room, resume_bytes: room_bytes / 2, is_dropping: false, queue, notices: Vec::new() }, exit)

@@ -1,5 +1,7 @@
 //! What a sending removes at its receivers, what it says of that, and modes after a crash.
 
+#![expect(clippy::disallowed_methods, reason = "it polls with a deadline")]
+
 use std::{
     fs,
     os::unix::fs::{MetadataExt, PermissionsExt, symlink},

@@ -2,6 +2,8 @@
 //!
 //! `BANYAN_SEEDS=0..1000 cargo test -p banyan-node --test program send_rsync::` runs other seeds than the first three.
 
+#![expect(clippy::disallowed_methods, reason = "it polls with a deadline")]
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::OsStr,

@@ -1,5 +1,7 @@
 //! The two sides of the comparison: simulated nodes, and a real mosquitto on a Unix socket.
 
+#![expect(clippy::disallowed_methods, reason = "it polls with a deadline")]
+
 use std::{
     collections::BTreeMap,
     fs,

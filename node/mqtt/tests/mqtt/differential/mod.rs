@@ -118,7 +118,7 @@ fn draw_steps(rng: &mut fastrand::Rng, nodes: usize) -> Vec<Step> {
                 has_will[client] = hello.last_will.is_some();
                 Step::Connect(client, node, Box::new(hello))
             }
-            ..20 => {
+            14..20 => {
                 homes[client] = None;
                 Step::Break(client)
             }
