@@ -55,9 +55,18 @@ pub(super) async fn follow(args: &Subscribe, client: &Client) -> Outcome {
     // With a position file, the next run learns what has become of the publication.
     let is_within_publication = reached.is_some_and(|position| position.id().is_some());
     notices.is_uncertain |= notices.is_origin_lost && is_within_publication && args.position.is_none();
-    tokio::select! {
-        written = timeout(patience, output.finish()) => drop(written.unwrap_or(Ok(false))?),
-        () = signals.next() => {}
+    let may_tear = output.may_tear();
+    let written = tokio::select! {
+        written = timeout(patience, output.finish()) => written.ok(),
+        () = signals.next() => None,
+    };
+    if written.transpose()?.is_none() && may_tear {
+        let message = "the reader of the output has stalled, and the output may end within an object";
+        return Err(Failure::new(
+            Exit::Partial,
+            message,
+            "drop that part; with --position the next run writes the object whole",
+        ));
     }
     match (ended, shortfall(&notices)) {
         (Err(failure), Some(shortfall)) if failure.exit == Exit::Timeout => Err(shortfall),

@@ -360,22 +360,36 @@ fn a_follower_is_told_of_a_publication_that_was_out_of_reach() {
 
 #[test]
 fn a_publisher_that_returns_after_a_standby_has_published_ends_and_no_line_comes_twice() {
+    returns_after_a_standby(false);
+}
+
+#[test]
+fn a_publisher_that_thaws_after_a_standby_has_published_ends_and_no_line_comes_twice() {
+    returns_after_a_standby(true);
+}
+
+fn returns_after_a_standby(is_frozen: bool) {
     let folder = tempfile::tempdir().expect("a folder");
     let standby = Process::start(folder.path(), "standby", &[]);
-    let source = join(folder.path(), "source", &standby);
+    let mut source = join(folder.path(), "source", &standby);
     let mut follower = Running::subscribe(&standby, "--position feed.position");
     let mut publisher = Running::start(&source, "publish feed --keep 10m --reconnect", Stdio::null());
     let mut input = publisher.input();
     input.write_all(lines(0..10).as_bytes()).expect("it is taken");
     got_up_to(&standby, 10);
-    drop(source);
+    source.signal(if is_frozen { "STOP" } else { "KILL" });
     until("the standby may publish", || {
         standby.json(&["tracks"]).is_some_and(|all| all["tracks"][0]["state"] != "live")
     });
     publish(&standby, "--keep 10m", 10..20);
     got_up_to(&standby, 20);
-    let source = join(folder.path(), "source", &standby);
-    until("the publisher has resumed", || publisher.said().contains("the node is back"));
+    if is_frozen {
+        source.signal("CONT");
+    } else {
+        source.ended();
+        source = join(folder.path(), "source", &standby);
+        until("the publisher has resumed", || publisher.said().contains("the node is back"));
+    }
     until("the publisher's node has given way", || {
         source.json(&["tracks"]).is_some_and(|all| all["tracks"][0]["here"]["state"] != "origin")
     });
@@ -481,6 +495,21 @@ fn a_follower_whose_publication_has_vanished_with_every_node_says_that_the_publi
     until("the follower says so", || follower.said().contains("the publisher of feed is gone"));
     assert_eq!(node.run(&["doctor"]).status.code(), Some(10));
     assert_eq!(follower.stop(), Some(9), "{}", follower.said());
+}
+
+#[test]
+fn a_follower_that_is_stopped_within_an_object_says_so() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Process::start(folder.path(), "node", &[]);
+    let mut follower = Running::start(&node, "subscribe feed --position feed.position", Stdio::piped());
+    until("the node has the subscriber", || here(&node, "subscribers") == 1);
+    let mut publisher = Running::start(&node, "publish feed", Stdio::null());
+    let mut input = publisher.input();
+    input.write_all(format!("{}\n", "0".repeat(4 << 20)).as_bytes()).expect("it is taken");
+    let mut output = BufReader::new(follower.child.stdout.take().expect("it is piped"));
+    assert!(!output.fill_buf().expect("it is open").is_empty());
+    assert_eq!(follower.stop(), Some(9));
+    assert!(follower.said().contains("may end within an object"), "{}", follower.said());
 }
 
 #[test]

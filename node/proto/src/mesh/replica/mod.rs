@@ -42,6 +42,8 @@ pub struct Replica {
     copied: Option<Option<u64>>,
     /// Whether a member has offered objects of a kept publication. The history is then worth a copy even without an origin.
     is_offered: bool,
+    /// The greatest epoch that rows have named beside this node's own kept publication.
+    rival: u64,
     /// What a member has said is kept of a publication. The word may come before the publication's first frame.
     promised: Option<(u64, Keep)>,
     /// The children that know what is kept, with their tickets.
@@ -118,6 +120,15 @@ impl Replica {
         }
         let need = waits.iter().map(|(need, _)| *need).max();
         let epoch = epochs.line().map(Line::epoch);
+        // An origin that was frozen or cut off must learn whether another publication has begun since its own.
+        if is_kept && live == epoch && mesh.tree(name).is_some_and(|tree| tree.state() == State::Origin) {
+            let greatest = mesh.table().publications(name).next_back().map_or(0, |(epoch, ..)| epoch);
+            if Some(greatest) > epoch && greatest > self.rival {
+                self.rival = greatest;
+                self.copied = None;
+                self.search = None;
+            }
+        }
         let must_copy = is_kept && self.copied != Some(epoch);
         if self.search.as_ref().is_some_and(|search| search.horizon.map(|horizon| horizon.epoch()) != epoch) {
             self.search = None;

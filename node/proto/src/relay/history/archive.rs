@@ -183,12 +183,11 @@ impl<L: Line> Archive<L> {
         matches!((self.index_of(earlier), self.index_of(later)), (Some(earlier), Some(later)) if earlier < later)
     }
 
-    /// Whether a publication with objects lies between `earlier` and `later`, and is not among the first `heard` that this
-    /// node has heard of.
-    pub(super) fn has_news_between(&self, earlier: u64, later: u64, heard: u64) -> bool {
-        let (Some(earlier), Some(later)) = (self.index_of(earlier), self.index_of(later)) else { return false };
-        let between = self.publications.get(earlier + 1..later).unwrap_or_default();
-        between.iter().any(|known| known.serial >= heard && (known.extent.next > 0 || known.extent.ending.is_none()))
+    /// The publications before `epoch` that may have objects, and are not among the first `heard` that this node has heard of.
+    pub(super) fn news_before(&self, epoch: u64, heard: u64) -> impl Iterator<Item = u64> {
+        let before = self.publications[..self.index_of(epoch).unwrap_or(0)].iter();
+        let news = before.filter(move |known| known.serial >= heard);
+        news.filter(|known| known.extent.next > 0 || known.extent.ending.is_none()).map(|known| known.epoch)
     }
 
     /// Whether rows name an epoch between `earlier` and `later`, of which no member in reach has told.

@@ -218,7 +218,9 @@ impl<L: Line> Follow<L> {
             self.anchor = self.next.epoch;
         }
         let heard = std::mem::replace(&mut self.heard, archive.heard);
-        heard < archive.heard && archive.has_news_between(self.anchor, self.next.epoch, heard)
+        let mut news = archive.news_before(self.next.epoch, heard);
+        !self.wants_oldest
+            && news.any(|epoch| archive.precedes(self.anchor, epoch) || archive.has_begun_since(epoch, self.came))
     }
 
     /// Finds the first position of a follower that started without one.
