@@ -104,7 +104,7 @@ mod tests {
     fn brought(uri: &str, lines: &[(&'static str, &str)]) -> Credentials {
         let mut headers = HeaderMap::new();
         for (name, value) in lines {
-            headers.append(*name, value.parse().expect("a value"));
+            headers.append(*name, HeaderValue::from_bytes(value.as_bytes()).expect("a value"));
         }
         Password::new("a b:c", 7070).find_credentials(&headers, &uri.parse().expect("an address"))
     }
