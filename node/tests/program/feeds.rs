@@ -244,6 +244,24 @@ fn a_publication_that_has_vanished_with_every_node_is_an_exact_gap() {
 }
 
 #[test]
+fn a_restarted_node_names_its_vanished_publication_when_another_node_publishes() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let other = Process::start(folder.path(), "other", &[]);
+    let mut follower = Running::subscribe(&other, "--position feed.position");
+    position_of(&other, |text| text.ends_with('\n'));
+    assert_eq!(follower.stop(), Some(0), "{}", follower.said());
+    let alone = Process::start(folder.path(), "source", &[]);
+    publish(&alone, "--keep 10m", 0..10);
+    drop(alone);
+    let _source = join(folder.path(), "source", &other);
+    assert!(other.run(&["wait", "peers=1", "--timeout", "30"]).status.success());
+    publish(&other, "--keep 10m", 10..20);
+    let follower = Running::subscribe(&other, "--position feed.position");
+    assert!(got_up_to(&other, 20).into_iter().eq(10..20));
+    assert!(follower.said().contains("10 objects of feed are missing"), "{}", follower.said());
+}
+
+#[test]
 fn a_follower_on_a_frozen_node_gets_every_publication_since_it_came() {
     let folder = tempfile::tempdir().expect("a folder");
     let source = Process::start(folder.path(), "source", &[]);

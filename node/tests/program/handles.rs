@@ -91,7 +91,8 @@ async fn of_two_origins_one_is_told_and_follows_the_other() {
             sleep(Duration::from_millis(10)).await;
         }
     });
-    // It publishes before it has heard of anybody.
+    // It publishes before it has heard of anybody, and later by more than an epoch's random step.
+    sleep(Duration::from_millis(5)).await;
     let second = node(Some(address.await.expect("it listens"))).await;
     let mut greater = publish(&second).await.expect("it knows of no other origin yet");
     assert!(greater.epoch() > lesser.epoch());

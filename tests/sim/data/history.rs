@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_node::{
-    mesh::unstable::Replica,
+    mesh::{inspect, unstable::Replica},
     relay::{Decoder, Epochs, Frame, Opening, TrackConfig, memory::RINGS_BYTES_MAX},
 };
 use banyan_proto::unstable::history::{Fetch, HistoryMessage, Lending, history_share};
@@ -12,7 +12,7 @@ use banyan_proto::unstable::history::{Fetch, HistoryMessage, Lending, history_sh
 use super::Line;
 use crate::{
     conn::{ConnId, Packet},
-    queue::{Nanos, SECOND},
+    queue::{MS, Nanos, SECOND},
     world::World,
 };
 
@@ -90,11 +90,20 @@ impl World {
     pub(crate) fn on_history_message(&mut self, host: u32, from: PeerId, track: &TrackName, message: HistoryMessage) {
         self.say(|| format!("{host} hears from {}: {message:?}", self.name(&from)));
         let now = self.instant();
-        let Some(process) = self.process(host) else { return };
+        let place = &mut self.hosts[host as usize];
+        let Some(process) = &mut place.process else { return };
         let Some(local) = process.tracks.get_mut(track) else {
-            let none = &mut Epochs::<Line>::default();
-            return Replica::default().on_message(now, &mut process.mesh, (track, none), from, message);
+            let recalled = &mut Epochs::<Line>::default();
+            place.register.recall(now, self.now / MS, track, 0, recalled);
+            return Replica::default().on_message(now, &mut process.mesh, (track, recalled), from, message);
         };
+        if message == HistoryMessage::Ask
+            && !local.published
+            && inspect::has_origin(&process.mesh, track)
+            && let Some(source) = process.mesh.tree(track).and_then(banyan_tree::Tree::source)
+        {
+            place.register.recall(now, self.now / MS, track, source.epoch, &mut local.epochs);
+        }
         local.history.replica.on_message(now, &mut process.mesh, (track, &mut local.epochs), from, message);
         self.tend_replica(host, track);
     }

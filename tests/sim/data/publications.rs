@@ -18,7 +18,7 @@ const HEARD: Nanos = 500 * MS;
 impl World {
     pub(crate) fn begin_publication(&mut self, host: u32, track: &TrackName, epoch: u64, mode: Mode) {
         let now = self.instant();
-        self.local(host, track);
+        self.register(host, track, epoch, self.now);
         if let Some(local) = self.track(host, track) {
             local.published = true;
             local.is_resumed = false;

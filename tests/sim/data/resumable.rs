@@ -31,7 +31,6 @@ impl World {
         self.tend_ended(host, track);
         let now = self.instant();
         let epoch = self.process(host)?.mesh.publish(now, track, Terms { mode, integrity: Integrity::None }).ok()?;
-        self.register(host, track, epoch, self.now);
         self.begin_publication(host, track, epoch, mode);
         self.track(host, track)?.epochs.line()?.lock().set_keep(keep);
         self.after(host);
@@ -71,7 +70,7 @@ impl World {
     }
 
     /// Enters a publication into the host's register, and tells the track of the earlier ones.
-    fn register(&mut self, host: u32, track: &TrackName, epoch: u64, began: Nanos) -> Option<()> {
+    pub(super) fn register(&mut self, host: u32, track: &TrackName, epoch: u64, began: Nanos) -> Option<()> {
         let now = self.instant();
         self.local(host, track);
         let place = &mut self.hosts[host as usize];

@@ -39,6 +39,9 @@ impl World {
         let keys = CountedKeys(SimKeys(place.peer), Arc::clone(&place.account.signatures));
         let mut mesh = Mesh::new(local, config, Arc::new(keys), rng, now);
         mesh.begin_trees_narrow();
+        if let Some(epoch) = place.register.greatest_epoch() {
+            mesh.recall_epoch(epoch);
+        }
         mesh.handle_input(now, mesh::Input::Addresses(vec![address_of(host)]));
         place.life += 1;
         place.powered = true;

@@ -15,8 +15,10 @@ use banyan_tree::{Right, Rules, Tree, unstable::Directive};
 use super::{CAPACITY_CEILING, Control, Mesh, Output, RequestError, TRACKS_MAX, links::connector::Dial};
 use crate::relay::{Mode, Terms};
 
-/// Maximum random step from the clock, or from the greatest known epoch, to a new epoch. It is about a second.
-const EPOCH_STEP_MAX: u64 = 1 << 20;
+/// Maximum random step from the greatest known epoch to a new one. It is short, so that epochs do not run ahead of the clock.
+const EPOCH_STEP_MAX: u64 = 16_000;
+/// Maximum random step from the clock to a new epoch: a millisecond, so that the later of two publishers wins.
+const CLOCK_STEP_MAX: u64 = 1_000;
 /// Peers' epochs from this value up are ignored: no clock gets that far, and there must be room for greater epochs.
 const EPOCH_SEEN_MAX: u64 = 1 << 62;
 
@@ -33,6 +35,14 @@ impl Mesh {
         Ok(epoch)
     }
 
+    /// Makes new epochs exceed one that this node has used before its restart. Its clock may have been set back since.
+    #[doc(hidden)]
+    pub fn recall_epoch(&mut self, epoch: u64) {
+        if epoch < EPOCH_SEEN_MAX {
+            self.last_epoch = self.last_epoch.max(epoch + self.rng.u64(..EPOCH_STEP_MAX));
+        }
+    }
+
     /// The epoch of a new publication: the Unix time in microseconds, unless a known epoch is greater. So epochs ascend even
     /// where the origins know nothing of each other, as far as their clocks agree.
     fn next_epoch(&mut self, now: Instant, track: &TrackName) -> u64 {
@@ -41,11 +51,12 @@ impl Mesh {
         let clock = u64::try_from(clock.as_micros()).unwrap_or(u64::MAX);
         let seen = self.table().iter_live().filter_map(|row| row.tracks.get(track)).map(|entry| entry.epoch);
         let seen = seen.filter(|epoch| *epoch > self.last_epoch);
-        let greatest = seen.chain([clock]).filter(|epoch| *epoch < EPOCH_SEEN_MAX).max().unwrap_or(0);
+        let seen = seen.filter(|epoch| *epoch < EPOCH_SEEN_MAX).max().unwrap_or(0);
         // The random step keeps two nodes that publish at once from choosing the same epoch: rings and resumed streams identify
         // a publication by its epoch alone. This node's own epochs take no such step, so they stay near the clock.
-        let stepped = greatest + self.rng.u64(1..=EPOCH_STEP_MAX);
-        stepped.max(self.incarnation()).max(self.last_epoch + 1)
+        let step = self.rng.u64(1..=EPOCH_STEP_MAX);
+        let by_clock = if clock < EPOCH_SEEN_MAX { clock + step % CLOCK_STEP_MAX } else { 0 };
+        by_clock.max(seen + step).max(self.incarnation()).max(self.last_epoch + 1)
     }
 
     /// Becomes the origin of a publication that began `age` ago, before this node's restart. Its members attach again, and

@@ -399,6 +399,9 @@ pub(crate) async fn run(parts: Parts) {
         undelivered,
         left: false,
     };
+    if let Some(epoch) = core.publications.greatest_epoch() {
+        core.mesh.recall_epoch(epoch);
+    }
     core.declare_site(Instant::now());
     let mut requests_open = true;
     loop {

@@ -4,6 +4,7 @@ use std::{
     fs::File,
     io::{self, Read, Write},
     path::PathBuf,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -17,6 +18,7 @@ use crate::{
         system::now_ms,
     },
     platform::files::{private, write_private},
+    relay::Epochs,
 };
 
 /// A file with this many lines is written anew, without the lines that later ones have replaced.
@@ -51,13 +53,21 @@ impl Publications {
         Self { register: Register::parse(&text), path: Some(path), lines, has_failed: false }
     }
 
+    pub(crate) fn greatest_epoch(&self) -> Option<u64> {
+        self.register.greatest_epoch()
+    }
+
     /// Enters a publication that began `age` ago, and tells its track of the earlier ones.
     pub(crate) fn begin(&mut self, now: Instant, track: &TrackName, shared: &SharedTrack, epoch: u64, age: Duration) {
-        let wall_ms = now_ms();
-        self.register.recall(now, wall_ms, track, epoch, &mut shared.lock().epochs);
+        self.recall(now, track, epoch, &mut shared.lock().epochs);
         let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let text = self.register.note_beginning(track, epoch, wall_ms.saturating_sub(age_ms));
+        let text = self.register.note_beginning(track, epoch, now_ms().saturating_sub(age_ms));
         self.store(&text);
+    }
+
+    /// Adds this node's publications of `track`, apart from `current`, to `epochs`.
+    pub(crate) fn recall(&self, now: Instant, track: &TrackName, current: u64, epochs: &mut Epochs<Arc<Line>>) {
+        self.register.recall(now, now_ms(), track, current, epochs);
     }
 
     /// Enters the end of a publication, if it has ended.

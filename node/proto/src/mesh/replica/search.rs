@@ -80,7 +80,8 @@ impl Search {
     }
 
     /// Adds members until `count` are asked; returns whether any was added. The origin and the parent come first, then linked
-    /// members. Only a hole is worth new links, and the origin's knowledge in a small mesh.
+    /// members. Only a hole is worth new links, and the origin's knowledge in a small mesh. Between two publications the other
+    /// linked peers come last: one may have published the track before its restart.
     pub(super) fn add_members<L: Line>(
         &mut self,
         now: Instant,
@@ -97,19 +98,24 @@ impl Search {
             return false;
         }
         let parent = mesh.tree(name).and_then(Tree::parent);
+        let is_between = epochs.archive.waits().iter().any(|(need, _)| *need == Need::Successor);
         let mut candidates = Vec::new();
         for row in mesh.table().iter_live() {
             let peer = row.peer;
             let role = row.tracks.get(name).map(|entry| entry.role);
             let is_origin = origin == Some(peer) || matches!(role, Some(Role::Origin | Role::Ended));
             let is_member = role.is_some() || is_origin || parent == Some(peer);
-            if peer == mesh.me || !is_member || room == 0 && origin != Some(peer) || self.members.contains_key(&peer) {
+            if peer == mesh.me || room == 0 && origin != Some(peer) || self.members.contains_key(&peer) {
                 continue;
             }
             let is_linked = mesh.links.link(&peer).is_some();
-            let is_in_reach = is_linked || count > ASKED_AT_ONCE || is_origin && !mesh.is_crowd();
+            let is_in_reach = if is_member {
+                is_linked || count > ASKED_AT_ONCE || is_origin && !mesh.is_crowd()
+            } else {
+                is_linked && is_between
+            };
             if is_in_reach && mesh.serves_history(&peer) && is_trusted(mesh, name, epochs, &peer) {
-                candidates.push((!is_origin, parent != Some(peer), !is_linked, peer));
+                candidates.push((!is_origin, parent != Some(peer), !is_member, !is_linked, peer));
             }
         }
         candidates.sort_unstable();

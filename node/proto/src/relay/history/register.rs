@@ -72,6 +72,12 @@ impl Register {
         epochs.archive.learn(now, &Holdings(earlier), None);
     }
 
+    /// The greatest epoch of any track.
+    #[must_use]
+    pub fn greatest_epoch(&self) -> Option<u64> {
+        self.0.iter().map(|entry| entry.epoch).max()
+    }
+
     fn find(&mut self, track: &TrackName, epoch: u64) -> Option<&mut Entry> {
         self.0.iter_mut().rfind(|entry| entry.epoch == epoch && entry.track == *track)
     }

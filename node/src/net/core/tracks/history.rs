@@ -7,12 +7,13 @@ use std::{
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::unstable::history::{Fetch, HistoryMessage};
+use banyan_tree::Tree;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::routes::OPEN_TIMEOUT;
 use crate::{
-    mesh::unstable::Replica,
+    mesh::{inspect, unstable::Replica},
     net::{
         core::{Core, FromTask},
         data::{DataError, fetch, line::Line},
@@ -85,9 +86,18 @@ impl Core {
     ) {
         let now = Instant::now();
         let Some(local) = self.tracks.get_mut(track) else {
-            let none = &mut Epochs::<Arc<Line>>::default();
-            return Replica::default().on_message(now, &mut self.mesh, (track, none), from, message);
+            let recalled = &mut Epochs::default();
+            self.publications.recall(now, track, 0, recalled);
+            return Replica::default().on_message(now, &mut self.mesh, (track, recalled), from, message);
         };
+        // Without another origin, this node's last publication may be about to be resumed, and is not over yet.
+        if message == HistoryMessage::Ask
+            && local.published.is_none()
+            && inspect::has_origin(&self.mesh, track)
+            && let Some(source) = self.mesh.tree(track).and_then(Tree::source)
+        {
+            self.publications.recall(now, track, source.epoch, &mut local.shared.lock().epochs);
+        }
         local.history.replica.on_message(now, &mut self.mesh, (track, &mut local.shared.lock().epochs), from, message);
         local.shared.changed.ring();
         self.tend_history(now, track);
