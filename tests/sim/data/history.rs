@@ -92,14 +92,16 @@ impl World {
         let now = self.instant();
         let place = &mut self.hosts[host as usize];
         let Some(process) = &mut place.process else { return };
+        let may_recall = message == HistoryMessage::Ask && inspect::has_origin(&process.mesh, track);
         let Some(local) = process.tracks.get_mut(track) else {
             let recalled = &mut Epochs::<Line>::default();
-            place.register.recall(now, self.now / MS, track, 0, recalled);
+            if may_recall {
+                place.register.recall(now, self.now / MS, track, 0, recalled);
+            }
             return Replica::default().on_message(now, &mut process.mesh, (track, recalled), from, message);
         };
-        if message == HistoryMessage::Ask
+        if may_recall
             && !local.published
-            && inspect::has_origin(&process.mesh, track)
             && let Some(source) = process.mesh.tree(track).and_then(banyan_tree::Tree::source)
         {
             place.register.recall(now, self.now / MS, track, source.epoch, &mut local.epochs);

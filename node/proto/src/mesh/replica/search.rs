@@ -246,7 +246,8 @@ impl Search {
             return Some((now, epochs.stored(epoch)?.with(|track| track.extent().next)));
         }
         let origin = self.members.get(&source.origin)?;
-        let held = origin.holdings.as_ref()?.0.iter().find(|held| held.epoch == epoch)?;
+        // A restarted origin may know the publication only from its register.
+        let held = origin.holdings.as_ref()?.0.iter().find(|held| held.epoch == epoch && !held.spans.is_empty())?;
         Some((origin.since, held.extent.next))
     }
 

@@ -85,15 +85,17 @@ impl Core {
         message: HistoryMessage,
     ) {
         let now = Instant::now();
+        // Without another origin, this node's last publication may be about to be resumed, and is not over yet.
+        let may_recall = message == HistoryMessage::Ask && inspect::has_origin(&self.mesh, track);
         let Some(local) = self.tracks.get_mut(track) else {
             let recalled = &mut Epochs::default();
-            self.publications.recall(now, track, 0, recalled);
+            if may_recall {
+                self.publications.recall(now, track, 0, recalled);
+            }
             return Replica::default().on_message(now, &mut self.mesh, (track, recalled), from, message);
         };
-        // Without another origin, this node's last publication may be about to be resumed, and is not over yet.
-        if message == HistoryMessage::Ask
+        if may_recall
             && local.published.is_none()
-            && inspect::has_origin(&self.mesh, track)
             && let Some(source) = self.mesh.tree(track).and_then(Tree::source)
         {
             self.publications.recall(now, track, source.epoch, &mut local.shared.lock().epochs);
