@@ -51,10 +51,11 @@ pub(super) async fn follow(args: &Subscribe, client: &Client) -> Outcome {
         ended = following.run() => (ended, Duration::MAX),
         () = signals.next() => (Ok(()), FLUSH_TIMEOUT),
     };
-    let Following { output, mut notices, reached, .. } = following;
+    let Following { output, mut notices, reached, absence, .. } = following;
     // With a position file, the next run learns what has become of the publication.
     let is_within_publication = reached.is_some_and(|position| position.id().is_some());
-    notices.is_uncertain |= notices.is_origin_lost && is_within_publication && args.position.is_none();
+    let is_cut_off = notices.is_origin_lost || absence.is_told();
+    notices.is_uncertain |= is_cut_off && is_within_publication && args.position.is_none();
     let may_tear = output.may_tear();
     let written = tokio::select! {
         written = timeout(patience, output.finish()) => written.ok(),

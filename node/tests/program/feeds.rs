@@ -516,6 +516,20 @@ fn a_follower_whose_publication_has_vanished_with_every_node_says_that_the_publi
 }
 
 #[test]
+fn a_follower_that_is_stopped_while_its_node_is_away_says_that_lines_may_be_missing() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Process::start(folder.path(), "node", &[]);
+    let mut follower = Running::subscribe(&node, "--follow");
+    let mut publisher = Running::start(&node, "publish feed", Stdio::null());
+    let mut input = publisher.input();
+    input.write_all(lines(0..10).as_bytes()).expect("it is taken");
+    got_up_to(&node, 10);
+    drop(node);
+    until("the follower waits for its node", || follower.said().contains("waiting for the node"));
+    assert_eq!(follower.stop(), Some(9), "{}", follower.said());
+}
+
+#[test]
 fn a_follower_that_is_stopped_within_an_object_says_so() {
     let folder = tempfile::tempdir().expect("a folder");
     let node = Process::start(folder.path(), "node", &[]);
