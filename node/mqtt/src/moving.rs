@@ -1,4 +1,4 @@
-//! Carries lasting sessions to another node, each as a [parcel](crate::parcel).
+//! Carries lasting sessions to another node, each as a [parcel].
 //!
 //! The node to which a client connects *fetches* the session: it asks the holder for the parcel, piece by piece. The holder
 //! gives the session up with the first piece. If a later piece fails, the session is lost, and the client is told so by CONNACK.

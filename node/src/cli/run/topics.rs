@@ -66,6 +66,7 @@ pub(crate) struct MqttArgs {
     #[arg(long, value_name = "IP:PORT", value_delimiter = ',', value_parser = parse_mqtt)]
     mqtt_tls: Vec<SocketAddr>,
     /// An MQTT port with settings of its own: "*:1883", "[::]:8883 tls websocket", "localhost:1884 anonymous"; may be repeated
+    #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are those of an IPv6 address")]
     #[arg(long, value_name = "PORT", value_delimiter = ',')]
     mqtt_listen: Vec<Listen>,
     /// The certificate for --mqtt-tls and its chain, in PEM; read again when it changes
