@@ -175,8 +175,6 @@ impl Core {
                 Some(TrackFault::AwaitsHolder)
             } else if self.is_broken_off_here(&track) {
                 Some(TrackFault::OriginGone)
-            } else if self.has_ended_here(&track) {
-                Some(TrackFault::Ended)
             } else {
                 track_fault(&track, self.is_origin_suspect(&track))
             };
@@ -196,13 +194,6 @@ impl Core {
             self.line_of(track).is_some_and(|line| line.epoch == epoch && line.lock().is_interrupted());
         // The subscribers learn of a new origin only at the next tick.
         is_interrupted || self.is_origin_lost(track) && !inspect::has_origin(&self.mesh, track)
-    }
-
-    /// Whether this node's own publication has ended. The tree learns that only at the next tick.
-    fn has_ended_here(&self, track: &Track) -> bool {
-        let Ok(name) = TrackName::new(&track.track) else { return false };
-        let is_origin = track.origin == Some(self.mesh.me().to_string());
-        is_origin && self.published(&name).is_some_and(|line| line.lock().end().is_some())
     }
 
     fn is_origin_suspect(&self, track: &Track) -> bool {

@@ -401,9 +401,7 @@ impl Core {
 
     pub(super) fn track_views(&mut self) -> Tracks {
         // A client that has just ended its publication must not see it as live until the next tick.
-        for track in self.tracks.keys().cloned().collect::<Vec<_>>() {
-            self.note_end(Instant::now(), &track);
-        }
+        self.note_ends(Instant::now());
         let mut views = inspect::tracks(&self.mesh);
         for view in &mut views.tracks {
             let local = view.track.parse().ok().and_then(|track: TrackName| self.tracks.get_mut(&track));

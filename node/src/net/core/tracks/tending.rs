@@ -1,6 +1,9 @@
 //! Periodic work on tracks: evicting old objects, reporting each ring's bounds to its tree, and closing unused tracks.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use banyan_gossip::{TrackName, unstable::backoff};
 use banyan_proto::unstable::{history::history_share, ms};
@@ -11,6 +14,7 @@ use crate::{
     mesh::{self, inspect},
     net::{
         core::{Core, QUIET_TICK, TRACK_TICK},
+        data::line::Line,
         types::End,
     },
     relay::{
@@ -302,12 +306,19 @@ impl Core {
 
     /// Tells the mesh and the register, once, that this node's publication of `track` has ended.
     pub(in crate::net::core) fn note_end(&mut self, now: Instant, track: &TrackName) {
-        let Some(local) = self.tracks.get_mut(track) else { return };
-        let Some(line) = &local.published else { return };
-        if local.ended.is_none() && line.lock().end().is_some() {
-            local.ended = Some(now);
+        if let Some(line) = self.tracks.get_mut(track).and_then(|local| local.take_end(now)) {
             self.publications.end(track, line);
             self.mesh.end_publish(now, track);
+        }
+    }
+
+    /// As [`Core::note_end`], for all tracks.
+    pub(super) fn note_ends(&mut self, now: Instant) {
+        for (track, local) in &mut self.tracks {
+            if let Some(line) = local.take_end(now) {
+                self.publications.end(track, line);
+                self.mesh.end_publish(now, track);
+            }
         }
     }
 
@@ -360,6 +371,18 @@ impl Core {
         } else if let Some(local) = self.tracks.remove(track) {
             local.shared.close(End::Shutdown);
         }
+    }
+}
+
+impl LocalTrack {
+    /// This node's publication, the first time that it is found to have ended.
+    fn take_end(&mut self, now: Instant) -> Option<&Arc<Line>> {
+        let line = self.published.as_ref()?;
+        if self.ended.is_some() || line.lock().end().is_none() {
+            return None;
+        }
+        self.ended = Some(now);
+        Some(line)
     }
 }
 
