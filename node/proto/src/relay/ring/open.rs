@@ -33,7 +33,7 @@ impl Ring {
         self.publish_in_chunks(now, payload, CHUNK_BYTES_MAX);
     }
 
-    /// As [`Ring::publish`]. An object that is too large for a run is cut into chunks of `chunk_bytes`.
+    /// As [`Ring::publish`]. An object that is too large for a run is cut into chunks of `chunk_bytes`, and no run grows beyond that size.
     pub(in crate::relay) fn publish_in_chunks(&mut self, now: Instant, payload: &[u8], chunk_bytes: usize) {
         let id = self.next.id;
         let bytes = HEADER_BYTES + payload.len();
@@ -43,7 +43,7 @@ impl Ring {
             }
             return;
         }
-        let most = RUN_BYTES_MAX.min(self.config.bytes_max / RUN_DIVISOR);
+        let most = RUN_BYTES_MAX.min(self.config.bytes_max / RUN_DIVISOR).min(HEADER_BYTES + chunk_bytes);
         match self.entries.back_mut() {
             Some(Entry { at, content: Content::Open(open), .. }) if open.wire.len() + bytes <= most => {
                 frame::encode_whole(&mut open.wire, id, payload);

@@ -147,6 +147,22 @@ mod tests {
     }
 
     #[test]
+    fn a_burst_of_small_objects_on_a_slow_track_makes_no_long_run() {
+        let now = Instant::now();
+        let mut track = origin();
+        let reader = track.open_reader(now, ReaderKind::Local, Start::Oldest).0;
+        for _ in 0..100 {
+            track.publish(now, &[7; 188]);
+        }
+        let mut objects = 0;
+        while let Read::Frame(Frame::Chunk(chunk)) = track.read(reader) {
+            assert!(chunk.payload_bytes() <= PACKET_BYTES, "{} objects", chunk.count);
+            objects += chunk.count;
+        }
+        assert_eq!(objects, 100);
+    }
+
+    #[test]
     fn the_small_chunks_of_large_objects_expire() {
         let now = Instant::now();
         let mut track = origin();
