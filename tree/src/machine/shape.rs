@@ -36,11 +36,6 @@ impl Shape {
         self.load.is_light()
     }
 
-    /// Whether the track's rate is known, and too low to load a link.
-    pub(crate) fn is_proved_light(&self) -> bool {
-        self.load.rate > 0 && self.is_light()
-    }
-
     /// Whether the track is published at full speed, so that it takes all the bandwidth of a link.
     pub(crate) fn is_unpaced(&self) -> bool {
         self.load.takes_all()

@@ -158,13 +158,6 @@ impl Tree {
         self.shape.is_narrow()
     }
 
-    /// Whether the track's rate is known, and too low to load a link.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_proved_light(&self) -> bool {
-        self.shape.is_proved_light()
-    }
-
     /// Whether this node has refused an unattached peer for lack of a slot since `then`.
     #[must_use]
     pub fn turned_away_since(&self, then: Instant) -> bool {

@@ -251,7 +251,7 @@ impl Uplink {
                 fitting
             };
             let sample = surge::Sample {
-                is_light: tree.is_proved_light() && self.gauge.rate_of(track) < LIGHT_BYTES_PER_S,
+                is_light: tree.load().rate > 0 && !self.is_heavy(cx, track),
                 children: of.staying,
                 is_full: self.gauge.do_most_lag(),
             };

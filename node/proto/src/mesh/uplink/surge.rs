@@ -1,6 +1,6 @@
-//! A light track that turns heavy, as a slide that is followed by a film.
+//! A light track that turns heavy, as a feed that bursts, or a slide with one picture a second that is followed by a film.
 //!
-//! A light track's tree is as wide as the slots allow, without any evidence about the uplink. The ordinary cure for a full
+//! A light track's tree may be as wide as the slots allow. The ordinary cure for a full
 //! uplink comes too late for such a star: it waits for an estimate, and the track's measured rate needs seconds to rise. So
 //! as soon as most children lag, the node keeps as many as it would have admitted to a track of unknown weight.
 
