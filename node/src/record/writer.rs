@@ -286,7 +286,7 @@ impl Writer {
             Some(gap) => {
                 gap.until_ms = None;
                 if gap.reason == INTERRUPTED {
-                    gap.reason = reason;
+                    gap.reason = format!("{INTERRUPTED}, and then {reason}");
                 }
             }
             None => self.gap = Some(Gap { reason, from_ms: self.recorded_ms.unwrap_or(at_ms), until_ms: None }),

@@ -33,6 +33,9 @@ const FUTILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// A file ends early when it has taken this part of its track's share of the room, so that older files can make room.
 const ROOM_PARTS: u64 = 4;
 
+const QUOTA_TOO_SMALL: &str =
+    "the quota holds less than --record-length, so the oldest part of a recent recording was deleted";
+
 /// Where the recording of a track has left off.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct LeftOff {
@@ -287,7 +290,12 @@ impl Shelf {
                 return Ok(());
             }
             let oldest = self.entries.iter().position(|entry| entry.modified.is_some() && !entry.is_absent);
-            self.delete(oldest.ok_or_else(|| io::Error::other("the open files fill the quota"))?)?;
+            let oldest = oldest.ok_or_else(|| io::Error::other("the open files fill the quota"))?;
+            let age = self.entries[oldest].written.and_then(|written| written.elapsed().ok());
+            // With room enough, that recording might still have been a part of the open file.
+            if self.delete(oldest)? > 0 && age.is_some_and(|age| age < self.length) {
+                self.warning = Some(QUOTA_TOO_SMALL.to_owned());
+            }
         }
     }
 
