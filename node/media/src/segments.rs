@@ -315,8 +315,12 @@ impl Writer {
                 Self::Ts(writer)
             }
             None if is_plain => Self::Ts(TsWriter::new(streams)),
-            _ => {
-                let mut writer = Mp4Writer::new(streams);
+            before => {
+                let mut writer = Mp4Writer::new(streams.clone());
+                // ffmpeg reads only the first header of a playlist. After a change it needs the parameter sets in the key frames.
+                if before.is_some() {
+                    writer.change(streams);
+                }
                 writer.geometry = geometry;
                 let header = writer.header().into();
                 Self::Mp4(writer, number, header)

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Codec, Event, Reader, RemuxError, Streams, Timeline, geometry::Geometry};
+use super::{Codec, Event, Reader, RemuxError, Streams, Timeline, geometry::Geometry, opus, sound_sample};
 
 /// One second of black H.264, more pictures than a decoder holds back. Made by
 /// `ffmpeg -f lavfi -i color=black:s=320x180:r=25 -t 1 -c:v libx264 -profile:v baseline -qp 40 -bsf:v filter_units=remove_types=6`.
@@ -71,8 +71,10 @@ impl Follower {
         self.retimer.restart();
     }
 
-    /// Restarts, and emits a second of black video, which replaces the last picture on a player's screen. The sound stream stays
-    /// announced. Emits nothing unless the video so far was H.264: few players follow a change of the codec.
+    /// Restarts, and emits a second of black video, which replaces the last picture on a player's screen. Emits nothing unless
+    /// the video so far was H.264: few players follow a change of the codec.
+    ///
+    /// The sound stream stays announced. A browser shows no picture beyond the end of the sound, so Opus, which shares have, goes on as silence.
     pub fn black_out(&mut self) {
         self.restart();
         let Some(Streams { video: Some(video), sound }) = self.retimer.streams.clone() else { return };
@@ -82,13 +84,27 @@ impl Follower {
         let mut black = Reader::default();
         black.push(BLACK).expect("it is FLV");
         black.flush();
-        while let Some(mut event) = black.next() {
-            if let Event::Streams(streams) = &mut event {
-                streams.sound.clone_from(&sound);
+        let has_silence = sound.as_ref().is_some_and(|sound| sound.codec == Codec::Opus && sound.channels <= 2);
+        let mut silent_until = 0;
+        while let Some(event) = black.next() {
+            match event {
+                Event::Streams(streams) => self.emit_own(Event::Streams(Streams { sound: sound.clone(), ..streams })),
+                Event::Sample(picture) => {
+                    let end = picture.end();
+                    self.emit_own(Event::Sample(picture));
+                    while has_silence && silent_until < end {
+                        self.emit_own(Event::Sample(sound_sample(silent_until, opus::SILENCE_TICKS, opus::SILENCE)));
+                        silent_until += opus::SILENCE_TICKS;
+                    }
+                }
             }
-            self.events.extend(self.retimer.place(event).map(|event| (event, Geometry::default())));
         }
         self.retimer.restart();
+    }
+
+    /// Emits an event that does not come from the source.
+    fn emit_own(&mut self, event: Event) {
+        self.events.extend(self.retimer.place(event).map(|event| (event, Geometry::default())));
     }
 
     /// The names of the source's streams that are left out.
@@ -124,5 +140,30 @@ impl Retimer {
                 (self.streams.replace(streams.clone()).as_ref() != Some(&streams)).then_some(Event::Streams(streams))
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{Kind, Sample, Stream, TICKS_PER_S},
+        *,
+    };
+
+    #[test]
+    fn black_beside_opus_has_as_much_silence() {
+        let video = Stream { codec: Codec::H264, config: bytes::Bytes::new(), size: (64, 36), rate: 0, channels: 0 };
+        let mut follower = Follower::default();
+        follower.retimer.place(Event::Streams(Streams { video: Some(video), sound: Some(opus::stream(2)) }));
+        follower.black_out();
+        let mut black = Vec::new();
+        while let Some((event, _)) = follower.next() {
+            if let Event::Sample(sample) = event {
+                black.push(sample);
+            }
+        }
+        let end = |kind| black.iter().filter(|sample| sample.kind == kind).map(Sample::end).max();
+        assert_eq!([end(Kind::Video), end(Kind::Sound)], [Some(TICKS_PER_S); 2]);
+        assert_eq!(i64::from(opus::samples(opus::SILENCE)) * TICKS_PER_S, opus::SILENCE_TICKS * i64::from(opus::RATE));
     }
 }

@@ -7,6 +7,10 @@ use super::{Codec, Stream};
 /// The sample rate of Opus, in Hz. It does not depend on the rate of the encoder's input.
 pub(super) const RATE: u32 = 48_000;
 
+/// A packet of 20 ms whose CELT frame has the silence flag (RFC 6716, 4.3). It fits streams of one or two channels.
+pub(super) const SILENCE: &[u8] = &[0xF8, 0xFF, 0xFE];
+pub(super) const SILENCE_TICKS: i64 = super::TICKS_PER_S / 50;
+
 /// Streams, coupled streams and their mapping for 3 to 8 channels (RFC 7845, 5.1.1.2).
 const LAYOUTS: [&[u8]; 6] = [
     &[2, 1, 0, 2, 1],
