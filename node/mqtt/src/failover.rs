@@ -118,7 +118,7 @@ impl Server {
         // After a stall only the held input shows which clients are still there.
         let may_retract = self.stall.is_none();
         if may_retract {
-            topics.review_guesses(now);
+            topics.review_wills(now);
         }
         if topics.is_informed() && failover.reviewed.replace(topics.membership()) != Some(topics.membership()) {
             let prefix = record::prefix();

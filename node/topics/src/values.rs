@@ -55,6 +55,19 @@ pub(crate) struct Past {
     pub(crate) delivered_will: Option<(u64, MessageId)>,
     /// For a client's record: the claim of a connection whose guessed will may have been delivered before this node's start.
     pub(crate) earlier_guess: Option<u64>,
+    /// For a client's record: the claim of the connection whose guessed will was last taken back here, and how.
+    pub(crate) retracted: Option<(u64, RetractedBy)>,
+    /// For a client's record: the claim of a connection whose will this node has repeated, and when it first published that will.
+    pub(crate) outranked_will: Option<(u64, Micros)>,
+}
+
+/// The message that has taken a guessed will back. A client with a retained will and a birth that is not retained causes both.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RetractedBy {
+    /// The topic's former last value.
+    Value,
+    /// The client's last message on that topic, which is newer than that value.
+    Birth,
 }
 
 #[derive(Debug, Default, Clone, Copy)]

@@ -152,3 +152,54 @@ fn a_guess_is_taken_back_also_on_a_node_that_has_restarted_since() {
     mesh.run(10 * S);
     assert_eq!(mesh.devices[watcher].payloads("up/0"), ["online", "offline", "online"]);
 }
+
+#[test]
+fn a_will_wins_over_earlier_writes_that_its_server_had_not_seen() {
+    for seed in seeds() {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut mesh = Mesh::new(seed, rng.usize(2..=3), Config::default());
+        let skew = [1, 20_000, 3_600_000_000][rng.usize(..3)];
+        for node in &mut mesh.nodes {
+            node.skew = rng.u64(..skew);
+        }
+        let device = mesh.plug(0, false, &[]);
+        let writer = mesh.plug(1, false, &[("up/0", QoS::Level1)]);
+        mesh.run(2 * S);
+        let is_cut = rng.bool();
+        mesh.isolate(1, is_cut.into());
+        for number in 0..rng.u8(1..5) {
+            mesh.publish(writer, "up/0", &format!("busy {number}"), 1, true);
+            mesh.run(rng.u64(60..200));
+        }
+        mesh.send_to(device, None, true);
+        mesh.run(rng.u64(100..S));
+        mesh.isolate(1, 0);
+        mesh.run(10 * S);
+        let replay = format!("BANYAN_SEEDS={seed}..{}", seed + 1);
+        assert_eq!(mesh.devices[writer].payloads("up/0").last(), Some(&"offline"), "{replay}");
+        for node in 0..mesh.nodes.len() {
+            assert_eq!(mesh.values(node)["up/0"], "offline", "{replay}");
+        }
+        mesh.publish(writer, "up/0", "later", 1, true);
+        mesh.run(2 * S);
+        assert_eq!(mesh.values(0)["up/0"], "later", "{replay}");
+    }
+}
+
+#[test]
+fn a_retained_guess_is_followed_by_the_clients_last_message_also_if_that_was_not_retained() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let device = nameless(&mut mesh, true, false);
+    let watcher = mesh.plug(1, true, &[("up/0", QoS::Level1)]);
+    mesh.send_to(device, Some(0), true);
+    mesh.run(S);
+    mesh.publish(device, "up/0", "online", 1, false);
+    mesh.run(S);
+    mesh.isolate(0, 1);
+    mesh.run(12 * S);
+    mesh.isolate(0, 0);
+    mesh.run(10 * S);
+    let heard = mesh.devices[watcher].payloads("up/0");
+    assert!(matches!(heard[..], ["online", "offline", .., "online"]), "{heard:?}");
+    assert_eq!(mesh.values(1).get("up/0"), None);
+}

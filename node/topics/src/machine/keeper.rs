@@ -44,6 +44,8 @@ pub(super) struct Keeper {
     pub(super) contradicted: BTreeSet<Topic>,
     /// The retained wills that are not believed, and not retracted yet, by their topics.
     pub(super) guesses: BTreeMap<Topic, Arc<Message>>,
+    /// The retained wills of this node's clients that an earlier write has [outranked](super::outranked), by their topics.
+    pub(super) outranked: BTreeMap<Topic, Arc<Message>>,
 }
 
 impl Topics {
@@ -69,6 +71,7 @@ impl Topics {
             present: BTreeSet::new(),
             contradicted: BTreeSet::new(),
             guesses: BTreeMap::new(),
+            outranked: BTreeMap::new(),
         });
         self.values.keep_all(&self.config);
         self.config.filters += 1;

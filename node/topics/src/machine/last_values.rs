@@ -129,6 +129,9 @@ impl Topics {
         }
         let Merged::Won(old) = merged else { return true };
         self.on_value_kept(message);
+        if let Some(old) = &old {
+            self.note_outranked(old, message);
+        }
         if durable && (self.keeper.is_none() || writer == self.me.writer) {
             self.advertise(Advert { keeps: self.advert.keeps.with(Levels::of(topic)), ..self.advert });
         }
@@ -205,6 +208,9 @@ impl Topics {
             let mut own = interests.filter(|interest| interest.listener == listener);
             if *at > due || own.clone().any(|interest| self.expects(interest, value)) {
                 return true;
+            }
+            if self.is_retracted_by_birth(value) {
+                return false;
             }
             // A node that has just started may learn of a value only after the subscription that it precedes.
             let is_first = !value.is_will()

@@ -10,6 +10,7 @@ mod keeper;
 mod last_values;
 mod listeners;
 mod offers;
+mod outranked;
 mod parcel;
 mod past_logs;
 mod peers;

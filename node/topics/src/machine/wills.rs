@@ -13,7 +13,7 @@ use super::{Now, Topics};
 use crate::{
     Draft, Message, RECORDS_MAX, STAMP_STEP, Topic,
     message::{ADOPTED, FACT, RETRACTION, Will},
-    values::Past,
+    values::{Past, RetractedBy},
 };
 
 /// What a node makes of a will.
@@ -60,20 +60,34 @@ impl Topics {
         let is_own = message.id.source() == self.me;
         let is_late = !is_own && self.is_overtaken(message, will);
         let Some(record) = self.values.get_mut(&will.record) else { return true };
-        let Past { delivered_will: delivered, earlier_guess, .. } = &mut **record.past.get_or_insert_default();
+        let Past { delivered_will: delivered, earlier_guess, retracted, .. } =
+            &mut **record.past.get_or_insert_default();
         let is_repeated = delivered.is_some_and(|(claim, id)| claim == will.claim() && id != message.id);
         if will.is_retraction() {
             if is_repeated {
                 *delivered = None;
             }
             let was_guessed_earlier = earlier_guess.take_if(|claim| *claim == will.claim()).is_some();
-            return is_repeated || was_guessed_earlier;
+            let by = if message.is_retained() { RetractedBy::Value } else { RetractedBy::Birth };
+            let follows_value = by == RetractedBy::Birth && *retracted == Some((will.claim(), RetractedBy::Value));
+            let is_admitted = is_repeated || was_guessed_earlier || follows_value;
+            if is_admitted {
+                *retracted = Some((will.claim(), by));
+            }
+            return is_admitted;
         }
         if is_late || (is_repeated && !is_own) {
             return false;
         }
         *delivered = Some((will.claim(), message.id));
         true
+    }
+
+    /// Whether `value` takes a guess back, and the listeners here have got something newer in its place: the client's last message.
+    pub(super) fn is_retracted_by_birth(&self, value: &Message) -> bool {
+        let Some(will) = value.will.as_ref().filter(|will| will.is_retraction()) else { return false };
+        let past = self.values.get(&will.record).and_then(|record| record.past.as_ref());
+        past.is_some_and(|past| past.retracted == Some((will.claim(), RetractedBy::Birth)))
     }
 
     /// Whether a third node has had the client since its will, or has replaced the will as a last value.
@@ -147,9 +161,10 @@ impl Topics {
         self.keeper.as_mut()?.contradicted.pop_first()
     }
 
-    /// Decides on the retained guesses that were set aside. Call it when the keeper's listener is woken.
+    /// Decides on the retained guesses that were set aside, and repeats outranked wills. Call it when the keeper's listener is woken.
     #[doc(hidden)]
-    pub fn review_guesses(&mut self, now: Now) {
+    pub fn review_wills(&mut self, now: Now) {
+        self.repeat_outranked(now);
         let Some(keeper) = &mut self.keeper else { return };
         // A retraction repeats the value here, which must be the newest.
         if keeper.guesses.is_empty() || !keeper.is_informed {

@@ -1,0 +1,61 @@
+//! A retained will that is outranked by an earlier write.
+//!
+//! A will ranks just above the last value that its server knows, so that it loses to a later connection on any node. A write that was
+//! still on its way to that server outranks the will too, although it came first. The server then publishes the will again, above that write.
+
+use std::sync::Arc;
+
+use super::{Now, Topics};
+use crate::{Draft, Message, Micros, RECORDS, RECORDS_MAX, STAMP_STEP, message::FACT};
+
+impl Topics {
+    /// Called when a last value has replaced `old`. Remembers a will that this node has published for a client of its own.
+    pub(super) fn note_outranked(&mut self, old: &Arc<Message>, by: &Message) {
+        let is_own_will =
+            old.id.source() == self.me && old.will.as_ref().is_some_and(|will| will.stamp == will.claim());
+        if is_own_will
+            && !by.is_will()
+            && by.born < old.born
+            && let Some(keeper) = &mut self.keeper
+            && keeper.outranked.len() < RECORDS_MAX
+        {
+            keeper.outranked.insert(old.topic().clone(), Arc::clone(old));
+            self.wake_keeper();
+        }
+    }
+
+    /// Publishes the outranked wills again, unless their clients are back.
+    pub(super) fn repeat_outranked(&mut self, now: Now) {
+        // The records of later connections may be on their way.
+        let Some(keeper) = self.keeper.as_mut().filter(|keeper| keeper.is_informed) else { return };
+        for (topic, message) in std::mem::take(&mut keeper.outranked) {
+            let (Some(will), Some(value)) = (&message.will, self.value(&topic).cloned()) else { continue };
+            let Some(published) = self.first_published(&message) else { continue };
+            if !value.is_will() && value.born < published && !self.is_birth(&value) {
+                let draft = Draft { receipt: false, ..message.draft.clone() };
+                // The will was written here before, so only a change of the rules can refuse it.
+                let _ = self.put_will(now, draft, value.stamp.saturating_add(FACT), (&will.record, will.claim()));
+            }
+        }
+    }
+
+    /// When this node first published the will `message`. `None` if its client has connected since.
+    fn first_published(&mut self, message: &Message) -> Option<Micros> {
+        let will = message.will.as_ref()?;
+        let record = self.values.get_mut(&will.record)?;
+        if record.message.stamp >= will.claim().saturating_add(STAMP_STEP) {
+            return None;
+        }
+        let first = &mut record.past.get_or_insert_default().outranked_will;
+        first.take_if(|(claim, _)| *claim != will.claim());
+        Some(first.get_or_insert((will.claim(), message.born)).1)
+    }
+
+    /// Whether a connection has written `value` on the topic of its own will: it may be the same device under another id. Such a
+    /// *birth* has the stamp of that connection's record.
+    fn is_birth(&self, value: &Message) -> bool {
+        let mut records = self.values.below(RECORDS, None).map(|entry| &entry.message);
+        value.stamp.is_multiple_of(STAMP_STEP)
+            && records.any(|record| record.stamp == value.stamp && record.id.source() == value.id.source())
+    }
+}
