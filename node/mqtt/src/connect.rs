@@ -246,7 +246,7 @@ impl Server {
         }
         self.counters.clients_max = self.counters.clients_max.max(self.clients());
         // The rights may have changed, or another user may have taken the session over.
-        self.withhold(&client);
+        self.withhold(topics, now, &client);
         self.review_groups_of(topics, now, &client);
     }
 

@@ -58,7 +58,7 @@ impl Server {
             Some(Reason::ServerShuttingDown) => {}
             Some(reason) => self.warn(format!("{who} is disconnected: {reason:?}")),
         }
-        self.return_unsent(&client);
+        self.return_unsent(topics, now, &client);
         self.review_groups_of(topics, now, &client);
         self.expire(topics, now, &client);
     }

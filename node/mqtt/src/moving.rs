@@ -264,7 +264,7 @@ impl Server {
                 self.warn(format!("client {client:?} has lost its subscription to {name:?}: {error}"));
             }
         }
-        self.return_unsent(&client);
+        self.return_unsent(topics, now, &client);
         self.add_backlogs(topics, &backlogs);
         Some(())
     }

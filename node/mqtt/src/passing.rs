@@ -54,10 +54,14 @@ impl Server {
             group.inherit(topics, &message);
             return self.set_timeout(now.at);
         }
-        // The members here have left meanwhile.
+        self.pass_without_members(topics, now, level, &message);
+    }
+
+    /// Passes on `message` of the group with this `level`, whose members here have left.
+    pub(crate) fn pass_without_members(&mut self, topics: &mut Topics, now: Now, level: &str, message: &Arc<Message>) {
         let mut seats = Seats::default();
         seats.review(topics, now, &shared::prefix_of(level));
-        if !pass_to_heir(topics, now, (level, &seats), &message, true) {
+        if !pass_to_heir(topics, now, (level, &seats), message, true) {
             self.warn(format!(
                 "a message on {:?} is dropped: its group has no member any more",
                 message.topic().as_str()

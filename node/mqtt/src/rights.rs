@@ -47,7 +47,7 @@ impl Server {
             self.disconnect(topics, now, id, Some(Reason::NotAuthorized));
         }
         for client in self.sessions.keys().cloned().collect::<Vec<_>>() {
-            self.withhold(&client);
+            self.withhold(topics, now, &client);
         }
         self.review_all_members(topics, now);
     }
@@ -69,7 +69,7 @@ impl Server {
     }
 
     /// Takes back the unsent deliveries that a connected `client` may not read. Those of a group return to the group.
-    pub(crate) fn withhold(&mut self, client: &str) {
+    pub(crate) fn withhold(&mut self, topics: &mut Topics, now: Now, client: &str) {
         let Some(session) = self.sessions.get_mut(client) else { return };
         if session.connection.is_none() {
             return;
@@ -80,7 +80,7 @@ impl Server {
                     || delivery.message.as_ref().is_none_or(|message| session.rights.may_read(message.topic()))
             });
         session.in_flight = kept;
-        self.return_to_groups(&withheld);
+        self.return_to_groups(topics, now, &withheld);
     }
 }
 

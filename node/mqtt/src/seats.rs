@@ -91,8 +91,7 @@ impl Seats {
             return;
         }
         if weight > self.own.last() {
-            let is_alone = self.others.values().all(|seat| seat.last() == 0);
-            let from = now.unix_us + if is_alone { 0 } else { GROWTH_DELAY.as_micros() as u64 };
+            let from = now.unix_us + if self.is_alone() { 0 } else { GROWTH_DELAY.as_micros() as u64 };
             self.own.weights.insert(from.max(self.own.changed()), weight);
         } else {
             self.own.shrink(self.shrinks_from(now, weight), weight);
@@ -102,6 +101,11 @@ impl Seats {
             self.own.takeovers.close(|_| true);
         }
         self.has_changed = true;
+    }
+
+    /// Whether no other node has a seat.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.others.values().all(|seat| seat.last() == 0)
     }
 
     /// From when on this node's seat can have the lower `weight`.

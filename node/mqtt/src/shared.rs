@@ -38,6 +38,7 @@ pub(crate) struct Group {
     /// What stands for the group in topics, and the beginning of the topics of its records. Each node adds its id.
     pub(crate) level: String,
     prefix: String,
+    filter: Box<str>,
     members: BTreeSet<Arc<str>>,
     seats: Seats,
     /// The member that got the last message.
@@ -138,6 +139,7 @@ impl Server {
                 listener,
                 prefix: prefix_of(&level),
                 level,
+                filter: split(name).unwrap_or_default().into(),
                 members: BTreeSet::new(),
                 seats: Seats::new(now, since),
                 last: "".into(),
@@ -172,32 +174,35 @@ impl Server {
 
     /// Takes an ended session out of its groups.
     pub(crate) fn leave_groups(&mut self, topics: &mut Topics, now: Now, client: &str, session: &Session) {
-        self.return_to_groups(&session.in_flight);
+        self.return_to_groups(topics, now, &session.in_flight);
         for name in session.shared.keys() {
             self.leave_group(topics, now, client, name);
         }
     }
 
     /// Gives a member's unacknowledged `deliveries` to the other members, except those that have QoS 2 and may have arrived.
-    pub(crate) fn return_to_groups(&mut self, deliveries: &VecDeque<Delivery>) {
+    pub(crate) fn return_to_groups(&mut self, topics: &mut Topics, now: Now, deliveries: &VecDeque<Delivery>) {
         for delivery in deliveries.iter().rev() {
             if let Delivery { message: Some(message), group: Some(name), .. } = delivery
                 && (delivery.qos < 2 || !delivery.dup)
-                && let Some(group) = self.groups.get_mut(name)
             {
-                group.due.push_front(Arc::clone(message));
+                match self.groups.get_mut(name) {
+                    Some(group) => group.due.push_front(Arc::clone(message)),
+                    // The member has unsubscribed, and was the last one here.
+                    None => self.pass_without_members(topics, now, &record::level(name), message),
+                }
             }
         }
     }
 
     /// Gives the messages that were never sent to a member who has just been disconnected back to its groups.
-    pub(crate) fn return_unsent(&mut self, client: &str) {
+    pub(crate) fn return_unsent(&mut self, topics: &mut Topics, now: Now, client: &str) {
         let Some(session) = self.sessions.get_mut(client) else { return };
         let (unsent, kept) = std::mem::take(&mut session.in_flight)
             .into_iter()
             .partition(|delivery| delivery.group.is_some() && !delivery.dup);
         session.in_flight = kept;
-        self.return_to_groups(&unsent);
+        self.return_to_groups(topics, now, &unsent);
     }
 
     /// Updates all groups, because the rights of their members have changed.
@@ -390,7 +395,10 @@ impl Group {
     ) {
         let is_stalled = self.stuck.is_some_and(|since| since + STALL <= now.at);
         let taking = if is_stalled { 0 } else { self.connected(sessions) };
-        self.seats.set_own(now, (!self.members.is_empty()).then_some(taking));
+        // Members without any right, such as those of a removed user, must not draw the messages of another node's members.
+        let mut members = self.members.iter().filter_map(|client| sessions.get(client));
+        let has_seat = members.any(|member| self.seats.is_alone() || member.rights.may_read_some(&self.filter));
+        self.seats.set_own(now, has_seat.then_some(taking));
         if let Some(record) = self.seats.poll_record()
             && has_failover
             && let Some(topic) = own_record(topics, &self.prefix)

@@ -58,7 +58,9 @@ impl Acl {
             if (has_wildcard && *grant != Grant::Deny) || (user.is_none() && pattern.as_str().contains("%u")) {
                 continue;
             }
-            match fill(pattern.as_str(), client, user.unwrap_or_default()) {
+            // A name with a slash would grant the topics of others, but a denial may reach further.
+            let barred: &[char] = if *grant == Grant::Deny { &['+', '#'] } else { &['+', '#', '/'] };
+            match fill(pattern.as_str(), client, user.unwrap_or_default(), barred) {
                 Some(filter) => entries.push((*grant, filter)),
                 // A name that cannot be filled in must not be a way around a denial.
                 None if *grant == Grant::Deny => return Rights::none(),
@@ -147,9 +149,9 @@ fn entry(text: &str) -> Result<(Grant, Filter), &'static str> {
     Ok((grant, Filter::new(filter).map_err(|_| "the topic is no valid filter")?))
 }
 
-/// Fills in a pattern. Returns `None` if a name would add levels or wildcards, and so reach the topics of others.
-fn fill(pattern: &str, client: &str, user: &str) -> Option<Filter> {
-    let is_unfit = |mark, name: &str| pattern.contains(mark) && name.contains(['+', '#', '/']);
+/// Fills in a pattern. Returns `None` if a name that it needs has a `barred` character.
+fn fill(pattern: &str, client: &str, user: &str, barred: &[char]) -> Option<Filter> {
+    let is_unfit = |mark, name: &str| pattern.contains(mark) && name.contains(barred);
     if is_unfit("%c", client) || is_unfit("%u", user) {
         return None;
     }

@@ -83,6 +83,19 @@ fn rights_decide_what_each_client_writes_and_reads() {
 }
 
 #[test]
+fn a_denying_pattern_denies_a_client_with_a_slash_only_its_own_topic() {
+    let mut bench = Bench::plain();
+    let access = Access { acl: Acl::parse("pattern deny dev/%c/cfg\nuser ann\ntopic #").ok(), ..Access::default() };
+    bench.server.set_access(&mut bench.topics, bench.now, access);
+    let id = bench.open(login("hall/plug", "ann", "any")).0;
+    bench.subscribe(id, "#", QoS::Level0);
+    for topic in ["dev/hall/plug/cfg", "other"] {
+        bench.put(topic, topic);
+    }
+    assert_eq!(payloads(&bench.read(id)), ["other"]);
+}
+
+#[test]
 fn a_wildcard_in_a_name_forfeits_all_patterns_and_a_slash_those_with_that_name() {
     let acl = "pattern user/%u\npattern id/%c/#\npattern all\nuser ann\ntopic own\n";
     for (client, user, granted) in [

@@ -80,6 +80,24 @@ fn what_is_in_transit_to_a_node_whose_last_member_leaves_goes_to_another() {
 }
 
 #[test]
+fn what_a_member_holds_when_it_unsubscribes_goes_to_another_node_when_its_session_ends() {
+    for pause in [1, 10 * S] {
+        let mut mesh = Mesh::new(1, 2, Config::default());
+        let [leaving, staying] = [0, 1].map(|node| mesh.plug(node, false, &GROUP));
+        let writer = mesh.plug(1, false, &[]);
+        mesh.devices[leaving].hangs = true;
+        write(&mut mesh, writer, 0..10, 1);
+        mesh.run(S / 2);
+        assert!(received(&mesh, &[staying]).len() < 10);
+        mesh.say(leaving, Unsubscribe::new(Pid::default(), vec![GROUP[0].0.try_into().expect("a filter")]));
+        mesh.run(pause);
+        mesh.send_to(leaving, None, true);
+        mesh.run(3 * S);
+        assert_eq!(received(&mesh, &[staying]), Vec::from_iter(0..10), "{pause}");
+    }
+}
+
+#[test]
 fn the_share_of_a_node_that_dies_goes_to_the_others_at_qos_1_and_none_of_qos_2_comes_twice() {
     for qos in [1, 2] {
         let mut mesh = Mesh::new(1, 3, Config::default());

@@ -204,3 +204,33 @@ fn other_nodes_know_a_will_only_while_its_own_node_permits_it() {
         assert_eq!(mesh.values(1).get("up/0").is_some_and(|value| value == "offline"), is_sent);
     }
 }
+
+#[test]
+fn the_session_of_a_removed_user_draws_no_message_of_a_group() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let [_, ben, writer] = [("anna", 0), ("ben", 1), ("ben", 1)].map(|(user, node)| {
+        mesh.reload(node, USERS, ALL);
+        let filters = if mesh.devices.len() < 2 { &[("$share/g/data/#", QoS::Level1)][..] } else { &[] };
+        let device = mesh.add(true, filters);
+        let hello = &mut mesh.devices[device].hello;
+        let login = lasting("", user);
+        hello.username = login.username;
+        hello.password = login.password;
+        mesh.send_to(device, Some(node), true);
+        mesh.run(S);
+        device
+    });
+    for node in [0, 1] {
+        mesh.reload(node, only_ben(), ALL);
+    }
+    mesh.send_to(ben, None, true);
+    mesh.run(2 * S);
+    for number in 0..20 {
+        mesh.publish(writer, "data/a", &number.to_string(), 1, false);
+        mesh.run(1);
+    }
+    mesh.run(12 * S);
+    mesh.send_to(ben, Some(1), true);
+    mesh.run(3 * S);
+    assert_eq!(mesh.devices[ben].payloads("data/").len(), 20);
+}
