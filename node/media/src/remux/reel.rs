@@ -1,6 +1,6 @@
 //! Cutting a track into files of fragmented MP4, each of which plays by itself.
 
-use std::time::Duration;
+use std::{collections::VecDeque, time::Duration};
 
 use super::{
     Codec, Event, Kind, Sample, Streams, TICKS_PER_S, convert::Fragmenter, follower::Follower, geometry::Geometry,
@@ -8,6 +8,10 @@ use super::{
 
 /// A file's time line begins at most this many ticks before its key frame, to take sound that the source sends late.
 const SOUND_LAG_MAX: i64 = TICKS_PER_S;
+
+/// The sound that waits for a file's first key frame is limited to so many ticks, and bytes. A demuxer waits as long for that frame.
+const EARLY_TICKS_MAX: i64 = 15 * TICKS_PER_S;
+const EARLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// What to do with the files of a recording.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +31,7 @@ pub struct Reel {
     bytes_max: u64,
     streams: Streams,
     file: Option<File>,
+    early_sound: EarlySound,
     /// The end of the newest sound, in ticks.
     sound_end: Option<i64>,
     /// Whether the streams have changed during a file, and no key frame has begun the next one yet.
@@ -45,6 +50,32 @@ struct File {
     has_gap: bool,
 }
 
+/// Sound that has come before the key frame with which its file begins. A demuxer releases a picture only when the next one comes.
+#[derive(Debug, Default)]
+struct EarlySound {
+    samples: VecDeque<Sample>,
+    bytes: usize,
+}
+
+impl EarlySound {
+    fn push(&mut self, sample: Sample) {
+        let time = sample.time;
+        self.bytes += sample.data.len();
+        self.samples.push_back(sample);
+        self.drop_before(time.saturating_sub(EARLY_TICKS_MAX));
+    }
+
+    /// Drops the samples before `time`, and those beyond the limit of bytes.
+    fn drop_before(&mut self, time: i64) {
+        while let Some(oldest) = self.samples.front()
+            && (oldest.time < time || self.bytes > EARLY_BYTES_MAX)
+        {
+            self.bytes -= oldest.data.len();
+            self.samples.pop_front();
+        }
+    }
+}
+
 impl Reel {
     /// A reel whose files end at the first key frame after `length`, or after `bytes_max` bytes.
     #[must_use]
@@ -55,6 +86,7 @@ impl Reel {
             bytes_max,
             streams: Streams::default(),
             file: None,
+            early_sound: EarlySound::default(),
             sound_end: None,
             is_changing: false,
             has_dropped: false,
@@ -120,6 +152,7 @@ impl Reel {
                 self.end(cuts);
                 self.is_changing = true;
             }
+            None if streams.sound != self.streams.sound => self.early_sound = EarlySound::default(),
             None => {}
         }
         self.streams = streams;
@@ -136,7 +169,11 @@ impl Reel {
             cuts.push(Cut::Begin);
             let lagging = self.sound_end.filter(|end| (0..SOUND_LAG_MAX).contains(&sample.time.saturating_sub(*end)));
             // A millisecond allows for rounded times.
-            let zero = lagging.map_or(sample.time, |end| end.saturating_sub(90));
+            let mut zero = lagging.map_or(sample.time, |end| end.saturating_sub(90));
+            self.early_sound.drop_before(sample.time.saturating_sub(EARLY_TICKS_MAX));
+            if let Some(first) = self.early_sound.samples.front() {
+                zero = zero.min(first.time);
+            }
             let mut fragmenter = Fragmenter::default();
             fragmenter.write(&mut out, Event::Streams(self.streams.clone()), geometry);
             // A player that seeks back across a change of the size needs the first parameter sets again.
@@ -153,10 +190,17 @@ impl Reel {
             self.lose();
             return;
         }
-        let Some(file) = &mut self.file else { return };
+        let Some(file) = &mut self.file else {
+            if sample.kind == Kind::Sound {
+                self.early_sound.push(sample);
+            }
+            return;
+        };
         file.has_gap &= !can_begin;
-        let sample = Sample { time: sample.time.saturating_sub(file.zero), ..sample };
-        file.fragmenter.write(&mut out, Event::Sample(sample), geometry);
+        for sample in std::iter::once(sample).chain(std::mem::take(&mut self.early_sound).samples) {
+            let sample = Sample { time: sample.time.saturating_sub(file.zero), ..sample };
+            file.fragmenter.write(&mut out, Event::Sample(sample), geometry);
+        }
         file.bytes += out.len() as u64;
         write(cuts, out);
     }
@@ -251,6 +295,24 @@ mod tests {
     }
 
     #[test]
+    fn sound_that_comes_before_the_first_picture_is_recorded() {
+        let mut reader = Reader::default();
+        reader.push(RECORDED).expect("it is known");
+        let Some(Event::Streams(streams)) = reader.next() else { panic!("it begins with its streams") };
+        let mut sent = samples(RECORDED);
+        sent.sort_by_key(|sample| sample.kind == Kind::Video);
+        let mut reel = Reel::new(Duration::MAX, u64::MAX);
+        let mut cuts = Vec::new();
+        reel.change(streams, &mut cuts);
+        for sample in &sent {
+            reel.add(sample.clone(), Geometry::default(), &mut cuts);
+        }
+        reel.end(&mut cuts);
+        let [Cut::Begin, Cut::Write(file), Cut::End] = &cuts[..] else { panic!("{} cuts", cuts.len()) };
+        assert_eq!(samples(file).len(), sent.len());
+    }
+
+    #[test]
     fn files_end_by_time_or_size_and_together_hold_every_sample() {
         let (second, hour) = (Duration::from_secs(1), Duration::from_secs(3600));
         for (length, bytes_max, count) in
@@ -266,13 +328,7 @@ mod tests {
                 let data =
                     |all: Vec<Sample>| all.into_iter().filter(|one| one.kind == kind).map(|one| one.data).collect();
                 let (sent, kept): (Vec<_>, Vec<_>) = (data(samples(RECORDED)), data(files.concat()));
-                // Sound from before the first picture is not recorded.
-                assert!(
-                    sent.ends_with(&kept) && kept.len() + 2 > sent.len(),
-                    "{kind:?}: {} of {}",
-                    kept.len(),
-                    sent.len()
-                );
+                assert!(sent == kept, "{kind:?}: {} of {}", kept.len(), sent.len());
             }
         }
     }

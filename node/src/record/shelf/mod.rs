@@ -33,8 +33,9 @@ const FUTILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// A file ends early when it has taken this part of its track's share of the room, so that older files can make room.
 const ROOM_PARTS: u64 = 4;
 
-const QUOTA_TOO_SMALL: &str =
-    "the quota holds less than --record-length, so the oldest part of a recent recording was deleted";
+const DISK_FULL: &str = "the disk is full before the quota is, so the oldest recordings are deleted";
+const QUOTA_FULL: &str = "the quota is full, so the oldest recordings are deleted";
+const RECENT_DELETED: &str = "also a recent one, which may be the beginning of the running recording";
 
 /// Where the recording of a track has left off.
 #[derive(Debug, Clone, Copy)]
@@ -290,12 +291,7 @@ impl Shelf {
                 return Ok(());
             }
             let oldest = self.entries.iter().position(|entry| entry.modified.is_some() && !entry.is_absent);
-            let oldest = oldest.ok_or_else(|| io::Error::other("the open files fill the quota"))?;
-            let age = self.entries[oldest].written.and_then(|written| written.elapsed().ok());
-            // With room enough, that recording might still have been a part of the open file.
-            if self.delete(oldest)? > 0 && age.is_some_and(|age| age < self.length) {
-                self.warning = Some(QUOTA_TOO_SMALL.to_owned());
-            }
+            self.delete(oldest.ok_or_else(|| io::Error::other("the open files fill the quota"))?, QUOTA_FULL)?;
         }
     }
 
@@ -313,17 +309,17 @@ impl Shelf {
                 let is_spared = entry.spared_until.is_some_and(|until| Instant::now() < until);
                 entry.modified.is_some() && is_here && !is_spared
             });
-            match oldest {
-                Some(oldest) if self.futile_bytes < FUTILE_BYTES_MAX => self.futile_bytes += self.delete(oldest)?,
-                _ => return Err(full),
+            let Some(oldest) = oldest else { return Err(full) };
+            if self.futile_bytes >= FUTILE_BYTES_MAX {
+                return Err(full);
             }
-            self.warning =
-                Some("the disk is full before the quota is, so the oldest recordings are deleted".to_owned());
+            self.warning = Some(DISK_FULL.to_owned());
+            self.futile_bytes += self.delete(oldest, DISK_FULL)?;
         }
     }
 
-    /// Stops counting the recording `at`, and deletes it if it is untouched. Returns the number of bytes deleted.
-    fn delete(&mut self, at: usize) -> io::Result<u64> {
+    /// Stops counting the recording `at`, and deletes it if it is untouched. Returns the number of bytes deleted. A warning names the `cause`.
+    fn delete(&mut self, at: usize, cause: &str) -> io::Result<u64> {
         let entry = &mut self.entries[at];
         let deleted_bytes = match entry.state() {
             State::Absent => {
@@ -334,6 +330,10 @@ impl Shelf {
             State::Untouched => {
                 entry.delete()?;
                 tracing::info!(recording = %entry.name(), "the oldest recording is deleted to make room");
+                // With room enough, that recording might still have been a part of the open file.
+                if entry.written.and_then(|written| written.elapsed().ok()).is_some_and(|age| age < self.length) {
+                    self.warning = Some(format!("{cause}, {RECENT_DELETED}"));
+                }
                 entry.bytes
             }
         };

@@ -43,13 +43,13 @@ fn quota_deletes_only_what_this_node_wrote_and_nobody_touched() {
 
 #[test]
 fn quota_warns_when_it_deletes_a_recording_that_is_younger_than_one_file() {
-    for (length, warning) in [(Duration::ZERO, None), (Duration::from_secs(3600), Some(QUOTA_TOO_SMALL))] {
+    for (length, warns) in [(Duration::ZERO, false), (Duration::from_secs(3600), true)] {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let mut shelf = Shelf::open(folder.path(), folder.path(), 200).expect("it opens");
         shelf.plan(1, length);
         let files = [0, 1, 2].map(|second| record(&mut shelf, second));
         assert!(!files[0].exists());
-        assert_eq!(shelf.take_warning().as_deref(), warning);
+        assert_eq!(shelf.take_warning().is_some_and(|warning| warning.ends_with(RECENT_DELETED)), warns);
     }
 }
 
