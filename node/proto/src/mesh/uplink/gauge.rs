@@ -278,7 +278,7 @@ impl Gauge {
     /// their lag timers begin anew.
     pub(super) fn on_cut(&mut self) {
         for lag in self.lags.values_mut() {
-            lag.since = None;
+            lag.restart();
         }
     }
 }

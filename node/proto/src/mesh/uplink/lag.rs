@@ -11,6 +11,8 @@ pub(super) const LATE: Duration = Duration::from_millis(200);
 pub(super) const PAUSED_AFTER: Duration = Duration::from_millis(400);
 /// A late child counts as catching up if its lag shrank by this much in the last 500 ms (3 %).
 const CATCH_UP_MIN: Duration = Duration::from_millis(15);
+/// The period over which a late child must catch up too. Between key frames the lag of video shrinks even on a full link.
+const TREND: Duration = Duration::from_secs(4);
 /// A child whose lag reaches this fraction of the ring's time span is about to lose objects.
 const RING_END: f64 = 0.9;
 /// Bytes that a new connection absorbs in its socket buffer and one batch. They are not counted as uplink traffic.
@@ -27,6 +29,7 @@ pub fn behind_if_blocked(age: Duration, blocked: Duration, period: Duration) -> 
 #[derive(Debug, Default)]
 pub(super) struct Lag {
     behind: Recent<Duration, 500>,
+    trend: Trend,
     sent: Recent<u64, 1_000>,
     /// The time since which the child has been late without catching up.
     pub(super) since: Option<Instant>,
@@ -36,6 +39,28 @@ pub(super) struct Lag {
     took_bytes_at: Option<Instant>,
     /// Bytes attributed to the connection's buffers so far, up to `BUFFER_BYTES`.
     buffered: u64,
+}
+
+/// The course of a late child's lag, from one period of [`TREND`] to the next.
+#[derive(Debug, Default)]
+struct Trend {
+    /// The beginning of the present period, and the lag then.
+    period: Option<(Instant, Duration)>,
+    /// Whether the child has not caught up in the period before.
+    is_losing: bool,
+}
+
+impl Trend {
+    fn note(&mut self, now: Instant, behind: Duration) {
+        match self.period {
+            _ if behind < LATE => *self = Self::default(),
+            None => self.period = Some((now, behind)),
+            Some((since, before)) if now >= since + TREND => {
+                *self = Self { period: Some((now, behind)), is_losing: behind + CATCH_UP_MIN > before };
+            }
+            Some(_) => {}
+        }
+    }
 }
 
 impl Lag {
@@ -49,7 +74,7 @@ impl Lag {
         // A running child that gets nothing pings its parent. So this child's process stands still, and no link is the limit.
         if now > took_bytes_at.max(heard) + PAUSED_AFTER {
             self.behind = Recent::default();
-            self.since = None;
+            self.restart();
             return 0;
         }
         let buffered = flow.bytes.min(BUFFER_BYTES - self.buffered);
@@ -57,13 +82,20 @@ impl Lag {
         let bytes = flow.bytes - buffered;
         self.sent.push(now, now, bytes);
         self.behind.push(now, now, flow.behind);
+        self.trend.note(now, flow.behind);
         let before = self.behind.iter().next().map_or(Duration::ZERO, |(_, behind)| behind);
         // At the oldest end of a live ring the lag stops growing, because the child loses objects instead.
         let is_at_end = flow.reach.is_some_and(|reach| flow.behind >= reach.mul_f64(RING_END));
         let is_stuck = is_at_end && (need == 0 || self.rate() <= need);
-        let lags = flow.behind >= LATE && (is_stuck || flow.behind + CATCH_UP_MIN > before);
+        let lags = flow.behind >= LATE && (is_stuck || self.trend.is_losing || flow.behind + CATCH_UP_MIN > before);
         self.since = if lags { Some(self.since.unwrap_or(now)) } else { None };
         bytes
+    }
+
+    /// Forgets for how long the child has lagged.
+    pub(super) fn restart(&mut self) {
+        self.since = None;
+        self.trend = Trend::default();
     }
 
     /// How far behind the child was at the last sample.
@@ -84,5 +116,38 @@ impl Lag {
     /// Bytes that the child was sent in the last second.
     pub(super) fn rate(&self) -> u64 {
         self.sent.sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{SAMPLE_EVERY, tests::peer},
+        *,
+    };
+
+    /// Whether a child lags for a second at a stretch. Its lag begins with `first_ms`, jumps by 300 ms at each key frame, and
+    /// shrinks by `shrinks_ms` in each of the 20 samples up to the next.
+    fn lags(first_ms: u64, shrinks_ms: u64) -> bool {
+        let mut lag = Lag::default();
+        let mut now = Instant::now();
+        let mut behind_ms = first_ms;
+        for sample in 1..200 {
+            now += SAMPLE_EVERY;
+            behind_ms = behind_ms.saturating_sub(shrinks_ms) + if sample % 20 == 0 { 300 } else { 0 };
+            let flow = Flow { child: peer(1), bytes: 1, behind: Duration::from_millis(behind_ms), reach: None };
+            lag.note(now, &flow, 0, now);
+            if lag.has_lasted(now, Duration::from_secs(1)) {
+                return true;
+            }
+        }
+        false
+    }
+
+    #[test]
+    fn video_that_falls_behind_from_key_frame_to_key_frame_lags() {
+        assert!(lags(0, 10));
+        assert!(!lags(0, 20), "each key frame is through before the next");
+        assert!(!lags(3_000, 30), "the child catches up");
     }
 }
