@@ -289,7 +289,17 @@ impl Writer {
                     gap.reason = format!("{INTERRUPTED}, and then {reason}");
                 }
             }
-            None => self.gap = Some(Gap { reason, from_ms: self.recorded_ms.unwrap_or(at_ms), until_ms: None }),
+            None => self.gap = Some(Gap { reason, from_ms: self.whole_until_ms(at_ms), until_ms: None }),
+        }
+    }
+
+    /// The time at which a gap begins that is noticed at `at_ms`. A relay hears only from a source's next publication that the
+    /// last one broke off.
+    fn whole_until_ms(&self, at_ms: u64) -> u64 {
+        match (self.recorded_ms, self.left_off) {
+            (Some(recorded_ms), _) => recorded_ms,
+            (None, Some(left_off)) if at_ms.saturating_sub(left_off.at_ms) < INTERRUPTION_MS => left_off.at_ms,
+            (None, _) => at_ms,
         }
     }
 
@@ -409,6 +419,20 @@ mod tests {
                 assert_eq!(video.recorders()[0].missing_s, missing_s, "{restarts} {epoch} {away_s}");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn publication_that_turns_out_to_have_broken_off_is_missed_from_its_last_object() {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let video = VideoStatus::default();
+        let (mut backlog, writing) = start(folder.path(), &video);
+        backlog.push(FILM, 1, 0);
+        backlog.notify(Notice::Pause, 1_000);
+        backlog.notify(Notice::Gap("its end did not arrive"), 17_000);
+        backlog.notify(Notice::Restart, 17_000);
+        drop(backlog);
+        writing.await;
+        assert_eq!(video.recorders()[0].missing_s, 17);
     }
 
     #[tokio::test]
