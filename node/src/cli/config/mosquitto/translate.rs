@@ -142,6 +142,7 @@ impl Translation {
         if acl.is_some() {
             self.notes.push("in the ACL file `pattern deny` beats a user's own `topic` line too".to_owned());
             self.notes.push("a `pattern` grants nothing if its %c or %u stands for a name with a /".to_owned());
+            self.notes.push("a tab in the ACL file separates words, so a line with one may take effect now".to_owned());
             self.notes.push("a retained message stays when its writer loses the right".to_owned());
         }
     }
