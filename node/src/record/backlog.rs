@@ -18,6 +18,8 @@ pub(super) enum Notice {
     Pause,
     /// The next object begins another stream.
     Restart,
+    /// The number of the first recording that begins in a second. A name shows every number but 1.
+    Numbering(usize),
 }
 
 #[derive(Debug)]

@@ -73,7 +73,7 @@ impl Reader {
         while !stop.is_cancelled() {
             // After the end of a track, `Latest` waits for its next publication.
             let followed = match Source::open(&node, self.track.clone(), Start::Latest).await {
-                Ok(source) => self.follow(source.for_recording(), &stop).await,
+                Ok(source) => self.follow(&node, source.for_recording(), &stop).await,
                 Err(error) => Err(error.to_string()),
             };
             if let Err(trouble) = followed {
@@ -84,13 +84,17 @@ impl Reader {
     }
 
     /// Reads until the subscription ends.
-    async fn follow(&mut self, mut source: Source, stop: &CancellationToken) -> Result<(), String> {
+    async fn follow(&mut self, node: &Node, mut source: Source, stop: &CancellationToken) -> Result<(), String> {
         let mut has_objects = false;
         let mut cut_short = 0;
+        let mut epoch = None;
         loop {
             match stop.run_until_cancelled(source.next()).await.unwrap_or(SourceEvent::End) {
                 SourceEvent::Object(payload) => {
                     has_objects = true;
+                    if epoch.replace(source.epoch()) != Some(source.epoch()) {
+                        self.backlog.notify(Notice::Numbering(first_number(node, &self.track).await), now_ms());
+                    }
                     // The count comes first, because the writer may take the object at once.
                     self.status.change(|recorder| recorder.buffered_bytes += payload.len() as u64);
                     let is_queued = self.backlog.push(&payload, source.epoch(), now_ms());
@@ -116,4 +120,17 @@ impl Reader {
         self.backlog.notify(Notice::Restart, now_ms());
         if has_objects || stop.is_cancelled() { Ok(()) } else { Err(format!("its end is `{}`", source.end)) }
     }
+}
+
+/// The number of the first recording that `node` begins in a second. Two nodes that record one track begin in the same second
+/// and may end differently, and a library takes equal names for one package. So only the publisher's node counts from 1.
+async fn first_number(node: &Node, track: &TrackName) -> usize {
+    let own_id = node.peer_id().to_string();
+    if let Ok(known) = node.known_tracks().await
+        && known.tracks.iter().any(|known| known.track == track.as_str() && known.origin.as_ref() == Some(&own_id))
+    {
+        return 1;
+    }
+    let [high, low, ..] = *blake3::hash(own_id.as_bytes()).as_bytes();
+    1000 + usize::from(u16::from_be_bytes([high, low])) % 8900
 }

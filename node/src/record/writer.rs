@@ -59,6 +59,8 @@ pub(super) struct Writer {
     epoch: u64,
     /// Set from a pause of the source or a stop of this node until the next object.
     left_off: Option<LeftOff>,
+    /// See [`Notice::Numbering`].
+    first_number: usize,
 }
 
 impl Writer {
@@ -83,6 +85,7 @@ impl Writer {
             silence_ms: None,
             epoch: 0,
             left_off: None,
+            first_number: 1,
         }
     }
 
@@ -99,12 +102,8 @@ impl Writer {
                         recorder.buffered_bytes = recorder.buffered_bytes.saturating_sub(payload.len() as u64);
                     });
                 }
-                Item::Notice(Notice::Gap(reason)) => {
-                    self.follower.lose();
-                    self.cut(at_ms).await;
-                    self.reel.lose();
-                    self.begin_gap(reason.to_owned(), at_ms);
-                }
+                Item::Notice(Notice::Gap(reason)) => self.on_gap(reason, at_ms).await,
+                Item::Notice(Notice::Numbering(first)) => self.first_number = first,
                 Item::Notice(Notice::Pause) => self.on_pause(at_ms).await,
                 Item::Notice(Notice::Restart) => {
                     self.on_pause(at_ms).await;
@@ -130,6 +129,20 @@ impl Writer {
         } else if !self.has_failed() && at_ms.saturating_sub(recorded_ms) > UNREADABLE_MS {
             self.fail(UNREADABLE.to_owned(), at_ms);
         }
+    }
+
+    async fn on_gap(&mut self, reason: &str, at_ms: u64) {
+        self.follower.lose();
+        // A relay hears only from a source's next publication that the last one broke off. The next object measures that gap.
+        if let Some(left_off) = self.left_off
+            && at_ms.saturating_sub(left_off.at_ms) < INTERRUPTION_MS
+        {
+            self.status.warn(format!("the recording may end early: {reason}"));
+            return;
+        }
+        self.cut(at_ms).await;
+        self.reel.lose();
+        self.begin_gap(reason.to_owned(), at_ms);
     }
 
     async fn on_recorded(&mut self, at_ms: u64) {
@@ -219,10 +232,11 @@ impl Writer {
 
     /// Creates a file. Waits for a disk that is away, until the node stops.
     async fn begin_file(&mut self, at_ms: u64) -> io::Result<()> {
-        let epoch = self.epoch;
+        let (epoch, number) = (self.epoch, self.first_number);
         loop {
-            let begun = self
-                .on_shelf(move |shelf, track| Ok((shelf.begin(track, epoch, at_ms / 1000)?, shelf.file_bytes_max())));
+            let begun = self.on_shelf(move |shelf, track| {
+                Ok((shelf.begin(track, epoch, at_ms / 1000, number)?, shelf.file_bytes_max()))
+            });
             match begun.await {
                 Ok((name, bytes_max)) => {
                     self.reel.set_bytes_max(bytes_max);
@@ -289,17 +303,7 @@ impl Writer {
                     gap.reason = format!("{INTERRUPTED}, and then {reason}");
                 }
             }
-            None => self.gap = Some(Gap { reason, from_ms: self.whole_until_ms(at_ms), until_ms: None }),
-        }
-    }
-
-    /// The time at which a gap begins that is noticed at `at_ms`. A relay hears only from a source's next publication that the
-    /// last one broke off.
-    fn whole_until_ms(&self, at_ms: u64) -> u64 {
-        match (self.recorded_ms, self.left_off) {
-            (Some(recorded_ms), _) => recorded_ms,
-            (None, Some(left_off)) if at_ms.saturating_sub(left_off.at_ms) < INTERRUPTION_MS => left_off.at_ms,
-            (None, _) => at_ms,
+            None => self.gap = Some(Gap { reason, from_ms: self.recorded_ms.unwrap_or(at_ms), until_ms: None }),
         }
     }
 
@@ -430,9 +434,12 @@ mod tests {
         backlog.notify(Notice::Pause, 1_000);
         backlog.notify(Notice::Gap("its end did not arrive"), 17_000);
         backlog.notify(Notice::Restart, 17_000);
+        backlog.push(FILM, 2, 18_000);
+        backlog.notify(Notice::Restart, 18_000);
         drop(backlog);
         writing.await;
-        assert_eq!(video.recorders()[0].missing_s, 17);
+        let recorder = &video.recorders()[0];
+        assert_eq!((recorder.gaps, recorder.missing_s), (1, 18));
     }
 
     #[tokio::test]

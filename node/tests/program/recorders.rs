@@ -60,6 +60,7 @@ fn recordings_outlive_a_kill_and_are_fetched_as_packages() {
         assert_is_of_the_source(&fs::read(file).expect("it is there"), 5);
     }
     let name = killed.file_stem().and_then(|name| name.to_str()).expect("it is text");
+    assert!(name.contains("Z-"), "{name} could also be the name of the publisher's own recording");
     until("it is fetched", || origin.run(&["library", "get", name]).status.success());
     assert_eq!(fs::read(&recordings(&fetched)[0]).ok(), fs::read(&killed).ok());
 }
@@ -91,6 +92,7 @@ fn double_lesson_is_one_file_unless_a_length_is_set() {
             counts.sum::<usize>() == 90 * 60
         });
         assert_eq!(recordings(&disk).len(), files);
+        assert!(recordings(&disk).iter().any(|file| file.to_string_lossy().ends_with("Z.mp4")));
     }
 }
 

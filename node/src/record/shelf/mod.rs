@@ -152,8 +152,9 @@ impl Shelf {
         self.warning.take()
     }
 
-    /// Begins a recording of the publication `epoch` of `track` at the Unix time `now_s`, and returns its name.
-    pub(super) fn begin(&mut self, track: &TrackName, epoch: u64, now_s: u64) -> io::Result<String> {
+    /// Begins a recording of the publication `epoch` of `track` at the Unix time `now_s`, and returns its name. The name
+    /// has the first free number from `number` on.
+    pub(super) fn begin(&mut self, track: &TrackName, epoch: u64, now_s: u64, number: usize) -> io::Result<String> {
         self.check_disk()?;
         for entry in &mut self.entries {
             if entry.epoch_of(track).is_some_and(|recorded| recorded != epoch) {
@@ -163,7 +164,8 @@ impl Shelf {
         self.review();
         self.make_room(0)?;
         let name = entry::name(track, now_s);
-        let names = (1..=NAMESAKES_MAX).map(|count| if count == 1 { name.clone() } else { format!("{name}-{count}") });
+        let numbers = number..number + NAMESAKES_MAX;
+        let names = numbers.map(|number| if number == 1 { name.clone() } else { format!("{name}-{number}") });
         let is_free = |folder: &PathBuf| {
             fs::symlink_metadata(folder).is_err() && self.entries.iter().all(|entry| entry.folder != *folder)
         };
