@@ -50,6 +50,7 @@ impl Server {
             session.ending = Some(topics.queued(session.listener));
         }
         let had_missed = connection.has_missed;
+        let had_missed_large = connection.has_missed_large;
         let mut lost_writer = None;
         // Deliveries are sent in order, so the sent ones are at the front of the queue.
         let mut sent = session.in_flight.iter().take_while(|delivery| delivery.sent).count();
@@ -92,8 +93,14 @@ impl Server {
             if delivery.qos > 0 && (sent >= connection.in_flight_max || bytes >= IN_FLIGHT_BYTES_MAX) {
                 break;
             }
-            self.counters.sent += 1;
-            if delivery.write(connection, topics, out) && delivery.qos > 0 {
+            let is_written = delivery.write(connection, topics, out);
+            if is_written {
+                self.counters.sent += 1;
+            } else {
+                self.counters.dropped += 1;
+                connection.has_missed_large = true;
+            }
+            if is_written && delivery.qos > 0 {
                 delivery.sent = true;
                 delivery.dup = true;
                 sent += 1;
@@ -104,7 +111,8 @@ impl Server {
         }
         let is_spent = session.ending == Some(0) && session.in_flight.is_empty();
         let misses = connection.has_missed && !had_missed;
-        if has_lost || misses {
+        let misses_large = connection.has_missed_large && !had_missed_large;
+        if has_lost || misses || misses_large {
             let who = connection.describe(&client);
             if has_lost {
                 self.warn(format!(
@@ -113,6 +121,9 @@ impl Server {
             }
             if misses {
                 self.warn(format!("{who} misses messages of QoS 0 that are older than --mqtt-qos0-age"));
+            }
+            if misses_large {
+                self.warn(format!("{who} misses messages above the Maximum Packet Size that it has asked for"));
             }
         }
         if let Some(writer) = lost_writer

@@ -54,6 +54,8 @@ pub(crate) struct Connection {
     pub(crate) is_hung_up: bool,
     /// Whether the log has said that messages for this client were too late.
     pub(crate) has_missed: bool,
+    /// Whether the log has said that messages for this client were too large.
+    pub(crate) has_missed_large: bool,
     /// The longest silence that the client is allowed.
     pub(crate) keep_alive: Option<Duration>,
     /// The client's limit on unacknowledged messages. The next two fields are its limits on packet size and topic aliases.
@@ -100,6 +102,7 @@ impl Connection {
             is_presumed: false,
             is_hung_up: false,
             has_missed: false,
+            has_missed_large: false,
             keep_alive: None,
             in_flight_max: 0,
             packet_bytes_max: usize::MAX,

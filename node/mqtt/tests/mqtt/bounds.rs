@@ -237,3 +237,19 @@ fn changed_packets_cause_no_panic_and_leave_nothing_behind() {
     let stats = bench.topics.stats();
     assert_eq!((stats.listeners, stats.filters, stats.queued_bytes, bench.server.clients()), (0, 0, 0, 0));
 }
+
+#[test]
+fn a_message_above_the_packet_size_of_a_subscriber_is_dropped_with_one_warning() {
+    let mut bench = Bench::plain();
+    let mut small = connect("small", 0);
+    small.properties.max_packet_size = Some(100);
+    let (reader, writer) = (bench.open(small).0, bench.client("writer"));
+    bench.subscribe(reader, "a", QoS::Level1);
+    let large = "x".repeat(100);
+    for (payload, packet_id) in [&large, "fits", &large].into_iter().zip(1..) {
+        bench.send(writer, publish("a", payload, 1, packet_id));
+    }
+    assert_eq!(payloads(&bench.read(reader)), ["fits"]);
+    let warnings: Vec<_> = std::iter::from_fn(|| bench.server.poll_notice()).collect();
+    assert!(matches!(&warnings[..], [warning] if warning.contains("Maximum Packet Size")), "{warnings:?}");
+}
