@@ -319,6 +319,11 @@ impl Subscriber {
         Item::End(end)
     }
 
+    /// Whether a publication is being read whose end has not arrived.
+    pub(crate) fn lacks_end(&self) -> bool {
+        self.current.as_ref().is_some_and(|(line, _)| line.lock().end().is_none())
+    }
+
     /// Whether the current publication was interrupted, so that another may continue the track.
     pub(crate) fn is_interrupted(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| line.lock().is_interrupted())

@@ -201,7 +201,7 @@ impl RecorderStatus {
     }
 
     /// Reports a stretch of the track that is in no recording.
-    pub(crate) fn miss(&self, missing_s: u64, reason: &str) {
+    pub(crate) fn miss(&self, missing_s: u64, warning: String) {
         if let Some(RecorderState { recorder, run_missing_s, .. }) = lock(&self.0.state).recorders.get_mut(&self.1) {
             recorder.gaps += 1;
             recorder.missing_s += missing_s;
@@ -209,7 +209,7 @@ impl RecorderStatus {
             // Every gap is logged, even if it reads like the last one.
             recorder.warning = None;
         }
-        self.warn(format!("about {missing_s} s are missing in the recording: {reason}"));
+        self.warn(warning);
     }
 
     pub(crate) fn warn(&self, warning: String) {

@@ -36,7 +36,8 @@ const UNREADABLE: &str = "it has no key frame, or no codec that MP4 carries";
 #[derive(Debug)]
 struct Gap {
     reason: String,
-    from_ms: u64,
+    /// `None` if nothing was recorded before.
+    from_ms: Option<u64>,
     /// Since when recording works again.
     until_ms: Option<u64>,
 }
@@ -117,17 +118,17 @@ impl Writer {
         if let Some(LeftOff { epoch, at_ms: from_ms }) = self.left_off.take()
             && (epoch == self.epoch || at_ms.saturating_sub(from_ms) < INTERRUPTION_MS)
         {
-            self.gap = Some(Gap { reason: INTERRUPTED.to_owned(), from_ms, until_ms: None });
+            self.gap = Some(Gap { reason: INTERRUPTED.to_owned(), from_ms: Some(from_ms), until_ms: None });
         }
         let recorded_ms = *self.recorded_ms.get_or_insert(at_ms);
         let pushed = self.follower.push(payload);
         self.cut(at_ms).await;
         if let Err(error) = pushed {
-            self.fail(error.to_string(), at_ms);
+            self.fail(error.to_string());
         } else if self.reel.is_whole() {
             self.on_recorded(at_ms).await;
         } else if !self.has_failed() && at_ms.saturating_sub(recorded_ms) > UNREADABLE_MS {
-            self.fail(UNREADABLE.to_owned(), at_ms);
+            self.fail(UNREADABLE.to_owned());
         }
     }
 
@@ -142,7 +143,7 @@ impl Writer {
         }
         self.cut(at_ms).await;
         self.reel.lose();
-        self.begin_gap(reason.to_owned(), at_ms);
+        self.begin_gap(reason.to_owned());
     }
 
     async fn on_recorded(&mut self, at_ms: u64) {
@@ -168,13 +169,13 @@ impl Writer {
             return;
         }
         if let Err(error) = self.follower.flush() {
-            self.fail(error.to_string(), at_ms);
+            self.fail(error.to_string());
         }
         self.cut(at_ms).await;
         if self.has_file && self.reel.is_whole() {
             self.status.recover();
         } else if !self.has_failed() {
-            self.fail(UNREADABLE.to_owned(), at_ms);
+            self.fail(UNREADABLE.to_owned());
         }
         let recorded_ms = self.recorded_ms.unwrap_or(at_ms);
         let told_ms = match (&self.gap, self.silence_ms.take()) {
@@ -203,7 +204,7 @@ impl Writer {
         let mut cuts = Vec::new();
         self.reel.take_from(&mut self.follower, &mut cuts);
         if self.reel.take_dropped() {
-            self.begin_gap("its codecs changed between two key frames".to_owned(), at_ms);
+            self.begin_gap("its codecs changed between two key frames".to_owned());
         }
         self.store(cuts, at_ms).await;
     }
@@ -221,7 +222,7 @@ impl Writer {
                 }
             };
             if let Err(error) = stored {
-                self.fail(error.to_string(), at_ms);
+                self.fail(error.to_string());
                 self.end_file().await;
             }
         }
@@ -290,12 +291,12 @@ impl Writer {
         self.gap.as_ref().is_some_and(|gap| gap.reason != INTERRUPTED)
     }
 
-    fn fail(&mut self, trouble: String, at_ms: u64) {
+    fn fail(&mut self, trouble: String) {
         self.status.fail(trouble.clone());
-        self.begin_gap(trouble, at_ms);
+        self.begin_gap(trouble);
     }
 
-    fn begin_gap(&mut self, reason: String, at_ms: u64) {
+    fn begin_gap(&mut self, reason: String) {
         match &mut self.gap {
             Some(gap) => {
                 gap.until_ms = None;
@@ -303,15 +304,20 @@ impl Writer {
                     gap.reason = format!("{INTERRUPTED}, and then {reason}");
                 }
             }
-            None => self.gap = Some(Gap { reason, from_ms: self.recorded_ms.unwrap_or(at_ms), until_ms: None }),
+            None => self.gap = Some(Gap { reason, from_ms: self.recorded_ms, until_ms: None }),
         }
     }
 
     /// Tells of the gap, if there is one, and notes it in the open recording.
     async fn end_gap(&mut self, at_ms: u64) {
         let Some(Gap { reason, from_ms, until_ms }) = self.gap.take() else { return };
-        let missing_s = until_ms.unwrap_or(at_ms).saturating_sub(from_ms).div_ceil(1000).max(1);
-        self.status.miss(missing_s, &reason);
+        let until_ms = until_ms.unwrap_or(at_ms);
+        let missing_s = until_ms.saturating_sub(from_ms.unwrap_or(until_ms)).div_ceil(1000).max(1);
+        let warning = match from_ms {
+            Some(_) => format!("about {missing_s} s are missing in the recording: {reason}"),
+            None => format!("the beginning is missing in the recording, and may be most of it: {reason}"),
+        };
+        self.status.miss(missing_s, warning);
         let noted = self.on_shelf(move |shelf, track| {
             shelf.note_missing(track, missing_s);
             Ok(())
@@ -440,6 +446,20 @@ mod tests {
         writing.await;
         let recorder = &video.recorders()[0];
         assert_eq!((recorder.gaps, recorder.missing_s), (1, 18));
+    }
+
+    #[tokio::test]
+    async fn missing_beginning_is_told_without_a_length() {
+        let (folder, video) = (tempfile::tempdir().expect("a temporary folder"), VideoStatus::default());
+        let (mut backlog, writing) = start(folder.path(), &video);
+        backlog.notify(Notice::Gap("the test"), 0);
+        backlog.push(FILM, 1, 0);
+        backlog.notify(Notice::Restart, 0);
+        drop(backlog);
+        writing.await;
+        let recorder = &video.recorders()[0];
+        assert_eq!(recorder.gaps, 1);
+        assert!(recorder.warning.as_ref().is_some_and(|warning| warning.starts_with("the beginning is missing")));
     }
 
     #[tokio::test]

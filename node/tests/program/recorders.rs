@@ -254,3 +254,19 @@ fn srt_comes_in_by_the_command_of_the_manual() {
     came.expect("it comes");
     assert_is_of_the_source(&stream, 5);
 }
+
+#[test]
+fn recorder_that_loses_the_publisher_warns_that_the_end_may_be_missing() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let disk = folder.path().join("disk");
+    let origin = Process::start(folder.path(), "a", &[]);
+    let _source = Source::start(&origin, "cam/1");
+    let settings = ["--record", "cam/1", "--record-quota", "9MiB", "--record-dir", disk.to_str().expect("it is text")];
+    let recorder = Process::start(folder.path(), "b", &settings);
+    recorder.json(&["join", &origin.address()]).expect("it joins");
+    let says = |words| String::from_utf8_lossy(&recorder.run(&["status"]).stdout).contains(words);
+    until("it records", || says("cam/1 goes into cam-1_"));
+    assert!(!says("may end early"));
+    drop(origin);
+    until("the status tells", || says("may end early"));
+}

@@ -113,6 +113,11 @@ impl Source {
         self.subscriber.cut_short()
     }
 
+    /// Whether the newest object may not be the last one of its publication.
+    pub(crate) fn lacks_end(&self) -> bool {
+        self.subscriber.lacks_end()
+    }
+
     /// After [`SourceEvent::End`]: if the source has only paused or was interrupted, goes on waiting for it and returns `true`.
     pub(crate) fn await_return(&mut self) -> bool {
         let may_return = self.end != "shutdown" && (self.subscriber.is_paused() || self.subscriber.is_interrupted());
