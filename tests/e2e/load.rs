@@ -13,6 +13,7 @@ use std::{
 };
 
 use banyan_node::relay::Mode;
+use banyan_sim::sites::Pattern;
 
 use crate::node::read_or_end;
 
@@ -22,6 +23,7 @@ pub(crate) struct Pace {
     pub(crate) mode: Mode,
     /// `None`: as fast as it goes.
     pub(crate) mbit: Option<f64>,
+    pub(crate) pattern: Pattern,
 }
 
 /// Publishes through the socket of a node until it is stopped.
@@ -107,8 +109,8 @@ fn publish(
     let start = Instant::now();
     for number in 0u32.. {
         if let Some(rate) = pace.mbit {
-            let due = start + Duration::from_secs_f64(f64::from(number) * size as f64 * 8.0 / (rate * 1e6));
-            wait_until(due);
+            let due = pace.pattern.time_of(rate, f64::from(number) * size as f64);
+            wait_until(start + Duration::from_secs_f64(due));
         }
         if publication.stop.load(Ordering::Relaxed) {
             break;

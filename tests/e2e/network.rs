@@ -46,20 +46,30 @@ pub(crate) fn enter() -> Done<Option<ExitCode>> {
 pub(crate) struct Network {
     hosts: usize,
     trunks: usize,
+    burst: Burst,
+}
+
+/// What a link passes at once after a pause.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Burst {
+    /// A millisecond of its rate, and at least three packets. Delays are then those of a wire. Each burst costs a timer, so two
+    /// cores carry about 100 Mbit/s over all slow links together.
+    #[allow(dead_code, reason = "the benchmark beside other systems measures rates")]
+    Wire,
+    /// 64 kB, which hides the delay of each hop. It is for the rates of links that never pause.
+    Bucket,
 }
 
 /// The longest queueing delay of a packet.
 const QUEUE: &str = "50ms";
-/// The burst size: about the buffer of a small switch. With 16 KiB, the timers of 24 ports take half of two cores.
-const BURST: &str = "64kb";
 /// The last byte of the router's address in every subnet.
 const ROUTER: usize = 254;
 
 impl Network {
     /// Hosts with links of these rates, in Mbit/s.
-    pub(crate) fn new(links: &[f64]) -> Done<Self> {
+    pub(crate) fn new(links: &[f64], burst: Burst) -> Done<Self> {
         let hosts: Vec<_> = links.iter().map(|rate| (0, *rate)).collect();
-        Self::with_sites(&hosts, &[], false, |_, ends| lay_cable(ends))
+        Self::with_sites(&hosts, &[], false, burst, |_, ends| lay_cable(ends))
     }
 
     /// Hosts, each with its site and the rate of its link. A site is a switch, and each site after site 0 hangs on that
@@ -69,10 +79,12 @@ impl Network {
         hosts: &[(usize, f64)],
         trunks: &[[f64; 2]],
         routed: bool,
+        burst: Burst,
         lay: impl Fn(usize, [&str; 2]) -> Done,
     ) -> Done<Self> {
         let sites: Vec<usize> = hosts.iter().map(|(site, _)| *site).collect();
-        let network = Self::connect(&sites, trunks.len(), routed)?;
+        let mut network = Self::connect(&sites, trunks.len(), routed)?;
+        network.burst = burst;
         for (place, (_, rate)) in hosts.iter().enumerate() {
             network.limit(place, *rate)?;
         }
@@ -87,7 +99,7 @@ impl Network {
                 command(&format!("ip link set dev {down} master switch0 up"))?;
             }
             for (device, rate) in [down, up].iter().zip(rates) {
-                command(&format!("tc qdisc add dev {device} root {}", trunk_limit(*rate)))?;
+                command(&format!("tc qdisc add dev {device} root {}", trunk_limit(*rate, burst)))?;
             }
         }
         Ok(network)
@@ -101,7 +113,7 @@ impl Network {
 
     /// Makes the switches, and a host in each of `sites`.
     fn connect(sites: &[usize], trunks: usize, routed: bool) -> Done<Self> {
-        let network = Self { hosts: sites.len(), trunks };
+        let network = Self { hosts: sites.len(), trunks, burst: Burst::Bucket };
         for site in 0..=trunks {
             command(&format!("ip link add name switch{site} up type bridge"))?;
         }
@@ -154,8 +166,13 @@ impl Network {
 
     /// Sets the rate of a link, both ways; places begin with 0.
     pub(crate) fn limit(&self, place: usize, rate: f64) -> Done {
-        command(&format!("tc qdisc replace dev port{} root {}", place + 1, limit(rate)))?;
-        command(&format!("tc -n {} qdisc replace dev eth0 root {}", namespace(place + 1), limit(rate)))
+        command(&format!("tc qdisc replace dev port{} root {}", place + 1, limit(rate, self.burst)))?;
+        self.limit_uplink(place, rate)
+    }
+
+    /// Sets the rate at which a host sends.
+    pub(crate) fn limit_uplink(&self, place: usize, rate: f64) -> Done {
+        command(&format!("tc -n {} qdisc replace dev eth0 root {}", namespace(place + 1), limit(rate, self.burst)))
     }
 }
 
@@ -225,9 +242,19 @@ fn add_host_in(subnet: usize, host: usize, device: &str) -> Done {
     command(&format!("ip -n {namespace} route add default dev eth0"))
 }
 
-/// Chooses the congestion control of a host's TCP connections to the other hosts.
+/// Chooses the congestion control of the TCP connections among so many `hosts`: the `named` one, or on wires CUBIC, which most
+/// systems have.
 #[allow(dead_code, reason = "the benchmark beside other systems does not")]
-pub(crate) fn set_congestion_control(host: usize, name: &str) -> Done {
+pub(crate) fn choose_congestion_control(hosts: usize, named: Option<&str>, burst: Burst) -> Done {
+    let name = match (named, burst) {
+        (Some(name), _) => name,
+        (None, Burst::Wire) => "cubic",
+        (None, Burst::Bucket) => return Ok(()),
+    };
+    (1..=hosts).try_for_each(|host| set_congestion_control(host, name))
+}
+
+fn set_congestion_control(host: usize, name: &str) -> Done {
     let namespace = namespace(host);
     let routes = Command::new("ip").args(["-n", &namespace, "route", "show"]).output()?;
     if !routes.status.success() {
@@ -244,13 +271,25 @@ pub(crate) fn remove_host(host: usize) {
     let _ = command(&format!("ip netns del {}", namespace(host)));
 }
 
-fn limit(rate: f64) -> String {
-    format!("tbf rate {}kbit burst {BURST} latency {QUEUE}", (rate * 1000.0).round())
+fn limit(rate: f64, burst: Burst) -> String {
+    let bytes = match burst {
+        Burst::Wire => wire_burst_bytes(rate),
+        Burst::Bucket => 65_536.0,
+    };
+    format!("tbf rate {}kbit burst {bytes} latency {QUEUE}", (rate * 1000.0).round())
 }
 
-/// A queue of 30 ms, and a burst of 10 ms: [`BURST`] would add 100 ms to the queue of a trunk of 5 Mbit/s.
-fn trunk_limit(rate: f64) -> String {
-    format!("tbf rate {}kbit burst {} latency 30ms", (rate * 1000.0).round(), (rate * 1250.0).max(16_384.0).round())
+/// A queue of 30 ms. A bucket holds 10 ms: 64 kB would add 100 ms to the queue of a trunk of 5 Mbit/s.
+fn trunk_limit(rate: f64, burst: Burst) -> String {
+    let bytes = match burst {
+        Burst::Wire => wire_burst_bytes(rate),
+        Burst::Bucket => (rate * 1250.0).max(16_384.0).round(),
+    };
+    format!("tbf rate {}kbit burst {bytes} latency 30ms", (rate * 1000.0).round())
+}
+
+fn wire_burst_bytes(rate: f64) -> f64 {
+    (rate * 125.0).max(3.0 * 1514.0).round()
 }
 
 /// Runs a command whose arguments have no spaces.

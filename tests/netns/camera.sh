@@ -21,7 +21,8 @@ ffmpeg -v error -f lavfi -i "testsrc2=size=320x180:rate=25,noise=alls=60:allf=t"
     -c:v libx264 -preset ultrafast -g 50 -b:v 3000k -maxrate 3000k -bufsize 300k "$work/film.mp4"
 for ((host = 1; host <= last; host++)); do
     add_host "$host"
-    limit_link "$host" 10mbit
+    burst=4kb limit_link "$host" 10mbit
+    use_cubic "$host"
     at "$host" run --label "h$host" >"$work/run$host.log" 2>&1 &
 done
 camera run --mesh camera --no-mdns --listen /ip4/127.0.0.1/tcp/0 --data-dir "$work/camera" --rtsp 127.0.0.1:8554 >"$work/camera.log" 2>&1 &

@@ -53,9 +53,13 @@ add_host() {
 }
 
 # limit_up, limit_down, limit_link HOST RATE: holds what a host sends, gets, or both, to a rate such as 100mbit.
-limit_up() { tc -n "h$1" qdisc replace dev eth0 root tbf rate "$2" burst 64kb latency "${queue:-50ms}"; }
-limit_down() { tc qdisc replace dev "port$1" root tbf rate "$2" burst 64kb latency "${queue:-50ms}"; }
+# After a pause a link passes $burst at once. Scripts that measure delay set it to 1 ms of the rate or 4kb, as on a wire.
+limit_up() { tc -n "h$1" qdisc replace dev eth0 root tbf rate "$2" burst "${burst:-64kb}" latency "${queue:-50ms}"; }
+limit_down() { tc qdisc replace dev "port$1" root tbf rate "$2" burst "${burst:-64kb}" latency "${queue:-50ms}"; }
 limit_link() { limit_up "$@" && limit_down "$@"; }
+
+# use_cubic HOST: gives a host the congestion control that most systems have.
+use_cubic() { ip -n "h$1" route replace 10.78.0.0/24 dev eth0 congctl cubic; }
 
 # inside HOST COMMAND…: runs it on that host, which has a home folder of its own.
 inside() {

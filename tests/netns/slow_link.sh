@@ -16,7 +16,7 @@ now_us() { printf -v "$1" '%s' "${EPOCHREALTIME/[.,]/}"; }
 for host in 1 2; do
     add_host $host
     # With BBR, TCP itself may stall for many seconds on so slow a link.
-    ip -n h$host route replace 10.78.0.0/24 dev eth0 congctl cubic
+    use_cubic $host
     inside $host "$banyan" run >"$work/run$host.log" 2>&1 &
 done
 inside 2 "$banyan" wait peers=1 --timeout 30 >/dev/null || fail "the nodes do not meet"

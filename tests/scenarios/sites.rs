@@ -84,7 +84,9 @@ fn run(world: &mut World, params: &Params, report: &mut Report, plan: &Plan) {
     report.set("slowest_mbit", figures.slowest_mbit);
     report.set("lost", figures.lost as f64);
     report.set("lost_reliable", figures.lost_reliable as f64);
+    report.set("late_percent", figures.late_percent());
     report.set("p99_ms", figures.p99_ms);
+    report.set("settled_p50_ms", settled.p50_ms);
     report.set("settled_share", settled.share);
     report.set("settled_lost", settled.lost as f64);
     report.set("settled_p99_ms", settled.p99_ms);
@@ -113,6 +115,7 @@ impl Run<'_> {
     /// Makes the network, and the mesh of the hosts that are not late.
     fn build(&mut self) {
         self.world.awaits_followers = true;
+        self.world.sends_pieces = self.plan.is_about_delay();
         for trunk in &self.plan.trunks {
             self.world.add_site(trunk.mbit.map(bytes_per_s), trunk.delay_ms * MS);
         }
@@ -199,6 +202,9 @@ impl Run<'_> {
                 None => self.world.violated(&format!("site {site} has no entry")),
             },
             Action::Links(mbit) => self.set_links(mbit),
+            Action::Uplink(host, mbit) => {
+                self.world.set_rate(host as u32, bytes_per_s(mbit), bytes_per_s(self.plan.hosts[host].mbit));
+            }
             Action::Stall(seconds) => {
                 for host in (1..self.plan.hosts.len() as u32).step_by(2) {
                     self.world.stall(host, (seconds * 1e9) as Nanos);
@@ -235,7 +241,9 @@ impl Run<'_> {
             if !self.world.is_awake(track.origin as u32) {
                 continue;
             }
-            let due = track.mbit.map_or(f64::INFINITY, |mbit| (now - track.start) * mbit * 125_000.0 / bytes as f64);
+            let due = track
+                .mbit
+                .map_or(f64::INFINITY, |mbit| track.pattern.bytes_due(mbit, now - track.start) / bytes as f64);
             let sent = &mut self.record.tracks[index].sent;
             let most = sent.len() + STEP_OBJECTS;
             while sent.len() < most

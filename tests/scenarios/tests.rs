@@ -44,7 +44,7 @@ macro_rules! scenarios {
 
         #[test]
         fn every_scenario_is_run() {
-            let tested = [$($name,)* "liar", "random", "feed", "drawn", "drawn-settled", "drawn-publishers", "waiting-40x5", "half-a-link-40"];
+            let tested = [$($name,)* "liar", "random", "feed", "drawn", "drawn-settled", "drawn-publishers", "lesson-chain", "half-a-link-40"];
             let missing: Vec<&str> =
                 scenarios::ALL.iter().map(|scenario| scenario.name).filter(|name| !tested.contains(name)).collect();
             assert!(missing.is_empty(), "{missing:?} have no test");
@@ -91,7 +91,12 @@ scenarios! {
     twelve_waiting_hosts_are_in_time_at_once: "waiting-12x20",
     twenty_four_waiting_hosts_are_in_time_at_once: "waiting-24x20",
     thirty_waiting_hosts_are_in_time_at_once: "waiting-30x10",
+    forty_waiting_hosts_are_in_time_at_once: "waiting-40x5",
     a_narrow_tree_becomes_a_chain: "half-a-link-30",
+    a_lesson_is_in_time: "lesson",
+    a_film_after_a_slide_meets_no_star: "lesson-slide",
+    uploads_of_viewers_delay_few_pictures: "lesson-uploads",
+    slow_viewers_delay_few_pictures_of_the_others: "lesson-slow-hosts",
     a_pausing_publisher_makes_no_chain: "pausing-publisher",
     pausing_relays_make_no_chain: "pausing-relays",
     a_known_uplink_admits_more_children: "known-uplinks",
@@ -140,16 +145,13 @@ fn a_reliable_track_fills_the_links_of_more_than_a_chain_holds() {
     assert!(run("flat-out", Params::new(40, 1)).get("depth_max").expect("it is measured") < 20.0);
 }
 
-/// On links of 5 Mbit/s each level delays an object by 50 ms, which no tree avoids.
+/// The chain is given by the capacities, because the way to it is a known miss (`tests/known-misses.txt`). A key frame takes
+/// 150 ms on one link, so 23 relays that waited for all of it would take seconds.
 #[test]
-fn forty_slow_hosts_are_as_quick_as_with_a_fixed_capacity() {
-    let p99 = |capacity| {
-        let report = run("waiting-40x5", Params { capacity, bounds: false, ..Params::new(0, 1) });
-        assert_eq!(report.get("lost"), Some(0.0), "{report:?}");
-        report.get("p99_ms").expect("it is measured")
-    };
-    let [default, fixed] = [None, Some(2)].map(p99);
-    assert!(default <= 1.5 * fixed, "{default} ms against {fixed} ms");
+fn a_chain_passes_a_picture_on_while_it_arrives() {
+    let report = run("lesson-chain", Params { capacity: Some(1), ..Params::new(0, 1) });
+    assert_eq!(report.get("depth"), Some(23.0), "{report:?}");
+    assert!(report.get("settled_p99_ms").is_some_and(|ms| ms <= 600.0), "{report:?}");
 }
 
 /// The scenario's bound on the delay is a known miss (`tests/known-misses.txt`).

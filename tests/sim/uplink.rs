@@ -36,6 +36,11 @@ impl Uplink {
         Self { rate, free: 0, turns: VecDeque::new(), sending: None }
     }
 
+    /// The turn on a wire: a millisecond of its rate, and at least one Ethernet frame.
+    pub(crate) fn short_turn_bytes(&self) -> usize {
+        (self.rate as usize / 1000).clamp(1514, TURN_BYTES)
+    }
+
     pub(crate) fn wait(&mut self, conn: ConnId, to: usize) {
         self.turns.push_back((conn, to));
     }
@@ -139,13 +144,13 @@ impl Unsent {
         !self.packets.is_empty() && !std::mem::replace(&mut self.has_turn, true)
     }
 
-    /// Bytes that go in the next turn. Small messages that wait go together, as in a stream of TCP.
-    pub(crate) fn turn(&self) -> usize {
+    /// Bytes that go in the next turn, up to `bytes_max`. Small messages that wait go together, as in a stream of TCP.
+    pub(crate) fn turn(&self, bytes_max: usize) -> usize {
         let mut bytes = 0;
         for (_, size) in &self.packets {
             bytes += wire_bytes(*size);
-            if bytes - self.gone >= TURN_BYTES {
-                return TURN_BYTES;
+            if bytes - self.gone >= bytes_max {
+                return bytes_max;
             }
         }
         bytes - self.gone

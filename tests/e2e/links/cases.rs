@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use banyan_node::relay::Mode;
-use banyan_sim::sites::FIXED_CAPACITIES;
+use banyan_sim::sites::{FIXED_CAPACITIES, Pattern};
 
 use super::Args;
-use crate::{lab::Done, load::Pace};
+use crate::{lab::Done, load::Pace, network::Burst};
 
 /// One measurement.
 #[derive(Debug, Clone)]
@@ -30,15 +30,23 @@ pub(super) struct Case {
 pub(super) enum Flow {
     /// A reliable track, as fast as it goes.
     Full,
-    /// A live track of so many Mbit/s.
+    /// Live video of so many Mbit/s.
     Live(f64),
 }
 
 impl Flow {
     pub(super) const fn pace(self) -> Pace {
         match self {
-            Self::Full => Pace { mode: Mode::Reliable, mbit: None },
-            Self::Live(mbit) => Pace { mode: Mode::Live, mbit: Some(mbit) },
+            Self::Full => Pace { mode: Mode::Reliable, mbit: None, pattern: Pattern::Steady },
+            Self::Live(mbit) => Pace { mode: Mode::Live, mbit: Some(mbit), pattern: Pattern::Video },
+        }
+    }
+
+    /// Video is judged by its delay, and so needs wires.
+    pub(super) const fn burst(self) -> Burst {
+        match self {
+            Self::Full => Burst::Bucket,
+            Self::Live(_) => Burst::Wire,
         }
     }
 }
@@ -70,17 +78,17 @@ pub(super) const HELP: &str = "CASES:
   flat24x50  24 hosts of 50 Mbit/s, the same
   flat24x20  24 hosts of 20 Mbit/s, the same
   flat40     40 hosts of 20 Mbit/s, the same: more than a chain holds
-  striped    40 hosts of 20 Mbit/s, live, 12 Mbit/s
+  striped    40 hosts of 4 Mbit/s, live video of 2.4 Mbit/s
   live8, live20, live42
-             12 hosts of 100 Mbit/s, a live track of so many Mbit/s
-  class      26 hosts of 100 Mbit/s, live, 4 Mbit/s: a little more than one uplink carries
-  mixed      14 hosts: the publisher has 50 Mbit/s, four have 20, the others 100; live, 10 Mbit/s
-  drop       12 hosts of 100 Mbit/s, live, 20 Mbit/s; after 15 s the link of a relay falls to 5
-  shared     5 stations of one Wi-Fi of 100 Mbit/s, the publisher on its cable; live, 15 Mbit/s
+             12 hosts of 20 Mbit/s, live video that takes so many percent of a link
+  class      26 hosts of 20 Mbit/s, live, 0.8 Mbit/s: a little more than one uplink carries
+  mixed      14 hosts: the publisher has 10 Mbit/s, four have 4, the others 20; live, 2 Mbit/s
+  drop       12 hosts of 20 Mbit/s, live, 4 Mbit/s; after 15 s the link of a relay falls to 1
+  shared     5 stations of one Wi-Fi of 20 Mbit/s, the publisher on its cable; live, 3 Mbit/s
   star       the same, and the publisher feeds everybody
   upgrade, upgrade-origin
              live20 with --old on the even hosts, or on the odd ones, of which one publishes
-  free       12 hosts of 100 Mbit/s, live, 20 Mbit/s, and no demands: for --hosts, --link and --rate
+  free       12 hosts of 20 Mbit/s, live, 4 Mbit/s, and no demands: for --hosts, --link and --rate
 
 The options change every chosen case; only safety is then judged.
 
@@ -192,10 +200,10 @@ fn named(name: &str) -> Option<Case> {
         flow: Flow::Live(rate),
         ..flat(
             12,
-            100.0,
+            20.0,
             Must {
-                slowest: 0.98 * rate,
-                p99_ms: Some(100.0),
+                slowest: 0.95 * rate,
+                p99_ms: Some(500.0),
                 first_s: Some(5.0),
                 full_rate_s: Some(5.0),
                 lossless: true,
@@ -203,11 +211,10 @@ fn named(name: &str) -> Option<Case> {
         )
     };
     let mixed = || {
-        let mut case = live(10.0);
-        case.links.resize(14, 100.0);
-        case.links[0] = 50.0;
-        [3, 6, 9, 12].into_iter().for_each(|place| case.links[place] = 20.0);
-        case.must.p99_ms = Some(500.0);
+        let mut case = live(2.0);
+        case.links.resize(14, 20.0);
+        case.links[0] = 10.0;
+        [3, 6, 9, 12].into_iter().for_each(|place| case.links[place] = 4.0);
         case
     };
     Some(match name {
@@ -219,29 +226,29 @@ fn named(name: &str) -> Option<Case> {
             Case { seconds: Duration::from_secs(40), ..flat(40, 20.0, Must { slowest: 10.5, ..Must::default() }) }
         }
         "striped" => Case {
-            links: vec![20.0; 40],
+            links: vec![4.0; 40],
             seconds: Duration::from_secs(60),
-            must: Must { p99_ms: Some(1_000.0), full_rate_s: None, ..live(12.0).must },
-            ..live(12.0)
+            must: Must { p99_ms: Some(1_000.0), full_rate_s: None, ..live(2.4).must },
+            ..live(2.4)
         },
-        "live8" => live(8.0),
-        "live20" => live(20.0),
-        "live42" => live(42.0),
-        "class" => Case { links: vec![100.0; 26], must: Must { p99_ms: Some(500.0), ..live(4.0).must }, ..live(4.0) },
+        "live8" => live(1.6),
+        "live20" => live(4.0),
+        "live42" => live(8.4),
+        "class" => Case { links: vec![20.0; 26], ..live(0.8) },
         "mixed" => mixed(),
         "drop" => Case {
-            trouble: Some(Trouble { after: Duration::from_secs(15), rate: 5.0 }),
+            trouble: Some(Trouble { after: Duration::from_secs(15), rate: 1.0 }),
             seconds: Duration::from_secs(35),
-            must: Must { full_rate_s: None, ..live(20.0).must },
-            ..live(20.0)
+            must: Must { full_rate_s: None, ..live(4.0).must },
+            ..live(4.0)
         },
-        "shared" => Case { links: vec![100.0; 6], shared: true, ..live(15.0) },
-        "star" => Case { links: vec![100.0; 6], shared: true, run_args: "--root-slots 5".to_owned(), ..live(15.0) },
-        "upgrade" => Case { old_hosts: Some(false), must: Must { lossless: true, ..Must::default() }, ..live(20.0) },
+        "shared" => Case { links: vec![20.0; 6], shared: true, ..live(3.0) },
+        "star" => Case { links: vec![20.0; 6], shared: true, run_args: "--root-slots 5".to_owned(), ..live(3.0) },
+        "upgrade" => Case { old_hosts: Some(false), must: Must { lossless: true, ..Must::default() }, ..live(4.0) },
         "upgrade-origin" => {
-            Case { old_hosts: Some(true), must: Must { lossless: true, ..Must::default() }, ..live(20.0) }
+            Case { old_hosts: Some(true), must: Must { lossless: true, ..Must::default() }, ..live(4.0) }
         }
-        "free" => Case { must: Must::default(), ..live(20.0) },
+        "free" => Case { must: Must::default(), ..live(4.0) },
         _ => return None,
     })
 }

@@ -47,13 +47,13 @@ pub(crate) struct Args {
     /// Rate of every host's link, both ways
     #[arg(long, value_name = "MBIT/S")]
     link: Option<f64>,
-    /// Publish so much on a live track; 0: a reliable track, as fast as it goes
+    /// Publish so much as live video; 0: a reliable track, as fast as it goes
     #[arg(long, value_name = "MBIT/S")]
     rate: Option<f64>,
     /// Size of an object
     #[arg(long, value_name = "BYTES", default_value_t = 16 * 1024, value_parser = clap::value_parser!(u32).range(16..=1 << 24))]
     size: u32,
-    /// Congestion control of the hosts' TCP, such as cubic or bbr; that of this system if none is named
+    /// Congestion control of the hosts' TCP, such as cubic or bbr [default: cubic for video, else this system's]
     #[arg(long, value_name = "NAME")]
     tcp: Option<String>,
     /// More arguments for `banyan run` on every host, such as "--root-slots 2"
@@ -106,10 +106,8 @@ fn measure(banyan: &Path, case: &Case, args: &Args) -> Done<Report> {
     let folder = fresh_folder(args.keep.as_deref(), &case.name)?;
     // What is declared first is dropped last: nodes end before their hosts do.
     let _stations = if case.shared { Some(Stations::new(case.links.len(), case.links[0])?) } else { None };
-    let network = if case.shared { None } else { Some(Network::new(&case.links)?) };
-    if let Some(name) = &args.tcp {
-        (1..=case.links.len()).try_for_each(|host| network::set_congestion_control(host, name))?;
-    }
+    let network = if case.shared { None } else { Some(Network::new(&case.links, case.flow.burst())?) };
+    network::choose_congestion_control(case.links.len(), args.tcp.as_deref(), case.flow.burst())?;
     let nodes = start(banyan, case, args, &folder)?;
     let epoch = Instant::now();
     let receivers: Vec<Receiver> =

@@ -70,8 +70,8 @@ struct Sum {
 
 /// Time that a tree has to settle, after the first object and after trouble.
 const SETTLED: Duration = Duration::from_secs(5);
-/// The full rate is looked for in steps of this length.
-const STEP: Duration = Duration::from_millis(500);
+/// The full rate is looked for in steps of this length, so that each has one key frame.
+const STEP: Duration = Duration::from_secs(2);
 /// And is this share of what is published, or of what usually comes if that goes as fast as it can.
 const FULL: f64 = 0.9;
 

@@ -10,7 +10,7 @@ use banyan_sim::sites::Plan;
 
 use super::{Args, fibre};
 use crate::{
-    network::{self, Done, Network},
+    network::{self, Burst, Done, Network},
     node::{self, Node, Spec},
 };
 
@@ -34,14 +34,14 @@ impl<'a> Campus<'a> {
         let folder = node::fresh_folder(args.keep.as_deref(), if args.keep.is_some() { name } else { "sites" })?;
         let hosts: Vec<(usize, f64)> = plan.hosts.iter().map(|host| (host.site, host.mbit)).collect();
         let trunks: Vec<[f64; 2]> = plan.trunks.iter().map(|trunk| trunk.mbit).collect();
-        let network =
-            Network::with_sites(&hosts, &trunks, plan.routed, |site, ends| match plan.trunks[site - 1].delay_ms {
+        let burst = if plan.is_about_delay() { Burst::Wire } else { Burst::Bucket };
+        let network = Network::with_sites(&hosts, &trunks, plan.routed, burst, |site, ends| {
+            match plan.trunks[site - 1].delay_ms {
                 0 => network::lay_cable(ends),
                 delay => fibre::lay(ends, Duration::from_millis(delay)),
-            })?;
-        if let Some(name) = &args.tcp {
-            (1..=hosts.len()).try_for_each(|host| network::set_congestion_control(host, name))?;
-        }
+            }
+        })?;
+        network::choose_congestion_control(hosts.len(), args.tcp.as_deref(), burst)?;
         let old = args.old.as_deref().map(Path::canonicalize).transpose()?;
         let programs = [banyan, old.as_deref().unwrap_or(banyan)];
         let takes_names = [takes_site_name(programs[0])?, takes_site_name(programs[1])?];

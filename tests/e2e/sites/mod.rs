@@ -39,7 +39,7 @@ pub(crate) struct Args {
     /// Run each named network of tracks also with `--capacity` 1, 2, 3 and 30 on all hosts
     #[arg(long)]
     fixed: bool,
-    /// Congestion control of the hosts' TCP, such as cubic or bbr; that of this system if none is named
+    /// Congestion control of the hosts' TCP, such as cubic or bbr [default: cubic for video, else this system's]
     #[arg(long, value_name = "NAME")]
     tcp: Option<String>,
     /// Print the trunks, the slowest host and every node's site and parent, for each second
@@ -51,7 +51,7 @@ pub(crate) struct Args {
 }
 
 const HEAD: &str = "\
-| case | network, in Mbit/s | slowest: Mbit/s, of the best | lost | p99 ms: from the first object, settled | pause ms | depth, sites | copies in each trunk | fullest trunk | lowest estimate | cpu: machine, nodes | |
+| case | network, in Mbit/s | slowest: Mbit/s, of the best | lost; late | p99 ms from the first object; p50, p99 settled | pause ms | depth, sites | copies in each trunk | fullest trunk | lowest estimate | cpu: machine, nodes | |
 |---|---|---|---|---|---|---|---|---|---|---|---|";
 
 fn help() -> String {
@@ -116,7 +116,7 @@ fn measure(banyan: &Path, args: &Args, name: &str, job: &Job) -> (Verdict, f64) 
         if args.old.is_some() {
             *must = Must::default();
         } else if args.scale < 1.0 {
-            (must.p99_ms, must.pause_ms) = (None, None);
+            *must = Must { late_percent: None, p50_ms: None, p99_ms: None, pause_ms: None, ..*must };
         }
     }
     let (mut share, mut verdict) = (0.0, Verdict::new("e2e", name));
@@ -168,8 +168,8 @@ fn jobs(args: &Args) -> Done<Vec<(String, Job)>> {
 fn cells_of_tracks(Judged { whole, settled }: &Judged, cpu: &Cpu) -> Cells {
     [
         format!("{:.1}, {}", whole.slowest_mbit, percent(whole.share)),
-        whole.lost.to_string(),
-        format!("{:.0}, {:.0}", whole.p99_ms, settled.p99_ms),
+        format!("{}; {:.1} %", whole.lost, whole.late_percent()),
+        format!("{:.0}; {:.0}, {:.0}", whole.p99_ms, settled.p50_ms, settled.p99_ms),
         format!("{:.0}", settled.pause_ms),
         format!("{}, {}", whole.depth, whole.sites),
         copies(&settled.copies),

@@ -83,8 +83,8 @@ impl Run<'_, '_> {
             Action::Follow(track) => (0..plan.hosts.len()).for_each(|host| self.follow(host, track, "oldest")),
             Action::Publish(index) => {
                 let track = plan.tracks[index];
-                let (socket, pace) =
-                    (&self.campus.nodes[track.origin].spec.socket, Pace { mode: track.mode, mbit: track.mbit });
+                let socket = &self.campus.nodes[track.origin].spec.socket;
+                let pace = Pace { mode: track.mode, mbit: track.mbit, pattern: track.pattern };
                 self.publishers
                     .insert(index, Publisher::start(socket, &name(index), pace, plan.object_bytes, self.epoch)?);
             }
@@ -103,6 +103,7 @@ impl Run<'_, '_> {
                     self.campus.network.limit(index, mbit.unwrap_or(host.mbit))?;
                 }
             }
+            Action::Uplink(host, mbit) => self.campus.network.limit_uplink(host, mbit)?,
             Action::Stall(seconds) => {
                 let odd = || self.campus.nodes.iter().skip(1).step_by(2);
                 odd().try_for_each(|node| node.signal(Signal::STOP))?;

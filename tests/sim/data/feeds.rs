@@ -188,6 +188,7 @@ impl World {
                 return;
             };
             let (now, takes_more) = (self.now, self.takes_more(conn, side));
+            let sends_pieces = self.sends_pieces;
             let Some(local) = self.track(host, &track) else {
                 return;
             };
@@ -198,7 +199,9 @@ impl World {
                 return blocked.set(now, true);
             }
             let mut frames = Vec::new();
-            let filled = feed.fill(&mut line.lock(), feed.batch_bytes(BATCH_BYTES), |frame| frames.push(frame));
+            let piece_bytes = if sends_pieces { line.lock().piece_bytes() } else { None };
+            let budget_bytes = feed.batch_bytes(piece_bytes.unwrap_or(BATCH_BYTES).min(BATCH_BYTES));
+            let filled = feed.fill(&mut line.lock(), budget_bytes, |frame| frames.push(frame));
             let size = frames.iter().map(Frame::wire_bytes).sum();
             *given += size as u64;
             blocked.set(now, frames.is_empty() && line.lock().waits_for_ack(feed.reader()));

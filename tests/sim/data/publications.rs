@@ -19,11 +19,13 @@ impl World {
     pub(crate) fn begin_publication(&mut self, host: u32, track: &TrackName, epoch: u64, mode: Mode) {
         let now = self.instant();
         self.register(host, track, epoch, self.now);
+        let mut ours = Track::new_origin(TrackConfig::default(), mode);
+        ours.set_cut_by_rate(self.sends_pieces);
         if let Some(local) = self.track(host, track) {
             local.published = true;
             local.is_resumed = false;
             local.ended = None;
-            local.epochs.begin(now, Line::new(epoch, Track::new_origin(TrackConfig::default(), mode)));
+            local.epochs.begin(now, Line::new(epoch, ours));
         }
         if self.costs || self.awaits_followers {
             self.await_followers(host, track, epoch);

@@ -99,12 +99,14 @@ impl World {
         let peers: Vec<_> = children.map(|(_, child, _)| self.peer(child)).collect();
         let tree = self.mesh(host)?.tree(&track);
         let (levels, hurried) = tree.map_or((0, false), |tree| (tree.delay_levels(), tree.load().takes_all()));
+        let is_striped = tree.is_some_and(|tree| tree.load().stripes.is_some());
         let LocalTrack { epochs, feeds, sampled, lent, .. } = self.track(host, &track)?;
         let mut arrived = 0;
         if let Some(line) = epochs.line() {
             let mut ours = line.lock();
             ours.set_way(!feeds.is_empty(), levels);
             ours.set_hurried(hurried);
+            ours.set_striped(is_striped);
             let (epoch, bytes) = std::mem::replace(&mut sampled.arrived, (line.epoch, ours.weighed_bytes()));
             arrived = sampled.arrived.1 - if epoch == line.epoch { bytes } else { 0 };
         }

@@ -55,11 +55,18 @@ mod tests {
     use banyan_node::relay::Mode;
 
     use super::*;
-    use crate::sites::Track;
+    use crate::sites::{Pattern, Track};
 
     #[test]
     fn the_narrowest_cut_decides() {
-        let track = |origin, mbit| Track { origin, mode: Mode::Reliable, mbit, start: 0.0, end: None };
+        let track = |origin, mbit| Track {
+            origin,
+            mode: Mode::Reliable,
+            mbit,
+            pattern: Pattern::Steady,
+            start: 0.0,
+            end: None,
+        };
         let best = |plan: &Plan, hosts: &[usize]| (plan.best(hosts)[0] / PAYLOAD).round();
         let mut plan = Plan { tracks: vec![track(0, None)], ..Plan::new(&[2, 2], 100.0, 50.0) };
         assert_eq!(best(&plan, &[0, 1, 2, 3]), 50.0, "the trunk");

@@ -2,7 +2,7 @@
 
 use banyan_node::relay::Mode;
 
-use super::{Action, FOLLOW_AHEAD, Must, Plan, Track};
+use super::{Action, FOLLOW_AHEAD, Must, Pattern, Plan, Track};
 
 /// A claim, and the plan that puts it to the test.
 #[derive(Debug, Clone, Copy)]
@@ -46,6 +46,40 @@ pub const CASES: &[Case] = &[
         name: "half-a-link-40",
         claim: "the same for 40 hosts of 5, which are more than a chain holds",
         plan: || half_a_link(40, 5.0),
+    },
+    Case {
+        name: "lesson",
+        claim: "30 viewers on links of 8 Mbit/s get video of 2 within 500 ms",
+        plan: || Plan { must: Must { p99_ms: IN_TIME_MS, ..Must::LOSSLESS }, ..lesson(31, 8.0) },
+    },
+    Case {
+        name: "lesson-chain",
+        claim: "the same video passes a chain of 24 hosts of 4 Mbit/s within 600 ms, in the median",
+        plan: || Plan {
+            settled_from: 20,
+            must: Must::LOSSLESS,
+            must_settled: Must { p50_ms: Some(600.0), ..Must::ALL },
+            ..lesson(24, 4.0)
+        },
+    },
+    Case {
+        name: "lesson-slide",
+        claim: "hardly a picture is late when a film follows a slide",
+        plan: || Plan { tracks: vec![Track { pattern: Pattern::SlideThenFilm(15.0), ..live(2.0) }], ..lesson(25, 8.0) },
+    },
+    Case {
+        name: "lesson-uploads",
+        claim: "hardly a picture is late although one viewer after another loses two thirds of its uplink for 6 s",
+        plan: uploads,
+    },
+    Case {
+        name: "lesson-slow-hosts",
+        claim: "hardly a picture is late at the others, although five viewers have links that are too slow",
+        plan: || {
+            let mut plan = lesson(25, 8.0);
+            plan.hosts.iter_mut().skip(4).step_by(5).for_each(|host| host.mbit = 1.2);
+            plan
+        },
     },
     Case {
         name: "pausing-publisher",
@@ -154,7 +188,7 @@ pub const CASES: &[Case] = &[
     Case {
         name: "entry-killed-bare",
         claim: "the same for a reliable track, without settings",
-        plan: || entry_killed(Plan { tracks: vec![Track { mode: Mode::Reliable, ..live(15.0) }], ..two_sites() }),
+        plan: || entry_killed(Plan { tracks: vec![Track { mode: Mode::Reliable, ..video(15.0) }], ..two_sites() }),
     },
     Case {
         name: "wrong-name",
@@ -199,7 +233,7 @@ pub const CASES: &[Case] = &[
         name: "second-publication",
         claim: "a second publication fits the trunk from its first second, without settings",
         plan: || Plan {
-            tracks: vec![Track { end: Some(15.0), ..live(15.0) }, Track { start: 25.0, ..live(15.0) }],
+            tracks: vec![Track { end: Some(15.0), ..video(15.0) }, Track { start: 25.0, ..video(15.0) }],
             settled_from: 26,
             seconds: 32,
             ..two_sites()
@@ -224,9 +258,9 @@ pub const CASES: &[Case] = &[
         name: "sixty-slow-hosts",
         claim: "a live track that takes a fifth of a link reaches 60 hosts of 10 Mbit/s within 500 ms",
         plan: || Plan {
-            tracks: vec![live(2.0)],
+            tracks: vec![video(2.0)],
             seconds: 25,
-            must_settled: Must { p99_ms: Some(500.0), ..Must::ALL },
+            must_settled: Must { p99_ms: IN_TIME_MS, ..Must::ALL },
             ..Plan::new(&[60], 10.0, 0.0)
         },
     },
@@ -236,13 +270,35 @@ pub const CASES: &[Case] = &[
 const ONE_COPY: Option<f64> = Some(1.1);
 
 const fn live(mbit: f64) -> Track {
-    Track { origin: 0, mode: Mode::Live, mbit: Some(mbit), start: 0.0, end: None }
+    Track { origin: 0, mode: Mode::Live, mbit: Some(mbit), pattern: Pattern::Steady, start: 0.0, end: None }
 }
+
+const fn video(mbit: f64) -> Track {
+    Track { pattern: Pattern::Video, ..live(mbit) }
+}
+
+/// Bound for the delay of video, key frames included.
+const IN_TIME_MS: Option<f64> = Some(500.0);
 
 /// One switch, and a live track of which a link carries three copies.
 fn waiting(hosts: usize, link_mbit: f64, mbit: f64) -> Plan {
-    let must = Must { p99_ms: Some(500.0), ..Must::ALL };
-    Plan { tracks: vec![live(mbit)], seconds: 30, must, ..Plan::new(&[hosts], link_mbit, 0.0) }
+    let must = Must { p99_ms: IN_TIME_MS, ..Must::ALL };
+    Plan { tracks: vec![video(mbit)], seconds: 30, must, ..Plan::new(&[hosts], link_mbit, 0.0) }
+}
+
+/// Video of 2 Mbit/s. Its objects are small, so that also a slide has several in a second.
+fn lesson(hosts: usize, link_mbit: f64) -> Plan {
+    let must = Must { late_percent: Some(1.0), ..Must::default() };
+    Plan { tracks: vec![video(2.0)], object_bytes: 1_024, seconds: 40, must, ..Plan::new(&[hosts], link_mbit, 0.0) }
+}
+
+/// Four TCP connections of an upload leave two children a third of the uplink.
+fn uploads() -> Plan {
+    let mut plan = lesson(25, 8.0);
+    for (at, host) in [(8.0, 3), (16.0, 9), (24.0, 15), (32.0, 21)] {
+        plan.events.extend([(at, Action::Uplink(host, 8.0 / 3.0)), (at + 6.0, Action::Uplink(host, 8.0))]);
+    }
+    plan
 }
 
 fn half_a_link(hosts: usize, link_mbit: f64) -> Plan {
@@ -256,15 +312,16 @@ fn half_a_link(hosts: usize, link_mbit: f64) -> Plan {
 
 /// Without pauses this tree has three levels.
 fn pausing(hosts: &[usize]) -> Plan {
-    let mut plan = Plan { must: Must { depth: Some(4), sites: Some(1), ..Must::LOSSLESS }, ..waiting(12, 20.0, 5.0) };
+    let must = Must { depth: Some(4), sites: Some(1), ..Must::LOSSLESS };
+    let mut plan = Plan { tracks: vec![live(5.0)], must, ..waiting(12, 20.0, 5.0) };
     (0..).zip(hosts).for_each(|(nth, host)| plan.add_pauses(*host, 2.0 + 1.3 * f64::from(nth), 6.0, 0.9));
     plan
 }
 
 fn two_sites() -> Plan {
     Plan {
-        tracks: vec![live(15.0)],
-        must_settled: Must { p99_ms: Some(200.0), trunk_load: Some(0.8), ..Must::ALL },
+        tracks: vec![video(15.0)],
+        must_settled: Must { p99_ms: IN_TIME_MS, trunk_load: Some(0.8), ..Must::ALL },
         ..Plan::new(&[6, 6], 1_000.0, 50.0)
     }
 }
@@ -332,12 +389,12 @@ fn first_with_slow_link(tracks: Vec<Track>) -> Plan {
 fn weather(events: &[(f64, Action)]) -> Plan {
     const READ: f64 = 37.0;
     Plan {
-        tracks: vec![Track { end: Some(12.0), ..live(2.0) }, Track { start: READ + FOLLOW_AHEAD + 0.5, ..live(30.0) }],
+        tracks: vec![Track { end: Some(12.0), ..live(2.0) }, Track { start: READ + FOLLOW_AHEAD + 0.5, ..video(30.0) }],
         object_bytes: 8 * 1024,
         events: [events, &[(READ, Action::ReadEstimates)]].concat(),
         settled_from: 44,
         seconds: 52,
-        must_settled: Must { p99_ms: Some(200.0), estimate: Some(0.5), ..Must::ALL },
+        must_settled: Must { p99_ms: IN_TIME_MS, estimate: Some(0.5), ..Must::ALL },
         ..Plan::new(&[10], 100.0, 0.0)
     }
 }

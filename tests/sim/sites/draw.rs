@@ -5,7 +5,7 @@ use std::fmt;
 use banyan_node::relay::Mode;
 use fastrand::Rng;
 
-use super::{Action, Plan, Track, Trunk};
+use super::{Action, Pattern, Plan, Track, Trunk};
 use crate::bounds::Verdict;
 
 /// The slowest host gets this part of the best possible, in so many networks of a hundred.
@@ -48,7 +48,14 @@ pub fn draw_publishers(seed: u64) -> Plan {
     plan.object_bytes = 4096 << rng.u8(..3);
     for _ in 0..rng.usize(2..=5) {
         let weight = Some(between(rng, 0.3, 1.0));
-        plan.tracks.push(Track { origin: rng.usize(..hosts), mode: Mode::Live, mbit: weight, start: 0.0, end: None });
+        plan.tracks.push(Track {
+            origin: rng.usize(..hosts),
+            mode: Mode::Live,
+            mbit: weight,
+            pattern: Pattern::Steady,
+            start: 0.0,
+            end: None,
+        });
     }
     scale_tracks(&mut plan, between(rng, 0.3, 0.8));
     add_comings_and_goings(rng, &mut plan);
@@ -96,7 +103,14 @@ fn add_tracks(rng: &mut Rng, plan: &mut Plan) {
         let mode = if rng.u8(..3) == 0 { Mode::Reliable } else { Mode::Live };
         let takes_rest = mode == Mode::Reliable && !std::mem::replace(&mut is_flat_out, true);
         let weight = (!takes_rest).then(|| between(rng, 0.3, 1.0));
-        plan.tracks.push(Track { origin: rng.usize(..plan.hosts.len()), mode, mbit: weight, start: 0.0, end: None });
+        plan.tracks.push(Track {
+            origin: rng.usize(..plan.hosts.len()),
+            mode,
+            mbit: weight,
+            pattern: Pattern::Steady,
+            start: 0.0,
+            end: None,
+        });
     }
     scale_tracks(plan, between(rng, 0.2, if is_flat_out { 0.5 } else { 0.8 }));
 

@@ -7,6 +7,7 @@
 mod best;
 mod cases;
 mod draw;
+mod pattern;
 mod record;
 mod verdict;
 
@@ -17,6 +18,7 @@ use banyan_node::relay::Mode;
 pub use best::PAYLOAD;
 pub use cases::{CASES, Case};
 pub use draw::{DRAWS, Draw, Tally, draw, draw_publishers, draw_settled};
+pub use pattern::Pattern;
 pub use record::{Belief, Flowed, Record};
 pub use verdict::{Figures, Judged, Must};
 
@@ -53,6 +55,8 @@ pub struct Track {
     pub mode: Mode,
     /// Its rate; `None` is as fast as it goes.
     pub mbit: Option<f64>,
+    /// How its bytes are spread over time, if it has a rate.
+    pub pattern: Pattern,
     /// When it begins.
     pub start: f64,
     /// When it ends, if that is before the end of the plan. Such a track is not judged.
@@ -76,6 +80,8 @@ pub enum Action {
     KillEntry(usize),
     /// The links of all hosts get this rate, or their own again.
     Links(Option<f64>),
+    /// The uplink of a host gets this rate, as if other programs took the rest.
+    Uplink(usize, f64),
     /// The nodes of the odd hosts stand still for so long.
     Stall(f64),
     /// The node of a host stands still for so long.
@@ -159,6 +165,13 @@ impl Plan {
         Self { must: Must::default(), must_settled: Must::default(), ..self }
     }
 
+    /// Whether the plan is about delay. It then has video, and the rigs give it links that behave like wires, which costs
+    /// processor time.
+    #[must_use]
+    pub fn is_about_delay(&self) -> bool {
+        self.tracks.iter().any(|track| track.pattern != Pattern::Steady)
+    }
+
     /// Lets the node of `host` stand still for `pause` seconds in every `period`, from `first` on.
     pub fn add_pauses(&mut self, host: usize, first: f64, period: f64, pause: f64) {
         let times = (0..).map(|nth| first + f64::from(nth) * period);
@@ -174,6 +187,7 @@ impl Plan {
         let tracks = self.tracks.iter_mut().filter_map(|track| track.mbit.as_mut());
         let weather = self.events.iter_mut().filter_map(|(_, action)| match action {
             Action::Links(mbit) => mbit.as_mut(),
+            Action::Uplink(_, mbit) => Some(mbit),
             _ => None,
         });
         trunks.chain(hosts).chain(tracks).chain(weather).for_each(|mbit| *mbit *= factor);
@@ -258,7 +272,8 @@ impl fmt::Display for Plan {
         for track in &self.tracks {
             let mode = if track.mode == Mode::Live { "live" } else { "reliable" };
             let rate = track.mbit.map_or_else(|| "flat out".to_owned(), |mbit| rounded(mbit).to_string());
-            write!(f, "; {mode} {rate} from h{} in {}", track.origin, site_name(self.hosts[track.origin].site))?;
+            let video = if track.pattern == Pattern::Steady { "" } else { " video" };
+            write!(f, "; {mode}{video} {rate} from h{} in {}", track.origin, site_name(self.hosts[track.origin].site))?;
         }
         let late = self.hosts.iter().filter(|host| host.late.is_some()).count();
         let kills = self.events.iter().filter(|(_, action)| matches!(action, Action::Kill(_) | Action::KillEntry(_)));

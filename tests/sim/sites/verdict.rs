@@ -7,6 +7,9 @@ use banyan_node::relay::Mode;
 use super::{Flowed, PAYLOAD, Plan, Record};
 use crate::bounds::Verdict;
 
+/// An object is late after so many seconds: a player with such a reserve stalls.
+const LATE_S: f64 = 1.0;
+
 /// Bounds for the [`Figures`] of the same names. No object of a reliable track may ever be lost.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Must {
@@ -14,6 +17,10 @@ pub struct Must {
     pub share: f64,
     /// Whether `lost` must be 0.
     pub lossless: bool,
+    /// At most.
+    pub late_percent: Option<f64>,
+    /// At most.
+    pub p50_ms: Option<f64>,
     /// At most.
     pub p99_ms: Option<f64>,
     /// At most.
@@ -38,6 +45,8 @@ impl Must {
     pub const ALL: Self = Self {
         share: 0.97,
         lossless: true,
+        late_percent: None,
+        p50_ms: None,
         p99_ms: None,
         pause_ms: None,
         copies: None,
@@ -92,6 +101,11 @@ pub struct Figures {
     pub lost_reliable: usize,
     /// A host that lacks objects of a reliable track, and the first such object.
     pub first_lost: Option<(usize, usize)>,
+    /// The objects that were due, and those of them that were missing or late, summed over the hosts.
+    due: usize,
+    late: usize,
+    /// The median of a host's latency.
+    pub p50_ms: f64,
     /// The 99th percentile of a host's latency.
     pub p99_ms: f64,
     /// The longest time without an object.
@@ -166,12 +180,23 @@ impl Figures {
         let mut latencies: Vec<f64> =
             flowed.published(seconds).filter_map(|id| Some(came(id)? - flowed.sent[id])).collect();
         latencies.sort_unstable_by(f64::total_cmp);
-        let p99 = latencies.get(latencies.len() * 99 / 100).copied().unwrap_or(f64::INFINITY);
-        self.p99_ms = self.p99_ms.max(p99 * 1e3);
+        let due = flowed.published(seconds).len();
+        self.due += due;
+        self.late += due - latencies.partition_point(|latency| *latency <= LATE_S);
+        for (percent, worst_ms) in [(50, &mut self.p50_ms), (99, &mut self.p99_ms)] {
+            let latency = latencies.get(latencies.len() * percent / 100).copied().unwrap_or(f64::INFINITY);
+            *worst_ms = worst_ms.max(latency * 1e3);
+        }
         let mut last = seconds.start as f64;
         for at in flowed.arrivals(host, seconds).chain([seconds.end as f64]) {
             self.pause_ms = self.pause_ms.max((at - std::mem::replace(&mut last, at)) * 1e3);
         }
+    }
+
+    /// The part of all objects that were missing or more than a second late.
+    #[must_use]
+    pub fn late_percent(&self) -> f64 {
+        100.0 * self.late as f64 / self.due.max(1) as f64
     }
 
     /// The copies in the trunk that carried the most.
@@ -187,6 +212,8 @@ impl Figures {
         }
         for (figure, value, most) in [
             ("lost", self.lost as f64, must.lossless.then_some(0.0)),
+            ("late-percent", self.late_percent(), must.late_percent),
+            ("p50-ms", self.p50_ms, must.p50_ms),
             ("p99-ms", self.p99_ms, must.p99_ms),
             ("pause-ms", self.pause_ms, must.pause_ms),
             ("copies", self.copies_max().unwrap_or(0.0), must.copies),

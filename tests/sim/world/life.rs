@@ -39,6 +39,9 @@ impl World {
         let keys = CountedKeys(SimKeys(place.peer), Arc::clone(&place.account.signatures));
         let mut mesh = Mesh::new(local, config, Arc::new(keys), rng, now);
         mesh.begin_trees_narrow();
+        if place.uplink.is_none() {
+            mesh.set_card(now, mesh::uplink::Card { is_unwired: false, speed: Some(125_000_000) });
+        }
         if let Some(epoch) = place.register.greatest_epoch() {
             mesh.recall_epoch(epoch);
         }

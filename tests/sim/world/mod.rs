@@ -85,6 +85,8 @@ pub struct World {
     pub(crate) costs: bool,
     /// Whether a new publication waits for its followers, as in the program, also where computing is free.
     pub awaits_followers: bool,
+    /// Whether slow tracks travel in small pieces, as in the program. That gives true delays, and takes many more events.
+    pub sends_pieces: bool,
     /// The network.
     pub net: Network,
     /// For whoever writes a scenario.
@@ -122,6 +124,7 @@ impl World {
             machines: Vec::new(),
             costs: false,
             awaits_followers: false,
+            sends_pieces: false,
             net,
             seeds: rng.fork(),
             rng,

@@ -15,10 +15,16 @@ const BEFORE_TRUNK_BYTES: usize = 2 * TURN_BYTES;
 const UNREAD_BYTES: usize = 256 * 1024;
 
 impl World {
-    /// Gives the link of a host a rate, in bytes a second up and down, or changes it. Hosts without one send 1 Gbit/s, and
-    /// whatever they send is on its way at once.
+    /// Gives the link of a host a rate, in bytes a second up and down, or changes it. Its card then reports no speed. Hosts without
+    /// a rate have a card of 1 Gbit/s, and whatever they send is on its way at once.
     pub fn set_rate(&mut self, host: u32, up: u64, down: u64) {
-        let uplink = self.hosts[host as usize].uplink.unwrap_or_else(|| self.add_uplink(up));
+        let uplink = match self.hosts[host as usize].uplink {
+            Some(uplink) => uplink,
+            None => {
+                self.with_mesh(host, |mesh, now| mesh.set_card(now, Card::default()));
+                self.add_uplink(up)
+            }
+        };
         self.uplinks[uplink].rate = up;
         let place = &mut self.hosts[host as usize];
         place.uplink = Some(uplink);
@@ -86,9 +92,10 @@ impl World {
     }
 
     fn next_turn(&mut self, uplink: usize) {
+        let bytes_max = if self.sends_pieces { self.uplinks[uplink].short_turn_bytes() } else { TURN_BYTES };
         while let Some((id, to)) = self.uplinks[uplink].next() {
             if let Some(conn) = self.conns.get(id) {
-                let sent = self.uplinks[uplink].send(self.now, id, to, conn.pipes[to].unsent.turn());
+                let sent = self.uplinks[uplink].send(self.now, id, to, conn.pipes[to].unsent.turn(bytes_max));
                 self.queue.push(sent, Event::Sent(uplink));
             }
         }

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     fleet::{MEASURED, REST},
     inbox::Receipt,
-    network::{FOLDER, Network, lay_cable, namespace},
+    network::{Burst, FOLDER, Network, lay_cable, namespace},
     outcome::{SIZE_MAX, at_most},
     probe,
     system::{ARITY, Failure, System},
@@ -58,10 +58,10 @@ impl Course {
     fn network(self) -> Result<Network, Failure> {
         let link = f64::from(self.link);
         let Some(trunk) = self.trunk else {
-            return Network::new(&vec![link; self.hosts]);
+            return Network::new(&vec![link; self.hosts], Burst::Bucket);
         };
         let hosts: Vec<(usize, f64)> = (0..self.hosts).map(|index| (index % 2, link)).collect();
-        Network::with_sites(&hosts, &[[f64::from(trunk); 2]], false, |_, ends| lay_cable(ends))
+        Network::with_sites(&hosts, &[[f64::from(trunk); 2]], false, Burst::Bucket, |_, ends| lay_cable(ends))
     }
 }
 
