@@ -94,10 +94,9 @@ const RACES: [&str; 2] = ["links.json", "buildings.json"];
 const INTRODUCTION: &str = "\
 # Benchmarks
 
-This page compares Banyan with other systems on the same work: [on links that have a rate](#links), and
-[on one machine](#one-machine), whose processors are the limit. [Trees and viewers](benchmarks/tracks.md), [sites](benchmarks/sites.md), [crowds](benchmarks/crowds.md) and [the library](benchmarks/library.md) have pages of their own.
+Banyan is compared with other systems [on links that have a rate](#links), and [on one machine](#one-machine). [Trees and viewers](benchmarks/tracks.md), [sites](benchmarks/sites.md), [crowds](benchmarks/crowds.md) and [the library](benchmarks/library.md) have pages of their own.
 
-**The comparisons are of older versions**: those on links of Banyan 0.1.1, and those on one machine of 0.1.0. [Trees](benchmarks/tracks.md#trees) has the current rate on the same links.
+Banyan's figures are of version 0.3.0, built without link-time optimisation. Other systems were not measured again with it.
 
 ```sh
 cargo build --release --manifest-path tests/bench/Cargo.toml    # with --no-default-features: only Banyan and trees built by hand, sooner
@@ -111,10 +110,10 @@ $bench run --seconds 2 --budget 38 --out docs           # one machine, in less t
 ";
 
 const LINKS: &str = "\
-In the first table, the rows of Banyan and of zenoh's chain are medians of three runs. Both systems saturate the two processors there, so
-those rows measure the machine, and Banyan's single runs vary from 69 to 90 Mbit/s.
+Banyan's rows are single runs, and the first row of zenoh's chain is a median of three. That chain saturates the two processors, so it measures the machine.
+These links pass 64 kB at once, which hides the [delay of a wire](benchmarks/tracks.md).
 
-The rate of a receiver is its payload until its last object came. Each node is a process, and Banyan runs with its defaults. Zenoh has [larger queues and buffers](#settings-and-versions) than by default.
+The rate of a receiver is its payload until its last object came. Each node is a process, and Banyan runs with its defaults. Zenoh has larger queues and buffers than by default: `tests/bench/src/systems/` has all settings.
 iroh-gossip and gossipsub do not hold back a publisher, so the benchmark gives each the window that serves it best. Zenoh's routers are given their parents by hand, in the order of the hosts and whatever
 their buildings. Zenoh's chain is not encrypted: over TLS its routers close and reopen their connections while objects flow, and 20 to 99 % of the objects are lost.
 uftp and udpcast send a file of the same amount by multicast, at 96 % of the narrowest link: what a network can do at most, where it passes multicast,
@@ -126,13 +125,16 @@ const ONE_MACHINE: &str = "\
 ## One machine
 
 One publisher and N receivers in one process, every node with its own sockets on the loopback interface. Systems take turns, and the
-figures are medians where a case was run more than once. The machine is small: read the ratios, not the absolute values.
+figures are medians where a case was run more than once. Read the ratios.
 
 `tls-tree` is the reference: a relay tree built by hand over tokio and rustls, which knows its members beforehand,
 finds nobody, repairs nothing and resumes nothing. `tcp-tree` is the same without encryption.
 
-With 16 receivers Banyan reaches 79 to 89 % of the rate of `tls-tree`, and about half of that of `tcp-tree`. It is faster than the other three systems, but needs about 300 MiB, which is three to seven times
-the memory of those trees and of zenoh. When a relay is killed, objects pause for 16 ms, and when it is frozen for 65 ms; none is lost. iroh-gossip recovers a little sooner from the first fault, and gossipsub from both.
+With 16 receivers Banyan reaches 82 to 105 % of the rate of `tls-tree`, and 34 to 37 % of that of `tcp-tree`. It needs 250 to 310 MiB, three to five times
+the memory of `tls-tree`, because each node fills a ring. When a relay is killed, objects pause for 35 ms, and when it is frozen for 75 ms; none is lost.
+
+In an earlier run on another machine, zenoh 1.10 reached 46 to 77 % of `tls-tree` with at most 78 MiB, iroh-gossip 0.101 5 to 19 %, and gossipsub 1 to 8 %.
+The last two paused for 14 ms after a kill, and for 92 and 20 ms after a freeze.
 ";
 
 const HOW: &str = "\
@@ -153,10 +155,8 @@ const HOW: &str = "\
 
 ## Where the CPU goes
 
-![relay-flame.svg](benchmarks/relay-flame.svg)
-
-This is a relay of version 0.1.0 with three children and objects of 64 KiB. Its greatest costs are the writes to its children's sockets (43 %), the encryption for each child (19 %),
-and the copy of incoming data into the ring (5 %). [Decision 9](decisions/0009-data-plane.md) explains the data plane.
+In the sustained run, `perf` finds 29 % of the time in the kernel,
+19 % in AES and 19 % in copies. [Decision 9](decisions/0009-data-plane.md) explains the data plane.
 ";
 
 fn page(out: &mut String, results: &Results, races: &[Race], plots: &[String]) -> fmt::Result {
