@@ -320,4 +320,10 @@ fn viewers_page_says_that_it_waits_and_tries_a_black_screen_again_without_sound(
     for bursts in ["[10, 10, 10, 10]", "[10, 10, 2, 1, 10, 3, 10]"] {
         assert_eq!(browser.run(&standing(bursts)), 0, "{bursts}");
     }
+    let jumps_in_a_slow_first_burst = "return import('/page/reserve.js').then(({ Reserve }) => {
+        const reserve = new Reserve();
+        for (const [now, before] of [[10, 0], [10.3, 4], [10.6, 9]]) reserve.arrive(now, before, false);
+        return reserve.position(10.6, 10) !== null;
+    })";
+    assert_eq!(browser.run(jumps_in_a_slow_first_burst), false);
 }

@@ -14,7 +14,10 @@ const HALF_LIFE_S = 120;
  */
 const WINDOW_S = 2;
 const STEP_MAX_S = 0.25;
-/** A stream begins with a burst of old data, back to its newest key frame. Lags in this time say nothing. */
+/**
+ * A stream begins with a burst of old data, back to its newest key frame, and its lags say nothing. The burst is over when the
+ * media has not gained this much on the wall clock for this long.
+ */
 const OPENING_S = 0.4;
 
 export class Reserve {
@@ -25,7 +28,7 @@ export class Reserve {
 
   /** Forgets the arrivals, for a stream with other times. The seconds that stalls have added stay. */
   restart() {
-    [this.lags, this.openedAt, this.arrivedAt, this.flow] = [[], null, null, 0];
+    [this.lags, this.gain, this.arrivedAt, this.flow] = [[], null, null, 0];
   }
 
   /** Whether the first lags have only just come. */
@@ -40,15 +43,16 @@ export class Reserve {
   /** Notes that data has come for a buffer that ended at `before` (0 for a new one), and whether the player was waiting for it. */
   arrive(now, before, hasStalled) {
     const silence = now - (this.arrivedAt ?? now);
-    this.openedAt ??= now;
+    const lag = now - before;
     this.arrivedAt = now;
     this.flow += Math.min(silence, STEP_MAX_S);
-    if (now - this.openedAt < OPENING_S || !before) return;
+    if (this.lags.length === 0 && (!this.gain || lag < this.gain.lag - OPENING_S)) [this.gain, this.flow] = [{ at: now, lag }, 0];
+    if (now - this.gain.at < OPENING_S || !before) return;
     // No reserve would bridge a longer silence, such as that of a source that restarts.
     if (hasStalled && silence < RESERVE_MAX_S && this.lags.length) {
       [this.added, this.addedAt] = [Math.min(2 * this.seconds(now) + STALL_STEP_S, RESERVE_MAX_S) - RESERVE_MIN_S, now];
     }
-    this.lags = [...this.lags.filter(({ flow }) => this.flow - flow < WINDOW_S), { flow: this.flow, lag: now - before }];
+    this.lags = [...this.lags.filter(({ flow }) => this.flow - flow < WINDOW_S), { flow: this.flow, lag }];
   }
 
   /**
