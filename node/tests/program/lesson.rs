@@ -97,7 +97,8 @@ fn page_asks_before_the_capture_tells_what_the_class_gets_and_outlives_its_node(
 
     drop(desk);
     says(&mut teacher, "Interrupted");
-    let _desk = Stage::start(folder.path(), "a", &[]);
+    // The node has another port now, and may have been killed before it had stored its peer's address.
+    let _desk = Stage::start(folder.path(), "a", &["--bootstrap", &other.node.address()]);
     says(&mut teacher, SHARES);
     says(&mut teacher, "s are missing");
 
