@@ -99,6 +99,7 @@ pub(super) async fn subscribe(
         batch: BytesMut::new(),
         large_payload: [None, None],
         publisher_lost_at: None,
+        has_told_loss: false,
         missing: 0,
         end: None,
     };
@@ -164,6 +165,8 @@ struct Feed {
     large_payload: [Option<Bytes>; 2],
     /// When the publisher was lost; reset by each later object or gap. `None` while the track has a publisher.
     publisher_lost_at: Option<Instant>,
+    /// Whether the client's last notice about the publisher was that it is gone.
+    has_told_loss: bool,
     missing: u64,
     end: Option<&'static str>,
 }
@@ -258,7 +261,14 @@ impl Feed {
                     self.notify(NoticeKind::BrokenOff);
                 }
             }
-            Item::OriginLost(lost) => self.publisher_lost_at = lost.then(Instant::now),
+            Item::OriginLost(lost) => {
+                self.publisher_lost_at = lost.then(Instant::now);
+                // A subscription waits without a deadline for a publisher that has left within its publication.
+                let is_missed = lost && self.subscriber.lacks_end();
+                if std::mem::replace(&mut self.has_told_loss, is_missed) != is_missed {
+                    self.notify(if is_missed { NoticeKind::OriginLost } else { NoticeKind::OriginBack });
+                }
+            }
             Item::End(end) => self.end = Some(end_name(end)),
         }
     }

@@ -721,6 +721,21 @@ fn a_follower_whose_publication_has_vanished_with_every_node_says_that_the_publi
 }
 
 #[test]
+fn a_plain_subscriber_says_that_it_waits_for_a_publisher_whose_node_has_died() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let origin = Process::start(folder.path(), "origin", &[]);
+    let sink = Process::start(folder.path(), "sink", &["--bootstrap", &origin.address()]);
+    let subscriber = Running::subscribe(&sink, "--from oldest");
+    let mut publisher = Running::start(&origin, "publish feed --keep 10m", Stdio::null());
+    let mut input = publisher.input();
+    input.write_all(lines(0..10).as_bytes()).expect("it is taken");
+    got_up_to(&sink, 10);
+    assert!(!subscriber.said().contains("is gone"), "{}", subscriber.said());
+    drop(origin);
+    until("the subscriber says so", || subscriber.said().contains("the publisher of feed is gone"));
+}
+
+#[test]
 fn a_follower_that_is_stopped_while_its_node_is_away_says_that_lines_may_be_missing() {
     let folder = tempfile::tempdir().expect("a folder");
     let node = Process::start(folder.path(), "node", &[]);
