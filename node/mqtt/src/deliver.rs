@@ -1,13 +1,13 @@
 //! Sends messages to a client, with flow control.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use banyan_topics::{Filter, GapReason, Item, Message, Now, Topic, Topics};
 use mqtt_proto::{Pid, Protocol, v5};
 
 use crate::{
     ConnectionId, Server, codec,
-    session::{Connection, Delivery, Session, State, Subscription},
+    session::{Connection, Delivery, Miss, Session, State, Subscription},
     shared,
 };
 
@@ -49,8 +49,7 @@ impl Server {
         if has_lost {
             session.ending = Some(topics.queued(session.listener));
         }
-        let had_missed = connection.has_missed;
-        let had_missed_large = connection.has_missed_large;
+        let mut misses = BTreeSet::new();
         let mut lost_writer = None;
         // Deliveries are sent in order, so the sent ones are at the front of the queue.
         let mut sent = session.in_flight.iter().take_while(|delivery| delivery.sent).count();
@@ -80,7 +79,7 @@ impl Server {
                 let is_queued = session.enqueue(message, kind);
                 if !is_queued && kind == Kind::Late {
                     self.counters.dropped += 1;
-                    connection.has_missed = true;
+                    misses.insert(Miss::TooLate);
                 }
                 if is_queued && is_doubtful && kind != Kind::First && session.in_flight[sent].qos == 2 {
                     session.in_flight.pop_back();
@@ -98,7 +97,7 @@ impl Server {
                 self.counters.sent += 1;
             } else {
                 self.counters.dropped += 1;
-                connection.has_missed_large = true;
+                misses.insert(Miss::TooLarge);
             }
             if is_written && delivery.qos > 0 {
                 delivery.sent = true;
@@ -110,20 +109,20 @@ impl Server {
             }
         }
         let is_spent = session.ending == Some(0) && session.in_flight.is_empty();
-        let misses = connection.has_missed && !had_missed;
-        let misses_large = connection.has_missed_large && !had_missed_large;
-        if has_lost || misses || misses_large {
+        misses.retain(|miss| connection.told_misses.insert(*miss));
+        if has_lost || !misses.is_empty() {
             let who = connection.describe(&client);
             if has_lost {
                 self.warn(format!(
                     "{who} has lost messages of QoS 1 or 2; its session ends when the others are delivered"
                 ));
             }
-            if misses {
-                self.warn(format!("{who} misses messages of QoS 0 that are older than --mqtt-qos0-age"));
-            }
-            if misses_large {
-                self.warn(format!("{who} misses messages above the Maximum Packet Size that it has asked for"));
+            for miss in misses {
+                let which = match miss {
+                    Miss::TooLate => "of QoS 0 that are older than --mqtt-qos0-age",
+                    Miss::TooLarge => "above the Maximum Packet Size that it has asked for",
+                };
+                self.warn(format!("{who} misses messages {which}"));
             }
         }
         if let Some(writer) = lost_writer

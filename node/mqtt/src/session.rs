@@ -23,6 +23,13 @@ use crate::{
 /// Least delay of a will after its session has moved. The client may be waiting for its CONNACK.
 const MOVED_WILL_DELAY: Duration = Duration::from_secs(1);
 
+/// Why a message is not sent to a client that has subscribed to it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Miss {
+    TooLate,
+    TooLarge,
+}
+
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) origin: Origin,
@@ -52,10 +59,8 @@ pub(crate) struct Connection {
     pub(crate) is_presumed: bool,
     /// Whether the client has closed the connection while its input was held. What it has sent is still to be read.
     pub(crate) is_hung_up: bool,
-    /// Whether the log has said that messages for this client were too late.
-    pub(crate) has_missed: bool,
-    /// Whether the log has said that messages for this client were too large.
-    pub(crate) has_missed_large: bool,
+    /// The kinds of dropped messages that the log has named for this connection.
+    pub(crate) told_misses: BTreeSet<Miss>,
     /// The longest silence that the client is allowed.
     pub(crate) keep_alive: Option<Duration>,
     /// The client's limit on unacknowledged messages. The next two fields are its limits on packet size and topic aliases.
@@ -101,8 +106,7 @@ impl Connection {
             is_unconfirmed: false,
             is_presumed: false,
             is_hung_up: false,
-            has_missed: false,
-            has_missed_large: false,
+            told_misses: BTreeSet::new(),
             keep_alive: None,
             in_flight_max: 0,
             packet_bytes_max: usize::MAX,
