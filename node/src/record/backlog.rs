@@ -16,6 +16,8 @@ pub(super) enum Notice {
     /// Objects are missing, for this reason.
     Gap(&'static str),
     Pause,
+    /// The publisher was lost before the end of its publication arrived. Nobody knows for how long the publication went on.
+    LostEnd,
     /// The next object begins another stream.
     Restart,
     /// The number of the first recording that begins in a second. A name shows every number but 1.

@@ -36,7 +36,6 @@ use crate::{
 
 /// The pause before a track that cannot be followed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
-const NO_END: &str = "the end of a publication did not arrive";
 
 /// Records `tracks` into files of `length` until `stop` is cancelled, and then writes what is buffered.
 pub(crate) async fn record(
@@ -107,12 +106,14 @@ impl Reader {
                 }
                 SourceEvent::Gap => self.backlog.notify(Notice::Gap("objects of the track did not arrive"), now_ms()),
                 SourceEvent::Pause => {
-                    self.warn_of_missing_end(&source);
                     self.backlog.notify(Notice::Pause, now_ms());
+                    if source.lacks_end() {
+                        self.backlog.notify(Notice::LostEnd, now_ms());
+                    }
                 }
                 SourceEvent::Restart => {
                     if std::mem::replace(&mut cut_short, source.cut_short()) < cut_short {
-                        self.backlog.notify(Notice::Gap(NO_END), now_ms());
+                        self.backlog.notify(Notice::LostEnd, now_ms());
                     }
                     self.backlog.notify(Notice::Restart, now_ms());
                 }
@@ -121,18 +122,11 @@ impl Reader {
                 SourceEvent::End => break,
             }
         }
-        if has_objects && !stop.is_cancelled() {
-            self.warn_of_missing_end(&source);
-        }
         self.backlog.notify(Notice::Restart, now_ms());
-        if has_objects || stop.is_cancelled() { Ok(()) } else { Err(format!("its end is `{}`", source.end)) }
-    }
-
-    /// A node that has lost the publisher cannot know for how long the publication went on.
-    fn warn_of_missing_end(&self, source: &Source) {
-        if source.lacks_end() {
-            self.status.warn(format!("the recording may end early: {NO_END}"));
+        if has_objects && !stop.is_cancelled() && source.lacks_end() {
+            self.backlog.notify(Notice::LostEnd, now_ms());
         }
+        if has_objects || stop.is_cancelled() { Ok(()) } else { Err(format!("its end is `{}`", source.end)) }
     }
 }
 

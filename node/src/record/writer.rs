@@ -30,6 +30,7 @@ const INTERRUPTION_MS: u64 = 120_000;
 /// If a source ends within this time after a silence of this length, its last objects have only waited in a buffer.
 const SILENCE_MS: u64 = 2000;
 const INTERRUPTED: &str = "the source or this node was away";
+const NO_END: &str = "the end of a publication did not arrive";
 const UNREADABLE: &str = "it has no key frame, or no codec that MP4 carries";
 
 /// A stretch of the track that is in no file. Times are Unix times of arrival, in milliseconds.
@@ -104,6 +105,7 @@ impl Writer {
                     });
                 }
                 Item::Notice(Notice::Gap(reason)) => self.on_gap(reason, at_ms).await,
+                Item::Notice(Notice::LostEnd) => self.on_lost_end(at_ms).await,
                 Item::Notice(Notice::Numbering(first)) => self.first_number = first,
                 Item::Notice(Notice::Pause) => self.on_pause(at_ms).await,
                 Item::Notice(Notice::Restart) => {
@@ -134,16 +136,24 @@ impl Writer {
 
     async fn on_gap(&mut self, reason: &str, at_ms: u64) {
         self.follower.lose();
-        // A relay hears only from a source's next publication that the last one broke off. The next object measures that gap.
-        if let Some(left_off) = self.left_off
-            && at_ms.saturating_sub(left_off.at_ms) < INTERRUPTION_MS
-        {
-            self.status.warn(format!("the recording may end early: {reason}"));
-            return;
-        }
         self.cut(at_ms).await;
         self.reel.lose();
         self.begin_gap(reason.to_owned());
+        // Soon after a pause, the gap reaches back to the last recorded object.
+        if let (Some(gap), Some(left_off)) = (&mut self.gap, self.left_off)
+            && at_ms.saturating_sub(left_off.at_ms) < INTERRUPTION_MS
+        {
+            gap.from_ms.get_or_insert(left_off.at_ms);
+        }
+    }
+
+    /// An open file gets a gap. If a pause has closed the file, the next object measures what is missing.
+    async fn on_lost_end(&mut self, at_ms: u64) {
+        if self.recorded_ms.is_some() {
+            self.on_gap(NO_END, at_ms).await;
+        } else {
+            self.status.warn(format!("the recording may end early: {NO_END}"));
+        }
     }
 
     async fn on_recorded(&mut self, at_ms: u64) {
@@ -438,7 +448,7 @@ mod tests {
         let (mut backlog, writing) = start(folder.path(), &video);
         backlog.push(FILM, 1, 0);
         backlog.notify(Notice::Pause, 1_000);
-        backlog.notify(Notice::Gap("its end did not arrive"), 17_000);
+        backlog.notify(Notice::LostEnd, 17_000);
         backlog.notify(Notice::Restart, 17_000);
         backlog.push(FILM, 2, 18_000);
         backlog.notify(Notice::Restart, 18_000);
@@ -446,6 +456,21 @@ mod tests {
         writing.await;
         let recorder = &video.recorders()[0];
         assert_eq!((recorder.gaps, recorder.missing_s), (1, 18));
+    }
+
+    #[tokio::test]
+    async fn objects_that_are_lost_after_a_pause_count_from_the_last_recorded_one() {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let video = VideoStatus::default();
+        let (mut backlog, writing) = start(folder.path(), &video);
+        backlog.push(FILM, 1, 0);
+        backlog.notify(Notice::Pause, 1_000);
+        backlog.notify(Notice::Gap("the test"), 9_000);
+        backlog.notify(Notice::Restart, 9_000);
+        drop(backlog);
+        writing.await;
+        let recorder = &video.recorders()[0];
+        assert_eq!((recorder.gaps, recorder.missing_s), (1, 9));
     }
 
     #[tokio::test]
