@@ -21,6 +21,8 @@ impl Signals {
 
     /// As [`Signals::listen`], but SIGHUP keeps its effect: it ends the process, except under `nohup`.
     pub(crate) fn listen_for_end() -> io::Result<Self> {
+        // With a handler, a write beyond `ulimit -f` fails as on a full disk. Tokio keeps the handler until the process ends.
+        drop(signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?);
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
