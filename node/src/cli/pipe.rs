@@ -135,3 +135,30 @@ impl<N: Send + 'static> Stdout<N> {
         self.writer.await.unwrap_or_else(|error| Err(io::Error::other(error)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn valve_closes_only_between_two_chunks_and_lets_no_later_one_pass() {
+        let (noted, mut notes) = mpsc::channel(2);
+        let (release, released) = channel();
+        let stdout = Stdout::noting(move |note: u8| {
+            noted.try_send(note).map_err(io::Error::other)?;
+            released.recv().map_err(io::Error::other)
+        });
+        let valve = stdout.valve();
+        stdout.write_noted(Bytes::new(), Some(1)).await;
+        assert_eq!(notes.recv().await, Some(1));
+        assert!(!valve.close(Duration::ZERO).await, "the note is being written");
+        release.send(()).expect("the writer waits");
+        drop(release);
+        assert!(valve.close(Duration::MAX).await);
+        stdout.write_noted(Bytes::new(), Some(2)).await;
+        stdout.finish().await.expect("a closed valve is no failure");
+        assert_eq!(notes.recv().await, None);
+    }
+}

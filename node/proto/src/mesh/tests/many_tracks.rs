@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use banyan_gossip::{PeerId, TrackName};
+use banyan_gossip::{PeerId, RelayPolicy, TrackName};
 
 use super::{World, drawn_seeds};
 use crate::{
@@ -46,6 +46,24 @@ fn five_hundred_tracks_of_one_node_are_followed_by_another_over_one_link() {
     assert_eq!(fed(&mut world, 2, 0..500), 500);
     assert_eq!(world.mesh(1).slots().used(), 1, "one peer is fed");
     assert_eq!(inspect::tracks(world.mesh(2)).tracks.len(), 500);
+}
+
+#[test]
+fn an_heir_joins_a_track_only_if_it_relays_and_keeps_room_for_its_own_users() {
+    let mut world = World::new(2, |_| {});
+    let stopping = world.mesh(1).me();
+    let foreign = name(TRACKS_MAX);
+    subscribe(&mut world, 0, 0..TRACKS_MAX / 2 - 1);
+    assert!(world.mesh(0).may_inherit(&foreign, &stopping));
+    subscribe(&mut world, 0, TRACKS_MAX / 2 - 1..TRACKS_MAX / 2);
+    assert!(!world.mesh(0).may_inherit(&foreign, &stopping));
+    assert!(world.mesh(0).may_inherit(&name(0), &stopping), "a track of its own takes no room");
+
+    let mut world = World::new(2, |config| config.relay = RelayPolicy::Never);
+    let stopping = world.mesh(1).me();
+    assert!(!world.mesh(0).may_inherit(&name(0), &stopping));
+    subscribe(&mut world, 0, 0..1);
+    assert!(world.mesh(0).may_inherit(&name(0), &stopping));
 }
 
 #[test]
