@@ -38,9 +38,10 @@ pub(super) fn subscription_outcome(trailers: &HeaderMap) -> Outcome {
             "the track began before this subscription, which lacks its beginning",
             "subscribe first; `banyan publish --receivers N` waits for that",
         ),
-        "complete" => {
-            partial("the track is incomplete", "subscribe before it begins, and publish with --mode reliable")
-        }
+        "complete" => partial(
+            "the track is incomplete",
+            "a live track skips what a slow link or reader cannot take; publish with --mode reliable to wait for them",
+        ),
         "origin-lost" => {
             let hint = "what was written is incomplete; subscribe again when it is published anew";
             Err(Failure::new(

@@ -82,7 +82,8 @@ pub(super) async fn follow(args: &Subscribe, client: &Client) -> Outcome {
 
 /// The failure for a subscription that has missed anything.
 fn shortfall(notices: &Notices) -> Option<Failure> {
-    const KEEP: &str = "publish with a longer --keep; only running nodes that have a subscriber keep a track";
+    const KEEP: &str = "publish with a longer --keep, or for a slow link with --mode reliable; \
+        only running nodes that have a subscriber keep a track";
     let (message, hint) = match notices.missing {
         0 if !notices.is_uncertain => return None,
         0 => ("an unknown number of objects may be missing".to_owned(), "the warnings above say where"),
