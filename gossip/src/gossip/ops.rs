@@ -119,7 +119,7 @@ impl Gossip {
         }
         let entry = self.table.entry(subject(op));
         let outside = self.is_full() && *subject(op) != self.me && entry.and_then(Entry::status).is_none();
-        let news = if outside { self.is_news_outside(op) } else { self.is_news(op, entry) };
+        let news = if outside { self.judge_outside(op) } else { self.judge(op, entry) };
         let contradiction = entry.and_then(|entry| contradiction(op, entry)).cloned();
         // Known ops need no signature check.
         if news != Applied::Applied {
@@ -193,8 +193,8 @@ impl Gossip {
         }
     }
 
-    /// Checks whether `op` is new, and returns `Applied` if so. `entry` is the table's entry for the op's subject.
-    fn is_news(&self, op: &Op, entry: Option<&Entry>) -> Applied {
+    /// The result that applying `op` would have: `Applied` if it is new. `entry` is the table's entry for the op's subject.
+    fn judge(&self, op: &Op, entry: Option<&Entry>) -> Applied {
         match op {
             Op::Row(row) => {
                 let known = match entry {

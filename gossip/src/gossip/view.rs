@@ -29,7 +29,7 @@ impl Gossip {
     }
 
     /// Checks whether an op about a peer outside the table is new. Without this check duplicates would circulate forever.
-    pub(super) fn is_news_outside(&self, op: &Op) -> Applied {
+    pub(super) fn judge_outside(&self, op: &Op) -> Applied {
         match op {
             Op::Row(row) => {
                 let row_is = (row.incarnation, version_of(row.version));

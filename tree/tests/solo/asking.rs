@@ -233,6 +233,60 @@ fn what_was_received_is_asked_for_and_a_gap_is_better_than_nothing() {
 }
 
 #[test]
+fn a_gap_waits_for_the_overdue_answer_of_a_linked_peer_but_not_for_ever() {
+    for answer in [Some(Ok(())), Some(Err(RefuseReason::Behind)), None] {
+        let mut solo = Solo::member(2, 4, Config::default());
+        solo.input(Input::Ring { oldest: 3, next: 17 });
+        solo.row(peer(10), Some(1), Some(ORIGIN), 3);
+        solo.row(peer(11), Some(1), Some(ORIGIN), 3);
+        solo.unlink(peer(100));
+        solo.row(peer(100), None, None, 0);
+        solo.input(Input::LinkDown { peer: peer(100) });
+        let busy = solo.all_asked()[0];
+        let request = solo.asked(busy).expect("asked").0;
+        solo.pass(ms(100));
+        let behind = solo.all_asked()[1];
+        solo.refused_by(behind, RefuseReason::Behind, &[]);
+        solo.pass(ms(100));
+        assert_eq!(solo.all_asked(), [busy, behind]);
+        match answer {
+            Some(Ok(())) => {
+                solo.message(busy, accept(request, &[ORIGIN, busy], 5));
+                solo.input(Input::ParentOpened { peer: busy, ticket: 5 });
+                assert_eq!(solo.tree.parent(), Some(busy));
+                continue;
+            }
+            Some(Err(reason)) => solo.refused_by(busy, reason, &[]),
+            None => solo.pass(Config::default().join_timeout),
+        }
+        assert_eq!(solo.asked(solo.all_asked()[2]).expect("asked").2, None, "{answer:?}");
+    }
+}
+
+#[test]
+fn a_move_up_is_given_up_if_the_place_is_deeper_than_its_row_said() {
+    let mut solo = Solo::member(4, 4, Config::default());
+    solo.row(peer(10), Some(1), Some(ORIGIN), 3);
+    solo.input(Input::TableChanged);
+    while solo.asked(peer(10)).is_none() {
+        solo.pass_attached(ms(100));
+    }
+    solo.accepted_by(peer(10), &[ORIGIN, peer(20), peer(21), peer(22), peer(10)], 5);
+    assert!(solo.sent(peer(10), Message::Detach { ticket: 5, reason: DetachReason::TooDeep }));
+    assert_eq!(solo.tree.depth(), Some(4));
+}
+
+#[test]
+fn a_node_that_sinks_to_the_depth_limit_lets_its_children_go() {
+    let mut solo = Solo::member(2, 4, Config::default());
+    let ticket = solo.take(peer(10));
+    let path: Vec<PeerId> = [ORIGIN].into_iter().chain((100..131).rev().map(peer)).collect();
+    solo.message(peer(100), path_message(&path));
+    assert_eq!(solo.tree.depth(), Some(Config::default().max_depth));
+    assert!(solo.sent(peer(10), Message::Detach { ticket, reason: DetachReason::TooDeep }));
+}
+
+#[test]
 fn a_shed_node_of_a_heavy_track_takes_a_gap_only_if_the_track_is_live() {
     for is_reliable in [true, false] {
         let mut solo = Solo::member(2, 4, Config::default());

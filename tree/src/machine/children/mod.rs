@@ -7,11 +7,13 @@
 //! | [`hints`] | whom should a refused peer ask? |
 //! | [`sessions`] | how does a child's session open and end? |
 //! | [`layout`] | where do the children go that no longer fit? |
-//! | [`pulses`] | what are the children told about the origin and their root path? |
+//! | [`path`] | how do the children learn their root path? |
+//! | [`pulses`] | what are the children told about the origin? |
 
 mod admission;
 mod hints;
 mod layout;
+mod path;
 mod pulses;
 mod rank;
 mod sessions;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
-use crate::{Context, Message, machine::Tree, message::PATH_MAX};
+use crate::{Message, machine::Tree};
 
 impl Tree {
     /// Sends a pulse to each child that needs one.
@@ -64,32 +64,5 @@ impl Tree {
         let load = self.load_for(now, &peer);
         self.children.all.entry(peer).and_modify(|child| child.last_pulse = Some((fresh, load)));
         self.send(peer, Message::Pulse { origin_age_ms: self.origin_age_ms(now), load });
-    }
-
-    /// Called after every step: tells the children their root path if it has changed.
-    pub(crate) fn send_path_if_changed(&mut self, cx: &Context<'_>) {
-        let Some(source) = self.source else {
-            return;
-        };
-        let path = self.path_of_children();
-        if self.children.told_path.as_ref().is_some_and(|(of, told)| *of == source && *told == path) {
-            return;
-        }
-        // A path longer than the limit means that a loop is forming. The children get the path once the loop is gone.
-        if path.len() <= PATH_MAX {
-            for peer in self.children.peers().collect::<Vec<_>>() {
-                if cx.links.linked(&peer) {
-                    let backups = self.siblings_of(peer);
-                    self.send(peer, Message::Path { path: path.clone(), source, backups });
-                }
-            }
-        }
-        self.children.told_path = Some((source, path));
-    }
-
-    pub(super) fn path_of_children(&self) -> Vec<PeerId> {
-        let mut path = self.root_path().to_vec();
-        path.push(self.me);
-        path
     }
 }

@@ -57,10 +57,13 @@ impl Tree {
         let referral = self.referral_in(cx, &from, &try_instead);
         let period = self.exclusion_after(&from, reason, referral.is_some());
         self.upstream.exclusions.exclude_until_row_changes(now, cx.peers, from, period, NotAsked::Refused(reason));
+        let Some(search) = self.upstream.search.as_mut() else { return };
         if expected == Expected::Late {
+            if search.gap_at.is_some() {
+                self.wake_search(now, cx);
+            }
             return;
         }
-        let Some(search) = self.upstream.search.as_mut() else { return };
         search.last_failure = Some(StuckReason::Refused(reason));
         match reason {
             RefuseReason::Full => {
@@ -130,7 +133,8 @@ impl Tree {
         if opening.path.contains(&self.me) {
             return Err(DetachReason::Loop);
         }
-        if !self.fits_below(opening) {
+        let misses_goal = self.upstream.goal().is_some_and(|goal| opening.path.len() > usize::from(goal.deepest) + 1);
+        if misses_goal || !self.fits_below(opening) {
             return Err(DetachReason::TooDeep);
         }
         if !self.allows(cx, Right::Publish, &opening.source.origin) {

@@ -50,7 +50,7 @@ impl Choice<'_> {
 
     fn into_list(self) -> Vec<PeerId> {
         let mut list = self.clean;
-        // The grandparent notices the parent's death first, and then has the parent's slot free.
+        // The grandparent always stays on the list: it notices the parent's death first, and then has the parent's slot free.
         if let Some(index) = list.iter().position(|peer| Some(*peer) == self.grandparent) {
             list.swap(0, index);
         }

@@ -20,7 +20,7 @@ use crate::{
 #[derive(Debug, Clone, Copy)]
 enum Next {
     Ask(PeerId),
-    /// None of the peers in the present scope has room. More peers may be asked at this time.
+    /// Nobody is to be asked before this time, when the scope is wider or an overdue answer is given up.
     Wait(Instant),
     /// No candidate is left for now.
     BackOff(StuckReason),
@@ -75,12 +75,20 @@ impl Tree {
         let needs_gap = may_need_gap && search.behind >= BEHIND_MAX;
         let scope = self.scope(now, cx);
         Some(match (self.pick(now, cx, scope), scope.widens_at) {
-            (Ok(_), _) if needs_gap => Next::AcceptGap,
+            (Ok(_), _) if needs_gap => self.wait_or_accept_gap(now, cx)?,
             (Ok(peer), _) => Next::Ask(peer),
             (Err(_), Some(at)) => Next::Wait(at),
-            (Err(_), None) if may_need_gap => Next::AcceptGap,
+            (Err(_), None) if may_need_gap => self.wait_or_accept_gap(now, cx)?,
             (Err(reason), None) => Next::BackOff(reason),
         })
+    }
+
+    /// A linked peer that has missed the short timeout of a repair may only be busy, and hold the needed object. Before
+    /// objects are given up, that peer gets as much time as for an ordinary join.
+    fn wait_or_accept_gap(&mut self, now: Instant, cx: &Context<'_>) -> Option<Next> {
+        let is_answer_due = self.upstream.timed_out.iter().any(|(peer, _)| cx.links.linked(peer));
+        let gap_at = *self.upstream.search.as_mut()?.gap_at.get_or_insert(now + self.config.join_timeout);
+        Some(if is_answer_due && now < gap_at { Next::Wait(gap_at) } else { Next::AcceptGap })
     }
 
     /// The peers that the search may ask now. In a small mesh of one site these are all.
@@ -103,7 +111,7 @@ impl Tree {
         if let Some(peer) = self.next_drawn(now, cx, scope) {
             return Ok(peer);
         }
-        let draw = self.draw(now, cx, scope);
+        let draw = self.draw_nearest(now, cx, scope);
         if let Some((first, rest)) = draw.drawn.split_first() {
             if let Some(search) = self.upstream.search.as_mut() {
                 search.drawn = rest.iter().copied().collect();
@@ -145,7 +153,7 @@ impl Tree {
     }
 
     /// Draws candidates from the table: from the nearest part of `scope` that has any.
-    fn draw(&mut self, now: Instant, cx: &Context<'_>, scope: Scope<'_>) -> Draw {
+    fn draw_nearest(&mut self, now: Instant, cx: &Context<'_>, scope: Scope<'_>) -> Draw {
         let mut draw = Draw::default();
         for part in self.nearest_first(cx, scope) {
             let Some(constraints) = self.constraints(cx, part) else { break };

@@ -95,8 +95,10 @@ pub(crate) struct Search {
     /// Whether a candidate refused as full.
     /// Such a candidate holds the needed object; otherwise it would have refused as `Behind`.
     pub(crate) has_met_holder: bool,
-    /// The number of candidates that no longer held the needed object.
+    /// The number of refusals by candidates that did not hold the needed object.
     pub(super) behind: u32,
+    /// Once a gap is all that is left: the end of the wait for overdue answers.
+    pub(super) gap_at: Option<Instant>,
     /// The number of candidates asked since the last backoff.
     pub(super) burst: u32,
     /// Peers to ask next, drawn from the table.
@@ -117,6 +119,7 @@ impl Search {
             last_failure: None,
             has_met_holder: false,
             behind: 0,
+            gap_at: None,
             burst: 0,
             drawn: VecDeque::new(),
             slow_dials: VecDeque::new(),
