@@ -172,7 +172,7 @@ impl<S: Store> Library<S> {
             let _ = store.set_mode(&run.mirror.site.place(path), *mode);
         }
         if steps.has_markers {
-            let removed = former::remove_markers(store, &run.mirror.site.top);
+            let removed = former::remove_markers(store, (&run.mirror.site, run.tree), steps.is_sentinel_edited);
             run.tally.note("", removed);
         }
         run.put_all(work, steps)?;

@@ -5,7 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{Entry, Library, Made, Mirror, Site, Stamp, TransactionError, tree};
+use super::{
+    Entry, Library, Made, Mirror, Site, Stamp, TransactionError,
+    apply::free_old_name,
+    tree::{self, Tree},
+};
 use crate::{
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, LINKS_DIR},
     scan::KEPT_MANIFEST,
@@ -41,8 +45,9 @@ impl<S: Store> Library<S> {
         let Some(tree) = tree::build(&site, &receipt, &made) else { return Ok(None) };
         let written = inventory::read(&self.store, name)?.unwrap_or_default();
         let trusted = written.iter().filter(|it| it.differed_ns != Some(it.modified_ns));
+        // The inventory has no ctimes, so it cannot rule out an edit that has kept size and date.
         let stamps: BTreeMap<_, _> =
-            trusted.map(|it| (&it.file.path, Stamp(it.file.size, it.modified_ns, 0, 0))).collect();
+            trusted.map(|it| (&it.file.path, Stamp(it.file.size, it.modified_ns, 0, 0).doubted())).collect();
         let mut entries = BTreeMap::new();
         for (path, wanted) in tree.wanted {
             let stamp = wanted.file.and_then(|file| stamps.get(&receipt.manifest.files()[file].path).copied());
@@ -53,13 +58,20 @@ impl<S: Store> Library<S> {
     }
 }
 
-/// Removes from `dir`, durably, the files that made it a package.
-pub(super) fn remove_markers<S: Store>(store: &S, dir: &str) -> Result<(), StoreError> {
+/// Removes from the mirror at `site`, durably, the files that made it a package. An edited sentinel becomes an old copy.
+pub(super) fn remove_markers<S: Store>(
+    store: &S,
+    (site, tree): (&Site, &Tree),
+    is_sentinel_edited: bool,
+) -> Result<(), StoreError> {
+    let dir = site.top.as_str();
     let is_sendings = match read_all(store, &path_of(dir, SENTINEL), SENTINEL_BYTES_MAX as u64) {
         Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => false,
         text => text?.is_some_and(|text| sending::is_sentinel(&text)),
     };
-    if is_sendings {
+    if is_sendings && is_sentinel_edited {
+        store.rename(&path_of(dir, SENTINEL), &path_of(dir, &free_old_name(store, (site, tree), SENTINEL)?))?;
+    } else if is_sendings {
         store.remove_file(&path_of(dir, SENTINEL))?;
     }
     // The files there have their own names as hard links.

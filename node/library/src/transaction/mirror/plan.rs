@@ -37,6 +37,9 @@ pub struct Update {
 pub(super) struct Steps {
     /// Whether the folder still has the hidden files of a package.
     pub(super) has_markers: bool,
+    /// Whether the package's sentinel differs from the one that was sent.
+    #[serde(default)]
+    pub(super) is_sentinel_edited: bool,
     /// The folders that need another mode while the steps run, each as (path, that mode, the mode before).
     pub(super) opened: Vec<(String, u32, u32)>,
     /// What goes, each folder after its content. A file or link has the stamp with which it may be removed.
@@ -171,7 +174,11 @@ impl<S: Store> Library<S> {
             seen: seen.filter_map(|(path, seen)| Some((*path, seen?))).collect(),
             inner,
             entries: BTreeMap::new(),
-            steps: Steps { has_markers: earlier.is_some_and(|mirror| mirror.is_former), ..Steps::default() },
+            steps: Steps {
+                has_markers: earlier.is_some_and(|mirror| mirror.is_former),
+                is_sentinel_edited: earlier.is_some_and(|mirror| mirror.is_former && mirror.made.sentinel.is_empty()),
+                ..Steps::default()
+            },
         };
         if let Some(refusal) = planner.plan_removals(receipt, &attributes)? {
             return Ok(Err(refusal));

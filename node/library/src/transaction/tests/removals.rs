@@ -142,6 +142,16 @@ fn crash_at_any_step_leaves_a_former_mirror_a_package_or_plain_files() {
 }
 
 #[test]
+fn edits_in_a_former_mirror_are_seen_and_kept_as_old_copies() {
+    let base = with_package(&sending(&["a=1", "b=2"]), false);
+    base.write_keeping_time("p/a", b"x");
+    let sentinel = "name=p\nversion=sent-by-abcdefgh\n; mine";
+    write(&base, "p/version.ini", sentinel.as_bytes());
+    let after = format!("a=1 a.old=x b=5 version.ini.old={sentinel}");
+    crash_everywhere(&base, (&sending(&["a=1", "b=5"]), Removal::Guarded), &after);
+}
+
+#[test]
 fn work_between_a_crash_and_the_restart_is_kept() {
     let base = SimStore::new();
     send(&open(&base), &sending(&["a=1", "b=2", "c=3"]), Removal::Guarded, 1).expect("works").expect("is taken");
