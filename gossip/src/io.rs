@@ -17,6 +17,8 @@ pub struct LocalPeer {
 }
 
 /// The settings of gossip, such as its limits and intervals.
+///
+/// Intervals must be above zero. Times are added to an `Instant`, so take a year for "never": [`Duration::MAX`] overflows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     /// The name of the mesh. Signatures are valid only in this mesh.
@@ -35,6 +37,7 @@ pub struct Config {
     /// The suspicion timeouts.
     pub suspicion: SuspicionConfig,
     /// How long dead and departed peers are remembered. For the first half of this time, their tombstones are sent to peers.
+    /// A node that was cut off for longer brings such a peer back as alive, until a dial ends in [`Input::Unreachable`].
     pub tombstone_life: Duration,
     /// Maximum number of other peers' rows in the table.
     pub table_rows_max: usize,
@@ -110,7 +113,7 @@ pub enum Output {
     },
     /// A change of a peer's state.
     Event(Event),
-    /// A user event for the whole mesh. Each is delivered once.
+    /// A user event for the whole mesh. Each is delivered at most once; after a restart a recent one may come again.
     UserEvent(UserEvent),
     /// Save this incarnation to disk before carrying out any later output.
     PersistIncarnation(u64),

@@ -30,6 +30,10 @@ const PROMPT_MESH_SIZE: f64 = 24.0;
 pub(crate) const EXTENSION_BYTES_MAX: usize = 252 + 4 + TOPICS_BYTES_MAX + 3 + VERSION_BYTES_MAX;
 
 /// The part of the own row that the node sets; gossip adds id, version and presence.
+///
+/// Whatever exceeds the [limits of a row](crate::row) is left out without an error: tags that are too long or have an empty
+/// key, addresses that are too long, and the last tags, addresses and tracks of too many. The own row in [`Gossip::table`](crate::Gossip::table)
+/// shows what was published.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RowBody {
     /// The node's human-readable name.

@@ -213,7 +213,7 @@ impl Suspicions {
 fn patience(config: &SuspicionConfig, suspicion: &Suspicion) -> Duration {
     let confirmed = suspicion.accusers.len().saturating_sub(1) as f64;
     let share = ((confirmed + 1.0).ln() / (f64::from(config.confirmations) + 1.0).ln()).min(1.0);
-    let waited = config.max - (config.max - config.min).mul_f64(share);
+    let waited = config.max - config.max.saturating_sub(config.min).mul_f64(share);
     if suspicion.own { waited } else { waited + suspicion.hearsay }
 }
 

@@ -29,6 +29,8 @@ impl Default for LinkSettings {
 }
 
 /// The settings of a tree, such as its limits and timeouts.
+///
+/// Backoffs must be above zero. Times are added to an `Instant`, so take a year for "never": [`Duration::MAX`] overflows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
     /// Maximum number of peers that the origin feeds directly.

@@ -15,6 +15,9 @@
 //! 3. On [`Output::RowChanged`], put [`Tree::entry`] into the node's own row.
 //! 4. After [`Output::Left`], drop the tree.
 //!
+//! The driver also watches the links: [`Input::LinkUp`], [`Input::LinkDown`], and for a parent that no longer answers
+//! [`Input::Silent`] and then [`Input::Lost`]. The crate `banyan-proto` has the driver that a node uses.
+//!
 //! # Loops
 //! A node's *root path* lists its ancestors, topmost first. A parent refuses any peer in its current root path, path changes
 //! are pushed down at once, and a node that finds itself in its own path detaches. A path that does not begin at the origin

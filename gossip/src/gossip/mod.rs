@@ -446,5 +446,5 @@ impl Gossip {
 }
 
 fn draw(rng: &mut fastrand::Rng, (least, most): (Duration, Duration)) -> Duration {
-    least + (most - least).mul_f64(rng.f64())
+    least + most.saturating_sub(least).mul_f64(rng.f64())
 }
