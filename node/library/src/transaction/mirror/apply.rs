@@ -23,6 +23,7 @@ use crate::{
     link_list::LINKS_DIR,
     path::PART_BYTES_MAX,
     piece::PIECE_BYTES,
+    sentinel::SENTINEL,
     store::{
         Access, Kind, Metadata, Status, Store, StoreError, create_dirs, glance, parent, path_of, read_all, remove_tree,
         replace_file, stretches,
@@ -172,7 +173,7 @@ impl<S: Store> Library<S> {
             let _ = store.set_mode(&run.mirror.site.place(path), *mode);
         }
         if steps.has_markers {
-            let removed = former::remove_markers(store, (&run.mirror.site, run.tree), steps.is_sentinel_edited);
+            let removed = run.remove_markers(steps);
             run.tally.note("", removed);
         }
         run.put_all(work, steps)?;
@@ -208,6 +209,16 @@ impl<S: Store> Library<S> {
 }
 
 impl<'a, S: Store> Run<'a, S> {
+    /// Takes the files of a package out of a former mirror. An edited sentinel becomes an old copy.
+    fn remove_markers(&self, steps: &Steps) -> Result<(), StoreError> {
+        let site = &self.mirror.site;
+        let mut old_name = None;
+        if steps.is_sentinel_edited {
+            old_name = Some(free_old_name(self.store, (site, self.tree), SENTINEL)?);
+        }
+        former::remove_markers(self.store, &site.top, old_name.as_deref())
+    }
+
     fn new(store: &'a S, mirror: Mirror, tree: &'a Tree, again: bool) -> Self {
         Self {
             store,

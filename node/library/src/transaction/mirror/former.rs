@@ -5,11 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    Entry, Library, Made, Mirror, Site, Stamp, TransactionError,
-    apply::free_old_name,
-    tree::{self, Tree},
-};
+use super::{Entry, Library, Made, Mirror, Site, Stamp, TransactionError, tree};
 use crate::{
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, LINKS_DIR},
     scan::KEPT_MANIFEST,
@@ -58,19 +54,14 @@ impl<S: Store> Library<S> {
     }
 }
 
-/// Removes from the mirror at `site`, durably, the files that made it a package. An edited sentinel becomes an old copy.
-pub(super) fn remove_markers<S: Store>(
-    store: &S,
-    (site, tree): (&Site, &Tree),
-    is_sentinel_edited: bool,
-) -> Result<(), StoreError> {
-    let dir = site.top.as_str();
+/// Removes from `dir`, durably, the files that made it a package. With an `old_name`, the sentinel is kept under that name.
+pub(super) fn remove_markers<S: Store>(store: &S, dir: &str, old_name: Option<&str>) -> Result<(), StoreError> {
     let is_sendings = match read_all(store, &path_of(dir, SENTINEL), SENTINEL_BYTES_MAX as u64) {
         Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => false,
         text => text?.is_some_and(|text| sending::is_sentinel(&text)),
     };
-    if is_sendings && is_sentinel_edited {
-        store.rename(&path_of(dir, SENTINEL), &path_of(dir, &free_old_name(store, (site, tree), SENTINEL)?))?;
+    if is_sendings && let Some(old_name) = old_name {
+        store.rename(&path_of(dir, SENTINEL), &path_of(dir, old_name))?;
     } else if is_sendings {
         store.remove_file(&path_of(dir, SENTINEL))?;
     }
