@@ -124,7 +124,7 @@ impl Replica {
                     return;
                 }
                 let running = running_epoch(mesh, name);
-                epochs.archive.learn(now, &holdings, running);
+                epochs.archive.learn(now, member.since, &holdings, running);
                 for held in &holdings.0 {
                     self.is_offered |= held.keep.is_some() && !held.spans.is_empty();
                     if Some(held.epoch) == running

@@ -54,14 +54,30 @@ struct Known<L> {
     epoch: u64,
     /// The number of publications that this node had heard of before.
     serial: u64,
-    /// When the publication began, roughly; `None` if that is longer ago than an `Instant` reaches.
+    /// The latest time at which the publication may have begun; `None` if that is longer ago than an `Instant` reaches.
     began: Option<Instant>,
+    /// How much earlier it may have begun: a member's answer has aged on its way, for seconds if either node was frozen.
+    doubt: Duration,
     /// Whether a member has said that it holds objects of the publication.
     is_offered: bool,
     /// For the current publication, only what other members have told.
     extent: Extent,
     /// The ring of an earlier publication, as long as the node keeps any of its objects.
     line: Option<L>,
+}
+
+impl<L> Known<L> {
+    /// Whether this publication has begun before `other`. Where the times leave that open, the epochs decide.
+    fn precedes(&self, other: &Self) -> bool {
+        let earliest = |known: &Self| known.began?.checked_sub(known.doubt);
+        if self.began < earliest(other) {
+            true
+        } else if other.began < earliest(self) {
+            false
+        } else {
+            self.epoch < other.epoch
+        }
+    }
 }
 
 /// The publications of a track at one node.
@@ -107,12 +123,12 @@ impl<L: Line> Archive<L> {
     }
 
     /// Adds a publication at one of the indexes `first..=last`, chosen by the time of its beginning. Returns the index.
-    fn insert(&mut self, epoch: u64, began: Option<Instant>, first: usize, last: usize) -> usize {
-        let earlier = self.publications[first..last].iter().take_while(|known| known.began <= began).count();
+    fn insert(&mut self, epoch: u64, began: Option<Instant>, doubt: Duration, first: usize, last: usize) -> usize {
         let serial = self.heard;
         self.heard += 1;
-        let known = Known { epoch, serial, began, is_offered: false, extent: Extent::default(), line: None };
-        self.publications.insert(first + earlier, known);
+        let new = Known { epoch, serial, began, doubt, is_offered: false, extent: Extent::default(), line: None };
+        let earlier = self.publications[first..last].iter().take_while(|known| known.precedes(&new)).count();
+        self.publications.insert(first + earlier, new);
         first + earlier
     }
 
@@ -129,18 +145,20 @@ impl<L: Line> Archive<L> {
             return;
         }
         let last = self.publications.len();
-        self.insert(epoch, began, if has_ended { 0 } else { last }, last);
+        self.insert(epoch, began, Duration::ZERO, if has_ended { 0 } else { last }, last);
         self.forget_surplus();
     }
 
-    /// Adds the publications that a member knows of, in that member's order. The length of `running` comes through the tree.
-    pub(crate) fn learn(&mut self, now: Instant, holdings: &Holdings, running: Option<u64>) {
+    /// Adds the publications that a member knows of, in that member's order. The member was `asked` at that time. The length
+    /// of `running` comes through the tree.
+    pub(crate) fn learn(&mut self, now: Instant, asked: Instant, holdings: &Holdings, running: Option<u64>) {
+        let doubt = now.saturating_duration_since(asked);
         let mut first = 0;
         for (count, held) in holdings.0.iter().enumerate().rev() {
             let index = self.index_of(held.epoch).unwrap_or_else(|| {
                 let newer = holdings.0[..count].iter().rev().find_map(|newer| self.index_of(newer.epoch));
                 let last = newer.unwrap_or(self.publications.len()).max(first);
-                self.insert(held.epoch, now.checked_sub(Duration::from_millis(held.age_ms)), first, last)
+                self.insert(held.epoch, now.checked_sub(Duration::from_millis(held.age_ms)), doubt, first, last)
             });
             self.publications[index].is_offered |= !held.spans.is_empty();
             first = first.max(index + 1);
@@ -156,7 +174,7 @@ impl<L: Line> Archive<L> {
         let (extent, oldest_arrival) = line.with(|track| (track.extent(), track.ring().holds_since()));
         let index = match (self.index_of(line.epoch()), oldest_arrival) {
             (Some(index), _) => index,
-            (None, Some(began)) => self.insert(line.epoch(), Some(began), 0, self.publications.len()),
+            (None, Some(began)) => self.insert(line.epoch(), Some(began), Duration::ZERO, 0, self.publications.len()),
             (None, None) => return,
         };
         let known = &mut self.publications[index];

@@ -78,7 +78,7 @@ impl Register {
             held.age_ms = wall_ms.saturating_sub(entry.began_ms);
             earlier.push(held);
         }
-        epochs.archive.learn(now, &Holdings(earlier), None);
+        epochs.archive.learn(now, now, &Holdings(earlier), None);
     }
 
     /// The greatest epoch of any track.

@@ -8,7 +8,9 @@ use std::{
 use banyan_gossip::{PeerId, TrackName};
 use bytes::{Bytes, BytesMut};
 
-use super::{Archive, Fetch, Keep, Lending, Losses, Position, Replay, holdings::PUBLICATIONS_MAX};
+use super::{
+    Archive, Extent, Fetch, Held, Holdings, Keep, Lending, Losses, Position, Replay, holdings::PUBLICATIONS_MAX,
+};
 use crate::relay::{
     Decoder, Frame, Mark, Mode, Pull, Start, Track, TrackConfig,
     epochs::tests::Shared,
@@ -273,4 +275,17 @@ fn a_node_remembers_a_bounded_number_of_publications_and_knows_that_it_has_forgo
     assert!(archive.has_forgotten(1) && !archive.has_forgotten(2));
     assert_eq!(archive.after(1).count(), PUBLICATIONS_MAX);
     assert!(archive.holdings(now, None).is_bounded());
+}
+
+#[test]
+fn epochs_order_two_publications_if_a_late_answer_leaves_their_beginnings_open() {
+    let now = Instant::now() + 60 * SECOND;
+    // The answer says that publication 1 is 8 s old. Publication 2 began 9 s ago.
+    for (asked, order) in [(now, [2, 1]), (now - 2 * SECOND, [1, 2])] {
+        let mut archive = Archive::<Shared>::default();
+        archive.set_current(2, Some(now - 9 * SECOND), true);
+        let held = Held { age_ms: 8000, ..Held::without_objects(1, Extent::default(), Mode::Live, None) };
+        archive.learn(now, asked, &Holdings(vec![held]), None);
+        assert!(archive.after(Position::FIRST.epoch()).eq(order), "{order:?}");
+    }
 }
