@@ -37,7 +37,7 @@ impl Server {
         out.extend(std::mem::take(&mut connection.output));
         if !connection.subacks.is_empty() {
             if Self::is_joining(&self.groups, topics, now, session) {
-                self.joining.insert(id);
+                self.awaiting_peers.insert(id);
                 return Ok(());
             }
             if topics.is_holding(session.listener) {
@@ -87,6 +87,14 @@ impl Server {
                     self.counters.dropped += 1;
                 }
                 continue;
+            }
+            // A server that comes back may tell of another session, in which the client has got this message.
+            if session.in_flight[sent].qos == 2
+                && !connection.is_confirmed()
+                && (topics.awaits_records() || session.has_forked(topics))
+            {
+                self.awaiting_peers.insert(id);
+                break;
             }
             let delivery = &mut session.in_flight[sent];
             if delivery.qos > 0 && (sent >= connection.in_flight_max || bytes >= IN_FLIGHT_BYTES_MAX) {

@@ -45,7 +45,7 @@ impl Server {
         if let Some(record) = &session.record {
             topics.set_present(record, false);
         }
-        if !connection.is_unconfirmed {
+        if connection.is_confirmed() {
             session.horizon = Some(Horizon::at(connection.heard));
             session.learn_older_visits(topics, now);
         }

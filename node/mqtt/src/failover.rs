@@ -214,7 +214,7 @@ impl Server {
             session.learn_older_visits(topics, now);
         }
         let connection = self.sessions.get(&client).and_then(|session| self.connections.get(&session.connection?));
-        if connection.is_some_and(|connection| connection.is_unconfirmed || connection.is_presumed) {
+        if connection.is_some_and(|connection| !connection.is_confirmed()) {
             self.end_if_forked(topics, now, &client);
         }
     }
@@ -222,7 +222,7 @@ impl Server {
     /// Ends the session of `client` if the client has had another one, whose messages this one would repeat.
     pub(crate) fn end_if_forked(&mut self, topics: &mut Topics, now: Now, client: &str) {
         let Some(session) = self.sessions.get(client) else { return };
-        if session.record.as_ref().is_some_and(|record| !visits::all(topics, record).is_subset(&session.visits)) {
+        if session.has_forked(topics) {
             self.warn(format!("client {client:?} has had another session meanwhile, so its older one is ended"));
             self.end_session(topics, now, client, Reason::SessionTakenOver);
         }

@@ -66,9 +66,10 @@ pub struct Server {
     /// The connections that have no session and wait for none.
     pub(crate) strangers: BTreeSet<ConnectionId>,
     pub(crate) waiting: BTreeMap<ConnectionId, Waiting>,
-    /// The connections whose acknowledgements wait for the disk, and those whose SUBACK waits for a group.
+    /// The connections whose acknowledgements wait for the disk.
     pub(crate) unsaved: BTreeSet<ConnectionId>,
-    pub(crate) joining: BTreeSet<ConnectionId>,
+    /// The connections that wait for other nodes: with a SUBACK for a group, or with a message for a server's records.
+    pub(crate) awaiting_peers: BTreeSet<ConnectionId>,
     pub(crate) groups: Groups,
     pub(crate) leaving: Vec<Leaving>,
     pub(crate) failover: Option<Failover>,
@@ -102,7 +103,7 @@ impl Server {
             disk: Disk { saved: u64::MAX, is_failing: false },
             waiting: BTreeMap::new(),
             unsaved: BTreeSet::new(),
-            joining: BTreeSet::new(),
+            awaiting_peers: BTreeSet::new(),
             groups: Groups::new(),
             leaving: Vec::new(),
             failover: None,
@@ -293,7 +294,7 @@ impl Server {
         self.disconnect(topics, now, id, None);
         self.connections.remove(&id);
         self.unsaved.remove(&id);
-        self.joining.remove(&id);
+        self.awaiting_peers.remove(&id);
         self.strangers.remove(&id);
     }
 

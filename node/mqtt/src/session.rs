@@ -88,6 +88,11 @@ pub(crate) enum State {
 }
 
 impl Connection {
+    /// Whether every other server has said that the client has had no later session there.
+    pub(crate) const fn is_confirmed(&self) -> bool {
+        !self.is_unconfirmed && !self.is_presumed
+    }
+
     pub(crate) fn new(origin: Origin, now: Instant, deadline: Instant) -> Self {
         Self {
             origin,

@@ -369,7 +369,7 @@ impl Server {
         if self.groups.values().any(|group| group.seats.is_growing(now)) {
             self.set_timeout(now.at + GROWTH_DELAY / 3);
         }
-        self.woken.append(&mut self.joining);
+        self.woken.append(&mut self.awaiting_peers);
     }
 }
 

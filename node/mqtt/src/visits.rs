@@ -68,6 +68,11 @@ impl Horizon {
 }
 
 impl Session {
+    /// Whether the client has had another session, whose messages this one would repeat.
+    pub(crate) fn has_forked(&self, topics: &Topics) -> bool {
+        self.record.as_ref().is_some_and(|record| !all(topics, record).is_subset(&self.visits))
+    }
+
     /// Adds the visits before the session's [`Horizon`] to those that it knows.
     pub(crate) fn learn_older_visits(&mut self, topics: &Topics, now: Now) {
         let (Some(record), Some(horizon)) = (&self.record, self.horizon) else { return };

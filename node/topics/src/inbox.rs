@@ -106,6 +106,8 @@ pub(crate) struct Queue {
     pub(crate) holding: usize,
     /// Topics whose last value the listener may lack, each with the earliest time to send the value.
     pub(crate) owed: BTreeMap<Topic, Micros>,
+    /// The topics of which the listener has had a newer value on another node than this node has, each with that value's stamp.
+    pub(crate) ahead: BTreeMap<Topic, u64>,
     /// Whether a last value was dropped. If so, all last values are resent once the queue is empty.
     pub(crate) stale: bool,
     /// Subscriptions whose last values will be queued at the listener's next read. The flag says whether to include removals.

@@ -14,10 +14,33 @@ use crate::{
 };
 
 /// Seeds that have shown faults.
-const KNOWN: [u64; 12] = [344, 1114, 1153, 1195, 1276, 2170, 2265, 9049, 11342, 20890, 24142, 184_606_504];
+const KNOWN: &[u64] = &[
+    344,
+    1114,
+    1153,
+    1195,
+    1276,
+    2170,
+    2265,
+    9049,
+    11342,
+    20890,
+    24142,
+    184_606_504,
+    870_762_708,
+    870_763_068,
+    870_763_107,
+    870_764_378,
+    870_764_405,
+    870_766_201,
+    870_766_297,
+    870_766_750,
+    870_766_983,
+    870_770_036,
+];
 
 pub(crate) fn seeds() -> Vec<u64> {
-    let Ok(text) = std::env::var("BANYAN_SEEDS") else { return (0..150).chain(KNOWN).collect() };
+    let Ok(text) = std::env::var("BANYAN_SEEDS") else { return (0..150).chain(KNOWN.iter().copied()).collect() };
     let (from, to) = text.split_once("..").expect("BANYAN_SEEDS is FROM..TO");
     (from.parse().expect("a number")..to.parse().expect("a number")).collect()
 }

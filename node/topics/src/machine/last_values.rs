@@ -146,8 +146,21 @@ impl Topics {
             self.value_listeners(message, old.as_deref(), Phase::Released)
                 .into_iter()
                 .for_each(|to| self.mark_owed(to, topic, self.now));
+        } else if is_repeated {
+            self.correct_listeners_ahead(message);
         }
         true
+    }
+
+    /// `twin` repeats the value here. It is news to a listener that has had another value in between, on another node.
+    fn correct_listeners_ahead(&mut self, twin: &Message) {
+        for listener in self.value_listeners(twin, None, Phase::Released) {
+            let Some(queue) = self.inbox.queues.get_mut(&listener) else { continue };
+            if queue.ahead.get(twin.topic()).is_some_and(|stamp| *stamp < twin.stamp) {
+                queue.ahead.remove(twin.topic());
+                self.mark_owed(listener, twin.topic(), self.now);
+            }
+        }
     }
 
     /// The listeners with a matching subscription that wants values and has reached `phase`. Those that have got `value` on

@@ -250,7 +250,10 @@ impl Topics {
         // After a restart the node has the same values again, and another node may have newer ones.
         let known = if to == self.me.writer { BTreeMap::new() } else { self.listed_values(listener) };
         packer.number(known.len() as u64);
-        known.iter().for_each(|(topic, value)| _ = packer.number(*topic).number(value.stamp));
+        for (hash, value) in &known {
+            let ahead = queue.ahead.get(value.topic()).copied().unwrap_or(0);
+            packer.number(*hash).number(value.stamp.max(ahead));
+        }
     }
 
     pub(super) fn packed_state(&self, source: Source, place: &Place, to: PeerId) -> u64 {
@@ -287,8 +290,13 @@ impl Topics {
         let known: BTreeMap<u64, u64> = known.collect::<Option<_>>()?;
         if from != self.me.writer {
             for (topic, value) in self.listed_values(listener) {
-                if known.get(&topic).map_or(!value.is_void(self.now), |stamp| *stamp < value.stamp) {
-                    self.mark_owed(listener, value.topic(), self.now);
+                match known.get(&topic) {
+                    Some(stamp) if *stamp > value.stamp => {
+                        self.inbox.queues.get_mut(&listener)?.ahead.insert(value.topic().clone(), *stamp);
+                    }
+                    Some(stamp) if *stamp == value.stamp => {}
+                    None if value.is_void(self.now) => {}
+                    Some(_) | None => self.mark_owed(listener, value.topic(), self.now),
                 }
             }
         }

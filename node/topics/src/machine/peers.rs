@@ -340,6 +340,7 @@ impl Topics {
             peer.retry_at = self.now + if has_lasted { 0 } else { (BACKOFF.0 << peer.failures.min(8)).min(BACKOFF.1) };
         }
         self.on_asked_peer_lost(id);
+        self.wake_keeper();
         self.due.streams = true;
         self.review_interests();
     }

@@ -107,6 +107,14 @@ impl Topics {
         self.marked_keepers().iter().any(|id| self.peers.get(id).is_some_and(Peer::has_stopped))
     }
 
+    /// Whether a peer has come into reach, and has yet to send its last values. Its messages may arrive before its records.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn awaits_records(&self) -> bool {
+        let mut clients = self.clients.iter().filter(|(id, _)| **id != self.me.writer);
+        clients.any(|(_, client)| client.epoch.is_some() && client.keep == Levels::ALL && !client.has_listed)
+    }
+
     /// Until when this node has the records of all keepers; `None` if all have confirmed since `time`.
     fn confirmed_until(&self, time: Micros) -> Option<Micros> {
         self.unconfirmed(time).map(|(_, peer)| peer.and_then(|peer| peer.confirmed).unwrap_or(-TIME_MAX)).min()

@@ -31,10 +31,11 @@ impl Topics {
         if message.id.source() == self.me || will.is_retraction() || record.stamp < will.claim() {
             return Standing::Believed;
         }
-        if keeper.present.contains(&will.record) {
+        let server = record.id.source();
+        // A connection here is no fact once another node has claimed its client: the server is about to drop it.
+        if keeper.present.contains(&will.record) && server == self.me {
             return Standing::Refuted;
         }
-        let server = record.id.source();
         // A node of version 0.2.0 does not mark its guesses.
         let is_guess =
             will.is_guess() || (record.stamp - will.claim() < STAMP_STEP && server.writer != message.id.writer);
@@ -192,7 +193,18 @@ impl Topics {
     }
 
     fn retract(&mut self, now: Now, guess: &Message, will: &Will) {
-        let former = match self.value(guess.topic()) {
+        // The value here may be this node's own guess of the same will.
+        let is_same_guess = |value: &Message| {
+            value
+                .will
+                .as_ref()
+                .is_some_and(|own| own.is_guess() && (&own.record, own.claim()) == (&will.record, will.claim()))
+        };
+        let value = match self.value(guess.topic()) {
+            Some(value) if is_same_guess(value) => self.value_before_will(guess.topic()),
+            value => value,
+        };
+        let former = match value {
             Some(value) if !value.is_void(self.now) => Draft {
                 expiry_s: value.draft.expiry_s.map(|seconds| seconds.saturating_sub(self.age_s(value))),
                 ..value.draft.clone()
