@@ -8,6 +8,7 @@ use super::{
 use crate::{
     attributes::Attributes,
     changes::{Change, Earlier, Found, Item, Plan, Refusal, Removal},
+    link_list::nested_path,
     path::fold,
     store::{Kind, Store, parent, path_of},
 };
@@ -22,7 +23,9 @@ impl<S: Store> Planner<'_, S> {
         let Some(mirror) = self.look.earlier else { return Ok(None) };
         let removal = attributes.removal();
         let is_repair = !attributes.was_pushed() && mirror.receipt.manifest == receipt.manifest;
-        let is_other_source = self.is_other_source(mirror, receipt, attributes);
+        let left_subfolder = self.left_subfolder(mirror, attributes);
+        let is_other_source = left_subfolder.is_some() || self.is_other_source(mirror, receipt, attributes);
+        let source = left_subfolder.unwrap_or_else(|| attributes.source_in_package(&self.wishes.name));
         let carried =
             |entry: &Entry| Entry { is_of_other_source: entry.is_of_other_source || is_other_source, ..entry.clone() };
         let mut earlier = BTreeMap::new();
@@ -37,7 +40,7 @@ impl<S: Store> Planner<'_, S> {
             if coming.is_some_and(|wanted| (wanted.item == Item::Folder) == is_folder) {
                 // Its state does not matter for the removals.
                 earlier.insert(path, (entry, Found::Intact(None)));
-            } else if coming.is_none() && (is_repair || self.is_spared(path, is_folder, attributes)) {
+            } else if coming.is_none() && (is_repair || self.is_spared(path, is_folder, &source)) {
                 if self.seen.contains_key(path.as_str()) || self.is_hidden(path) {
                     self.entries.insert(path.clone(), carried(entry));
                 }
@@ -98,6 +101,18 @@ impl<S: Store> Planner<'_, S> {
         }
     }
 
+    /// The subfolder in which version 0.2.0 has [nested](Mirror::is_nested_at) all files, if this sending moves them to the top.
+    fn left_subfolder(&self, mirror: &Mirror, attributes: &Attributes) -> Option<String> {
+        let name = &self.wishes.name;
+        let is_nested = |attributes: &Attributes| !attributes.source_in_package(name).is_empty();
+        let was_nested = mirror.is_former || mirror.receipt.attributes.as_ref().is_some_and(is_nested);
+        if name.is_empty() || !was_nested || is_nested(attributes) {
+            return None;
+        }
+        let subfolder = nested_path(name);
+        if mirror.is_nested_at(&subfolder) { Some(subfolder) } else { None }
+    }
+
     /// The state of `entry`, which the source has lost.
     fn state_of_lost(&mut self, path: &str, entry: &Entry, removal: Removal) -> Result<Found, TransactionError> {
         Ok(match self.seen.get(path).copied() {
@@ -111,11 +126,10 @@ impl<S: Store> Planner<'_, S> {
         })
     }
 
-    /// Whether the sender has left out `path`.
-    fn is_spared(&self, path: &str, is_folder: bool, attributes: &Attributes) -> bool {
+    /// Whether the sender has left out `path`. `source` is the path of the sender's folder in the manifest.
+    fn is_spared(&self, path: &str, is_folder: bool, source: &str) -> bool {
         let in_package = self.look.site.in_package(path);
-        let source = attributes.source_in_package(&self.wishes.name);
-        below(&in_package, &source).is_some_and(|path| !path.is_empty() && self.wishes.spares(path, is_folder))
+        below(&in_package, source).is_some_and(|path| !path.is_empty() && self.wishes.spares(path, is_folder))
     }
 
     /// Whether the disk takes `path` for another path that the sending has, because it ignores case. `folded` has these paths.

@@ -7,6 +7,7 @@ use crate::{
     link_list::{LINK_LIST, Link, LinkList},
     store::sim::{Fault, Keep, What},
     transaction::mirror::{OLD_COPIES_MAX, Site, Survey, old_name},
+    wishes::Wishes,
 };
 
 /// A sending from words: `path=content`, or a path that is its own content.
@@ -23,9 +24,18 @@ fn send(
     removal: Removal,
     source: u64,
 ) -> Result<Result<Changes, Refusal>, TransactionError> {
+    send_with(library, origin, (removal, source), Wishes::default())
+}
+
+fn send_with(
+    library: &Arc<Library<SimStore>>,
+    origin: &Origin,
+    (removal, source): (Removal, u64),
+    wishes: Wishes,
+) -> Result<Result<Changes, Refusal>, TransactionError> {
     let manifest = Arc::clone(&origin.manifest);
     let attributes = Attributes::of_sending(manifest.files().iter().map(|_| None), std::iter::empty(), true);
-    let attributes = attributes.with_terms(Terms { removal, source, serial: 0 }).into_pushed();
+    let attributes = attributes.with_terms(Terms { removal, source, serial: 0 }).into_pushed().with_wishes(wishes);
     let site = Site { top: "p".to_owned(), inner: String::new() };
     let earlier = library.mirrors()?.pop().map_or_else(|| library.former_mirror("p"), |it| Ok(Some(it)))?;
     let (at, mut survey) = ((&site, earlier.as_ref()), Survey::default());
@@ -149,6 +159,21 @@ fn edits_in_a_former_mirror_are_seen_and_kept_as_old_copies() {
     write(&base, "p/version.ini", sentinel.as_bytes());
     let after = format!("a=1 a.old=x b=5 version.ini.old={sentinel}");
     crash_everywhere(&base, (&sending(&["a=1", "b=5"]), Removal::Guarded), &after);
+}
+
+#[test]
+fn files_leave_the_subfolder_of_a_former_mirror_only_if_asked_and_excluded_ones_stay() {
+    let disk = with_package(&sending(&["p/a=1", "p/b=2", "p/local/db=3"]), false);
+    let (library, next) = (open(&disk), sending(&["a=1", "b=2"]));
+    let wishes = Wishes {
+        name: "p".to_owned(),
+        excludes: vec!["/local".to_owned()].try_into().expect("valid"),
+        ..Wishes::default()
+    };
+    let refused = send_with(&library, &next, (Removal::Guarded, 1), wishes.clone()).expect("works");
+    assert_eq!(refused, Err(Refusal { files: 2, doubt: Doubt::OtherSource }));
+    send_with(&library, &next, (Removal::Allowed, 1), wishes).expect("works").expect("is taken");
+    assert_eq!(files(&disk, "p"), "a=1 b=2 p/local/db=3");
 }
 
 #[test]
