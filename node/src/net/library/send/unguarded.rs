@@ -12,7 +12,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{Doubt, Estimate, REFUSAL_PREFIX, Refusal, Removal, Sender};
+use banyan_library::unstable::{Doubt, Estimate, REFUSAL_PREFIX, Refusal, Removal, Sender, Wishes};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -115,7 +115,7 @@ impl Shared {
         if let Some((flag, _)) = flags.into_iter().find(|(_, is_given)| *is_given) {
             return Clearance::Withheld(format!("its version cannot keep to {flag}: upgrade it"));
         }
-        if removal == Removal::Allowed && wishes.skipped.is_empty() {
+        if removal == Removal::Allowed && wishes.skipped.is_empty() && wishes.excludes.is_empty() {
             return Clearance::Unguarded("its version does not count what it changes and removes");
         }
         let noted = lock(&self.ledger).entry(peer, &parcel.title.name).cloned();
@@ -128,8 +128,7 @@ impl Shared {
                 break;
             }
         }
-        let may_remove = estimate.as_ref().map_or(noted.is_some(), Estimate::may_remove);
-        if may_remove && !(wishes.skipped.is_empty() && wishes.excludes.is_empty()) {
+        if may_remove_left_out(wishes, noted.is_some(), estimate.as_ref()) {
             return Clearance::Withheld("its version may remove the files that are left out: upgrade it".to_owned());
         }
         let is_file = parcel.attributes.is_single_file();
@@ -167,6 +166,17 @@ impl Shared {
         };
         // A panic shows in the log.
         let _ = self.spawn_blocking(save).await;
+    }
+}
+
+/// Whether an unguarded receiver may remove a path that the sending leaves out. Without an `estimate` it may hold anything:
+/// the ledger lacks what version 0.2.0 has sent. But skipped paths alone must not keep a first sending from it.
+fn may_remove_left_out(wishes: &Wishes, is_noted: bool, estimate: Option<&Estimate>) -> bool {
+    let has_excluded = !wishes.excludes.is_empty();
+    let has_skipped = !wishes.skipped.is_empty();
+    match estimate {
+        Some(estimate) => estimate.may_remove() && (has_excluded || has_skipped),
+        None => has_excluded || (has_skipped && is_noted),
     }
 }
 
@@ -241,6 +251,17 @@ mod tests {
             let case = format!("{removal:?} {names} {noted:?} {is_served}: {clearance:?}");
             assert_eq!(matches!(clearance, Clearance::Withheld(_)), is_withheld, "{case}");
         }
+    }
+
+    #[test]
+    fn excluded_paths_go_only_to_an_older_receiver_that_is_known_to_lose_nothing() {
+        let excludes = vec!["c".to_owned()].try_into().expect("one rule");
+        let wishes = Wishes { excludes, ..Wishes::default() };
+        let estimate = |held| Estimate::new(&manifest(held), &manifest("ab"));
+        assert!(may_remove_left_out(&wishes, false, None));
+        assert!(may_remove_left_out(&wishes, false, Some(&estimate("abc"))));
+        assert!(!may_remove_left_out(&wishes, true, Some(&estimate("a"))));
+        assert!(!may_remove_left_out(&Wishes::default(), true, None));
     }
 
     #[test]
