@@ -76,13 +76,13 @@ impl Gossip {
     }
 
     /// Whether `op` was seen a moment ago, by its `mark`. Most incoming ops are duplicates, and most of those stop here. An op
-    /// that comes directly from its author, or was asked for, is always checked: a full table may have seen the row before
-    /// without storing it.
+    /// that comes directly from its author, was asked for, or has room now is always checked: a full table may have seen the
+    /// row before without storing it.
     fn is_copy(&self, from: Option<PeerId>, op: &Op, mark: u64) -> bool {
         if from == Some(op.id().author) || !self.push.has_seen_op(mark) {
             return false;
         }
-        !matches!(op, Op::Row(row) if self.is_requested_origin(row))
+        !matches!(op, Op::Row(row) if self.is_requested_origin(row) || self.has_room_at_last(row))
     }
 
     /// Records an offence. A bad signature counts against the sender, and a flood against the author. A relayed op over

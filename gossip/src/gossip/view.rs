@@ -48,6 +48,13 @@ impl Gossip {
         }
     }
 
+    /// Whether `row` was left out of the full table, and others have made room for it since.
+    pub(super) fn has_room_at_last(&self, row: &Row) -> bool {
+        !self.is_full()
+            && self.outside.newest(&row.peer) == Some((row.incarnation, version_of(row.version)))
+            && self.table.entry(&row.peer).is_none()
+    }
+
     /// Handles an op about a peer outside the table: forwards the op once, and may admit the peer's row.
     pub(super) fn apply_outside(&mut self, now: Instant, op: &Op, signed: &SignedOp) {
         let first = match op {
