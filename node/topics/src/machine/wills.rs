@@ -201,7 +201,11 @@ impl Topics {
                 .is_some_and(|own| own.is_guess() && (&own.record, own.claim()) == (&will.record, will.claim()))
         };
         let value = match self.value(guess.topic()) {
-            Some(value) if is_same_guess(value) => self.value_before_will(guess.topic()),
+            Some(value) if is_same_guess(value) => {
+                // After a restart this node has forgotten what its guess has replaced. The client's server knows.
+                let Some(former) = self.value_before_will(guess.topic()) else { return };
+                Some(former)
+            }
             value => value,
         };
         let former = match value {
