@@ -165,9 +165,10 @@ def mixed(lab):
     wanted = {f"up/{host}": "offline" for host in hosts} | {f"a/{host}": "x" for host in hosts}
     count("nodes with all values and wills", sum(values(host) == wanted for host in hosts), 3)
     Mqtt(2).publish("large", "x" * 2**21, qos=1).publish("after", "x", qos=1)
-    until("the old node goes on after a message that is too large for version 0.1.1", lambda: any(item["topic"] == "after" for item in of_kind(items, "message")))
+    until("the old node goes on after a large message", lambda: any(item["topic"] == "after" for item in of_kind(items, "message")))
     large = [item for item in of_kind(items, "message") if item["topic"] == "large"]
-    count("that message, or a gap in its place", len(large) + len(of_kind(items, "gap")), 1)
+    count("large messages at the old node", len(large), 1)
+    count("gaps there", len(of_kind(items, "gap")), 0)
     lab.stop(1, 2, 3)
     lab.start([1])
     assert values(1).items() >= {("a/1", "x"), ("up/1", "offline")}, "the new release reads the old one's values"
