@@ -1,4 +1,4 @@
-//! What a feed has lost or may have lost is told.
+//! Gaps: a follower is told what it has lost, or may have lost.
 
 use super::*;
 
