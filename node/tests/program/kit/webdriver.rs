@@ -20,16 +20,29 @@ pub(crate) struct Browser {
     _profile: tempfile::TempDir,
 }
 
+/// Starts chromedriver, and returns it with its port.
+fn start_driver() -> (Child, u16) {
+    // The driver takes a free port on ::1, then binds the same number on 127.0.0.1. It exits if another test has that one.
+    for _ in 0..10 {
+        let mut driver = Command::new("chromedriver").arg("--port=0").stdout(Stdio::piped()).spawn().expect("it runs");
+        let mut last = String::new();
+        for line in BufReader::new(driver.stdout.take().expect("it is piped")).lines().map_while(Result::ok) {
+            if let Some((_, port)) = line.split_once("started successfully on port ") {
+                return (driver, port.trim_end_matches('.').parse().expect("a port"));
+            }
+            last = line;
+        }
+        driver.wait().expect("it is ours");
+        assert!(last.contains("port not available"), "chromedriver has ended: {last}");
+    }
+    panic!("chromedriver finds no free port");
+}
+
 impl Browser {
     pub(crate) fn open(width: u32, height: u32) -> Self {
-        let mut driver = Command::new("chromedriver").arg("--port=0").stdout(Stdio::piped()).spawn().expect("it runs");
-        let lines = BufReader::new(driver.stdout.take().expect("it is piped")).lines();
-        let port = lines
-            .map_while(Result::ok)
-            .find_map(|line| line.split_once("started successfully on port ")?.1.trim_end_matches('.').parse().ok());
+        let (driver, port) = start_driver();
         let profile = tempfile::tempdir().expect("a temporary folder");
-        let mut browser =
-            Self { driver, port: port.expect("it says its port"), session: String::new(), _profile: profile };
+        let mut browser = Self { driver, port, session: String::new(), _profile: profile };
         let folder = browser._profile.path().display().to_string();
         let options = json!({ "args": [
             "--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--hide-scrollbars",
