@@ -210,13 +210,11 @@ impl<S: Store> Library<S> {
 
 impl<'a, S: Store> Run<'a, S> {
     /// Takes the files of a package out of a former mirror. An edited sentinel becomes an old copy.
-    fn remove_markers(&self, steps: &Steps) -> Result<(), StoreError> {
-        let site = &self.mirror.site;
-        let mut old_name = None;
-        if steps.is_sentinel_edited {
-            old_name = Some(free_old_name(self.store, (site, self.tree), SENTINEL)?);
+    fn remove_markers(&mut self, steps: &Steps) -> Result<(), StoreError> {
+        if steps.is_sentinel_edited && former::has_sentinel(self.store, &self.mirror.site.top)? {
+            self.set_aside(SENTINEL)?;
         }
-        former::remove_markers(self.store, &site.top, old_name.as_deref())
+        former::remove_markers(self.store, &self.mirror.site.top)
     }
 
     fn new(store: &'a S, mirror: Mirror, tree: &'a Tree, again: bool) -> Self {

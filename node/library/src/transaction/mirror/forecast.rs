@@ -6,11 +6,13 @@ use super::{
     Effects, Entry, Library, TransactionError, Update,
     apply::{LINK_FAULT, MODE_FAULT, fault, free_old_name},
     effects::Tally,
+    former,
     plan::Replaces,
     survey::{check_comparable, is_folder_at, see},
 };
 use crate::{
     changes::{Change, Item},
+    sentinel::SENTINEL,
     store::{Kind, Store, StoreError, parent, path_of},
 };
 
@@ -47,6 +49,10 @@ impl<S: Store> Library<S> {
             if forecast.is_own(path)? {
                 forecast.opened.insert(path);
             }
+        }
+        if steps.is_sentinel_edited && former::has_sentinel(&self.store, &site.top)? {
+            let result = forecast.set_aside(SENTINEL);
+            forecast.tally.note("", result);
         }
         let mut put = BTreeSet::new();
         for (path, replaces) in steps.stages(&update.tree).concat() {
@@ -118,6 +124,12 @@ impl<'a, S: Store> Forecast<'a, S> {
         }
     }
 
+    fn set_aside(&mut self, path: &str) -> Result<(), StoreError> {
+        let old = free_old_name(self.store, self.update.at(), path)?;
+        self.tally.set_aside.push((path.to_owned(), path_of(parent(path), &old)));
+        Ok(())
+    }
+
     fn remove_all(&mut self, removals: &[(String, Entry)]) {
         for (path, entry) in removals {
             if self.tally.note(path, self.check_sight(path, entry))
@@ -150,8 +162,7 @@ impl<'a, S: Store> Forecast<'a, S> {
                 Some(_) => matches!(replaces, Replaces::Nothing),
             };
             if is_in_the_way {
-                let old = free_old_name(self.store, self.update.at(), path)?;
-                self.tally.set_aside.push((path.to_owned(), path_of(parent(path), &old)));
+                self.set_aside(path)?;
             }
         }
         if wanted.item == Item::Folder {

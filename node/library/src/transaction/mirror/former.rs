@@ -54,15 +54,17 @@ impl<S: Store> Library<S> {
     }
 }
 
-/// Removes from `dir`, durably, the files that made it a package. With an `old_name`, the sentinel is kept under that name.
-pub(super) fn remove_markers<S: Store>(store: &S, dir: &str, old_name: Option<&str>) -> Result<(), StoreError> {
-    let is_sendings = match read_all(store, &path_of(dir, SENTINEL), SENTINEL_BYTES_MAX as u64) {
-        Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => false,
-        text => text?.is_some_and(|text| sending::is_sentinel(&text)),
-    };
-    if is_sendings && let Some(old_name) = old_name {
-        store.rename(&path_of(dir, SENTINEL), &path_of(dir, old_name))?;
-    } else if is_sendings {
+/// Whether `dir` holds the sentinel of a sending.
+pub(super) fn has_sentinel<S: Store>(store: &S, dir: &str) -> Result<bool, StoreError> {
+    match read_all(store, &path_of(dir, SENTINEL), SENTINEL_BYTES_MAX as u64) {
+        Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => Ok(false),
+        text => Ok(text?.is_some_and(|text| sending::is_sentinel(&text))),
+    }
+}
+
+/// Removes from `dir`, durably, the files that made it a package.
+pub(super) fn remove_markers<S: Store>(store: &S, dir: &str) -> Result<(), StoreError> {
+    if has_sentinel(store, dir)? {
         store.remove_file(&path_of(dir, SENTINEL))?;
     }
     // The files there have their own names as hard links.

@@ -6,7 +6,7 @@ use crate::{
     changes::{Changes, Doubt, Refusal, Removal, Terms},
     link_list::{LINK_LIST, Link, LinkList},
     store::sim::{Fault, Keep, What},
-    transaction::mirror::{OLD_COPIES_MAX, Site, Survey, old_name},
+    transaction::mirror::{Effects, OLD_COPIES_MAX, Site, Survey, old_name},
     wishes::Wishes,
 };
 
@@ -24,15 +24,16 @@ fn send(
     removal: Removal,
     source: u64,
 ) -> Result<Result<Changes, Refusal>, TransactionError> {
-    send_with(library, origin, (removal, source), Wishes::default())
+    Ok(send_with(library, origin, (removal, source), Wishes::default())?.map(|effects| effects.changes))
 }
 
+/// As [`send`], with `wishes`. Also checks that the forecast names the same old copies.
 fn send_with(
     library: &Arc<Library<SimStore>>,
     origin: &Origin,
     (removal, source): (Removal, u64),
     wishes: Wishes,
-) -> Result<Result<Changes, Refusal>, TransactionError> {
+) -> Result<Result<Effects, Refusal>, TransactionError> {
     let manifest = Arc::clone(&origin.manifest);
     let attributes = Attributes::of_sending(manifest.files().iter().map(|_| None), std::iter::empty(), true);
     let attributes = attributes.with_terms(Terms { removal, source, serial: 0 }).into_pushed().with_wishes(wishes);
@@ -56,8 +57,13 @@ fn send_with(
         Ok(update) => update,
         Err(refusal) => return Ok(Err(refusal)),
     };
+    let (foretold, _) = library.forecast(&update)?;
     let effects = download.commit_update(update)?.effects;
-    if effects.faults == Listing::default() { Ok(Ok(effects.changes)) } else { Err(TransactionError::Broken) }
+    if effects.faults != Listing::default() {
+        return Err(TransactionError::Broken);
+    }
+    assert_eq!(foretold.set_aside, effects.set_aside);
+    Ok(Ok(effects))
 }
 
 fn holds(disk: &SimStore, paths: &[&str]) -> Vec<bool> {
@@ -158,20 +164,26 @@ fn edits_in_a_former_mirror_are_seen_and_kept_as_old_copies() {
     let sentinel = "name=p\nversion=sent-by-abcdefgh\n; mine";
     write(&base, "p/version.ini", sentinel.as_bytes());
     let after = format!("a=1 a.old=x b=5 version.ini.old={sentinel}");
-    crash_everywhere(&base, (&sending(&["a=1", "b=5"]), Removal::Guarded), &after);
+    let next = sending(&["a=1", "b=5"]);
+    crash_everywhere(&base, (&next, Removal::Guarded), &after);
+    let sent = send_with(&open(&base), &next, (Removal::Guarded, 1), Wishes::default()).expect("works");
+    let mut named = Listing::default();
+    named.extend(["version.ini.old".to_owned(), "a.old".to_owned()]);
+    assert_eq!(sent.expect("is taken").set_aside, named);
 }
 
 #[test]
 fn files_leave_the_subfolder_of_a_former_mirror_only_if_asked_and_excluded_ones_stay() {
     let disk = with_package(&sending(&["p/a=1", "p/b=2", "p/local/db=3"]), false);
-    let (library, next) = (open(&disk), sending(&["a=1", "b=2"]));
+    let library = open(&disk);
+    let next = sending(&["a=1", "b=2"]);
     let wishes = Wishes {
         name: "p".to_owned(),
         excludes: vec!["/local".to_owned()].try_into().expect("valid"),
         ..Wishes::default()
     };
     let refused = send_with(&library, &next, (Removal::Guarded, 1), wishes.clone()).expect("works");
-    assert_eq!(refused, Err(Refusal { files: 2, doubt: Doubt::OtherSource }));
+    assert_eq!(refused.err(), Some(Refusal { files: 2, doubt: Doubt::OtherSource }));
     send_with(&library, &next, (Removal::Allowed, 1), wishes).expect("works").expect("is taken");
     assert_eq!(files(&disk, "p"), "a=1 b=2 p/local/db=3");
 }
