@@ -70,7 +70,8 @@ impl Horizon {
 impl Session {
     /// Whether the client has had another session, whose messages this one would repeat.
     pub(crate) fn has_forked(&self, topics: &Topics) -> bool {
-        self.record.as_ref().is_some_and(|record| !all(topics, record).is_subset(&self.visits))
+        let Some(record) = &self.record else { return false };
+        topics.values_below(&prefix_of(record)).any(|visit| !self.visits.contains(&fingerprint(visit)))
     }
 
     /// Adds the visits before the session's [`Horizon`] to those that it knows.
