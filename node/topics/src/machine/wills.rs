@@ -192,22 +192,21 @@ impl Topics {
         }
     }
 
+    /// Whether the last value on the topic of `guess` is another guess of the same `will`, such as this node's own.
+    fn holds_same_guess(&self, guess: &Message, will: &Will) -> bool {
+        let Some(held) = self.value(guess.topic()).and_then(|value| value.will.as_ref()) else { return false };
+        held.is_guess() && held.record == will.record && held.claim() == will.claim()
+    }
+
     fn retract(&mut self, now: Now, guess: &Message, will: &Will) {
-        // The value here may be this node's own guess of the same will.
-        let is_same_guess = |value: &Message| {
-            value
-                .will
-                .as_ref()
-                .is_some_and(|own| own.is_guess() && (&own.record, own.claim()) == (&will.record, will.claim()))
-        };
-        let value = match self.value(guess.topic()) {
-            Some(value) if is_same_guess(value) => {
-                // After a restart this node has forgotten what its guess has replaced. The client's server knows.
-                let Some(former) = self.value_before_will(guess.topic()) else { return };
-                Some(former)
+        let mut value = self.value(guess.topic());
+        if self.holds_same_guess(guess, will) {
+            value = self.value_before_will(guess.topic());
+            // After a restart this node has forgotten what its guess has replaced. The client's server knows.
+            if value.is_none() {
+                return;
             }
-            value => value,
-        };
+        }
         let former = match value {
             Some(value) if !value.is_void(self.now) => Draft {
                 expiry_s: value.draft.expiry_s.map(|seconds| seconds.saturating_sub(self.age_s(value))),
