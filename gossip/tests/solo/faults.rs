@@ -205,6 +205,19 @@ fn enough_accusers_are_enough() {
 }
 
 #[test]
+fn ranges_whose_ends_are_swapped_still_work() {
+    let mut now = Instant::now();
+    let mut swapped = config();
+    swapped.sync_interval = (swapped.sync_interval.1, swapped.sync_interval.0);
+    std::mem::swap(&mut swapped.suspicion.min, &mut swapped.suspicion.max);
+    let mut a = machine_with(1, 1, swapped, now);
+    a.apply(now, None, row(50, 1, 1));
+    a.handle_input(now, Input::Unreachable { peer: peer(50) });
+    run(&mut [&mut a], &[1], &mut now, config().suspicion.max);
+    assert_eq!(a.table().status(&peer(50)), Some(Status::Dead));
+}
+
+#[test]
 fn a_suspect_hears_of_it_from_whoever_is_linked_to_it() {
     let now = Instant::now();
     let mut a = machine(1, now);

@@ -72,6 +72,15 @@ fn it_says_when_it_is_ready_alive_and_stopping() {
 }
 
 #[test]
+fn the_signal_of_a_file_size_limit_does_not_end_it() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut node = Process::start(folder.path(), "a", &[]);
+    node.signal("XFSZ");
+    assert!(node.run(&["leave"]).status.success());
+    assert_eq!(node.ended(), Some(0));
+}
+
+#[test]
 fn killed_and_started_again_it_rejoins_as_who_it_was() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let supervisor = Supervisor::new(folder.path());

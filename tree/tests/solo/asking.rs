@@ -268,7 +268,9 @@ fn a_move_up_is_given_up_if_the_place_is_deeper_than_its_row_said() {
     let mut solo = Solo::member(4, 4, Config::default());
     solo.row(peer(10), Some(1), Some(ORIGIN), 3);
     solo.input(Input::TableChanged);
+    let start = solo.now;
     while solo.asked(peer(10)).is_none() {
+        assert!(solo.now - start < ms(60_000), "the node never tries to move up");
         solo.pass_attached(ms(100));
     }
     solo.accepted_by(peer(10), &[ORIGIN, peer(20), peer(21), peer(22), peer(10)], 5);

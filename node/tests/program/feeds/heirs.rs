@@ -24,15 +24,9 @@ fn the_history_outlives_a_rolling_restart_of_its_followers_without_any_origin() 
 
 #[test]
 fn ended_publications_outlive_orderly_restarts_without_a_pause_or_any_subscriber() {
-    const NAMES: [&str; 3] = ["a", "b", "c"];
-    let seed = fastrand::u64(..);
-    println!("seed {seed}");
-    let mut rng = fastrand::Rng::with_seed(seed);
+    let mut rng = printed_rng();
     let folder = tempfile::tempdir().expect("a folder");
-    let mut nodes = vec![Process::start(folder.path(), NAMES[0], &[])];
-    for name in &NAMES[1..] {
-        nodes.push(join(folder.path(), name, &nodes[0]));
-    }
+    let mut nodes = three_nodes(folder.path());
     let flags = ["--keep 10m", "--mode reliable --keep 10MB --reconnect"][rng.usize(..2)];
     for first in [0, 100, 200] {
         publish(&nodes[0], flags, first..first + 100);
@@ -43,10 +37,10 @@ fn ended_publications_outlive_orderly_restarts_without_a_pause_or_any_subscriber
         for at in order {
             nodes[at].signal("TERM");
             assert_eq!(nodes[at].ended(), Some(0));
-            nodes[at] = join(folder.path(), NAMES[at], &nodes[(at + 1) % NAMES.len()]);
+            start_again(folder.path(), &mut nodes, at);
         }
     }
-    let sink = &nodes[rng.usize(..NAMES.len())];
+    let sink = &nodes[rng.usize(..nodes.len())];
     let mut follower = Running::subscribe(sink, "--follow --from oldest");
     assert!(got_up_to(sink, 300).into_iter().eq(0..300), "{}", follower.said());
     assert_eq!(follower.stop(), Some(0), "{}", follower.said());

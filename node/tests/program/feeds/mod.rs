@@ -100,6 +100,27 @@ fn join(folder: &Path, name: &str, known: &Process) -> Process {
     node
 }
 
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+fn three_nodes(folder: &Path) -> [Process; 3] {
+    let first = Process::start(folder, NAMES[0], &[]);
+    let second = join(folder, NAMES[1], &first);
+    let third = join(folder, NAMES[2], &first);
+    [first, second, third]
+}
+
+/// Starts the node `at` of [`three_nodes`], which has ended, with its data.
+fn start_again(folder: &Path, nodes: &mut [Process; 3], at: usize) {
+    nodes[at] = join(folder, NAMES[at], &nodes[(at + 1) % NAMES.len()]);
+}
+
+/// A generator with a fresh seed, which a failing test shows.
+fn printed_rng() -> fastrand::Rng {
+    let seed = fastrand::u64(..);
+    println!("seed {seed}");
+    fastrand::Rng::with_seed(seed)
+}
+
 /// The position in the file of the node's follower, once `is_reached` holds for it.
 fn position_of(node: &Process, is_reached: impl Fn(&str) -> bool) -> String {
     let read = || fs::read_to_string(node.socket.with_file_name("feed.position")).expect("it is text");

@@ -4,15 +4,9 @@ use super::*;
 
 #[test]
 fn a_feed_outlives_the_stop_or_death_of_every_node() {
-    const NAMES: [&str; 3] = ["a", "b", "c"];
-    let seed = fastrand::u64(..);
-    println!("seed {seed}");
-    let mut rng = fastrand::Rng::with_seed(seed);
+    let mut rng = printed_rng();
     let folder = tempfile::tempdir().expect("a folder");
-    let mut nodes = vec![Process::start(folder.path(), NAMES[0], &[])];
-    for name in &NAMES[1..] {
-        nodes.push(join(folder.path(), name, &nodes[0]));
-    }
+    let mut nodes = three_nodes(folder.path());
     let mut followers: Vec<Running> = nodes.iter().map(|node| Running::subscribe(node, "--follow")).collect();
     let flags = ["--mode live", "--mode reliable", "--keep 10m", "--mode reliable --keep 10MB"][rng.usize(..4)];
     let mut publisher = Running::start(&nodes[0], &format!("publish feed --reconnect {flags}"), Stdio::null());
@@ -33,7 +27,7 @@ fn a_feed_outlives_the_stop_or_death_of_every_node() {
         write();
         nodes[at].ended();
         end = write();
-        nodes[at] = join(folder.path(), NAMES[at], &nodes[(at + 1) % NAMES.len()]);
+        start_again(folder.path(), &mut nodes, at);
     }
     drop(input);
     assert_eq!(publisher.exit_code(), Some(0), "{}", publisher.said());
