@@ -58,22 +58,23 @@ impl Tree {
         let period = self.exclusion_after(&from, reason, referral.is_some());
         self.upstream.exclusions.exclude_until_row_changes(now, cx.peers, from, period, NotAsked::Refused(reason));
         let Some(search) = self.upstream.search.as_mut() else { return };
+        // A late answer also tells whether the peer holds the needed object.
+        match reason {
+            RefuseReason::Full => search.has_met_holder = true,
+            RefuseReason::Behind => search.behind += 1,
+            _ => {}
+        }
         if expected == Expected::Late {
             if search.gap_at.is_some() {
                 self.wake_search(now, cx);
             }
             return;
         }
-        search.last_failure = Some(StuckReason::Refused(reason));
-        match reason {
-            RefuseReason::Full => {
-                // The rows do not show yet that the peer is full.
-                search.last_failure = Some(StuckReason::AllFull);
-                search.has_met_holder = true;
-            }
-            RefuseReason::Behind => search.behind += 1,
-            _ => {}
-        }
+        search.last_failure = Some(match reason {
+            // The rows do not show yet that the peer is full.
+            RefuseReason::Full => StuckReason::AllFull,
+            _ => StuckReason::Refused(reason),
+        });
         search.ask_next(&try_instead);
         if let Some(entry) = referral {
             self.sites.follow_referral(entry);
