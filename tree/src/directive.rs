@@ -9,6 +9,8 @@ pub enum Directive {
     /// Whether the followed publication is reliable. Only then does this node rescue orphans, or wait for a place without
     /// a gap.
     Reliable(bool),
+    /// Only a part of the newest object has arrived. This holds until the next [`Input::Ring`](crate::Input::Ring).
+    NewestIsPartial,
     /// The number of children that the uplink is known to carry. Without this directive there is no such limit.
     ProvenChildren(u16),
     /// An estimate of how many nodes want the track.

@@ -27,10 +27,10 @@ impl Line {
         self.track.borrow_mut()
     }
 
-    /// The oldest object that its ring holds, and the one after the newest.
-    pub(super) fn bounds(&self) -> (u64, u64) {
+    /// The oldest object that its ring holds, the one after the newest, and whether the newest is partial.
+    pub(super) fn bounds(&self) -> (u64, u64, bool) {
         let track = self.lock();
-        (track.ring().oldest(), track.ring().newest())
+        (track.ring().oldest(), track.ring().newest(), track.ring().next().chunk > 0)
     }
 }
 

@@ -58,7 +58,7 @@ pub(crate) struct LocalTrack {
     borrowers: BTreeMap<ConnId, Line>,
     lent: u64,
     whereabouts: Whereabouts,
-    told: (u64, u64, u64),
+    told: (u64, u64, u64, bool),
     sampled: Sampled,
     /// When the mesh was last told what was forwarded.
     reported: Nanos,
@@ -79,9 +79,9 @@ impl LocalTrack {
     /// Whether nothing has come or gone since the last tick, and nobody is waited for.
     fn is_quiet(&self) -> bool {
         self.epochs.line().is_none_or(|line| {
-            let (oldest, next) = line.bounds();
+            let (oldest, next, is_partial) = line.bounds();
             let track = line.lock();
-            self.told == (line.epoch, oldest, next) && track.has_consumed(next) && !track.is_awaited()
+            self.told == (line.epoch, oldest, next, is_partial) && track.has_consumed(next) && !track.is_awaited()
         })
     }
 }
@@ -187,12 +187,15 @@ impl World {
         if let Some(line) = local.epochs.line() {
             let mut news = local.whereabouts.tend(now, &process.mesh, track, line.epoch, &mut line.lock());
             news |= line.lock().handle_timeout(now);
-            let (epoch, (oldest, next)) = (line.epoch, line.bounds());
+            let (epoch, (oldest, next, is_partial)) = (line.epoch, line.bounds());
             let brought: Vec<_> = if trial { line.lock().brought().collect() } else { Vec::new() };
-            let bounds = (epoch, oldest, next);
+            let bounds = (epoch, oldest, next, is_partial);
             // The ring of the epoch before says nothing about the one that the tree looks for now.
             if followed == Some(epoch) && std::mem::replace(&mut local.told, bounds) != bounds {
                 self.input(host, Input::Ring { track: track.clone(), oldest, next });
+                if is_partial && let Some(process) = self.process(host) {
+                    process.mesh.handle_partial_object(now, track);
+                }
             }
             for (ticket, next) in brought {
                 self.input(host, Input::Brought { track: track.clone(), ticket, next });

@@ -104,7 +104,8 @@ impl World {
     /// What a host's ring of an epoch holds.
     #[must_use]
     pub fn ring(&self, host: u32, track: &TrackName, epoch: u64) -> Option<(u64, u64)> {
-        self.line(host, track).filter(|line| line.epoch == epoch).map(Line::bounds)
+        let (oldest, next, _) = self.line(host, track).filter(|line| line.epoch == epoch)?.bounds();
+        Some((oldest, next))
     }
 
     /// Objects that came to running hosts, and how many of them for a second time.

@@ -70,6 +70,8 @@ pub struct Tree {
     vouched: bool,
     /// The range of objects that the ring can serve: `oldest..next`.
     ring: Option<(u64, u64)>,
+    /// Whether the ring has only a part of its newest object. A new parent must then send that object again.
+    is_newest_partial: bool,
     upstream: Upstream,
     children: Children,
     backups: Backups,
@@ -133,6 +135,7 @@ impl Tree {
             age: None,
             vouched: false,
             ring: None,
+            is_newest_partial: false,
             upstream: Upstream::default(),
             children: Children::default(),
             backups: Backups::default(),

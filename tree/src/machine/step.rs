@@ -95,6 +95,7 @@ impl Tree {
         let mut effect = Effect::None;
         match directive {
             Directive::Reliable(is_reliable) => self.shape.is_reliable = is_reliable,
+            Directive::NewestIsPartial => self.is_newest_partial = true,
             Directive::Demand { askers, links } => self.crowd.set_demand(askers, links),
             Directive::Offer(peer) => self.upstream.exclusions.forget_refusal(&peer),
             Directive::ProvenChildren(children) => {

@@ -264,6 +264,36 @@ fn a_gap_waits_for_the_overdue_answer_of_a_linked_peer_but_not_for_ever() {
 }
 
 #[test]
+fn an_orphan_takes_a_gap_although_every_refusal_comes_late() {
+    let mut solo = Solo::member(2, 4, Config::default());
+    solo.input(Input::Ring { oldest: 3, next: 17 });
+    solo.row(peer(10), Some(1), Some(ORIGIN), 3);
+    solo.unlink(peer(100));
+    solo.row(peer(100), None, None, 0);
+    solo.input(Input::LinkDown { peer: peer(100) });
+    solo.pass(ms(100));
+    solo.refused_by(peer(10), RefuseReason::Behind, &[]);
+    solo.pass(ms(1_000));
+    assert_eq!(solo.asked(peer(10)).expect("asked").2, None);
+}
+
+#[test]
+fn an_orphan_asks_again_for_the_object_that_it_has_only_a_part_of() {
+    for (is_completed, need) in [(false, 16), (true, 17)] {
+        let mut solo = Solo::member(2, 4, Config::default());
+        solo.input(Input::Ring { oldest: 3, next: 17 });
+        solo.set_newest_partial();
+        if is_completed {
+            solo.input(Input::Ring { oldest: 3, next: 17 });
+        }
+        solo.row(peer(10), Some(1), Some(ORIGIN), 3);
+        solo.unlink(peer(100));
+        solo.input(Input::LinkDown { peer: peer(100) });
+        assert_eq!(solo.asked(peer(10)).expect("asked").2, Some(need));
+    }
+}
+
+#[test]
 fn a_move_up_is_given_up_if_the_place_is_deeper_than_its_row_said() {
     let mut solo = Solo::member(4, 4, Config::default());
     solo.row(peer(10), Some(1), Some(ORIGIN), 3);

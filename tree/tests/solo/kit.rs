@@ -213,6 +213,11 @@ impl Solo {
         self.direct(Directive::Reliable(is_reliable));
     }
 
+    /// Tells the machine that its newest object is incomplete.
+    pub(crate) fn set_newest_partial(&mut self) {
+        self.direct(Directive::NewestIsPartial);
+    }
+
     /// Tells the machine how many children its uplink is known to carry.
     pub(crate) fn prove(&mut self, children: u16) {
         self.direct(Directive::ProvenChildren(children));

@@ -3,7 +3,7 @@
 use banyan_gossip::PeerId;
 use banyan_tree::{Config, DetachReason, Event, Input, Message, MoveReason, Output, RefuseReason};
 
-use crate::kit::{SOURCE, Solo, ms, peer};
+use crate::kit::{SOURCE, Solo, ms, path_message, peer};
 
 const PARENT: PeerId = PeerId::from_key_bytes([100; 32]);
 const OTHER: PeerId = PeerId::from_key_bytes([60; 32]);
@@ -42,6 +42,20 @@ fn events(solo: &Solo) -> Vec<&Event> {
         }
     }
     events
+}
+
+#[test]
+fn a_parent_that_says_it_is_cut_off_is_left_without_blame() {
+    let mut solo = on_trial();
+    solo.message(PARENT, path_message(&[PARENT]));
+    solo.input(Input::Brought { ticket: 9, next: 12 });
+    solo.pass(ms(301));
+    assert_eq!(solo.tree.parent(), Some(OTHER));
+    assert!(matches!(events(&solo)[..], [Event::Attached { reason: MoveReason::Stalled, .. }]), "{:?}", events(&solo));
+    solo.row(PARENT, Some(1), Some(SOURCE.origin), 1);
+    solo.unlink(OTHER);
+    solo.input(Input::LinkDown { peer: OTHER });
+    assert!(solo.all_asked().contains(&PARENT));
 }
 
 #[test]

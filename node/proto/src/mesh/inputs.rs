@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use banyan_gossip::{PeerId, TrackName};
+use banyan_tree::unstable::Directive;
 
 use super::{ByeReason, Control, Event, Forwarded, Input, Mesh, Output};
 
@@ -62,6 +63,13 @@ impl Mesh {
                 self.tree_input(now, &track, banyan_tree::Input::ParentClosed { peer, ticket, reason });
             }
         }
+        self.settle(now);
+    }
+
+    /// Follows an [`Input::Ring`] whose newest object has arrived only in part.
+    #[doc(hidden)]
+    pub fn handle_partial_object(&mut self, now: Instant, track: &TrackName) {
+        self.direct_tree(now, track, Directive::NewestIsPartial);
         self.settle(now);
     }
 

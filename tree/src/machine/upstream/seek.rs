@@ -123,7 +123,7 @@ impl Tree {
         let until = now + self.answer_timeout(cx, goal, &peer);
         let repair = self.upstream.takes_repair_slots(goal);
         let need = match self.ring {
-            Some((_, next)) if next > 0 && !goal.may_skip => Some(next),
+            Some((_, next)) if next > 0 && !goal.may_skip => Some(next - u64::from(self.is_newest_partial)),
             _ => None,
         };
         let height = self.height_after_move();

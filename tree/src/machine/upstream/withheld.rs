@@ -94,6 +94,7 @@ impl Tree {
             self.pauses.restart(now);
         }
         self.ring = Some((oldest, next));
+        self.is_newest_partial = false;
         self.progress.note(now, next);
     }
 
@@ -170,7 +171,12 @@ impl Tree {
         if !self.upstream.opening().is_some_and(|opening| opening.has_delivered) {
             return self.abandon_trial(now, cx);
         }
-        if let Some(parent) = self.parent() {
+        if !self.is_attached() {
+            // The parent has reported that it is cut off, and so has nothing to withhold.
+            if let Some(search) = self.upstream.search.as_mut() {
+                search.goal.reason = MoveReason::Stalled;
+            }
+        } else if let Some(parent) = self.parent() {
             self.event(Event::Detached { parent, reason: DetachReason::Withheld });
             self.upstream.exclusions.exclude(
                 now,

@@ -97,8 +97,8 @@ pub(super) struct LocalTrack {
     sampled: (u64, u64, Duration),
     /// Streams of children that the tree has not yet accepted or rejected.
     waiting: BTreeMap<StreamKey, (Stream, Opening)>,
-    /// `(epoch, id of the ring's oldest object, id of its next object)`, as last reported to the tree.
-    reported_bounds: (u64, u64, u64),
+    /// `(epoch, id of the ring's oldest object, id of its next object, whether the newest is partial)`, as last reported to the tree.
+    reported_bounds: (u64, u64, u64, bool),
     /// When the last local subscriber left.
     unused_since: Option<Instant>,
     leaving: bool,
@@ -158,7 +158,7 @@ impl LocalTrack {
             reported: now,
             sampled: (0, 0, Duration::ZERO),
             waiting: BTreeMap::new(),
-            reported_bounds: (0, 0, 0),
+            reported_bounds: (0, 0, 0, false),
             unused_since: None,
             leaving: false,
             // Delay the first lookup, since gossip may still bring the origin into the peer table.

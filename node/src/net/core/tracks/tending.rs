@@ -166,7 +166,7 @@ impl Core {
                 state.set_awaited(awaited);
                 (news, quiet) = (news || !awaited, quiet && !awaited);
             }
-            let bounds = (line.epoch, state.ring().oldest(), state.newest());
+            let bounds = (line.epoch, state.ring().oldest(), state.newest(), state.ring().verified().chunk > 0);
             quiet &= local.reported_bounds == bounds && state.has_consumed(state.newest());
             if local.reported_bounds != bounds || !quiet {
                 let (_, before) = std::mem::replace(&mut local.active, (now, state.counters().bytes));
@@ -186,8 +186,11 @@ impl Core {
             let followed =
                 self.mesh.tree(track).and_then(Tree::source).is_some_and(|source| source.epoch == line.epoch);
             if followed && std::mem::replace(&mut local.reported_bounds, bounds) != bounds {
-                let (_, oldest, next) = bounds;
+                let (_, oldest, next, is_partial) = bounds;
                 self.mesh.handle_input(now, mesh::Input::Ring { track: track.clone(), oldest, next });
+                if is_partial {
+                    self.mesh.handle_partial_object(now, track);
+                }
             }
         }
         // Claims lapse only now, because the origin may just have begun to wait for the silent children.
