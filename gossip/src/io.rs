@@ -13,6 +13,7 @@ pub struct LocalPeer {
     /// The node's id.
     pub peer: PeerId,
     /// The node's incarnation; must be greater than at any earlier start.
+    /// Take the stored one plus 1, or the Unix time in milliseconds if that is greater.
     pub incarnation: u64,
 }
 
@@ -97,7 +98,7 @@ pub enum Input {
     },
     /// The new content of the own row.
     Update(RowBody),
-    /// Announce that this node leaves the mesh.
+    /// Announce that this node leaves the mesh. To come back, make a new machine with a greater incarnation.
     Leave,
 }
 
@@ -113,7 +114,7 @@ pub enum Output {
     },
     /// A change of a peer's state.
     Event(Event),
-    /// A user event for the whole mesh. Each is delivered at most once; after a restart a recent one may come again.
+    /// A user event for the whole mesh. A node recognises the last 4,096 events since its start, and delivers none of them twice.
     UserEvent(UserEvent),
     /// Save this incarnation to disk before carrying out any later output.
     PersistIncarnation(u64),
@@ -146,7 +147,7 @@ pub enum Event {
         /// The peer.
         peer: PeerId,
     },
-    /// The peer was declared dead.
+    /// The peer was declared dead. No [`Event::Joined`] comes first if that was before this node had heard of the peer.
     Died {
         /// The peer.
         peer: PeerId,

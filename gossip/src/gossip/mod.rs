@@ -70,6 +70,8 @@ pub struct Gossip {
     outside: Versions,
     /// Hashes of the suspicions that this node has forwarded about peers that are not in the table.
     forwarded_suspicions: Recent,
+    /// The tombstones that this node has removed.
+    swept: Recent,
     user_events: UserEvents,
     wanted: Wanted,
     offences: Offences,
@@ -122,6 +124,7 @@ impl Gossip {
             comparisons: Tokens::new(now, COMPARISON_RATE),
             outside: Versions::new(salt),
             forwarded_suspicions: Recent::default(),
+            swept: Recent::default(),
             user_events: UserEvents::new(now, salt),
             wanted: Wanted::default(),
             offences: Offences::default(),
@@ -434,14 +437,6 @@ impl Gossip {
 
     fn event(&mut self, event: Event) {
         self.outputs.push_back(Output::Event(event));
-    }
-
-    /// Removes expired tombstones, and the oldest ones while tombstones outnumber live rows by more than two to one.
-    fn sweep_tombstones(&mut self, now: Instant) {
-        if self.table.forget(now, self.config.tombstone_life) {
-            // A removed peer may return with the same row, which must not be dropped as a duplicate.
-            self.push.clear_seen_ops();
-        }
     }
 }
 

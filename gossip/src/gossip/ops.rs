@@ -7,6 +7,7 @@ use crate::{
     PeerId, Presence, Row,
     io::{Applied, Event, Offence, Output},
     message::Message,
+    mix::{mix, mix_peer},
     op::{INCARNATION_MAX, Op, Reason, SignedOp},
     table::{Entry, Merged, Status},
 };
@@ -25,16 +26,18 @@ impl Gossip {
         // Prefetch: the state for these ops is scattered in memory, and consecutive lookups overlap their cache misses.
         // Without this, a simulation of a thousand nodes takes 7 % longer.
         let readable = ops.iter().filter_map(|signed| Some((signed, signed.op()?)));
-        let marked: Vec<_> = readable.map(|(signed, op)| (signed, op, mark(self.salt, &op.id()))).collect();
+        let mut marked: Vec<_> = readable.map(|(signed, op)| (signed, op, mark(self.salt, &op.id()))).collect();
         let full = self.is_full();
         let known = marked.iter().filter(|(_, op, mark)| {
             self.push.has_seen_op(*mark)
                 || full && self.outside.newest(subject(op)).is_some() | self.rates.is_taken(&op.id().author)
         });
         std::hint::black_box(known.count());
-        let buried = self.without_room(marked.iter().map(|(_, op, _)| *op));
+        // A dead stranger must not seem to join, so its death goes ahead of its row. If the death is not kept, neither is the row.
+        marked.sort_by_key(|(_, op, _)| !self.is_death_of_stranger(op));
+        let mut unkept = BTreeMap::new();
         for (signed, op, mark) in marked {
-            if matches!(op, Op::Row(row) if buried.get(&row.peer).is_some_and(|until| row.incarnation <= *until)) {
+            if matches!(op, Op::Row(row) if unkept.get(&row.peer).is_some_and(|until| row.incarnation <= *until)) {
                 continue;
             }
             let applied = self.apply_marked(now, Some(from), op, signed, mark);
@@ -42,21 +45,18 @@ impl Gossip {
                 // Skip the rest of a message that contains a forged op.
                 break;
             }
+            if let Op::Death(claim) = op
+                && self.is_death_of_stranger(op)
+            {
+                unkept.insert(claim.suspect, claim.suspect_incarnation);
+            }
         }
     }
 
-    /// The peers that `ops` declare dead although there is no room for their tombstones, each with its last incarnation. The row of
-    /// such a peer must be skipped too. Otherwise the tombstone would replace an older one, which a neighbour would send again.
-    fn without_room<'a>(&self, ops: impl Iterator<Item = &'a Op>) -> BTreeMap<PeerId, u64> {
-        let mut buried = BTreeMap::new();
-        for op in ops {
-            if let Op::Death(claim) = op
-                && self.lacks_room_for(op)
-            {
-                buried.insert(claim.suspect, claim.suspect_incarnation);
-            }
-        }
-        buried
+    /// Whether `op` is the death of a peer that is neither in the table nor linked.
+    fn is_death_of_stranger(&self, op: &Op) -> bool {
+        let Op::Death(claim) = op else { return false };
+        self.table.entry(&claim.suspect).is_none() && !self.push.is_linked(&claim.suspect)
     }
 
     fn apply_marked(&mut self, now: Instant, from: Option<PeerId>, op: &Op, signed: &SignedOp, mark: u64) -> Applied {
@@ -157,7 +157,10 @@ impl Gossip {
             }
             Op::Row(row) => {
                 self.apply_row(now, row, signed);
-                self.queue_push(now, signed);
+                // A dead peer's row travels only in comparisons, beside its death. Alone it would revive the peer.
+                if self.table.status(&row.peer) != Some(Status::Dead) {
+                    self.queue_push(now, signed);
+                }
             }
             Op::Suspicion(claim) if claim.suspect == self.me => {
                 self.accuser = Some(claim.id.author);
@@ -175,13 +178,30 @@ impl Gossip {
     /// Whether `op` would add a tombstone for an unknown peer although the tombstone limit is reached.
     fn lacks_room_for(&self, op: &Op) -> bool {
         let (tombstones, most) = self.table.tombstones();
-        let dead = match op {
-            Op::Row(row) => row.presence == Presence::Left,
-            Op::Death(_) => true,
-            Op::Suspicion(_) | Op::UserEvent(_) => false,
-        };
         let subject = subject(op);
-        dead && tombstones >= most && *subject != self.me && self.table.entry(subject).is_none()
+        ended_by(op).is_some() && tombstones >= most && *subject != self.me && self.table.entry(subject).is_none()
+    }
+
+    /// Removes expired tombstones, and the oldest ones while tombstones outnumber live rows by more than two to one.
+    pub(super) fn sweep_tombstones(&mut self, now: Instant) {
+        let removed = self.table.forget(now, self.config.tombstone_life);
+        for (peer, incarnation) in &removed {
+            self.swept.insert(self.tombstone_mark(peer, *incarnation));
+        }
+        if !removed.is_empty() {
+            // A removed peer may return with the same row, which must not be dropped as a duplicate.
+            self.push.clear_seen_ops();
+        }
+    }
+
+    /// Whether `op` would bring back a tombstone that this node has removed. Each node counts a tombstone's age from when it
+    /// got it, so nodes that have started at different times would otherwise hand it to each other for ever.
+    fn is_swept(&self, op: &Op) -> bool {
+        ended_by(op).is_some_and(|incarnation| self.swept.contains(self.tombstone_mark(subject(op), incarnation)))
+    }
+
+    fn tombstone_mark(&self, peer: &PeerId, incarnation: u64) -> u64 {
+        mix(mix_peer(self.salt, peer), [incarnation])
     }
 
     /// Sends the death certificate `contradiction` to `from`, which has just sent a row of the dead node.
@@ -196,6 +216,7 @@ impl Gossip {
     /// The result that applying `op` would have: `Applied` if it is new. `entry` is the table's entry for the op's subject.
     fn judge(&self, op: &Op, entry: Option<&Entry>) -> Applied {
         match op {
+            _ if entry.is_none() && self.is_swept(op) => Applied::Stale,
             Op::Row(row) => {
                 let known = match entry {
                     _ if row.peer == self.me => Some((self.incarnation, self.version)),
@@ -235,6 +256,7 @@ impl Gossip {
                 self.suspicions.forget(&peer);
                 self.event(Event::Left { peer });
             }
+            Some(Status::Dead) if before.is_none() => self.event(Event::Died { peer, incarnation }),
             Some(Status::Alive) if before == Some(Status::Suspect) => self.event(Event::Refuted { peer }),
             Some(Status::Alive | Status::Suspect) if !live_before => self.event(Event::Joined { peer, incarnation }),
             Some(Status::Alive | Status::Suspect) => self.event(Event::Updated { peer }),
@@ -248,6 +270,15 @@ impl Gossip {
         self.version = 0;
         self.outputs.push_back(Output::PersistIncarnation(self.incarnation));
         self.own.make_due_now(now);
+    }
+}
+
+/// The incarnation that `op` declares dead or departed.
+fn ended_by(op: &Op) -> Option<u64> {
+    match op {
+        Op::Row(row) if row.presence == Presence::Left => Some(row.incarnation),
+        Op::Death(claim) => Some(claim.suspect_incarnation),
+        Op::Row(_) | Op::Suspicion(_) | Op::UserEvent(_) => None,
     }
 }
 

@@ -118,20 +118,22 @@ impl<'a> Shared<'a> {
             .filter(|(peer, _)| !theirs.full && covers(covered.as_ref(), peer) && !known.contains_key(peer));
         let named = known.keys().filter_map(|peer| Some((*peer, self.table.entry(peer)?)));
         for (peer, entry) in shared.chain(named) {
+            let mut ops = Vec::new();
             let (row, death) = known.get(peer).map_or(((0, 0), None), |theirs| (theirs.1, theirs.2));
             if entry.row_version() > row
                 && let Some(signed) = entry.signed_row()
             {
-                lacking_there.push(signed.clone());
+                ops.push(signed.clone());
             }
             if let Some((claim, signed)) = entry.death()
                 && Some(claim.suspect_incarnation) > death
                 && claim.suspect_incarnation >= row.0
             {
-                lacking_there.push(signed.clone());
+                ops.push(signed.clone());
             }
+            lacking_there.push(ops);
         }
-        let mut messages = ops_messages(lacking_there);
+        let mut messages = grouped_ops_messages(lacking_there);
         if theirs.reply && theirs.entries.iter().any(|entry| self.lacks(entry)) {
             // A peer with a full table wants only the entries that its digest names.
             // It covers its other entries in later digests.
@@ -165,17 +167,25 @@ fn digest_entry((peer, entry): (&PeerId, &Entry)) -> DigestEntry {
 
 /// Splits `ops` into messages that stay within the size limits.
 pub(crate) fn ops_messages(ops: Vec<SignedOp>) -> Vec<Message> {
+    grouped_ops_messages(ops.into_iter().map(|op| [op]))
+}
+
+/// As [`ops_messages`], but each group stays in one message.
+fn grouped_ops_messages<G: AsRef<[SignedOp]> + IntoIterator<Item = SignedOp>>(
+    groups: impl IntoIterator<Item = G>,
+) -> Vec<Message> {
     let mut messages = Vec::new();
     let mut batch = Vec::new();
     let mut bytes = 0;
-    for op in ops {
-        let size = op.wire_bytes();
-        if !batch.is_empty() && (bytes + size > OPS_BYTES_MAX || batch.len() == OPS_MAX) {
+    for group in groups {
+        let ops = group.as_ref();
+        let size: usize = ops.iter().map(SignedOp::wire_bytes).sum();
+        if !batch.is_empty() && (bytes + size > OPS_BYTES_MAX || batch.len() + ops.len() > OPS_MAX) {
             messages.push(Message::Ops(std::mem::take(&mut batch)));
             bytes = 0;
         }
         bytes += size;
-        batch.push(op);
+        batch.extend(group);
     }
     if !batch.is_empty() {
         messages.push(Message::Ops(batch));

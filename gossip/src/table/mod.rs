@@ -304,17 +304,20 @@ impl PeerTable {
         }
     }
 
-    /// Forgets tombstones older than `age`, and the oldest ones beyond the limit. Returns whether there were any.
-    pub(crate) fn forget(&mut self, now: Instant, age: Duration) -> bool {
-        let before = self.len();
+    /// Forgets tombstones older than `age`, and the oldest ones beyond the limit. Returns their peers and incarnations.
+    pub(crate) fn forget(&mut self, now: Instant, age: Duration) -> Vec<(PeerId, u64)> {
+        let mut removed = Vec::new();
         while let Some((at, peer)) = self.derived.tombstones.oldest() {
             let (tombstones, most) = self.tombstones();
             if tombstones <= most && now.saturating_duration_since(at) < age {
                 break;
             }
+            if let Some(entry) = self.entries.get(&peer) {
+                removed.push((peer, entry.row_version().0.max(entry.death_incarnation().unwrap_or(0))));
+            }
             self.remove(&peer);
         }
-        self.len() < before
+        removed
     }
 
     /// The checksum of all entries that table comparisons include.

@@ -8,6 +8,37 @@ use proptest::prelude::*;
 use crate::world::{World, body, encode, machine, peer, picture};
 
 #[test]
+fn restarts_neither_revive_a_dead_peer_nor_keep_its_tombstone() {
+    const NODES: usize = 6;
+    let seed = fastrand::u64(..);
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let mut world = World::linked(NODES);
+    world.run(Duration::from_secs(5));
+    world.events.clear();
+    world.crash(1);
+    for incarnation in 2..8 {
+        world.run(Duration::from_secs(rng.u64(200..440)));
+        let restarted = rng.usize(2..NODES);
+        world.crash(restarted);
+        world.nodes.insert(restarted, machine(restarted, incarnation, world.now));
+        for other in [0, 2, 3, 4, 5] {
+            world.link(restarted, other);
+        }
+    }
+    world.run(Duration::from_secs(3600));
+    let mut deaths_at_witness = 0;
+    for (at, event) in &world.events {
+        match *event {
+            Event::Joined { peer: joined, .. } => assert_ne!(joined, peer(1), "seed {seed}, at {at}"),
+            Event::Died { peer: dead, .. } if dead == peer(1) && *at == 0 => deaths_at_witness += 1,
+            _ => {}
+        }
+    }
+    assert_eq!(deaths_at_witness, 1, "seed {seed}");
+    assert!(world.nodes.values().all(|node| node.table().status(&peer(1)).is_none()), "seed {seed}");
+}
+
+#[test]
 fn a_row_change_reaches_everyone_and_the_last_one_always_goes_out() {
     let mut world = World::linked(20);
     world.run(Duration::from_secs(1));
