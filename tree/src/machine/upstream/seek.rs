@@ -41,6 +41,8 @@ impl Tree {
         self.crowd.forget_turn();
         let Some(search) = self.upstream.search.as_mut() else {
             self.upstream.search = Some(Search::new(now, goal));
+            // An answer to an earlier search says nothing about the object that is needed now.
+            self.upstream.timed_out.clear();
             self.sites.forget_referral();
             return self.try_next_candidate(now, cx);
         };
