@@ -115,6 +115,7 @@ pub enum Output {
     /// A change of a peer's state.
     Event(Event),
     /// A user event for the whole mesh. A node recognises the last 4,096 events since its start, and delivers none of them twice.
+    /// After a restart a recent event may come again, with the same id.
     UserEvent(UserEvent),
     /// Save this incarnation to disk before carrying out any later output.
     PersistIncarnation(u64),

@@ -10,8 +10,9 @@
 //! [`Gossip::poll_timeout`] is due; then take every [`Output`] from [`Gossip::poll_output`].
 //!
 //! The driver owns the links, and gossip learns of a death only through them. So keep a few links to random peers of the
-//! table, replace those that break, and report each failed dial as [`Input::Unreachable`]. To heal a partition, dial dead
-//! peers and the first addresses again now and then. Store each [`Output::PersistIncarnation`] for the next start.
+//! table, and replace one now and then even if none breaks. Report each failed dial as [`Input::Unreachable`]. To heal a
+//! partition, dial dead peers and the first addresses again now and then. Store each [`Output::PersistIncarnation`] for the
+//! next start.
 
 mod backoff;
 mod deed;

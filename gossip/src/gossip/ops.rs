@@ -34,7 +34,12 @@ impl Gossip {
         });
         std::hint::black_box(known.count());
         // A dead stranger must not seem to join, so its death goes ahead of its row. If the death is not kept, neither is the row.
-        marked.sort_by_key(|(_, op, _)| !self.is_death_of_stranger(op));
+        for at in 1..marked.len() {
+            let (before, op) = (marked[at - 1].1, marked[at].1);
+            if self.is_death_of_stranger(op) && subject(before) == subject(op) {
+                marked.swap(at - 1, at);
+            }
+        }
         let mut unkept = BTreeMap::new();
         for (signed, op, mark) in marked {
             if matches!(op, Op::Row(row) if unkept.get(&row.peer).is_some_and(|until| row.incarnation <= *until)) {
