@@ -15,6 +15,7 @@ trap 'end_wine; rm -rf "$work"' EXIT
 lacks=(
     # QUIC: the socket options that it needs.
     net::host::tests::admission::an_invitation_brings_the_key_as_often_as_it_says
+    net::host::tests::admission::both_ends_count_another_mesh_that_has_the_same_key
     net::host::tests::admission::members_link_and_others_are_refused_and_counted
     net::host::tests::links::a_dropped_or_stopped_host_is_noticed
     net::host::tests::links::another_peer_at_the_address_is_refused
