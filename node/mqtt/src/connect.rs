@@ -226,7 +226,7 @@ impl Server {
             // Nothing can be repeated between sessions of which none lasts.
             let lasts = session.expiry_s > 0
                 || topics.value(record).and_then(|last| Record::decode(last)).is_some_and(|last| last.lasts);
-            if lasts && (connection.is_unconfirmed || !is_resumed) {
+            if lasts && (!is_resumed || !connection.is_confirmed()) {
                 visits::write(topics, now, record);
             }
             session.visits = visits::all(topics, record);
