@@ -27,7 +27,8 @@ fn roamer(mesh: &mut Mesh, node: usize, filters: &[(&'static str, QoS)]) -> usiz
 #[test]
 fn a_rolling_update_under_load_loses_nothing_and_sends_no_will() {
     // With 672 the members return to a restarted node from which the other does not read yet.
-    for seed in seeds().into_iter().step_by(16).chain([672]) {
+    // With 240 and 272 they move one by one to a third node, which has skipped most of the stopped writer's log.
+    for seed in seeds().into_iter().step_by(16).chain([672, 240, 272]) {
         let nodes = 2 + seed as usize / 16 % 2;
         let mut mesh = Mesh::new(seed, nodes, Config::default());
         let readers = [0, 1].map(|node| roamer(&mut mesh, node, &[DATA[0], ("up/#", QoS::Level1)]));

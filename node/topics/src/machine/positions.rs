@@ -174,6 +174,8 @@ impl Topics {
         let mut has_hole = false;
         for (source, mark) in &positions.marks {
             let place = interest.places.entry(*source).or_default();
+            // What the former node has read is no loss, although this subscription has skipped it.
+            place.skipped.start = place.skipped.start.max(mark.next.unwrap_or(0));
             let is_followed = mark.is_caught_up || positions.kept.contains(&source.writer);
             match (place.span, place.state) {
                 (Some(span), _) => {
