@@ -75,8 +75,6 @@ impl Session {
     }
 
     /// Adds the visits before the session's [`Horizon`] to those that it knows.
-    ///
-    /// A node that has restarted takes a stored visit's age from its stamp. So the visit of a server with a slow clock can seem too old.
     pub(crate) fn learn_older_visits(&mut self, topics: &Topics, now: Now) {
         let (Some(record), Some(horizon)) = (&self.record, self.horizon) else { return };
         for visit in topics.values_below(&prefix_of(record)) {

@@ -31,8 +31,8 @@ pub struct Loaded {
 pub fn append(message: &Arc<Message>, out: &mut Vec<u8>) {
     let at = out.len();
     out.extend([0; 4]);
-    // Store an age of 0: the real age is computed from the wall clock when the file is read.
-    message.put(out, message.born);
+    // The age field holds the lag. With it the age follows from the wall clock, even if the writer's clock is slow.
+    message.put(out, message.born + message.lag);
     let length = (out.len() - at - 4) as u32;
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
     let hash = blake3::hash(&out[at..]);
@@ -76,7 +76,10 @@ fn record(bytes: &[u8]) -> Option<(Arc<Message>, &[u8])> {
     let (checksum, rest) = rest.split_at_checked(CHECKSUM_BYTES)?;
     let mut body = &hashed[4..];
     let message = Arc::<Message>::take(&mut body, 0).filter(|_| body.is_empty())?;
-    blake3::hash(hashed).as_bytes().starts_with(checksum).then_some((message, rest))
+    if !blake3::hash(hashed).as_bytes().starts_with(checksum) {
+        return None;
+    }
+    Some((Arc::new(Message { born: 0, lag: -message.born, ..Arc::unwrap_or_clone(message) }), rest))
 }
 
 /// Whether `bytes` is a truncated last record.
@@ -102,7 +105,7 @@ mod tests {
         let ends = (0..10).map(|number| {
             let id = MessageId { writer: PeerId::from_key_bytes([1; 32]), epoch: 2, number };
             let draft = Draft::new(format!("t/{number}").parse().expect("valid"), vec![7; number as usize * 9].into());
-            append(&Arc::new(Message { id, draft, stamp: 3, born: 4, will: None }), &mut file);
+            append(&Arc::new(Message { id, draft, stamp: 3, born: 4, lag: 0, will: None }), &mut file);
             file.len()
         });
         let ends = ends.collect();

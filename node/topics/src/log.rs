@@ -100,7 +100,7 @@ impl<'a> Held<'a> {
         let Entry { key: number, head: Head { stamp, born, client, .. }, mut bytes } = self.0;
         let (mut draft, will) = wire::take_body(&mut bytes).expect("the log has encoded it");
         draft.client = client;
-        Arc::new(Message { id: MessageId { writer, epoch, number }, draft, stamp, born, will })
+        Arc::new(Message { id: MessageId { writer, epoch, number }, draft, stamp, born, lag: 0, will })
     }
 
     /// Appends the message as a frame, without decoding it. `source` is given if the frame must name it.

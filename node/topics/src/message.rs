@@ -113,6 +113,8 @@ pub struct Message {
     pub(crate) stamp: u64,
     /// When the message was written, on this node's clock. For a peer's message this is too late by the transit time.
     pub(crate) born: Micros,
+    /// How far the stamp was behind this node's wall clock at `born`. Set only on the way to and from the file of last values.
+    pub(crate) lag: Micros,
     /// The connection whose end the message announces, if it is a will.
     pub(crate) will: Option<Box<Will>>,
 }
@@ -123,7 +125,7 @@ impl Message {
     #[must_use]
     pub fn unlogged(draft: Draft) -> Self {
         let id = MessageId { writer: PeerId::from_key_bytes([0; 32]), epoch: 0, number: 0 };
-        Self { id, draft, stamp: 0, born: crate::TIME_MAX, will: None }
+        Self { id, draft, stamp: 0, born: crate::TIME_MAX, lag: 0, will: None }
     }
 
     /// The id.

@@ -387,7 +387,7 @@ impl Field for Sourceless {
 }
 
 fn put_message(message: &Message, with_source: bool, out: &mut Vec<u8>, now: Micros) {
-    let Message { id, draft, stamp, born, will } = message;
+    let Message { id, draft, stamp, born, will, .. } = message;
     put_head(with_source.then(|| id.source()), (id.number, *stamp, *born), out, now);
     put_body(draft, will.as_deref(), out);
 }
@@ -429,7 +429,14 @@ fn take_message(Source { writer, epoch }: Source, input: &mut &[u8], now: Micros
     let number = u64::take(input, now).filter(|number| *number < u64::MAX)?;
     let (stamp, age) = (u64::take(input, now)?, Micros::take(input, now)?);
     let (draft, will) = take_body(input)?;
-    Some(Arc::new(Message { id: MessageId { writer, epoch, number }, draft, stamp, born: now - age.max(0), will }))
+    Some(Arc::new(Message {
+        id: MessageId { writer, epoch, number },
+        draft,
+        stamp,
+        born: now - age.max(0),
+        lag: 0,
+        will,
+    }))
 }
 
 pub(crate) fn take_body(input: &mut &[u8]) -> Option<(Draft, Option<Box<Will>>)> {
@@ -466,7 +473,7 @@ mod tests {
         let frames = [
             Frame::Copy {
                 id: u64::MAX,
-                message: Arc::new(Message { id, draft, stamp: u64::MAX, born: -5, will: None }),
+                message: Arc::new(Message { id, draft, stamp: u64::MAX, born: -5, lag: 0, will: None }),
             },
             Frame::Want { id: 1, filters, values: true },
             Frame::Follow { id: 1, start: Start::Time(-TIME_MAX) },

@@ -32,10 +32,11 @@ impl Topics {
     pub(super) fn restore(&mut self, stored: Vec<Arc<Message>>) {
         let mut keeps = Levels::NONE;
         for message in stored {
-            let age = self.unix_us.saturating_sub(message.stamp).min(TIME_MAX.unsigned_abs()) as Micros;
+            let age = (self.age_of_stamp(&message) - message.lag).max(0);
             keeps = keeps.with(Levels::of(message.topic()));
             self.values.remove(message.topic());
-            let entry = self.values.insert(Arc::new(Message { born: -age, ..Arc::unwrap_or_clone(message) }), true);
+            let entry =
+                self.values.insert(Arc::new(Message { born: -age, lag: 0, ..Arc::unwrap_or_clone(message) }), true);
             let offset = entry.message.stamp % STAMP_STEP;
             if entry.message.is_closing_record() && offset < FACT {
                 entry.past.get_or_insert_default().earlier_guess = Some(entry.message.stamp - offset);
@@ -43,6 +44,19 @@ impl Topics {
         }
         self.advertise(Advert { keeps, ..self.advert });
         self.review_orphans();
+    }
+
+    /// The age of `message` if its writer's clock agrees with this node's.
+    fn age_of_stamp(&self, message: &Message) -> Micros {
+        self.unix_us.saturating_sub(message.stamp).min(TIME_MAX.unsigned_abs()) as Micros
+    }
+
+    /// `value` as it is saved: with its lag, so that its age outlasts a restart.
+    fn with_lag(&self, value: &Arc<Message>) -> Arc<Message> {
+        match self.age_of_stamp(value) - (self.now - value.born) {
+            ..=0 => Arc::clone(value),
+            lag => Arc::new(Message { lag, ..Message::clone(value) }),
+        }
     }
 
     /// The number of changes of last values so far.
@@ -67,7 +81,7 @@ impl Topics {
         } else {
             unsaved.iter().filter_map(|topic| self.values.get(topic)).collect()
         };
-        (entries.into_iter().map(|entry| Arc::clone(&entry.message)).collect(), all)
+        (entries.into_iter().map(|entry| self.with_lag(&entry.message)).collect(), all)
     }
 
     pub(super) fn store_own(&mut self, message: &Arc<Message>) -> Result<(), TopicError> {

@@ -265,7 +265,7 @@ impl Topics {
             return Err(TopicError::Full("writers that wait for receipts"));
         }
         let id = MessageId { writer: self.me.writer, epoch: self.me.epoch, number: self.head };
-        let message = Message { id, draft, stamp, born: self.now, will };
+        let message = Message { id, draft, stamp, born: self.now, lag: 0, will };
         if message.is_retained() {
             self.store_own(&Arc::new(message.clone()))?;
         }
