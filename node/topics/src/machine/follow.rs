@@ -220,7 +220,9 @@ impl Topics {
                 continue;
             }
             let source = Source { writer: *peer_id, epoch: peer.advert.epoch };
-            if peer.advert.writes.overlaps(interest.levels) && self.is_current(source) {
+            // The news that an epoch has ended may overtake its advert.
+            let has_ended_since = source.epoch <= peer.over && peer.over_at > interest.since;
+            if peer.advert.writes.overlaps(interest.levels) && (self.is_current(source) || has_ended_since) {
                 interest.places.entry(source).or_default();
             }
             if is_writer && (peer.refused || !peer.selected) {
@@ -263,7 +265,9 @@ impl Topics {
             let is_doubtful = self.peers.get(&source.writer).is_some_and(|peer| {
                 source.epoch > peer.epoch && self.is_current(Source { epoch: peer.epoch, ..*source })
             });
-            offer.newest >= interest.since && !interest.places.contains_key(source) && !is_doubtful
+            // A copy seems younger than it is, by its time in transit.
+            let newest = interest.offered_log(*source).unwrap_or(offer).newest;
+            newest >= interest.since && !interest.places.contains_key(source) && !is_doubtful
         };
         let news = interest.offers.iter().filter(|((source, _), offer)| is_news(source, offer));
         for source in news.map(|((source, _), _)| *source).collect::<Vec<_>>() {

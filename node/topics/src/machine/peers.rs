@@ -32,6 +32,8 @@ pub(super) struct Peer {
     pub(super) epoch: u64,
     /// Epochs up to and including this one are known to have ended.
     pub(super) over: u64,
+    /// When `over` last rose.
+    pub(super) over_at: Micros,
     /// Set if an epoch of the peer has ended gracefully: (that epoch, the number of its messages).
     pub(super) end: Option<(u64, u64)>,
     /// Whether this node has chosen to read from the peer.
@@ -62,6 +64,8 @@ pub(super) struct Client {
     pub(super) needed: Micros,
     /// The peer's epoch, once it has answered.
     pub(super) epoch: Option<u64>,
+    /// The latest epoch of the peer that was known when the stream was opened.
+    expected_epoch: u64,
     /// `(offset, measured_at)`, where `offset` is the peer's clock minus the local clock.
     /// The offset is too small by the transit time, so a subscription starts early rather than late.
     pub(super) offset: (Micros, Micros),
@@ -92,18 +96,30 @@ impl Peer {
         self.presence == Some(Presence::Live)
     }
 
+    /// Whether the peer refuses streams, or its last two have ended early.
+    pub(super) const fn is_failing(&self) -> bool {
+        self.failures >= 2 || self.refused
+    }
+
     /// Whether the peer has sent the end of its log, and has not been seen in a later epoch.
     pub(super) fn has_stopped(&self) -> bool {
         self.end.is_some_and(|(epoch, _)| epoch == self.epoch)
     }
 
-    pub(super) fn note_epoch(&mut self, epoch: u64) {
+    pub(super) fn note_epoch(&mut self, now: Micros, epoch: u64) {
         self.epoch = self.epoch.max(epoch);
-        self.over = self.over.max(self.epoch.saturating_sub(1));
+        self.note_over(now, self.epoch.saturating_sub(1));
+    }
+
+    /// Notes that the epochs up to and including `epoch` have ended.
+    pub(super) const fn note_over(&mut self, now: Micros, epoch: u64) {
+        if epoch > self.over {
+            (self.over, self.over_at) = (epoch, now);
+        }
     }
 
     /// Updates the peer from its row, and returns whether anything other than the tags changed.
-    fn update(&mut self, row: &PeerRow<'_>) -> bool {
+    fn update(&mut self, now: Micros, row: &PeerRow<'_>) -> bool {
         let before = (self.presence, self.advert, self.over);
         if self.tags != *row.tags {
             self.tags = row.tags.clone();
@@ -113,11 +129,11 @@ impl Peer {
             (Presence::Dead, _) => {}
             (Presence::Live, Some(advert)) => {
                 self.advert = advert;
-                self.note_epoch(advert.epoch);
+                self.note_epoch(now, advert.epoch);
             }
             // An advert is never withdrawn, so a live peer without one has restarted.
             (Presence::Live, None) | (Presence::Left, _) => {
-                self.over = self.over.max(self.advert.epoch);
+                self.note_over(now, self.advert.epoch);
                 self.advert = Advert::default();
             }
         }
@@ -147,7 +163,7 @@ impl Topics {
             let matters = row.advert.is_some() || row.presence != Presence::Live && !row.tags.is_empty();
             if self.peers.contains_key(&row.peer) || (matters && self.peers.len() < PEERS_MAX) {
                 listed.insert(row.peer);
-                changed |= self.peers.entry(row.peer).or_default().update(&row);
+                changed |= self.peers.entry(row.peer).or_default().update(self.now, &row);
             }
         }
         for (_, peer) in self.peers.iter_mut().filter(|(id, _)| !listed.contains(id)) {
@@ -178,7 +194,7 @@ impl Topics {
 
     /// Whether to stop waiting for the response of peer `id` to a request sent at `asked`.
     pub(super) fn is_silent(&self, id: &PeerId, asked: Micros) -> bool {
-        let has_failed = self.peers.get(id).is_none_or(|peer| peer.failures >= 2 || peer.refused);
+        let has_failed = self.peers.get(id).is_none_or(Peer::is_failing);
         match self.clients.get(id) {
             Some(client) if client.epoch.is_some() || !has_failed => {
                 self.now - client.heard.max(asked) > RESPONSE_TIMEOUT
@@ -230,7 +246,9 @@ impl Topics {
             if peer.selected || was_selected || self.questions.waits_for(id) {
                 client.needed = now;
             }
-            if !peer.is_live() || client.epoch.is_some_and(|epoch| epoch < peer.epoch) || now - client.needed > LINGER {
+            // An unanswered stream to the former process would only fail, and that may take seconds.
+            let has_restarted = client.epoch.unwrap_or(client.expected_epoch) < peer.epoch;
+            if !peer.is_live() || has_restarted || now - client.needed > LINGER {
                 close.push(client.stream);
             } else if client.keep != kept && peer.advert.keeps.with(peer.advert.holds).overlaps(kept) {
                 client.keep = kept;
@@ -258,6 +276,7 @@ impl Topics {
             heard: self.now,
             needed: self.now,
             epoch: None,
+            expected_epoch: self.peers.get(&peer).map_or(0, |known| known.epoch),
             offset: (0, 0),
             pinged: true,
             cursor: 0,
@@ -278,7 +297,7 @@ impl Topics {
     pub(super) fn open_loopback(&mut self) {
         let Source { writer, epoch } = self.me;
         let own = Peer { presence: Some(Presence::Live), selected: true, advert: self.advert, ..Peer::default() };
-        self.peers.entry(writer).or_insert(own).note_epoch(epoch);
+        self.peers.entry(writer).or_insert(own).note_epoch(self.now, epoch);
         self.open(writer);
         self.serve(writer);
     }
@@ -316,7 +335,7 @@ impl Topics {
             self.returned = Some(self.now);
         }
         peer.refused = false;
-        peer.note_epoch(epoch);
+        peer.note_epoch(self.now, epoch);
         let acks: Vec<u64> = peer.acks.iter().filter(|(of, _)| *of == epoch).map(|(_, number)| *number).collect();
         acks.into_iter().for_each(|number| self.request(id, Frame::Ack { number }));
         self.send_questions(id);

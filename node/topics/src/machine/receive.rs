@@ -230,7 +230,8 @@ impl Topics {
     fn on_end(&mut self, source: Source, end: u64) {
         let peer = self.peers.entry(source.writer).or_default();
         if source != self.me && peer.end.is_none_or(|(epoch, _)| epoch < source.epoch) {
-            (peer.end, peer.over) = (Some((source.epoch, end)), peer.over.max(source.epoch));
+            peer.end = Some((source.epoch, end));
+            peer.note_over(self.now, source.epoch);
             self.on_peers_changed();
         }
     }

@@ -208,3 +208,30 @@ fn a_writer_that_leaves_at_once_hands_its_first_message_over() {
         );
     }
 }
+
+#[test]
+fn a_copy_that_seems_younger_than_the_writers_own_log_causes_no_gap() {
+    for seed in 0..10 {
+        let mut world = World::new(seed, 2, Config::default());
+        world.delay = 50 * MS;
+        world.listen(1, filters(&["a/x"]));
+        write(&mut world, 1);
+        world.run(S);
+        let written = world.now;
+        world.put(0, draft("a/x", "before", false)).expect("it is written");
+        world.run(S);
+        let logs = world.with(0, |topics, now| {
+            topics.leave(now);
+            topics.pack_logs()
+        });
+        world.kill(0);
+        world.start(0);
+        world.with(0, |topics, now| topics.unpack_log(now, Duration::ZERO, &logs[0])).expect("it is whole");
+        let after = world.put(0, draft("a/x", "after", false)).expect("it is written");
+        // The subscription begins while the last message of the former epoch was in transit to node 1.
+        let since = Duration::from_micros(world.now - written - 5 * MS);
+        let listener = world.listen(0, Subscription { since, ..filters(&["a/x"]) });
+        world.run(10 * S);
+        assert_eq!((world.listeners[listener].messages(), world.listeners[listener].gaps()), (vec![after], vec![]));
+    }
+}
