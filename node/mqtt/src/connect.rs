@@ -29,7 +29,7 @@ use crate::{
 const WRONG_PASSWORD_DELAY: Duration = Duration::from_secs(1);
 /// Longest wait for the other servers to confirm a session.
 const ROLL_WAIT: Duration = Duration::from_secs(2);
-/// Longest wait for the record of a session that its holder has just given to a third node.
+/// Longest wait for the record of a session that has just been given to another node.
 const RECORD_WAIT: Duration = Duration::from_secs(1);
 
 /// A CONNECT packet that is accepted, and not answered yet.
@@ -142,19 +142,22 @@ impl Server {
         if self.has_session(client) {
             return self.moves.fetched.contains_key(client);
         }
-        let (Some(holder), Some(waiting)) = (self.holder_of(topics, client), self.waiting.get_mut(&id)) else {
-            return false;
-        };
-        if waiting.connect.clean_start {
+        let holder = self.holder_of(topics, client);
+        let Some(waiting) = self.waiting.get_mut(&id) else { return false };
+        let is_unclaimed = self.moves.is_unclaimed(client);
+        if waiting.connect.clean_start || (holder.is_none() && !is_unclaimed) {
             return false;
         }
-        if waiting.asked != Some(holder) && topics.keepers().any(|node| node == holder) {
+        if let Some(holder) = holder
+            && waiting.asked != Some(holder)
+            && topics.keepers().any(|node| node == holder)
+        {
             waiting.asked = Some(holder);
             self.fetch(topics, now, client, holder);
             return self.has_session(client);
         }
-        let has_third_node = topics.keepers().any(|node| node != holder && node != topics.me().0);
-        if waiting.asked.is_some() && has_third_node {
+        let has_third_node = topics.keepers().any(|node| Some(node) != holder && node != topics.me().0);
+        if is_unclaimed || (waiting.asked.is_some() && has_third_node) {
             let until = *waiting.missed.get_or_insert(now.at) + RECORD_WAIT;
             if now.at < until {
                 self.set_timeout(until);

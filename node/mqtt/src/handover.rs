@@ -81,10 +81,7 @@ impl Server {
     #[doc(hidden)]
     #[must_use]
     pub fn is_handed_over(&self) -> bool {
-        self.handover.offer.is_none()
-            && self.moves.given.is_empty()
-            && self.moves.fetched.is_empty()
-            && self.leaving.is_empty()
+        self.handover.offer.is_none() && !self.moves.is_busy() && self.leaving.is_empty()
     }
 
     pub(crate) fn end_handover(&mut self, topics: &mut Topics, now: Now) {

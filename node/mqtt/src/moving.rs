@@ -1,7 +1,8 @@
 //! Carries lasting sessions to another node, each as a [parcel].
 //!
 //! The node to which a client connects *fetches* the session: it asks the holder for the parcel, piece by piece. The holder
-//! gives the session up with the first piece. If a later piece fails, the session is lost, and the client is told so by CONNACK.
+//! gives the session up with the first piece, and keeps the parcel until the other node has claimed the client. So a piece can be
+//! asked for again if its stream breaks. If the holder stays out of reach, the session is lost, and the client is told by CONNACK.
 
 use std::{
     collections::BTreeMap,
@@ -23,6 +24,8 @@ use crate::{
 const PIECE_BYTES: [usize; 2] = [32 << 10, 512 << 10];
 /// The wait for a piece. It ends earlier if the holder is found dead; one that is only slow gives the session up in any case.
 const PIECE_WAIT: Duration = Duration::from_secs(10);
+/// Most pieces of one session that are asked for again.
+const RETRIES_MAX: u32 = 3;
 /// A group that comes without its positions begins this long before the request, with what was still on its way to the holder.
 const GROUP_OVERLAP: Duration = Duration::from_secs(1);
 /// No further session is given or fetched while the parcels in that direction have this many bytes.
@@ -32,19 +35,49 @@ const PARCELS_BYTES_MAX: usize = 256 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Moves {
     responder: Option<Handle>,
-    /// The parcels that other nodes are fetching, each with the time at which it is dropped.
-    pub(crate) given: BTreeMap<(PeerId, String), (Bytes, Instant)>,
+    /// The parcels that other nodes are fetching, or have not claimed yet, by their clients.
+    given: BTreeMap<String, Given>,
     pub(crate) fetched: BTreeMap<Arc<str>, Fetch>,
+}
+
+#[derive(Debug)]
+struct Given {
+    /// The node that fetches, and its [`Fetch::id`].
+    fetch: (PeerId, Option<u64>),
+    parcel: Bytes,
+    /// The topic of the client's record, and its claim when the session was given up.
+    record: Topic,
+    claimed: u64,
+    has_will: bool,
+    /// Where the last piece has ended.
+    sent: usize,
+    /// When the parcel is dropped.
+    until: Instant,
 }
 
 #[derive(Debug)]
 pub(crate) struct Fetch {
     from: PeerId,
+    /// The time of day of the first request. A later fetch must not get the same parcel, whose messages may have been delivered.
+    id: u64,
+    retries: u32,
     ask: Handle,
     began: Instant,
     bytes: Vec<u8>,
     /// Whether the will in the client's record is still to be published. The record that says otherwise may be on its way.
     has_will: bool,
+}
+
+impl Moves {
+    /// Whether a session is on its way here, or a piece of one has yet to be asked for.
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.fetched.is_empty() || self.given.values().any(|given| given.sent < given.parcel.len())
+    }
+
+    /// Whether the session of `client` has gone to another node, whose record has yet to come.
+    pub(crate) fn is_unclaimed(&self, client: &str) -> bool {
+        self.given.contains_key(client)
+    }
 }
 
 fn question() -> Topic {
@@ -87,13 +120,15 @@ impl Server {
 
     /// Begins to fetch the session of `client`.
     pub(crate) fn fetch(&mut self, topics: &mut Topics, now: Now, client: &Arc<str>, from: PeerId) {
-        self.ask_piece(topics, now, client, Fetch { from, ask: 0, began: now.at, bytes: Vec::new(), has_will: true });
+        let fetch =
+            Fetch { from, id: now.unix_us, retries: 0, ask: 0, began: now.at, bytes: Vec::new(), has_will: true };
+        self.ask_piece(topics, now, client, fetch);
     }
 
     fn ask_piece(&mut self, topics: &mut Topics, now: Now, client: &Arc<str>, fetch: Fetch) {
         let mut request = Packer::default();
-        // The last field says that this node reads the backlogs of groups.
-        request.bytes(&**client).number(fetch.bytes.len() as u64).number(true);
+        // The flag says that this node reads the backlogs of groups.
+        request.bytes(&**client).number(fetch.bytes.len() as u64).number(true).number(fetch.id);
         match topics.ask(now, (question(), request.finish().into()), PIECE_WAIT, &[(fetch.from, true)]) {
             Ok(ask) => {
                 self.watched.push_back((ask, true));
@@ -105,8 +140,10 @@ impl Server {
 
     /// Answers the requests of other nodes, and takes their answers.
     pub(crate) fn review_moves(&mut self, topics: &mut Topics, now: Now) {
-        self.moves.given.retain(|_, (_, until)| *until > now.at);
-        if let Some(until) = self.moves.given.values().map(|(_, until)| *until).min() {
+        self.moves.given.retain(|_, given| {
+            given.until > now.at && record::claim_of(record::stamp(topics, &given.record)) <= given.claimed
+        });
+        if let Some(until) = self.moves.given.values().map(|given| given.until).min() {
             self.set_timeout(until);
         }
         while let Some(asked) = self.moves.responder.and_then(|responder| topics.poll_question(now, responder)) {
@@ -123,7 +160,12 @@ impl Server {
             let Some(fetch) = self.moves.fetched.remove(&client) else { continue };
             topics.forget_ask(fetch.ask);
             self.watched.push_back((fetch.ask, false));
-            if let Outcome::Answered(piece) = &answer.outcome
+            if answer.outcome == Outcome::Unreachable
+                && fetch.retries < RETRIES_MAX
+                && topics.keepers().any(|node| node == fetch.from)
+            {
+                self.ask_piece(topics, now, &client, Fetch { retries: fetch.retries + 1, ..fetch });
+            } else if let Outcome::Answered(piece) = &answer.outcome
                 && self.take_piece(topics, now, &client, fetch, piece).is_none()
             {
                 self.warn(format!(
@@ -138,21 +180,28 @@ impl Server {
         let mut request = Unpacker::new(&asked.payload, Duration::ZERO);
         let client = request.text()?;
         let offset: usize = request.number()?;
-        let key = (asked.from, client.to_owned());
-        let has_will = offset > 0 || self.sessions.get(client)?.will.is_some();
-        let parcel = if offset == 0 {
-            self.give_up(topics, now, (client, asked.from), request.flag().unwrap_or(false))?
-        } else {
-            self.moves.given.remove(&key)?.0
-        };
-        let end = parcel.len().min(offset.checked_add(PIECE_BYTES[usize::from(offset > 0)])?);
-        let mut piece = Packer::default();
-        piece.number(parcel.len() as u64).bytes(parcel.get(offset..end)?).number(has_will);
-        if end < parcel.len() {
-            let until = now.at + 2 * PIECE_WAIT;
-            self.moves.given.insert(key, (parcel, until));
-            self.set_timeout(until);
+        // Nodes of version 0.2.0 send neither.
+        let reads_backlogs = request.flag().unwrap_or(false);
+        let fetch = (asked.from, request.number());
+        let until = now.at + 2 * PIECE_WAIT;
+        let is_begun = self.moves.given.get(client).is_some_and(|given| given.fetch == fetch);
+        let is_repeated = is_begun && fetch.1.is_some();
+        if offset == 0 && !is_repeated {
+            let has_will = self.sessions.get(client)?.will.is_some();
+            let parcel = self.give_up(topics, now, (client, asked.from), reads_backlogs)?;
+            let record = record::topic(client);
+            let claimed = record::claim_of(record::stamp(topics, &record));
+            let given = Given { fetch, parcel, record, claimed, has_will, sent: 0, until };
+            self.moves.given.insert(client.to_owned(), given);
+        } else if !is_begun {
+            return None;
         }
+        let given = self.moves.given.get_mut(client)?;
+        given.sent = given.parcel.len().min(offset.checked_add(PIECE_BYTES[usize::from(offset > 0)])?);
+        given.until = until;
+        let mut piece = Packer::default();
+        piece.number(given.parcel.len() as u64).bytes(given.parcel.get(offset..given.sent)?).number(given.has_will);
+        self.set_timeout(until);
         Some(piece.finish().into())
     }
 
@@ -164,7 +213,7 @@ impl Server {
         (client, to): (&str, PeerId),
         reads_backlogs: bool,
     ) -> Option<Bytes> {
-        let given: usize = self.moves.given.values().map(|(parcel, _)| parcel.len()).sum();
+        let given: usize = self.moves.given.values().map(|given| given.parcel.len()).sum();
         if self.sessions.get(client)?.expiry_s == 0 || given >= PARCELS_BYTES_MAX {
             return None;
         }

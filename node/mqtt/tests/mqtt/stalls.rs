@@ -106,13 +106,12 @@ fn clients_that_have_waited_go_on_also_if_the_other_node_is_dead() {
     }
 }
 
-#[test]
-fn a_session_that_arrives_late_ends_no_newer_connection() {
-    let mut mesh = Mesh::new(1, 2, Config::default());
+/// A mesh in which node 1 has just given the session of a device to node 0, with one message of `bytes`. The device is off.
+fn with_session_on_its_way(seed: u64, bytes: usize) -> (Mesh, usize) {
+    let mut mesh = Mesh::new(seed, 2, Config::default());
     let (device, writer) = (mesh.plug(1, true, &[("data", QoS::Level1)]), mesh.plug(1, false, &[]));
     mesh.send_to(device, None, true);
-    // The parcel needs several pieces.
-    mesh.publish(writer, "data", &"x".repeat(2 << 20), 1, false);
+    mesh.publish(writer, "data", &"x".repeat(bytes), 1, false);
     mesh.run(S);
     let id = open(&mut mesh);
     let hello = mesh.devices[device].hello.clone();
@@ -121,9 +120,29 @@ fn a_session_that_arrives_late_ends_no_newer_connection() {
     while mesh.serial(1, "d0").is_some() {
         mesh.run(1);
     }
-    mesh.send_to(device, Some(1), true);
-    mesh.run(10 * S);
-    assert_eq!((&mesh.devices[device].resumed[..], mesh.serial(0, "d0")), (&[false; 2][..], None));
+    (mesh, device)
+}
+
+#[test]
+fn a_session_that_arrives_late_ends_no_newer_connection() {
+    for (seed, bytes) in (0..8).zip([1, 40 << 10].into_iter().cycle()) {
+        let (mut mesh, device) = with_session_on_its_way(seed, bytes);
+        mesh.devices[device].hello.clean_start = true;
+        mesh.send_to(device, Some(1), true);
+        mesh.run(10 * S);
+        assert_eq!((&mesh.devices[device].resumed[..], mesh.serial(0, "d0")), (&[false; 2][..], None), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_client_that_returns_while_its_session_is_on_its_way_gets_it_back() {
+    for bytes in [1, 2 << 20] {
+        let (mut mesh, device) = with_session_on_its_way(1, bytes);
+        mesh.send_to(device, Some(1), true);
+        mesh.run(10 * S);
+        let own = &mesh.devices[device];
+        assert_eq!((&own.resumed[..], own.payloads("data").len()), (&[false, true][..], 1), "{bytes}");
+    }
 }
 
 #[test]
