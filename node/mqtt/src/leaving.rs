@@ -1,5 +1,6 @@
-//! A group that has lost its last member on this node. Its seat ends behind the newest message that it has taken, but an older one
-//! of another writer may still be in transit. So the group listens a little longer, and passes on what falls to it.
+//! A group that has lost its last member on this node. Its seat ends behind the newest message that it has divided. But an older
+//! one of another writer may still be in transit, a skipped one may fall to it when another seat shrinks, and another node may
+//! pass it one. So the group listens a little longer, and passes all these on.
 
 use std::{
     sync::Arc,
@@ -20,16 +21,13 @@ const LEAVING_MAX: usize = 64;
 #[derive(Debug)]
 pub(crate) struct Leaving {
     name: Arc<str>,
+    /// What stands for the group in topics.
+    pub(crate) level: String,
     listener: Handle,
     seats: Seats,
     /// Messages for which no heir is known yet.
-    due: Vec<Arc<Message>>,
+    pub(crate) due: Vec<Arc<Message>>,
     since: Instant,
-}
-
-/// Whether a message that is in transit may fall to this node's seat, if that ends now.
-pub(crate) fn may_be_owed(topics: &Topics, now: Now, seats: &Seats) -> bool {
-    seats.has_taken_within(now, LINGER) && topics.keepers().count() > 1
 }
 
 impl Server {
@@ -42,10 +40,10 @@ impl Server {
         listener: Handle,
         mut seats: Seats,
     ) {
-        let lingers = may_be_owed(topics, now, &seats);
         seats.close();
-        let group = Leaving { name: name.into(), listener, seats, due: Vec::new(), since: now.at };
-        if !lingers {
+        let level = record::level(name);
+        let group = Leaving { name: name.into(), level, listener, seats, due: Vec::new(), since: now.at };
+        if topics.keepers().count() <= 1 {
             return self.end_leaving(topics, now, &group);
         }
         if self.leaving.len() >= LEAVING_MAX {
@@ -62,11 +60,10 @@ impl Server {
     pub(crate) fn review_leaving(&mut self, topics: &mut Topics, now: Now) {
         let linger = if self.handover.is_stopping() { LINGER_AT_STOP } else { LINGER };
         for mut group in std::mem::take(&mut self.leaving) {
-            let level = record::level(&group.name);
-            group.due.extend(group.seats.review(topics, now, &shared::prefix_of(&level)));
+            group.due.extend(group.seats.review(topics, now, &shared::prefix_of(&group.level)));
             while let Some(item) = topics.poll_item(now, group.listener) {
                 if let Item::Message(message) = item
-                    && group.seats.takes(topics, now, &message, 0)
+                    && group.seats.takes(topics, now, &message, self.skipped_max())
                 {
                     group.due.push(message);
                 }
@@ -76,7 +73,9 @@ impl Server {
                     rejoined.inherit(topics, &message);
                 }
             }
-            group.due.retain(|message| !passing::pass_to_heir(topics, now, (&level, &group.seats), message, true));
+            group
+                .due
+                .retain(|message| !passing::pass_to_heir(topics, now, (&group.level, &group.seats), message, true));
             if now.at < group.since + linger {
                 self.set_timeout(group.since + linger);
                 self.leaving.push(group);

@@ -9,6 +9,7 @@
 mod abandoned;
 mod access;
 mod acks;
+mod clock;
 mod codec;
 mod connect;
 mod deliver;
@@ -25,6 +26,7 @@ mod record;
 mod requests;
 mod rights;
 mod saved;
+mod seat;
 mod seats;
 mod server;
 mod session;

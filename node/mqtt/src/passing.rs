@@ -59,6 +59,11 @@ impl Server {
 
     /// Passes on `message` of the group with this `level`, whose members here have left.
     pub(crate) fn pass_without_members(&mut self, topics: &mut Topics, now: Now, level: &str, message: &Arc<Message>) {
+        // The last member may be on its way to a node whose seat is not known yet.
+        if let Some(group) = self.leaving.iter_mut().rfind(|group| group.level == level) {
+            group.due.push(Arc::clone(message));
+            return self.set_timeout(now.at);
+        }
         let mut seats = Seats::default();
         seats.review(topics, now, &shared::prefix_of(level));
         if !pass_to_heir(topics, now, (level, &seats), message, true) {

@@ -1,45 +1,38 @@
 //! Which node hands a message to a group of a shared subscription.
 //!
-//! Every node with members gets every message. Its *seat* is a record that says how many members it had at which time. From the
+//! Every node with members gets every message. Its [seat](crate::seat) says how many members it had at which time. From the
 //! seats at the time of a message all nodes compute the same node, by rendezvous hashing. A change thus moves only messages to
 //! or from the node that has changed:
 //!
 //! - A seat grows a little in the future, when the others know of it.
-//! - A seat shrinks in the past, behind the last message taken. The others remember what they have skipped, and take it then.
+//! - A seat shrinks in the past, behind the last message divided. The others remember what they have skipped, and take it then.
+//! - A node that joins has messages from before its seat. It announces a *standby* for that time, and divides nothing until the
+//!   others know of it. A message at a time without seats goes to the standby that was announced first.
 //! - The share of a node that is lost goes to the others. They list these *takeovers* in their records, so that the node leaves
 //!   those messages alone if it was only cut off.
 
 use std::{
+    cmp::Ordering,
     collections::{BTreeMap, VecDeque},
     sync::Arc,
     time::Duration,
 };
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Message, MessageId, Now, Packer, Topics, Unpacker, unstable::Positions};
+use banyan_topics::{Message, MessageId, Now, Topics, unstable::Positions};
 use bytes::Bytes;
 
 use crate::{
+    clock::Clock,
     record::word,
-    succession::{PREDECESSORS_MAX, Predecessor},
-    takeovers::Takeovers,
+    seat::{AWAY, Bid, MEMORY_US, Seat, WEIGHT_MAX},
+    succession::{Predecessor, Predecessors, Succession},
 };
 
-/// The version of the record's format, and its first number.
-const VERSION: u64 = 1;
 /// Time for the other nodes to learn that a seat grows.
 pub(crate) const GROWTH_DELAY: Duration = Duration::from_millis(300);
-/// How long skipped messages are remembered, in microseconds. It covers the time to notice that a node is lost.
-const MEMORY_US: u64 = 10_000_000;
 /// Time for all nodes behind a cut to come back, after the first.
 const REUNION: Duration = Duration::from_secs(5);
-/// A stamp that is further from this node's clock than this many microseconds is not believed.
-const SKEW_US_MAX: u64 = 1_000_000;
-/// Changes that a record lists, and that are remembered of each seat.
-const CHANGES_MAX: [usize; 2] = [8, 64];
-/// The weight of a node whose members are all away. Each connected member adds 1; a node without members has 0.
-const AWAY: u32 = 1;
-const WEIGHT_MAX: u32 = 256;
 
 /// The seats of one group. Times are those of day, in microseconds.
 #[derive(Debug, Default)]
@@ -48,7 +41,9 @@ pub(crate) struct Seats {
     others: BTreeMap<PeerId, Seat>,
     /// From when on this node gets the group's messages.
     listens_from: u64,
-    /// The time of the newest message that this node has taken.
+    /// When the other nodes know of this node's last standby, and this node of all earlier ones.
+    waits_until: u64,
+    /// The time of the newest message that this node has taken or skipped.
     newest: u64,
     /// The recent messages that have fallen to other nodes, with their times. The logs have their contents.
     skipped: VecDeque<(u64, MessageId)>,
@@ -56,49 +51,44 @@ pub(crate) struct Seats {
     has_changed: bool,
     /// Whether this node takes only the messages within its seat, and none for which no node has one.
     is_closed: bool,
-    /// The nodes whose unread messages this one takes, oldest first.
-    predecessors: Vec<Predecessor>,
+    /// The nodes whose unread messages this one takes.
+    predecessors: Predecessors,
     /// Once this node has a successor: the positions from which that one reads on.
     ceded: Option<Positions>,
 }
 
-#[derive(Debug, Default)]
-struct Seat {
-    /// The node's weight from each time on.
-    weights: BTreeMap<u64, u32>,
-    /// The record that was read last.
-    record: Option<MessageId>,
-    /// When the node was lost.
-    lost: Option<u64>,
-    /// Whether the node had connected members when it was lost.
-    was_serving: bool,
-    takeovers: Takeovers,
-    /// Whether the node takes the messages that are passed to it. One of version 0.2.0 does not.
-    takes_passes: bool,
-}
-
 impl Seats {
-    /// The seats of a group that gets the messages of the time `since` too.
-    pub(crate) fn new(now: Now, since: Duration) -> Self {
-        let since_us = u64::try_from(since.as_micros()).unwrap_or(u64::MAX);
-        Self { listens_from: now.unix_us.saturating_sub(since_us), ..Self::default() }
+    /// The seats of the group whose records begin with `prefix`. This node gets the messages from the time `listens_from` on.
+    pub(crate) fn new(topics: &Topics, now: Now, prefix: &str, listens_from: u64) -> Self {
+        let mut seats = Self { listens_from, ..Self::default() };
+        // A former seat of this node counts like that of another.
+        let me = topics.me().0;
+        if let Some(record) = topics.values_below(prefix).find(|record| record.id().writer == me && is_final(record)) {
+            seats.others.entry(me).or_default().read(record.payload(), Clock::of(topics, now, record));
+        }
+        seats
     }
 
     /// Sets the number of this node's members that take messages; `None` if it has no members.
-    pub(crate) fn set_own(&mut self, now: Now, connected: Option<usize>) {
+    pub(crate) fn set_own(&mut self, topics: &Topics, now: Now, connected: Option<usize>) {
         let weight = connected.map_or(0, |count| (AWAY as usize + count).min(WEIGHT_MAX as usize) as u32);
-        if weight == self.own.last() {
-            return;
+        let known_by = now.unix_us + GROWTH_DELAY.as_micros() as u64;
+        if weight > 0 && self.own.stand_by(now, self.listens_from) {
+            self.has_changed = true;
+            // Another node may announce a standby at the same moment.
+            if !topics.is_informed() || topics.keepers().count() > 1 {
+                self.waits_until = known_by;
+            }
         }
-        if weight > self.own.last() {
-            let from = now.unix_us + if self.is_alone() { 0 } else { GROWTH_DELAY.as_micros() as u64 };
-            self.own.weights.insert(from.max(self.own.changed()), weight);
-        } else {
-            self.own.shrink(self.shrinks_from(now, weight), weight);
+        match weight.cmp(&self.own.last()) {
+            Ordering::Equal => return,
+            Ordering::Greater if self.is_alone() => self.own.grow(now.unix_us.max(self.waits_until), weight),
+            Ordering::Greater => self.own.grow(known_by, weight),
+            Ordering::Less => self.own.shrink(self.shrinks_from(now, weight), weight),
         }
-        self.own.trim();
         if weight == 0 {
             self.own.takeovers.close(|_| true);
+            self.listens_from = now.unix_us;
         }
         self.has_changed = true;
     }
@@ -112,30 +102,22 @@ impl Seats {
     fn shrinks_from(&self, now: Now, weight: u32) -> u64 {
         // The members that stay take the messages that wait here.
         let earliest = now.unix_us.saturating_sub(if weight > AWAY { 0 } else { MEMORY_US / 2 });
-        let first = self.own.weights.first_key_value().map_or(0, |(from, _)| *from);
-        earliest.max(first).max(self.newest.saturating_add(1))
+        earliest.max(self.listens_from).max(self.newest.saturating_add(1))
     }
 
-    /// Leaves what is unread at `positions` to a successor. Returns this node as its predecessor, and the earlier ones.
-    pub(crate) fn cede(&mut self, me: PeerId, now: Now, positions: Positions) -> (Predecessor, Vec<Predecessor>) {
+    /// Leaves what is unread at `positions` to a successor.
+    pub(crate) fn cede(&mut self, me: PeerId, now: Now, positions: Positions) -> Succession {
         self.ceded = Some(positions.clone());
-        (Predecessor { node: me, until: self.shrinks_from(now, 0), positions }, self.predecessors.clone())
+        let (mut seat, until) = (self.own.clone(), self.shrinks_from(now, 0));
+        seat.shrink(until, 0);
+        Succession::new(Predecessor::new(me, seat, positions), until, self.predecessors.clone())
     }
 
-    /// Takes the unread messages of `predecessors` from now on. Returns the skipped ones among them.
-    pub(crate) fn succeed(
-        &mut self,
-        topics: &Topics,
-        predecessors: impl Iterator<Item = Predecessor>,
-    ) -> Vec<Arc<Message>> {
-        self.predecessors.extend(predecessors);
-        self.predecessors.drain(..self.predecessors.len().saturating_sub(PREDECESSORS_MAX));
+    /// Takes the unread messages of the nodes in `succession` from now on. Returns the skipped ones among them.
+    pub(crate) fn succeed(&mut self, topics: &Topics, succession: Succession) -> Vec<Arc<Message>> {
+        self.listens_from = self.listens_from.min(succession.until);
+        self.predecessors.add(succession);
         self.take_skipped(topics)
-    }
-
-    /// Whether this node has taken a message that is younger than `age`.
-    pub(crate) fn has_taken_within(&self, now: Now, age: Duration) -> bool {
-        u128::from(now.unix_us.saturating_sub(self.newest)) < age.as_micros()
     }
 
     pub(crate) const fn close(&mut self) {
@@ -143,18 +125,15 @@ impl Seats {
     }
 
     /// This node's record, if it has changed.
-    pub(crate) fn poll_record(&mut self) -> Option<Bytes> {
+    pub(crate) fn poll_record(&mut self, me: PeerId) -> Option<Bytes> {
         if !std::mem::take(&mut self.has_changed) {
             return None;
         }
-        let mut record = Packer::default();
-        record.number(VERSION);
-        // Always the same number of pairs, behind which a node of version 0.2.0 stops reading.
-        for (from, weight) in self.own.weights.iter().rev().cycle().take(CHANGES_MAX[0]) {
-            record.number(*from).number(*weight);
-        }
-        self.own.takeovers.pack(&mut record);
-        Some(record.finish().into())
+        let record = match self.others.get(&me) {
+            Some(former) => self.own.after(former).pack(),
+            None => self.own.pack(),
+        };
+        Some(record.into())
     }
 
     /// The other node to which `message` is passed. Without `must_leave` that is one with connected members.
@@ -168,13 +147,24 @@ impl Seats {
         self.own.weight_at(now.unix_us) < self.own.last()
     }
 
-    /// How long no message should be divided, because a cut is healing. Its messages may come before the records that say
-    /// what the other side has taken.
-    pub(crate) fn pause(&self, topics: &Topics) -> Option<Duration> {
-        if !self.others.values().any(Seat::is_missed) {
-            return None;
+    /// How long no message should be divided, because records may be on their way.
+    pub(crate) fn pause(&self, topics: &Topics, now: Now) -> Option<Duration> {
+        // A clock that is set back must not stop the group.
+        let mut pause = Duration::from_micros(self.waits_until.saturating_sub(now.unix_us));
+        if pause > GROWTH_DELAY {
+            pause = Duration::ZERO;
         }
-        REUNION.checked_sub(topics.since_return()?).filter(|left| !left.is_zero())
+        // The seat of a node whose stream was broken may have grown meanwhile.
+        if topics.is_reopening() {
+            pause = pause.max(GROWTH_DELAY);
+        }
+        // The messages from behind a cut may come before the records that say what the other side has taken.
+        if self.others.values().any(Seat::is_missed)
+            && let Some(since) = topics.since_return()
+        {
+            pause = pause.max(REUNION.saturating_sub(since));
+        }
+        if pause.is_zero() { None } else { Some(pause) }
     }
 
     /// Reads the records below `prefix`. Returns the skipped messages that fall to this node now.
@@ -183,9 +173,7 @@ impl Seats {
         for record in topics.values_below(prefix).filter(|record| !record.payload().is_empty()) {
             let id = record.id();
             let is_running = topics.is_running(id.writer, id.epoch);
-            // The record of a node without members is final, and holds although that node has stopped.
-            let is_final = record.draft().expiry_s.is_some();
-            if id.writer == topics.me().0 || !(is_running || is_final) {
+            if id.writer == topics.me().0 || !(is_running || is_final(record)) {
                 continue;
             }
             let seat = self.others.entry(id.writer).or_default();
@@ -195,7 +183,7 @@ impl Seats {
             // A node that was cut off is back when its present record has come.
             let is_back = seat.lost.is_some() && is_running && topics.has_values_of(id.writer);
             if seat.record.replace(id) != Some(id) || is_back {
-                seat.read(record, time_of(topics, now, record));
+                seat.read(record.payload(), Clock::of(topics, now, record));
                 has_changed = true;
             }
         }
@@ -212,12 +200,6 @@ impl Seats {
         let lost: Vec<u64> =
             self.others.iter().filter(|(_, seat)| seat.lost.is_some()).map(|(node, _)| word(node)).collect();
         self.has_changed |= self.own.takeovers.close(|node| !lost.contains(&node));
-        // At once, and not when a member has room: a node that joins meanwhile would take the messages of the gap too.
-        if self.own.last() > 0
-            && let Some(vacant) = self.vacant_since()
-        {
-            self.has_changed |= self.own.begin_at(vacant.max(self.listens_from));
-        }
         self.take_skipped(topics)
     }
 
@@ -233,53 +215,51 @@ impl Seats {
         taken
     }
 
-    /// When the last seat of another node has ended; `None` if one lasts, or there was none.
-    fn vacant_since(&self) -> Option<u64> {
-        let mut vacant = None;
-        for seat in self.others.values() {
-            let (end, _) = seat.weights.iter().rev().take_while(|(_, weight)| **weight == 0).last()?;
-            vacant = vacant.max(Some(*end));
-        }
-        vacant
-    }
-
     /// Whether `message` falls to this node. If not, it is remembered, with at most `skipped_max` others.
     pub(crate) fn takes(&mut self, topics: &Topics, now: Now, message: &Message, skipped_max: usize) -> bool {
         while self.skipped.front().is_some_and(|(time, _)| now.unix_us.saturating_sub(*time) > MEMORY_US) {
             self.skipped.pop_front();
         }
-        self.takes_at(topics.me().0, message, time_of(topics, now, message), skipped_max)
+        self.takes_at(topics.me().0, message, Clock::of(topics, now, message).time, skipped_max)
     }
 
     fn takes_at(&mut self, me: PeerId, message: &Message, time: u64, skipped_max: usize) -> bool {
         if self.ceded.as_ref().is_some_and(|positions| positions.leaves(message.id())) {
             return false;
         }
-        let mut own = self.own.bid(&me, message, time);
-        for former in &self.predecessors {
-            if former.leaves(message.id(), time)
-                && let Some(seat) = self.others.get(&former.node)
-            {
-                own = own.max(seat.bid(&former.node, message, time));
-            }
-        }
+        self.newest = self.newest.max(time);
+        let own = self.own.bid(&me, message, time).max(self.predecessors.bid(message, time));
         let is_outbid = self.others.iter().any(|(node, seat)| seat.bid(node, message, time) > own);
-        let is_taken = (own.is_some() || !self.is_closed) && !is_outbid && !self.is_taken_over(me, message, time);
-        if is_taken {
-            self.newest = self.newest.max(time);
-            if own.is_none() {
-                self.has_changed |= self.own.begin_at(time);
-            }
-            for (node, seat) in &self.others {
-                if seat.is_missed() && seat.lost <= Some(time) {
-                    self.has_changed |= self.own.takeovers.add(word(node), message.id());
-                }
-            }
-        } else {
+        let is_claimed = own.is_some() || self.takes_unclaimed(me, time);
+        if !is_claimed || is_outbid || self.is_taken_over(me, message, time) {
             self.skipped.push_back((time, message.id()));
             self.skipped.drain(..self.skipped.len().saturating_sub(skipped_max));
+            return false;
         }
-        is_taken
+        // A node of version 0.2.0 that joins later reads only the weights.
+        if matches!(own, Some(Bid::Standby { .. })) && self.others.values().all(|seat| seat.has_ended_by(time)) {
+            self.has_changed |= self.own.begin_at(time);
+        }
+        for (node, seat) in &self.others {
+            if seat.is_missed() && seat.lost <= Some(time) {
+                self.has_changed |= self.own.takeovers.add(word(node), message.id());
+            }
+        }
+        true
+    }
+
+    /// Whether this node takes a message that was written at `time`, if no node bids for it.
+    fn takes_unclaimed(&self, me: PeerId, time: u64) -> bool {
+        if self.is_closed {
+            return false;
+        }
+        // A node whose last member leaves passes its queue on.
+        if self.own.last() == 0 {
+            return true;
+        }
+        // If the writer's clock is slow, a message seems older than the standbys. It goes where a younger one would.
+        let own = self.own.standby_near(&me, time);
+        self.others.iter().all(|(node, seat)| seat.standby_near(node, time) <= own)
     }
 
     /// Whether `message` has fallen to another node while that one had lost this node, and all others with a higher bid.
@@ -295,101 +275,7 @@ impl Seats {
     }
 }
 
-impl Seat {
-    fn last(&self) -> u32 {
-        self.weight_at(u64::MAX)
-    }
-
-    /// The time of the last change.
-    fn changed(&self) -> u64 {
-        self.weights.last_key_value().map_or(0, |(from, _)| *from)
-    }
-
-    fn weight_at(&self, time: u64) -> u32 {
-        self.weights.range(..=time).next_back().map_or(0, |(_, weight)| *weight)
-    }
-
-    /// Limits the weight to `most` from the time `from` on.
-    fn shrink(&mut self, from: u64, most: u32) {
-        self.weights.insert(from, self.weight_at(from));
-        for (_, weight) in self.weights.range_mut(from..) {
-            *weight = most.min(*weight);
-        }
-    }
-
-    /// Extends the seat back to `time`, at which no node had one. Returns whether that is a change.
-    fn begin_at(&mut self, time: u64) -> bool {
-        let Some((&first, &weight)) = self.weights.first_key_value() else { return false };
-        if time >= first {
-            return false;
-        }
-        if weight == AWAY {
-            self.weights.remove(&first);
-        }
-        self.weights.insert(time, AWAY);
-        true
-    }
-
-    /// Whether the node had members when it was lost.
-    fn is_missed(&self) -> bool {
-        self.lost.is_some_and(|lost| self.weight_at(lost.saturating_sub(1)) > 0)
-    }
-
-    fn lose(&mut self, now: Now) {
-        self.lost = Some(now.unix_us);
-        self.was_serving = self.last() > AWAY;
-        self.shrink(now.unix_us, 0);
-    }
-
-    fn trim(&mut self) {
-        while self.weights.len() > CHANGES_MAX[1] {
-            self.weights.pop_first();
-        }
-    }
-
-    /// Takes the changes from a record that was written at `time` of this node's clock.
-    fn read(&mut self, record: &Message, time: u64) {
-        let mut input = Unpacker::new(record.payload(), Duration::ZERO);
-        let is_known = input.number() == Some(VERSION);
-        let change = || {
-            let from = input.number::<u64>()?.saturating_add(time).saturating_sub(record.unix_us());
-            Some((from, input.number::<u32>()?.min(WEIGHT_MAX)))
-        };
-        let mut changes: BTreeMap<_, _> = std::iter::from_fn(change).take(CHANGES_MAX[0]).collect();
-        if is_known && let Some((&first, _)) = changes.first_key_value() {
-            self.weights.retain(|from, _| *from < first);
-            self.weights.append(&mut changes);
-            self.trim();
-        }
-        self.lost = None;
-        let takeovers = Takeovers::unpack(&mut input);
-        self.takes_passes = is_known && takeovers.is_some();
-        self.takeovers = takeovers.unwrap_or_default();
-    }
-
-    /// The claim of `node` to a message; the greatest wins. Connected members come before those that are away.
-    fn bid(&self, node: &PeerId, message: &Message, time: u64) -> Option<(bool, u64)> {
-        // A lost node may have delivered its last messages or not. Only QoS 1 may come twice.
-        let is_open = message.draft().qos == 1
-            && self.was_serving
-            && self.lost.is_some_and(|lost| lost.saturating_sub(time) < MEMORY_US);
-        let weight = Some(self.weight_at(time)).filter(|weight| *weight > 0 && !is_open)?;
-        let seed = mix(mix(word(node)) ^ mix(word(&message.id().writer) ^ message.id().number));
-        let draws = (0..(weight - AWAY).max(1)).map(|member| mix(seed.wrapping_add(member.into())));
-        Some((weight > AWAY, draws.max()?))
-    }
-}
-
-/// When `message` was written. Its stamp is the same on all nodes, but useless if clocks disagree or the message is a will.
-fn time_of(topics: &Topics, now: Now, message: &Message) -> u64 {
-    let estimate = now.unix_us.saturating_sub(topics.age(message).as_micros() as u64);
-    if estimate.abs_diff(message.unix_us()) <= SKEW_US_MAX { message.unix_us() } else { estimate }
-}
-
-/// One step of SplitMix64.
-const fn mix(word: u64) -> u64 {
-    let word = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let word = (word ^ word >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let word = (word ^ word >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    word ^ word >> 31
+/// Whether `record` is that of a node without members. Such a record holds although its node has stopped.
+fn is_final(record: &Message) -> bool {
+    record.draft().expiry_s.is_some()
 }

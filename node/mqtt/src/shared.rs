@@ -14,7 +14,7 @@ use banyan_gossip::PeerId;
 use banyan_topics::{Draft, Filter, Handle, Item, Message, Now, RECORDS, Topic, TopicError, Topics};
 
 use crate::{
-    Server, leaving, passing, record,
+    Server, passing, record,
     seats::{GROWTH_DELAY, Seats},
     session::{Delivery, Session, Subscription},
     succession::Succession,
@@ -110,55 +110,34 @@ impl Server {
         since: Duration,
         succession: Option<Succession>,
     ) -> Result<(), TopicError> {
+        // The whole name is checked too, which bounds the name of the group.
+        let filter = Filter::new(name).and_then(|_| Filter::new(split(name).unwrap_or_default()))?;
+        let asked = banyan_topics::Subscription {
+            since,
+            values: false,
+            synced: false,
+            reliable: true,
+            ..banyan_topics::Subscription::new(vec![filter])
+        };
         if let Some(group) = self.groups.get(name) {
-            if let Some(succession) = &succession {
-                topics.merge_positions(now, group.listener, &succession.last.positions);
+            if let Some(succession) = &succession
+                && topics.subscribe_at(now, group.listener, &asked, succession.positions()).is_err()
+            {
+                topics.set_broken(group.listener);
             }
         } else {
-            // The whole name is checked too, which bounds the name of the group.
-            let filter = Filter::new(name).and_then(|_| Filter::new(split(name).unwrap_or_default()))?;
-            let level = record::level(name);
-            // What is older than this node's last seat in the group has been served.
-            let former = own_record(topics, &prefix_of(&level)).and_then(|topic| topics.value(&topic));
-            let since = former.map_or(since, |record| since.min(topics.age(record)));
-            let asked = banyan_topics::Subscription {
-                since,
-                values: false,
-                synced: false,
-                reliable: true,
-                ..banyan_topics::Subscription::new(vec![filter])
-            };
-            let listener = topics.add_listener();
-            let subscribed = match &succession {
-                Some(succession) => topics.subscribe_at(now, listener, asked, &succession.last.positions),
-                None => topics.subscribe(now, listener, asked),
-            };
-            subscribed.inspect_err(|_| topics.remove_listener(now, listener))?;
-            self.watched.push_back((listener, true));
-            let group = Group {
-                listener,
-                prefix: prefix_of(&level),
-                level,
-                filter: split(name).unwrap_or_default().into(),
-                members: BTreeSet::new(),
-                seats: Seats::new(now, since),
-                last: "".into(),
-                due: VecDeque::new(),
-                inherited: topics.add_listener(),
-                stuck: None,
-                next_pass: now.at,
-                ending: None,
-            };
+            let group = Group::new(topics, now, name, asked, succession.as_ref())?;
+            self.watched.push_back((group.listener, true));
             self.groups.insert(name.into(), group);
         }
         if let Some((group, session)) = self.groups.get_mut(name).zip(self.sessions.get_mut(client)) {
             group.members.insert(Arc::clone(client));
             session.shared.insert(name.into(), subscription);
-            if let Some(Succession { last, earlier, has_lost }) = succession {
-                group.due.extend(group.seats.succeed(topics, earlier.into_iter().chain([last])));
-                if has_lost {
+            if let Some(succession) = succession {
+                if succession.has_lost {
                     topics.set_broken(group.listener);
                 }
+                group.due.extend(group.seats.succeed(topics, succession));
             }
         }
         self.count_members(topics, now, name);
@@ -227,6 +206,7 @@ impl Server {
     }
 
     fn count_members(&mut self, topics: &mut Topics, now: Now, name: &str) {
+        let skipped_max = self.skipped_max();
         let Some(group) = self.groups.get_mut(name) else { return };
         let members = group.members.iter().filter_map(|client| self.sessions.get(client));
         topics.set_scopes(group.listener, members.clone().map(|session| session.rights.read_scope()).collect());
@@ -241,7 +221,7 @@ impl Server {
             && let Some(mut group) = self.groups.remove(name)
         {
             let mut dropped = 0;
-            while let Some(message) = group.next(topics, now, 0) {
+            while let Some(message) = group.next(topics, now, skipped_max) {
                 if !group.pass(topics, now, &message, true) && message.draft().qos > 0 {
                     dropped += 1;
                 }
@@ -257,13 +237,14 @@ impl Server {
     /// node, a group that has other members here is left alone. Otherwise its first member takes all.
     pub(crate) fn take_backlogs(&mut self, topics: &mut Topics, now: Now, client: &str, to: PeerId) -> Backlogs {
         let is_restart = to == topics.me().0;
+        let skipped_max = self.skipped_max();
         let mut backlogs = Backlogs::new();
         for name in self.sessions.get(client).iter().flat_map(|session| session.shared.keys()) {
             if let Some(group) = self.groups.get_mut(name)
                 && group.members.first().is_some_and(|first| **first == *client)
                 && (is_restart || group.members.len() == 1)
             {
-                backlogs.insert(Arc::clone(name), group.take_backlog(topics, now, to));
+                backlogs.insert(Arc::clone(name), group.take_backlog(topics, now, to, skipped_max));
             }
         }
         backlogs
@@ -291,9 +272,14 @@ impl Server {
         }
     }
 
+    /// The skipped messages that one group may remember.
+    pub(crate) fn skipped_max(&self) -> usize {
+        SKIPPED_MAX / self.groups.len().max(1)
+    }
+
     /// Hands the messages of the group `name` to its members, as far as they have room.
     pub(crate) fn share_out(&mut self, topics: &mut Topics, now: Now, name: &Arc<str>) {
-        let skipped_max = SKIPPED_MAX / self.groups.len().max(1);
+        let skipped_max = self.skipped_max();
         if self.groups.get_mut(name).is_some_and(|group| group.notice_loss(topics)) {
             self.warn(format!(
                 "the members of {name:?} have lost messages of QoS 1 or 2; their sessions end when the others are delivered"
@@ -302,7 +288,7 @@ impl Server {
         let Some(group) = self.groups.get_mut(name) else { return };
         group.due.extend(group.seats.review(topics, now, &group.prefix));
         let mut passed = 0;
-        let pause = group.seats.pause(topics);
+        let pause = group.seats.pause(topics, now);
         let mut again = pause.map(|left| now.at + left);
         while topics.is_informed()
             && pause.is_none()
@@ -381,6 +367,45 @@ fn has_room(member: &Session) -> bool {
 }
 
 impl Group {
+    /// A group without members, which subscribes to `asked`. It goes on at the positions of `succession`, if there is one.
+    fn new(
+        topics: &mut Topics,
+        now: Now,
+        name: &str,
+        mut asked: banyan_topics::Subscription,
+        succession: Option<&Succession>,
+    ) -> Result<Self, TopicError> {
+        let level = record::level(name);
+        let prefix = prefix_of(&level);
+        // What is older than this node's last seat in the group has been served.
+        if let Some(former) = own_record(topics, &prefix).and_then(|topic| topics.value(&topic)) {
+            asked.since = asked.since.min(topics.age(former));
+        }
+        let listener = topics.add_listener();
+        let (listens_from, subscribed) = match succession {
+            Some(succession) => (succession.until, topics.subscribe_at(now, listener, &asked, succession.positions())),
+            None => {
+                let since_us = u64::try_from(asked.since.as_micros()).unwrap_or(u64::MAX);
+                (now.unix_us.saturating_sub(since_us), topics.subscribe(now, listener, asked).map(drop))
+            }
+        };
+        subscribed.inspect_err(|_| topics.remove_listener(now, listener))?;
+        Ok(Self {
+            listener,
+            seats: Seats::new(topics, now, &prefix, listens_from),
+            prefix,
+            level,
+            filter: split(name).unwrap_or_default().into(),
+            members: BTreeSet::new(),
+            last: "".into(),
+            due: VecDeque::new(),
+            inherited: topics.add_listener(),
+            stuck: None,
+            next_pass: now.at,
+            ending: None,
+        })
+    }
+
     fn connected(&self, sessions: &BTreeMap<Arc<str>, Session>) -> usize {
         self.members.iter().filter_map(|client| sessions.get(client)?.connection).count()
     }
@@ -398,8 +423,8 @@ impl Group {
         // Members without any right, such as those of a removed user, must not draw the messages of another node's members.
         let mut members = self.members.iter().filter_map(|client| sessions.get(client));
         let has_seat = members.any(|member| self.seats.is_alone() || member.rights.may_read_some(&self.filter));
-        self.seats.set_own(now, has_seat.then_some(taking));
-        if let Some(record) = self.seats.poll_record()
+        self.seats.set_own(topics, now, has_seat.then_some(taking));
+        if let Some(record) = self.seats.poll_record(topics.me().0)
             && has_failover
             && let Some(topic) = own_record(topics, &self.prefix)
         {
@@ -439,18 +464,15 @@ impl Group {
     }
 
     /// Empties the group's queues, and leaves what it has not read to the node `to`.
-    fn take_backlog(&mut self, topics: &mut Topics, now: Now, to: PeerId) -> Backlog {
+    fn take_backlog(&mut self, topics: &mut Topics, now: Now, to: PeerId, skipped_max: usize) -> Backlog {
         let me = topics.me().0;
         topics.release_listener(self.listener);
         self.due.extend(self.seats.review(topics, now, &self.prefix));
-        let messages = std::iter::from_fn(|| self.next(topics, now, 0)).collect();
+        let messages = std::iter::from_fn(|| self.next(topics, now, skipped_max)).collect();
         self.notice_loss(topics);
-        let reads_on = to != me && leaving::may_be_owed(topics, now, &self.seats);
-        let succession = topics.positions(self.listener, to, reads_on).map(|positions| {
-            let (last, earlier) = self.seats.cede(me, now, positions);
-            Succession { last, earlier, has_lost: self.ending.is_some() }
-        });
-        Backlog { messages, succession }
+        let mut succession = self.seats.cede(me, now, topics.positions(self.listener, to));
+        succession.has_lost = self.ending.is_some();
+        Backlog { messages, succession: Some(succession) }
     }
 
     fn choose(&self, sessions: &BTreeMap<Arc<str>, Session>, message: &Message) -> Choice {

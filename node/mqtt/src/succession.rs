@@ -1,75 +1,125 @@
 //! A group goes on where it has stopped reading, when its last member on a node moves or the node restarts.
 //!
 //! The member's parcel has the group's positions in the writers' logs. The next node reads on from there, and takes the unread
-//! messages that fall to the former node's [seat](crate::seats).
+//! messages that fall to the former node's [seat](crate::seat), or to the seat of a node that the former one has succeeded.
 
 use std::time::Duration;
 
 use banyan_gossip::PeerId;
-use banyan_topics::{MessageId, Now, Packer, Topics, Unpacker, unstable::Positions};
+use banyan_topics::{Message, Now, Packer, Topics, Unpacker, unstable::Positions};
+
+use crate::{
+    clock::Clock,
+    seat::{Bid, Seat},
+};
 
 /// Most former seats that a group remembers; the oldest is forgotten first.
-pub(crate) const PREDECESSORS_MAX: usize = 16;
+const PREDECESSORS_MAX: usize = 16;
 
 /// A node that has given its seat up before it had read all messages of that time.
 #[derive(Debug, Clone)]
 pub(crate) struct Predecessor {
-    pub(crate) node: PeerId,
-    /// The end of its seat, as a time of day in microseconds.
-    pub(crate) until: u64,
-    pub(crate) positions: Positions,
+    node: PeerId,
+    seat: Seat,
+    positions: Positions,
+    /// The number of nodes between that node and this one.
+    hops: usize,
 }
+
+/// The predecessors of one node. Each comes behind its own predecessors.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Predecessors(Vec<Predecessor>);
 
 /// What a group takes along besides its messages.
 #[derive(Debug)]
 pub(crate) struct Succession {
     /// The node that the group leaves.
-    pub(crate) last: Predecessor,
-    /// The predecessors of that node, oldest first.
-    pub(crate) earlier: Vec<Predecessor>,
+    last: Predecessor,
+    /// The end of that node's seat, as a time of day in microseconds.
+    pub(crate) until: u64,
+    /// The predecessors of that node.
+    earlier: Predecessors,
     /// Whether the group has lost messages, and its members have not been told.
     pub(crate) has_lost: bool,
 }
 
-impl Predecessor {
-    /// Whether its bid for the message `id`, which was written at `time`, counts for its successor.
-    pub(crate) fn leaves(&self, id: MessageId, time: u64) -> bool {
-        time < self.until && self.positions.leaves(id)
+impl Predecessors {
+    /// Adds the nodes of `succession`.
+    pub(crate) fn add(&mut self, succession: Succession) {
+        for earlier in succession.earlier.0 {
+            self.0.push(Predecessor { hops: earlier.hops.saturating_add(1), ..earlier });
+        }
+        self.0.push(succession.last);
+        self.0.drain(..self.0.len().saturating_sub(PREDECESSORS_MAX));
     }
 
-    fn pack(&self, topics: &Topics, now: Now, out: &mut Packer) {
-        out.bytes(self.node.key_bytes()).number(now.unix_us.saturating_sub(self.until));
+    /// The best bid among the nodes that have left `message`, which was written at `time`, to this node.
+    pub(crate) fn bid(&self, message: &Message, time: u64) -> Option<Bid> {
+        let mut best = None;
+        let mut hops_max = usize::MAX;
+        for former in self.0.iter().rev() {
+            if former.hops > hops_max {
+                continue;
+            }
+            if former.positions.leaves(message.id()) {
+                hops_max = usize::MAX;
+                best = best.max(former.seat.bid(&former.node, message, time));
+            } else {
+                // A node that has read the message has also divided it for its own predecessors.
+                hops_max = former.hops;
+            }
+        }
+        best
+    }
+}
+
+impl Predecessor {
+    pub(crate) const fn new(node: PeerId, seat: Seat, positions: Positions) -> Self {
+        Self { node, seat, positions, hops: 0 }
+    }
+
+    fn pack(&self, topics: &Topics, out: &mut Packer) {
+        out.bytes(self.node.key_bytes()).bytes(self.seat.pack()).number(self.hops as u64);
         topics.pack_positions(&self.positions, out);
     }
 
-    fn unpack(topics: &Topics, now: Now, age: Duration, input: &mut Unpacker<'_>) -> Option<Self> {
-        let packed_us = now.unix_us.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
-        Some(Self {
-            node: PeerId::from_key_bytes(input.bytes()?.try_into().ok()?),
-            until: packed_us.saturating_sub(input.number()?),
-            positions: topics.unpack_positions(age, input)?,
-        })
+    fn unpack(topics: &Topics, clock: Clock, age: Duration, input: &mut Unpacker<'_>) -> Option<Self> {
+        let node = PeerId::from_key_bytes(input.bytes()?.try_into().ok()?);
+        let mut seat = Seat::default();
+        seat.read(input.bytes()?, clock);
+        Some(Self { node, seat, hops: input.number()?, positions: topics.unpack_positions(age, input)? })
     }
 }
 
 impl Succession {
+    pub(crate) const fn new(last: Predecessor, until: u64, earlier: Predecessors) -> Self {
+        Self { last, until, earlier, has_lost: false }
+    }
+
+    /// Where the group goes on.
+    pub(crate) const fn positions(&self) -> &Positions {
+        &self.last.positions
+    }
+
     pub(crate) fn pack(&self, topics: &Topics, now: Now, out: &mut Packer) {
-        self.last.pack(topics, now, out);
-        out.number(self.has_lost).number(self.earlier.len() as u64);
-        for predecessor in &self.earlier {
-            predecessor.pack(topics, now, out);
+        out.number(now.unix_us).number(self.until).number(self.has_lost);
+        self.last.pack(topics, out);
+        out.number(self.earlier.0.len() as u64);
+        for predecessor in &self.earlier.0 {
+            predecessor.pack(topics, out);
         }
     }
 
     /// Reads what [`Succession::pack`] has written `age` ago.
     pub(crate) fn unpack(topics: &Topics, now: Now, age: Duration, input: &mut Unpacker<'_>) -> Option<Self> {
-        let last = Predecessor::unpack(topics, now, age, input)?;
-        let has_lost = input.flag()?;
+        let clock = Clock::new(now, input.number()?, age);
+        let (until, has_lost) = (clock.local(input.number()?), input.flag()?);
+        let last = Predecessor::unpack(topics, clock, age, input)?;
         let count: usize = input.number()?;
         if count > PREDECESSORS_MAX {
             return None;
         }
-        let earlier = (0..count).map(|_| Predecessor::unpack(topics, now, age, input)).collect::<Option<_>>()?;
-        Some(Self { last, earlier, has_lost })
+        let earlier = (0..count).map(|_| Predecessor::unpack(topics, clock, age, input)).collect::<Option<_>>()?;
+        Some(Self { last, until, earlier: Predecessors(earlier), has_lost })
     }
 }

@@ -8,11 +8,11 @@ use crate::record::word;
 const TAKEOVERS_MAX: usize = 64;
 
 /// The takeovers of one node, oldest first.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Takeovers(Vec<Takeover>);
 
 /// A range of one writer's messages. Nodes are named by their [`word`].
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Takeover {
     lost: u64,
     /// The writer and its epoch.

@@ -102,6 +102,8 @@ pub(crate) struct Queue {
     gaps: BTreeMap<(PeerId, GapReason), Option<u64>>,
     notes: VecDeque<Item>,
     pub(crate) subscriptions: BTreeSet<u64>,
+    /// Whether the subscriptions all have the same filters, and differ only in their positions; see `machine/positions.rs`.
+    pub(crate) is_continued: bool,
     /// The number of subscriptions that still wait for their last values. The listener gets nothing until this number is 0.
     pub(crate) holding: usize,
     /// Topics whose last value the listener may lack, each with the earliest time to send the value.

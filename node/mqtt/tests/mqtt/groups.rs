@@ -42,6 +42,18 @@ fn each_member_gets_its_share_whatever_the_clocks_say() {
 }
 
 #[test]
+fn a_group_goes_on_when_the_clock_is_set_back() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    mesh.nodes[0].skew = 3_600_000_000;
+    let (member, writer) = (mesh.plug(0, false, &GROUP), mesh.plug(1, false, &[]));
+    write(&mut mesh, writer, 0..10, 2);
+    mesh.nodes[0].skew = 0;
+    write(&mut mesh, writer, 10..20, 2);
+    mesh.run(S);
+    assert_eq!(received(&mesh, &[member]), Vec::from_iter(0..20));
+}
+
+#[test]
 fn members_that_come_and_go_under_load_lose_and_repeat_nothing() {
     for seed in 0..20 {
         let mut mesh = Mesh::new(seed, 3, Config::default());
@@ -60,6 +72,29 @@ fn members_that_come_and_go_under_load_lose_and_repeat_nothing() {
         }
         mesh.run(3 * S);
         assert_eq!(received(&mesh, &members), Vec::from_iter(0..next), "seed {seed}");
+    }
+}
+
+#[test]
+fn the_first_members_of_two_nodes_subscribe_at_the_same_moment_and_no_message_comes_twice() {
+    for seed in 0..10 {
+        let mut mesh = Mesh::new(seed, 3, Config::default());
+        mesh.load = [0, 1, 2].map(|node| mesh.plug(node, false, &[])).to_vec();
+        mesh.run(S);
+        let members = [0, 1].map(|_| mesh.add(false, &GROUP));
+        for (node, member) in members.into_iter().enumerate() {
+            mesh.send_to(member, Some(node), true);
+        }
+        while !members.iter().all(|member| mesh.devices[*member].is_connected) {
+            mesh.run(1);
+        }
+        let subscribed = mesh.loaded;
+        mesh.run(2 * S);
+        mesh.load.clear();
+        mesh.run(S);
+        let all = received(&mesh, &members);
+        assert!(all.windows(2).all(|pair| pair[0] < pair[1]), "seed {seed}");
+        assert!(all.ends_with(&Vec::from_iter(subscribed..mesh.loaded)), "seed {seed}");
     }
 }
 

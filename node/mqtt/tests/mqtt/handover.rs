@@ -1,7 +1,5 @@
 //! Nodes that stop in good order.
 
-use std::collections::BTreeSet;
-
 use banyan_topics::Config;
 use mqtt_proto::{Pid, QoS, v5};
 
@@ -11,60 +9,17 @@ use crate::{
     random::seeds,
 };
 
-const DATA: [(&str, QoS); 1] = [("data/#", QoS::Level2)];
-const GROUP: [(&str, QoS); 1] = [("$share/g/data/#", QoS::Level2)];
+pub(crate) const DATA: [(&str, QoS); 1] = [("data/#", QoS::Level2)];
+pub(crate) const GROUP: [(&str, QoS); 1] = [("$share/g/data/#", QoS::Level2)];
 
 /// Adds a device with a lasting session and a will delay of 20 s, which knows the addresses of all nodes.
-fn roamer(mesh: &mut Mesh, node: usize, filters: &[(&'static str, QoS)]) -> usize {
+pub(crate) fn roamer(mesh: &mut Mesh, node: usize, filters: &[(&'static str, QoS)]) -> usize {
     let device = mesh.add(true, filters);
     let own = &mut mesh.devices[device];
     own.roams = true;
     own.hello.last_will.as_mut().expect("it has a will").properties.delay_interval = Some(20);
     mesh.send_to(device, Some(node), true);
     device
-}
-
-#[test]
-fn a_rolling_update_under_load_loses_nothing_and_sends_no_will() {
-    // With 672 the members return to a restarted node from which the other does not read yet.
-    // With 240 and 272 they move one by one to a third node, which has skipped most of the stopped writer's log.
-    for seed in seeds().into_iter().step_by(16).chain([672, 240, 272]) {
-        let nodes = 2 + seed as usize / 16 % 2;
-        let mut mesh = Mesh::new(seed, nodes, Config::default());
-        let readers = [0, 1].map(|node| roamer(&mut mesh, node, &[DATA[0], ("up/#", QoS::Level1)]));
-        let workers = [0, mesh.rng.usize(..2)].map(|node| roamer(&mut mesh, node, &GROUP));
-        let writers = [0, 1].map(|node| roamer(&mut mesh, node, &[]));
-        mesh.run(2 * S);
-        mesh.load = writers.to_vec();
-        for node in 0..nodes {
-            let pause = mesh.rng.u64(2 * S..5 * S);
-            mesh.run(pause);
-            mesh.leave(node);
-            let downtime = mesh.rng.u64(..5 * S);
-            mesh.run(downtime);
-            mesh.start(node);
-        }
-        mesh.run(3 * S);
-        mesh.load.clear();
-        mesh.run(25 * S);
-        let replay = format!("BANYAN_SEEDS={seed}..{}", seed + 1);
-        assert!(mesh.loaded > 400, "{replay}");
-        for audience in [&readers[..1], &readers[1..], &workers] {
-            for qos in [1, 2] {
-                let topic = format!("data/{qos}");
-                let got: Vec<_> = audience.iter().flat_map(|device| mesh.devices[*device].payloads(&topic)).collect();
-                let distinct: BTreeSet<u32> = got.iter().map(|payload| payload.parse().expect("a number")).collect();
-                let missing: Vec<_> =
-                    (0..mesh.loaded).filter(|number| number % 2 + 1 == qos && !distinct.contains(number)).collect();
-                assert_eq!(missing, [0; 0], "{replay}: devices {audience:?} lack these");
-                assert!(qos == 1 || got.len() == distinct.len(), "{replay}: devices {audience:?} got one twice");
-            }
-        }
-        for device in &mesh.devices {
-            assert!(device.resumed[1..].iter().all(|is_resumed| *is_resumed), "{replay}");
-            assert!(!device.payloads("up/").contains(&"offline"), "{replay}");
-        }
-    }
 }
 
 #[test]

@@ -14,6 +14,7 @@ mod kit;
 mod mesh;
 mod random;
 mod rights;
+mod rolling;
 mod saved;
 mod sessions;
 mod stalls;

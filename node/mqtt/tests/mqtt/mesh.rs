@@ -277,6 +277,15 @@ impl Mesh {
         self.gossip(node);
     }
 
+    /// Breaks one stream, as when a link is replaced.
+    pub(crate) fn break_a_stream(&mut self) {
+        let chosen = self.rng.usize(..self.pipes.len().max(1));
+        let Some(pipe) = self.pipes.get_mut(chosen) else { return };
+        pipe.ends_at.get_or_insert(self.now);
+        let [(from, ..), (to, ..)] = pipe.ends;
+        self.trace(format_args!("the stream of n{from} to n{to} breaks"));
+    }
+
     fn gossip(&mut self, node: usize) {
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
             for (observer, subject) in [(node, other), (other, node)] {

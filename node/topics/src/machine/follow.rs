@@ -208,6 +208,7 @@ impl Topics {
             self.due.timed.insert(id);
             self.schedule_tick();
         }
+        self.merge_readings(listener);
     }
 
     /// Sends the subscription to every peer that may have matching data, and creates its position in each writer's log.

@@ -189,6 +189,18 @@ impl Topics {
         self.clients.get(&node).is_some_and(|client| client.has_listed)
     }
 
+    /// Whether the stream to a keeper in reach is being opened, so that its latest records are unknown.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_reopening(&self) -> bool {
+        self.keepers().any(|id| {
+            let peer = &self.peers[&id];
+            let opened = self.clients.get(&id).filter(|_| !peer.is_failing()).map(|client| client.opened);
+            let is_recent = self.now - peer.parted.max(opened.unwrap_or(0)) < LISTING_WAIT_MAX[1];
+            id != self.me.writer && peer.selected && is_recent && !self.has_values_of(id)
+        })
+    }
+
     /// The keepers that can be reached, in the order of their ids. This node is among them if it is one.
     pub fn keepers(&self) -> impl Iterator<Item = PeerId> {
         let is_keeper = |peer: &Peer| peer.is_live() && peer.advert.is_keeper && peer.over < peer.advert.epoch;

@@ -174,7 +174,7 @@ impl Topics {
         self.settle();
     }
 
-    fn retire(&mut self, id: u64) {
+    pub(super) fn retire(&mut self, id: u64) {
         let Some(interest) = self.interests.get_mut(&id).filter(|interest| interest.phase != Phase::Retired) else {
             return;
         };

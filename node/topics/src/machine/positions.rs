@@ -1,47 +1,81 @@
-//! The positions of a subscription in the writers' logs, without its queue. Unlike a [parcel](super::parcel), they can be added to
-//! a subscription that is running already.
+//! The positions of a listener in the writers' logs, without its queue. Unlike a [parcel](super::parcel), they can be added to
+//! a listener that is running already.
+//!
+//! The listener then has several subscriptions with the same filters, each of which reads from its own positions. A listener gets
+//! a message once, however many of its subscriptions match. A subscription that has met an older one is ended.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use banyan_gossip::PeerId;
 
 use super::{
     Handle, Now, Subscription, Topics,
     follow::{Place, Span, State},
-    listeners::Phase,
+    listeners::{Interest, Phase},
     parcel::{CLOSED, CUT_BY_STOP, Packer, Unpacker},
-    peers::Peer,
 };
-use crate::{MessageId, Micros, TIME_MAX, TopicError, message::Source, micros, wire::Field};
+use crate::{MessageId, Micros, SECOND, TIME_MAX, TopicError, message::Source, micros, wire::Field};
 
-/// How far a subscription has read, on another node or before a restart.
+/// Most subscriptions of one listener that go on at positions.
+const READINGS_MAX: usize = 16;
+/// Time in which a new subscription learns of all writers in reach.
+const ADVERT_WAIT: Micros = 5 * SECOND;
+
+/// How far a listener has read, on another node or before a restart.
 #[derive(Debug, Clone, Default)]
-pub struct Positions {
+pub struct Positions(Vec<Reading>);
+
+/// How far one subscription has read.
+#[derive(Debug, Clone)]
+struct Reading {
     /// When the subscription began, on this node's clock.
     since: Micros,
     marks: BTreeMap<Source, Mark>,
-    /// The writers from which the former node goes on reading for a while.
-    kept: BTreeSet<PeerId>,
 }
 
 /// The position in one epoch of one writer.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct Mark {
     /// The state as in a parcel.
     state: u64,
-    next: Option<u64>,
-    is_caught_up: bool,
+    /// The numbers of the messages that were read; `None` if the writer has not said where the subscription begins.
+    read: Option<Range<u64>>,
 }
 
 impl Mark {
-    fn place(self, now: Micros) -> Place {
-        let span = self.next.map(|next| Span { start: next, next, since: now });
+    fn place(&self, now: Micros) -> Place {
+        let span = self.read.as_ref().map(|read| Span { start: read.end, next: read.end, since: now });
         let mut place = Place::inherited(span, self.state == CLOSED);
         place.was_cut_by_stop = self.state == CUT_BY_STOP;
         place
+    }
+}
+
+impl Place {
+    /// Adds the messages that an ended subscription has read up to the same position, so that no later one delivers them again.
+    fn absorb(&mut self, other: Option<Span>) {
+        match (&mut self.span, other) {
+            (Some(own), Some(other)) if other.start < own.start && own.start <= other.next => {
+                (own.start, own.since) = (other.start, other.since);
+            }
+            (None, _) => self.span = other,
+            (Some(_), _) => {}
+        }
+    }
+}
+
+impl Reading {
+    fn has_read(&self, id: MessageId) -> bool {
+        matches!(self.marks.get(&id.source()), Some(Mark { read: Some(read), .. }) if read.contains(&id.number))
+    }
+
+    /// Whether the message `id` lies ahead.
+    fn awaits(&self, id: MessageId) -> bool {
+        match self.marks.get(&id.source()) {
+            Some(Mark { state: CLOSED, .. }) => false,
+            Some(Mark { read: Some(read), .. }) => read.end <= id.number,
+            Some(Mark { read: None, .. }) | None => true,
+        }
     }
 }
 
@@ -49,13 +83,7 @@ impl Positions {
     /// Whether the former node has not read the message `id`, and leaves it to the next.
     #[must_use]
     pub fn leaves(&self, id: MessageId) -> bool {
-        if self.kept.contains(&id.writer) {
-            return false;
-        }
-        match self.marks.get(&id.source()) {
-            Some(mark) => mark.state != CLOSED && mark.next <= Some(id.number),
-            None => true,
-        }
+        self.0.iter().any(|reading| reading.awaits(id)) && !self.0.iter().any(|reading| reading.has_read(id))
     }
 }
 
@@ -72,126 +100,138 @@ impl Topics {
         }
     }
 
-    fn only_subscription(&self, listener: Handle) -> Option<Handle> {
-        self.inbox.queues.get(&listener)?.subscriptions.first().copied()
+    fn subscriptions_of(&self, listener: Handle) -> impl Iterator<Item = (Handle, &Interest)> {
+        let ids = self.inbox.queues.get(&listener).into_iter().flat_map(|queue| &queue.subscriptions);
+        ids.map(|id| (*id, &self.interests[id]))
     }
 
-    /// The positions of the one subscription of `listener`, for the node `to`. With `reads_on`, this node goes on reading from the
-    /// writers that are in reach.
+    /// The positions of `listener`, for the node `to`. Its subscriptions must all have the same filters.
     #[doc(hidden)]
     #[must_use]
-    pub fn positions(&self, listener: Handle, to: PeerId, reads_on: bool) -> Option<Positions> {
-        let interest = self.interests.get(&self.only_subscription(listener)?)?;
-        let mut positions = Positions { since: interest.since, ..Positions::default() };
-        for (source, place) in &interest.places {
-            let mark = Mark {
-                state: self.packed_state(*source, place, to),
-                next: place.position(self.cursor(*source)),
-                is_caught_up: place.state == State::Attached { caught_up: true },
-            };
-            positions.marks.insert(*source, mark);
-        }
-        if reads_on {
-            for writer in interest.places.keys().map(|source| source.writer).chain(self.keepers()) {
-                if writer == self.me.writer || self.peers.get(&writer).is_some_and(Peer::is_live) {
-                    positions.kept.insert(writer);
-                }
+    pub fn positions(&self, listener: Handle, to: PeerId) -> Positions {
+        let mut readings = Vec::new();
+        for (_, interest) in self.subscriptions_of(listener) {
+            let mut marks = BTreeMap::new();
+            for (source, place) in &interest.places {
+                let ends = place.span.zip(place.position(self.cursor(*source)));
+                let read = ends.map(|(span, next)| span.start..next);
+                marks.insert(*source, Mark { state: self.packed_state(*source, place, to), read });
             }
+            readings.push(Reading { since: interest.since, marks });
         }
-        Some(positions)
+        Positions(readings)
     }
 
     /// Appends `positions` to a parcel.
     #[doc(hidden)]
     pub fn pack_positions(&self, positions: &Positions, packer: &mut Packer) {
-        packer.number((self.now - positions.since).max(0).unsigned_abs()).number(positions.marks.len() as u64);
-        for (source, mark) in &positions.marks {
-            let mut name = Vec::new();
-            source.put(&mut name, 0);
-            packer.bytes(name).number(mark.state).number(mark.is_caught_up);
-            packer.number(mark.next.map_or(0, |next| next.saturating_add(1)));
-        }
-        packer.number(positions.kept.len() as u64);
-        for writer in &positions.kept {
-            packer.bytes(writer.key_bytes());
+        packer.number(positions.0.len() as u64);
+        for reading in &positions.0 {
+            packer.number((self.now - reading.since).max(0).unsigned_abs()).number(reading.marks.len() as u64);
+            for (source, mark) in &reading.marks {
+                let mut name = Vec::new();
+                source.put(&mut name, 0);
+                packer.bytes(name).number(mark.state).number(mark.read.is_some());
+                if let Some(read) = &mark.read {
+                    packer.number(read.start).number(read.end);
+                }
+            }
         }
     }
 
     /// Reads what [`Topics::pack_positions`] has written `age` ago.
     #[doc(hidden)]
     pub fn unpack_positions(&self, age: Duration, parcel: &mut Unpacker<'_>) -> Option<Positions> {
-        let lasted = micros(Duration::from_micros(parcel.number()?).saturating_add(age));
-        let mut positions = Positions { since: (self.now - lasted).max(-TIME_MAX), ..Positions::default() };
-        for _ in 0..parcel.number::<usize>()? {
-            let source = Source::take(&mut parcel.bytes()?, 0)?;
-            let mark = Mark {
-                state: parcel.number()?,
-                is_caught_up: parcel.flag()?,
-                next: parcel.number::<u64>()?.checked_sub(1),
-            };
-            positions.marks.insert(source, mark);
+        let count: usize = parcel.number()?;
+        if count > READINGS_MAX {
+            return None;
         }
-        for _ in 0..parcel.number::<usize>()? {
-            positions.kept.insert(PeerId::from_key_bytes(parcel.bytes()?.try_into().ok()?));
+        let mut readings = Vec::new();
+        for _ in 0..count {
+            let lasted = micros(Duration::from_micros(parcel.number()?).saturating_add(age));
+            let mut marks = BTreeMap::new();
+            for _ in 0..parcel.number::<usize>()? {
+                let source = Source::take(&mut parcel.bytes()?, 0)?;
+                let state = parcel.number()?;
+                let read = if parcel.flag()? { Some(parcel.number()?..parcel.number()?) } else { None };
+                marks.insert(source, Mark { state, read });
+            }
+            readings.push(Reading { since: (self.now - lasted).max(-TIME_MAX), marks });
         }
-        Some(positions)
+        Some(Positions(readings))
     }
 
-    /// Like [`Topics::subscribe`], but goes on at `positions`.
+    /// Makes `listener` get what is unread at `positions`, besides what it gets already. Its subscriptions must all be like `asked`.
     ///
     /// # Errors
-    /// As [`Topics::subscribe`].
+    /// As [`Topics::subscribe`]. The listener may then go on at only some of the positions.
     #[doc(hidden)]
     pub fn subscribe_at(
         &mut self,
         now: Now,
         listener: Handle,
-        asked: Subscription,
+        asked: &Subscription,
         positions: &Positions,
-    ) -> Result<Handle, TopicError> {
+    ) -> Result<(), TopicError> {
         self.advance(now);
-        let id = self.add_interest(listener, asked)?;
-        if let Some(interest) = self.interests.get_mut(&id) {
-            interest.since = positions.since;
-            interest.places = positions.marks.iter().map(|(source, mark)| (*source, mark.place(self.now))).collect();
-        }
+        let result = positions.0.iter().try_for_each(|reading| self.add_reading(listener, asked, reading));
+        self.release_listener(listener);
         self.schedule_notes();
         self.settle();
-        Ok(id)
+        result
     }
 
-    /// Makes the one subscription of `listener` also get what is unread at `positions`. The listener
-    /// [is broken](Topics::is_broken) if it has begun a log behind such messages.
-    #[doc(hidden)]
-    pub fn merge_positions(&mut self, now: Now, listener: Handle, positions: &Positions) {
-        self.advance(now);
-        let Some(id) = self.only_subscription(listener) else { return };
-        let Some(interest) = self.interests.get_mut(&id) else { return };
-        if interest.since <= positions.since {
+    fn add_reading(&mut self, listener: Handle, asked: &Subscription, reading: &Reading) -> Result<(), TopicError> {
+        if self.subscriptions_of(listener).count() >= READINGS_MAX {
+            return Err(TopicError::Full("subscriptions of one group"));
+        }
+        let id = self.add_interest(listener, asked.clone())?;
+        if let Some(interest) = self.interests.get_mut(&id) {
+            interest.since = reading.since;
+            interest.places = reading.marks.iter().map(|(source, mark)| (*source, mark.place(self.now))).collect();
+        }
+        self.inbox.queues.entry(listener).and_modify(|queue| queue.is_continued = true);
+        Ok(())
+    }
+
+    /// Ends the subscriptions of `listener` that have met its oldest one.
+    pub(super) fn merge_readings(&mut self, listener: Handle) {
+        if !self.inbox.queues.get(&listener).is_some_and(|queue| queue.is_continued) {
             return;
         }
-        interest.since = positions.since;
-        let mut has_hole = false;
-        for (source, mark) in &positions.marks {
-            let place = interest.places.entry(*source).or_default();
-            // What the former node has read is no loss, although this subscription has skipped it.
-            place.skipped.start = place.skipped.start.max(mark.next.unwrap_or(0));
-            let is_followed = mark.is_caught_up || positions.kept.contains(&source.writer);
-            match (place.span, place.state) {
-                (Some(span), _) => {
-                    has_hole |= mark.state != CLOSED && !is_followed && span.start > mark.next.unwrap_or(0);
-                }
-                // The writer has just started. This subscription needs its log from the beginning.
-                (None, State::Idle) if mark.is_caught_up && interest.phase != Phase::Holding => {}
-                (None, State::Idle | State::Closed) => *place = mark.place(self.now),
-                (None, _) => has_hole |= mark.state != CLOSED && !is_followed,
+        let Some((oldest, _)) = self.subscriptions_of(listener).min_by_key(|(_, interest)| interest.since) else {
+            return;
+        };
+        let met = self.subscriptions_of(listener).filter(|(id, _)| *id != oldest && self.has_met(*id, oldest));
+        for id in met.map(|(id, _)| id).collect::<Vec<_>>() {
+            self.retire(id);
+            let ended = self.interests.get_mut(&id).map(|interest| std::mem::take(&mut interest.places));
+            let (Some(ended), Some(interest)) = (ended, self.interests.get_mut(&oldest)) else { continue };
+            for (source, place) in ended {
+                let own = interest.places.entry(source).or_insert_with(|| Place::in_state(State::Closed));
+                own.absorb(place.span);
             }
         }
-        if has_hole {
-            self.set_broken(listener);
+    }
+
+    /// Whether the subscription `id` is at the same positions as the subscription `older`.
+    fn has_met(&self, id: Handle, older: Handle) -> bool {
+        let (interest, older) = (&self.interests[&id], &self.interests[&older]);
+        let may_lack_adverts = self.now - interest.since < ADVERT_WAIT;
+        for source in interest.places.keys().chain(older.places.keys()) {
+            let (place, other) = (interest.places.get(source), older.places.get(source));
+            let position = |place: Option<&Place>| place?.position(self.cursor(*source));
+            let is_same = match (place.map(|place| place.state), other.map(|place| place.state)) {
+                (Some(State::Attached { caught_up: true }), Some(State::Attached { caught_up: true })) => true,
+                (Some(State::Idle), Some(State::Idle)) => position(place) == position(other),
+                (Some(State::Closed) | None, Some(State::Closed) | None) => true,
+                (None, _) => !may_lack_adverts,
+                (Some(_), _) => false,
+            };
+            if !is_same {
+                return false;
+            }
         }
-        self.due.interests.insert(id);
-        self.schedule_notes();
-        self.settle();
+        true
     }
 }

@@ -1,0 +1,256 @@
+//! The *seat* of one node in a group: how many members the node had at which time, and the record that tells the others.
+//!
+//! Times are those of day, in microseconds.
+
+use std::{collections::BTreeMap, ops::Range, time::Duration};
+
+use banyan_gossip::PeerId;
+use banyan_topics::{Message, MessageId, Now, Packer, Unpacker};
+
+use crate::{
+    clock::{Clock, SKEW_US_MAX},
+    record::word,
+    takeovers::Takeovers,
+};
+
+/// The version of the record's format, and its first number.
+const VERSION: u64 = 1;
+/// How long skipped messages are remembered. It covers the time to notice that a node is lost.
+pub(crate) const MEMORY_US: u64 = 10_000_000;
+/// The newest changes of a seat, with which its record begins.
+const FIRST_CHANGES: usize = 8;
+/// Changes that are listed and remembered.
+const CHANGES_MAX: usize = 64;
+/// Standbys that are listed and remembered.
+const STANDBYS_MAX: usize = 8;
+/// The weight of a node whose members are all away. Each connected member adds 1; a node without members has 0.
+pub(crate) const AWAY: u32 = 1;
+pub(crate) const WEIGHT_MAX: u32 = 256;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Seat {
+    /// The node's weight from each time on.
+    weights: BTreeMap<u64, u32>,
+    /// The node's standbys, by their announcements on the node's own clock.
+    standbys: BTreeMap<u64, Standby>,
+    /// The record that was read last.
+    pub(crate) record: Option<MessageId>,
+    /// When the node was lost.
+    pub(crate) lost: Option<u64>,
+    /// Whether the node had connected members when it was lost.
+    was_serving: bool,
+    pub(crate) takeovers: Takeovers,
+    /// Whether the node takes the messages that are passed to it. One of version 0.2.0 does not.
+    pub(crate) takes_passes: bool,
+}
+
+/// A node's offer to take the messages of some time, if no node has a weight then.
+#[derive(Debug, Clone)]
+struct Standby {
+    announced: u64,
+    times: Range<u64>,
+}
+
+/// The claim of a node to a message; the greatest wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Bid {
+    /// The earlier announcement wins, because its node may have taken the message already.
+    Standby {
+        seniority: u64,
+        node: u64,
+    },
+    /// With the node's draw.
+    Away(u64),
+    Connected(u64),
+}
+
+impl Seat {
+    /// The weight after the last change.
+    pub(crate) fn last(&self) -> u32 {
+        self.weight_at(u64::MAX)
+    }
+
+    pub(crate) fn weight_at(&self, time: u64) -> u32 {
+        self.weights.range(..=time).next_back().map_or(0, |(_, weight)| *weight)
+    }
+
+    /// Raises the weight from the time `from` on, but not before the last change.
+    pub(crate) fn grow(&mut self, from: u64, weight: u32) {
+        let changed = self.weights.last_key_value().map_or(0, |(from, _)| *from);
+        self.weights.insert(from.max(changed), weight);
+        self.trim();
+    }
+
+    /// Limits the weight to `most` from the time `from` on. The standbys end with the weight.
+    pub(crate) fn shrink(&mut self, from: u64, most: u32) {
+        if most == 0 {
+            for standby in self.standbys.values_mut() {
+                standby.times.end = standby.times.end.min(from);
+            }
+        }
+        // A record replaces all from its first change on. An earlier change would erase the end of the node's former seat.
+        let from = from.max(self.weights.first_key_value().map_or(0, |(first, _)| *first));
+        self.weights.insert(from, self.weight_at(from));
+        for (_, weight) in self.weights.range_mut(from..) {
+            *weight = most.min(*weight);
+        }
+        self.trim();
+    }
+
+    /// Announces a standby from the time `from` on, unless there is one. Returns whether that is a change.
+    pub(crate) fn stand_by(&mut self, now: Now, from: u64) -> bool {
+        if self.standbys.values().any(|standby| standby.times.start <= from && standby.times.end == u64::MAX) {
+            return false;
+        }
+        self.standbys.insert(now.unix_us, Standby { announced: now.unix_us, times: from..u64::MAX });
+        self.trim();
+        true
+    }
+
+    /// Extends the first weight back to `time`. Returns whether that is a change.
+    pub(crate) fn begin_at(&mut self, time: u64) -> bool {
+        let Some((&first, &weight)) = self.weights.first_key_value() else { return false };
+        if time >= first || weight == 0 {
+            return false;
+        }
+        if weight == AWAY {
+            self.weights.remove(&first);
+        }
+        self.weights.insert(time, AWAY);
+        true
+    }
+
+    /// Whether the node claims no message from `time` on.
+    pub(crate) fn has_ended_by(&self, time: u64) -> bool {
+        self.weight_at(time) == 0
+            && self.weights.range(time..).all(|(_, weight)| *weight == 0)
+            && self.standbys.values().all(|standby| standby.times.end <= time)
+    }
+
+    /// The bid of the first standby of `node` that begins shortly after `time`.
+    pub(crate) fn standby_near(&self, node: &PeerId, time: u64) -> Option<Bid> {
+        let is_near = |times: &Range<u64>| (times.start.saturating_sub(SKEW_US_MAX)..times.end).contains(&time);
+        self.standbys.values().find(|standby| is_near(&standby.times)).map(|standby| standby.bid(node))
+    }
+
+    /// Whether the node had members when it was lost.
+    pub(crate) fn is_missed(&self) -> bool {
+        self.lost.is_some_and(|lost| self.weight_at(lost.saturating_sub(1)) > 0)
+    }
+
+    pub(crate) fn lose(&mut self, now: Now) {
+        self.lost = Some(now.unix_us);
+        self.was_serving = self.last() > AWAY;
+        self.shrink(now.unix_us, 0);
+    }
+
+    fn trim(&mut self) {
+        while self.weights.len() > CHANGES_MAX {
+            self.weights.pop_first();
+        }
+        while self.standbys.len() > STANDBYS_MAX {
+            self.standbys.pop_first();
+        }
+    }
+
+    /// The claim of `node` to `message`, which was written at `time`.
+    pub(crate) fn bid(&self, node: &PeerId, message: &Message, time: u64) -> Option<Bid> {
+        // A lost node may have delivered its last messages or not. Only QoS 1 may come twice.
+        let is_recent = self.lost.is_some_and(|lost| lost.saturating_sub(time) < MEMORY_US);
+        if message.draft().qos == 1 && self.was_serving && is_recent {
+            return None;
+        }
+        let seed = mix(mix(word(node)) ^ mix(word(&message.id().writer) ^ message.id().number));
+        match self.weight_at(time) {
+            0 => self.standbys.values().find(|standby| standby.times.contains(&time)).map(|standby| standby.bid(node)),
+            AWAY => Some(Bid::Away(mix(seed))),
+            weight => (0..weight - AWAY).map(|member| Bid::Connected(mix(seed.wrapping_add(member.into())))).max(),
+        }
+    }
+
+    /// This seat, with what it does not replace of the node's `former` one.
+    pub(crate) fn after(&self, former: &Self) -> Self {
+        let mut whole = Self { takeovers: self.takeovers.clone(), ..former.clone() };
+        whole.replace_from(self.weights.clone());
+        whole.standbys.extend(self.standbys.clone());
+        whole.trim();
+        whole
+    }
+
+    /// Replaces all from the first of `changes` on.
+    fn replace_from(&mut self, mut changes: BTreeMap<u64, u32>) {
+        if let Some((&first, _)) = changes.first_key_value() {
+            self.weights.retain(|from, _| *from < first);
+            self.weights.append(&mut changes);
+        }
+    }
+
+    /// The contents of the record.
+    pub(crate) fn pack(&self) -> Vec<u8> {
+        let mut record = Packer::default();
+        record.number(VERSION);
+        // Always the same number of pairs, behind which a node of version 0.2.0 stops reading.
+        let mut changes: Vec<_> = self.weights.iter().rev().collect();
+        changes.resize(changes.len().max(FIRST_CHANGES), changes.first().copied().unwrap_or((&0, &0)));
+        for (from, weight) in changes.drain(..FIRST_CHANGES) {
+            record.number(*from).number(*weight);
+        }
+        self.takeovers.pack(&mut record);
+        record.number(changes.len() as u64);
+        for (from, weight) in changes {
+            record.number(*from).number(*weight);
+        }
+        record.number(self.standbys.len() as u64);
+        for standby in self.standbys.values() {
+            record.number(standby.announced).number(standby.times.start).number(standby.times.end);
+        }
+        record.finish()
+    }
+
+    /// Takes the changes from the contents of a record.
+    pub(crate) fn read(&mut self, record: &[u8], clock: Clock) {
+        self.lost = None;
+        self.takeovers = Takeovers::default();
+        let mut changes = BTreeMap::new();
+        self.takes_passes = self.unpack(&mut Unpacker::new(record, Duration::ZERO), clock, &mut changes).is_some();
+        self.replace_from(changes);
+        self.trim();
+    }
+
+    /// Returns `None` if the record ends early, as one of version 0.2.0 does.
+    fn unpack(&mut self, input: &mut Unpacker<'_>, clock: Clock, changes: &mut BTreeMap<u64, u32>) -> Option<()> {
+        if input.number::<u64>()? != VERSION {
+            return None;
+        }
+        let mut read_changes = |input: &mut Unpacker<'_>, count: usize| {
+            for _ in 0..count {
+                changes.insert(clock.local(input.number()?), input.number::<u32>()?.min(WEIGHT_MAX));
+            }
+            Some(())
+        };
+        read_changes(input, FIRST_CHANGES)?;
+        self.takeovers = Takeovers::unpack(input)?;
+        let count = input.number()?;
+        read_changes(input, count)?;
+        for _ in 0..input.number::<usize>()? {
+            let announced = input.number()?;
+            let times = clock.local(input.number()?)..clock.local(input.number()?);
+            self.standbys.insert(announced, Standby { announced: clock.local(announced), times });
+        }
+        Some(())
+    }
+}
+
+impl Standby {
+    fn bid(&self, node: &PeerId) -> Bid {
+        Bid::Standby { seniority: u64::MAX - self.announced, node: word(node) }
+    }
+}
+
+/// One step of SplitMix64.
+const fn mix(word: u64) -> u64 {
+    let word = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let word = (word ^ word >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let word = (word ^ word >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    word ^ word >> 31
+}
