@@ -33,13 +33,8 @@ impl Gossip {
                 || full && self.outside.newest(subject(op)).is_some() | self.rates.is_taken(&op.id().author)
         });
         std::hint::black_box(known.count());
-        // A dead stranger must not seem to join, so its death goes ahead of its row. If the death is not kept, neither is the row.
-        for at in 1..marked.len() {
-            let (before, op) = (marked[at - 1].1, marked[at].1);
-            if self.is_death_of_stranger(op) && subject(before) == subject(op) {
-                marked.swap(at - 1, at);
-            }
-        }
+        self.put_deaths_first(&mut marked);
+        // If the death of a stranger is not kept, neither is its row.
         let mut unkept = BTreeMap::new();
         for (signed, op, mark) in marked {
             if matches!(op, Op::Row(row) if unkept.get(&row.peer).is_some_and(|until| row.incarnation <= *until)) {
@@ -54,6 +49,16 @@ impl Gossip {
                 && self.is_death_of_stranger(op)
             {
                 unkept.insert(claim.suspect, claim.suspect_incarnation);
+            }
+        }
+    }
+
+    /// Moves the death of each stranger ahead of its row, so that the stranger does not seem to join.
+    fn put_deaths_first(&self, marked: &mut [(&SignedOp, &Op, u64)]) {
+        for at in 1..marked.len() {
+            let (before, op) = (marked[at - 1].1, marked[at].1);
+            if self.is_death_of_stranger(op) && subject(before) == subject(op) {
+                marked.swap(at - 1, at);
             }
         }
     }

@@ -3,7 +3,7 @@ use std::time::{Duration, Instant};
 use super::*;
 use crate::{
     Presence, RowBody,
-    op::{Op, OpId},
+    op::{Claim, Op, OpId},
 };
 
 const FULL_MAX: usize = 100;
@@ -56,6 +56,26 @@ fn only_buckets_that_differ_are_described() {
     let [Message::Digest(Digest { buckets: Some(buckets), entries, .. })] = &digests[..] else { panic!("{digests:?}") };
     assert_eq!(buckets, &[bucket(&peer(7))]);
     assert!(entries.len() < 20 && entries.contains(&DigestEntry(peer(7), (1, 2), None)), "{entries:?}");
+}
+
+#[test]
+fn a_row_and_its_death_stay_in_one_message() {
+    let now = Instant::now();
+    // The live peers in front shift the place at which a message is full.
+    for first_dead in 0..8 {
+        let mut table = table(1_000, now);
+        for index in first_dead..1_000 {
+            let id = OpId { author: peer(1_000), incarnation: 1, version: index.into() };
+            let death = Op::Death(Claim { id, suspect: peer(index), suspect_incarnation: 1 });
+            assert!(table.merge_death(now, SignedOp::new(death, [0; 64]), false));
+        }
+        let empty = Digest { buckets: None, entries: Vec::new(), reply: false, full: false };
+        let messages = Shared::new(&table, FULL_MAX).answer_digest(&empty);
+        assert!(messages.len() > 1);
+        for message in &messages {
+            assert!(matches!(message, Message::Ops(ops) if ops[0].row().is_some()), "{first_dead}");
+        }
+    }
 }
 
 #[test]

@@ -1,7 +1,10 @@
 //! The format of the file of last values: a header with the version, then records that are only ever appended.
 //!
-//! A record is a length (4 bytes, big-endian), a message as on the wire, and the first 8 bytes of the BLAKE3 hash of both. A crash
-//! can only truncate the last record. If a topic has several records, the last one wins.
+//! A record is a length (4 bytes, big-endian), a message as on the wire, and the first 8 bytes of the BLAKE3 hash of both. In
+//! place of the message's age stands its *lag*: how much older the stamp is than the message. With it the age follows from the
+//! wall clock, even if the writer's clock is slow.
+//!
+//! A crash can only truncate the last record. If a topic has several records, the last one wins.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -31,7 +34,6 @@ pub struct Loaded {
 pub fn append(message: &Arc<Message>, out: &mut Vec<u8>) {
     let at = out.len();
     out.extend([0; 4]);
-    // The age field holds the lag. With it the age follows from the wall clock, even if the writer's clock is slow.
     message.put(out, message.born + message.lag);
     let length = (out.len() - at - 4) as u32;
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
