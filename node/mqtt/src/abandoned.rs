@@ -19,11 +19,14 @@ impl Server {
         Ok(())
     }
 
-    /// Ends the sessions that have been away longest, until the node has room for `count` more filters.
+    /// Ends leaving groups, and then the sessions that have been away longest, until the node has room for `count` more filters.
     pub(crate) fn make_room_for_filters(&mut self, topics: &mut Topics, now: Now, count: usize) {
         loop {
             let (free, limit) = topics.free_filters();
-            if count > limit || free >= count + limit / FREE_SHARE || !self.evict(topics, now, "filters", 1) {
+            if count > limit || free >= count + limit / FREE_SHARE {
+                return;
+            }
+            if !self.end_idlest_leaving(topics, now) && !self.evict(topics, now, "filters", 1) {
                 return;
             }
         }

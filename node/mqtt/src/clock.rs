@@ -1,13 +1,13 @@
-//! Converts the times of day of another node, in microseconds, to those of this node.
+//! Converts the times of day of another clock, in microseconds, to those of this node.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use banyan_topics::{Message, Now, Topics};
 
 /// A stamp that is further from this node's clock than this is not believed.
 pub(crate) const SKEW_US_MAX: u64 = 1_000_000;
 
-/// The clock of another node: the `stamp` that it has given an event, and the `time` of that event here.
+/// Another clock: the `stamp` that it has given an event, and the `time` of that event here.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {
     stamp: u64,
@@ -15,15 +15,25 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// The event is about `age` old. Its stamp is the same on all nodes, but useless if clocks disagree, or if it is that of a will.
-    pub(crate) fn new(now: Now, stamp: u64, age: Duration) -> Self {
-        let estimate = now.unix_us.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
-        Self { stamp, time: if estimate.abs_diff(stamp) <= SKEW_US_MAX { stamp } else { estimate } }
+    /// The event's age is within `ages`. Its stamp is the same on all nodes, but useless if clocks disagree, or if it is that of a will.
+    pub(crate) fn new(now: Now, stamp: u64, ages: RangeInclusive<Duration>) -> Self {
+        let time = |age: &Duration| now.unix_us.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
+        let (earliest, latest) = (time(ages.end()), time(ages.start()));
+        let is_believed = stamp.clamp(earliest, latest).abs_diff(stamp) <= SKEW_US_MAX;
+        Self { stamp, time: if is_believed { stamp } else { earliest } }
+    }
+
+    /// This node's clock as it ran at the time `then`; `None` unless it has been set since.
+    pub(crate) fn before_step(now: Now, then: Now) -> Option<Self> {
+        let age = now.at.saturating_duration_since(then.at);
+        let clock = Self::new(now, then.unix_us, age..=age);
+        if clock.time == clock.stamp { None } else { Some(clock) }
     }
 
     /// The clock of the writer of `message`.
     pub(crate) fn of(topics: &Topics, now: Now, message: &Message) -> Self {
-        Self::new(now, message.unix_us(), topics.age(message))
+        let age = topics.age(message);
+        Self::new(now, message.unix_us(), age..=age)
     }
 
     /// The time here at which the other clock shows `stamp`. The greatest number stands for never.

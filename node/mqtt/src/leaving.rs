@@ -1,6 +1,6 @@
 //! A group that has lost its last member on this node. Its seat ends behind the newest message that it has divided. But an older
 //! one of another writer may still be in transit, a skipped one may fall to it when another seat shrinks, and another node may
-//! pass it one. So the group listens a little longer, and passes all these on.
+//! pass it one. So the group listens a little longer, and passes on what it has not left to a [successor](crate::succession).
 
 use std::{
     sync::Arc,
@@ -15,7 +15,7 @@ use crate::{Server, passing, record, seats::Seats, shared};
 const LINGER: Duration = Duration::from_secs(5);
 /// The same on a node that stops.
 const LINGER_AT_STOP: Duration = Duration::from_millis(300);
-/// Most groups that listen on. Each holds a filter; the oldest ends first.
+/// Most groups that listen on. Each holds a filter.
 const LEAVING_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -47,8 +47,7 @@ impl Server {
             return self.end_leaving(topics, now, &group);
         }
         if self.leaving.len() >= LEAVING_MAX {
-            let oldest = self.leaving.remove(0);
-            self.end_leaving(topics, now, &oldest);
+            self.end_idlest_leaving(topics, now);
         }
         // The rights of the heir's members decide.
         topics.set_scopes(listener, None);
@@ -59,11 +58,12 @@ impl Server {
     /// Passes on what has fallen to the groups that are leaving, and ends those whose time is over.
     pub(crate) fn review_leaving(&mut self, topics: &mut Topics, now: Now) {
         let linger = if self.handover.is_stopping() { LINGER_AT_STOP } else { LINGER };
+        let skipped_max = self.skipped_max();
         for mut group in std::mem::take(&mut self.leaving) {
             group.due.extend(group.seats.review(topics, now, &shared::prefix_of(&group.level)));
             while let Some(item) = topics.poll_item(now, group.listener) {
                 if let Item::Message(message) = item
-                    && group.seats.takes(topics, now, &message, self.skipped_max())
+                    && group.seats.takes(topics, now, &message, skipped_max)
                 {
                     group.due.push(message);
                 }
@@ -83,6 +83,16 @@ impl Server {
                 self.end_leaving(topics, now, &group);
             }
         }
+    }
+
+    /// Ends the leaving group that has been without messages longest. Returns whether there was one.
+    pub(crate) fn end_idlest_leaving(&mut self, topics: &mut Topics, now: Now) -> bool {
+        let Some(idlest) = (0..self.leaving.len()).min_by_key(|at| self.leaving[*at].seats.newest()) else {
+            return false;
+        };
+        let group = self.leaving.remove(idlest);
+        self.end_leaving(topics, now, &group);
+        true
     }
 
     pub(crate) fn end_leaving(&mut self, topics: &mut Topics, now: Now, group: &Leaving) {

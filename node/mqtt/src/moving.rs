@@ -18,6 +18,7 @@ use crate::{
     Server,
     parcel::{self, Unpacked},
     record::{self, Record},
+    shared::Group,
 };
 
 /// The size of the first piece, and that of the others.
@@ -221,7 +222,8 @@ impl Server {
         let session = self.sessions.get_mut(client)?;
         if !reads_backlogs {
             // A node of version 0.2.0 finds the messages in the session's own queue, and cannot go on at a group's positions.
-            for backlog in std::mem::take(&mut backlogs).into_values() {
+            for (name, backlog) in std::mem::take(&mut backlogs) {
+                self.groups.entry(name).and_modify(Group::read_on);
                 for message in &backlog.messages {
                     topics.requeue(session.listener, message);
                 }
@@ -268,13 +270,19 @@ impl Server {
             return Some(());
         }
         let (_, body) = parcel::open(&fetch.bytes)?;
-        let mut unpacked = unseal(topics, now, (client, fetch.from), body)?;
+        let age = now.at - fetch.began;
+        let mut unpacked = unseal(topics, now, (client, fetch.from), age, body)?;
         if unpacked.refused > 0 && topics.free_filters().0 == 0 {
             topics.remove_listener(now, unpacked.session.listener);
             self.make_room_for_filters(topics, now, unpacked.session.subscription_count() + unpacked.refused);
-            unpacked = unseal(topics, now, (client, fetch.from), body)?;
+            unpacked = unseal(topics, now, (client, fetch.from), age, body)?;
         }
-        self.adopt(topics, now, unpacked, now.at - fetch.began + GROUP_OVERLAP)?;
+        let successions = unpacked.backlogs.values().filter_map(|backlog| backlog.succession.as_ref());
+        let filters: usize = successions.map(|succession| succession.positions().filters()).sum();
+        if filters > topics.free_filters().0 {
+            self.make_room_for_filters(topics, now, filters);
+        }
+        self.adopt(topics, now, unpacked, age + GROUP_OVERLAP)?;
         let session = self.sessions.get_mut(client)?;
         let topic = record::topic(client);
         if record::claim_of(record::stamp(topics, &topic)) > session.claimed {
@@ -319,11 +327,17 @@ impl Server {
     }
 }
 
-/// Reads the body of the parcel of `client` from the node `from`.
-fn unseal(topics: &mut Topics, now: Now, (client, from): (&Arc<str>, PeerId), body: &[u8]) -> Option<Unpacked> {
+/// Reads the body of the parcel of `client` from the node `from`, which was packed at most `age` ago.
+fn unseal(
+    topics: &mut Topics,
+    now: Now,
+    (client, from): (&Arc<str>, PeerId),
+    age: Duration,
+    body: &[u8],
+) -> Option<Unpacked> {
     let mut parcel = Unpacker::new(body, Duration::ZERO);
     if parcel.text()? != &**client {
         return None;
     }
-    Unpacked::read(topics, now, (client, from), Duration::ZERO, &mut parcel)
+    Unpacked::read(topics, now, (client, from), age, &mut parcel)
 }

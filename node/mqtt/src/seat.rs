@@ -31,8 +31,8 @@ pub(crate) const WEIGHT_MAX: u32 = 256;
 pub(crate) struct Seat {
     /// The node's weight from each time on.
     weights: BTreeMap<u64, u32>,
-    /// The node's standbys, by their announcements on the node's own clock.
-    standbys: BTreeMap<u64, Standby>,
+    /// Oldest first.
+    standbys: Vec<Standby>,
     /// The record that was read last.
     pub(crate) record: Option<MessageId>,
     /// When the node was lost.
@@ -54,6 +54,11 @@ struct Standby {
 /// The claim of a node to a message; the greatest wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Bid {
+    /// The message is a little older than a standby. It may only seem so, because the clock of its writer is slow.
+    Early {
+        seniority: u64,
+        node: u64,
+    },
     /// The earlier announcement wins, because its node may have taken the message already.
     Standby {
         seniority: u64,
@@ -84,7 +89,7 @@ impl Seat {
     /// Limits the weight to `most` from the time `from` on. The standbys end with the weight.
     pub(crate) fn shrink(&mut self, from: u64, most: u32) {
         if most == 0 {
-            for standby in self.standbys.values_mut() {
+            for standby in &mut self.standbys {
                 standby.times.end = standby.times.end.min(from);
             }
         }
@@ -99,10 +104,10 @@ impl Seat {
 
     /// Announces a standby from the time `from` on, unless there is one. Returns whether that is a change.
     pub(crate) fn stand_by(&mut self, now: Now, from: u64) -> bool {
-        if self.standbys.values().any(|standby| standby.times.start <= from && standby.times.end == u64::MAX) {
+        if self.standbys.iter().any(|standby| standby.times.start <= from && standby.times.end == u64::MAX) {
             return false;
         }
-        self.standbys.insert(now.unix_us, Standby { announced: now.unix_us, times: from..u64::MAX });
+        self.standbys.push(Standby { announced: now.unix_us, times: from..u64::MAX });
         self.trim();
         true
     }
@@ -124,13 +129,7 @@ impl Seat {
     pub(crate) fn has_ended_by(&self, time: u64) -> bool {
         self.weight_at(time) == 0
             && self.weights.range(time..).all(|(_, weight)| *weight == 0)
-            && self.standbys.values().all(|standby| standby.times.end <= time)
-    }
-
-    /// The bid of the first standby of `node` that begins shortly after `time`.
-    pub(crate) fn standby_near(&self, node: &PeerId, time: u64) -> Option<Bid> {
-        let is_near = |times: &Range<u64>| (times.start.saturating_sub(SKEW_US_MAX)..times.end).contains(&time);
-        self.standbys.values().find(|standby| is_near(&standby.times)).map(|standby| standby.bid(node))
+            && self.standbys.iter().all(|standby| standby.times.end <= time)
     }
 
     /// Whether the node had members when it was lost.
@@ -144,13 +143,21 @@ impl Seat {
         self.shrink(now.unix_us, 0);
     }
 
+    /// Converts all times from those of `clock`.
+    pub(crate) fn shift(&mut self, clock: Clock) {
+        self.weights = self.weights.iter().map(|(from, weight)| (clock.local(*from), *weight)).collect();
+        self.lost = self.lost.map(|lost| clock.local(lost));
+        for Standby { announced, times } in &mut self.standbys {
+            *announced = clock.local(*announced);
+            *times = clock.local(times.start)..clock.local(times.end);
+        }
+    }
+
     fn trim(&mut self) {
         while self.weights.len() > CHANGES_MAX {
             self.weights.pop_first();
         }
-        while self.standbys.len() > STANDBYS_MAX {
-            self.standbys.pop_first();
-        }
+        self.standbys.drain(..self.standbys.len().saturating_sub(STANDBYS_MAX));
     }
 
     /// The claim of `node` to `message`, which was written at `time`.
@@ -162,7 +169,7 @@ impl Seat {
         }
         let seed = mix(mix(word(node)) ^ mix(word(&message.id().writer) ^ message.id().number));
         match self.weight_at(time) {
-            0 => self.standbys.values().find(|standby| standby.times.contains(&time)).map(|standby| standby.bid(node)),
+            0 => self.standbys.iter().map(|standby| standby.bid(node, time)).max()?,
             AWAY => Some(Bid::Away(mix(seed))),
             weight => (0..weight - AWAY).map(|member| Bid::Connected(mix(seed.wrapping_add(member.into())))).max(),
         }
@@ -201,7 +208,7 @@ impl Seat {
             record.number(*from).number(*weight);
         }
         record.number(self.standbys.len() as u64);
-        for standby in self.standbys.values() {
+        for standby in &self.standbys {
             record.number(standby.announced).number(standby.times.start).number(standby.times.end);
         }
         record.finish()
@@ -211,6 +218,7 @@ impl Seat {
     pub(crate) fn read(&mut self, record: &[u8], clock: Clock) {
         self.lost = None;
         self.takeovers = Takeovers::default();
+        self.standbys.clear();
         let mut changes = BTreeMap::new();
         self.takes_passes = self.unpack(&mut Unpacker::new(record, Duration::ZERO), clock, &mut changes).is_some();
         self.replace_from(changes);
@@ -233,17 +241,24 @@ impl Seat {
         let count = input.number()?;
         read_changes(input, count)?;
         for _ in 0..input.number::<usize>()? {
-            let announced = input.number()?;
+            let announced = clock.local(input.number()?);
             let times = clock.local(input.number()?)..clock.local(input.number()?);
-            self.standbys.insert(announced, Standby { announced: clock.local(announced), times });
+            self.standbys.push(Standby { announced, times });
         }
         Some(())
     }
 }
 
 impl Standby {
-    fn bid(&self, node: &PeerId) -> Bid {
-        Bid::Standby { seniority: u64::MAX - self.announced, node: word(node) }
+    fn bid(&self, node: &PeerId, time: u64) -> Option<Bid> {
+        let (seniority, node) = (u64::MAX - self.announced, word(node));
+        if self.times.contains(&time) {
+            Some(Bid::Standby { seniority, node })
+        } else if time < self.times.start && self.times.start - time <= SKEW_US_MAX && !self.times.is_empty() {
+            Some(Bid::Early { seniority, node })
+        } else {
+            None
+        }
     }
 }
 

@@ -6,10 +6,10 @@
 //!
 //! - A seat grows a little in the future, when the others know of it.
 //! - A seat shrinks in the past, behind the last message divided. The others remember what they have skipped, and take it then.
-//! - A node that joins has messages from before its seat. It announces a *standby* for that time, and divides nothing until the
-//!   others know of it. A message at a time without seats goes to the standby that was announced first.
+//! - A node that joins has messages from before its seat. It announces a *standby* for that time, and waits until the others
+//!   know of it. A message at a time without seats goes to the standby that was announced first.
 //! - The share of a node that is lost goes to the others. They list these *takeovers* in their records, so that the node leaves
-//!   those messages alone if it was only cut off.
+//!   those messages alone if it was only cut off. Any node behind a cut may have got a seat meanwhile, so they list all.
 
 use std::{
     cmp::Ordering,
@@ -27,6 +27,7 @@ use crate::{
     record::word,
     seat::{AWAY, Bid, MEMORY_US, Seat, WEIGHT_MAX},
     succession::{Predecessor, Predecessors, Succession},
+    takeovers::Absence,
 };
 
 /// Time for the other nodes to learn that a seat grows.
@@ -39,6 +40,10 @@ const REUNION: Duration = Duration::from_secs(5);
 pub(crate) struct Seats {
     own: Seat,
     others: BTreeMap<PeerId, Seat>,
+    /// The nodes without which this one divides the messages.
+    absent: BTreeMap<PeerId, Absence>,
+    /// When the records were last read.
+    reviewed: Option<Now>,
     /// From when on this node gets the group's messages.
     listens_from: u64,
     /// When the other nodes know of this node's last standby, and this node of all earlier ones.
@@ -120,20 +125,36 @@ impl Seats {
         self.take_skipped(topics)
     }
 
+    /// Takes [`Seats::cede`] back.
+    pub(crate) fn revoke_cession(&mut self) {
+        self.ceded = None;
+    }
+
+    /// The time of the newest message that this node has taken or skipped.
+    pub(crate) const fn newest(&self) -> u64 {
+        self.newest
+    }
+
     pub(crate) const fn close(&mut self) {
         self.is_closed = true;
     }
 
-    /// This node's record, if it has changed.
-    pub(crate) fn poll_record(&mut self, me: PeerId) -> Option<Bytes> {
-        if !std::mem::take(&mut self.has_changed) {
-            return None;
-        }
-        let record = match self.others.get(&me) {
-            Some(former) => self.own.after(former).pack(),
-            None => self.own.pack(),
+    /// Whether this node's record is out of date.
+    pub(crate) const fn has_news(&self) -> bool {
+        self.has_changed
+    }
+
+    /// This node's record. The one that it replaces has the stamp `last_stamp`.
+    pub(crate) fn take_record(&mut self, me: PeerId, now: Now, last_stamp: u64) -> Bytes {
+        self.has_changed = false;
+        let mut seat = match self.others.get(&me) {
+            Some(former) => self.own.after(former),
+            None => self.own.clone(),
         };
-        Some(record.into())
+        // A record is read by the clock of its stamp, which does not go back when this node's clock does.
+        let stamped = Now { unix_us: last_stamp.max(now.unix_us), ..now };
+        seat.shift(Clock::new(stamped, now.unix_us, Duration::ZERO..=Duration::ZERO));
+        seat.pack().into()
     }
 
     /// The other node to which `message` is passed. Without `must_leave` that is one with connected members.
@@ -149,17 +170,13 @@ impl Seats {
 
     /// How long no message should be divided, because records may be on their way.
     pub(crate) fn pause(&self, topics: &Topics, now: Now) -> Option<Duration> {
-        // A clock that is set back must not stop the group.
         let mut pause = Duration::from_micros(self.waits_until.saturating_sub(now.unix_us));
-        if pause > GROWTH_DELAY {
-            pause = Duration::ZERO;
-        }
         // The seat of a node whose stream was broken may have grown meanwhile.
         if topics.is_reopening() {
             pause = pause.max(GROWTH_DELAY);
         }
         // The messages from behind a cut may come before the records that say what the other side has taken.
-        if self.others.values().any(Seat::is_missed)
+        if !self.absent.is_empty()
             && let Some(since) = topics.since_return()
         {
             pause = pause.max(REUNION.saturating_sub(since));
@@ -169,6 +186,7 @@ impl Seats {
 
     /// Reads the records below `prefix`. Returns the skipped messages that fall to this node now.
     pub(crate) fn review(&mut self, topics: &Topics, now: Now, prefix: &str) -> Vec<Arc<Message>> {
+        self.follow_clock(now);
         let mut has_changed = false;
         for record in topics.values_below(prefix).filter(|record| !record.payload().is_empty()) {
             let id = record.id();
@@ -193,14 +211,41 @@ impl Seats {
                 has_changed = true;
             }
         }
-        if !has_changed {
-            return Vec::new();
-        }
         self.others.retain(|_, seat| seat.lost.is_none_or(|lost| now.unix_us.abs_diff(lost) < 60 * MEMORY_US));
-        let lost: Vec<u64> =
-            self.others.iter().filter(|(_, seat)| seat.lost.is_some()).map(|(node, _)| word(node)).collect();
-        self.has_changed |= self.own.takeovers.close(|node| !lost.contains(&node));
-        self.take_skipped(topics)
+        self.review_absent(topics, prefix);
+        if has_changed { self.take_skipped(topics) } else { Vec::new() }
+    }
+
+    /// Converts all times if this node's clock has been set.
+    fn follow_clock(&mut self, now: Now) {
+        let Some(clock) = self.reviewed.replace(now).and_then(|then| Clock::before_step(now, then)) else { return };
+        for seat in self.others.values_mut().chain([&mut self.own]) {
+            seat.shift(clock);
+        }
+        self.predecessors.shift(clock);
+        let skipped = self.skipped.iter_mut().map(|(time, _)| time);
+        for time in skipped.chain([&mut self.listens_from, &mut self.waits_until, &mut self.newest]) {
+            *time = clock.local(*time);
+        }
+    }
+
+    /// Updates which nodes are out of reach, and ends the takeovers of those that are back.
+    fn review_absent(&mut self, topics: &Topics, prefix: &str) {
+        self.absent.clear();
+        for node in topics.absent_keepers() {
+            match self.others.get(&node) {
+                Some(seat) if seat.lost.is_none() => {}
+                Some(_) => _ = self.absent.insert(node, Absence::Unseated),
+                None if topics.values_below(prefix).any(|record| record.id().writer == node) => {
+                    self.absent.insert(node, Absence::Unseated);
+                }
+                None => _ = self.absent.insert(node, Absence::Unknown),
+            }
+        }
+        for (node, _) in self.others.iter().filter(|(_, seat)| seat.is_missed()) {
+            self.absent.insert(*node, Absence::Missed);
+        }
+        self.has_changed |= self.own.takeovers.close(|lost| !self.absent.keys().any(|node| word(node) == lost));
     }
 
     /// Returns the skipped messages that fall to this node now.
@@ -228,45 +273,43 @@ impl Seats {
             return false;
         }
         self.newest = self.newest.max(time);
-        let own = self.own.bid(&me, message, time).max(self.predecessors.bid(message, time));
-        let is_outbid = self.others.iter().any(|(node, seat)| seat.bid(node, message, time) > own);
-        let is_claimed = own.is_some() || self.takes_unclaimed(me, time);
-        if !is_claimed || is_outbid || self.is_taken_over(me, message, time) {
+        let own = self.own.bid(&me, message, time).zip(Some(me)).max(self.predecessors.bid(message, time));
+        if !self.wins(own, message, time) || self.is_taken_over(own.map_or(me, |(_, bidder)| bidder), message, time) {
             self.skipped.push_back((time, message.id()));
             self.skipped.drain(..self.skipped.len().saturating_sub(skipped_max));
             return false;
         }
         // A node of version 0.2.0 that joins later reads only the weights.
-        if matches!(own, Some(Bid::Standby { .. })) && self.others.values().all(|seat| seat.has_ended_by(time)) {
+        if matches!(own, Some((Bid::Standby { .. }, _))) && self.others.values().all(|seat| seat.has_ended_by(time)) {
             self.has_changed |= self.own.begin_at(time);
         }
-        for (node, seat) in &self.others {
-            if seat.is_missed() && seat.lost <= Some(time) {
-                self.has_changed |= self.own.takeovers.add(word(node), message.id());
+        for (node, absence) in &self.absent {
+            // Until a node was lost, its seat has counted.
+            if *absence != Absence::Missed || self.others.get(node).is_some_and(|seat| seat.lost <= Some(time)) {
+                self.has_changed |= self.own.takeovers.add(word(node), *absence, message.id());
             }
         }
         true
     }
 
-    /// Whether this node takes a message that was written at `time`, if no node bids for it.
-    fn takes_unclaimed(&self, me: PeerId, time: u64) -> bool {
-        if self.is_closed {
-            return false;
+    /// Whether the bid `own` wins `message`, which was written at `time`.
+    fn wins(&self, own: Option<(Bid, PeerId)>, message: &Message, time: u64) -> bool {
+        let rival = self.others.iter().filter_map(|(node, seat)| seat.bid(node, message, time)).max();
+        match (own, rival) {
+            (Some((own, _)), _) => Some(own) >= rival,
+            (None, _) if self.is_closed => false,
+            (None, None) => true,
+            // A node whose last member leaves passes its queue on. The rival may have subscribed too late for this message.
+            (None, Some(Bid::Early { .. })) => self.own.last() == 0,
+            (None, Some(_)) => false,
         }
-        // A node whose last member leaves passes its queue on.
-        if self.own.last() == 0 {
-            return true;
-        }
-        // If the writer's clock is slow, a message seems older than the standbys. It goes where a younger one would.
-        let own = self.own.standby_near(&me, time);
-        self.others.iter().all(|(node, seat)| seat.standby_near(node, time) <= own)
     }
 
-    /// Whether `message` has fallen to another node while that one had lost this node, and all others with a higher bid.
-    fn is_taken_over(&self, me: PeerId, message: &Message, time: u64) -> bool {
+    /// Whether `message` has fallen to another node while that one had lost `bidder`, and all others with a higher bid.
+    fn is_taken_over(&self, bidder: PeerId, message: &Message, time: u64) -> bool {
         self.others.iter().any(|(taker, seat)| {
             let bid = seat.bid(taker, message, time);
-            if bid.is_none() || !seat.takeovers.has(word(&me), message.id()) {
+            if matches!(bid, None | Some(Bid::Early { .. })) || !seat.takeovers.has(word(&bidder), message.id()) {
                 return false;
             }
             let mut higher = self.others.iter().filter(|(node, other)| other.bid(node, message, time) > bid);

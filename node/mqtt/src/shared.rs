@@ -274,7 +274,7 @@ impl Server {
 
     /// The skipped messages that one group may remember.
     pub(crate) fn skipped_max(&self) -> usize {
-        SKIPPED_MAX / self.groups.len().max(1)
+        SKIPPED_MAX / (self.groups.len() + self.leaving.len()).max(1)
     }
 
     /// Hands the messages of the group `name` to its members, as far as they have room.
@@ -424,10 +424,11 @@ impl Group {
         let mut members = self.members.iter().filter_map(|client| sessions.get(client));
         let has_seat = members.any(|member| self.seats.is_alone() || member.rights.may_read_some(&self.filter));
         self.seats.set_own(topics, now, has_seat.then_some(taking));
-        if let Some(record) = self.seats.poll_record(topics.me().0)
-            && has_failover
+        if has_failover
+            && self.seats.has_news()
             && let Some(topic) = own_record(topics, &self.prefix)
         {
+            let record = self.seats.take_record(topics.me().0, now, record::stamp(topics, &topic));
             let expiry_s = self.members.is_empty().then_some(LAST_RECORD_S);
             // A record that cannot be written was reported when the client connected.
             let _ = topics.put(now, Draft { retain: true, qos: 0, expiry_s, ..Draft::new(topic, record) });
@@ -442,6 +443,11 @@ impl Group {
     /// Takes a message that had fallen to another node, or to this one before a restart.
     pub(crate) fn inherit(&self, topics: &mut Topics, message: &Arc<Message>) {
         topics.requeue(self.inherited, message);
+    }
+
+    /// Keeps the unread messages after [`Server::take_backlogs`], because the member's next node cannot take them.
+    pub(crate) fn read_on(&mut self) {
+        self.seats.revoke_cession();
     }
 
     /// The number of items in the group's queues.

@@ -53,8 +53,15 @@ impl Predecessors {
         self.0.drain(..self.0.len().saturating_sub(PREDECESSORS_MAX));
     }
 
-    /// The best bid among the nodes that have left `message`, which was written at `time`, to this node.
-    pub(crate) fn bid(&self, message: &Message, time: u64) -> Option<Bid> {
+    /// Converts all times from those of `clock`.
+    pub(crate) fn shift(&mut self, clock: Clock) {
+        for former in &mut self.0 {
+            former.seat.shift(clock);
+        }
+    }
+
+    /// The best bid among the nodes that have left `message`, which was written at `time`, to this node, and its bidder.
+    pub(crate) fn bid(&self, message: &Message, time: u64) -> Option<(Bid, PeerId)> {
         let mut best = None;
         let mut hops_max = usize::MAX;
         for former in self.0.iter().rev() {
@@ -63,7 +70,7 @@ impl Predecessors {
             }
             if former.positions.leaves(message.id()) {
                 hops_max = usize::MAX;
-                best = best.max(former.seat.bid(&former.node, message, time));
+                best = best.max(former.seat.bid(&former.node, message, time).zip(Some(former.node)));
             } else {
                 // A node that has read the message has also divided it for its own predecessors.
                 hops_max = former.hops;
@@ -110,9 +117,9 @@ impl Succession {
         }
     }
 
-    /// Reads what [`Succession::pack`] has written `age` ago.
+    /// Reads what [`Succession::pack`] has written at most `age` ago.
     pub(crate) fn unpack(topics: &Topics, now: Now, age: Duration, input: &mut Unpacker<'_>) -> Option<Self> {
-        let clock = Clock::new(now, input.number()?, age);
+        let clock = Clock::new(now, input.number()?, Duration::ZERO..=age);
         let (until, has_lost) = (clock.local(input.number()?), input.flag()?);
         let last = Predecessor::unpack(topics, clock, age, input)?;
         let count: usize = input.number()?;

@@ -5,7 +5,18 @@ use banyan_topics::{MessageId, Packer, Unpacker};
 use crate::record::word;
 
 /// Most takeovers in a record. Beyond it the closed ones are forgotten, and then a message may go to two members.
-const TAKEOVERS_MAX: usize = 64;
+const TAKEOVERS_MAX: usize = 128;
+
+/// What a node knows of the seat of a node that is out of reach.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Absence {
+    /// The node had members when it was lost.
+    Missed,
+    /// The node has had members at some time, and may have some now.
+    Unseated,
+    /// The node has no record in the group, so no earlier message was left to it either.
+    Unknown,
+}
 
 /// The takeovers of one node, oldest first.
 #[derive(Debug, Clone, Default)]
@@ -25,7 +36,7 @@ struct Takeover {
 
 impl Takeovers {
     /// Notes that the message `id` was taken without the node `lost`. Returns whether the record changes.
-    pub(crate) fn add(&mut self, lost: u64, id: MessageId) -> bool {
+    pub(crate) fn add(&mut self, lost: u64, absence: Absence, id: MessageId) -> bool {
         let writer = (word(&id.writer), id.epoch);
         if let Some(open) =
             self.0.iter_mut().find(|range| range.is_open && range.lost == lost && range.writer == writer)
@@ -33,11 +44,14 @@ impl Takeovers {
             open.last = open.last.max(id.number);
             return false;
         }
-        if self.0.len() >= TAKEOVERS_MAX {
+        // Nodes that only may have members must not crowd out those that have.
+        let most = if absence == Absence::Missed { TAKEOVERS_MAX } else { TAKEOVERS_MAX / 2 };
+        if self.0.len() >= most {
             let Some(closed) = self.0.iter().position(|range| !range.is_open) else { return false };
             self.0.remove(closed);
         }
-        self.0.push(Takeover { lost, writer, first: id.number, last: id.number, is_open: true });
+        let first = if absence == Absence::Unknown { 0 } else { id.number };
+        self.0.push(Takeover { lost, writer, first, last: id.number, is_open: true });
         true
     }
 

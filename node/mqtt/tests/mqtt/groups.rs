@@ -42,15 +42,27 @@ fn each_member_gets_its_share_whatever_the_clocks_say() {
 }
 
 #[test]
-fn a_group_goes_on_when_the_clock_is_set_back() {
-    let mut mesh = Mesh::new(1, 2, Config::default());
-    mesh.nodes[0].skew = 3_600_000_000;
-    let (member, writer) = (mesh.plug(0, false, &GROUP), mesh.plug(1, false, &[]));
-    write(&mut mesh, writer, 0..10, 2);
-    mesh.nodes[0].skew = 0;
-    write(&mut mesh, writer, 10..20, 2);
-    mesh.run(S);
-    assert_eq!(received(&mesh, &[member]), Vec::from_iter(0..20));
+fn a_group_goes_on_when_a_clock_is_set_back() {
+    for stays in [true, false] {
+        let mut mesh = Mesh::new(1, 2, Config::default());
+        mesh.nodes[0].skew = 3_600_000_000;
+        let members = [0, 1].map(|node| mesh.plug(node, false, &GROUP));
+        let writer = mesh.plug(1, false, &[]);
+        write(&mut mesh, writer, 0..20, 2);
+        mesh.run(30 * S);
+        // The node has a former seat, into whose time the clock falls back.
+        mesh.send_to(members[0], Some(0), true);
+        mesh.run(S);
+        mesh.nodes[0].skew -= 20_000_000;
+        write(&mut mesh, writer, 20..40, 2);
+        mesh.run(S);
+        if !stays {
+            mesh.send_to(members[0], None, true);
+        }
+        write(&mut mesh, writer, 40..60, 2);
+        mesh.run(S);
+        assert_eq!(received(&mesh, &members), Vec::from_iter(0..60), "{stays}");
+    }
 }
 
 #[test]
@@ -190,6 +202,34 @@ fn each_message_of_qos_2_goes_to_one_member_across_cuts() {
 }
 
 #[test]
+fn members_that_join_or_move_behind_a_cut_get_no_message_of_the_other_side_again() {
+    for seed in 0..24 {
+        let mut mesh = Mesh::new(seed, 3, Config::default());
+        let (moves, cut_off) = (seed % 2 == 0, seed as usize / 2 % 2 * 2);
+        let (here, there) = (cut_off, (cut_off + 1) % 3);
+        let stays = mesh.plug(here, true, &GROUP);
+        let other = mesh.add(true, &GROUP);
+        mesh.send_to(other, moves.then_some((there + 1) % 3), true);
+        let writers = [0, 1, 2].map(|node| mesh.plug(node, false, &[]));
+        let joins = mesh.rng.usize(70..150);
+        for number in 0..300 {
+            match number {
+                20 => mesh.isolate(cut_off, 1),
+                200 => mesh.isolate(cut_off, 0),
+                _ if number == joins => mesh.send_to(other, Some(there), true),
+                _ => {}
+            }
+            mesh.publish(writers[number % 3], "data/a", &number.to_string(), 2, false);
+            mesh.run(100);
+        }
+        mesh.run(10 * S);
+        let all = received(&mesh, &[stays, other]);
+        let wrong: Vec<u32> = (0..300).filter(|number| all.iter().filter(|got| *got == number).count() != 1).collect();
+        assert_eq!(wrong, [0; 0], "seed {seed}");
+    }
+}
+
+#[test]
 fn the_share_of_a_member_that_hangs_goes_to_another_node() {
     for lasts in [false, true] {
         let mut mesh = Mesh::new(1, 2, Config::default());
@@ -217,6 +257,30 @@ fn the_share_of_a_member_that_hangs_goes_to_another_node() {
             assert!(received(&mesh, &[hanging]).len() > 20, "it gets its share again");
         }
     }
+}
+
+#[test]
+fn a_session_that_is_slow_to_move_repeats_nothing_that_another_node_has_taken_meanwhile() {
+    let mut mesh = Mesh::new(1, 3, Config::default());
+    let members = [mesh.plug(0, true, &[GROUP[0], ("large", QoS::Level1)]), mesh.plug(2, true, &GROUP)];
+    let writer = mesh.plug(2, false, &[]);
+    mesh.send_to(members[0], None, true);
+    for _ in 0..8 {
+        mesh.publish(writer, "large", &"x".repeat(2 << 20), 1, false);
+    }
+    mesh.run(5 * S);
+    mesh.send_to(members[1], None, true);
+    mesh.load = vec![writer];
+    mesh.run(S);
+    mesh.send_to(members[0], Some(1), true);
+    mesh.run(S);
+    assert!(!mesh.devices[members[0]].is_connected && mesh.serial(0, "d0").is_none(), "the session is on its way");
+    mesh.run(S / 2);
+    mesh.send_to(members[1], Some(2), true);
+    mesh.run(10 * S);
+    mesh.load.clear();
+    mesh.run(5 * S);
+    assert_eq!(received(&mesh, &members), Vec::from_iter(0..mesh.loaded));
 }
 
 #[test]

@@ -56,12 +56,14 @@ impl Loaded {
     /// Sends workers to other nodes, often several at the same moment, while streams break.
     fn move_workers(&mut self) {
         let Self { mesh, rng, workers, .. } = self;
-        for _ in 0..30 {
+        // A stream that breaks more often is reopened so late that it counts as a cut.
+        let breaks = [(); 4].map(|()| rng.usize(..30));
+        for step in 0..30 {
             let worker = workers[rng.usize(..workers.len())];
             if mesh.devices[worker].is_connected {
                 mesh.send_to(worker, Some(rng.usize(..mesh.nodes.len())), rng.bool());
             }
-            if rng.u8(..8) == 0 {
+            if breaks.contains(&step) {
                 mesh.break_a_stream();
             }
             let longest = [1, 100, 400, 2 * S][rng.usize(..4)];

@@ -195,9 +195,8 @@ impl Topics {
     pub fn is_reopening(&self) -> bool {
         self.keepers().any(|id| {
             let peer = &self.peers[&id];
-            let opened = self.clients.get(&id).filter(|_| !peer.is_failing()).map(|client| client.opened);
-            let is_recent = self.now - peer.parted.max(opened.unwrap_or(0)) < LISTING_WAIT_MAX[1];
-            id != self.me.writer && peer.selected && is_recent && !self.has_values_of(id)
+            let is_awaited = peer.selected && self.now - peer.unlisted_since < LISTING_WAIT_MAX[1];
+            id != self.me.writer && is_awaited && !self.has_values_of(id)
         })
     }
 

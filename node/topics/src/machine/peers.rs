@@ -50,6 +50,8 @@ pub(super) struct Peer {
     pub(super) parted: Micros,
     /// When bytes had last come on that stream.
     pub(super) heard: Option<Micros>,
+    /// When the peer has come into reach, or the last stream has ended on which it had sent all its last values.
+    pub(super) unlisted_since: Micros,
 }
 
 /// A stream that this node has opened.
@@ -96,11 +98,6 @@ impl Peer {
         self.presence == Some(Presence::Live)
     }
 
-    /// Whether the peer refuses streams, or its last two have ended early.
-    pub(super) const fn is_failing(&self) -> bool {
-        self.failures >= 2 || self.refused
-    }
-
     /// Whether the peer has sent the end of its log, and has not been seen in a later epoch.
     pub(super) fn has_stopped(&self) -> bool {
         self.end.is_some_and(|(epoch, _)| epoch == self.epoch)
@@ -140,6 +137,7 @@ impl Peer {
         let changed = before != (self.presence, self.advert, self.over);
         if before.0 != self.presence || before.1.epoch != self.advert.epoch {
             (self.failures, self.retry_at, self.refused) = (0, 0, false);
+            self.unlisted_since = now;
         }
         changed
     }
@@ -194,7 +192,7 @@ impl Topics {
 
     /// Whether to stop waiting for the response of peer `id` to a request sent at `asked`.
     pub(super) fn is_silent(&self, id: &PeerId, asked: Micros) -> bool {
-        let has_failed = self.peers.get(id).is_none_or(Peer::is_failing);
+        let has_failed = self.peers.get(id).is_none_or(|peer| peer.failures >= 2 || peer.refused);
         match self.clients.get(id) {
             Some(client) if client.epoch.is_some() || !has_failed => {
                 self.now - client.heard.max(asked) > RESPONSE_TIMEOUT
@@ -352,6 +350,9 @@ impl Topics {
             if client.epoch.is_some() {
                 (peer.parted, self.disturbed) = (self.now, self.now);
                 peer.heard = Some(client.heard);
+            }
+            if client.has_listed {
+                peer.unlisted_since = self.now;
             }
             self.due.losses |= peer.advert.epoch < peer.epoch;
             let has_lasted = client.epoch.is_some() && self.now - client.opened > BACKOFF.1;

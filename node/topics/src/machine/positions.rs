@@ -80,6 +80,12 @@ impl Reading {
 }
 
 impl Positions {
+    /// The number of filters that a listener with one filter needs to go on here.
+    #[must_use]
+    pub const fn filters(&self) -> usize {
+        self.0.len()
+    }
+
     /// Whether the former node has not read the message `id`, and leaves it to the next.
     #[must_use]
     pub fn leaves(&self, id: MessageId) -> bool {

@@ -12,7 +12,7 @@ use std::time::Instant;
 use banyan_gossip::PeerId;
 use bytes::Bytes;
 
-use super::{Handle, Now, Topics, keeper::END_MARK, peers::Peer};
+use super::{Handle, Now, Presence, Topics, keeper::END_MARK, peers::Peer};
 use crate::{
     Draft, Message, Micros, RECORDS, SECOND, TIME_MAX, Topic, advert::Levels, inbox::Doubt, micros, wire::Frame,
 };
@@ -98,6 +98,19 @@ impl Topics {
     #[must_use]
     pub fn misses_keeper(&self) -> bool {
         self.marked_keepers().iter().any(|id| !self.peers.get(id).is_some_and(Peer::is_live))
+    }
+
+    /// The keepers that may be running behind a cut, or have yet to send their records after one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn absent_keepers(&self) -> Vec<PeerId> {
+        let mut keepers = self.marked_keepers();
+        keepers.retain(|id| match self.peers.get(id) {
+            Some(peer) if peer.has_stopped() || peer.presence == Some(Presence::Left) => false,
+            Some(peer) if peer.is_live() => peer.selected && !self.has_values_of(*id),
+            peer => self.now - peer.map_or(0, |peer| peer.parted) < micros(self.config.log_age),
+        });
+        keepers
     }
 
     /// Whether a keeper has stopped in good order, and is taken to be off. It may be running again behind a cut.
