@@ -123,6 +123,10 @@ impl Hub {
         let (store, values) = stored.0.unzip();
         let mut topics = Topics::new(me.peer, me.incarnation, config, values.unwrap_or_default(), now());
         topics.set_rules(Arc::clone(&mesh.tree.rules));
+        let has_had_peers = mesh.address_book.contacts().next().is_some();
+        if has_had_peers || mesh.bootstraps > 0 {
+            topics.expect_peers();
+        }
         topics.set_peers(now(), &mesh.tags, std::iter::empty());
         let ((requests, received), (save, saved)) = (
             mpsc::channel(REQUESTS_MAX),
@@ -146,7 +150,7 @@ impl Hub {
             #[cfg(feature = "mqtt")]
             data_dir: store.as_ref().and_then(|store| store.path.parent()).map(Path::to_owned),
             #[cfg(feature = "mqtt")]
-            has_had_peers: mesh.address_book.contacts().next().is_some(),
+            has_had_peers,
         });
         hub.spawn(Arc::clone(&hub).run_timer());
         if let Some(store) = store {

@@ -40,6 +40,8 @@ pub(super) struct Place {
     /// When the writer became unavailable. `over` is when this node learned that the epoch has ended.
     lost: Option<Micros>,
     over: Option<Micros>,
+    /// When a provider was asked for this epoch, or could have been; `None` while an earlier epoch is being read.
+    asked: Option<Micros>,
     /// Whether the listener has been notified that the messages after this position may be lost.
     pub(super) gap_reported: bool,
     /// The messages before this number were delivered before the listener was moved here.
@@ -171,17 +173,22 @@ impl Topics {
             return;
         }
         let mut interest = self.interests.remove(&id).expect("it was just found");
-        let mut review = Review::default();
+        // A node that has just started knows no writer yet, and may have stale values.
+        let awaits_peers = interest.asked.synced && self.expects_peers;
+        let waits_from = if awaits_peers { interest.created.max(self.rows_due(0)) } else { interest.created };
+        let mut review = Review { listing: self.now < waits_from, ..Review::default() };
         self.register(id, &mut interest, &mut review);
         self.place_offers(&mut interest);
         let mut busy = None;
         for source in interest.places.keys().copied().collect::<Vec<_>>() {
-            if busy != Some(source.writer) && !self.advance_place(id, &mut interest, source, &mut review) {
+            if busy == Some(source.writer) {
+                interest.places.entry(source).and_modify(|place| place.asked = None);
+            } else if !self.advance_place(id, &mut interest, source, &mut review) {
                 busy = Some(source.writer);
             }
         }
         let (listener, phase) = (interest.listener, interest.phase);
-        let is_released = !(review.listing || review.syncing) || self.now - interest.created >= VALUES_WAIT_MAX;
+        let is_released = !(review.listing || review.syncing) || self.now - waits_from >= VALUES_WAIT_MAX;
         interest.phase = match (is_released, review.listing || review.syncing) {
             (false, _) => phase,
             (true, true) => phase.max(Phase::Released),
@@ -291,10 +298,11 @@ impl Topics {
     fn advance_place(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) -> bool {
         let is_over = self.peers.get(&source.writer).is_some_and(|peer| source.epoch <= peer.over)
             || interest.places.range(epochs(source.writer)).next_back().is_some_and(|(last, _)| *last > source);
-        let (now, created) = (self.now, interest.created);
+        let now = self.now;
         let Some(place) = interest.places.get_mut(&source) else { return true };
         place.lost = (!self.is_current(source)).then(|| place.lost.unwrap_or(now));
         place.over = is_over.then(|| place.over.unwrap_or(now));
+        let asked = *place.asked.get_or_insert(now);
         let provider = match place.state {
             State::Closed => return true,
             State::Attached { caught_up: true } => return false,
@@ -302,7 +310,7 @@ impl Topics {
             State::Recalling { holder, .. } => holder,
             State::Idle => return self.find_provider(id, interest, source, review),
         };
-        if self.is_silent(&provider, created) {
+        if self.is_silent(&provider, asked) {
             review.unreached.push(source.writer);
         } else {
             review.syncing = true;
@@ -343,6 +351,7 @@ impl Topics {
                 let place = interest.places.entry(source).or_default();
                 place.state = State::Recalling { holder, untrusted: false };
                 place.recalls_log = offer.is_log;
+                place.asked = Some(self.now);
                 let start = span.map_or(Start::Time(interest.since + offer.offset), |span| Start::Number(span.next));
                 self.request(holder, Frame::Recall { id, source, start });
                 review.syncing = true;
@@ -369,7 +378,8 @@ impl Topics {
 
     /// Asks the writer for its log.
     fn follow(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) {
-        if self.is_silent(&source.writer, interest.created) && interest.phase != Phase::Synced {
+        let asked = interest.places[&source].asked.unwrap_or(interest.created);
+        if self.is_silent(&source.writer, asked) && interest.phase != Phase::Synced {
             review.unreached.push(source.writer);
         } else {
             review.syncing = true;

@@ -14,15 +14,11 @@ use banyan_tree::Right;
 
 use super::{Handle, Now, Subscription, Topics, peers::Peer};
 use crate::{
-    Filter, MILLISECOND, Message, Micros, RECORDS, SECOND, Topic,
+    Filter, Message, Micros, RECORDS, SECOND, Topic,
     advert::{Advert, Levels},
     wire::Frame,
 };
 
-/// How long a starting keeper waits for the first of the peers that it knows from earlier runs.
-const MEETING_WAIT: Micros = 3 * SECOND;
-/// Time for the other rows to arrive after the first.
-const ROWS_WAIT: Micros = 300 * MILLISECOND;
 /// Longest wait for the values of peers that keep sending: at the start, and on a later stream.
 const LISTING_WAIT_MAX: [Micros; 2] = [30 * SECOND, 2 * SECOND];
 /// The id of a subscription that matches nothing. Its [`Frame::Listed`] marks the end of the values asked for by [`Frame::Keep`].
@@ -111,10 +107,7 @@ impl Topics {
 
     pub(super) fn review_keeper(&mut self) {
         let Some(keeper) = &self.keeper else { return };
-        let awaits_rows = match self.first_met {
-            Some(met) => self.now - met < ROWS_WAIT,
-            None => self.now - keeper.since < MEETING_WAIT,
-        };
+        let awaits_rows = self.now < self.rows_due(keeper.since);
         let is_listing = |(id, peer): (&PeerId, &Peer)| {
             let client = self.clients.get(id);
             let since = if keeper.is_starting {

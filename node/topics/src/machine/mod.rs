@@ -117,6 +117,7 @@ pub struct Topics {
     /// The number of live rows of other nodes, and when there first was one.
     live_rows: usize,
     first_met: Option<Micros>,
+    expects_peers: bool,
     membership: u64,
 
     inbox: Inbox,
@@ -193,6 +194,7 @@ impl Topics {
             returned: None,
             live_rows: 0,
             first_met: None,
+            expects_peers: false,
             membership: 0,
             peers: BTreeMap::new(),
             clients: BTreeMap::new(),

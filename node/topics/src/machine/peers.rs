@@ -20,6 +20,10 @@ const BACKOFF: (Micros, Micros) = (50 * MILLISECOND, 2 * SECOND);
 const LINGER: Micros = 30 * SECOND;
 /// A peer that has not responded for this long counts as unreachable.
 const RESPONSE_TIMEOUT: Micros = 3 * SECOND;
+/// How long a starting node waits for the first of the peers that it expects.
+const MEETING_WAIT: Micros = 3 * SECOND;
+/// Time for the other rows to arrive after the first.
+const ROWS_WAIT: Micros = 300 * MILLISECOND;
 
 #[derive(Debug, Default)]
 pub(super) struct Peer {
@@ -170,6 +174,20 @@ impl Topics {
         if changed {
             self.on_peers_changed();
             self.settle();
+        }
+    }
+
+    /// Says that this node has had peers, or was told of some. Its first listeners wait for them before [`Item::Synced`](crate::Item::Synced).
+    #[doc(hidden)]
+    pub const fn expect_peers(&mut self) {
+        self.expects_peers = true;
+    }
+
+    /// Until when a node that expects peers from the time `since` on waits for their rows.
+    pub(super) const fn rows_due(&self, since: Micros) -> Micros {
+        match self.first_met {
+            Some(met) => met + ROWS_WAIT,
+            None => since + MEETING_WAIT,
         }
     }
 

@@ -235,3 +235,22 @@ fn a_copy_that_seems_younger_than_the_writers_own_log_causes_no_gap() {
         assert_eq!((world.listeners[listener].messages(), world.listeners[listener].gaps()), (vec![after], vec![]));
     }
 }
+
+#[test]
+fn the_history_of_a_writer_that_has_crashed_and_restarted_comes_whole_before_synced() {
+    for (seed, node) in (0..12).zip([0, 1, 2].into_iter().cycle()) {
+        let mut world = World::new(seed, 3, Config::default());
+        world.listen(2, filters(&["a/x"]));
+        write(&mut world, 5);
+        world.run(S);
+        world.kill(0);
+        world.start(0);
+        write(&mut world, 5);
+        world.run(20 * S);
+        let late = world.listen(node, Subscription { since: Duration::from_secs(60), ..filters(&["a/x"]) });
+        world.run(10 * S);
+        let listener = &world.listeners[late];
+        let synced = Item::Synced { unreached: Vec::new() };
+        assert_eq!((listener.messages().len(), listener.items.last()), (10, Some(&synced)), "seed {seed}");
+    }
+}

@@ -96,3 +96,26 @@ fn a_node_that_starts_after_a_writer_has_died_judges_its_values_by_its_tags() {
     world.run(5 * S);
     assert_eq!(fresh(&mut world, 2).into_keys().collect::<Vec<_>>(), ["a/valve"]);
 }
+
+#[test]
+fn the_first_listener_of_a_restarted_node_gets_no_stale_value_if_the_peers_are_late() {
+    for late in [0, 2 * S, 10 * S] {
+        let mut world = World::new(1, 2, Config::default());
+        world.put(1, draft("mode", "stale", true)).expect("it is written");
+        world.run(S);
+        world.leave(1);
+        world.put(0, draft("mode", "current", true)).expect("it is written");
+        world.run(5 * S);
+        world.isolate(1, 1);
+        world.start(1);
+        world.with(1, |topics, _| topics.expect_peers());
+        let listener = world.listen(1, filters(&["mode"]));
+        world.run(late);
+        world.isolate(1, 0);
+        world.run(5 * S);
+        let [Item::Value(first), Item::Synced { .. }, ..] = &world.listeners[listener].items[..] else {
+            panic!("{late}: {:?}", world.listeners[listener].items);
+        };
+        assert_eq!(first.payload(), if late < 3 * S { "current" } else { "stale" }, "{late}");
+    }
+}
