@@ -20,7 +20,7 @@ pub(crate) const MEMORY_US: u64 = 10_000_000;
 /// The newest changes of a seat, with which its record begins.
 const FIRST_CHANGES: usize = 8;
 /// Changes that are listed and remembered.
-const CHANGES_MAX: usize = 64;
+const CHANGES_MAX: usize = 256;
 /// Standbys that are listed and remembered.
 const STANDBYS_MAX: usize = 8;
 /// The weight of a node whose members are all away. Each connected member adds 1; a node without members has 0.
@@ -132,6 +132,13 @@ impl Seat {
             && self.standbys.iter().all(|standby| standby.times.end <= time)
     }
 
+    /// When the node has last ceased to claim messages; 0 if it never has.
+    pub(crate) fn last_end(&self) -> u64 {
+        let of_weights = self.weights.iter().filter(|(_, weight)| **weight == 0).map(|(from, _)| *from);
+        let of_standbys = self.standbys.iter().map(|standby| standby.times.end).filter(|end| *end != u64::MAX);
+        of_weights.chain(of_standbys).max().unwrap_or(0)
+    }
+
     /// Whether the node had members when it was lost.
     pub(crate) fn is_missed(&self) -> bool {
         self.lost.is_some_and(|lost| self.weight_at(lost.saturating_sub(1)) > 0)
@@ -154,6 +161,8 @@ impl Seat {
     }
 
     fn trim(&mut self) {
+        let mut last = None;
+        self.weights.retain(|_, weight| last.replace(*weight) != Some(*weight));
         while self.weights.len() > CHANGES_MAX {
             self.weights.pop_first();
         }

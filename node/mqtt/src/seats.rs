@@ -15,7 +15,7 @@ use std::{
     cmp::Ordering,
     collections::{BTreeMap, VecDeque},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use banyan_gossip::PeerId;
@@ -32,6 +32,10 @@ use crate::{
 
 /// Time for the other nodes to learn that a seat grows.
 pub(crate) const GROWTH_DELAY: Duration = Duration::from_millis(300);
+/// How far in the past a seat can shrink. An older message must be divided at once, before the seats of its time are forgotten.
+pub(crate) const SHRINK_MAX: Duration = Duration::from_micros(MEMORY_US / 2);
+/// The number of members changes only at multiples of this time, so that the remembered changes outlast the skipped messages.
+const GRID_US: u64 = 100_000;
 /// Time for all nodes behind a cut to come back, after the first.
 const REUNION: Duration = Duration::from_secs(5);
 
@@ -50,8 +54,8 @@ pub(crate) struct Seats {
     waits_until: u64,
     /// The time of the newest message that this node has taken or skipped.
     newest: u64,
-    /// The recent messages that have fallen to other nodes, with their times. The logs have their contents.
-    skipped: VecDeque<(u64, MessageId)>,
+    /// The recent messages that have fallen to other nodes.
+    skipped: VecDeque<Skipped>,
     /// Whether this node's record is out of date.
     has_changed: bool,
     /// Whether this node takes only the messages within its seat, and none for which no node has one.
@@ -60,6 +64,15 @@ pub(crate) struct Seats {
     predecessors: Predecessors,
     /// Once this node has a successor: the positions from which that one reads on.
     ceded: Option<Positions>,
+}
+
+/// A message that may still fall to this node. The logs have its contents.
+#[derive(Debug)]
+struct Skipped {
+    id: MessageId,
+    /// When it was written, and when it was skipped.
+    time: u64,
+    at: Instant,
 }
 
 impl Seats {
@@ -88,7 +101,7 @@ impl Seats {
         match weight.cmp(&self.own.last()) {
             Ordering::Equal => return,
             Ordering::Greater if self.is_alone() => self.own.grow(now.unix_us.max(self.waits_until), weight),
-            Ordering::Greater => self.own.grow(known_by, weight),
+            Ordering::Greater => self.own.grow(known_by.next_multiple_of(GRID_US), weight),
             Ordering::Less => self.own.shrink(self.shrinks_from(now, weight), weight),
         }
         if weight == 0 {
@@ -105,9 +118,14 @@ impl Seats {
 
     /// From when on this node's seat can have the lower `weight`.
     fn shrinks_from(&self, now: Now, weight: u32) -> u64 {
-        // The members that stay take the messages that wait here.
-        let earliest = now.unix_us.saturating_sub(if weight > AWAY { 0 } else { MEMORY_US / 2 });
-        earliest.max(self.listens_from).max(self.newest.saturating_add(1))
+        if weight > AWAY {
+            // The members that stay take the messages that wait here.
+            return now.unix_us.max(self.newest.saturating_add(1)).next_multiple_of(GRID_US);
+        }
+        // A seat that has ended cannot take a message back that it has skipped.
+        let last_end = self.others.values().map(Seat::last_end).max().unwrap_or(0).min(now.unix_us);
+        let earliest = now.unix_us.saturating_sub(SHRINK_MAX.as_micros() as u64);
+        earliest.max(last_end).max(self.listens_from).max(self.newest.saturating_add(1))
     }
 
     /// Leaves what is unread at `positions` to a successor.
@@ -119,10 +137,10 @@ impl Seats {
     }
 
     /// Takes the unread messages of the nodes in `succession` from now on. Returns the skipped ones among them.
-    pub(crate) fn succeed(&mut self, topics: &Topics, succession: Succession) -> Vec<Arc<Message>> {
+    pub(crate) fn succeed(&mut self, topics: &Topics, now: Now, succession: Succession) -> Vec<Arc<Message>> {
         self.listens_from = self.listens_from.min(succession.until);
         self.predecessors.add(succession);
-        self.take_skipped(topics)
+        self.take_skipped(topics, now)
     }
 
     /// Takes [`Seats::cede`] back.
@@ -213,7 +231,7 @@ impl Seats {
         }
         self.others.retain(|_, seat| seat.lost.is_none_or(|lost| now.unix_us.abs_diff(lost) < 60 * MEMORY_US));
         self.review_absent(topics, prefix);
-        if has_changed { self.take_skipped(topics) } else { Vec::new() }
+        if has_changed { self.take_skipped(topics, now) } else { Vec::new() }
     }
 
     /// Converts all times if this node's clock has been set.
@@ -223,7 +241,7 @@ impl Seats {
             seat.shift(clock);
         }
         self.predecessors.shift(clock);
-        let skipped = self.skipped.iter_mut().map(|(time, _)| time);
+        let skipped = self.skipped.iter_mut().map(|skipped| &mut skipped.time);
         for time in skipped.chain([&mut self.listens_from, &mut self.waits_until, &mut self.newest]) {
             *time = clock.local(*time);
         }
@@ -249,34 +267,45 @@ impl Seats {
     }
 
     /// Returns the skipped messages that fall to this node now.
-    fn take_skipped(&mut self, topics: &Topics) -> Vec<Arc<Message>> {
+    fn take_skipped(&mut self, topics: &Topics, now: Now) -> Vec<Arc<Message>> {
+        self.forget_skipped(now);
         let mut taken = Vec::new();
-        for (time, skipped) in std::mem::take(&mut self.skipped) {
-            let Some(message) = topics.logged(skipped) else { continue };
-            if self.takes_at(topics.me().0, &message, time, usize::MAX) {
+        for skipped in std::mem::take(&mut self.skipped) {
+            let Some(message) = topics.logged(skipped.id) else { continue };
+            if self.takes_at(topics.me().0, &message, skipped.time) {
                 taken.push(message);
+            } else {
+                self.skipped.push_back(skipped);
             }
         }
         taken
     }
 
-    /// Whether `message` falls to this node. If not, it is remembered, with at most `skipped_max` others.
-    pub(crate) fn takes(&mut self, topics: &Topics, now: Now, message: &Message, skipped_max: usize) -> bool {
-        while self.skipped.front().is_some_and(|(time, _)| now.unix_us.saturating_sub(*time) > MEMORY_US) {
+    fn forget_skipped(&mut self, now: Now) {
+        while self.skipped.front().is_some_and(|skipped| now.at - skipped.at > Duration::from_micros(MEMORY_US)) {
             self.skipped.pop_front();
         }
-        self.takes_at(topics.me().0, message, Clock::of(topics, now, message).time, skipped_max)
     }
 
-    fn takes_at(&mut self, me: PeerId, message: &Message, time: u64, skipped_max: usize) -> bool {
+    /// Whether `message` falls to this node. If not, it is remembered, with at most `skipped_max` others.
+    pub(crate) fn takes(&mut self, topics: &Topics, now: Now, message: &Message, skipped_max: usize) -> bool {
+        let time = Clock::of(topics, now, message).time;
+        if self.takes_at(topics.me().0, message, time) {
+            return true;
+        }
+        self.forget_skipped(now);
+        self.skipped.push_back(Skipped { id: message.id(), time, at: now.at });
+        self.skipped.drain(..self.skipped.len().saturating_sub(skipped_max));
+        false
+    }
+
+    fn takes_at(&mut self, me: PeerId, message: &Message, time: u64) -> bool {
         if self.ceded.as_ref().is_some_and(|positions| positions.leaves(message.id())) {
             return false;
         }
         self.newest = self.newest.max(time);
         let own = self.own.bid(&me, message, time).zip(Some(me)).max(self.predecessors.bid(message, time));
         if !self.wins(own, message, time) || self.is_taken_over(own.map_or(me, |(_, bidder)| bidder), message, time) {
-            self.skipped.push_back((time, message.id()));
-            self.skipped.drain(..self.skipped.len().saturating_sub(skipped_max));
             return false;
         }
         // A node of version 0.2.0 that joins later reads only the weights.

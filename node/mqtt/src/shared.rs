@@ -15,7 +15,7 @@ use banyan_topics::{Draft, Filter, Handle, Item, Message, Now, RECORDS, Topic, T
 
 use crate::{
     Server, passing, record,
-    seats::{GROWTH_DELAY, Seats},
+    seats::{GROWTH_DELAY, SHRINK_MAX, Seats},
     session::{Delivery, Session, Subscription},
     succession::Succession,
 };
@@ -26,7 +26,7 @@ const UNSENT_MAX: usize = 8;
 const STALL: Duration = Duration::from_secs(2);
 /// Most messages of a group that are passed at once, and the pause after them. A backlog must not flood the log.
 const PASSES: (usize, Duration) = (256, Duration::from_millis(100));
-/// Skipped messages that all groups together remember; 56 bytes each.
+/// Skipped messages that all groups together remember; 72 bytes each.
 const SKIPPED_MAX: usize = 1 << 18;
 /// The record of a node that has no members any more counts as a removal after this many seconds.
 const LAST_RECORD_S: u32 = 60;
@@ -45,7 +45,8 @@ pub(crate) struct Group {
     last: Arc<str>,
     /// Messages that fall to this node, and wait for a member with room.
     due: VecDeque<Arc<Message>>,
-    /// A listener without subscriptions. Its queue has the messages that were passed to this node, or came with a session.
+    /// A listener without subscriptions. Its queue has messages that are this node's for good: passed to it, brought by
+    /// a session, or divided early.
     inherited: Handle,
     /// Since when a message has waited in vain for a member.
     stuck: Option<Instant>,
@@ -137,7 +138,7 @@ impl Server {
                 if succession.has_lost {
                     topics.set_broken(group.listener);
                 }
-                group.due.extend(group.seats.succeed(topics, succession));
+                group.due.extend(group.seats.succeed(topics, now, succession));
             }
         }
         self.count_members(topics, now, name);
@@ -329,6 +330,12 @@ impl Server {
             }
             group.count_handed_out();
         }
+        if topics.is_informed() && pause.is_none() {
+            group.divide_old(topics, now, skipped_max);
+            if topics.queued(group.listener) > 0 {
+                again.get_or_insert(now.at + SHRINK_MAX / 5);
+            }
+        }
         if group.ending.is_some_and(|left| left == 0 || group.waiting(topics) == 0) {
             group.ending = None;
             for member in group.members.iter().filter_map(|client| self.sessions.get(client)) {
@@ -504,6 +511,13 @@ impl Group {
             Some(listener) => Choice::Absent(listener),
             None => Choice::Nobody,
         }
+    }
+
+    /// Divides the messages that have waited too long to go to another node, although no member has room for them.
+    fn divide_old(&mut self, topics: &mut Topics, now: Now, skipped_max: usize) {
+        topics.sift_queued(now, (self.listener, self.inherited), SHRINK_MAX, |topics, message| {
+            self.seats.takes(topics, now, message, skipped_max)
+        });
     }
 
     /// The next message that falls to this node.

@@ -203,6 +203,19 @@ impl Inbox {
         Some(entry)
     }
 
+    /// Moves the first entry of the listener `from` to the end of the queue of `to`, or drops it. A shared message stays shared.
+    pub(crate) fn move_first(&mut self, from: Handle, to: Option<Handle>) {
+        let mut left = self.bytes;
+        let Some(entry) = self.queues.get_mut(&from).and_then(|queue| queue.pop(&mut left)) else { return };
+        match to.and_then(|to| self.queues.get_mut(&to)) {
+            Some(queue) => {
+                queue.bytes += entry.weight();
+                queue.entries.push_back(entry);
+            }
+            None => self.bytes = left,
+        }
+    }
+
     pub(crate) fn remove(&mut self, listener: Handle) {
         if let Some(mut queue) = self.queues.remove(&listener) {
             while queue.pop(&mut self.bytes).is_some() {}

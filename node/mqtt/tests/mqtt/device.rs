@@ -24,6 +24,8 @@ pub(crate) struct Device {
     pub(crate) roams: bool,
     /// Whether it has stopped reading.
     pub(crate) hangs: bool,
+    /// The time between two of its reads.
+    pub(crate) pace: Time,
     /// The node that it wants to be connected to; `None` while it is switched off.
     pub(crate) home: Option<usize>,
     /// The node, its epoch, and the connection there.
@@ -77,6 +79,7 @@ impl Mesh {
             says_online: true,
             roams: false,
             hangs: false,
+            pace: 1,
             home: None,
             link: None,
             is_connected: false,
@@ -144,7 +147,7 @@ impl Mesh {
     }
 
     pub(crate) fn step(&mut self, device: usize) {
-        if self.devices[device].hangs {
+        if self.devices[device].hangs || !self.now.is_multiple_of(self.devices[device].pace) {
             return;
         }
         let read = self.link(device).and_then(|(node, id)| {

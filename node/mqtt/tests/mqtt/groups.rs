@@ -88,6 +88,49 @@ fn members_that_come_and_go_under_load_lose_and_repeat_nothing() {
 }
 
 #[test]
+fn hundreds_of_members_that_come_and_go_get_no_finished_work_again() {
+    for pause in [1, 400] {
+        let mut mesh = Mesh::new(1, 2, Config::default());
+        let mut members = [0, 1].map(|node| mesh.plug(node, false, &GROUP)).to_vec();
+        let writer = mesh.plug(1, false, &[]);
+        write(&mut mesh, writer, 0..100, 2);
+        members.extend((0..200).map(|_| mesh.add(false, &GROUP)));
+        for home in [Some(0), None] {
+            for member in &members[2..] {
+                mesh.send_to(*member, home, true);
+                mesh.run(pause);
+            }
+        }
+        mesh.run(3 * S);
+        assert_eq!(received(&mesh, &members), Vec::from_iter(0..100), "{pause}");
+    }
+}
+
+#[test]
+fn a_backlog_outlasts_hundreds_of_reconnections() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let members = [0, 1].map(|node| mesh.plug(node, true, &GROUP));
+    let (slow, writer) = (members[0], mesh.plug(1, false, &[]));
+    mesh.devices[slow].pace = 200;
+    mesh.devices[slow].hello.properties.receive_max = Some(1);
+    mesh.send_to(slow, Some(0), true);
+    mesh.run(2 * S);
+    write(&mut mesh, writer, 0..3000, 2);
+    let restless = mesh.add(false, &[("$share/g/data/#", QoS::Level1)]);
+    mesh.devices[restless].pace = 200;
+    mesh.devices[restless].hello.properties.receive_max = Some(1);
+    for turn in 0..400 {
+        mesh.send_to(restless, (turn % 2 == 0).then_some(0), true);
+        mesh.run(if turn % 2 == 0 { 800 } else { 100 });
+    }
+    mesh.devices[slow].pace = 1;
+    mesh.run(90 * S);
+    let mut all = received(&mesh, &[slow, members[1], restless]);
+    all.dedup();
+    assert_eq!(all, Vec::from_iter(0..3000));
+}
+
+#[test]
 fn the_first_members_of_two_nodes_subscribe_at_the_same_moment_and_no_message_comes_twice() {
     for seed in 0..10 {
         let mut mesh = Mesh::new(seed, 3, Config::default());

@@ -33,18 +33,30 @@ impl Loaded {
         let readers = add(2, &[DATA[0], ("up/#", QoS::Level1)]);
         let workers = add(4, &GROUP);
         let writers = add(2, &[]);
+        // Slow workers leave a backlog.
+        if rng.bool() {
+            for worker in &workers {
+                mesh.devices[*worker].pace = [40, 100, 200][rng.usize(..3)];
+                mesh.devices[*worker].hello.properties.receive_max = Some(2);
+            }
+        }
         mesh.run(2 * S);
         mesh.load = writers;
         Self { mesh, rng, readers, workers }
     }
 
-    /// Restarts the nodes one after the other.
+    /// Restarts the nodes one after the other. Now and then a worker moves just before.
     fn update(&mut self) {
-        let Self { mesh, rng, .. } = self;
+        let Self { mesh, rng, workers, .. } = self;
         let mut order: Vec<usize> = (0..mesh.nodes.len()).collect();
         rng.shuffle(&mut order);
         for node in order {
             mesh.run(rng.u64(2 * S..5 * S));
+            let worker = workers[rng.usize(..workers.len())];
+            if rng.bool() && mesh.devices[worker].is_connected {
+                mesh.send_to(worker, Some(rng.usize(..mesh.nodes.len())), true);
+                mesh.run(rng.u64(..S));
+            }
             mesh.leave(node);
             // A service manager starts the node again at once, and a reboot takes longer.
             let longest = if rng.bool() { S / 4 } else { 5 * S };
@@ -108,7 +120,10 @@ fn assert_lossless(change: fn(&mut Loaded)) {
         change(&mut loaded);
         loaded.mesh.run(3 * S);
         loaded.mesh.load.clear();
-        loaded.mesh.run(25 * S);
+        for worker in &loaded.workers {
+            loaded.mesh.devices[*worker].pace = 1;
+        }
+        loaded.mesh.run(60 * S);
         if let Err(why) = check(&loaded) {
             failed.push(format!("BANYAN_SEEDS={seed}..{}: {why}", seed + 1));
         }

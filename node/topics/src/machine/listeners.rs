@@ -236,6 +236,26 @@ impl Topics {
         self.inbox.queues.get(&listener).map_or(0, |queue| queue.entries.len())
     }
 
+    /// Empties the queue of `from` up to the first message that is younger than `age`. The messages for which `is_kept` returns
+    /// `true` go to the listener `to`; all other items are dropped.
+    #[doc(hidden)]
+    pub fn sift_queued(
+        &mut self,
+        now: Now,
+        (from, to): (Handle, Handle),
+        age: Duration,
+        mut is_kept: impl FnMut(&Self, &Message) -> bool,
+    ) {
+        self.advance(now);
+        while let Some(first) = self.inbox.queues.get(&from).and_then(|queue| queue.entries.front()) {
+            match first {
+                Entry::Message(message, ..) if self.age(message) < age => return,
+                Entry::Message(message, ..) if is_kept(self, message) => self.inbox.move_first(from, Some(to)),
+                _ => self.inbox.move_first(from, None),
+            }
+        }
+    }
+
     /// Sets whether the client of a listener is disconnected; see [`Subscription::reliable`].
     pub fn set_away(&mut self, listener: Handle, away: bool) {
         if let Some(queue) = self.inbox.queues.get_mut(&listener) {
