@@ -23,10 +23,12 @@ impl Server {
     pub(crate) fn make_room_for_filters(&mut self, topics: &mut Topics, now: Now, count: usize) {
         loop {
             let (free, limit) = topics.free_filters();
-            if count > limit || free >= count + limit / FREE_SHARE {
-                return;
+            if free < count && count <= limit && self.end_idlest_leaving(topics, now) {
+                continue;
             }
-            if !self.end_idlest_leaving(topics, now) && !self.evict(topics, now, "filters", 1) {
+            // The filters of leaving groups are free in a few seconds.
+            let is_enough = free + self.leaving.len() >= count + limit / FREE_SHARE;
+            if count > limit || is_enough || !self.evict(topics, now, "filters", 1) {
                 return;
             }
         }

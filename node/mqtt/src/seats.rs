@@ -9,7 +9,8 @@
 //! - A node that joins has messages from before its seat. It announces a *standby* for that time, and waits until the others
 //!   know of it. A message at a time without seats goes to the standby that was announced first.
 //! - The share of a node that is lost goes to the others. They list these *takeovers* in their records, so that the node leaves
-//!   those messages alone if it was only cut off. Any node behind a cut may have got a seat meanwhile, so they list all.
+//!   those messages alone if it was only cut off. Any node behind a cut may have got a seat meanwhile, so they list
+//!   those without one too.
 
 use std::{
     cmp::Ordering,
@@ -34,7 +35,7 @@ use crate::{
 pub(crate) const GROWTH_DELAY: Duration = Duration::from_millis(300);
 /// How far in the past a seat can shrink. An older message must be divided at once, before the seats of its time are forgotten.
 pub(crate) const SHRINK_MAX: Duration = Duration::from_micros(MEMORY_US / 2);
-/// The number of members changes only at multiples of this time, so that the remembered changes outlast the skipped messages.
+/// Changes among connected members wait for a multiple of this time, so that the remembered changes outlast the skipped messages.
 const GRID_US: u64 = 100_000;
 /// Time for all nodes behind a cut to come back, after the first.
 const REUNION: Duration = Duration::from_secs(5);
@@ -82,7 +83,9 @@ impl Seats {
         // A former seat of this node counts like that of another.
         let me = topics.me().0;
         if let Some(record) = topics.values_below(prefix).find(|record| record.id().writer == me && is_final(record)) {
-            seats.others.entry(me).or_default().read(record.payload(), Clock::of(topics, now, record));
+            let former = seats.others.entry(me).or_default();
+            former.read(record.payload(), Clock::of(topics, now, record));
+            seats.own.takeovers = former.takeovers.clone();
         }
         seats
     }
@@ -194,10 +197,10 @@ impl Seats {
             pause = pause.max(GROWTH_DELAY);
         }
         // The messages from behind a cut may come before the records that say what the other side has taken.
-        if !self.absent.is_empty()
-            && let Some(since) = topics.since_return()
-        {
-            pause = pause.max(REUNION.saturating_sub(since));
+        if !self.absent.is_empty() {
+            let is_missed = self.absent.values().any(|absence| *absence == Absence::Missed);
+            let since = if is_missed { topics.since_return() } else { topics.since_revival() };
+            pause = pause.max(REUNION.saturating_sub(since.unwrap_or(REUNION)));
         }
         if pause.is_zero() { None } else { Some(pause) }
     }
@@ -272,7 +275,7 @@ impl Seats {
         let mut taken = Vec::new();
         for skipped in std::mem::take(&mut self.skipped) {
             let Some(message) = topics.logged(skipped.id) else { continue };
-            if self.takes_at(topics.me().0, &message, skipped.time) {
+            if self.takes_at(topics.me().0, now, &message, skipped.time) {
                 taken.push(message);
             } else {
                 self.skipped.push_back(skipped);
@@ -290,7 +293,7 @@ impl Seats {
     /// Whether `message` falls to this node. If not, it is remembered, with at most `skipped_max` others.
     pub(crate) fn takes(&mut self, topics: &Topics, now: Now, message: &Message, skipped_max: usize) -> bool {
         let time = Clock::of(topics, now, message).time;
-        if self.takes_at(topics.me().0, message, time) {
+        if self.takes_at(topics.me().0, now, message, time) {
             return true;
         }
         self.forget_skipped(now);
@@ -299,13 +302,14 @@ impl Seats {
         false
     }
 
-    fn takes_at(&mut self, me: PeerId, message: &Message, time: u64) -> bool {
+    fn takes_at(&mut self, me: PeerId, now: Now, message: &Message, time: u64) -> bool {
         if self.ceded.as_ref().is_some_and(|positions| positions.leaves(message.id())) {
             return false;
         }
         self.newest = self.newest.max(time);
         let own = self.own.bid(&me, message, time).zip(Some(me)).max(self.predecessors.bid(message, time));
-        if !self.wins(own, message, time) || self.is_taken_over(own.map_or(me, |(_, bidder)| bidder), message, time) {
+        if !self.wins(own, message, time) || self.is_taken_over(me, own.map_or(me, |(_, bidder)| bidder), message, time)
+        {
             return false;
         }
         // A node of version 0.2.0 that joins later reads only the weights.
@@ -313,9 +317,10 @@ impl Seats {
             self.has_changed |= self.own.begin_at(time);
         }
         for (node, absence) in &self.absent {
-            // Until a node was lost, its seat has counted.
-            if *absence != Absence::Missed || self.others.get(node).is_some_and(|seat| seat.lost <= Some(time)) {
-                self.has_changed |= self.own.takeovers.add(word(node), *absence, message.id());
+            // While a seat has lasted, it has counted.
+            let has_counted = self.others.get(node).is_some_and(|seat| !seat.has_ended_by(time));
+            if !has_counted {
+                self.has_changed |= self.own.takeovers.add(now.at, word(node), *absence, message.id());
             }
         }
         true
@@ -335,13 +340,14 @@ impl Seats {
     }
 
     /// Whether `message` has fallen to another node while that one had lost `bidder`, and all others with a higher bid.
-    fn is_taken_over(&self, bidder: PeerId, message: &Message, time: u64) -> bool {
+    fn is_taken_over(&self, me: PeerId, bidder: PeerId, message: &Message, time: u64) -> bool {
         self.others.iter().any(|(taker, seat)| {
             let bid = seat.bid(taker, message, time);
             if matches!(bid, None | Some(Bid::Early { .. })) || !seat.takeovers.has(word(&bidder), message.id()) {
                 return false;
             }
-            let mut higher = self.others.iter().filter(|(node, other)| other.bid(node, message, time) > bid);
+            let all = self.others.iter().chain([(&me, &self.own)]);
+            let mut higher = all.filter(|(node, other)| other.bid(node, message, time) > bid);
             higher.all(|(node, _)| seat.takeovers.has(word(node), message.id()))
         })
     }

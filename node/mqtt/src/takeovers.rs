@@ -1,11 +1,15 @@
-//! The messages of a group that a node has divided without a node that it had lost; see [`seats`](crate::seats).
+//! The messages of a group that a node has divided without a node that was out of reach; see [`seats`](crate::seats).
+
+use std::time::{Duration, Instant};
 
 use banyan_topics::{MessageId, Packer, Unpacker};
 
 use crate::record::word;
 
-/// Most takeovers in a record. Beyond it the closed ones are forgotten, and then a message may go to two members.
+/// Most takeovers in a record. Beyond it the closed and the old ones are forgotten, and then a message may go to two members.
 const TAKEOVERS_MAX: usize = 128;
+/// The messages of a takeover that has not grown for this long have left the logs.
+const TAKEOVER_LIFE: Duration = Duration::from_secs(600);
 
 /// What a node knows of the seat of a node that is out of reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,28 +34,34 @@ struct Takeover {
     writer: (u64, u64),
     first: u64,
     last: u64,
-    /// Whether the node is still lost. The range then has no end, so that the record need not follow each message.
+    /// Whether the node is still out of reach. The range then has no end, so that the record need not follow each message.
     is_open: bool,
+    /// When this node has last added a message. The record does not say.
+    used: Option<Instant>,
 }
 
 impl Takeovers {
-    /// Notes that the message `id` was taken without the node `lost`. Returns whether the record changes.
-    pub(crate) fn add(&mut self, lost: u64, absence: Absence, id: MessageId) -> bool {
+    /// Notes that the message `id` was taken `at` this instant without the node `lost`. Returns whether the record changes.
+    pub(crate) fn add(&mut self, at: Instant, lost: u64, absence: Absence, id: MessageId) -> bool {
         let writer = (word(&id.writer), id.epoch);
         if let Some(open) =
             self.0.iter_mut().find(|range| range.is_open && range.lost == lost && range.writer == writer)
         {
             open.last = open.last.max(id.number);
+            open.used = Some(at);
             return false;
         }
         // Nodes that only may have members must not crowd out those that have.
-        let most = if absence == Absence::Missed { TAKEOVERS_MAX } else { TAKEOVERS_MAX / 2 };
-        if self.0.len() >= most {
-            let Some(closed) = self.0.iter().position(|range| !range.is_open) else { return false };
-            self.0.remove(closed);
+        let is_missed = absence == Absence::Missed;
+        if self.0.len() >= if is_missed { TAKEOVERS_MAX } else { TAKEOVERS_MAX / 2 } {
+            let is_spare = |range: &Takeover| {
+                (is_missed && !range.is_open) || range.used.is_none_or(|used| at - used > TAKEOVER_LIFE)
+            };
+            let Some(spare) = self.0.iter().position(is_spare) else { return false };
+            self.0.remove(spare);
         }
         let first = if absence == Absence::Unknown { 0 } else { id.number };
-        self.0.push(Takeover { lost, writer, first, last: id.number, is_open: true });
+        self.0.push(Takeover { lost, writer, first, last: id.number, is_open: true, used: Some(at) });
         true
     }
 
@@ -89,6 +99,7 @@ impl Takeovers {
                 first: input.number()?,
                 last: input.number()?,
                 is_open: input.flag()?,
+                used: None,
             });
         }
         Some(Self(all))

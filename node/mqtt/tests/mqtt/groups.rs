@@ -273,6 +273,47 @@ fn members_that_join_or_move_behind_a_cut_get_no_message_of_the_other_side_again
 }
 
 #[test]
+fn a_cut_that_outlasts_the_logs_repeats_nothing_also_if_a_member_reconnects_after_it() {
+    for (minutes, reconnects) in [(15, false), (1, true)] {
+        let mut mesh = Mesh::new(1, 2, Config::default());
+        let members = [0, 1].map(|node| mesh.plug(node, false, &GROUP));
+        let writer = mesh.plug(0, false, &[]);
+        mesh.isolate(1, 1);
+        mesh.run(5 * S);
+        for number in 0..minutes * 6 {
+            write(&mut mesh, writer, number..number + 1, 2);
+            mesh.run(10 * S);
+        }
+        mesh.isolate(1, 0);
+        mesh.run(7 * S);
+        if reconnects {
+            mesh.send_to(members[0], Some(0), true);
+        }
+        mesh.run(10 * S);
+        assert_eq!(received(&mesh, &members), Vec::from_iter(0..minutes * 6), "{minutes}");
+    }
+}
+
+#[test]
+fn a_member_that_has_moved_gets_its_share_of_an_absent_writer_although_its_former_node_has_crashed() {
+    for seed in 0..10 {
+        let mut mesh = Mesh::new(seed, 4, Config::default());
+        let members = [0, 1].map(|node| mesh.plug(node, true, &GROUP));
+        mesh.isolate(3, 1);
+        mesh.run(5 * S);
+        write_on(&mut mesh, 3, 0..40);
+        mesh.run(10 * S);
+        mesh.send_to(members[0], Some(2), true);
+        mesh.run(10 * S);
+        mesh.kill(0);
+        mesh.run(10 * S);
+        mesh.isolate(3, 0);
+        mesh.run(15 * S);
+        assert_eq!(received(&mesh, &members), Vec::from_iter(0..40), "seed {seed}");
+    }
+}
+
+#[test]
 fn the_share_of_a_member_that_hangs_goes_to_another_node() {
     for lasts in [false, true] {
         let mut mesh = Mesh::new(1, 2, Config::default());

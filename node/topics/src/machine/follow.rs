@@ -18,7 +18,7 @@ use crate::{
     wire::{Frame, Start},
 };
 
-/// Longest time that a new subscription keeps its listener waiting for last values.
+/// Longest time that a new subscription keeps its listener waiting for last values, once the node has met its peers.
 const VALUES_WAIT_MAX: Micros = SECOND;
 /// Time for other nodes to notice that an epoch has ended, and to offer their copies.
 const OFFER_GRACE: Micros = 3 * SECOND;

@@ -168,7 +168,14 @@ impl Topics {
         Some(Duration::from_micros((self.now - heard).unsigned_abs()))
     }
 
-    /// The time since a peer that was cut off has last come back; `None` if none has.
+    /// The time since a peer that was taken for dead has last come back without a restart; `None` if none has.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn since_revival(&self) -> Option<Duration> {
+        Some(Duration::from_micros((self.now - self.revived?).unsigned_abs()))
+    }
+
+    /// The time since a peer has last answered on a new stream without a restart; `None` if none has.
     #[doc(hidden)]
     #[must_use]
     pub fn since_return(&self) -> Option<Duration> {

@@ -109,6 +109,8 @@ pub struct Topics {
     disturbed: Micros,
     /// When a peer last answered on a new stream, in the epoch in which its former stream had ended.
     returned: Option<Micros>,
+    /// The same, if the peer's row was not live meanwhile.
+    revived: Option<Micros>,
 
     /// The known nodes. This node itself has an entry here, and in `clients` and `served`.
     peers: BTreeMap<PeerId, Peer>,
@@ -192,6 +194,7 @@ impl Topics {
             roll_called: None,
             disturbed: -TIME_MAX,
             returned: None,
+            revived: None,
             live_rows: 0,
             first_met: None,
             expects_peers: false,

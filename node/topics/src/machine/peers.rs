@@ -43,6 +43,8 @@ pub(super) struct Peer {
     /// Whether this node has chosen to read from the peer.
     pub(super) selected: bool,
     pub(super) refused: bool,
+    /// Whether the peer was taken for dead since it last answered on a new stream.
+    was_absent: bool,
     /// The number of consecutive streams that ended early.
     failures: u32,
     retry_at: Micros,
@@ -127,7 +129,7 @@ impl Peer {
         }
         self.presence = Some(row.presence);
         match (row.presence, row.advert.and_then(Advert::decode)) {
-            (Presence::Dead, _) => {}
+            (Presence::Dead, _) => self.was_absent = true,
             (Presence::Live, Some(advert)) => {
                 self.advert = advert;
                 self.note_epoch(now, advert.epoch);
@@ -349,7 +351,11 @@ impl Topics {
         }
         if peer.heard.is_some() && peer.epoch == epoch {
             self.returned = Some(self.now);
+            if peer.was_absent {
+                self.revived = Some(self.now);
+            }
         }
+        peer.was_absent = false;
         peer.refused = false;
         peer.note_epoch(self.now, epoch);
         let acks: Vec<u64> = peer.acks.iter().filter(|(of, _)| *of == epoch).map(|(_, number)| *number).collect();

@@ -108,7 +108,7 @@ impl Topics {
         keepers.retain(|id| match self.peers.get(id) {
             Some(peer) if peer.has_stopped() || peer.presence == Some(Presence::Left) => false,
             Some(peer) if peer.is_live() => peer.selected && !self.has_values_of(*id),
-            peer => self.now - peer.map_or(0, |peer| peer.parted) < micros(self.config.log_age),
+            _ => true,
         });
         keepers
     }
