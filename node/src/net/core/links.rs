@@ -409,7 +409,7 @@ impl Core {
         if self.links.get(&peer).is_some_and(|link| link.connection == connection) {
             self.note_silence(&peer);
             let at_once = |link: &mesh::Link| !link.graceful && link.since.elapsed() < EARLY_CLOSE;
-            if self.mismatches.link_ended(&peer, self.mesh.links().link(&peer).is_some_and(at_once)) {
+            if self.mismatches.link_ended(Instant::now(), &peer, self.mesh.links().link(&peer).is_some_and(at_once)) {
                 self.on_duplicate_identity();
             }
             self.links.remove(&peer);

@@ -21,6 +21,9 @@ const PEERS_MAX: usize = 1_024;
 /// If a peer drops this many consecutive links immediately, assume that another node has this node's identity.
 const EARLY_CLOSES_MIN: u32 = 3;
 
+/// Links that are dropped within this time count as one. Nodes that start together dial each other several times at once.
+const CLOSE_BURST: Duration = Duration::from_millis(250);
+
 /// How long a duplicate identity stays reported.
 const REPORT_DURATION: Duration = Duration::from_secs(600);
 
@@ -46,6 +49,8 @@ struct Instances {
     twin: Option<Instant>,
     /// The number of consecutive links that the peer dropped at once, without a reason.
     closed_early: u32,
+    /// When the last of them was counted.
+    counted: Option<Instant>,
 }
 
 impl Mismatches {
@@ -79,6 +84,7 @@ impl Mismatches {
             before: None,
             twin: None,
             closed_early: 0,
+            counted: None,
         });
         if instances.before == Some(instance) {
             instances.twin = Some(now);
@@ -97,11 +103,16 @@ impl Mismatches {
     /// Records that the link to a live peer broke. `closed_early` means that it broke at once and without a reason.
     /// Returns `true` if the peer keeps closing early. Such a peer prefers its link to another node that has this node's
     /// key.
-    pub(super) fn link_ended(&mut self, peer: &PeerId, closed_early: bool) -> bool {
+    pub(super) fn link_ended(&mut self, now: Instant, peer: &PeerId, closed_early: bool) -> bool {
         let Some(instances) = self.instances.get_mut(peer) else {
             return false;
         };
-        instances.closed_early = if closed_early { instances.closed_early.saturating_add(1) } else { 0 };
+        if !closed_early {
+            instances.closed_early = 0;
+        } else if instances.counted.is_none_or(|at| now >= at + CLOSE_BURST) {
+            instances.closed_early = instances.closed_early.saturating_add(1);
+            instances.counted = Some(now);
+        }
         instances.closed_early >= EARLY_CLOSES_MIN
     }
 
@@ -150,14 +161,17 @@ mod tests {
 
     #[test]
     fn a_peer_that_takes_three_links_away_at_once_has_one_to_somebody_with_this_key() {
-        let (now, mut mismatches) = (Instant::now(), Mismatches::default());
+        let (mut now, mut mismatches) = (Instant::now(), Mismatches::default());
         mismatches.greeted(now, PEER, 1);
-        assert_eq!(
-            [true, true, false, true, true, true].map(|closed_early| mismatches.link_ended(&PEER, closed_early)),
-            [false, false, false, false, false, true]
-        );
+        let verdicts = [true, true, false, true, true, true].map(|closed_early| {
+            now += CLOSE_BURST;
+            mismatches.link_ended(now, &PEER, closed_early)
+        });
+        assert_eq!(verdicts, [false, false, false, false, false, true]);
         mismatches.greeted(now, PEER, 2);
-        assert!(!mismatches.link_ended(&PEER, true), "it was started again");
+        for _ in 0..8 {
+            assert!(!mismatches.link_ended(now + CLOSE_BURST, &PEER, true), "it was started again, and dials too");
+        }
     }
 
     #[test]
