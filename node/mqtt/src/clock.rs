@@ -2,10 +2,10 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use banyan_topics::{Message, Now, Topics};
+use banyan_topics::{Message, Now, Topics, unstable::SKEW_US_MAX};
 
-/// A stamp that is further from this node's clock than this is not believed.
-pub(crate) const SKEW_US_MAX: u64 = 1_000_000;
+/// Longest time that a message is taken to have spent in sockets, as while this node hangs.
+const TRANSIT_MAX: Duration = Duration::from_secs(600);
 
 /// Another clock: the `stamp` that it has given an event, and the `time` of that event here.
 #[derive(Debug, Clone, Copy)]
@@ -33,6 +33,12 @@ impl Clock {
     /// The clock of the writer of `message`.
     pub(crate) fn of(topics: &Topics, now: Now, message: &Message) -> Self {
         let age = topics.age(message);
+        if topics.clock_agrees(message.id().writer) && !message.is_will() {
+            let delayed = Self::new(now, message.unix_us(), age..=age + TRANSIT_MAX);
+            if delayed.time == delayed.stamp {
+                return delayed;
+            }
+        }
         Self::new(now, message.unix_us(), age..=age)
     }
 

@@ -31,19 +31,20 @@ pub(crate) struct Leaving {
 }
 
 impl Server {
-    /// Takes over the `listener` and the `seats` of the group `name`, which has no member here any more.
+    /// Takes over the `listener` and the `seats` of the group `name`, which has no member here any more. The messages
+    /// `due` wait for a new member.
     pub(crate) fn begin_leaving(
         &mut self,
         topics: &mut Topics,
         now: Now,
         name: &str,
-        listener: Handle,
-        mut seats: Seats,
+        (listener, mut seats): (Handle, Seats),
+        due: Vec<Arc<Message>>,
     ) {
         seats.close();
         let level = record::level(name);
-        let group = Leaving { name: name.into(), level, listener, seats, due: Vec::new(), since: now.at };
-        if topics.keepers().count() <= 1 {
+        let group = Leaving { name: name.into(), level, listener, seats, due, since: now.at };
+        if topics.keepers().count() <= 1 && group.due.is_empty() && !group.seats.awaits_reunion() {
             return self.end_leaving(topics, now, &group);
         }
         if self.leaving.len() >= LEAVING_MAX {
@@ -76,6 +77,13 @@ impl Server {
             group
                 .due
                 .retain(|message| !passing::pass_to_heir(topics, now, (&group.level, &group.seats), message, true));
+            if self.stall.is_none() {
+                group.seats.forget_skipped(now);
+            }
+            // A cut is noticed late, and what it has kept from this node comes after its end.
+            if group.seats.awaits_reunion() && !self.handover.is_stopping() {
+                group.since = now.at;
+            }
             if now.at < group.since + linger {
                 self.set_timeout(group.since + linger);
                 self.leaving.push(group);
@@ -98,12 +106,31 @@ impl Server {
     pub(crate) fn end_leaving(&mut self, topics: &mut Topics, now: Now, group: &Leaving) {
         topics.remove_listener(now, group.listener);
         self.watched.push_back((group.listener, false));
-        self.warn_of_dropped(&group.name, group.due.iter().filter(|message| message.draft().qos > 0).count());
+        self.abandon_messages(topics, now, (&group.name, &group.seats), &group.due);
     }
 
-    pub(crate) fn warn_of_dropped(&mut self, group: &str, count: usize) {
-        if count > 0 {
-            self.warn(format!("{group:?} has no member any more; {count} messages for it are dropped"));
+    /// Passes `messages` of the group `name` to a node that has had members and is out of reach, or else drops them.
+    pub(crate) fn abandon_messages(
+        &mut self,
+        topics: &mut Topics,
+        now: Now,
+        (name, seats): (&str, &Seats),
+        messages: &[Arc<Message>],
+    ) {
+        let (level, heir) = (record::level(name), seats.missed_heir());
+        let (mut passed, mut dropped) = (0, 0);
+        for message in messages.iter().filter(|message| message.draft().qos > 0) {
+            if heir.is_some_and(|to| passing::pass(topics, now, (&level, to), message)) {
+                passed += 1;
+            } else {
+                dropped += 1;
+            }
+        }
+        if passed > 0 {
+            self.warn(format!("{name:?} has no member in reach; {passed} messages wait for a lost node to return"));
+        }
+        if dropped > 0 {
+            self.warn(format!("{name:?} has no member any more; {dropped} messages for it are dropped"));
         }
     }
 }

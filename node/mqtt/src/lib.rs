@@ -31,6 +31,7 @@ mod seats;
 mod server;
 mod session;
 mod shared;
+mod skipped;
 mod stall;
 mod status;
 mod succession;

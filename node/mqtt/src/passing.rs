@@ -22,7 +22,11 @@ pub(crate) fn pass_to_heir(
     message: &Arc<Message>,
     must_leave: bool,
 ) -> bool {
-    let Some(to) = seats.heir(message, must_leave) else { return false };
+    seats.heir(message, must_leave).is_some_and(|to| pass(topics, now, (level, to), message))
+}
+
+/// Passes `message` of the group with this `level` to the node `to`. Returns whether it is passed.
+pub(crate) fn pass(topics: &mut Topics, now: Now, (level, to): (&str, PeerId), message: &Arc<Message>) -> bool {
     // All keepers get the pass.
     if !topics.keepers().all(|node| topics.may_read(node, message.topic())) {
         return false;

@@ -5,18 +5,14 @@
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Message, MessageId, Now, Packer, Unpacker};
+use banyan_topics::{Message, MessageId, Now, Packer, Unpacker, unstable::SKEW_US_MAX};
 
-use crate::{
-    clock::{Clock, SKEW_US_MAX},
-    record::word,
-    takeovers::Takeovers,
-};
+use crate::{clock::Clock, record::word, takeovers::Takeovers};
 
 /// The version of the record's format, and its first number.
 const VERSION: u64 = 1;
-/// How long skipped messages are remembered. It covers the time to notice that a node is lost.
-pub(crate) const MEMORY_US: u64 = 10_000_000;
+/// Longest time to notice that a node is lost.
+pub(crate) const NOTICE_US: u64 = 10_000_000;
 /// The newest changes of a seat, with which its record begins.
 const FIRST_CHANGES: usize = 8;
 /// Changes that are listed and remembered.
@@ -38,7 +34,7 @@ pub(crate) struct Seat {
     /// When the node was lost.
     pub(crate) lost: Option<u64>,
     /// Whether the node had connected members when it was lost.
-    was_serving: bool,
+    pub(crate) was_serving: bool,
     pub(crate) takeovers: Takeovers,
     /// Whether the node takes the messages that are passed to it. One of version 0.2.0 does not.
     pub(crate) takes_passes: bool,
@@ -132,6 +128,11 @@ impl Seat {
             && self.standbys.iter().all(|standby| standby.times.end <= time)
     }
 
+    /// Whether the weight at `time` is among the remembered changes.
+    pub(crate) fn remembers(&self, time: u64) -> bool {
+        self.weights.len() < CHANGES_MAX || self.weights.range(..=time).next().is_some()
+    }
+
     /// When the node has last ceased to claim messages; 0 if it never has.
     pub(crate) fn last_end(&self) -> u64 {
         let of_weights = self.weights.iter().filter(|(_, weight)| **weight == 0).map(|(from, _)| *from);
@@ -172,7 +173,7 @@ impl Seat {
     /// The claim of `node` to `message`, which was written at `time`.
     pub(crate) fn bid(&self, node: &PeerId, message: &Message, time: u64) -> Option<Bid> {
         // A lost node may have delivered its last messages or not. Only QoS 1 may come twice.
-        let is_recent = self.lost.is_some_and(|lost| lost.saturating_sub(time) < MEMORY_US);
+        let is_recent = self.lost.is_some_and(|lost| lost.saturating_sub(time) < NOTICE_US);
         if message.draft().qos == 1 && self.was_serving && is_recent {
             return None;
         }

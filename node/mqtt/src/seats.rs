@@ -5,28 +5,25 @@
 //! or from the node that has changed:
 //!
 //! - A seat grows a little in the future, when the others know of it.
-//! - A seat shrinks in the past, behind the last message divided. The others remember what they have skipped, and take it then.
+//! - A seat shrinks in the past, behind the last message divided. The others remember what they have [skipped](crate::skipped), and
+//!   take it then.
 //! - A node that joins has messages from before its seat. It announces a *standby* for that time, and waits until the others
 //!   know of it. A message at a time without seats goes to the standby that was announced first.
 //! - The share of a node that is lost goes to the others. They list these *takeovers* in their records, so that the node leaves
 //!   those messages alone if it was only cut off. Any node behind a cut may have got a seat meanwhile, so they list
 //!   those without one too.
 
-use std::{
-    cmp::Ordering,
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{cmp::Ordering, collections::BTreeMap, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Message, MessageId, Now, Topics, unstable::Positions};
+use banyan_topics::{Message, Now, Topics, unstable::Positions};
 use bytes::Bytes;
 
 use crate::{
     clock::Clock,
     record::word,
-    seat::{AWAY, Bid, MEMORY_US, Seat, WEIGHT_MAX},
+    seat::{AWAY, Bid, NOTICE_US, Seat, WEIGHT_MAX},
+    skipped::{Entry, Skipped},
     succession::{Predecessor, Predecessors, Succession},
     takeovers::Absence,
 };
@@ -34,7 +31,7 @@ use crate::{
 /// Time for the other nodes to learn that a seat grows.
 pub(crate) const GROWTH_DELAY: Duration = Duration::from_millis(300);
 /// How far in the past a seat can shrink. An older message must be divided at once, before the seats of its time are forgotten.
-pub(crate) const SHRINK_MAX: Duration = Duration::from_micros(MEMORY_US / 2);
+pub(crate) const SHRINK_MAX: Duration = Duration::from_secs(5);
 /// Changes among connected members wait for a multiple of this time, so that the remembered changes outlast the skipped messages.
 const GRID_US: u64 = 100_000;
 /// Time for all nodes behind a cut to come back, after the first.
@@ -55,8 +52,7 @@ pub(crate) struct Seats {
     waits_until: u64,
     /// The time of the newest message that this node has taken or skipped.
     newest: u64,
-    /// The recent messages that have fallen to other nodes.
-    skipped: VecDeque<Skipped>,
+    skipped: Skipped,
     /// Whether this node's record is out of date.
     has_changed: bool,
     /// Whether this node takes only the messages within its seat, and none for which no node has one.
@@ -65,15 +61,6 @@ pub(crate) struct Seats {
     predecessors: Predecessors,
     /// Once this node has a successor: the positions from which that one reads on.
     ceded: Option<Positions>,
-}
-
-/// A message that may still fall to this node. The logs have its contents.
-#[derive(Debug)]
-struct Skipped {
-    id: MessageId,
-    /// When it was written, and when it was skipped.
-    time: u64,
-    at: Instant,
 }
 
 impl Seats {
@@ -108,7 +95,8 @@ impl Seats {
             Ordering::Less => self.own.shrink(self.shrinks_from(now, weight), weight),
         }
         if weight == 0 {
-            self.own.takeovers.close(|_| true);
+            // A successor goes on with the takeovers.
+            self.own.takeovers.close(|_| self.ceded.is_none());
             self.listens_from = now.unix_us;
         }
         self.has_changed = true;
@@ -232,7 +220,7 @@ impl Seats {
                 has_changed = true;
             }
         }
-        self.others.retain(|_, seat| seat.lost.is_none_or(|lost| now.unix_us.abs_diff(lost) < 60 * MEMORY_US));
+        self.others.retain(|_, seat| seat.lost.is_none_or(|lost| now.unix_us.abs_diff(lost) < 60 * NOTICE_US));
         self.review_absent(topics, prefix);
         if has_changed { self.take_skipped(topics, now) } else { Vec::new() }
     }
@@ -244,8 +232,8 @@ impl Seats {
             seat.shift(clock);
         }
         self.predecessors.shift(clock);
-        let skipped = self.skipped.iter_mut().map(|skipped| &mut skipped.time);
-        for time in skipped.chain([&mut self.listens_from, &mut self.waits_until, &mut self.newest]) {
+        self.skipped.shift(clock);
+        for time in [&mut self.listens_from, &mut self.waits_until, &mut self.newest] {
             *time = clock.local(*time);
         }
     }
@@ -271,23 +259,41 @@ impl Seats {
 
     /// Returns the skipped messages that fall to this node now.
     fn take_skipped(&mut self, topics: &Topics, now: Now) -> Vec<Arc<Message>> {
-        self.forget_skipped(now);
         let mut taken = Vec::new();
-        for skipped in std::mem::take(&mut self.skipped) {
-            let Some(message) = topics.logged(skipped.id) else { continue };
-            if self.takes_at(topics.me().0, now, &message, skipped.time) {
-                taken.push(message);
-            } else {
-                self.skipped.push_back(skipped);
+        let mut skipped = std::mem::take(&mut self.skipped);
+        skipped.retain(|entry| {
+            let is_known = self.others.values().chain([&self.own]).all(|seat| seat.remembers(entry.time));
+            match topics.logged(entry.id) {
+                Some(message) if is_known && self.takes_at(topics.me().0, now, &message, entry.time) => {
+                    taken.push(message);
+                    false
+                }
+                message => is_known && message.is_some(),
             }
-        }
+        });
+        self.skipped = skipped;
         taken
     }
 
-    fn forget_skipped(&mut self, now: Now) {
-        while self.skipped.front().is_some_and(|skipped| now.at - skipped.at > Duration::from_micros(MEMORY_US)) {
-            self.skipped.pop_front();
-        }
+    /// Forgets the skipped messages that can no longer fall to this node. It must have read the records of the last seconds.
+    pub(crate) fn forget_skipped(&mut self, now: Now) {
+        self.skipped.expire(now.at, self.cut());
+    }
+
+    /// A node that had members when it was lost, and takes passes. One with connected members comes first.
+    pub(crate) fn missed_heir(&self) -> Option<PeerId> {
+        let missed = self.others.iter().filter(|(_, seat)| seat.is_missed() && seat.takes_passes);
+        missed.max_by_key(|(_, seat)| (seat.was_serving, seat.lost)).map(|(node, _)| *node)
+    }
+
+    /// When the last node with members was lost, among those that are not back.
+    fn cut(&self) -> Option<u64> {
+        self.others.values().filter(|seat| seat.is_missed()).filter_map(|seat| seat.lost).max()
+    }
+
+    /// Whether a skipped message may fall to this node when a cut ends.
+    pub(crate) fn awaits_reunion(&self) -> bool {
+        self.cut().is_some_and(|cut| self.skipped.has_any_before(cut))
     }
 
     /// Whether `message` falls to this node. If not, it is remembered, with at most `skipped_max` others.
@@ -296,9 +302,7 @@ impl Seats {
         if self.takes_at(topics.me().0, now, message, time) {
             return true;
         }
-        self.forget_skipped(now);
-        self.skipped.push_back(Skipped { id: message.id(), time, at: now.at });
-        self.skipped.drain(..self.skipped.len().saturating_sub(skipped_max));
+        self.skipped.push(Entry { id: message.id(), time, at: now.at }, skipped_max);
         false
     }
 
@@ -308,8 +312,11 @@ impl Seats {
         }
         self.newest = self.newest.max(time);
         let own = self.own.bid(&me, message, time).zip(Some(me)).max(self.predecessors.bid(message, time));
-        if !self.wins(own, message, time) || self.is_taken_over(me, own.map_or(me, |(_, bidder)| bidder), message, time)
-        {
+        // The others go by this node's takeovers, also after they are back.
+        let wins = self.wins(own, message, time)
+            || self.has_taken_over(me, (&me, &self.own), message, time)
+            || self.predecessors.leaving(message.id()).any(|former| self.has_taken_over(me, former, message, time));
+        if !wins || self.is_taken_over(me, own.map_or(me, |(_, bidder)| bidder), message, time) {
             return false;
         }
         // A node of version 0.2.0 that joins later reads only the weights.
@@ -339,16 +346,21 @@ impl Seats {
         }
     }
 
-    /// Whether `message` has fallen to another node while that one had lost `bidder`, and all others with a higher bid.
+    /// Whether another node has taken `message` over from `bidder`.
     fn is_taken_over(&self, me: PeerId, bidder: PeerId, message: &Message, time: u64) -> bool {
         self.others.iter().any(|(taker, seat)| {
-            let bid = seat.bid(taker, message, time);
-            if matches!(bid, None | Some(Bid::Early { .. })) || !seat.takeovers.has(word(&bidder), message.id()) {
-                return false;
-            }
-            let all = self.others.iter().chain([(&me, &self.own)]);
-            let mut higher = all.filter(|(node, other)| other.bid(node, message, time) > bid);
-            higher.all(|(node, _)| seat.takeovers.has(word(node), message.id()))
+            seat.takeovers.has(word(&bidder), message.id()) && self.has_taken_over(me, (taker, seat), message, time)
+        })
+    }
+
+    /// Whether `message` has fallen to `taker`, because all nodes with a higher bid were out of its reach.
+    fn has_taken_over(&self, me: PeerId, (taker, seat): (&PeerId, &Seat), message: &Message, time: u64) -> bool {
+        let Some(bid) = seat.bid(taker, message, time) else { return false };
+        let all = self.others.iter().chain([(&me, &self.own)]);
+        let mut higher = all.filter(|(node, other)| other.bid(node, message, time) > Some(bid));
+        higher.all(|(node, _)| match bid {
+            Bid::Early { .. } => seat.takeovers.has_read(word(node), message.id()),
+            _ => seat.takeovers.has(word(node), message.id()),
         })
     }
 }

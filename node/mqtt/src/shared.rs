@@ -54,6 +54,8 @@ pub(crate) struct Group {
     next_pass: Instant,
     /// If messages were lost: how many others are still to be handed out before the sessions of the members break.
     ending: Option<usize>,
+    /// Whether the session of the member that has left last was broken. Its client is about to begin a new one.
+    expects_member: bool,
 }
 
 pub(crate) type Groups = BTreeMap<Arc<str>, Group>;
@@ -156,6 +158,9 @@ impl Server {
     pub(crate) fn leave_groups(&mut self, topics: &mut Topics, now: Now, client: &str, session: &Session) {
         self.return_to_groups(topics, now, &session.in_flight);
         for name in session.shared.keys() {
+            if let Some(group) = self.groups.get_mut(name) {
+                group.expects_member = group.members.len() == 1 && session.ending.is_some();
+            }
             self.leave_group(topics, now, client, name);
         }
     }
@@ -217,19 +222,25 @@ impl Server {
             group.stuck = None;
         }
         group.due.extend(group.seats.review(topics, now, &group.prefix));
+        if group.members.is_empty() && group.seats.is_alone() {
+            // No node in reach takes what the seat would give up. One behind a cut must find these messages within the seat.
+            group.divide(topics, now, Duration::ZERO, skipped_max);
+        }
         group.update_seat(topics, now, &self.sessions, self.failover.is_some());
         if group.members.is_empty()
             && let Some(mut group) = self.groups.remove(name)
         {
-            let mut dropped = 0;
+            let mut unpassed = Vec::new();
             while let Some(message) = group.next(topics, now, skipped_max) {
-                if !group.pass(topics, now, &message, true) && message.draft().qos > 0 {
-                    dropped += 1;
+                if !group.pass(topics, now, &message, true) {
+                    unpassed.push(message);
                 }
             }
-            self.warn_of_dropped(name, dropped);
+            if !group.expects_member {
+                self.abandon_messages(topics, now, (name, &group.seats), &std::mem::take(&mut unpassed));
+            }
             topics.remove_listener(now, group.inherited);
-            self.begin_leaving(topics, now, name, group.listener, group.seats);
+            self.begin_leaving(topics, now, name, (group.listener, group.seats), unpassed);
         }
         self.set_timeout(now.at);
     }
@@ -331,7 +342,11 @@ impl Server {
             group.count_handed_out();
         }
         if topics.is_informed() && pause.is_none() {
-            group.divide_old(topics, now, skipped_max);
+            // An older message can go to no other node any more.
+            group.divide(topics, now, SHRINK_MAX, skipped_max);
+            if self.stall.is_none() {
+                group.seats.forget_skipped(now);
+            }
             if topics.queued(group.listener) > 0 {
                 again.get_or_insert(now.at + SHRINK_MAX / 5);
             }
@@ -410,6 +425,7 @@ impl Group {
             stuck: None,
             next_pass: now.at,
             ending: None,
+            expects_member: false,
         })
     }
 
@@ -513,9 +529,9 @@ impl Group {
         }
     }
 
-    /// Divides the messages that have waited too long to go to another node, although no member has room for them.
-    fn divide_old(&mut self, topics: &mut Topics, now: Now, skipped_max: usize) {
-        topics.sift_queued(now, (self.listener, self.inherited), SHRINK_MAX, |topics, message| {
+    /// Divides the messages that are at least `age` old, although no member has room for them.
+    fn divide(&mut self, topics: &mut Topics, now: Now, age: Duration, skipped_max: usize) {
+        topics.sift_queued(now, (self.listener, self.inherited), age, |topics, message| {
             self.seats.takes(topics, now, message, skipped_max)
         });
     }

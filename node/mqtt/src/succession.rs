@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Message, Now, Packer, Topics, Unpacker, unstable::Positions};
+use banyan_topics::{Message, MessageId, Now, Packer, Topics, Unpacker, unstable::Positions};
 
 use crate::{
     clock::Clock,
@@ -60,23 +60,24 @@ impl Predecessors {
         }
     }
 
+    /// The nodes that have left the message `id` to this node, with their seats.
+    pub(crate) fn leaving(&self, id: MessageId) -> impl Iterator<Item = (&PeerId, &Seat)> {
+        let mut hops_max = usize::MAX;
+        let left = self.0.iter().rev().filter(move |former| {
+            if former.hops > hops_max {
+                return false;
+            }
+            // A node that has read the message has also divided it for its own predecessors.
+            let is_unread = former.positions.leaves(id);
+            hops_max = if is_unread { usize::MAX } else { former.hops };
+            is_unread
+        });
+        left.map(|former| (&former.node, &former.seat))
+    }
+
     /// The best bid among the nodes that have left `message`, which was written at `time`, to this node, and its bidder.
     pub(crate) fn bid(&self, message: &Message, time: u64) -> Option<(Bid, PeerId)> {
-        let mut best = None;
-        let mut hops_max = usize::MAX;
-        for former in self.0.iter().rev() {
-            if former.hops > hops_max {
-                continue;
-            }
-            if former.positions.leaves(message.id()) {
-                hops_max = usize::MAX;
-                best = best.max(former.seat.bid(&former.node, message, time).zip(Some(former.node)));
-            } else {
-                // A node that has read the message has also divided it for its own predecessors.
-                hops_max = former.hops;
-            }
-        }
-        best
+        self.leaving(message.id()).filter_map(|(node, seat)| Some((seat.bid(node, message, time)?, *node))).max()
     }
 }
 

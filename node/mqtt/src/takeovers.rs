@@ -40,6 +40,14 @@ struct Takeover {
     used: Option<Instant>,
 }
 
+impl Takeover {
+    fn covers(&self, lost: u64, id: MessageId) -> bool {
+        (self.lost, self.writer) == (lost, (word(&id.writer), id.epoch))
+            && self.first <= id.number
+            && (self.is_open || id.number <= self.last)
+    }
+}
+
 impl Takeovers {
     /// Notes that the message `id` was taken `at` this instant without the node `lost`. Returns whether the record changes.
     pub(crate) fn add(&mut self, at: Instant, lost: u64, absence: Absence, id: MessageId) -> bool {
@@ -49,7 +57,10 @@ impl Takeovers {
         {
             open.last = open.last.max(id.number);
             open.used = Some(at);
-            return false;
+            // A skipped message is taken after later ones.
+            let is_earlier = id.number < open.first;
+            open.first = open.first.min(id.number);
+            return is_earlier;
         }
         // Nodes that only may have members must not crowd out those that have.
         let is_missed = absence == Absence::Missed;
@@ -77,9 +88,12 @@ impl Takeovers {
 
     /// Whether the message `id` was divided without the node `lost`.
     pub(crate) fn has(&self, lost: u64, id: MessageId) -> bool {
-        let mut ranges =
-            self.0.iter().filter(|range| range.lost == lost && range.writer == (word(&id.writer), id.epoch));
-        ranges.any(|range| range.first <= id.number && (range.is_open || id.number <= range.last))
+        self.0.iter().any(|range| range.covers(lost, id))
+    }
+
+    /// Like [`Takeovers::has`], but only if the node has certainly got that message: its range begins with one that it took.
+    pub(crate) fn has_read(&self, lost: u64, id: MessageId) -> bool {
+        self.0.iter().any(|range| range.first > 0 && range.covers(lost, id))
     }
 
     pub(crate) fn pack(&self, out: &mut Packer) {

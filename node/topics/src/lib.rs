@@ -36,7 +36,7 @@ pub use name::{Filter, Topic, is_plain_text};
 pub mod unstable {
     pub use crate::{
         machine::{SharedMessages, positions::Positions},
-        message::{ADOPTED, FACT, GUESS, RETRACTION},
+        message::{ADOPTED, FACT, GUESS, RETRACTION, SKEW_US_MAX},
         scope::Scope,
     };
 }

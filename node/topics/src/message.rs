@@ -7,6 +7,9 @@ use bytes::Bytes;
 
 use crate::{Handle, Micros, SECOND, STAMP_STEP, Topic};
 
+/// Two clocks agree if they differ by at most this many microseconds.
+pub const SKEW_US_MAX: u64 = 1_000_000;
+
 /// Memory of a message excluding its topic, payload and properties, but including its entry in a log or the value store.
 const OVERHEAD_BYTES: usize = 320;
 

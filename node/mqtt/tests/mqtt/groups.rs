@@ -313,6 +313,59 @@ fn a_member_that_has_moved_gets_its_share_of_an_absent_writer_although_its_forme
     }
 }
 
+/// A mesh in which a member on node 0 has a backlog of 100 messages, and a lasting member of node 1 is away.
+fn with_backlog() -> (Mesh, [usize; 2]) {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let away = mesh.plug(1, true, &GROUP);
+    mesh.send_to(away, None, true);
+    let slow = mesh.add(false, &GROUP);
+    mesh.devices[slow].hello.properties.receive_max = Some(2);
+    mesh.send_to(slow, Some(0), true);
+    let writer = mesh.plug(0, false, &[]);
+    mesh.devices[slow].pace = 500;
+    write(&mut mesh, writer, 0..100, 1);
+    mesh.run(200);
+    (mesh, [slow, away])
+}
+
+#[test]
+fn the_backlog_of_a_member_that_leaves_reaches_a_node_that_hangs_or_is_cut_off_meanwhile() {
+    for (hang, cut) in [(2 * S, None), (0, Some(0)), (0, Some(5 * S))] {
+        let (mut mesh, members) = with_backlog();
+        mesh.nodes[1].deaf_until = mesh.now + hang;
+        if let Some(before) = cut {
+            mesh.isolate(1, 1);
+            mesh.run(before);
+        }
+        mesh.send_to(members[0], None, true);
+        mesh.run(30 * S);
+        mesh.isolate(1, 0);
+        mesh.send_to(members[1], Some(1), true);
+        mesh.run(15 * S);
+        let mut all = received(&mesh, &members);
+        all.dedup();
+        assert_eq!(all, Vec::from_iter(0..100), "{hang} {cut:?}");
+    }
+}
+
+#[test]
+fn the_backlog_of_a_group_outlasts_a_broken_session_of_its_only_member() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let member = mesh.add(true, &GROUP);
+    mesh.devices[member].hello.properties.receive_max = Some(2);
+    mesh.send_to(member, Some(0), true);
+    let writer = mesh.plug(0, false, &[]);
+    mesh.kill(1);
+    mesh.run(5 * S);
+    mesh.devices[member].pace = 200;
+    write(&mut mesh, writer, 0..100, 2);
+    // The messages in flight are dropped, since the client may have had a session on the other node.
+    mesh.send_to(member, Some(0), true);
+    mesh.run(30 * S);
+    assert_eq!(mesh.devices[member].resumed, [false, true, false]);
+    assert!(received(&mesh, &[member]).ends_with(&Vec::from_iter(20..100)));
+}
+
 #[test]
 fn the_share_of_a_member_that_hangs_goes_to_another_node() {
     for lasts in [false, true] {

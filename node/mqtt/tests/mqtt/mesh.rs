@@ -48,6 +48,8 @@ pub(crate) struct Node {
     pub(crate) island: usize,
     /// Added to its time of day, in microseconds.
     pub(crate) skew: u64,
+    /// Until this time the bytes for it stay in their streams.
+    pub(crate) deaf_until: Time,
     /// The warnings of its log.
     pub(crate) warnings: Vec<String>,
     values: Vec<u8>,
@@ -383,7 +385,10 @@ impl Mesh {
         }
         for side in 0..2 {
             let (node, _, Some(stream)) = self.pipes[at].ends[side] else { continue };
-            while self.pipes[at].bytes[side].front().is_some_and(|(arrival, _)| *arrival <= self.now) {
+            while self.pipes[at].bytes[side]
+                .front()
+                .is_some_and(|(arrival, _)| self.nodes[node].deaf_until.max(*arrival) <= self.now)
+            {
                 let bytes = self.pipes[at].bytes[side].pop_front().unwrap_or_default().1;
                 self.with(node, |own, now| own.topics.handle_bytes(now, stream, &bytes));
             }

@@ -1,4 +1,4 @@
-//! Changes that must cost no message, while clients write and read: a rolling update, and members of a group that move.
+//! Changes that must cost no message, while clients write and read: a rolling update, cuts, and members that move.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +18,7 @@ struct Loaded {
     readers: Vec<usize>,
     /// The members of one group.
     workers: Vec<usize>,
+    was_cut: bool,
 }
 
 impl Loaded {
@@ -42,7 +43,7 @@ impl Loaded {
         }
         mesh.run(2 * S);
         mesh.load = writers;
-        Self { mesh, rng, readers, workers }
+        Self { mesh, rng, readers, workers, was_cut: false }
     }
 
     /// Restarts the nodes one after the other. Now and then a worker moves just before.
@@ -62,6 +63,30 @@ impl Loaded {
             let longest = if rng.bool() { S / 4 } else { 5 * S };
             mesh.run(rng.u64(..longest));
             mesh.start(node);
+        }
+    }
+
+    /// Cuts some nodes off, twice. Meanwhile workers move within their side.
+    fn cut(&mut self) {
+        self.was_cut = true;
+        let Self { mesh, rng, workers, .. } = self;
+        let nodes = mesh.nodes.len();
+        for _ in 0..2 {
+            let apart: Vec<usize> = (0..rng.usize(1..=2)).map(|_| rng.usize(..nodes)).collect();
+            for island in [1, 0] {
+                apart.iter().for_each(|node| mesh.isolate(*node, island));
+                // A member that joins before a cut is noticed may get messages twice.
+                mesh.run(if island == 1 { 4500 } else { rng.u64(..6 * S) });
+                for _ in 0..rng.usize(..4) {
+                    let (worker, to) = (workers[rng.usize(..workers.len())], rng.usize(..nodes));
+                    let from = mesh.devices[worker].home.expect("it is on");
+                    if mesh.devices[worker].is_connected && mesh.nodes[from].island == mesh.nodes[to].island {
+                        mesh.send_to(worker, Some(to), true);
+                    }
+                    mesh.run(rng.u64(..3 * S));
+                }
+                mesh.run(3 * S);
+            }
         }
     }
 
@@ -85,10 +110,13 @@ impl Loaded {
 }
 
 /// Each reader and the group have got every message, and none of QoS 2 twice. No session has ended, and no will was sent.
-fn check(Loaded { mesh, readers, workers, .. }: &Loaded) -> Result<(), String> {
+///
+/// After a cut, wills may have been guessed. And a member that has moved meanwhile may lack messages, if it was told so.
+fn check(Loaded { mesh, readers, workers, was_cut, .. }: &Loaded) -> Result<(), String> {
     if mesh.loaded < 100 {
         return Err(format!("only {} messages were written", mesh.loaded));
     }
+    let is_told = |device: &usize| mesh.devices[*device].resumed[1..].contains(&false);
     for audience in readers.chunks(1).chain([&workers[..]]) {
         let mut got = BTreeSet::new();
         for payload in audience.iter().flat_map(|device| mesh.devices[*device].payloads("data/")) {
@@ -98,15 +126,17 @@ fn check(Loaded { mesh, readers, workers, .. }: &Loaded) -> Result<(), String> {
                 return Err(format!("devices {audience:?} got {number} twice"));
             }
         }
-        if let Some(first) = (0..mesh.loaded).find(|number| !got.contains(number)) {
+        if let Some(first) = (0..mesh.loaded).find(|number| !got.contains(number))
+            && !audience.iter().any(is_told)
+        {
             return Err(format!("devices {audience:?} lack {first}, and have {} of {}", got.len(), mesh.loaded));
         }
     }
     for (number, device) in mesh.devices.iter().enumerate() {
-        if device.resumed[1..].contains(&false) {
+        if is_told(&number) && !(*was_cut && workers.contains(&number)) {
             return Err(format!("device {number} has lost its session"));
         }
-        if device.payloads("up/").contains(&"offline") {
+        if device.payloads("up/").contains(&"offline") && !was_cut {
             return Err(format!("device {number} has got a will"));
         }
     }
@@ -123,7 +153,7 @@ fn assert_lossless(change: fn(&mut Loaded)) {
         for worker in &loaded.workers {
             loaded.mesh.devices[*worker].pace = 1;
         }
-        loaded.mesh.run(60 * S);
+        loaded.mesh.run(100 * S);
         if let Err(why) = check(&loaded) {
             failed.push(format!("BANYAN_SEEDS={seed}..{}: {why}", seed + 1));
         }
@@ -134,6 +164,11 @@ fn assert_lossless(change: fn(&mut Loaded)) {
 #[test]
 fn a_rolling_update_under_load_loses_nothing_and_sends_no_will() {
     assert_lossless(Loaded::update);
+}
+
+#[test]
+fn cuts_cost_a_group_nothing_unless_a_member_is_told() {
+    assert_lossless(Loaded::cut);
 }
 
 #[test]

@@ -207,6 +207,7 @@ impl Topics {
         }
         if reached == Phase::Synced && phase != reached && tells_synced {
             self.send_owed_values(listener, TIME_MAX);
+            review.unreached.extend(self.unmet_writers(&self.interests[&id]));
             review.unreached.sort_unstable();
             review.unreached.dedup();
             self.note(listener, Item::Synced { unreached: review.unreached });
@@ -216,6 +217,24 @@ impl Topics {
             self.schedule_tick();
         }
         self.merge_readings(listener);
+    }
+
+    /// The writers of matching last values that this node has not met since its start, and that may have written newer ones.
+    fn unmet_writers(&self, interest: &Interest) -> Vec<PeerId> {
+        let is_alone = self.expects_peers && self.first_met.is_none() && self.now < micros(self.config.log_age);
+        let mut writers = Vec::new();
+        if !is_alone && self.dead_strangers.is_empty() {
+            return writers;
+        }
+        for filter in &interest.asked.filters {
+            for value in self.values_below(filter.prefix()).filter(|value| filter.matches(value.topic())) {
+                let writer = value.id.writer;
+                if writer != self.me.writer && (is_alone || self.dead_strangers.contains(&writer)) {
+                    writers.push(writer);
+                }
+            }
+        }
+        writers
     }
 
     /// Sends the subscription to every peer that may have matching data, and creates its position in each writer's log.

@@ -120,6 +120,8 @@ pub struct Topics {
     live_rows: usize,
     first_met: Option<Micros>,
     expects_peers: bool,
+    /// The peers whose rows are dead, and whose adverts this node has never seen.
+    dead_strangers: BTreeSet<PeerId>,
     membership: u64,
 
     inbox: Inbox,
@@ -198,6 +200,7 @@ impl Topics {
             live_rows: 0,
             first_met: None,
             expects_peers: false,
+            dead_strangers: BTreeSet::new(),
             membership: 0,
             peers: BTreeMap::new(),
             clients: BTreeMap::new(),

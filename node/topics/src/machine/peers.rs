@@ -6,9 +6,9 @@ use banyan_gossip::PeerId;
 
 use super::{Now, Output, PeerRow, Presence, StreamId, Tags, Topics};
 use crate::{
-    MILLISECOND, Micros, SECOND,
+    MILLISECOND, Message, Micros, SECOND,
     advert::{Advert, Levels},
-    message::Source,
+    message::{SKEW_US_MAX, Source},
     wire::{Decoder, Frame, Outbox},
 };
 
@@ -43,6 +43,8 @@ pub(super) struct Peer {
     /// Whether this node has chosen to read from the peer.
     pub(super) selected: bool,
     pub(super) refused: bool,
+    /// Whether a stamp of the peer's present epoch has agreed with this node's clock.
+    pub(super) clock_agrees: bool,
     /// Whether the peer was taken for dead since it last answered on a new stream.
     was_absent: bool,
     /// The number of consecutive streams that ended early.
@@ -110,6 +112,7 @@ impl Peer {
     }
 
     pub(super) fn note_epoch(&mut self, now: Micros, epoch: u64) {
+        self.clock_agrees &= epoch <= self.epoch;
         self.epoch = self.epoch.max(epoch);
         self.note_over(now, self.epoch.saturating_sub(1));
     }
@@ -157,10 +160,14 @@ impl Topics {
         self.peers.entry(me).or_default().tags.clone_from(tags);
         let (mut listed, mut changed) = (BTreeSet::from([me]), false);
         self.live_rows = 0;
+        self.dead_strangers.clear();
         for row in rows.filter(|row| row.peer != me) {
             if row.presence == Presence::Live {
                 self.live_rows += 1;
                 self.first_met.get_or_insert(self.now);
+            }
+            if row.presence == Presence::Dead && self.peers.get(&row.peer).is_none_or(|peer| peer.advert.epoch == 0) {
+                self.dead_strangers.insert(row.peer);
             }
             // A dead or departed node has no advert.
             // Keep it anyway: the access rules need its tags to check its messages and values.
@@ -208,6 +215,23 @@ impl Topics {
         let has_stream = || self.clients.get(&source.writer).is_some_and(|client| client.epoch == Some(source.epoch));
         let is_witnessed = |peer: &Peer| peer.advert.epoch == source.epoch || has_stream();
         source == self.me || self.peers.get(&source.writer).is_some_and(|peer| serves(peer) && is_witnessed(peer))
+    }
+
+    /// Notes whether the stamp of `message`, which has come from its writer, agrees with this node's clock.
+    pub(super) fn compare_clocks(&mut self, message: &Message) {
+        let estimate = self.unix_us.saturating_sub((self.now - message.born).max(0).unsigned_abs());
+        if estimate.abs_diff(message.stamp) <= SKEW_US_MAX
+            && let Some(peer) = self.peers.get_mut(&message.id.writer)
+        {
+            peer.clock_agrees |= peer.epoch == message.id.epoch;
+        }
+    }
+
+    /// Whether the clock of `node` is known to agree with this node's. A stamp that seems early then shows a delay in transit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn clock_agrees(&self, node: PeerId) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.clock_agrees)
     }
 
     /// Whether to stop waiting for the response of peer `id` to a request sent at `asked`.

@@ -34,7 +34,7 @@ enum Via {
 
 impl Topics {
     pub(super) fn on_reply(&mut self, peer: PeerId, frame: Frame) -> Result<(), Malformed> {
-        let Some(client) = self.clients.get_mut(&peer) else { return Ok(()) };
+        let Some(client) = self.clients.get(&peer) else { return Ok(()) };
         let source = match (&frame, client.epoch) {
             (Frame::Clock { epoch, .. }, known) => Source { writer: peer, epoch: known.unwrap_or(*epoch) },
             (Frame::Refused {}, _) => {
@@ -60,6 +60,11 @@ impl Topics {
         if end.is_some_and(|(first, end)| first < cursor || (end < first && !matches!(frame, Frame::Seek { .. }))) {
             return Err(Malformed);
         }
+        if let Frame::Message { message } | Frame::Value { message } = &frame
+            && peer != self.me.writer
+        {
+            self.compare_clocks(message);
+        }
         match frame {
             Frame::Clock { clock, .. } => self.on_clock(peer, source.epoch, clock),
             Frame::Seek { was, to } if to < was => self.on_rewind(source, was),
@@ -82,7 +87,9 @@ impl Topics {
             Frame::Value { message } => self.on_value(source, &message),
             Frame::Listed { id: END_MARK } => self.on_end_mark(peer),
             Frame::Listed { id } => {
-                client.wants.entry(id).and_modify(|asked| *asked = None);
+                if let Some(client) = self.clients.get_mut(&peer) {
+                    client.wants.entry(id).and_modify(|asked| *asked = None);
+                }
                 self.due.interests.insert(id);
             }
             Frame::Withheld { source } => self.copies.mark_incomplete(source),

@@ -119,3 +119,27 @@ fn the_first_listener_of_a_restarted_node_gets_no_stale_value_if_the_peers_are_l
         assert_eq!(first.payload(), if late < 3 * S { "current" } else { "stale" }, "{late}");
     }
 }
+
+#[test]
+fn a_restarted_node_names_the_writer_of_a_value_that_it_has_not_met() {
+    for is_alone in [true, false] {
+        let mut world = World::new(1, 3, Config::default());
+        for topic in ["cfg/own", "cfg/mode"] {
+            world.put(1, draft(topic, "first", true)).expect("it is written");
+        }
+        world.run(S);
+        world.put(0, draft("cfg/mode", "stale", true)).expect("it is written");
+        world.run(S);
+        world.leave(1);
+        world.put(0, draft("cfg/mode", "current", true)).expect("it is written");
+        world.kill(0);
+        world.isolate(1, usize::from(is_alone));
+        world.start(1);
+        world.with(1, |topics, _| topics.expect_peers());
+        world.run(if is_alone { 0 } else { 6 * S });
+        let listeners = ["cfg/mode", "cfg/own"].map(|filter| world.listen(1, filters(&[filter])));
+        world.run(5 * S);
+        let last = listeners.map(|listener| world.listeners[listener].items.last().cloned());
+        assert_eq!(last, [vec![peer(0)], vec![]].map(|unreached| Some(Item::Synced { unreached })), "{is_alone}");
+    }
+}
