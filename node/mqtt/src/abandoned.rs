@@ -26,7 +26,7 @@ impl Server {
             if free < count && count <= limit && self.end_idlest_leaving(topics, now) {
                 continue;
             }
-            // The filters of leaving groups are free in a few seconds.
+            // The filters of leaving groups become free by themselves.
             let is_enough = free + self.leaving.len() >= count + limit / FREE_SHARE;
             if count > limit || is_enough || !self.evict(topics, now, "filters", 1) {
                 return;

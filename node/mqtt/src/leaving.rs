@@ -11,7 +11,7 @@ use banyan_topics::{Handle, Item, Message, Now, Topics};
 
 use crate::{Server, passing, record, seats::Seats, shared};
 
-/// How long a group listens on. It covers the time in which a stream from a restarted writer is opened anew.
+/// How long a group listens on, unless it waits for a cut to end. It covers the time in which a stream from a restarted writer is opened anew.
 const LINGER: Duration = Duration::from_secs(5);
 /// The same on a node that stops.
 const LINGER_AT_STOP: Duration = Duration::from_millis(300);
@@ -127,7 +127,9 @@ impl Server {
             }
         }
         if passed > 0 {
-            self.warn(format!("{name:?} has no member in reach; {passed} messages wait for a lost node to return"));
+            self.warn(format!(
+                "{name:?} has no member in reach; {passed} messages go to a lost node, if it returns within 10 minutes"
+            ));
         }
         if dropped > 0 {
             self.warn(format!("{name:?} has no member any more; {dropped} messages for it are dropped"));

@@ -35,6 +35,8 @@ pub(crate) struct Seat {
     pub(crate) lost: Option<u64>,
     /// Whether the node had connected members when it was lost.
     pub(crate) was_serving: bool,
+    /// Whether the node is running again after a crash, without the members that it had.
+    pub(crate) has_restarted: bool,
     pub(crate) takeovers: Takeovers,
     /// Whether the node takes the messages that are passed to it. One of version 0.2.0 does not.
     pub(crate) takes_passes: bool,
@@ -140,9 +142,9 @@ impl Seat {
         of_weights.chain(of_standbys).max().unwrap_or(0)
     }
 
-    /// Whether the node had members when it was lost.
+    /// Whether the node had members when it was lost, and may still have them.
     pub(crate) fn is_missed(&self) -> bool {
-        self.lost.is_some_and(|lost| self.weight_at(lost.saturating_sub(1)) > 0)
+        !self.has_restarted && self.lost.is_some_and(|lost| self.weight_at(lost.saturating_sub(1)) > 0)
     }
 
     pub(crate) fn lose(&mut self, now: Now) {
@@ -227,6 +229,7 @@ impl Seat {
     /// Takes the changes from the contents of a record.
     pub(crate) fn read(&mut self, record: &[u8], clock: Clock) {
         self.lost = None;
+        self.has_restarted = false;
         self.takeovers = Takeovers::default();
         self.standbys.clear();
         let mut changes = BTreeMap::new();

@@ -215,12 +215,23 @@ impl Seats {
             }
         }
         for (node, seat) in &mut self.others {
-            if seat.lost.is_none() && seat.record.is_some_and(|read| !topics.is_running(*node, read.epoch)) {
+            if seat.record.is_none_or(|read| topics.is_running(*node, read.epoch)) {
+                continue;
+            }
+            if seat.lost.is_none() {
                 seat.lose(now);
                 has_changed = true;
             }
+            seat.has_restarted |= seat.is_missed() && topics.keepers().any(|keeper| keeper == *node);
         }
-        self.others.retain(|_, seat| seat.lost.is_none_or(|lost| now.unix_us.abs_diff(lost) < 60 * NOTICE_US));
+        self.others.retain(|_, seat| match seat.lost {
+            Some(lost) if now.unix_us.abs_diff(lost) >= 60 * NOTICE_US => {
+                // Without the seat they would seem to be nobody's.
+                self.skipped.retain(|entry| entry.time >= lost);
+                false
+            }
+            _ => true,
+        });
         self.review_absent(topics, prefix);
         if has_changed { self.take_skipped(topics, now) } else { Vec::new() }
     }

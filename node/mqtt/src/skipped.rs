@@ -1,6 +1,7 @@
 //! The messages of a group that have fallen to other nodes, and may still fall to this one when a [seat](crate::seats) shrinks.
 //!
-//! The news of that comes within seconds, unless the seat's node is cut off. So the messages from before a cut are kept until it ends.
+//! The news of that comes within seconds, unless the seat's node is cut off. So the messages from before a cut are kept until it
+//! ends, or the seat is forgotten.
 
 use std::{
     collections::VecDeque,
@@ -45,11 +46,8 @@ impl Skipped {
         if cut.is_none() {
             self.held.clear();
         }
-        while let Some(entry) = self.recent.pop_front_if(|entry| now - entry.at > MEMORY) {
-            if Some(entry.time) < cut {
-                self.held.push(entry);
-            }
-        }
+        let old = self.recent.partition_point(|entry| now - entry.at > MEMORY);
+        self.held.extend(self.recent.drain(..old).filter(|entry| Some(entry.time) < cut));
     }
 
     /// Whether a message was written before the time `cut`.

@@ -66,6 +66,21 @@ fn a_group_goes_on_when_a_clock_is_set_back() {
 }
 
 #[test]
+fn a_member_that_joins_gets_its_share_of_a_writer_whose_clock_has_fallen_behind() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let (first, writer) = (mesh.plug(1, false, &GROUP), mesh.plug(1, false, &[]));
+    mesh.nodes[0].skew = 20_000_000;
+    for number in 0..3 {
+        mesh.publish(writer, "other", &number.to_string(), 1, true);
+        mesh.run(S);
+    }
+    let second = mesh.plug(0, false, &GROUP);
+    write(&mut mesh, writer, 0..100, 2);
+    mesh.run(S);
+    assert_eq!(received(&mesh, &[first, second]), Vec::from_iter(0..100));
+}
+
+#[test]
 fn members_that_come_and_go_under_load_lose_and_repeat_nothing() {
     for seed in 0..20 {
         let mut mesh = Mesh::new(seed, 3, Config::default());

@@ -125,7 +125,7 @@ impl Hub {
         topics.set_rules(Arc::clone(&mesh.tree.rules));
         let has_had_peers = mesh.address_book.contacts().next().is_some();
         if has_had_peers || mesh.bootstraps > 0 {
-            topics.expect_peers();
+            topics.expect_peers(mesh.address_book.contacts().map(|(peer, _)| peer).collect());
         }
         topics.set_peers(now(), &mesh.tags, std::iter::empty());
         let ((requests, received), (save, saved)) = (

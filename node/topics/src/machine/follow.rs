@@ -12,7 +12,7 @@ use super::{
     peers::Peer,
 };
 use crate::{
-    Gap, GapReason, Item, Micros, SECOND, TIME_MAX,
+    Filter, Gap, GapReason, Item, Micros, SECOND, TIME_MAX,
     message::Source,
     micros,
     wire::{Frame, Start},
@@ -174,7 +174,7 @@ impl Topics {
         }
         let mut interest = self.interests.remove(&id).expect("it was just found");
         // A node that has just started knows no writer yet, and may have stale values.
-        let awaits_peers = interest.asked.synced && self.expects_peers;
+        let awaits_peers = interest.asked.synced && self.expected_peers.is_some();
         let waits_from = if awaits_peers { interest.created.max(self.rows_due(0)) } else { interest.created };
         let mut review = Review { listing: self.now < waits_from, ..Review::default() };
         self.register(id, &mut interest, &mut review);
@@ -219,22 +219,17 @@ impl Topics {
         self.merge_readings(listener);
     }
 
-    /// The writers of matching last values that this node has not met since its start, and that may have written newer ones.
+    /// The nodes that this node has not met since its start, if they may have replaced a matching value from before that.
     fn unmet_writers(&self, interest: &Interest) -> Vec<PeerId> {
-        let is_alone = self.expects_peers && self.first_met.is_none() && self.now < micros(self.config.log_age);
-        let mut writers = Vec::new();
-        if !is_alone && self.dead_strangers.is_empty() {
-            return writers;
+        let mut unmet = Vec::from_iter(self.dead_strangers.iter().copied());
+        if self.first_met.is_none() && self.now < micros(self.config.log_age) {
+            unmet.extend(self.expected_peers.iter().flatten());
         }
-        for filter in &interest.asked.filters {
-            for value in self.values_below(filter.prefix()).filter(|value| filter.matches(value.topic())) {
-                let writer = value.id.writer;
-                if writer != self.me.writer && (is_alone || self.dead_strangers.contains(&writer)) {
-                    writers.push(writer);
-                }
-            }
-        }
-        writers
+        let may_be_stale = |filter: &Filter| {
+            self.values_below(filter.prefix())
+                .any(|value| value.born < 0 && filter.matches(value.topic()) && !self.is_current(value.id.source()))
+        };
+        if unmet.is_empty() || interest.asked.filters.iter().any(may_be_stale) { unmet } else { Vec::new() }
     }
 
     /// Sends the subscription to every peer that may have matching data, and creates its position in each writer's log.

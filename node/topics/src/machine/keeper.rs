@@ -168,7 +168,7 @@ impl Topics {
         Some(Duration::from_micros((self.now - heard).unsigned_abs()))
     }
 
-    /// The time since a peer that was taken for dead has last come back without a restart; `None` if none has.
+    /// The time since a peer has last come back from behind a cut that has also cut a keeper off; `None` if none has.
     #[doc(hidden)]
     #[must_use]
     pub fn since_revival(&self) -> Option<Duration> {

@@ -109,7 +109,7 @@ pub struct Topics {
     disturbed: Micros,
     /// When a peer last answered on a new stream, in the epoch in which its former stream had ended.
     returned: Option<Micros>,
-    /// The same, if the peer's row was not live meanwhile.
+    /// The same, if the peer was taken for dead, and was lost together with a keeper.
     revived: Option<Micros>,
 
     /// The known nodes. This node itself has an entry here, and in `clients` and `served`.
@@ -119,7 +119,8 @@ pub struct Topics {
     /// The number of live rows of other nodes, and when there first was one.
     live_rows: usize,
     first_met: Option<Micros>,
-    expects_peers: bool,
+    /// If this node has had peers, or was told of some: those whose ids it knows.
+    expected_peers: Option<Vec<PeerId>>,
     /// The peers whose rows are dead, and whose adverts this node has never seen.
     dead_strangers: BTreeSet<PeerId>,
     membership: u64,
@@ -199,7 +200,7 @@ impl Topics {
             revived: None,
             live_rows: 0,
             first_met: None,
-            expects_peers: false,
+            expected_peers: None,
             dead_strangers: BTreeSet::new(),
             membership: 0,
             peers: BTreeMap::new(),

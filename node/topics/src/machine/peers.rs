@@ -20,6 +20,10 @@ const BACKOFF: (Micros, Micros) = (50 * MILLISECOND, 2 * SECOND);
 const LINGER: Micros = 30 * SECOND;
 /// A peer that has not responded for this long counts as unreachable.
 const RESPONSE_TIMEOUT: Micros = 3 * SECOND;
+/// Time in which the messages that have waited in a socket are read.
+const DELAY_LIFE: Micros = SECOND;
+/// The streams that end within this time are taken to be behind the same cut.
+const CUT_SPREAD: Micros = 10 * SECOND;
 /// How long a starting node waits for the first of the peers that it expects.
 const MEETING_WAIT: Micros = 3 * SECOND;
 /// Time for the other rows to arrive after the first.
@@ -44,7 +48,9 @@ pub(super) struct Peer {
     pub(super) selected: bool,
     pub(super) refused: bool,
     /// Whether a stamp of the peer's present epoch has agreed with this node's clock.
-    pub(super) clock_agrees: bool,
+    clock_agrees: bool,
+    /// When the first of its stamps came that have not, up to the last.
+    disagrees_since: Option<Micros>,
     /// Whether the peer was taken for dead since it last answered on a new stream.
     was_absent: bool,
     /// The number of consecutive streams that ended early.
@@ -186,10 +192,11 @@ impl Topics {
         }
     }
 
-    /// Says that this node has had peers, or was told of some. Its first listeners wait for them before [`Item::Synced`](crate::Item::Synced).
+    /// Says that this node has had the peers `known`, or was told of an address. Its first listeners wait for a peer before
+    /// [`Item::Synced`](crate::Item::Synced).
     #[doc(hidden)]
-    pub const fn expect_peers(&mut self) {
-        self.expects_peers = true;
+    pub fn expect_peers(&mut self, known: Vec<PeerId>) {
+        self.expected_peers = Some(known);
     }
 
     /// Until when a node that expects peers from the time `since` on waits for their rows.
@@ -217,17 +224,23 @@ impl Topics {
         source == self.me || self.peers.get(&source.writer).is_some_and(|peer| serves(peer) && is_witnessed(peer))
     }
 
-    /// Notes whether the stamp of `message`, which has come from its writer, agrees with this node's clock.
+    /// Notes whether the stamp of `message` agrees with this node's clock. A delay in transit passes, but a clock stays wrong.
     pub(super) fn compare_clocks(&mut self, message: &Message) {
+        let Some(peer) = self.peers.get_mut(&message.id.writer) else { return };
+        // These have the stamp of an earlier connection.
+        if message.is_will() || message.is_closing_record() || peer.epoch != message.id.epoch {
+            return;
+        }
         let estimate = self.unix_us.saturating_sub((self.now - message.born).max(0).unsigned_abs());
-        if estimate.abs_diff(message.stamp) <= SKEW_US_MAX
-            && let Some(peer) = self.peers.get_mut(&message.id.writer)
-        {
-            peer.clock_agrees |= peer.epoch == message.id.epoch;
+        if estimate.abs_diff(message.stamp) <= SKEW_US_MAX {
+            peer.clock_agrees = true;
+            peer.disagrees_since = None;
+        } else if self.now - *peer.disagrees_since.get_or_insert(self.now) > DELAY_LIFE {
+            peer.clock_agrees = false;
         }
     }
 
-    /// Whether the clock of `node` is known to agree with this node's. A stamp that seems early then shows a delay in transit.
+    /// Whether the clock of `node` has agreed with this node's until just now. A stamp that seems early is then probably delayed.
     #[doc(hidden)]
     #[must_use]
     pub fn clock_agrees(&self, node: PeerId) -> bool {
@@ -373,17 +386,20 @@ impl Topics {
         if id != self.me.writer {
             self.disturbed = self.now;
         }
-        if peer.heard.is_some() && peer.epoch == epoch {
-            self.returned = Some(self.now);
-            if peer.was_absent {
-                self.revived = Some(self.now);
-            }
-        }
-        peer.was_absent = false;
+        let is_back = peer.heard.is_some() && peer.epoch == epoch;
+        let (was_absent, parted) = (std::mem::take(&mut peer.was_absent), peer.parted);
         peer.refused = false;
         peer.note_epoch(self.now, epoch);
         let acks: Vec<u64> = peer.acks.iter().filter(|(of, _)| *of == epoch).map(|(_, number)| *number).collect();
         acks.into_iter().for_each(|number| self.request(id, Frame::Ack { number }));
+        if is_back {
+            self.returned = Some(self.now);
+            let has_same_cut =
+                |id: &PeerId| self.peers.get(id).is_some_and(|peer| (peer.parted - parted).abs() < CUT_SPREAD);
+            if was_absent && self.absent_keepers().iter().any(has_same_cut) {
+                self.revived = Some(self.now);
+            }
+        }
         self.send_questions(id);
         self.on_peers_changed();
         self.review_keeper();

@@ -100,7 +100,8 @@ impl Topics {
         self.marked_keepers().iter().any(|id| !self.peers.get(id).is_some_and(Peer::is_live))
     }
 
-    /// The keepers that may be running behind a cut, or have yet to send their records after one.
+    /// The keepers that may be running behind a cut, or have yet to send their records after one. One that stays off is
+    /// among them until its mark expires.
     #[doc(hidden)]
     #[must_use]
     pub fn absent_keepers(&self) -> Vec<PeerId> {

@@ -108,7 +108,7 @@ fn the_first_listener_of_a_restarted_node_gets_no_stale_value_if_the_peers_are_l
         world.run(5 * S);
         world.isolate(1, 1);
         world.start(1);
-        world.with(1, |topics, _| topics.expect_peers());
+        world.with(1, |topics, _| topics.expect_peers(vec![peer(0)]));
         let listener = world.listen(1, filters(&["mode"]));
         world.run(late);
         world.isolate(1, 0);
@@ -121,23 +121,22 @@ fn the_first_listener_of_a_restarted_node_gets_no_stale_value_if_the_peers_are_l
 }
 
 #[test]
-fn a_restarted_node_names_the_writer_of_a_value_that_it_has_not_met() {
+fn a_restarted_node_names_the_peers_that_it_has_not_met_if_they_may_have_replaced_a_value() {
     for is_alone in [true, false] {
         let mut world = World::new(1, 3, Config::default());
-        for topic in ["cfg/own", "cfg/mode"] {
-            world.put(1, draft(topic, "first", true)).expect("it is written");
-        }
-        world.run(S);
-        world.put(0, draft("cfg/mode", "stale", true)).expect("it is written");
+        world.put(1, draft("cfg/mode", "stale", true)).expect("it is written");
         world.run(S);
         world.leave(1);
         world.put(0, draft("cfg/mode", "current", true)).expect("it is written");
         world.kill(0);
-        world.isolate(1, usize::from(is_alone));
+        if is_alone {
+            world.leave(2);
+        }
         world.start(1);
-        world.with(1, |topics, _| topics.expect_peers());
+        world.with(1, |topics, _| topics.expect_peers(vec![peer(0)]));
         world.run(if is_alone { 0 } else { 6 * S });
-        let listeners = ["cfg/mode", "cfg/own"].map(|filter| world.listen(1, filters(&[filter])));
+        world.put(1, draft("cfg/new", "current", true)).expect("it is written");
+        let listeners = ["cfg/mode", "cfg/new"].map(|filter| world.listen(1, filters(&[filter])));
         world.run(5 * S);
         let last = listeners.map(|listener| world.listeners[listener].items.last().cloned());
         assert_eq!(last, [vec![peer(0)], vec![]].map(|unreached| Some(Item::Synced { unreached })), "{is_alone}");
