@@ -157,7 +157,11 @@ impl Server {
         let Some(session) = self.sessions.get(&client) else { return };
         let stamp = value.unix_us();
         let found = Record::decode(value);
-        let is_elsewhere = found.as_ref().is_some_and(|found| found.holder.0 != topics.me().0);
+        // Two nodes that are cut off from each other may choose the same claim.
+        let is_elsewhere = match &found {
+            Some(found) => found.holder.0 != topics.me().0,
+            None => value.id().writer != topics.me().0 && !record::is_guessed(stamp),
+        };
         if claim_of(stamp) < session.claimed || (claim_of(stamp) == session.claimed && !is_elsewhere) {
             return;
         }

@@ -113,6 +113,10 @@ impl Node {
         options: AskOptions,
     ) -> Result<Answers, TopicError> {
         let (name, payload) = (Topic::new(name)?, payload.into());
+        // A node that has just started would take itself for all.
+        while self.topics.with(|topics, now| topics.awaits_peers(now)) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
         let own = self.status().await.map_err(|_| TopicError::Shutdown)?;
         let peers = self.known_peers().await.ok_or(TopicError::Shutdown)?;
         let is_live = |peer: &Peer| !matches!(&*peer.state, "dead" | "left");

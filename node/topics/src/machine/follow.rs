@@ -176,7 +176,8 @@ impl Topics {
         // A node that has just started knows no writer yet, and may have stale values.
         let awaits_peers = interest.asked.synced && self.expected_peers.is_some();
         let waits_from = if awaits_peers { interest.created.max(self.rows_due(0)) } else { interest.created };
-        let mut review = Review { listing: self.now < waits_from, ..Review::default() };
+        let is_early = self.now < waits_from;
+        let mut review = Review { listing: is_early, offering: is_early, ..Review::default() };
         self.register(id, &mut interest, &mut review);
         self.place_offers(&mut interest);
         let mut busy = None;
@@ -360,7 +361,9 @@ impl Topics {
         let best =
             offers.max_by_key(|(_, offer)| (is_whole(offer), is_whole(offer).then_some(offer.end), !offer.start));
         if let Some((&(_, holder), &offer)) = best {
-            if is_whole(&offer) || is_settled || has_history || self.now - offer.received >= GAP_WAIT_MAX {
+            // Copies of an earlier epoch may still be offered, and could not be delivered behind these.
+            let is_next = span.is_some() || !review.offering;
+            if (is_whole(&offer) && is_next) || is_settled || has_history || self.now - offer.received >= GAP_WAIT_MAX {
                 interest.offers.remove(&(source, holder));
                 let place = interest.places.entry(source).or_default();
                 place.state = State::Recalling { holder, untrusted: false };

@@ -45,6 +45,8 @@ struct Copied {
     incomplete: bool,
     /// For an earlier epoch of this node, of which it has the whole log: the number of its messages.
     own_end: Option<u64>,
+    /// The number of the epoch's messages, if its writer has stopped in good order.
+    end: Option<u64>,
 }
 
 impl Copies {
@@ -85,6 +87,10 @@ impl Copies {
     /// What [`Copies::add_own_past`] has added, oldest first.
     pub(super) fn own_past(&self, me: PeerId) -> impl DoubleEndedIterator<Item = (Source, &Log, u64)> {
         self.all.range(epochs(me)).filter_map(|(source, copied)| Some((*source, &copied.log, copied.own_end?)))
+    }
+
+    pub(super) fn note_end(&mut self, source: Source, end: u64) {
+        self.all.entry(source).and_modify(|copied| copied.end = Some(end));
     }
 
     pub(super) fn mark_incomplete(&mut self, source: Source) {
@@ -236,7 +242,7 @@ impl Topics {
             return Err(Malformed);
         }
         let (from, unsure) = copied.log.resolve(start, covered.next);
-        let is_last = self.peers.get(&source.writer).is_some_and(|peer| peer.end == Some((source.epoch, covered.next)));
+        let is_last = copied.end == Some(covered.next);
         if matches!(start, Start::Time(_)) && from == covered.next && !is_last {
             // The copies end before that time. Their end would be too early a position, and bring old messages from others.
             served.out.push(Frame::Recalled { id, source, end: 0, last: false });
@@ -275,7 +281,7 @@ impl Topics {
                 }
                 step => {
                     let end = if matches!(step, None | Some(Some(Step::Forgotten { .. }))) { next } else { until };
-                    let last = self.peers.get(&source.writer).is_some_and(|peer| peer.end == Some((source.epoch, end)));
+                    let last = self.copies.all.get(&source).is_some_and(|copied| copied.end == Some(end));
                     return Some(Frame::Recalled { id, source, end, last });
                 }
             };

@@ -199,6 +199,13 @@ impl Topics {
         self.expected_peers = Some(known);
     }
 
+    /// Whether this node has just started, and waits for the rows of the peers that it expects.
+    #[doc(hidden)]
+    pub fn awaits_peers(&mut self, now: Now) -> bool {
+        self.advance(now);
+        self.expected_peers.is_some() && self.now < self.rows_due(0)
+    }
+
     /// Until when a node that expects peers from the time `since` on waits for their rows.
     pub(super) const fn rows_due(&self, since: Micros) -> Micros {
         match self.first_met {

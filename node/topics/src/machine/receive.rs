@@ -82,7 +82,10 @@ impl Topics {
             }
             Frame::End { end } => {
                 self.on_end(source, end);
-                self.request(peer, Frame::EndSeen {});
+                // The writer waits for this, and sends the end again behind the messages that are asked for later.
+                if !self.lacks_log(source) {
+                    self.request(peer, Frame::EndSeen {});
+                }
             }
             Frame::Value { message } => self.on_value(source, &message),
             Frame::Listed { id: END_MARK } => self.on_end_mark(peer),
@@ -147,15 +150,17 @@ impl Topics {
                 }
             }
             Frame::Recalled { id, source, end, last } => {
+                let is_complete = last && !self.is_current(source);
                 let Some(place) = self.place(id, source) else { return };
                 let State::Recalling { holder: asked, untrusted } = place.state else { return };
                 if asked != holder {
                     return;
                 }
-                place.state = if place.recalls_log && !untrusted { State::Closed } else { State::Idle };
+                place.state =
+                    if (place.recalls_log || is_complete) && !untrusted { State::Closed } else { State::Idle };
                 if !untrusted {
                     self.recalled_to(id, source, end);
-                    if last && !self.is_current(source) {
+                    if is_complete {
                         self.on_end(source, end);
                     }
                 }
@@ -235,12 +240,20 @@ impl Topics {
     }
 
     fn on_end(&mut self, source: Source, end: u64) {
+        self.copies.note_end(source, end);
         let peer = self.peers.entry(source.writer).or_default();
         if source != self.me && peer.end.is_none_or(|(epoch, _)| epoch < source.epoch) {
             peer.end = Some((source.epoch, end));
             peer.note_over(self.now, source.epoch);
             self.on_peers_changed();
         }
+    }
+
+    /// Whether a subscription has yet to get the log of `source` from its writer.
+    fn lacks_log(&self, source: Source) -> bool {
+        let ids = self.clients.get(&source.writer).into_iter().flat_map(|client| client.wants.keys());
+        let mut places = ids.filter_map(|id| self.interests.get(id)?.places.get(&source));
+        places.any(|place| matches!(place.state, State::Idle | State::Asked))
     }
 
     pub(super) fn cursor(&self, source: Source) -> u64 {

@@ -257,6 +257,7 @@ impl Topics {
         let staged = std::mem::take(&mut served.staged).into_iter();
         let starts: Vec<_> = staged.map(|(id, start)| (id, self.log.resolve(start, self.head))).collect();
         let was = served.cursor;
+        served.ended = None;
         served.cursor = starts.iter().map(|(_, (from, _))| *from).fold(was, u64::min);
         served.reported_cursor = served.cursor;
         served.out.push(Frame::Seek { was, to: served.cursor });

@@ -254,3 +254,42 @@ fn the_history_of_a_writer_that_has_crashed_and_restarted_comes_whole_before_syn
         assert_eq!((listener.messages().len(), listener.items.last()), (10, Some(&synced)), "seed {seed}");
     }
 }
+
+#[test]
+fn a_node_that_has_just_started_gets_the_history_of_all_its_former_epochs() {
+    for seed in 0..20 {
+        let mut world = World::new(seed, 3, Config::default());
+        // Each of the others has copies of one epoch.
+        for holder in [1, 2] {
+            let listener = world.listen(holder, filters(&["a/x"]));
+            write(&mut world, 2);
+            world.run(S);
+            world.leave(0);
+            world.unlisten(listener);
+            world.start(0);
+        }
+        world.put(0, draft("a/x", "new", false)).expect("it is written");
+        world.with(0, |topics, _| topics.expect_peers(Vec::new()));
+        let late = world.listen(0, Subscription { since: Duration::from_secs(60), ..filters(&["a/x"]) });
+        world.run(10 * S);
+        assert_eq!((world.listeners[late].messages().len(), world.listeners[late].gaps()), (5, vec![]), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_writer_that_stops_soon_after_a_crash_waits_for_a_reader_that_is_still_looking_for_copies() {
+    for seed in 0..10 {
+        let mut world = World::new(seed, 3, Config::default());
+        let listener = world.listen(1, filters(&["a/x"]));
+        write(&mut world, 1);
+        world.run(S);
+        world.kill(0);
+        world.start(0);
+        write(&mut world, 3);
+        world.run(S / 2);
+        world.leave(0);
+        world.run(10 * S);
+        let listener = &world.listeners[listener];
+        assert_eq!((listener.messages().len(), listener.gaps().len()), (4, 1), "seed {seed}");
+    }
+}
