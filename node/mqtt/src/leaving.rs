@@ -3,13 +3,18 @@
 //! pass it one. So the group listens a little longer, and passes on what it has not left to a [successor](crate::succession).
 
 use std::{
+    collections::VecDeque,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use banyan_topics::{Handle, Item, Message, Now, Topics};
 
-use crate::{Server, passing, record, seats::Seats, shared};
+use crate::{
+    Server, passing, record,
+    seats::{GROWTH_DELAY, Seats},
+    shared,
+};
 
 /// How long a group listens on, unless it waits for a cut to end. It covers the time in which a stream from a restarted writer is opened anew.
 const LINGER: Duration = Duration::from_secs(5);
@@ -28,6 +33,8 @@ pub(crate) struct Leaving {
     /// Messages for which no heir is known yet.
     pub(crate) due: Vec<Arc<Message>>,
     since: Instant,
+    /// Whether the group keeps this node's record up to date. A successor relies on the takeovers as they were.
+    has_record: bool,
 }
 
 impl Server {
@@ -43,8 +50,10 @@ impl Server {
     ) {
         seats.close();
         let level = record::level(name);
-        let group = Leaving { name: name.into(), level, listener, seats, due, since: now.at };
-        if topics.keepers().count() <= 1 && group.due.is_empty() && !group.seats.awaits_reunion() {
+        let has_record = self.failover.is_some() && !seats.has_ceded();
+        let group = Leaving { name: name.into(), level, listener, seats, due, since: now.at, has_record };
+        let is_done = group.due.is_empty() && topics.queued(listener) == 0 && !group.seats.awaits_reunion();
+        if is_done && topics.keepers().count() <= 1 {
             return self.end_leaving(topics, now, &group);
         }
         if self.leaving.len() >= LEAVING_MAX {
@@ -60,14 +69,28 @@ impl Server {
     pub(crate) fn review_leaving(&mut self, topics: &mut Topics, now: Now) {
         let linger = if self.handover.is_stopping() { LINGER_AT_STOP } else { LINGER };
         let skipped_max = self.skipped_max();
-        for mut group in std::mem::take(&mut self.leaving) {
+        let mut all = VecDeque::from(std::mem::take(&mut self.leaving));
+        while let Some(mut group) = all.pop_front() {
             group.due.extend(group.seats.review(topics, now, &shared::prefix_of(&group.level)));
-            while let Some(item) = topics.poll_item(now, group.listener) {
+            let may_divide = self.handover.is_stopping() || group.seats.may_divide(topics, now);
+            while may_divide && let Some(item) = topics.poll_item(now, group.listener) {
                 if let Item::Message(message) = item
                     && group.seats.takes(topics, now, &message, skipped_max)
                 {
                     group.due.push(message);
                 }
+            }
+            // The record is that of the group's latest seat on this node.
+            let later = all.iter_mut().find(|later| later.name == group.name).map(|later| &mut later.seats);
+            match later.or(self.groups.get_mut(&group.name).map(|rejoined| &mut rejoined.seats)) {
+                Some(later) => {
+                    later.list_takeovers_of(&group.seats);
+                    group.has_record = false;
+                }
+                None if group.has_record => {
+                    shared::write_record(topics, now, &shared::prefix_of(&group.level), &mut group.seats, true);
+                }
+                None => {}
             }
             if let Some(rejoined) = self.groups.get(&group.name) {
                 for message in group.due.drain(..) {
@@ -81,8 +104,11 @@ impl Server {
                 group.seats.forget_skipped(now);
             }
             // A cut is noticed late, and what it has kept from this node comes after its end.
-            if group.seats.awaits_reunion() && !self.handover.is_stopping() {
+            if !may_divide || (group.seats.awaits_reunion() && !self.handover.is_stopping()) {
                 group.since = now.at;
+            }
+            if !may_divide {
+                self.set_timeout(now.at + GROWTH_DELAY);
             }
             if now.at < group.since + linger {
                 self.set_timeout(group.since + linger);

@@ -135,6 +135,16 @@ impl Seat {
         self.weights.len() < CHANGES_MAX || self.weights.range(..=time).next().is_some()
     }
 
+    /// From when on the node gets the group's messages; `None` if it has no members.
+    pub(crate) fn listens_from(&self) -> Option<u64> {
+        if self.last() == 0 {
+            return None;
+        }
+        let open = self.standbys.iter().filter(|standby| standby.times.end == u64::MAX);
+        // A node of version 0.2.0 has no standby.
+        Some(open.map(|standby| standby.times.start).min().unwrap_or(0))
+    }
+
     /// When the node has last ceased to claim messages; 0 if it never has.
     pub(crate) fn last_end(&self) -> u64 {
         let of_weights = self.weights.iter().filter(|(_, weight)| **weight == 0).map(|(from, _)| *from);

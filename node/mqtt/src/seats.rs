@@ -44,6 +44,8 @@ pub(crate) struct Seats {
     others: BTreeMap<PeerId, Seat>,
     /// The nodes without which this one divides the messages.
     absent: BTreeMap<PeerId, Absence>,
+    /// When one of them has last come back.
+    reunited: u64,
     /// When the records were last read.
     reviewed: Option<Now>,
     /// From when on this node gets the group's messages.
@@ -95,8 +97,6 @@ impl Seats {
             Ordering::Less => self.own.shrink(self.shrinks_from(now, weight), weight),
         }
         if weight == 0 {
-            // A successor goes on with the takeovers.
-            self.own.takeovers.close(|_| self.ceded.is_none());
             self.listens_from = now.unix_us;
         }
         self.has_changed = true;
@@ -116,7 +116,14 @@ impl Seats {
         // A seat that has ended cannot take a message back that it has skipped.
         let last_end = self.others.values().map(Seat::last_end).max().unwrap_or(0).min(now.unix_us);
         let earliest = now.unix_us.saturating_sub(SHRINK_MAX.as_micros() as u64);
-        earliest.max(last_end).max(self.listens_from).max(self.newest.saturating_add(1))
+        // A node that is back has judged the takeovers by the seats as they were.
+        let from = earliest.max(last_end).max(self.reunited).max(self.listens_from).max(self.newest.saturating_add(1));
+        if weight == AWAY || self.ceded.is_some() {
+            return from;
+        }
+        // Without a successor, only a node that was listening has the messages.
+        let listened = self.others.values().filter_map(Seat::listens_from).min().unwrap_or(u64::MAX);
+        from.max(listened.min(now.unix_us))
     }
 
     /// Leaves what is unread at `positions` to a successor.
@@ -132,6 +139,16 @@ impl Seats {
         self.listens_from = self.listens_from.min(succession.until);
         self.predecessors.add(succession);
         self.take_skipped(topics, now)
+    }
+
+    /// Whether the unread messages are left to a successor.
+    pub(crate) const fn has_ceded(&self) -> bool {
+        self.ceded.is_some()
+    }
+
+    /// Lists the takeovers of this node's `former` seat too, which is still taking messages.
+    pub(crate) fn list_takeovers_of(&mut self, former: &Self) {
+        self.has_changed |= self.own.takeovers.merge(&former.own.takeovers);
     }
 
     /// Takes [`Seats::cede`] back.
@@ -175,6 +192,11 @@ impl Seats {
     /// Whether this node's seat is still to grow.
     pub(crate) fn is_growing(&self, now: Now) -> bool {
         self.own.weight_at(now.unix_us) < self.own.last()
+    }
+
+    /// Whether this node has all records that it can expect.
+    pub(crate) fn may_divide(&self, topics: &Topics, now: Now) -> bool {
+        topics.is_informed() && self.pause(topics, now).is_none()
     }
 
     /// How long no message should be divided, because records may be on their way.
@@ -232,7 +254,7 @@ impl Seats {
             }
             _ => true,
         });
-        self.review_absent(topics, prefix);
+        self.review_absent(topics, now, prefix);
         if has_changed { self.take_skipped(topics, now) } else { Vec::new() }
     }
 
@@ -244,14 +266,14 @@ impl Seats {
         }
         self.predecessors.shift(clock);
         self.skipped.shift(clock);
-        for time in [&mut self.listens_from, &mut self.waits_until, &mut self.newest] {
+        for time in [&mut self.listens_from, &mut self.waits_until, &mut self.newest, &mut self.reunited] {
             *time = clock.local(*time);
         }
     }
 
     /// Updates which nodes are out of reach, and ends the takeovers of those that are back.
-    fn review_absent(&mut self, topics: &Topics, prefix: &str) {
-        self.absent.clear();
+    fn review_absent(&mut self, topics: &Topics, now: Now, prefix: &str) {
+        let before = std::mem::take(&mut self.absent);
         for node in topics.absent_keepers() {
             match self.others.get(&node) {
                 Some(seat) if seat.lost.is_none() => {}
@@ -264,6 +286,9 @@ impl Seats {
         }
         for (node, _) in self.others.iter().filter(|(_, seat)| seat.is_missed()) {
             self.absent.insert(*node, Absence::Missed);
+        }
+        if before.keys().any(|node| !self.absent.contains_key(node)) {
+            self.reunited = now.unix_us;
         }
         self.has_changed |= self.own.takeovers.close(|lost| !self.absent.keys().any(|node| word(node) == lost));
     }
@@ -351,8 +376,6 @@ impl Seats {
             (Some((own, _)), _) => Some(own) >= rival,
             (None, _) if self.is_closed => false,
             (None, None) => true,
-            // A node whose last member leaves passes its queue on. The rival may have subscribed too late for this message.
-            (None, Some(Bid::Early { .. })) => self.own.last() == 0,
             (None, Some(_)) => false,
         }
     }

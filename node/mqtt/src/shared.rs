@@ -40,7 +40,7 @@ pub(crate) struct Group {
     prefix: String,
     filter: Box<str>,
     members: BTreeSet<Arc<str>>,
-    seats: Seats,
+    pub(crate) seats: Seats,
     /// The member that got the last message.
     last: Arc<str>,
     /// Messages that fall to this node, and wait for a member with room.
@@ -54,7 +54,7 @@ pub(crate) struct Group {
     next_pass: Instant,
     /// If messages were lost: how many others are still to be handed out before the sessions of the members break.
     ending: Option<usize>,
-    /// Whether the session of the member that has left last was broken. Its client is about to begin a new one.
+    /// Whether the session of the member that has left last was broken or replaced. Its client is about to subscribe again.
     expects_member: bool,
 }
 
@@ -99,6 +99,18 @@ pub(crate) fn prefix_of(level: &str) -> String {
 
 fn own_record(topics: &Topics, prefix: &str) -> Option<Topic> {
     Topic::new(&format!("{prefix}{}", topics.me().0)).ok()
+}
+
+/// Writes this node's record below `prefix`, if it is out of date. That of a node without members `is_final`.
+pub(crate) fn write_record(topics: &mut Topics, now: Now, prefix: &str, seats: &mut Seats, is_final: bool) {
+    if seats.has_news()
+        && let Some(topic) = own_record(topics, prefix)
+    {
+        let record = seats.take_record(topics.me().0, now, record::stamp(topics, &topic));
+        let expiry_s = is_final.then_some(LAST_RECORD_S);
+        // A record that cannot be written was reported when the client connected.
+        let _ = topics.put(now, Draft { retain: true, qos: 0, expiry_s, ..Draft::new(topic, record) });
+    }
 }
 
 impl Server {
@@ -157,9 +169,10 @@ impl Server {
     /// Takes an ended session out of its groups.
     pub(crate) fn leave_groups(&mut self, topics: &mut Topics, now: Now, client: &str, session: &Session) {
         self.return_to_groups(topics, now, &session.in_flight);
+        let goes_on_elsewhere = self.failover.is_some() && session.record.is_none();
         for name in session.shared.keys() {
             if let Some(group) = self.groups.get_mut(name) {
-                group.expects_member = group.members.len() == 1 && session.ending.is_some();
+                group.expects_member = group.members.len() == 1 && (session.ending.is_some() || goes_on_elsewhere);
             }
             self.leave_group(topics, now, client, name);
         }
@@ -222,7 +235,8 @@ impl Server {
             group.stuck = None;
         }
         group.due.extend(group.seats.review(topics, now, &group.prefix));
-        if group.members.is_empty() && group.seats.is_alone() {
+        let may_divide = group.seats.may_divide(topics, now);
+        if group.members.is_empty() && may_divide && group.seats.is_alone() {
             // No node in reach takes what the seat would give up. One behind a cut must find these messages within the seat.
             group.divide(topics, now, Duration::ZERO, skipped_max);
         }
@@ -231,12 +245,15 @@ impl Server {
             && let Some(mut group) = self.groups.remove(name)
         {
             let mut unpassed = Vec::new();
-            while let Some(message) = group.next(topics, now, skipped_max) {
+            if may_divide {
+                group.divide(topics, now, Duration::ZERO, skipped_max);
+            }
+            while let Some(message) = group.next_divided(topics, now) {
                 if !group.pass(topics, now, &message, true) {
                     unpassed.push(message);
                 }
             }
-            if !group.expects_member {
+            if may_divide && !group.expects_member {
                 self.abandon_messages(topics, now, (name, &group.seats), &std::mem::take(&mut unpassed));
             }
             topics.remove_listener(now, group.inherited);
@@ -300,12 +317,9 @@ impl Server {
         let Some(group) = self.groups.get_mut(name) else { return };
         group.due.extend(group.seats.review(topics, now, &group.prefix));
         let mut passed = 0;
-        let pause = group.seats.pause(topics, now);
-        let mut again = pause.map(|left| now.at + left);
-        while topics.is_informed()
-            && pause.is_none()
-            && let Some(message) = group.next(topics, now, skipped_max)
-        {
+        let mut again = group.seats.pause(topics, now).map(|left| now.at + left);
+        let may_divide = group.seats.may_divide(topics, now);
+        while may_divide && let Some(message) = group.next(topics, now, skipped_max) {
             match group.choose(&self.sessions, &message) {
                 Choice::Connected(client) => {
                     if let Some(session) = self.sessions.get_mut(&client) {
@@ -341,7 +355,7 @@ impl Server {
             }
             group.count_handed_out();
         }
-        if topics.is_informed() && pause.is_none() {
+        if may_divide {
             // An older message can go to no other node any more.
             group.divide(topics, now, SHRINK_MAX, skipped_max);
             if self.stall.is_none() {
@@ -447,14 +461,8 @@ impl Group {
         let mut members = self.members.iter().filter_map(|client| sessions.get(client));
         let has_seat = members.any(|member| self.seats.is_alone() || member.rights.may_read_some(&self.filter));
         self.seats.set_own(topics, now, has_seat.then_some(taking));
-        if has_failover
-            && self.seats.has_news()
-            && let Some(topic) = own_record(topics, &self.prefix)
-        {
-            let record = self.seats.take_record(topics.me().0, now, record::stamp(topics, &topic));
-            let expiry_s = self.members.is_empty().then_some(LAST_RECORD_S);
-            // A record that cannot be written was reported when the client connected.
-            let _ = topics.put(now, Draft { retain: true, qos: 0, expiry_s, ..Draft::new(topic, record) });
+        if has_failover {
+            write_record(topics, now, &self.prefix, &mut self.seats, self.members.is_empty());
         }
     }
 
@@ -536,8 +544,8 @@ impl Group {
         });
     }
 
-    /// The next message that falls to this node.
-    fn next(&mut self, topics: &mut Topics, now: Now, skipped_max: usize) -> Option<Arc<Message>> {
+    /// The next message that has fallen to this node already.
+    fn next_divided(&mut self, topics: &mut Topics, now: Now) -> Option<Arc<Message>> {
         if let Some(message) = self.due.pop_front() {
             return Some(message);
         }
@@ -545,6 +553,14 @@ impl Group {
             if let Item::Message(message) = item {
                 return Some(message);
             }
+        }
+        None
+    }
+
+    /// The next message that falls to this node.
+    fn next(&mut self, topics: &mut Topics, now: Now, skipped_max: usize) -> Option<Arc<Message>> {
+        if let Some(message) = self.next_divided(topics, now) {
+            return Some(message);
         }
         loop {
             if let Item::Message(message) = topics.poll_item(now, self.listener)?

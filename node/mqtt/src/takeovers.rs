@@ -76,6 +76,26 @@ impl Takeovers {
         true
     }
 
+    /// Adds what a former seat of this node has taken over since. Returns whether the record changes.
+    pub(crate) fn merge(&mut self, former: &Self) -> bool {
+        let mut has_changed = false;
+        for other in former.0.iter().filter(|other| other.used.is_some()) {
+            let is_same = |range: &&mut Takeover| {
+                (range.lost, range.writer) == (other.lost, other.writer)
+                    && (range.first <= other.last && other.first <= range.last)
+            };
+            if let Some(range) = self.0.iter_mut().find(is_same) {
+                has_changed |= other.first < range.first || (other.last > range.last && !range.is_open);
+                range.first = range.first.min(other.first);
+                range.last = range.last.max(other.last);
+            } else if self.0.len() < TAKEOVERS_MAX {
+                self.0.push(Takeover { is_open: false, ..other.clone() });
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+
     /// Ends the ranges of the nodes for which `is_back` holds. Returns whether the record changes.
     pub(crate) fn close(&mut self, is_back: impl Fn(u64) -> bool) -> bool {
         let mut has_changed = false;

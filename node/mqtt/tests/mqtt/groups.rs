@@ -382,6 +382,25 @@ fn the_backlog_of_a_group_outlasts_a_broken_session_of_its_only_member() {
 }
 
 #[test]
+fn the_only_member_fails_over_and_gets_what_was_written_for_it_meanwhile() {
+    for seed in 0..24 {
+        let mut mesh = Mesh::new(seed, 3, Config::default());
+        let (member, writer) = (mesh.plug(1, seed % 2 == 0, &GROUP), mesh.plug(0, false, &[]));
+        mesh.isolate(1, 1);
+        mesh.run(5 * S);
+        write(&mut mesh, writer, 0..50, 2);
+        mesh.run(S);
+        mesh.send_to(member, Some(seed as usize / 2 % 2 * 2), false);
+        let pause = mesh.rng.u64(S..8 * S);
+        mesh.run(pause);
+        mesh.isolate(1, 0);
+        write(&mut mesh, writer, 50..150, 2);
+        mesh.run(20 * S);
+        assert_eq!(received(&mesh, &[member]), Vec::from_iter(0..150), "seed {seed}");
+    }
+}
+
+#[test]
 fn the_share_of_a_member_that_hangs_goes_to_another_node() {
     for lasts in [false, true] {
         let mut mesh = Mesh::new(1, 2, Config::default());
