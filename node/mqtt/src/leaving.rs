@@ -33,7 +33,7 @@ pub(crate) struct Leaving {
     /// Messages for which no heir is known yet.
     pub(crate) due: Vec<Arc<Message>>,
     since: Instant,
-    /// Whether the group keeps this node's record up to date. A successor relies on the takeovers as they were.
+    /// Whether the group keeps this node's record up to date. A later seat of this node takes that over.
     has_record: bool,
 }
 
@@ -50,7 +50,7 @@ impl Server {
     ) {
         seats.close();
         let level = record::level(name);
-        let has_record = self.failover.is_some() && !seats.has_ceded();
+        let has_record = self.failover.is_some();
         let group = Leaving { name: name.into(), level, listener, seats, due, since: now.at, has_record };
         let is_done = group.due.is_empty() && topics.queued(listener) == 0 && !group.seats.awaits_reunion();
         if is_done && topics.keepers().count() <= 1 {

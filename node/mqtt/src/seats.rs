@@ -141,11 +141,6 @@ impl Seats {
         self.take_skipped(topics, now)
     }
 
-    /// Whether the unread messages are left to a successor.
-    pub(crate) const fn has_ceded(&self) -> bool {
-        self.ceded.is_some()
-    }
-
     /// Lists the takeovers of this node's `former` seat too, which is still taking messages.
     pub(crate) fn list_takeovers_of(&mut self, former: &Self) {
         self.has_changed |= self.own.takeovers.merge(&former.own.takeovers);
@@ -343,9 +338,6 @@ impl Seats {
     }
 
     fn takes_at(&mut self, me: PeerId, now: Now, message: &Message, time: u64) -> bool {
-        if self.ceded.as_ref().is_some_and(|positions| positions.leaves(message.id())) {
-            return false;
-        }
         self.newest = self.newest.max(time);
         let own = self.own.bid(&me, message, time).zip(Some(me)).max(self.predecessors.bid(message, time));
         // The others go by this node's takeovers, also after they are back.
@@ -359,14 +351,17 @@ impl Seats {
         if matches!(own, Some((Bid::Standby { .. }, _))) && self.others.values().all(|seat| seat.has_ended_by(time)) {
             self.has_changed |= self.own.begin_at(time);
         }
+        // The successor takes such a message with this seat's bid, so this seat's record must list it.
+        let is_ceded = self.ceded.as_ref().is_some_and(|positions| positions.leaves(message.id()));
         for (node, absence) in &self.absent {
             // While a seat has lasted, it has counted.
             let has_counted = self.others.get(node).is_some_and(|seat| !seat.has_ended_by(time));
             if !has_counted {
+                self.has_changed |= is_ceded && self.own.takeovers.would_grow(word(node), message.id());
                 self.has_changed |= self.own.takeovers.add(now.at, word(node), *absence, message.id());
             }
         }
-        true
+        !is_ceded
     }
 
     /// Whether the bid `own` wins `message`, which was written at `time`.

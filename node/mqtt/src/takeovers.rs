@@ -111,6 +111,11 @@ impl Takeovers {
         self.0.iter().any(|range| range.covers(lost, id))
     }
 
+    /// Whether an open range covers the message `id` only because it has no end.
+    pub(crate) fn would_grow(&self, lost: u64, id: MessageId) -> bool {
+        self.0.iter().any(|range| range.covers(lost, id) && range.last < id.number)
+    }
+
     /// Like [`Takeovers::has`], but only if the node has certainly got that message: its range begins with one that it took.
     pub(crate) fn has_read(&self, lost: u64, id: MessageId) -> bool {
         self.0.iter().any(|range| range.first > 0 && range.covers(lost, id))
