@@ -16,7 +16,8 @@ use crate::{
     shared,
 };
 
-/// How long a group listens on, unless it waits for a cut to end. It covers the time in which a stream from a restarted writer is opened anew.
+/// How long a group listens on, unless it waits for a cut to end. It covers the time in which a stream from a restarted writer is
+/// opened anew.
 const LINGER: Duration = Duration::from_secs(5);
 /// The same on a node that stops.
 const LINGER_AT_STOP: Duration = Duration::from_millis(300);

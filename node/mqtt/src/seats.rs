@@ -44,7 +44,7 @@ pub(crate) struct Seats {
     others: BTreeMap<PeerId, Seat>,
     /// The nodes without which this one divides the messages.
     absent: BTreeMap<PeerId, Absence>,
-    /// When one of them has last come back.
+    /// When one of them has last come back, or a stall of this node has ended. The seat shrinks no further back.
     reunited: u64,
     /// When the records were last read.
     reviewed: Option<Now>,
@@ -116,7 +116,6 @@ impl Seats {
         // A seat that has ended cannot take a message back that it has skipped.
         let last_end = self.others.values().map(Seat::last_end).max().unwrap_or(0).min(now.unix_us);
         let earliest = now.unix_us.saturating_sub(SHRINK_MAX.as_micros() as u64);
-        // A node that is back has judged the takeovers by the seats as they were.
         let from = earliest.max(last_end).max(self.reunited).max(self.listens_from).max(self.newest.saturating_add(1));
         if weight == AWAY || self.ceded.is_some() {
             return from;
@@ -144,6 +143,11 @@ impl Seats {
     /// Lists the takeovers of this node's `former` seat too, which is still taking messages.
     pub(crate) fn list_takeovers_of(&mut self, former: &Self) {
         self.has_changed |= self.own.takeovers.merge(&former.own.takeovers);
+    }
+
+    /// Notes that this node is in touch again with another. That one may have judged by this seat, and may have stopped since.
+    pub(crate) const fn note_reunion(&mut self, now: Now) {
+        self.reunited = now.unix_us;
     }
 
     /// Takes [`Seats::cede`] back.
@@ -283,7 +287,7 @@ impl Seats {
             self.absent.insert(*node, Absence::Missed);
         }
         if before.keys().any(|node| !self.absent.contains_key(node)) {
-            self.reunited = now.unix_us;
+            self.note_reunion(now);
         }
         self.has_changed |= self.own.takeovers.close(|lost| !self.absent.keys().any(|node| word(node) == lost));
     }

@@ -481,6 +481,12 @@ impl Group {
         self.seats.revoke_cession();
     }
 
+    /// Handles the end of a [stall](crate::stall) of this node, which was no fault of the members.
+    pub(crate) const fn handle_stall(&mut self, now: Now) {
+        self.stuck = None;
+        self.seats.note_reunion(now);
+    }
+
     /// The number of items in the group's queues.
     fn waiting(&self, topics: &Topics) -> usize {
         self.due.len() + topics.queued(self.inherited) + topics.queued(self.listener)

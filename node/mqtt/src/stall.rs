@@ -37,6 +37,9 @@ impl Server {
     /// Handles the news that this server has not run since `began`. Call it before any other input.
     #[doc(hidden)]
     pub fn handle_stall(&mut self, topics: &mut Topics, now: Now, began: Instant) {
+        for group in self.groups.values_mut() {
+            group.handle_stall(now);
+        }
         let began = self.stall.map_or(began, |earlier| earlier.began);
         if self.failover.is_none() || !topics.awaits_keepers(now.at, began) {
             return;

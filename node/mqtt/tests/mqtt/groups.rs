@@ -1,5 +1,7 @@
 //! Shared subscriptions with members on several nodes.
 
+use std::time::Duration;
+
 use banyan_topics::Config;
 use mqtt_proto::{
     Pid, QoS,
@@ -397,6 +399,41 @@ fn the_only_member_fails_over_and_gets_what_was_written_for_it_meanwhile() {
         write(&mut mesh, writer, 50..150, 2);
         mesh.run(20 * S);
         assert_eq!(received(&mesh, &[member]), Vec::from_iter(0..150), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_node_stops_with_a_backlog_while_the_node_of_the_other_member_hangs() {
+    for seed in 0..12 {
+        let mut mesh = Mesh::new(seed, 3, Config::default());
+        let members = [1, 2].map(|node| {
+            let member = mesh.add(true, &GROUP);
+            mesh.devices[member].hello.properties.receive_max = Some(2);
+            mesh.send_to(member, Some(node), true);
+            member
+        });
+        let writer = mesh.plug(0, false, &[]);
+        members.iter().for_each(|member| mesh.devices[*member].pace = 500);
+        write(&mut mesh, writer, 0..140, 2);
+        // What is on its way to a hanging node is lost with the connection.
+        mesh.nodes[2].deaf_until = u64::MAX;
+        mesh.begin_to_leave(1);
+        mesh.run(2 * S);
+        mesh.kill(1);
+        let length = Duration::from_secs(2);
+        mesh.with(2, |own, now| own.server.handle_stall(&mut own.topics, now, now.at - length));
+        // The member has given up meanwhile, so the seat shrinks before the node has heard of the stop.
+        mesh.send_to(members[1], None, true);
+        mesh.nodes[2].deaf_until = 0;
+        mesh.run(seed % 2 * 5 * S);
+        mesh.start(1);
+        mesh.run(5 * S);
+        for (member, node) in members.into_iter().zip([1, 2]) {
+            mesh.send_to(member, Some(node), true);
+        }
+        members.iter().for_each(|member| mesh.devices[*member].pace = 1);
+        mesh.run(20 * S);
+        assert_eq!(received(&mesh, &members), Vec::from_iter(0..140), "seed {seed}");
     }
 }
 

@@ -47,7 +47,7 @@ pub(super) struct Peer {
     /// Whether this node has chosen to read from the peer.
     pub(super) selected: bool,
     pub(super) refused: bool,
-    /// Whether a stamp of the peer's present epoch has agreed with this node's clock.
+    /// Whether the peer's stamps have agreed with this node's clock.
     clock_agrees: bool,
     /// When the first of its stamps came that have not, up to the last.
     disagrees_since: Option<Micros>,
@@ -118,7 +118,6 @@ impl Peer {
     }
 
     pub(super) fn note_epoch(&mut self, now: Micros, epoch: u64) {
-        self.clock_agrees &= epoch <= self.epoch;
         self.epoch = self.epoch.max(epoch);
         self.note_over(now, self.epoch.saturating_sub(1));
     }
@@ -234,14 +233,15 @@ impl Topics {
     /// Notes whether the stamp of `message` agrees with this node's clock. A delay in transit passes, but a clock stays wrong.
     pub(super) fn compare_clocks(&mut self, message: &Message) {
         let Some(peer) = self.peers.get_mut(&message.id.writer) else { return };
-        // These have the stamp of an earlier connection.
-        if message.is_will() || message.is_closing_record() || peer.epoch != message.id.epoch {
+        if peer.epoch != message.id.epoch {
             return;
         }
         let estimate = self.unix_us.saturating_sub((self.now - message.born).max(0).unsigned_abs());
         if estimate.abs_diff(message.stamp) <= SKEW_US_MAX {
             peer.clock_agrees = true;
             peer.disagrees_since = None;
+        } else if message.is_will() || message.is_closing_record() {
+            // These may have the stamp of an earlier connection.
         } else if self.now - *peer.disagrees_since.get_or_insert(self.now) > DELAY_LIFE {
             peer.clock_agrees = false;
         }
