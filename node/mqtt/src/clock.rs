@@ -18,7 +18,8 @@ impl Clock {
     /// The event's age is within `ages`. Its stamp is the same on all nodes, but useless if clocks disagree, or if it is that of a will.
     pub(crate) fn new(now: Now, stamp: u64, ages: RangeInclusive<Duration>) -> Self {
         let time = |age: &Duration| now.unix_us.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
-        let (earliest, latest) = (time(ages.end()), time(ages.start()));
+        let earliest = time(ages.end());
+        let latest = time(ages.start());
         let is_believed = stamp.clamp(earliest, latest).abs_diff(stamp) <= SKEW_US_MAX;
         Self { stamp, time: if is_believed { stamp } else { earliest } }
     }

@@ -27,7 +27,7 @@ const LEAVING_MAX: usize = 64;
 #[derive(Debug)]
 pub(crate) struct Leaving {
     name: Arc<str>,
-    /// What stands for the group in topics.
+    /// The topic level that stands for the group.
     pub(crate) level: String,
     listener: Handle,
     seats: Seats,
@@ -144,8 +144,10 @@ impl Server {
         (name, seats): (&str, &Seats),
         messages: &[Arc<Message>],
     ) {
-        let (level, heir) = (record::level(name), seats.missed_heir());
-        let (mut passed, mut dropped) = (0, 0);
+        let level = record::level(name);
+        let heir = seats.missed_heir();
+        let mut passed = 0;
+        let mut dropped = 0;
         for message in messages.iter().filter(|message| message.draft().qos > 0) {
             if heir.is_some_and(|to| passing::pass(topics, now, (&level, to), message)) {
                 passed += 1;

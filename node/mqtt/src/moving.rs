@@ -18,7 +18,6 @@ use crate::{
     Server,
     parcel::{self, Unpacked},
     record::{self, Record},
-    shared::Group,
 };
 
 /// The size of the first piece, and that of the others.
@@ -223,7 +222,7 @@ impl Server {
         if !reads_backlogs {
             // A node of version 0.2.0 finds the messages in the session's own queue, and cannot go on at a group's positions.
             for (name, backlog) in std::mem::take(&mut backlogs) {
-                self.groups.entry(name).and_modify(Group::read_on);
+                self.groups.entry(name).and_modify(|group| group.seats.revoke_cession());
                 for message in &backlog.messages {
                     topics.requeue(session.listener, message);
                 }

@@ -274,7 +274,8 @@ impl Seat {
 
 impl Standby {
     fn bid(&self, node: &PeerId, time: u64) -> Option<Bid> {
-        let (seniority, node) = (u64::MAX - self.announced, word(node));
+        let seniority = u64::MAX - self.announced;
+        let node = word(node);
         if self.times.contains(&time) {
             Some(Bid::Standby { seniority, node })
         } else if time < self.times.start && self.times.start - time <= SKEW_US_MAX && !self.times.is_empty() {

@@ -66,12 +66,15 @@ pub(crate) struct Seats {
 }
 
 impl Seats {
-    /// The seats of the group whose records begin with `prefix`. This node gets the messages from the time `listens_from` on.
-    pub(crate) fn new(topics: &Topics, now: Now, prefix: &str, listens_from: u64) -> Self {
+    /// The seats of a group whose messages this node gets from the time `listens_from` on. `last` is this node's last record in it.
+    pub(crate) fn new(topics: &Topics, now: Now, last: Option<&Message>, listens_from: u64) -> Self {
         let mut seats = Self { listens_from, ..Self::default() };
         // A former seat of this node counts like that of another.
         let me = topics.me().0;
-        if let Some(record) = topics.values_below(prefix).find(|record| record.id().writer == me && is_final(record)) {
+        if let Some(record) = last
+            && record.id().writer == me
+            && is_final(record)
+        {
             let former = seats.others.entry(me).or_default();
             former.read(record.payload(), Clock::of(topics, now, record));
             seats.own.takeovers = former.takeovers.clone();
@@ -128,7 +131,8 @@ impl Seats {
     /// Leaves what is unread at `positions` to a successor.
     pub(crate) fn cede(&mut self, me: PeerId, now: Now, positions: Positions) -> Succession {
         self.ceded = Some(positions.clone());
-        let (mut seat, until) = (self.own.clone(), self.shrinks_from(now, 0));
+        let until = self.shrinks_from(now, 0);
+        let mut seat = self.own.clone();
         seat.shrink(until, 0);
         Succession::new(Predecessor::new(me, seat, positions), until, self.predecessors.clone())
     }
@@ -274,14 +278,13 @@ impl Seats {
     fn review_absent(&mut self, topics: &Topics, now: Now, prefix: &str) {
         let before = std::mem::take(&mut self.absent);
         for node in topics.absent_keepers() {
-            match self.others.get(&node) {
-                Some(seat) if seat.lost.is_none() => {}
-                Some(_) => _ = self.absent.insert(node, Absence::Unseated),
-                None if topics.values_below(prefix).any(|record| record.id().writer == node) => {
-                    self.absent.insert(node, Absence::Unseated);
-                }
-                None => _ = self.absent.insert(node, Absence::Unknown),
-            }
+            let absence = match self.others.get(&node) {
+                Some(seat) if seat.lost.is_none() => continue,
+                Some(_) => Absence::Unseated,
+                None if topics.values_below(prefix).any(|record| record.id().writer == node) => Absence::Unseated,
+                None => Absence::Unknown,
+            };
+            self.absent.insert(node, absence);
         }
         for (node, _) in self.others.iter().filter(|(_, seat)| seat.is_missed()) {
             self.absent.insert(*node, Absence::Missed);
@@ -371,11 +374,9 @@ impl Seats {
     /// Whether the bid `own` wins `message`, which was written at `time`.
     fn wins(&self, own: Option<(Bid, PeerId)>, message: &Message, time: u64) -> bool {
         let rival = self.others.iter().filter_map(|(node, seat)| seat.bid(node, message, time)).max();
-        match (own, rival) {
-            (Some((own, _)), _) => Some(own) >= rival,
-            (None, _) if self.is_closed => false,
-            (None, None) => true,
-            (None, Some(_)) => false,
+        match own {
+            Some((own, _)) => Some(own) >= rival,
+            None => rival.is_none() && !self.is_closed,
         }
     }
 
@@ -388,6 +389,9 @@ impl Seats {
 
     /// Whether `message` has fallen to `taker`, because all nodes with a higher bid were out of its reach.
     fn has_taken_over(&self, me: PeerId, (taker, seat): (&PeerId, &Seat), message: &Message, time: u64) -> bool {
+        if seat.takeovers.is_empty() {
+            return false;
+        }
         let Some(bid) = seat.bid(taker, message, time) else { return false };
         let all = self.others.iter().chain([(&me, &self.own)]);
         let mut higher = all.filter(|(node, other)| other.bid(node, message, time) > Some(bid));

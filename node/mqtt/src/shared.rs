@@ -35,7 +35,7 @@ const LAST_RECORD_S: u32 = 60;
 #[derive(Debug)]
 pub(crate) struct Group {
     listener: Handle,
-    /// What stands for the group in topics, and the beginning of the topics of its records. Each node adds its id.
+    /// The topic level that stands for the group, and the beginning of the topics of its records. Each node adds its id.
     pub(crate) level: String,
     prefix: String,
     filter: Box<str>,
@@ -235,8 +235,8 @@ impl Server {
             group.stuck = None;
         }
         group.due.extend(group.seats.review(topics, now, &group.prefix));
-        let may_divide = group.seats.may_divide(topics, now);
-        if group.members.is_empty() && may_divide && group.seats.is_alone() {
+        let may_drain = group.members.is_empty() && group.seats.may_divide(topics, now);
+        if may_drain && group.seats.is_alone() {
             // No node in reach takes what the seat would give up. One behind a cut must find these messages within the seat.
             group.divide(topics, now, Duration::ZERO, skipped_max);
         }
@@ -245,7 +245,7 @@ impl Server {
             && let Some(mut group) = self.groups.remove(name)
         {
             let mut unpassed = Vec::new();
-            if may_divide {
+            if may_drain {
                 group.divide(topics, now, Duration::ZERO, skipped_max);
             }
             while let Some(message) = group.next_divided(topics, now) {
@@ -253,7 +253,7 @@ impl Server {
                     unpassed.push(message);
                 }
             }
-            if may_divide && !group.expects_member {
+            if may_drain && !group.expects_member {
                 self.abandon_messages(topics, now, (name, &group.seats), &std::mem::take(&mut unpassed));
             }
             topics.remove_listener(now, group.inherited);
@@ -413,9 +413,10 @@ impl Group {
     ) -> Result<Self, TopicError> {
         let level = record::level(name);
         let prefix = prefix_of(&level);
+        let last_record = own_record(topics, &prefix).and_then(|topic| topics.value(&topic)).cloned();
         // What is older than this node's last seat in the group has been served.
-        if let Some(former) = own_record(topics, &prefix).and_then(|topic| topics.value(&topic)) {
-            asked.since = asked.since.min(topics.age(former));
+        if let Some(record) = &last_record {
+            asked.since = asked.since.min(topics.age(record));
         }
         let listener = topics.add_listener();
         let (listens_from, subscribed) = match succession {
@@ -428,7 +429,7 @@ impl Group {
         subscribed.inspect_err(|_| topics.remove_listener(now, listener))?;
         Ok(Self {
             listener,
-            seats: Seats::new(topics, now, &prefix, listens_from),
+            seats: Seats::new(topics, now, last_record.as_deref(), listens_from),
             prefix,
             level,
             filter: split(name).unwrap_or_default().into(),
@@ -474,11 +475,6 @@ impl Group {
     /// Takes a message that had fallen to another node, or to this one before a restart.
     pub(crate) fn inherit(&self, topics: &mut Topics, message: &Arc<Message>) {
         topics.requeue(self.inherited, message);
-    }
-
-    /// Keeps the unread messages after [`Server::take_backlogs`], because the member's next node cannot take them.
-    pub(crate) fn read_on(&mut self) {
-        self.seats.revoke_cession();
     }
 
     /// Handles the end of a [stall](crate::stall) of this node, which was no fault of the members.

@@ -106,6 +106,10 @@ impl Takeovers {
         has_changed
     }
 
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Whether the message `id` was divided without the node `lost`.
     pub(crate) fn has(&self, lost: u64, id: MessageId) -> bool {
         self.0.iter().any(|range| range.covers(lost, id))
