@@ -98,10 +98,12 @@ impl Place {
         Self { state, ..Self::default() }
     }
 
-    /// Whether the message `number` has not come, and is not expected any more.
+    /// Whether the noted message `number` has not come and is not expected any more, or lies behind skipped ones. A note names
+    /// only the last message of an absence.
     pub(super) fn has_lost(&self, number: u64) -> bool {
         let is_given_up = self.state == State::Closed || (self.state == State::Idle && self.gap_reported);
-        self.skipped.contains(&number) || (is_given_up && self.span.is_none_or(|span| span.next <= number))
+        (!self.skipped.is_empty() && self.skipped.start <= number)
+            || (is_given_up && self.span.is_none_or(|span| span.next <= number))
     }
 
     /// The position of a subscription that comes from a parcel.
