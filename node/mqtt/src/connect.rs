@@ -217,9 +217,7 @@ impl Server {
         connection.is_unconfirmed =
             roll.is_some_and(|called| is_resumed && !topics.resume_listener(now, session.listener, called));
         connection.roll = roll.or_else(|| (session.expiry_s > 0).then(|| topics.call_roll(now)));
-        if connection.is_unconfirmed {
-            session.drop_unanswered(topics);
-        }
+        let dropped = if connection.is_unconfirmed { session.drop_unanswered(topics) } else { 0 };
         for delivery in &mut session.in_flight {
             delivery.sent = false;
         }
@@ -241,6 +239,11 @@ impl Server {
             "{who} has connected by {transport}{}",
             if is_resumed { ", and resumes its session" } else { "" }
         ));
+        if dropped > 0 {
+            self.warn(format!(
+                "{who} may have had a session on a node that is out of reach; {dropped} messages of QoS 2 in flight are dropped, lest they come twice"
+            ));
+        }
         if let Some(topic) = forbidden {
             self.warn(format!("{who} may not write {:?}, the topic of its will", topic.as_str()));
         }
@@ -300,7 +303,8 @@ impl Connection {
 
 impl Session {
     /// Drops the deliveries of QoS 2 that have no PUBREC. In another session the client would have forgotten which it has got.
-    fn drop_unanswered(&mut self, topics: &mut Topics) {
+    /// Returns their number.
+    fn drop_unanswered(&mut self, topics: &mut Topics) -> usize {
         let before = self.in_flight.len();
         self.in_flight.retain(|delivery| match &delivery.message {
             Some(message) if delivery.qos == 2 => !self.rights.may_read(message.topic()),
@@ -309,6 +313,7 @@ impl Session {
         if self.in_flight.len() < before {
             topics.set_broken(self.listener);
         }
+        before - self.in_flight.len()
     }
 }
 

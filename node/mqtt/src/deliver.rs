@@ -215,6 +215,11 @@ impl Session {
 }
 
 impl Delivery {
+    /// Whether this is a message of QoS 2 that was sent and not acknowledged.
+    pub(crate) const fn may_have_arrived(&self) -> bool {
+        self.message.is_some() && self.qos == 2 && self.dup
+    }
+
     /// The terms on which `subscriptions` get `message`, without the message and its packet id; `None` if they do not get it.
     fn new<'a>(message: &Message, kind: Kind, subscriptions: impl Iterator<Item = &'a Subscription>) -> Option<Self> {
         let qos_max = message.draft().qos.min(if kind == Kind::Correction { 1 } else { 2 });

@@ -17,7 +17,7 @@ use banyan_topics::{
 use mqtt_proto::v5::DisconnectReasonCode as Reason;
 
 use crate::{
-    Server,
+    Server, losses,
     orphans::Orphans,
     record::{self, DISCONNECTED, Record, claim_of},
     session::Session,
@@ -121,6 +121,7 @@ impl Server {
             topics.review_wills(now);
         }
         if topics.is_informed() && failover.reviewed.replace(topics.membership()) != Some(topics.membership()) {
+            losses::review(topics, now);
             let prefix = record::prefix();
             let all = topics.values_below(&prefix).filter(|value| !value.payload().is_empty());
             for topic in all.map(|value| value.topic().clone()).collect::<Vec<_>>() {
@@ -165,10 +166,12 @@ impl Server {
         if claim_of(stamp) < session.claimed || (claim_of(stamp) == session.claimed && !is_elsewhere) {
             return;
         }
-        let queued = topics.queued(session.listener) + session.in_flight.len();
+        // Those of groups go to other members, or are reported by themselves.
+        let own = session.in_flight.iter().filter(|delivery| delivery.message.is_some() && delivery.group.is_none());
+        let queued = topics.queued(session.listener) + own.count();
         if session.expiry_s > 0 && queued > 0 {
             self.warn(format!(
-                "client {client:?} has begun a session on another node; {queued} messages for it are dropped here"
+                "client {client:?} has begun a session on another node; the {queued} messages that have reached its queue here are dropped"
             ));
         }
         self.retire_birth(topics, now, &client, found.as_ref());

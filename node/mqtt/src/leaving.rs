@@ -12,8 +12,8 @@ use banyan_topics::{Handle, Item, Message, Now, Topics};
 
 use crate::{
     Server, passing, record,
+    rivals::Rivals,
     seats::{GROWTH_DELAY, Seats},
-    shared,
 };
 
 /// How long a group listens on, unless it waits for a cut to end. It covers the time in which a stream from a restarted writer is
@@ -72,7 +72,7 @@ impl Server {
         let skipped_max = self.skipped_max();
         let mut all = VecDeque::from(std::mem::take(&mut self.leaving));
         while let Some(mut group) = all.pop_front() {
-            group.due.extend(group.seats.review(topics, now, &shared::prefix_of(&group.level)));
+            group.due.extend(group.seats.review(topics, now));
             let may_divide = self.handover.is_stopping() || group.seats.may_divide(topics, now);
             while may_divide && let Some(item) = topics.poll_item(now, group.listener) {
                 if let Item::Message(message) = item
@@ -89,7 +89,7 @@ impl Server {
                     group.has_record = false;
                 }
                 None if group.has_record => {
-                    shared::write_record(topics, now, &shared::prefix_of(&group.level), &mut group.seats, true);
+                    group.seats.write_record(topics, now, &group.level, true);
                 }
                 None => {}
             }
@@ -98,9 +98,9 @@ impl Server {
                     rejoined.inherit(topics, &message);
                 }
             }
-            group
-                .due
-                .retain(|message| !passing::pass_to_heir(topics, now, (&group.level, &group.seats), message, true));
+            group.due.retain(|message| {
+                !passing::pass_to_heir(topics, now, (&group.level, &group.seats.rivals), message, true)
+            });
             if self.stall.is_none() {
                 group.seats.forget_skipped(now);
             }
@@ -131,9 +131,10 @@ impl Server {
     }
 
     pub(crate) fn end_leaving(&mut self, topics: &mut Topics, now: Now, group: &Leaving) {
+        group.seats.waive(topics, now, &group.level, group.listener);
         topics.remove_listener(now, group.listener);
         self.watched.push_back((group.listener, false));
-        self.abandon_messages(topics, now, (&group.name, &group.seats), &group.due);
+        self.abandon_messages(topics, now, (&group.name, &group.seats.rivals), &group.due);
     }
 
     /// Passes `messages` of the group `name` to a node that has had members and is out of reach, or else drops them.
@@ -141,11 +142,11 @@ impl Server {
         &mut self,
         topics: &mut Topics,
         now: Now,
-        (name, seats): (&str, &Seats),
+        (name, rivals): (&str, &Rivals),
         messages: &[Arc<Message>],
     ) {
         let level = record::level(name);
-        let heir = seats.missed_heir();
+        let heir = rivals.missed_heir();
         let mut passed = 0;
         let mut dropped = 0;
         for message in messages.iter().filter(|message| message.draft().qos > 0) {

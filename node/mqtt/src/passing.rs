@@ -7,22 +7,22 @@ use std::sync::Arc;
 use banyan_gossip::PeerId;
 use banyan_topics::{Draft, Message, Now, Packer, RECORDS, Topic, Topics, Unpacker};
 
-use crate::{Server, seats::Seats, shared};
+use crate::{Server, rivals::Rivals};
 
 /// The beginning of the topics of the passes to `node`. The level of the group follows.
 fn prefix(node: PeerId) -> String {
     format!("{RECORDS}passes/{node}/")
 }
 
-/// Passes `message` of the group with this `level` to its [heir](Seats::heir). Returns whether it is passed.
+/// Passes `message` of the group with this `level` to its [heir](Rivals::heir). Returns whether it is passed.
 pub(crate) fn pass_to_heir(
     topics: &mut Topics,
     now: Now,
-    (level, seats): (&str, &Seats),
+    (level, rivals): (&str, &Rivals),
     message: &Arc<Message>,
     must_leave: bool,
 ) -> bool {
-    seats.heir(message, must_leave).is_some_and(|to| pass(topics, now, (level, to), message))
+    rivals.heir(topics, message, must_leave).is_some_and(|to| pass(topics, now, (level, to), message))
 }
 
 /// Passes `message` of the group with this `level` to the node `to`. Returns whether it is passed.
@@ -68,9 +68,9 @@ impl Server {
             group.due.push(Arc::clone(message));
             return self.set_timeout(now.at);
         }
-        let mut seats = Seats::default();
-        seats.review(topics, now, &shared::prefix_of(level));
-        if !pass_to_heir(topics, now, (level, &seats), message, true) {
+        let mut rivals = Rivals::new(topics.me().0, level);
+        rivals.review(topics, now);
+        if !pass_to_heir(topics, now, (level, &rivals), message, true) {
             self.warn(format!(
                 "a message on {:?} is dropped: its group has no member any more",
                 message.topic().as_str()

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Message, MessageId, Now, Packer, Unpacker, unstable::SKEW_US_MAX};
+use banyan_topics::{Message, Now, Packer, Unpacker, unstable::SKEW_US_MAX};
 
 use crate::{clock::Clock, record::word, takeovers::Takeovers};
 
@@ -13,6 +13,8 @@ use crate::{clock::Clock, record::word, takeovers::Takeovers};
 const VERSION: u64 = 1;
 /// Longest time to notice that a node is lost.
 pub(crate) const NOTICE_US: u64 = 10_000_000;
+/// How long a lost or ended seat matters. After that the messages of its time have left the logs.
+pub(crate) const MEMORY_US: u64 = 600_000_000;
 /// The newest changes of a seat, with which its record begins.
 const FIRST_CHANGES: usize = 8;
 /// Changes that are listed and remembered.
@@ -29,14 +31,6 @@ pub(crate) struct Seat {
     weights: BTreeMap<u64, u32>,
     /// Oldest first.
     standbys: Vec<Standby>,
-    /// The record that was read last.
-    pub(crate) record: Option<MessageId>,
-    /// When the node was lost.
-    pub(crate) lost: Option<u64>,
-    /// Whether the node had connected members when it was lost.
-    pub(crate) was_serving: bool,
-    /// Whether the node is running again after a crash, without the members that it had.
-    pub(crate) has_restarted: bool,
     pub(crate) takeovers: Takeovers,
     /// Whether the node takes the messages that are passed to it. One of version 0.2.0 does not.
     pub(crate) takes_passes: bool,
@@ -65,6 +59,18 @@ pub(crate) enum Bid {
     /// With the node's draw.
     Away(u64),
     Connected(u64),
+}
+
+impl Bid {
+    /// The claim to `message` of a `node` with this `weight`.
+    pub(crate) fn of(weight: u32, node: &PeerId, message: &Message) -> Option<Self> {
+        let seed = mix(mix(word(node)) ^ mix(word(&message.id().writer) ^ message.id().number));
+        match weight {
+            0 => None,
+            AWAY => Some(Self::Away(mix(seed))),
+            _ => (0..weight - AWAY).map(|member| Self::Connected(mix(seed.wrapping_add(member.into())))).max(),
+        }
+    }
 }
 
 impl Seat {
@@ -145,6 +151,11 @@ impl Seat {
         Some(open.map(|standby| standby.times.start).min().unwrap_or(0))
     }
 
+    /// The time from the first weight to the end of the seat.
+    pub(crate) fn times(&self) -> Range<u64> {
+        self.weights.first_key_value().map_or(u64::MAX, |(first, _)| *first)..self.last_end()
+    }
+
     /// When the node has last ceased to claim messages; 0 if it never has.
     pub(crate) fn last_end(&self) -> u64 {
         let of_weights = self.weights.iter().filter(|(_, weight)| **weight == 0).map(|(from, _)| *from);
@@ -152,21 +163,9 @@ impl Seat {
         of_weights.chain(of_standbys).max().unwrap_or(0)
     }
 
-    /// Whether the node had members when it was lost, and may still have them.
-    pub(crate) fn is_missed(&self) -> bool {
-        !self.has_restarted && self.lost.is_some_and(|lost| self.weight_at(lost.saturating_sub(1)) > 0)
-    }
-
-    pub(crate) fn lose(&mut self, now: Now) {
-        self.lost = Some(now.unix_us);
-        self.was_serving = self.last() > AWAY;
-        self.shrink(now.unix_us, 0);
-    }
-
     /// Converts all times from those of `clock`.
     pub(crate) fn shift(&mut self, clock: Clock) {
         self.weights = self.weights.iter().map(|(from, weight)| (clock.local(*from), *weight)).collect();
-        self.lost = self.lost.map(|lost| clock.local(lost));
         for Standby { announced, times } in &mut self.standbys {
             *announced = clock.local(*announced);
             *times = clock.local(times.start)..clock.local(times.end);
@@ -184,16 +183,9 @@ impl Seat {
 
     /// The claim of `node` to `message`, which was written at `time`.
     pub(crate) fn bid(&self, node: &PeerId, message: &Message, time: u64) -> Option<Bid> {
-        // A lost node may have delivered its last messages or not. Only QoS 1 may come twice.
-        let is_recent = self.lost.is_some_and(|lost| lost.saturating_sub(time) < NOTICE_US);
-        if message.draft().qos == 1 && self.was_serving && is_recent {
-            return None;
-        }
-        let seed = mix(mix(word(node)) ^ mix(word(&message.id().writer) ^ message.id().number));
         match self.weight_at(time) {
             0 => self.standbys.iter().map(|standby| standby.bid(node, time)).max()?,
-            AWAY => Some(Bid::Away(mix(seed))),
-            weight => (0..weight - AWAY).map(|member| Bid::Connected(mix(seed.wrapping_add(member.into())))).max(),
+            weight => Bid::of(weight, node, message),
         }
     }
 
@@ -238,8 +230,6 @@ impl Seat {
 
     /// Takes the changes from the contents of a record.
     pub(crate) fn read(&mut self, record: &[u8], clock: Clock) {
-        self.lost = None;
-        self.has_restarted = false;
         self.takeovers = Takeovers::default();
         self.standbys.clear();
         let mut changes = BTreeMap::new();

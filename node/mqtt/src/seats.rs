@@ -12,20 +12,22 @@
 //! - The share of a node that is lost goes to the others. They list these *takeovers* in their records, so that the node leaves
 //!   those messages alone if it was only cut off. Any node behind a cut may have got a seat meanwhile, so they list
 //!   those without one too.
+//! - A node that stops listening [waives](crate::waivers) the messages that it can no longer take.
 
-use std::{cmp::Ordering, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{cmp::Ordering, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Message, Now, Topics, unstable::Positions};
-use bytes::Bytes;
+use banyan_topics::{Draft, Handle, Message, MessageId, Now, Topic, Topics, unstable::Positions};
 
 use crate::{
     clock::Clock,
-    record::word,
-    seat::{AWAY, Bid, NOTICE_US, Seat, WEIGHT_MAX},
+    record::{self, word},
+    rivals::{self, Rivals},
+    seat::{AWAY, Bid, Seat, WEIGHT_MAX},
     skipped::{Entry, Skipped},
     succession::{Predecessor, Predecessors, Succession},
-    takeovers::Absence,
+    takeovers::{Absence, Takeovers},
+    waivers::Waiver,
 };
 
 /// Time for the other nodes to learn that a seat grows.
@@ -36,15 +38,15 @@ pub(crate) const SHRINK_MAX: Duration = Duration::from_secs(5);
 const GRID_US: u64 = 100_000;
 /// Time for all nodes behind a cut to come back, after the first.
 const REUNION: Duration = Duration::from_secs(5);
+/// The record of a node that has no members any more counts as a removal after this many seconds.
+const LAST_RECORD_S: u32 = 60;
 
 /// The seats of one group. Times are those of day, in microseconds.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Seats {
     own: Seat,
-    others: BTreeMap<PeerId, Seat>,
-    /// The nodes without which this one divides the messages.
-    absent: BTreeMap<PeerId, Absence>,
-    /// When one of them has last come back, or a stall of this node has ended. The seat shrinks no further back.
+    pub(crate) rivals: Rivals,
+    /// When an absent node has last come back, or a stall of this node has ended. The seat shrinks no further back.
     reunited: u64,
     /// When the records were last read.
     reviewed: Option<Now>,
@@ -66,20 +68,34 @@ pub(crate) struct Seats {
 }
 
 impl Seats {
-    /// The seats of a group whose messages this node gets from the time `listens_from` on. `last` is this node's last record in it.
-    pub(crate) fn new(topics: &Topics, now: Now, last: Option<&Message>, listens_from: u64) -> Self {
-        let mut seats = Self { listens_from, ..Self::default() };
+    /// The seats of the group with this `level`, whose messages this node gets from the time `listens_from` on.
+    pub(crate) fn new(topics: &Topics, now: Now, level: &str, listens_from: u64) -> Self {
+        let mut rivals = Rivals::new(topics.me().0, level);
+        let mut own = Seat::default();
         // A former seat of this node counts like that of another.
-        let me = topics.me().0;
-        if let Some(record) = last
-            && record.id().writer == me
-            && is_final(record)
+        if let Some(record) = last_record(topics, level)
+            && record.id().writer == topics.me().0
+            && rivals::is_final(record)
         {
-            let former = seats.others.entry(me).or_default();
+            let mut former = Seat::default();
             former.read(record.payload(), Clock::of(topics, now, record));
-            seats.own.takeovers = former.takeovers.clone();
+            own.takeovers = former.takeovers.clone();
+            rivals.add_former(former);
         }
-        seats
+        Self {
+            own,
+            rivals,
+            reunited: 0,
+            reviewed: None,
+            listens_from,
+            waits_until: 0,
+            newest: 0,
+            skipped: Skipped::default(),
+            has_changed: false,
+            is_closed: false,
+            predecessors: Predecessors::default(),
+            ceded: None,
+        }
     }
 
     /// Sets the number of this node's members that take messages; `None` if it has no members.
@@ -95,7 +111,7 @@ impl Seats {
         }
         match weight.cmp(&self.own.last()) {
             Ordering::Equal => return,
-            Ordering::Greater if self.is_alone() => self.own.grow(now.unix_us.max(self.waits_until), weight),
+            Ordering::Greater if self.rivals.is_vacant() => self.own.grow(now.unix_us.max(self.waits_until), weight),
             Ordering::Greater => self.own.grow(known_by.next_multiple_of(GRID_US), weight),
             Ordering::Less => self.own.shrink(self.shrinks_from(now, weight), weight),
         }
@@ -105,11 +121,6 @@ impl Seats {
         self.has_changed = true;
     }
 
-    /// Whether no other node has a seat.
-    pub(crate) fn is_alone(&self) -> bool {
-        self.others.values().all(|seat| seat.last() == 0)
-    }
-
     /// From when on this node's seat can have the lower `weight`.
     fn shrinks_from(&self, now: Now, weight: u32) -> u64 {
         if weight > AWAY {
@@ -117,14 +128,14 @@ impl Seats {
             return now.unix_us.max(self.newest.saturating_add(1)).next_multiple_of(GRID_US);
         }
         // A seat that has ended cannot take a message back that it has skipped.
-        let last_end = self.others.values().map(Seat::last_end).max().unwrap_or(0).min(now.unix_us);
+        let last_end = self.rivals.seats().map(|(_, seat)| seat.last_end()).max().unwrap_or(0).min(now.unix_us);
         let earliest = now.unix_us.saturating_sub(SHRINK_MAX.as_micros() as u64);
         let from = earliest.max(last_end).max(self.reunited).max(self.listens_from).max(self.newest.saturating_add(1));
         if weight == AWAY || self.ceded.is_some() {
             return from;
         }
         // Without a successor, only a node that was listening has the messages.
-        let listened = self.others.values().filter_map(Seat::listens_from).min().unwrap_or(u64::MAX);
+        let listened = self.rivals.seats().filter_map(|(_, seat)| seat.listens_from()).min().unwrap_or(u64::MAX);
         from.max(listened.min(now.unix_us))
     }
 
@@ -168,28 +179,33 @@ impl Seats {
         self.is_closed = true;
     }
 
-    /// Whether this node's record is out of date.
-    pub(crate) const fn has_news(&self) -> bool {
-        self.has_changed
-    }
-
-    /// This node's record. The one that it replaces has the stamp `last_stamp`.
-    pub(crate) fn take_record(&mut self, me: PeerId, now: Now, last_stamp: u64) -> Bytes {
-        self.has_changed = false;
-        let mut seat = match self.others.get(&me) {
+    /// Writes this node's record in the group with this `level`, if it is out of date. That of a node without members `is_final`.
+    pub(crate) fn write_record(&mut self, topics: &mut Topics, now: Now, level: &str, is_final: bool) {
+        if !std::mem::take(&mut self.has_changed) {
+            return;
+        }
+        let Some(topic) = own_record(topics, level) else { return };
+        let mut seat = match self.rivals.seat(&topics.me().0) {
             Some(former) => self.own.after(former),
             None => self.own.clone(),
         };
         // A record is read by the clock of its stamp, which does not go back when this node's clock does.
-        let stamped = Now { unix_us: last_stamp.max(now.unix_us), ..now };
+        let stamped = Now { unix_us: record::stamp(topics, &topic).max(now.unix_us), ..now };
         seat.shift(Clock::new(stamped, now.unix_us, Duration::ZERO..=Duration::ZERO));
-        seat.pack().into()
+        let expiry_s = is_final.then_some(LAST_RECORD_S);
+        // A record that cannot be written was reported when the client connected.
+        let _ = topics.put(now, Draft { retain: true, qos: 0, expiry_s, ..Draft::new(topic, seat.pack().into()) });
     }
 
-    /// The other node to which `message` is passed. Without `must_leave` that is one with connected members.
-    pub(crate) fn heir(&self, message: &Message, must_leave: bool) -> Option<PeerId> {
-        let heirs = self.others.iter().filter(|(_, seat)| seat.takes_passes && (must_leave || seat.last() > AWAY));
-        heirs.filter_map(|(node, seat)| Some((seat.bid(node, message, u64::MAX)?, *node))).max().map(|(_, node)| node)
+    /// Waives what this node has skipped, and what it has not read with `listener`, unless no other node could take that.
+    pub(crate) fn waive(&self, topics: &mut Topics, now: Now, level: &str, listener: Handle) {
+        let me = topics.me().0;
+        if self.rivals.absent().is_empty() && self.rivals.seats().all(|(node, _)| *node == me) {
+            return;
+        }
+        let unread = if self.ceded.is_some() { None } else { Some(topics.positions(listener, me)) };
+        let skipped = self.skipped.ids().filter(|id| !self.is_ceded(*id));
+        Waiver::new(self.own.times(), skipped, unread).write(topics, now, level);
     }
 
     /// Whether this node's seat is still to grow.
@@ -210,63 +226,36 @@ impl Seats {
             pause = pause.max(GROWTH_DELAY);
         }
         // The messages from behind a cut may come before the records that say what the other side has taken.
-        if !self.absent.is_empty() {
-            let is_missed = self.absent.values().any(|absence| *absence == Absence::Missed);
+        if !self.rivals.absent().is_empty() {
+            let is_missed = self.rivals.absent().values().any(|absence| *absence == Absence::Missed);
             let since = if is_missed { topics.since_return() } else { topics.since_revival() };
             pause = pause.max(REUNION.saturating_sub(since.unwrap_or(REUNION)));
         }
         if pause.is_zero() { None } else { Some(pause) }
     }
 
-    /// Reads the records below `prefix`. Returns the skipped messages that fall to this node now.
-    pub(crate) fn review(&mut self, topics: &Topics, now: Now, prefix: &str) -> Vec<Arc<Message>> {
+    /// Reads the records. Returns the skipped messages that fall to this node now.
+    pub(crate) fn review(&mut self, topics: &Topics, now: Now) -> Vec<Arc<Message>> {
         self.follow_clock(now);
-        let mut has_changed = false;
-        for record in topics.values_below(prefix).filter(|record| !record.payload().is_empty()) {
-            let id = record.id();
-            let is_running = topics.is_running(id.writer, id.epoch);
-            if id.writer == topics.me().0 || !(is_running || is_final(record)) {
-                continue;
-            }
-            let seat = self.others.entry(id.writer).or_default();
-            if seat.lost.is_none() && seat.record.is_some_and(|read| read.epoch != id.epoch) {
-                seat.lose(now);
-            }
-            // A node that was cut off is back when its present record has come.
-            let is_back = seat.lost.is_some() && is_running && topics.has_values_of(id.writer);
-            if seat.record.replace(id) != Some(id) || is_back {
-                seat.read(record.payload(), Clock::of(topics, now, record));
-                has_changed = true;
-            }
+        let has_changed = self.rivals.review(topics, now);
+        if let Some(end) = self.rivals.forget_lost(now) {
+            // Without the seat they would seem to be nobody's.
+            self.skipped.retain(|entry| entry.time >= end);
         }
-        for (node, seat) in &mut self.others {
-            if seat.record.is_none_or(|read| topics.is_running(*node, read.epoch)) {
-                continue;
-            }
-            if seat.lost.is_none() {
-                seat.lose(now);
-                has_changed = true;
-            }
-            seat.has_restarted |= seat.is_missed() && topics.keepers().any(|keeper| keeper == *node);
+        if self.rivals.review_absent(topics) {
+            self.note_reunion(now);
         }
-        self.others.retain(|_, seat| match seat.lost {
-            Some(lost) if now.unix_us.abs_diff(lost) >= 60 * NOTICE_US => {
-                // Without the seat they would seem to be nobody's.
-                self.skipped.retain(|entry| entry.time >= lost);
-                false
-            }
-            _ => true,
-        });
-        self.review_absent(topics, now, prefix);
+        self.skipped.set_cut(now.at, self.rivals.cut());
+        let absent = self.rivals.absent();
+        self.has_changed |= self.own.takeovers.close(|lost| !absent.keys().any(|node| word(node) == lost));
         if has_changed { self.take_skipped(topics, now) } else { Vec::new() }
     }
 
     /// Converts all times if this node's clock has been set.
     fn follow_clock(&mut self, now: Now) {
         let Some(clock) = self.reviewed.replace(now).and_then(|then| Clock::before_step(now, then)) else { return };
-        for seat in self.others.values_mut().chain([&mut self.own]) {
-            seat.shift(clock);
-        }
+        self.own.shift(clock);
+        self.rivals.shift(clock);
         self.predecessors.shift(clock);
         self.skipped.shift(clock);
         for time in [&mut self.listens_from, &mut self.waits_until, &mut self.newest, &mut self.reunited] {
@@ -274,33 +263,13 @@ impl Seats {
         }
     }
 
-    /// Updates which nodes are out of reach, and ends the takeovers of those that are back.
-    fn review_absent(&mut self, topics: &Topics, now: Now, prefix: &str) {
-        let before = std::mem::take(&mut self.absent);
-        for node in topics.absent_keepers() {
-            let absence = match self.others.get(&node) {
-                Some(seat) if seat.lost.is_none() => continue,
-                Some(_) => Absence::Unseated,
-                None if topics.values_below(prefix).any(|record| record.id().writer == node) => Absence::Unseated,
-                None => Absence::Unknown,
-            };
-            self.absent.insert(node, absence);
-        }
-        for (node, _) in self.others.iter().filter(|(_, seat)| seat.is_missed()) {
-            self.absent.insert(*node, Absence::Missed);
-        }
-        if before.keys().any(|node| !self.absent.contains_key(node)) {
-            self.note_reunion(now);
-        }
-        self.has_changed |= self.own.takeovers.close(|lost| !self.absent.keys().any(|node| word(node) == lost));
-    }
-
     /// Returns the skipped messages that fall to this node now.
     fn take_skipped(&mut self, topics: &Topics, now: Now) -> Vec<Arc<Message>> {
         let mut taken = Vec::new();
         let mut skipped = std::mem::take(&mut self.skipped);
         skipped.retain(|entry| {
-            let is_known = self.others.values().chain([&self.own]).all(|seat| seat.remembers(entry.time));
+            let is_known =
+                self.own.remembers(entry.time) && self.rivals.seats().all(|(_, seat)| seat.remembers(entry.time));
             match topics.logged(entry.id) {
                 Some(message) if is_known && self.takes_at(topics.me().0, now, &message, entry.time) => {
                     taken.push(message);
@@ -315,23 +284,12 @@ impl Seats {
 
     /// Forgets the skipped messages that can no longer fall to this node. It must have read the records of the last seconds.
     pub(crate) fn forget_skipped(&mut self, now: Now) {
-        self.skipped.expire(now.at, self.cut());
-    }
-
-    /// A node that had members when it was lost, and takes passes. One with connected members comes first.
-    pub(crate) fn missed_heir(&self) -> Option<PeerId> {
-        let missed = self.others.iter().filter(|(_, seat)| seat.is_missed() && seat.takes_passes);
-        missed.max_by_key(|(_, seat)| (seat.was_serving, seat.lost)).map(|(node, _)| *node)
-    }
-
-    /// When the last node with members was lost, among those that are not back.
-    fn cut(&self) -> Option<u64> {
-        self.others.values().filter(|seat| seat.is_missed()).filter_map(|seat| seat.lost).max()
+        self.skipped.expire(now.at);
     }
 
     /// Whether a skipped message may fall to this node when a cut ends.
     pub(crate) fn awaits_reunion(&self) -> bool {
-        self.cut().is_some_and(|cut| self.skipped.has_any_before(cut))
+        self.rivals.cut().is_some_and(|cut| self.skipped.has_any_before(cut))
     }
 
     /// Whether `message` falls to this node. If not, it is remembered, with at most `skipped_max` others.
@@ -346,63 +304,83 @@ impl Seats {
 
     fn takes_at(&mut self, me: PeerId, now: Now, message: &Message, time: u64) -> bool {
         self.newest = self.newest.max(time);
-        let own = self.own.bid(&me, message, time).zip(Some(me)).max(self.predecessors.bid(message, time));
+        let own_bids = || self.predecessors.bids(message, time).chain(self.own.bid(&me, message, time).zip(Some(me)));
+        let own = own_bids().max();
         // The others go by this node's takeovers, also after they are back.
-        let wins = self.wins(own, message, time)
-            || self.has_taken_over(me, (&me, &self.own), message, time)
-            || self.predecessors.leaving(message.id()).any(|former| self.has_taken_over(me, former, message, time));
-        if !wins || self.is_taken_over(me, own.map_or(me, |(_, bidder)| bidder), message, time) {
+        let is_due = |bid| self.wins(Some(bid), message, time) || self.has_taken_over(me, bid, message, time);
+        let is_taken = match own {
+            Some(_) => own_bids().any(|bid| is_due(bid) && !self.is_taken_over(me, bid, message, time)),
+            None => self.wins(None, message, time),
+        };
+        if !is_taken {
             return false;
         }
         // A node of version 0.2.0 that joins later reads only the weights.
-        if matches!(own, Some((Bid::Standby { .. }, _))) && self.others.values().all(|seat| seat.has_ended_by(time)) {
+        if matches!(own, Some((Bid::Standby { .. }, _))) && self.rivals.seats().all(|(_, seat)| seat.has_ended_by(time))
+        {
             self.has_changed |= self.own.begin_at(time);
         }
         // The successor takes such a message with this seat's bid, so this seat's record must list it.
-        let is_ceded = self.ceded.as_ref().is_some_and(|positions| positions.leaves(message.id()));
-        for (node, absence) in &self.absent {
-            // While a seat has lasted, it has counted.
-            let has_counted = self.others.get(node).is_some_and(|seat| !seat.has_ended_by(time));
-            if !has_counted {
-                self.has_changed |= is_ceded && self.own.takeovers.would_grow(word(node), message.id());
+        let is_ceded = self.is_ceded(message.id());
+        for (node, absence) in self.rivals.absent() {
+            // While a seat has lasted, it has counted, unless an open takeover covers the message.
+            let would_grow = self.own.takeovers.would_grow(word(node), message.id());
+            if would_grow || !self.rivals.has_lasted(node, message.id().writer, time) {
+                self.has_changed |= is_ceded && would_grow;
                 self.has_changed |= self.own.takeovers.add(now.at, word(node), *absence, message.id());
             }
         }
         !is_ceded
     }
 
+    /// Whether the message `id` is left to a successor.
+    fn is_ceded(&self, id: MessageId) -> bool {
+        self.ceded.as_ref().is_some_and(|positions| positions.leaves(id))
+    }
+
     /// Whether the bid `own` wins `message`, which was written at `time`.
     fn wins(&self, own: Option<(Bid, PeerId)>, message: &Message, time: u64) -> bool {
-        let rival = self.others.iter().filter_map(|(node, seat)| seat.bid(node, message, time)).max();
+        let rival = self.rivals.best_bid(message, time, own.map(|(bid, _)| bid));
         match own {
             Some((own, _)) => Some(own) >= rival,
             None => rival.is_none() && !self.is_closed,
         }
     }
 
-    /// Whether another node has taken `message` over from `bidder`.
-    fn is_taken_over(&self, me: PeerId, bidder: PeerId, message: &Message, time: u64) -> bool {
-        self.others.iter().any(|(taker, seat)| {
-            seat.takeovers.has(word(&bidder), message.id()) && self.has_taken_over(me, (taker, seat), message, time)
+    /// Whether a node with a lower bid has taken `message` over from `bidder`.
+    fn is_taken_over(&self, me: PeerId, (own, bidder): (Bid, PeerId), message: &Message, time: u64) -> bool {
+        self.rivals.bids(message, time).any(|(bid, taker)| {
+            bid < own
+                && self.takeovers_of(me, taker).is_some_and(|takeovers| takeovers.has(word(&bidder), message.id()))
+                && !self.rivals.has_waived(&taker, message.id(), time)
+                && self.has_taken_over(me, (bid, taker), message, time)
         })
     }
 
     /// Whether `message` has fallen to `taker`, because all nodes with a higher bid were out of its reach.
-    fn has_taken_over(&self, me: PeerId, (taker, seat): (&PeerId, &Seat), message: &Message, time: u64) -> bool {
-        if seat.takeovers.is_empty() {
+    fn has_taken_over(&self, me: PeerId, (bid, taker): (Bid, PeerId), message: &Message, time: u64) -> bool {
+        let Some(takeovers) = self.takeovers_of(me, taker) else { return false };
+        if takeovers.is_empty() {
             return false;
         }
-        let Some(bid) = seat.bid(taker, message, time) else { return false };
-        let all = self.others.iter().chain([(&me, &self.own)]);
-        let mut higher = all.filter(|(node, other)| other.bid(node, message, time) > Some(bid));
-        higher.all(|(node, _)| match bid {
-            Bid::Early { .. } => seat.takeovers.has_read(word(node), message.id()),
-            _ => seat.takeovers.has(word(node), message.id()),
+        let all = self.rivals.bids(message, time).chain(self.own.bid(&me, message, time).zip(Some(me)));
+        all.filter(|(other, _)| *other > bid).all(|(_, node)| match bid {
+            Bid::Early { .. } => takeovers.has_read(word(&node), message.id()),
+            _ => takeovers.has(word(&node), message.id()),
         })
+    }
+
+    /// The takeovers in the latest record of `node`. They hold for its former seats too.
+    fn takeovers_of(&self, me: PeerId, node: PeerId) -> Option<&Takeovers> {
+        if node == me { Some(&self.own.takeovers) } else { Some(&self.rivals.seat(&node)?.takeovers) }
     }
 }
 
-/// Whether `record` is that of a node without members. Such a record holds although its node has stopped.
-fn is_final(record: &Message) -> bool {
-    record.draft().expiry_s.is_some()
+fn own_record(topics: &Topics, level: &str) -> Option<Topic> {
+    Topic::new(&format!("{}{level}/{}", rivals::prefix(), topics.me().0)).ok()
+}
+
+/// This node's last record in the group with this `level`.
+pub(crate) fn last_record<'a>(topics: &'a Topics, level: &str) -> Option<&'a Arc<Message>> {
+    topics.value(&own_record(topics, level)?)
 }

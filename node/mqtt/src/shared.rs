@@ -11,11 +11,11 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Draft, Filter, Handle, Item, Message, Now, RECORDS, Topic, TopicError, Topics};
+use banyan_topics::{Draft, Filter, Handle, Item, Message, Now, TopicError, Topics};
 
 use crate::{
-    Server, passing, record,
-    seats::{GROWTH_DELAY, SHRINK_MAX, Seats},
+    Server, passing, record, rivals,
+    seats::{self, GROWTH_DELAY, SHRINK_MAX, Seats},
     session::{Delivery, Session, Subscription},
     succession::Succession,
 };
@@ -28,16 +28,13 @@ const STALL: Duration = Duration::from_secs(2);
 const PASSES: (usize, Duration) = (256, Duration::from_millis(100));
 /// Skipped messages that all groups together remember; 72 bytes each.
 const SKIPPED_MAX: usize = 1 << 18;
-/// The record of a node that has no members any more counts as a removal after this many seconds.
-const LAST_RECORD_S: u32 = 60;
 
 /// The members on this node of one group with one filter.
 #[derive(Debug)]
 pub(crate) struct Group {
     listener: Handle,
-    /// The topic level that stands for the group, and the beginning of the topics of its records. Each node adds its id.
+    /// The topic level that stands for the group.
     pub(crate) level: String,
-    prefix: String,
     filter: Box<str>,
     members: BTreeSet<Arc<str>>,
     pub(crate) seats: Seats,
@@ -86,31 +83,6 @@ enum Choice {
 /// The filter of a shared subscription; `None` if `name` is an ordinary filter.
 pub(crate) fn split(name: &str) -> Option<&str> {
     Some(name.strip_prefix("$share/")?.split_once('/').map_or("", |(_, filter)| filter))
-}
-
-fn prefix() -> String {
-    format!("{RECORDS}groups/")
-}
-
-/// The beginning of the topics of the records of the group with this `level`.
-pub(crate) fn prefix_of(level: &str) -> String {
-    format!("{}{level}/", prefix())
-}
-
-fn own_record(topics: &Topics, prefix: &str) -> Option<Topic> {
-    Topic::new(&format!("{prefix}{}", topics.me().0)).ok()
-}
-
-/// Writes this node's record below `prefix`, if it is out of date. That of a node without members `is_final`.
-pub(crate) fn write_record(topics: &mut Topics, now: Now, prefix: &str, seats: &mut Seats, is_final: bool) {
-    if seats.has_news()
-        && let Some(topic) = own_record(topics, prefix)
-    {
-        let record = seats.take_record(topics.me().0, now, record::stamp(topics, &topic));
-        let expiry_s = is_final.then_some(LAST_RECORD_S);
-        // A record that cannot be written was reported when the client connected.
-        let _ = topics.put(now, Draft { retain: true, qos: 0, expiry_s, ..Draft::new(topic, record) });
-    }
 }
 
 impl Server {
@@ -168,6 +140,14 @@ impl Server {
 
     /// Takes an ended session out of its groups.
     pub(crate) fn leave_groups(&mut self, topics: &mut Topics, now: Now, client: &str, session: &Session) {
+        let unanswered =
+            session.in_flight.iter().filter(|delivery| delivery.group.is_some() && delivery.may_have_arrived());
+        let count = unanswered.count();
+        if count > 0 {
+            self.warn(format!(
+                "client {client:?} has left {count} messages of QoS 2 for a group unacknowledged; no other member may get them"
+            ));
+        }
         self.return_to_groups(topics, now, &session.in_flight);
         let goes_on_elsewhere = self.failover.is_some() && session.record.is_none();
         for name in session.shared.keys() {
@@ -182,7 +162,7 @@ impl Server {
     pub(crate) fn return_to_groups(&mut self, topics: &mut Topics, now: Now, deliveries: &VecDeque<Delivery>) {
         for delivery in deliveries.iter().rev() {
             if let Delivery { message: Some(message), group: Some(name), .. } = delivery
-                && (delivery.qos < 2 || !delivery.dup)
+                && !delivery.may_have_arrived()
             {
                 match self.groups.get_mut(name) {
                     Some(group) => group.due.push_front(Arc::clone(message)),
@@ -234,9 +214,9 @@ impl Server {
         if members.clone().any(has_room) {
             group.stuck = None;
         }
-        group.due.extend(group.seats.review(topics, now, &group.prefix));
+        group.due.extend(group.seats.review(topics, now));
         let may_drain = group.members.is_empty() && group.seats.may_divide(topics, now);
-        if may_drain && group.seats.is_alone() {
+        if may_drain && group.seats.rivals.is_vacant() {
             // No node in reach takes what the seat would give up. One behind a cut must find these messages within the seat.
             group.divide(topics, now, Duration::ZERO, skipped_max);
         }
@@ -254,7 +234,7 @@ impl Server {
                 }
             }
             if may_drain && !group.expects_member {
-                self.abandon_messages(topics, now, (name, &group.seats), &std::mem::take(&mut unpassed));
+                self.abandon_messages(topics, now, (name, &group.seats.rivals), &std::mem::take(&mut unpassed));
             }
             topics.remove_listener(now, group.inherited);
             self.begin_leaving(topics, now, name, (group.listener, group.seats), unpassed);
@@ -291,11 +271,10 @@ impl Server {
 
     /// Removes the records of groups that this node had before it was restarted.
     pub(crate) fn forget_shares(&mut self, topics: &mut Topics, now: Now) {
-        let prefix = prefix();
+        let prefix = rivals::prefix();
         // A final record expires by itself.
-        let own = topics.values_below(&prefix).filter(|value| {
-            value.id().writer == topics.me().0 && !value.payload().is_empty() && value.draft().expiry_s.is_none()
-        });
+        let own =
+            topics.values_below(&prefix).filter(|value| value.id().writer == topics.me().0 && rivals::is_open(value));
         for topic in own.map(|value| value.topic().clone()).collect::<Vec<_>>() {
             let _ = topics.put(now, Draft { retain: true, qos: 0, ..Draft::new(topic, Default::default()) });
         }
@@ -315,7 +294,7 @@ impl Server {
             ));
         }
         let Some(group) = self.groups.get_mut(name) else { return };
-        group.due.extend(group.seats.review(topics, now, &group.prefix));
+        group.due.extend(group.seats.review(topics, now));
         let mut passed = 0;
         let mut again = group.seats.pause(topics, now).map(|left| now.at + left);
         let may_divide = group.seats.may_divide(topics, now);
@@ -412,10 +391,8 @@ impl Group {
         succession: Option<&Succession>,
     ) -> Result<Self, TopicError> {
         let level = record::level(name);
-        let prefix = prefix_of(&level);
-        let last_record = own_record(topics, &prefix).and_then(|topic| topics.value(&topic)).cloned();
         // What is older than this node's last seat in the group has been served.
-        if let Some(record) = &last_record {
+        if let Some(record) = seats::last_record(topics, &level) {
             asked.since = asked.since.min(topics.age(record));
         }
         let listener = topics.add_listener();
@@ -429,8 +406,7 @@ impl Group {
         subscribed.inspect_err(|_| topics.remove_listener(now, listener))?;
         Ok(Self {
             listener,
-            seats: Seats::new(topics, now, last_record.as_deref(), listens_from),
-            prefix,
+            seats: Seats::new(topics, now, &level, listens_from),
             level,
             filter: split(name).unwrap_or_default().into(),
             members: BTreeSet::new(),
@@ -460,16 +436,16 @@ impl Group {
         let taking = if is_stalled { 0 } else { self.connected(sessions) };
         // Members without any right, such as those of a removed user, must not draw the messages of another node's members.
         let mut members = self.members.iter().filter_map(|client| sessions.get(client));
-        let has_seat = members.any(|member| self.seats.is_alone() || member.rights.may_read_some(&self.filter));
+        let has_seat = members.any(|member| self.seats.rivals.is_vacant() || member.rights.may_read_some(&self.filter));
         self.seats.set_own(topics, now, has_seat.then_some(taking));
         if has_failover {
-            write_record(topics, now, &self.prefix, &mut self.seats, self.members.is_empty());
+            self.seats.write_record(topics, now, &self.level, self.members.is_empty());
         }
     }
 
-    /// Passes `message` to another node; see [`Seats::heir`]. Returns whether it is passed.
+    /// Passes `message` to another node; see [`Rivals::heir`](rivals::Rivals::heir). Returns whether it is passed.
     fn pass(&self, topics: &mut Topics, now: Now, message: &Arc<Message>, must_leave: bool) -> bool {
-        passing::pass_to_heir(topics, now, (&self.level, &self.seats), message, must_leave)
+        passing::pass_to_heir(topics, now, (&self.level, &self.seats.rivals), message, must_leave)
     }
 
     /// Takes a message that had fallen to another node, or to this one before a restart.
@@ -506,7 +482,7 @@ impl Group {
     fn take_backlog(&mut self, topics: &mut Topics, now: Now, to: PeerId, skipped_max: usize) -> Backlog {
         let me = topics.me().0;
         topics.release_listener(self.listener);
-        self.due.extend(self.seats.review(topics, now, &self.prefix));
+        self.due.extend(self.seats.review(topics, now));
         let messages = std::iter::from_fn(|| self.next(topics, now, skipped_max)).collect();
         self.notice_loss(topics);
         let mut succession = self.seats.cede(me, now, topics.positions(self.listener, to));

@@ -21,6 +21,10 @@ pub(crate) struct Skipped {
     recent: VecDeque<Entry>,
     /// The older ones from before a cut.
     held: Vec<Entry>,
+    /// The messages that were written before this time are held.
+    cut: Option<u64>,
+    /// When that cut has ended. What was decided behind a cut is learnt only then.
+    reunited: Option<Instant>,
 }
 
 /// The logs have the contents of the message.
@@ -41,18 +45,33 @@ impl Skipped {
         self.recent.drain(..self.recent.len().saturating_sub(most - self.held.len()));
     }
 
-    /// Forgets the old messages, except those that were written before the time `cut`.
-    pub(crate) fn expire(&mut self, now: Instant, cut: Option<u64>) {
-        if cut.is_none() {
+    /// Sets the time of the present `cut`, if there is one.
+    pub(crate) fn set_cut(&mut self, now: Instant, cut: Option<u64>) {
+        if cut.is_some() {
+            self.cut = self.cut.max(cut);
+            self.reunited = None;
+        } else if self.cut.is_some() {
+            self.reunited.get_or_insert(now);
+        }
+    }
+
+    /// Forgets the old messages, except those that were written before a cut.
+    pub(crate) fn expire(&mut self, now: Instant) {
+        if self.reunited.take_if(|at| now - *at > MEMORY).is_some() {
+            self.cut = None;
             self.held.clear();
         }
         let old = self.recent.partition_point(|entry| now - entry.at > MEMORY);
-        self.held.extend(self.recent.drain(..old).filter(|entry| Some(entry.time) < cut));
+        self.held.extend(self.recent.drain(..old).filter(|entry| Some(entry.time) < self.cut));
     }
 
     /// Whether a message was written before the time `cut`.
     pub(crate) fn has_any_before(&self, cut: u64) -> bool {
         self.held.iter().chain(&self.recent).any(|entry| entry.time < cut)
+    }
+
+    pub(crate) fn ids(&self) -> impl Iterator<Item = MessageId> {
+        self.held.iter().chain(&self.recent).map(|entry| entry.id)
     }
 
     pub(crate) fn retain(&mut self, mut is_kept: impl FnMut(&Entry) -> bool) {
@@ -62,6 +81,7 @@ impl Skipped {
 
     /// Converts all times from those of `clock`.
     pub(crate) fn shift(&mut self, clock: Clock) {
+        self.cut = self.cut.map(|cut| clock.local(cut));
         for entry in self.held.iter_mut().chain(&mut self.recent) {
             entry.time = clock.local(entry.time);
         }

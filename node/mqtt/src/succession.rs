@@ -61,7 +61,7 @@ impl Predecessors {
     }
 
     /// The nodes that have left the message `id` to this node, with their seats.
-    pub(crate) fn leaving(&self, id: MessageId) -> impl Iterator<Item = (&PeerId, &Seat)> {
+    fn leaving(&self, id: MessageId) -> impl Iterator<Item = (&PeerId, &Seat)> {
         let mut hops_max = usize::MAX;
         let left = self.0.iter().rev().filter(move |former| {
             if former.hops > hops_max {
@@ -75,9 +75,9 @@ impl Predecessors {
         left.map(|former| (&former.node, &former.seat))
     }
 
-    /// The best bid among the nodes that have left `message`, which was written at `time`, to this node, and its bidder.
-    pub(crate) fn bid(&self, message: &Message, time: u64) -> Option<(Bid, PeerId)> {
-        self.leaving(message.id()).filter_map(|(node, seat)| Some((seat.bid(node, message, time)?, *node))).max()
+    /// The bids of the nodes that have left `message`, which was written at `time`, to this node.
+    pub(crate) fn bids(&self, message: &Message, time: u64) -> impl Iterator<Item = (Bid, PeerId)> {
+        self.leaving(message.id()).filter_map(move |(node, seat)| Some((seat.bid(node, message, time)?, *node)))
     }
 }
 

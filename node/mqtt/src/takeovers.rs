@@ -4,12 +4,10 @@ use std::time::{Duration, Instant};
 
 use banyan_topics::{MessageId, Packer, Unpacker};
 
-use crate::record::word;
+use crate::{record::word, seat::MEMORY_US};
 
 /// Most takeovers in a record. Beyond it the closed and the old ones are forgotten, and then a message may go to two members.
 const TAKEOVERS_MAX: usize = 128;
-/// The messages of a takeover that has not grown for this long have left the logs.
-const TAKEOVER_LIFE: Duration = Duration::from_secs(600);
 
 /// What a node knows of the seat of a node that is out of reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +64,8 @@ impl Takeovers {
         let is_missed = absence == Absence::Missed;
         if self.0.len() >= if is_missed { TAKEOVERS_MAX } else { TAKEOVERS_MAX / 2 } {
             let is_spare = |range: &Takeover| {
-                (is_missed && !range.is_open) || range.used.is_none_or(|used| at - used > TAKEOVER_LIFE)
+                (is_missed && !range.is_open)
+                    || range.used.is_none_or(|used| at - used > Duration::from_micros(MEMORY_US))
             };
             let Some(spare) = self.0.iter().position(is_spare) else { return false };
             self.0.remove(spare);

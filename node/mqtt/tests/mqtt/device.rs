@@ -41,6 +41,8 @@ pub(crate) struct Device {
     pub(crate) got: Vec<(String, String, bool)>,
     /// Its messages of QoS 1 and 2 that are not complete; `None` after PUBREC.
     sending: BTreeMap<u16, Option<v5::Publish>>,
+    /// The payloads that it has given up without an acknowledgement, because its session was gone.
+    pub(crate) given_up: Vec<String>,
     unreleased: BTreeSet<Pid>,
     last_id: u16,
     /// The serial number of its last session.
@@ -88,6 +90,7 @@ impl Mesh {
             began: Vec::new(),
             got,
             sending,
+            given_up: Vec::new(),
             unreleased,
             last_id: 0,
             serial: None,
@@ -225,7 +228,10 @@ impl Mesh {
         own.resumed.push(is_resumed);
         if !is_resumed {
             own.began.push(self.now);
-            (own.sending, own.unreleased) = Default::default();
+            for message in std::mem::take(&mut own.sending).into_values().flatten() {
+                own.given_up.push(String::from_utf8_lossy(&message.payload).into_owned());
+            }
+            own.unreleased.clear();
         }
         let options = |qos| v5::SubscriptionOptions {
             retain_as_published: false,

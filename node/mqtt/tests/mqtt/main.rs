@@ -8,6 +8,7 @@ mod device;
 #[cfg(unix)]
 mod differential;
 mod failover;
+mod group_faults;
 mod groups;
 mod handover;
 mod kit;

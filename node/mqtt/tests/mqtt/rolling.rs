@@ -19,6 +19,8 @@ struct Loaded {
     /// The members of one group.
     workers: Vec<usize>,
     was_cut: bool,
+    /// Whether the group may get a message of QoS 2 twice.
+    may_repeat: bool,
 }
 
 impl Loaded {
@@ -28,11 +30,13 @@ impl Loaded {
         let mut mesh = Mesh::new(seed, nodes, Config::default());
         let skew = [1, 20_000][rng.usize(..2)];
         mesh.nodes.iter_mut().for_each(|node| node.skew = rng.u64(..skew));
+        let qos = if seed % 4 == 0 { QoS::Level1 } else { QoS::Level2 };
         let mut add = |most: usize, filters: &[(&'static str, QoS)]| -> Vec<usize> {
             (0..rng.usize(1..=most)).map(|_| roamer(&mut mesh, rng.usize(..nodes), filters)).collect()
         };
         let readers = add(2, &[DATA[0], ("up/#", QoS::Level1)]);
-        let workers = add(4, &GROUP);
+        // A cut may break a session with QoS 2, which then excuses any loss.
+        let workers = add(4, &[(GROUP[0].0, qos)]);
         let writers = add(2, &[]);
         // Slow workers leave a backlog.
         if rng.bool() {
@@ -43,7 +47,7 @@ impl Loaded {
         }
         mesh.run(2 * S);
         mesh.load = writers;
-        Self { mesh, rng, readers, workers, was_cut: false }
+        Self { mesh, rng, readers, workers, was_cut: false, may_repeat: false }
     }
 
     /// Restarts the nodes one after the other. Now and then a worker moves just before.
@@ -90,6 +94,39 @@ impl Loaded {
         }
     }
 
+    /// Moves nodes between three islands, so that one cut begins before another has ended. Meanwhile workers join and move, and
+    /// in half of the cases nodes restart.
+    fn overlap(&mut self) {
+        self.was_cut = true;
+        self.may_repeat = true;
+        let Self { mesh, rng, workers, .. } = self;
+        let restarts = rng.bool();
+        let nodes = mesh.nodes.len();
+        for _ in 0..3 {
+            for _ in 0..rng.usize(1..=2) {
+                mesh.isolate(rng.usize(..nodes), rng.usize(..3));
+            }
+            mesh.run(4500);
+            for _ in 0..rng.usize(..3) {
+                let (worker, node) = (workers[rng.usize(..workers.len())], rng.usize(..nodes));
+                let from = mesh.devices[worker].home.expect("it is on");
+                if restarts && rng.bool() {
+                    mesh.leave(node);
+                    mesh.run(rng.u64(..2 * S));
+                    mesh.start(node);
+                } else if mesh.devices[worker].is_connected && mesh.nodes[from].island == mesh.nodes[node].island {
+                    mesh.send_to(worker, Some(node), true);
+                } else {
+                    workers.push(mesh.add(true, &mesh.devices[worker].filters.clone()));
+                    mesh.send_to(mesh.devices.len() - 1, Some(node), true);
+                }
+                mesh.run(rng.u64(..3 * S));
+            }
+            mesh.run(3 * S);
+        }
+        (0..nodes).for_each(|node| mesh.isolate(node, 0));
+    }
+
     /// Sends workers to other nodes, often several at the same moment, while streams break.
     fn move_workers(&mut self) {
         let Self { mesh, rng, workers, .. } = self;
@@ -111,8 +148,8 @@ impl Loaded {
 
 /// Each reader and the group have got every message, and none of QoS 2 twice. No session has ended, and no will was sent.
 ///
-/// After a cut, wills may have been guessed. And a member that has moved meanwhile may lack messages, if it was told so.
-fn check(Loaded { mesh, readers, workers, was_cut, .. }: &Loaded) -> Result<(), String> {
+/// After a cut, wills may have been guessed. And a client that has connected meanwhile may lack messages, if it was told so.
+fn check(Loaded { mesh, readers, workers, was_cut, may_repeat, .. }: &Loaded) -> Result<(), String> {
     if mesh.loaded < 100 {
         return Err(format!("only {} messages were written", mesh.loaded));
     }
@@ -121,11 +158,13 @@ fn check(Loaded { mesh, readers, workers, was_cut, .. }: &Loaded) -> Result<(), 
         let mut got = BTreeSet::new();
         for payload in audience.iter().flat_map(|device| mesh.devices[*device].payloads("data/")) {
             let number: u32 = payload.parse().expect("a number");
-            let has_qos_2 = number % 2 == 1;
-            if !got.insert(number) && has_qos_2 {
+            let has_qos_2 = number % 2 == 1 && mesh.devices[audience[0]].filters[0].1 == QoS::Level2;
+            if !got.insert(number) && has_qos_2 && !(*may_repeat && audience == workers) {
                 return Err(format!("devices {audience:?} got {number} twice"));
             }
         }
+        let given_up = mesh.devices.iter().flat_map(|device| &device.given_up);
+        got.extend(given_up.filter_map(|payload| payload.parse::<u32>().ok()));
         if let Some(first) = (0..mesh.loaded).find(|number| !got.contains(number))
             && !audience.iter().any(is_told)
         {
@@ -133,7 +172,7 @@ fn check(Loaded { mesh, readers, workers, was_cut, .. }: &Loaded) -> Result<(), 
         }
     }
     for (number, device) in mesh.devices.iter().enumerate() {
-        if is_told(&number) && !(*was_cut && workers.contains(&number)) {
+        if is_told(&number) && !*was_cut {
             return Err(format!("device {number} has lost its session"));
         }
         if device.payloads("up/").contains(&"offline") && !was_cut {
@@ -169,6 +208,11 @@ fn a_rolling_update_under_load_loses_nothing_and_sends_no_will() {
 #[test]
 fn cuts_cost_a_group_nothing_unless_a_member_is_told() {
     assert_lossless(Loaded::cut);
+}
+
+#[test]
+fn overlapping_cuts_and_restarts_cost_a_group_nothing_unless_a_member_is_told() {
+    assert_lossless(Loaded::overlap);
 }
 
 #[test]

@@ -175,7 +175,7 @@ impl Topics {
         Some(Duration::from_micros((self.now - self.revived?).unsigned_abs()))
     }
 
-    /// The time since a peer has last answered on a new stream without a restart; `None` if none has.
+    /// The time since a peer has last answered on a new stream without a restart, or a keeper was met late; `None` if none has.
     #[doc(hidden)]
     #[must_use]
     pub fn since_return(&self) -> Option<Duration> {
@@ -202,8 +202,14 @@ impl Topics {
 
     /// The keepers that can be reached, in the order of their ids. This node is among them if it is one.
     pub fn keepers(&self) -> impl Iterator<Item = PeerId> {
-        let is_keeper = |peer: &Peer| peer.is_live() && peer.advert.is_keeper && peer.over < peer.advert.epoch;
-        self.peers.iter().filter(move |(_, peer)| is_keeper(peer)).map(|(id, _)| *id)
+        self.peers.iter().filter(|(_, peer)| peer.is_keeper()).map(|(id, _)| *id)
+    }
+
+    /// Whether `node` is among the [`Topics::keepers`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_keeper(&self, node: PeerId) -> bool {
+        self.peers.get(&node).is_some_and(Peer::is_keeper)
     }
 
     /// Whether the rules allow `node` to write `topic`.

@@ -112,6 +112,11 @@ impl Peer {
         self.presence == Some(Presence::Live)
     }
 
+    /// Whether the peer is in reach, and its row says that it is a keeper.
+    pub(super) fn is_keeper(&self) -> bool {
+        self.is_live() && self.advert.is_keeper && self.over < self.advert.epoch
+    }
+
     /// Whether the peer has sent the end of its log, and has not been seen in a later epoch.
     pub(super) fn has_stopped(&self) -> bool {
         self.end.is_some_and(|(epoch, _)| epoch == self.epoch)
@@ -393,7 +398,11 @@ impl Topics {
         if id != self.me.writer {
             self.disturbed = self.now;
         }
-        let is_back = peer.heard.is_some() && peer.epoch == epoch;
+        let is_back = match peer.heard {
+            Some(_) => peer.epoch == epoch,
+            // This node may have started behind a cut.
+            None => peer.advert.is_keeper && self.now > MEETING_WAIT,
+        };
         let (was_absent, parted) = (std::mem::take(&mut peer.was_absent), peer.parted);
         peer.refused = false;
         peer.note_epoch(self.now, epoch);

@@ -12,7 +12,7 @@ use std::time::Instant;
 use banyan_gossip::PeerId;
 use bytes::Bytes;
 
-use super::{Handle, Now, Presence, Topics, keeper::END_MARK, peers::Peer};
+use super::{Handle, Now, Topics, keeper::END_MARK, peers::Peer};
 use crate::{
     Draft, Message, Micros, RECORDS, SECOND, TIME_MAX, Topic, advert::Levels, inbox::Doubt, micros, wire::Frame,
 };
@@ -107,8 +107,8 @@ impl Topics {
     pub fn absent_keepers(&self) -> Vec<PeerId> {
         let mut keepers = self.marked_keepers();
         keepers.retain(|id| match self.peers.get(id) {
-            Some(peer) if peer.has_stopped() || peer.presence == Some(Presence::Left) => false,
-            Some(peer) if peer.is_live() => peer.selected && !self.has_values_of(*id),
+            // A peer may open a stream before its row has come.
+            Some(peer) if peer.is_live() && peer.advert.epoch > 0 => peer.selected && !self.has_values_of(*id),
             _ => true,
         });
         keepers

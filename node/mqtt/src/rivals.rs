@@ -1,0 +1,326 @@
+//! What a node knows of the other [seats](crate::seat) of a group: their records, and which of their nodes are out of reach.
+//!
+//! The seat of a lost node ends when this node notices the loss. Its record is still read, since another server may pass on a
+//! later one, with what the node has taken behind a cut. The [notes](crate::losses) of the writers may end the seat earlier.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use banyan_gossip::PeerId;
+use banyan_topics::{Message, MessageId, Now, RECORDS, Topics};
+
+use crate::{
+    clock::Clock,
+    losses::{self, Notes},
+    seat::{AWAY, Bid, MEMORY_US, NOTICE_US, Seat},
+    takeovers::Absence,
+    waivers::{self, Waiver},
+};
+
+/// The other seats of one group. A former seat of this node is among them. Times are those of day, in microseconds.
+#[derive(Debug)]
+pub(crate) struct Rivals {
+    me: PeerId,
+    /// The beginnings of the topics of the group's records, and of its waivers.
+    prefix: String,
+    waivers_prefix: String,
+    all: BTreeMap<PeerId, Rival>,
+    /// The nodes without which this one divides the messages.
+    absent: BTreeMap<PeerId, Absence>,
+}
+
+#[derive(Debug, Default)]
+struct Rival {
+    seat: Seat,
+    /// The record that was read last.
+    record: Option<MessageId>,
+    /// When that record was written.
+    written: u64,
+    waivers: Vec<Waiver>,
+    waivers_record: Option<MessageId>,
+    loss: Option<Loss>,
+}
+
+#[derive(Debug)]
+struct Loss {
+    /// When this node has noticed the loss.
+    noticed: u64,
+    /// The node's weight at that time, and after its last change.
+    weight: u32,
+    last_weight: u32,
+    /// Whether the record was read only after the loss, so that `noticed` says nothing about the node.
+    is_hearsay: bool,
+    /// Whether the node is running again after a crash, without the members that it had.
+    has_restarted: bool,
+    notes: Notes,
+}
+
+/// The beginning of the topics of the records of all groups.
+pub(crate) fn prefix() -> String {
+    format!("{RECORDS}groups/")
+}
+
+/// Whether `record` is that of a node without members. Such a record holds although its node has stopped.
+pub(crate) fn is_final(record: &Message) -> bool {
+    record.draft().expiry_s.is_some()
+}
+
+/// Whether `record` says that its node has members.
+pub(crate) fn is_open(record: &Message) -> bool {
+    !record.payload().is_empty() && !is_final(record)
+}
+
+/// Whether the writer of the record `id` is in reach, and has not been started again since.
+pub(crate) fn is_current(topics: &Topics, id: MessageId) -> bool {
+    topics.has_keeper(id.writer) && topics.is_running(id.writer, id.epoch)
+}
+
+/// Whether `record` of a lost node may tell what that node has taken. Without a server in reach nobody says when it was lost.
+fn is_passed_on(topics: &Topics, record: &Message) -> bool {
+    let last_sign = topics.age(record).min(topics.silence(record.id().writer).unwrap_or(Duration::MAX));
+    last_sign < Duration::from_micros(MEMORY_US) && topics.keepers().count() > 1
+}
+
+impl Rival {
+    /// When the loss of the node has ended its seat for the messages of `writer`. This node is `me`.
+    fn end_for(&self, me: PeerId, writer: PeerId) -> u64 {
+        let Some(loss) = &self.loss else { return u64::MAX };
+        match loss.notes.get(&writer) {
+            Some(noted) => loss.noticed.min(*noted),
+            None if loss.is_hearsay => loss.noticed.min(losses::latest(&loss.notes, me, self.written)),
+            None => loss.noticed,
+        }
+    }
+
+    /// The loss of the node, if it had members then and may still have them.
+    fn missed(&self) -> Option<&Loss> {
+        self.loss.as_ref().filter(|loss| loss.weight > 0 && !loss.has_restarted)
+    }
+
+    fn lose(&mut self, now: Now, is_hearsay: bool) {
+        self.loss = Some(Loss {
+            noticed: now.unix_us,
+            weight: self.seat.weight_at(now.unix_us.saturating_sub(1)),
+            last_weight: self.seat.last(),
+            is_hearsay,
+            has_restarted: false,
+            notes: Notes::new(),
+        });
+        self.seat.shrink(now.unix_us, 0);
+    }
+
+    /// Takes `record` of the node. Returns whether that is a change.
+    fn read(&mut self, topics: &Topics, now: Now, record: &Message) -> bool {
+        let id = record.id();
+        let is_running = is_current(topics, id);
+        if let Some(read) = self.record
+            && read.epoch != id.epoch
+        {
+            // The record of a node that has crashed says nothing about its former seat.
+            let noted = losses::latest(&losses::read(topics, now, read), topics.me().0, self.written);
+            self.seat.shrink(now.unix_us.min(noted), 0);
+        }
+        // A node that was cut off is back when its present record has come.
+        let is_back = self.loss.is_some() && is_running && topics.has_values_of(id.writer);
+        if self.record.replace(id) == Some(id) && !is_back {
+            return false;
+        }
+        let clock = Clock::of(topics, now, record);
+        self.seat.read(record.payload(), clock);
+        self.written = clock.time;
+        self.loss = None;
+        if !is_running {
+            self.lose(now, true);
+        }
+        true
+    }
+
+    /// Notices the loss of the `node`, and reads the notes on it. Returns whether that is a change.
+    fn review_loss(&mut self, topics: &Topics, now: Now, node: PeerId) -> bool {
+        let Some(record) = self.record else { return false };
+        if is_current(topics, record) {
+            return false;
+        }
+        let mut has_changed = self.loss.is_none();
+        if has_changed {
+            self.lose(now, false);
+        }
+        if let Some(loss) = &mut self.loss
+            && loss.weight > 0
+        {
+            loss.has_restarted |= topics.has_keeper(node) && topics.has_values_of(node);
+            let notes = losses::read(topics, now, record);
+            has_changed |= notes != loss.notes;
+            loss.notes = notes;
+        }
+        has_changed
+    }
+}
+
+impl Rivals {
+    /// The rivals in the group with this `level`, before any record is read.
+    pub(crate) fn new(me: PeerId, level: &str) -> Self {
+        Self {
+            me,
+            prefix: format!("{}{level}/", prefix()),
+            waivers_prefix: waivers::prefix(level),
+            all: BTreeMap::new(),
+            absent: BTreeMap::new(),
+        }
+    }
+
+    /// Adds the former `seat` of this node.
+    pub(crate) fn add_former(&mut self, seat: Seat) {
+        self.all.insert(self.me, Rival { seat, ..Rival::default() });
+    }
+
+    /// Reads the records, and notices lost nodes. Returns whether a seat has changed.
+    pub(crate) fn review(&mut self, topics: &Topics, now: Now) -> bool {
+        let mut has_changed = false;
+        for record in topics.values_below(&self.prefix) {
+            let id = record.id();
+            let counts = is_current(topics, id) || is_final(record) || is_passed_on(topics, record);
+            if counts && id.writer != self.me && !record.payload().is_empty() {
+                has_changed |= self.all.entry(id.writer).or_default().read(topics, now, record);
+            }
+        }
+        for record in topics.values_below(&self.waivers_prefix) {
+            if let Some(rival) = self.all.get_mut(&record.id().writer)
+                && rival.waivers_record.replace(record.id()) != Some(record.id())
+            {
+                rival.waivers = Waiver::read_all(topics, now, record);
+                has_changed = true;
+            }
+        }
+        for (node, rival) in &mut self.all {
+            has_changed |= rival.review_loss(topics, now, *node);
+        }
+        has_changed
+    }
+
+    /// Forgets the nodes that have long been lost. Returns when the last of their seats has ended.
+    pub(crate) fn forget_lost(&mut self, now: Now) -> Option<u64> {
+        let mut end = None;
+        self.all.retain(|_, rival| match &rival.loss {
+            Some(loss) if now.unix_us.abs_diff(loss.noticed) >= MEMORY_US => {
+                end = end.max(Some(loss.noticed));
+                false
+            }
+            _ => true,
+        });
+        end
+    }
+
+    /// Updates which nodes are out of reach. Returns whether one has come back.
+    pub(crate) fn review_absent(&mut self, topics: &Topics) -> bool {
+        let before = std::mem::take(&mut self.absent);
+        for node in topics.absent_keepers() {
+            let absence = match self.all.get(&node) {
+                Some(rival) if rival.loss.is_none() => continue,
+                Some(_) => Absence::Unseated,
+                None if topics.values_below(&self.prefix).any(|record| record.id().writer == node) => Absence::Unseated,
+                None => Absence::Unknown,
+            };
+            self.absent.insert(node, absence);
+        }
+        for (node, _) in self.all.iter().filter(|(_, rival)| rival.missed().is_some()) {
+            self.absent.insert(*node, Absence::Missed);
+        }
+        before.keys().any(|node| !self.absent.contains_key(node))
+    }
+
+    /// Converts all times from those of `clock`.
+    pub(crate) fn shift(&mut self, clock: Clock) {
+        for rival in self.all.values_mut() {
+            rival.seat.shift(clock);
+            rival.written = clock.local(rival.written);
+            if let Some(loss) = &mut rival.loss {
+                loss.noticed = clock.local(loss.noticed);
+            }
+            for waiver in &mut rival.waivers {
+                waiver.shift(clock);
+            }
+        }
+    }
+
+    pub(crate) fn seat(&self, node: &PeerId) -> Option<&Seat> {
+        Some(&self.all.get(node)?.seat)
+    }
+
+    pub(crate) fn seats(&self) -> impl Iterator<Item = (&PeerId, &Seat)> {
+        self.all.iter().map(|(node, rival)| (node, &rival.seat))
+    }
+
+    /// The nodes without which this one divides the messages.
+    pub(crate) const fn absent(&self) -> &BTreeMap<PeerId, Absence> {
+        &self.absent
+    }
+
+    /// Whether no other node has a seat.
+    pub(crate) fn is_vacant(&self) -> bool {
+        self.seats().all(|(_, seat)| seat.last() == 0)
+    }
+
+    /// Whether the seat of `node` has lasted beyond `time`, for the messages of `writer`.
+    pub(crate) fn has_lasted(&self, node: &PeerId, writer: PeerId, time: u64) -> bool {
+        self.all.get(node).is_some_and(|rival| !rival.seat.has_ended_by(time) && time < rival.end_for(self.me, writer))
+    }
+
+    /// The bids for `message`, which was written at `time`.
+    pub(crate) fn bids(&self, message: &Message, time: u64) -> impl Iterator<Item = (Bid, PeerId)> {
+        self.all.iter().filter_map(move |(node, rival)| {
+            if let Some(loss) = &rival.loss {
+                let end = rival.end_for(self.me, message.id().writer);
+                // A lost node may have delivered its last messages or not. Only QoS 1 may come twice.
+                let doubt = if message.draft().qos == 1 && loss.last_weight > AWAY { NOTICE_US } else { 0 };
+                if time.saturating_add(doubt) >= end {
+                    return None;
+                }
+            }
+            Some((rival.seat.bid(node, message, time)?, *node))
+        })
+    }
+
+    /// Whether `node` has waived the message `id`, which was written at `time`.
+    pub(crate) fn has_waived(&self, node: &PeerId, id: MessageId, time: u64) -> bool {
+        self.all.get(node).is_some_and(|rival| rival.waivers.iter().any(|waiver| waiver.covers(id, time)))
+    }
+
+    /// The best bid for `message` that is not waived.
+    pub(crate) fn best_bid(&self, message: &Message, time: u64, own: Option<Bid>) -> Option<Bid> {
+        let (best, node) = self.bids(message, time).max()?;
+        if Some(best) <= own || !self.has_waived(&node, message.id(), time) {
+            return Some(best);
+        }
+        // No takeover lists a node that has waived. So a missed node will not know of this decision, and keeps its turn.
+        let of_missed = self.all.iter().filter_map(|(node, rival)| {
+            let bid = Bid::of(rival.missed()?.weight, node, message)?;
+            if time < rival.end_for(self.me, message.id().writer) { None } else { Some((bid, *node)) }
+        });
+        let all = self.bids(message, time).chain(of_missed);
+        all.filter(|(_, node)| !self.has_waived(node, message.id(), time)).map(|(bid, _)| bid).max()
+    }
+
+    /// The node to which `message` is passed. Without `must_leave` that is one with connected members and an open stream.
+    pub(crate) fn heir(&self, topics: &Topics, message: &Message, must_leave: bool) -> Option<PeerId> {
+        let mut best = None;
+        for (node, seat) in self.seats().filter(|(_, seat)| seat.takes_passes && seat.last() > 0) {
+            let has_stream = topics.has_values_of(*node);
+            if must_leave || (has_stream && seat.last() > AWAY) {
+                best = best.max(Some((has_stream, Bid::of(seat.last(), node, message), *node)));
+            }
+        }
+        best.map(|(.., node)| node)
+    }
+
+    /// A node that had members when it was lost, and takes passes. One with connected members comes first.
+    pub(crate) fn missed_heir(&self) -> Option<PeerId> {
+        let heirs = self.all.iter().filter(|(_, rival)| rival.seat.takes_passes);
+        let missed = heirs.filter_map(|(node, rival)| Some((*node, rival.missed()?)));
+        missed.max_by_key(|(_, loss)| (loss.last_weight > AWAY, loss.noticed)).map(|(node, _)| node)
+    }
+
+    /// When all nodes had noticed the loss of the last node with members, among those that are not back.
+    pub(crate) fn cut(&self) -> Option<u64> {
+        self.all.values().filter_map(Rival::missed).map(|loss| loss.noticed.saturating_add(NOTICE_US)).max()
+    }
+}
