@@ -23,7 +23,7 @@ use crate::{
     clock::Clock,
     record::{self, word},
     rivals::{self, Rivals},
-    seat::{AWAY, Bid, Seat, WEIGHT_MAX},
+    seat::{AWAY, Bid, NOTICE_US, Seat, WEIGHT_MAX},
     skipped::{Entry, Skipped},
     succession::{Predecessor, Predecessors, Succession},
     takeovers::{Absence, Takeovers},
@@ -220,6 +220,7 @@ impl Seats {
 
     /// How long no message should be divided, because records may be on their way.
     pub(crate) fn pause(&self, topics: &Topics, now: Now) -> Option<Duration> {
+        let left = |wait: Duration, since: Option<Duration>| wait.saturating_sub(since.unwrap_or(wait));
         let mut pause = Duration::from_micros(self.waits_until.saturating_sub(now.unix_us));
         // The seat of a node whose stream was broken may have grown meanwhile.
         if topics.is_reopening() {
@@ -227,9 +228,11 @@ impl Seats {
         }
         // The messages from behind a cut may come before the records that say what the other side has taken.
         if !self.rivals.absent().is_empty() {
-            let is_missed = self.rivals.absent().values().any(|absence| *absence == Absence::Missed);
-            let since = if is_missed { topics.since_return() } else { topics.since_revival() };
-            pause = pause.max(REUNION.saturating_sub(since.unwrap_or(REUNION)));
+            // A server passes the records of a node on when it has noticed that node's loss.
+            pause = pause.max(left(Duration::from_micros(NOTICE_US), topics.since_revival()));
+            if self.rivals.absent().values().any(|absence| *absence == Absence::Missed) {
+                pause = pause.max(left(REUNION, topics.since_return()));
+            }
         }
         if pause.is_zero() { None } else { Some(pause) }
     }

@@ -51,7 +51,7 @@ pub(super) struct Peer {
     clock_agrees: bool,
     /// When the first of its stamps came that have not, up to the last.
     disagrees_since: Option<Micros>,
-    /// Whether the peer was taken for dead since it last answered on a new stream.
+    /// Whether the peer was taken for dead, or this node was stalled, since the peer last answered on a new stream.
     was_absent: bool,
     /// The number of consecutive streams that ended early.
     failures: u32,
@@ -193,6 +193,14 @@ impl Topics {
         if changed {
             self.on_peers_changed();
             self.settle();
+        }
+    }
+
+    /// Says that this node was stalled, so that its peers may have taken it for dead.
+    #[doc(hidden)]
+    pub fn note_stall(&mut self) {
+        for peer in self.peers.values_mut() {
+            peer.was_absent = true;
         }
     }
 
