@@ -8,11 +8,13 @@ use banyan_topics::{Draft, Message, MessageId, Now, Packer, RECORDS, Topic, Topi
 
 use crate::{clock::Clock, rivals, seat::MEMORY_US};
 
-/// For each server in reach: since when it misses some node, as a time of day in microseconds. The greatest number stands for never.
-pub(crate) type Notes = BTreeMap<PeerId, u64>;
+/// What the servers in reach have noted on one node. Each note has its id, and its time of day in microseconds.
+#[derive(Debug, Default)]
+pub(crate) struct Notes(BTreeMap<PeerId, Option<(MessageId, u64)>>);
 
-fn topic(lost: PeerId, witness: PeerId) -> Option<Topic> {
-    Topic::new(&format!("{RECORDS}losses/{lost}/{witness}")).ok()
+/// The beginning of the topics of the notes on the node `lost`. Each witness adds its id.
+fn prefix(lost: PeerId) -> String {
+    format!("{RECORDS}losses/{lost}/")
 }
 
 /// The epoch of the lost node that `note` names; `None` if the note is removed.
@@ -33,7 +35,7 @@ pub(crate) fn review(topics: &mut Topics, now: Now) {
         }
     }
     for (node, (record, has_members)) in nodes {
-        let Some(topic) = topic(node, me) else { continue };
+        let Ok(topic) = Topic::new(&format!("{}{me}", prefix(node))) else { continue };
         let is_noted = topics.value(&topic).and_then(|note| epoch_of(note)) == Some(record.epoch);
         let mut note = Packer::default();
         match (rivals::is_current(topics, record), is_noted) {
@@ -47,27 +49,45 @@ pub(crate) fn review(topics: &mut Topics, now: Now) {
     }
 }
 
-/// The notes on the node and the epoch that have written the record `lost`.
-pub(crate) fn read(topics: &Topics, now: Now, lost: MessageId) -> Notes {
-    let mut notes = Notes::new();
-    for witness in topics.keepers().filter(|witness| *witness != lost.writer) {
-        // A note may have been removed behind a cut.
-        let is_current = witness == topics.me().0 || topics.has_values_of(witness);
-        let since = match topic(lost.writer, witness).and_then(|topic| topics.value(&topic)) {
-            Some(note) if is_current && epoch_of(note) == Some(lost.epoch) => Clock::of(topics, now, note).time,
-            _ => u64::MAX,
-        };
-        notes.insert(witness, since);
+impl Notes {
+    /// Reads the notes on the node and the epoch that have written the record `lost`. Returns whether they have changed.
+    pub(crate) fn read(&mut self, topics: &Topics, now: Now, lost: MessageId) -> bool {
+        let witnesses = topics.keepers().filter(|witness| *witness != lost.writer);
+        let mut notes: BTreeMap<_, _> = witnesses.map(|witness| (witness, None)).collect();
+        let prefix = prefix(lost.writer);
+        for note in topics.values_below(&prefix).filter(|note| epoch_of(note) == Some(lost.epoch)) {
+            let id = note.id();
+            // A note may have been removed behind a cut.
+            let is_current = id.writer == topics.me().0 || topics.has_values_of(id.writer);
+            if is_current && let Some(slot) = notes.get_mut(&id.writer) {
+                // Another clock is converted only once, since each conversion differs a little.
+                *slot = match self.0.get(&id.writer) {
+                    Some(Some((known, time))) if *known == id => Some((id, *time)),
+                    _ => Some((id, Clock::of(topics, now, note).time)),
+                };
+            }
+        }
+        std::mem::replace(&mut self.0, notes) != self.0
     }
-    notes
-}
 
-/// When the last of the other servers in reach has lost a node that was `alive` at some time. This node is `me`.
-pub(crate) fn latest(notes: &Notes, me: PeerId, alive: u64) -> u64 {
-    let of_others = notes.iter().filter(|(witness, _)| **witness != me);
-    match of_others.map(|(_, since)| *since).max() {
-        Some(since) if since > alive => since,
-        // These servers were cut off themselves.
-        _ => u64::MAX,
+    /// When `witness` has lost the node; the greatest number if it has not. `None` unless the witness is a server in reach.
+    pub(crate) fn of(&self, witness: PeerId) -> Option<u64> {
+        Some(self.0.get(&witness)?.map_or(u64::MAX, |(_, time)| time))
+    }
+
+    /// When the last of the other servers has lost the node, which was `alive` at some time. This node is `me`.
+    pub(crate) fn latest(&self, me: PeerId, alive: u64) -> u64 {
+        match self.0.keys().filter(|witness| **witness != me).filter_map(|witness| self.of(*witness)).max() {
+            Some(time) if time > alive => time,
+            // These servers were cut off themselves.
+            _ => u64::MAX,
+        }
+    }
+
+    /// Converts all times from those of `clock`.
+    pub(crate) fn shift(&mut self, clock: Clock) {
+        for (_, time) in self.0.values_mut().flatten() {
+            *time = clock.local(*time);
+        }
     }
 }

@@ -10,7 +10,7 @@ use banyan_topics::{Message, MessageId, Now, RECORDS, Topics};
 
 use crate::{
     clock::Clock,
-    losses::{self, Notes},
+    losses::Notes,
     seat::{AWAY, Bid, MEMORY_US, NOTICE_US, Seat},
     takeovers::Absence,
     waivers::{self, Waiver},
@@ -84,9 +84,9 @@ impl Rival {
     /// When the loss of the node has ended its seat for the messages of `writer`. This node is `me`.
     fn end_for(&self, me: PeerId, writer: PeerId) -> u64 {
         let Some(loss) = &self.loss else { return u64::MAX };
-        match loss.notes.get(&writer) {
-            Some(noted) => loss.noticed.min(*noted),
-            None if loss.is_hearsay => loss.noticed.min(losses::latest(&loss.notes, me, self.written)),
+        match loss.notes.of(writer) {
+            Some(noted) => loss.noticed.min(noted),
+            None if loss.is_hearsay => loss.noticed.min(loss.notes.latest(me, self.written)),
             None => loss.noticed,
         }
     }
@@ -103,7 +103,7 @@ impl Rival {
             last_weight: self.seat.last(),
             is_hearsay,
             has_restarted: false,
-            notes: Notes::new(),
+            notes: Notes::default(),
         });
         self.seat.shrink(now.unix_us, 0);
     }
@@ -116,8 +116,9 @@ impl Rival {
             && read.epoch != id.epoch
         {
             // The record of a node that has crashed says nothing about its former seat.
-            let noted = losses::latest(&losses::read(topics, now, read), topics.me().0, self.written);
-            self.seat.shrink(now.unix_us.min(noted), 0);
+            let mut notes = Notes::default();
+            notes.read(topics, now, read);
+            self.seat.shrink(now.unix_us.min(notes.latest(topics.me().0, self.written)), 0);
         }
         // A node that was cut off is back when its present record has come.
         let is_back = self.loss.is_some() && is_running && topics.has_values_of(id.writer);
@@ -148,9 +149,7 @@ impl Rival {
             && loss.weight > 0
         {
             loss.has_restarted |= topics.has_keeper(node) && topics.has_values_of(node);
-            let notes = losses::read(topics, now, record);
-            has_changed |= notes != loss.notes;
-            loss.notes = notes;
+            has_changed |= loss.notes.read(topics, now, record);
         }
         has_changed
     }
@@ -235,6 +234,7 @@ impl Rivals {
             rival.written = clock.local(rival.written);
             if let Some(loss) = &mut rival.loss {
                 loss.noticed = clock.local(loss.noticed);
+                loss.notes.shift(clock);
             }
             for waiver in &mut rival.waivers {
                 waiver.shift(clock);

@@ -200,12 +200,14 @@ impl Seats {
     /// Waives what this node has skipped, and what it has not read with `listener`, unless no other node could take that.
     pub(crate) fn waive(&self, topics: &mut Topics, now: Now, level: &str, listener: Handle) {
         let me = topics.me().0;
-        if self.rivals.absent().is_empty() && self.rivals.seats().all(|(node, _)| *node == me) {
-            return;
-        }
+        let times = self.own.times();
+        let has_heirs = !self.rivals.absent().is_empty() || self.rivals.seats().any(|(node, _)| *node != me);
+        let skipped = self.skipped.entries().filter(|entry| times.contains(&entry.time) && !self.is_ceded(entry.id));
+        let skipped: Vec<_> = skipped.map(|entry| entry.id).collect();
         let unread = if self.ceded.is_some() { None } else { Some(topics.positions(listener, me)) };
-        let skipped = self.skipped.ids().filter(|id| !self.is_ceded(*id));
-        Waiver::new(self.own.times(), skipped, unread).write(topics, now, level);
+        if has_heirs && !times.is_empty() && (unread.is_some() || !skipped.is_empty()) {
+            Waiver::new(times, &skipped, unread).write(topics, now, level);
+        }
     }
 
     /// Whether this node's seat is still to grow.
@@ -227,12 +229,10 @@ impl Seats {
             pause = pause.max(GROWTH_DELAY);
         }
         // The messages from behind a cut may come before the records that say what the other side has taken.
-        if !self.rivals.absent().is_empty() {
-            // A server passes the records of a node on when it has noticed that node's loss.
-            pause = pause.max(left(Duration::from_micros(NOTICE_US), topics.since_revival()));
-            if self.rivals.absent().values().any(|absence| *absence == Absence::Missed) {
-                pause = pause.max(left(REUNION, topics.since_return()));
-            }
+        // Another server passes them on when it has noticed the loss.
+        pause = pause.max(left(Duration::from_micros(NOTICE_US), topics.since_revival()));
+        if self.rivals.absent().values().any(|absence| *absence == Absence::Missed) {
+            pause = pause.max(left(REUNION, topics.since_return()));
         }
         if pause.is_zero() { None } else { Some(pause) }
     }

@@ -67,11 +67,11 @@ impl Skipped {
 
     /// Whether a message was written before the time `cut`.
     pub(crate) fn has_any_before(&self, cut: u64) -> bool {
-        self.held.iter().chain(&self.recent).any(|entry| entry.time < cut)
+        self.entries().any(|entry| entry.time < cut)
     }
 
-    pub(crate) fn ids(&self) -> impl Iterator<Item = MessageId> {
-        self.held.iter().chain(&self.recent).map(|entry| entry.id)
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.held.iter().chain(&self.recent)
     }
 
     pub(crate) fn retain(&mut self, mut is_kept: impl FnMut(&Entry) -> bool) {

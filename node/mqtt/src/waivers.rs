@@ -12,7 +12,7 @@ use crate::{clock::Clock, record::word, seat::MEMORY_US};
 /// Most waivers in a node's record of one group. The oldest is dropped first.
 const WAIVERS_MAX: usize = 16;
 /// No older waiver is added to a record of this size. A skipped message takes about a byte.
-const RECORD_BYTES: usize = 64 << 10;
+const RECORD_BYTES: usize = 16 << 10;
 
 /// The messages that an ended seat will not take. Times are those of day, in microseconds.
 #[derive(Debug, Clone)]
@@ -31,7 +31,7 @@ pub(crate) fn prefix(level: &str) -> String {
 }
 
 impl Waiver {
-    pub(crate) fn new(times: Range<u64>, ids: impl Iterator<Item = MessageId>, unread: Option<Positions>) -> Self {
+    pub(crate) fn new(times: Range<u64>, ids: &[MessageId], unread: Option<Positions>) -> Self {
         let mut skipped: BTreeMap<_, Vec<u64>> = BTreeMap::new();
         for id in ids {
             skipped.entry((word(&id.writer), id.epoch)).or_default().push(id.number);

@@ -334,3 +334,41 @@ fn a_node_that_restarts_behind_a_cut_repeats_nothing() {
         assert_eq!(received(&mesh, &members), Vec::from_iter(0..100), "seed {seed}");
     }
 }
+
+#[test]
+fn a_node_that_is_off_does_not_pause_a_group_when_another_one_returns() {
+    for crashes in [false, true] {
+        let mut mesh = Mesh::new(1, 3, Config::default());
+        let (member, writer) = (mesh.plug(0, false, &GROUP), mesh.plug(0, false, &[]));
+        if crashes {
+            mesh.kill(2)
+        } else {
+            mesh.leave(2)
+        }
+        mesh.run(60 * S);
+        mesh.isolate(1, 1);
+        mesh.run(8 * S);
+        mesh.isolate(1, 0);
+        mesh.run(S);
+        write_slowly(&mut mesh, writer, 0..5);
+        assert_eq!(received(&mesh, &[member]), Vec::from_iter(0..5), "{crashes}");
+    }
+}
+
+#[test]
+fn a_node_that_wakes_when_another_one_hangs_repeats_nothing() {
+    for seed in 0..12 {
+        let mut mesh = Mesh::new(seed, 3, Config::default());
+        let (first, writer) = (mesh.plug(1, true, &GROUP), mesh.plug(0, false, &[]));
+        mesh.hang(1);
+        write_slowly(&mut mesh, writer, 0..60);
+        let second = mesh.plug(2, true, &GROUP);
+        write_slowly(&mut mesh, writer, 60..80);
+        mesh.hang(2);
+        mesh.wake(1);
+        write_slowly(&mut mesh, writer, 80..300);
+        mesh.wake(2);
+        mesh.run(20 * S);
+        assert_eq!(received(&mesh, &[first, second]), Vec::from_iter(0..300), "seed {seed}");
+    }
+}

@@ -50,6 +50,8 @@ pub(crate) struct Node {
     pub(crate) skew: u64,
     /// Until this time the bytes for it stay in their streams.
     pub(crate) deaf_until: Time,
+    /// While it hangs: since when.
+    hung: Option<Time>,
     /// The warnings of its log.
     pub(crate) warnings: Vec<String>,
     values: Vec<u8>,
@@ -135,8 +137,11 @@ impl Mesh {
         }
     }
 
-    /// Calls a node if it runs, and does what its driver would.
+    /// Calls a node if it runs and does not hang, and does what its driver would.
     pub(crate) fn with<T>(&mut self, node: usize, call: impl FnOnce(&mut Running, Now) -> T) -> Option<T> {
+        if self.nodes[node].hung.is_some() {
+            return None;
+        }
         let now = self.clock(node);
         let result = call(self.nodes[node].running.as_mut()?, now);
         while self.drain(node, now) {}
@@ -279,6 +284,19 @@ impl Mesh {
         self.gossip(node);
     }
 
+    /// Makes a node hang, until its peers have given it up.
+    pub(crate) fn hang(&mut self, node: usize) {
+        self.nodes[node].hung = Some(self.now);
+        self.isolate(node, usize::MAX - node);
+    }
+
+    /// Makes a node go on that has hung.
+    pub(crate) fn wake(&mut self, node: usize) {
+        let length = Duration::from_millis(self.now - self.nodes[node].hung.take().expect("it hangs"));
+        self.with(node, |own, now| own.server.handle_stall(&mut own.topics, now, now.at - length));
+        self.isolate(node, 0);
+    }
+
     /// Breaks one stream, as when a link is replaced.
     pub(crate) fn break_a_stream(&mut self) {
         let chosen = self.rng.usize(..self.pipes.len().max(1));
@@ -370,14 +388,19 @@ impl Mesh {
             if ends_at > self.now {
                 return true;
             }
-            for end in self.pipes[at].ends {
+            for side in 0..2 {
+                let end = self.pipes[at].ends[side];
                 if let (node, _, Some(stream)) = end
-                    && runs(self, end)
+                    && self.nodes[node].hung.is_none()
                 {
-                    self.with(node, |own, now| own.topics.handle_closed(now, stream));
+                    if runs(self, end) {
+                        self.with(node, |own, now| own.topics.handle_closed(now, stream));
+                    }
+                    self.pipes[at].ends[side].2 = None;
                 }
             }
-            return false;
+            // A node that hangs notices the end later.
+            return self.pipes[at].ends.iter().any(|(.., stream)| stream.is_some());
         }
         if served.is_none() {
             let stream = self.with(to, |own, now| own.topics.accept(now, peer(from), Some(&Tags::new())));

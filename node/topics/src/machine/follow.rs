@@ -99,7 +99,7 @@ impl Place {
     }
 
     /// Whether the noted message `number` has not come and is not expected any more, or lies behind skipped ones. A note names
-    /// only the last message of an absence.
+    /// only one message of an absence.
     pub(super) fn has_lost(&self, number: u64) -> bool {
         let is_given_up = self.state == State::Closed || (self.state == State::Idle && self.gap_reported);
         (!self.skipped.is_empty() && self.skipped.start <= number)

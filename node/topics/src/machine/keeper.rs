@@ -168,14 +168,16 @@ impl Topics {
         Some(Duration::from_micros((self.now - heard).unsigned_abs()))
     }
 
-    /// The time since a peer has last come back from behind a cut that has also cut a keeper off; `None` if none has.
+    /// The time since a peer has come back from a cut, behind which a keeper is still absent; `None` if there is no such keeper.
+    /// A stall of this node counts as a cut.
     #[doc(hidden)]
     #[must_use]
     pub fn since_revival(&self) -> Option<Duration> {
-        Some(Duration::from_micros((self.now - self.revived?).unsigned_abs()))
+        let (_, at) = self.left_behind.iter().filter(|(id, _)| self.is_absent(id)).max_by_key(|(_, at)| **at)?;
+        Some(Duration::from_micros((self.now - at).unsigned_abs()))
     }
 
-    /// The time since a peer has last answered on a new stream without a restart, or a keeper was met late; `None` if none has.
+    /// The time since a peer has last answered on a new stream, or a keeper was met late; `None` if none has.
     #[doc(hidden)]
     #[must_use]
     pub fn since_return(&self) -> Option<Duration> {

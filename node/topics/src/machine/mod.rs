@@ -109,8 +109,8 @@ pub struct Topics {
     disturbed: Micros,
     /// When a peer last answered on a new stream, in the epoch in which its former stream had ended.
     returned: Option<Micros>,
-    /// The same, if the peer was taken for dead, and was lost together with a keeper.
-    revived: Option<Micros>,
+    /// The keepers that were absent when a peer came back from the same cut, and when that was.
+    left_behind: BTreeMap<PeerId, Micros>,
 
     /// The known nodes. This node itself has an entry here, and in `clients` and `served`.
     peers: BTreeMap<PeerId, Peer>,
@@ -197,7 +197,7 @@ impl Topics {
             roll_called: None,
             disturbed: -TIME_MAX,
             returned: None,
-            revived: None,
+            left_behind: BTreeMap::new(),
             live_rows: 0,
             first_met: None,
             expected_peers: None,

@@ -51,8 +51,8 @@ pub(super) struct Peer {
     clock_agrees: bool,
     /// When the first of its stamps came that have not, up to the last.
     disagrees_since: Option<Micros>,
-    /// Whether the peer was taken for dead, or this node was stalled, since the peer last answered on a new stream.
-    was_absent: bool,
+    /// Whether the peer was taken for dead, or this node was stalled, since the peer last answered a new stream or a roll call.
+    pub(super) was_absent: bool,
     /// The number of consecutive streams that ended early.
     failures: u32,
     retry_at: Micros,
@@ -418,15 +418,23 @@ impl Topics {
         acks.into_iter().for_each(|number| self.request(id, Frame::Ack { number }));
         if is_back {
             self.returned = Some(self.now);
-            let has_same_cut =
-                |id: &PeerId| self.peers.get(id).is_some_and(|peer| (peer.parted - parted).abs() < CUT_SPREAD);
-            if was_absent && self.absent_keepers().iter().any(has_same_cut) {
-                self.revived = Some(self.now);
+            if was_absent {
+                self.note_left_behind(parted);
             }
         }
         self.send_questions(id);
         self.on_peers_changed();
         self.review_keeper();
+    }
+
+    /// Notes the keepers that are still behind a cut, from which a peer has come back. The cut has begun at the time `parted`.
+    fn note_left_behind(&mut self, parted: Micros) {
+        for id in self.absent_keepers() {
+            if self.peers.get(&id).is_some_and(|peer| (peer.parted - parted).abs() < CUT_SPREAD && !peer.has_stopped())
+            {
+                self.left_behind.insert(id, self.now);
+            }
+        }
     }
 
     pub(super) fn on_client_closed(&mut self, id: PeerId) {

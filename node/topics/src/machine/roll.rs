@@ -74,6 +74,7 @@ impl Topics {
         let (Some(client), Some(known)) = (self.clients.get_mut(&peer), self.peers.get_mut(&peer)) else { return };
         let Some((asked, keeps)) = client.roll.take() else { return };
         (known.confirmed, client.has_listed) = (Some(asked), client.has_listed || keeps);
+        known.was_absent = false;
         self.request(peer, Frame::Unwant { id: END_MARK });
         self.send_roll();
         self.wake_keeper();
@@ -106,12 +107,16 @@ impl Topics {
     #[must_use]
     pub fn absent_keepers(&self) -> Vec<PeerId> {
         let mut keepers = self.marked_keepers();
-        keepers.retain(|id| match self.peers.get(id) {
-            // A peer may open a stream before its row has come.
-            Some(peer) if peer.is_live() && peer.advert.epoch > 0 => peer.selected && !self.has_values_of(*id),
-            _ => true,
-        });
+        keepers.retain(|id| self.is_absent(id));
         keepers
+    }
+
+    pub(super) fn is_absent(&self, keeper: &PeerId) -> bool {
+        match self.peers.get(keeper) {
+            // A peer may open a stream before its row has come.
+            Some(peer) if peer.is_live() && peer.advert.epoch > 0 => peer.selected && !self.has_values_of(*keeper),
+            _ => true,
+        }
     }
 
     /// Whether a keeper has stopped in good order, and is taken to be off. It may be running again behind a cut.
