@@ -139,6 +139,14 @@ impl PeerTable {
         self.entries.get(peer)?.extension()
     }
 
+    /// The extension of the row with which a peer has left.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn farewell(&self, peer: &PeerId) -> Option<&RowExtension> {
+        let entry = self.entries.get(peer)?;
+        if entry.status() == Some(Status::Left) { entry.signed_row()?.extension() } else { None }
+    }
+
     /// Whether a live peer may follow tracks that neither its row nor its digest names.
     #[doc(hidden)]
     #[must_use]

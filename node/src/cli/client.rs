@@ -206,6 +206,12 @@ impl Client {
         }
     }
 
+    /// Awaits `answer`, which the node owes after `wait`. Fails if the node is not prompt then.
+    pub(crate) async fn in_time<T>(&self, wait: Duration, answer: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+        let wait = wait.saturating_add(PROMPT_TIMEOUT);
+        timeout(wait, answer).await.unwrap_or_else(|_| Err(self.frozen(wait)))
+    }
+
     /// The error for a node that has a socket, but has not responded within `waited`.
     pub(crate) fn frozen(&self, waited: Duration) -> Failure {
         let message = format!("the node on {} did not answer within {} s", self.socket.display(), waited.as_secs());

@@ -58,6 +58,8 @@ pub(crate) struct Node {
     sessions: Option<Vec<u8>>,
     is_stopping: bool,
     has_left: bool,
+    /// The advert with which it has left.
+    farewell: Option<Vec<u8>>,
 }
 
 pub(crate) struct Running {
@@ -260,6 +262,7 @@ impl Mesh {
         }
         self.save(node);
         self.nodes[node].has_left = true;
+        self.nodes[node].farewell = self.with(node, |own, _| own.advert.clone()).flatten();
         self.kill(node);
     }
 
@@ -321,7 +324,7 @@ impl Mesh {
         let of = &self.nodes[subject];
         let row = match (&of.running, of.island == self.nodes[observer].island) {
             (Some(running), true) => (Presence::Live, running.advert.clone()),
-            (None, true) if of.has_left => (Presence::Left, None),
+            (None, true) if of.has_left => (Presence::Left, of.farewell.clone()),
             _ if may_die => (Presence::Dead, None),
             _ => return,
         };

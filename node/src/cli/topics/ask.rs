@@ -53,10 +53,11 @@ pub(crate) async fn ask(args: Args) -> Outcome {
     let path =
         format!("/v1/questions/{}?timeout={}ms{to}", percent_encode(args.name.as_str()), args.timeout.as_millis());
     let payload = payload(args.payload.unwrap_or_default()).await?;
-    let mut lines = Lines::new(client.clone(), client.post_for_stream(&path, payload).await?);
+    let mut lines =
+        Lines::new(client.clone(), client.in_time(args.timeout, client.post_for_stream(&path, payload)).await?);
     let (stdout, mut silent, mut nodes) = (Stdout::new(), Vec::new(), 0);
     let ended = loop {
-        let answer: AnswerView = match lines.next().await {
+        let answer: AnswerView = match client.in_time(args.timeout, lines.next()).await {
             Ok(answer) => answer,
             Err(failure) => break Err(failure),
         };

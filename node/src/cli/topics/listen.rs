@@ -70,7 +70,11 @@ pub(crate) async fn listen(args: Args) -> Outcome {
     let filters = args.filters.iter().map(|filter| format!("filter={}&", percent_encode(filter.as_str())));
     let since = args.since.unwrap_or_default().as_millis();
     let path = format!("/v1/topics?{}since={since}ms", filters.collect::<String>());
-    let mut lines = Lines::new(client.clone(), client.stream(&path).await?);
+    let stream = match args.timeout {
+        Some(wait) => client.in_time(wait, client.stream(&path)).await?,
+        None => client.stream(&path).await?,
+    };
+    let mut lines = Lines::new(client.clone(), stream);
     let (mut signals, stdout) = (Signals::listen()?, Stdout::new());
     let mut hearing = ListenState { args: &args, out: Vec::new(), messages: 0, shortfall: None };
     tokio::select! {

@@ -181,6 +181,7 @@ impl Topics {
         let is_early = self.now < waits_from;
         let mut review = Review { listing: is_early, offering: is_early, ..Review::default() };
         self.register(id, &mut interest, &mut review);
+        self.place_farewells(&mut interest);
         self.place_offers(&mut interest);
         let mut busy = None;
         for source in interest.places.keys().copied().collect::<Vec<_>>() {
@@ -211,6 +212,7 @@ impl Topics {
         if reached == Phase::Synced && phase != reached && tells_synced {
             self.send_owed_values(listener, TIME_MAX);
             review.unreached.extend(self.unmet_writers(&self.interests[&id]));
+            review.unreached.extend(self.writers_of_doubtful(&self.interests[&id]));
             review.unreached.sort_unstable();
             review.unreached.dedup();
             self.note(listener, Item::Synced { unreached: review.unreached });
@@ -280,6 +282,18 @@ impl Topics {
                 peer,
                 Frame::Want { id, filters: interest.asked.filters.clone(), values: interest.asked.values },
             );
+        }
+    }
+
+    /// Creates a position in the last epoch of each writer that has left since the subscription began.
+    fn place_farewells(&self, interest: &mut Interest) {
+        let earliest = interest.since.max(self.now - micros(self.config.log_age));
+        for (writer, peer) in &self.peers {
+            let Some((advert, at)) = peer.farewell else { continue };
+            let source = Source { writer: *writer, epoch: advert.epoch };
+            if at > earliest && advert.writes.overlaps(interest.levels) && !interest.has_passed(source) {
+                interest.places.entry(source).or_default();
+            }
         }
     }
 

@@ -4,14 +4,19 @@
 //! So a changed value is marked as *owed* (pending) for each listener. The mark is cleared when the log delivers that message;
 //! if the log will not, an [`Item::Value`](crate::Item) is sent instead. Delivering a superseded message marks the value again.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
+use banyan_gossip::PeerId;
 use banyan_tree::Right;
 
 use super::{
     ADVERT_PROPAGATION, Handle, Topics,
     follow::State,
     listeners::{Interest, Phase},
+    peers::Peer,
 };
 use crate::{
     Gap, GapReason, MILLISECOND, Message, MessageId, Micros, STAMP_STEP, TIME_MAX, Topic, TopicError,
@@ -135,6 +140,7 @@ impl Topics {
             return !matches!(merged, Merged::Dropped);
         };
         let (durable, is_won) = (entry.durable, matches!(merged, Merged::Won(_)));
+        entry.is_doubtful = false;
         // A known value becomes an orphan (no live writer) only in `review_orphans`, which also forwards the value.
         (entry.vouched, entry.orphan) = (vouched, orphan && (is_won || was_orphan));
         if entry.orphan != was_orphan || (is_won && orphan) {
@@ -302,7 +308,8 @@ impl Topics {
     pub(super) fn review_orphans(&mut self) {
         let (mut holds, mut changed) = (self.copies.lost_levels(), Vec::new());
         for entry in self.values.below("", None).filter(|entry| entry.message.id.writer != self.me.writer) {
-            let orphan = !self.is_current(Source { writer: entry.message.id.writer, epoch: entry.vouched });
+            let orphan = !entry.is_doubtful
+                && !self.is_current(Source { writer: entry.message.id.writer, epoch: entry.vouched });
             if orphan {
                 holds = holds.with(Levels::of(entry.message.topic()));
             }
@@ -320,6 +327,34 @@ impl Topics {
             }
         }
         self.advertise(Advert { holds, ..self.advert });
+    }
+
+    /// Marks the values of `writer`, which has left, that remain from listeners that have ended.
+    pub(super) fn doubt_cached_values(&mut self, writer: PeerId) {
+        let kept = self.kept();
+        let of_writer = self.values.below("", None).filter(|entry| entry.message.id.writer == writer);
+        let unfollowed = of_writer
+            .map(|entry| entry.message.topic())
+            .filter(|topic| !kept.overlaps(Levels::of(topic)) && self.trie.covering(topic.as_str()).is_empty());
+        for topic in unfollowed.cloned().collect::<Vec<_>>() {
+            if let Some(entry) = self.values.get_mut(&topic) {
+                entry.is_doubtful = true;
+            }
+        }
+    }
+
+    /// The absent writers of the doubtful values that match `interest`.
+    pub(super) fn writers_of_doubtful(&self, interest: &Interest) -> BTreeSet<PeerId> {
+        let mut writers = BTreeSet::new();
+        for filter in &interest.asked.filters {
+            for entry in self.values.below(filter.prefix(), None) {
+                if entry.is_doubtful && filter.matches(entry.message.topic()) {
+                    writers.insert(entry.message.id.writer);
+                }
+            }
+        }
+        writers.retain(|writer| !self.peers.get(writer).is_some_and(Peer::is_live));
+        writers
     }
 
     /// Drops old removals, and cached values for which this node no longer receives updates.

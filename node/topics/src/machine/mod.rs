@@ -123,6 +123,8 @@ pub struct Topics {
     expected_peers: Option<Vec<PeerId>>,
     /// The peers whose rows are dead, and whose adverts this node has never seen.
     dead_strangers: BTreeSet<PeerId>,
+    /// The nodes whose rows do not say that they have left.
+    present: BTreeSet<PeerId>,
     membership: u64,
 
     inbox: Inbox,
@@ -202,6 +204,7 @@ impl Topics {
             first_met: None,
             expected_peers: None,
             dead_strangers: BTreeSet::new(),
+            present: BTreeSet::new(),
             membership: 0,
             peers: BTreeMap::new(),
             clients: BTreeMap::new(),

@@ -36,6 +36,8 @@ pub(super) struct Peer {
     pub(super) tags: Tags,
     /// The peer's last advert; kept after its row is gone.
     pub(super) advert: Advert,
+    /// The advert with which the peer has last left, and when. This node may have missed the rows before that one.
+    pub(super) farewell: Option<(Advert, Micros)>,
     /// The latest epoch that the peer itself has reported.
     pub(super) epoch: u64,
     /// Epochs up to and including this one are known to have ended.
@@ -134,8 +136,9 @@ impl Peer {
         }
     }
 
-    /// Updates the peer from its row, and returns whether anything other than the tags changed.
-    fn update(&mut self, now: Micros, row: &PeerRow<'_>) -> bool {
+    /// Updates the peer from its row, and returns whether anything other than the tags changed. `has_just_left` is not set
+    /// for a peer that had left before this node knew it.
+    fn update(&mut self, now: Micros, row: &PeerRow<'_>, has_just_left: bool) -> bool {
         let before = (self.presence, self.advert, self.over);
         if self.tags != *row.tags {
             self.tags = row.tags.clone();
@@ -146,6 +149,11 @@ impl Peer {
             (Presence::Live, Some(advert)) => {
                 self.advert = advert;
                 self.note_epoch(now, advert.epoch);
+            }
+            (Presence::Left, Some(advert)) if has_just_left => {
+                self.farewell = Some((advert, now));
+                self.note_over(now, advert.epoch);
+                self.advert = Advert::default();
             }
             // An advert is never withdrawn, so a live peer without one has restarted.
             (Presence::Live, None) | (Presence::Left, _) => {
@@ -171,6 +179,7 @@ impl Topics {
         let (mut listed, mut changed) = (BTreeSet::from([me]), false);
         self.live_rows = 0;
         self.dead_strangers.clear();
+        let present = std::mem::take(&mut self.present);
         for row in rows.filter(|row| row.peer != me) {
             if row.presence == Presence::Live {
                 self.live_rows += 1;
@@ -179,12 +188,18 @@ impl Topics {
             if row.presence == Presence::Dead && self.peers.get(&row.peer).is_none_or(|peer| peer.advert.epoch == 0) {
                 self.dead_strangers.insert(row.peer);
             }
-            // A dead or departed node has no advert.
-            // Keep it anyway: the access rules need its tags to check its messages and values.
-            let matters = row.advert.is_some() || row.presence != Presence::Live && !row.tags.is_empty();
+            let has_just_left = row.presence == Presence::Left && present.contains(&row.peer);
+            if row.presence != Presence::Left {
+                self.present.insert(row.peer);
+            } else if has_just_left {
+                self.doubt_cached_values(row.peer);
+            }
+            // The access rules need the tags of a dead or departed node, to check its messages and values.
+            let matters = (row.advert.is_some() && (row.presence == Presence::Live || has_just_left))
+                || (row.presence != Presence::Live && !row.tags.is_empty());
             if self.peers.contains_key(&row.peer) || (matters && self.peers.len() < PEERS_MAX) {
                 listed.insert(row.peer);
-                changed |= self.peers.entry(row.peer).or_default().update(self.now, &row);
+                changed |= self.peers.entry(row.peer).or_default().update(self.now, &row, has_just_left);
             }
         }
         for (_, peer) in self.peers.iter_mut().filter(|(id, _)| !listed.contains(id)) {

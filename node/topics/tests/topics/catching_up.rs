@@ -293,3 +293,21 @@ fn a_writer_that_stops_soon_after_a_crash_waits_for_a_reader_that_is_still_looki
         assert_eq!((listener.messages().len(), listener.gaps().len()), (4, 1), "seed {seed}");
     }
 }
+
+#[test]
+fn a_writer_whose_first_row_with_the_level_says_that_it_has_left_causes_a_gap() {
+    let mut world = World::new(1, 2, Config::default());
+    let listener = world.listen(1, filters(&["a/x"]));
+    world.put(0, draft("other", "", false)).expect("it is written");
+    world.run(S);
+    world.isolate(1, 1);
+    write(&mut world, 5);
+    world.leave(0);
+    world.isolate(1, 0);
+    world.run(10 * S);
+    let reasons: Vec<_> = world.listeners[listener].gaps().iter().map(|gap| gap.reason).collect();
+    assert_eq!(reasons, [GapReason::WriterLost]);
+    let later = world.listen(1, filters(&["a/x"]));
+    world.run(10 * S);
+    assert_eq!(world.listeners[later].gaps(), []);
+}

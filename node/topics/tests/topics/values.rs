@@ -142,3 +142,36 @@ fn a_restarted_node_names_the_peers_that_it_has_not_met_if_they_may_have_replace
         assert_eq!(last, [vec![peer(0)], vec![]].map(|unreached| Some(Item::Synced { unreached })), "{is_alone}");
     }
 }
+
+#[test]
+fn a_value_that_an_ended_listener_has_left_is_doubtful_once_its_writer_stops() {
+    for has_holder in [false, true] {
+        let mut world = World::new(1, 3, Config::default());
+        if has_holder {
+            world.listen(2, filters(&["mode"]));
+        }
+        world.put(0, draft("mode", "stale", true)).expect("it is written");
+        assert_eq!(fresh(&mut world, 1)["mode"], "stale");
+        world.run(S);
+        world.put(0, draft("mode", "current", true)).expect("it is written");
+        world.run(S);
+        world.leave(0);
+        world.run(2 * S);
+        for is_back in [false, true] {
+            let listener = world.listen(1, filters(&["mode"]));
+            world.run(5 * S);
+            let is_known = has_holder || is_back;
+            let own = &world.listeners[listener];
+            assert_eq!(own.dashboard()["mode"], if is_known { "current" } else { "stale" });
+            assert_eq!(
+                own.items.last(),
+                Some(&Item::Synced { unreached: if is_known { vec![] } else { vec![peer(0)] } })
+            );
+            world.unlisten(listener);
+            if !is_back {
+                world.start(0);
+                world.run(2 * S);
+            }
+        }
+    }
+}

@@ -307,7 +307,7 @@ impl World {
         };
         let row = Row {
             presence,
-            advert: of.advert.clone().filter(|_| presence == Presence::Live),
+            advert: of.advert.clone().filter(|_| presence != Presence::Dead),
             made: (of.epoch, of.head),
         };
         let (now, own, tags) = (self.clock(observer), &mut self.nodes[observer], self.tags.clone());
