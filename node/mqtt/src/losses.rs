@@ -1,5 +1,5 @@
-//! A server notes when it loses a node that has members of groups: its later messages have not reached that node. The note is for
-//! a server that gets these messages late, because it was stalled, cut off or stopped, and cannot know when that node was lost.
+//! A server notes when it loses a node that has members of groups: its messages have not reached that node since that node's stream
+//! has ended. The others cannot know that time. They notice the loss seconds later, or after a stall or a cut of their own.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,9 +17,10 @@ fn prefix(lost: PeerId) -> String {
     format!("{RECORDS}losses/{lost}/")
 }
 
-/// The epoch of the lost node that `note` names; `None` if the note is removed.
-fn epoch_of(note: &Message) -> Option<u64> {
-    Unpacker::new(note.payload(), Duration::ZERO).number()
+/// The epoch of the lost node, and the microseconds from the end of its stream to `note`; `None` if the note is removed.
+fn decode(note: &Message) -> Option<(u64, u64)> {
+    let mut input = Unpacker::new(note.payload(), Duration::ZERO);
+    Some((input.number()?, input.number()?))
 }
 
 /// Notes the nodes with members that are out of reach, and removes the notes on those that are back without a restart.
@@ -36,10 +37,13 @@ pub(crate) fn review(topics: &mut Topics, now: Now) {
     }
     for (node, (record, has_members)) in nodes {
         let Ok(topic) = Topic::new(&format!("{}{me}", prefix(node))) else { continue };
-        let is_noted = topics.value(&topic).and_then(|note| epoch_of(note)) == Some(record.epoch);
+        let is_noted =
+            topics.value(&topic).and_then(|note| decode(note)).is_some_and(|(epoch, _)| epoch == record.epoch);
         let mut note = Packer::default();
         match (rivals::is_current(topics, record), is_noted) {
-            (false, false) if has_members => drop(note.number(record.epoch)),
+            (false, false) if has_members => {
+                note.number(record.epoch).number(topics.unserved_for(node).as_micros() as u64);
+            }
             (true, true) => {}
             _ => continue,
         }
@@ -55,7 +59,8 @@ impl Notes {
         let witnesses = topics.keepers().filter(|witness| *witness != lost.writer);
         let mut notes: BTreeMap<_, _> = witnesses.map(|witness| (witness, None)).collect();
         let prefix = prefix(lost.writer);
-        for note in topics.values_below(&prefix).filter(|note| epoch_of(note) == Some(lost.epoch)) {
+        for note in topics.values_below(&prefix) {
+            let Some((_, unserved)) = decode(note).filter(|(epoch, _)| *epoch == lost.epoch) else { continue };
             let id = note.id();
             // A note may have been removed behind a cut.
             let is_current = id.writer == topics.me().0 || topics.has_values_of(id.writer);
@@ -63,7 +68,7 @@ impl Notes {
                 // Another clock is converted only once, since each conversion differs a little.
                 *slot = match self.0.get(&id.writer) {
                     Some(Some((known, time))) if *known == id => Some((id, *time)),
-                    _ => Some((id, Clock::of(topics, now, note).time)),
+                    _ => Some((id, Clock::of(topics, now, note).time.saturating_sub(unserved))),
                 };
             }
         }

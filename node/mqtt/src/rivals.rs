@@ -44,9 +44,10 @@ struct Rival {
 struct Loss {
     /// When this node has noticed the loss.
     noticed: u64,
-    /// The node's weight at that time, and after its last change.
+    /// The node's weight at that time.
     weight: u32,
-    last_weight: u32,
+    /// Whether the log has been told of the loss.
+    is_told: bool,
     /// Whether the record was read only after the loss, so that `noticed` says nothing about the node.
     is_hearsay: bool,
     /// Whether the node is running again after a crash, without the members that it had.
@@ -100,7 +101,7 @@ impl Rival {
         self.loss = Some(Loss {
             noticed: now.unix_us,
             weight: self.seat.weight_at(now.unix_us.saturating_sub(1)),
-            last_weight: self.seat.last(),
+            is_told: is_hearsay,
             is_hearsay,
             has_restarted: false,
             notes: Notes::default(),
@@ -271,7 +272,7 @@ impl Rivals {
             if let Some(loss) = &rival.loss {
                 let end = rival.end_for(self.me, message.id().writer);
                 // A lost node may have delivered its last messages or not. Only QoS 1 may come twice.
-                let doubt = if message.draft().qos == 1 && loss.last_weight > AWAY { NOTICE_US } else { 0 };
+                let doubt = if loss.weight > 0 && rival.seat.may_repeat(message) { NOTICE_US } else { 0 };
                 if time.saturating_add(doubt) >= end {
                     return None;
                 }
@@ -316,7 +317,20 @@ impl Rivals {
     pub(crate) fn missed_heir(&self) -> Option<PeerId> {
         let heirs = self.all.iter().filter(|(_, rival)| rival.seat.takes_passes);
         let missed = heirs.filter_map(|(node, rival)| Some((*node, rival.missed()?)));
-        missed.max_by_key(|(_, loss)| (loss.last_weight > AWAY, loss.noticed)).map(|(node, _)| node)
+        missed.max_by_key(|(_, loss)| (loss.weight > AWAY, loss.noticed)).map(|(node, _)| node)
+    }
+
+    /// The next node with members whose loss this node has noticed.
+    pub(crate) fn poll_missed(&mut self) -> Option<PeerId> {
+        for (node, rival) in &mut self.all {
+            if let Some(loss) = &mut rival.loss
+                && loss.weight > 0
+                && !std::mem::replace(&mut loss.is_told, true)
+            {
+                return Some(*node);
+            }
+        }
+        None
     }
 
     /// When all nodes had noticed the loss of the last node with members, among those that are not back.

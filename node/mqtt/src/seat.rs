@@ -34,6 +34,8 @@ pub(crate) struct Seat {
     pub(crate) takeovers: Takeovers,
     /// Whether the node takes the messages that are passed to it. One of version 0.2.0 does not.
     pub(crate) takes_passes: bool,
+    /// Whether all members have subscribed with QoS 1.
+    pub(crate) has_qos_1: bool,
 }
 
 /// A node's offer to take the messages of some time, if no node has a weight then.
@@ -189,9 +191,15 @@ impl Seat {
         }
     }
 
+    /// Whether the members get `message` with QoS 1, so that it may come twice.
+    pub(crate) fn may_repeat(&self, message: &Message) -> bool {
+        let qos = message.draft().qos;
+        qos == 1 || (qos == 2 && self.has_qos_1)
+    }
+
     /// This seat, with what it does not replace of the node's `former` one.
     pub(crate) fn after(&self, former: &Self) -> Self {
-        let mut whole = Self { takeovers: self.takeovers.clone(), ..former.clone() };
+        let mut whole = Self { takeovers: self.takeovers.clone(), has_qos_1: self.has_qos_1, ..former.clone() };
         whole.replace_from(self.weights.clone());
         whole.standbys.extend(self.standbys.clone());
         whole.trim();
@@ -225,6 +233,7 @@ impl Seat {
         for standby in &self.standbys {
             record.number(standby.announced).number(standby.times.start).number(standby.times.end);
         }
+        record.number(self.has_qos_1);
         record.finish()
     }
 
@@ -258,6 +267,7 @@ impl Seat {
             let times = clock.local(input.number()?)..clock.local(input.number()?);
             self.standbys.push(Standby { announced, times });
         }
+        self.has_qos_1 = input.flag()?;
         Some(())
     }
 }

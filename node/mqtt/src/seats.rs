@@ -121,6 +121,12 @@ impl Seats {
         self.has_changed = true;
     }
 
+    /// Sets whether all members on this node have subscribed with QoS 1.
+    pub(crate) const fn set_qos_1(&mut self, has_qos_1: bool) {
+        self.has_changed |= self.own.has_qos_1 != has_qos_1;
+        self.own.has_qos_1 = has_qos_1;
+    }
+
     /// From when on this node's seat can have the lower `weight`.
     fn shrinks_from(&self, now: Now, weight: u32) -> u64 {
         if weight > AWAY {

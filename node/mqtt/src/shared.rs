@@ -211,6 +211,11 @@ impl Server {
         topics.set_scopes(group.listener, members.clone().map(|session| session.rights.read_scope()).collect());
         let is_away = members.clone().all(|session| session.connection.is_none());
         topics.set_away(group.listener, is_away);
+        if !group.members.is_empty() {
+            group
+                .seats
+                .set_qos_1(members.clone().all(|member| member.shared.get(name).is_some_and(|own| own.qos == 1)));
+        }
         if members.clone().any(has_room) {
             group.stuck = None;
         }
@@ -357,6 +362,12 @@ impl Server {
             group.stuck = None;
         }
         group.update_seat(topics, now, &self.sessions, self.failover.is_some());
+        let missed: Vec<_> = std::iter::from_fn(|| group.seats.rivals.poll_missed()).collect();
+        for node in missed {
+            self.warn(format!(
+                "{name:?} has members on the lost node {node}; if that has crashed, messages may be lost"
+            ));
+        }
         if let Some(at) = again {
             self.set_timeout(at);
         }

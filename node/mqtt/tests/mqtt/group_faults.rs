@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use banyan_topics::Config;
+use mqtt_proto::QoS;
 
 use crate::{
     groups::{GROUP, received, write, write_on},
@@ -370,5 +371,40 @@ fn a_node_that_wakes_when_another_one_hangs_repeats_nothing() {
         mesh.wake(2);
         mesh.run(20 * S);
         assert_eq!(received(&mesh, &[first, second]), Vec::from_iter(0..300), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_crash_costs_members_with_qos_1_no_recent_message_whether_they_are_connected_or_away() {
+    for seed in 0..12 {
+        let mut mesh = Mesh::new(seed, 2, Config::default());
+        let members = [0, 1].map(|node| mesh.plug(node, true, &[(GROUP[0].0, QoS::Level1)]));
+        let writer = mesh.plug(1, false, &[]);
+        if seed % 2 == 0 {
+            members.iter().for_each(|member| mesh.send_to(*member, None, true));
+        }
+        write_slowly(&mut mesh, writer, 0..30);
+        mesh.kill(0);
+        write_slowly(&mut mesh, writer, 30..100);
+        mesh.send_to(members[1], Some(1), true);
+        mesh.run(10 * S);
+        let mut all = received(&mesh, &members);
+        all.dedup();
+        assert_eq!(all, Vec::from_iter(0..100), "seed {seed}");
+        assert!(mesh.nodes[1].warnings.iter().any(|warning| warning.contains("has members on the lost node")));
+    }
+}
+
+#[test]
+fn a_crash_costs_no_message_of_qos_2_that_is_written_after_the_nodes_stream_has_ended() {
+    for seed in 0..12 {
+        let mut mesh = Mesh::new(seed, 3, Config::default());
+        let members = [0, 1].map(|node| mesh.plug(node, false, &GROUP));
+        let writer = mesh.plug(1 + seed as usize % 2, false, &[]);
+        mesh.crash(0);
+        mesh.run(100);
+        write_slowly(&mut mesh, writer, 0..60);
+        mesh.run(5 * S);
+        assert_eq!(received(&mesh, &members), Vec::from_iter(0..60), "seed {seed}");
     }
 }

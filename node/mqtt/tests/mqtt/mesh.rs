@@ -228,6 +228,14 @@ impl Mesh {
         self.gossip(node);
     }
 
+    /// Kills a node whose machine runs on, and so closes its streams at once.
+    pub(crate) fn crash(&mut self, node: usize) {
+        for pipe in self.pipes.iter_mut().filter(|pipe| pipe.ends.iter().any(|(end, ..)| *end == node)) {
+            pipe.ends_at = Some(self.now);
+        }
+        self.kill(node);
+    }
+
     /// Makes a node end its connections and offer its sessions, unless it has done so.
     pub(crate) fn begin_to_leave(&mut self, node: usize) {
         if !std::mem::replace(&mut self.nodes[node].is_stopping, true) {

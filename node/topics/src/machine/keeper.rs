@@ -168,6 +168,16 @@ impl Topics {
         Some(Duration::from_micros((self.now - heard).unsigned_abs()))
     }
 
+    /// How long `node` has had no stream on which it could read this node's messages; zero if it has one, or never had.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unserved_for(&self, node: PeerId) -> Duration {
+        match self.peers.get(&node).and_then(|peer| peer.unserved) {
+            Some(at) if !self.served.contains_key(&node) => Duration::from_micros((self.now - at).unsigned_abs()),
+            _ => Duration::ZERO,
+        }
+    }
+
     /// The time since a peer has come back from a cut, behind which a keeper is still absent; `None` if there is no such keeper.
     /// A stall of this node counts as a cut.
     #[doc(hidden)]

@@ -393,6 +393,7 @@ impl Topics {
         self.outputs.push_back(Output::Close(stream));
         if stream.serving {
             self.served.remove(&stream.peer);
+            self.peers.entry(stream.peer).and_modify(|peer| peer.unserved = Some(self.now));
             self.disturbed = self.now;
             self.schedule_notes();
             self.drop_questions_of(stream.peer);

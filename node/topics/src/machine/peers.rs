@@ -66,6 +66,8 @@ pub(super) struct Peer {
     pub(super) parted: Micros,
     /// When bytes had last come on that stream.
     pub(super) heard: Option<Micros>,
+    /// When the peer's stream to this node last ended.
+    pub(super) unserved: Option<Micros>,
     /// When the peer has come into reach, or the last stream has ended on which it had sent all its last values.
     pub(super) unlisted_since: Micros,
 }
