@@ -143,6 +143,44 @@ fn every_acknowledged_value_survives_a_kill_at_any_moment_and_a_damaged_file_is_
 }
 
 #[test]
+fn messages_outlive_orderly_restarts_unless_their_file_is_damaged_or_the_identity_is_new() {
+    for fault in ["damage", "identity"] {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let file = folder.path().join("a/topics-log");
+        let history = |node: &Process| said(node, &["listen", "r/#", "--since", "5m", "--once", "--raw"]);
+        for (before, next) in [("", "1"), ("1\n", "2"), ("1\n2\n", "3")] {
+            let mut node = Process::start(folder.path(), "a", &[]);
+            assert_eq!(history(&node), (0, before.to_owned(), String::new()));
+            assert!(!file.exists());
+            assert_eq!(said(&node, &["put", "r/x", next]).0, 0);
+            node.signal("TERM");
+            assert_eq!(node.ended(), Some(0));
+        }
+        if fault == "damage" {
+            let mut bytes = fs::read(&file).expect("it is there");
+            *bytes.last_mut().expect("it is not empty") ^= 1;
+            fs::write(&file, &bytes).expect("it is written");
+        } else {
+            fs::remove_file(folder.path().join("a/identity")).expect("it is there");
+        }
+        assert_eq!(history(&Process::start(folder.path(), "a", &[])).1, "", "{fault}");
+    }
+}
+
+#[test]
+fn a_timeout_ends_a_command_whose_node_hangs() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let node = Process::start(folder.path(), "a", &[]);
+    node.signal("STOP");
+    thread::scope(|scope| {
+        for command in ["ask", "listen"] {
+            let node = &node;
+            scope.spawn(move || assert_eq!(said(node, &[command, "x", "--timeout", "100ms"]).0, 6, "{command}"));
+        }
+    });
+}
+
+#[test]
 fn a_question_names_every_node_that_is_meant() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let tag: &[&str] = &["--tag", "role=db"];

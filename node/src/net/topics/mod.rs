@@ -4,6 +4,7 @@
 //! core task. The core only supplies rows and links (`net/core/topics.rs`).
 
 mod handles;
+mod logs;
 mod questions;
 mod store;
 mod streams;
@@ -19,6 +20,7 @@ use banyan_gossip::LocalPeer;
 use banyan_topics::{Config, Handle, Now, Output, StreamId, Topics};
 use tokio::{
     sync::{Notify, mpsc, oneshot, watch},
+    task::spawn_blocking,
     time::{sleep, sleep_until, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -73,7 +75,6 @@ pub(crate) struct Hub {
     pub(crate) mqtt_clients: AtomicUsize,
     #[cfg(feature = "mqtt")]
     pub(crate) mqtt_ports: Mutex<Vec<std::sync::Weak<crate::mqtt::port::Port>>>,
-    #[cfg(feature = "mqtt")]
     pub(crate) data_dir: Option<std::path::PathBuf>,
     /// Whether the node remembers peers from an earlier run.
     #[cfg(feature = "mqtt")]
@@ -103,13 +104,17 @@ pub(crate) struct Settings {
     pub(crate) save_interval: Option<Duration>,
 }
 
-/// The file of last values, read before the node starts.
+/// The files of topics, read before the node starts.
 #[derive(Debug, Default)]
-pub(crate) struct Stored(Option<(Store, Vec<Arc<banyan_topics::Message>>)>);
+pub(crate) struct Stored {
+    values: Option<(Store, Vec<Arc<banyan_topics::Message>>)>,
+    logs: Vec<u8>,
+}
 
 impl Stored {
     pub(crate) fn load(data_dir: Option<&Path>) -> Result<Self, BuildError> {
-        data_dir.map(Store::open).transpose().map(Self)
+        let Some(data_dir) = data_dir else { return Ok(Self::default()) };
+        Ok(Self { values: Some(Store::open(data_dir)?), logs: logs::take(data_dir) })
     }
 }
 
@@ -120,7 +125,8 @@ impl Hub {
         mesh: &mesh::Config,
         host: Host,
     ) -> (Arc<Self>, mpsc::Receiver<TopicsRequest>) {
-        let (store, values) = stored.0.unzip();
+        let (store, values) = stored.values.unzip();
+        let copies_age = config.log_age.saturating_mul(2);
         let mut topics = Topics::new(me.peer, me.incarnation, config, values.unwrap_or_default(), now());
         topics.set_rules(Arc::clone(&mesh.tree.rules));
         let has_had_peers = mesh.address_book.contacts().next().is_some();
@@ -128,6 +134,7 @@ impl Hub {
             topics.expect_peers(mesh.address_book.contacts().map(|(peer, _)| peer).collect());
         }
         topics.set_peers(now(), &mesh.tags, std::iter::empty());
+        logs::restore(&mut topics, now(), copies_age, &stored.logs);
         let ((requests, received), (save, saved)) = (
             mpsc::channel(REQUESTS_MAX),
             watch::channel(Saved { mark: if save_interval.is_some() { u64::MAX } else { 0 }, error: None }),
@@ -147,7 +154,6 @@ impl Hub {
             mqtt_clients: AtomicUsize::new(0),
             #[cfg(feature = "mqtt")]
             mqtt_ports: Mutex::default(),
-            #[cfg(feature = "mqtt")]
             data_dir: store.as_ref().and_then(|store| store.path.parent()).map(Path::to_owned),
             #[cfg(feature = "mqtt")]
             has_had_peers,
@@ -258,11 +264,16 @@ impl Hub {
         }
     }
 
-    /// Ends all tasks; the last values are on disk afterwards.
+    /// Ends all tasks; the last values and the log are on disk afterwards.
     pub(crate) async fn stop(&self) {
         self.stopped.cancel();
         self.tasks.close();
         self.tasks.wait().await;
+        let Some(data_dir) = self.data_dir.clone() else { return };
+        let contents = logs::pack(&lock(&self.state).topics, now());
+        if let Some(contents) = contents {
+            let _ = spawn_blocking(move || logs::save(&data_dir, &contents)).await;
+        }
     }
 }
 
