@@ -324,8 +324,10 @@ impl Seats {
         if !is_taken {
             return false;
         }
-        // A node of version 0.2.0 that joins later reads only the weights.
-        if matches!(own, Some((Bid::Standby { .. }, _))) && self.rivals.seats().all(|(_, seat)| seat.has_ended_by(time))
+        // A node of version 0.2.0 that joins later reads only the weights. Those of a ceded seat must stay as its successor has them.
+        if matches!(own, Some((Bid::Standby { .. }, _)))
+            && self.ceded.is_none()
+            && self.rivals.seats().all(|(_, seat)| seat.has_ended_by(time))
         {
             self.has_changed |= self.own.begin_at(time);
         }

@@ -30,7 +30,7 @@ impl Loaded {
         let mut mesh = Mesh::new(seed, nodes, Config::default());
         let skew = [1, 20_000][rng.usize(..2)];
         mesh.nodes.iter_mut().for_each(|node| node.skew = rng.u64(..skew));
-        let qos = if seed % 4 < 2 { QoS::Level1 } else { QoS::Level2 };
+        let qos = if seed.is_multiple_of(4) { QoS::Level1 } else { QoS::Level2 };
         let mut add = |most: usize, filters: &[(&'static str, QoS)]| -> Vec<usize> {
             (0..rng.usize(1..=most)).map(|_| roamer(&mut mesh, rng.usize(..nodes), filters)).collect()
         };
@@ -184,7 +184,7 @@ fn check(Loaded { mesh, readers, workers, was_cut, may_repeat, .. }: &Loaded) ->
 
 fn assert_lossless(change: fn(&mut Loaded)) {
     let mut failed = Vec::new();
-    for seed in seeds().into_iter().step_by(2) {
+    for seed in seeds().into_iter().filter(|seed| seed.is_multiple_of(2)) {
         let mut loaded = Loaded::new(seed);
         change(&mut loaded);
         loaded.mesh.run(3 * S);
