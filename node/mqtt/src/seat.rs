@@ -191,7 +191,7 @@ impl Seat {
         }
     }
 
-    /// Whether the members get `message` with QoS 1, so that it may come twice.
+    /// Whether `message` may come twice: it has QoS 1, or the members get it with QoS 1.
     pub(crate) fn may_repeat(&self, message: &Message) -> bool {
         let qos = message.draft().qos;
         qos == 1 || (qos == 2 && self.has_qos_1)

@@ -46,25 +46,29 @@ pub(super) fn save(data_dir: &Path, contents: &[u8]) {
     }
 }
 
-/// Reads the file and removes it. Returns no bytes if there is none.
-pub(super) fn take(data_dir: &Path) -> Vec<u8> {
-    let path = data_dir.join(NAME);
+/// Returns no bytes if there is no such file.
+pub(super) fn read(data_dir: &Path) -> Vec<u8> {
     let mut contents = Vec::new();
-    match File::open(&path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut contents)) {
+    match File::open(data_dir.join(NAME)).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut contents)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => tracing::warn!(%error, "the saved messages of topics cannot be read"),
         // A file of that name may be the user's.
         Ok(_) if !contents.starts_with(HEADER) => contents.clear(),
-        Ok(_) => drop(fs::remove_file(&path)),
+        Ok(_) => {}
     }
     contents
 }
 
-/// Gives `topics` the logs in `contents`, unless they are older than `age_max`, or those of another node.
-pub(super) fn restore(topics: &mut Topics, now: Now, age_max: Duration, contents: &[u8]) {
-    if !contents.is_empty() && unpack(topics, now, age_max, contents).is_none() {
+/// Gives `topics` the logs in `contents`, unless they are older than `age_max`, or those of another node. Removes the file.
+pub(super) fn restore(topics: &mut Topics, now: Now, age_max: Duration, data_dir: &Path, contents: &[u8]) {
+    if contents.is_empty() {
+        return;
+    }
+    if unpack(topics, now, age_max, contents).is_none() {
         tracing::warn!("the saved messages of topics are damaged; a reader that lacks them gets a gap");
     }
+    // If the file stays, the next start restores the same logs again.
+    let _ = fs::remove_file(data_dir.join(NAME));
 }
 
 fn unpack(topics: &mut Topics, now: Now, age_max: Duration, contents: &[u8]) -> Option<()> {

@@ -114,7 +114,7 @@ pub(crate) struct Stored {
 impl Stored {
     pub(crate) fn load(data_dir: Option<&Path>) -> Result<Self, BuildError> {
         let Some(data_dir) = data_dir else { return Ok(Self::default()) };
-        Ok(Self { values: Some(Store::open(data_dir)?), logs: logs::take(data_dir) })
+        Ok(Self { values: Some(Store::open(data_dir)?), logs: logs::read(data_dir) })
     }
 }
 
@@ -134,7 +134,10 @@ impl Hub {
             topics.expect_peers(mesh.address_book.contacts().map(|(peer, _)| peer).collect());
         }
         topics.set_peers(now(), &mesh.tags, std::iter::empty());
-        logs::restore(&mut topics, now(), copies_age, &stored.logs);
+        let data_dir = store.as_ref().and_then(|store| store.path.parent()).map(Path::to_owned);
+        if let Some(data_dir) = &data_dir {
+            logs::restore(&mut topics, now(), copies_age, data_dir, &stored.logs);
+        }
         let ((requests, received), (save, saved)) = (
             mpsc::channel(REQUESTS_MAX),
             watch::channel(Saved { mark: if save_interval.is_some() { u64::MAX } else { 0 }, error: None }),
@@ -154,7 +157,7 @@ impl Hub {
             mqtt_clients: AtomicUsize::new(0),
             #[cfg(feature = "mqtt")]
             mqtt_ports: Mutex::default(),
-            data_dir: store.as_ref().and_then(|store| store.path.parent()).map(Path::to_owned),
+            data_dir,
             #[cfg(feature = "mqtt")]
             has_had_peers,
         });

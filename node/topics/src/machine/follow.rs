@@ -285,13 +285,12 @@ impl Topics {
         }
     }
 
-    /// Creates a position in the last epoch of each writer that has left since the subscription began.
+    /// Creates a position in the last epoch of each writer that has left since the subscription was made.
     fn place_farewells(&self, interest: &mut Interest) {
-        let earliest = interest.since.max(self.now - micros(self.config.log_age));
         for (writer, peer) in &self.peers {
             let Some((advert, at)) = peer.farewell else { continue };
             let source = Source { writer: *writer, epoch: advert.epoch };
-            if at > earliest && advert.writes.overlaps(interest.levels) && !interest.has_passed(source) {
+            if at > interest.created && advert.writes.overlaps(interest.levels) && !interest.has_passed(source) {
                 interest.places.entry(source).or_default();
             }
         }

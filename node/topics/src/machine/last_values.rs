@@ -329,11 +329,14 @@ impl Topics {
         self.advertise(Advert { holds, ..self.advert });
     }
 
-    /// Marks the values of `writer`, which has left, that remain from listeners that have ended.
-    pub(super) fn doubt_cached_values(&mut self, writer: PeerId) {
+    /// Marks the values of `writers`, which have left, that remain from listeners that have ended.
+    pub(super) fn doubt_cached_values(&mut self, writers: &BTreeSet<PeerId>) {
+        if writers.is_empty() || self.keeper.is_some() {
+            return;
+        }
         let kept = self.kept();
-        let of_writer = self.values.below("", None).filter(|entry| entry.message.id.writer == writer);
-        let unfollowed = of_writer
+        let of_writers = self.values.below("", None).filter(|entry| writers.contains(&entry.message.id.writer));
+        let unfollowed = of_writers
             .map(|entry| entry.message.topic())
             .filter(|topic| !kept.overlaps(Levels::of(topic)) && self.trie.covering(topic.as_str()).is_empty());
         for topic in unfollowed.cloned().collect::<Vec<_>>() {

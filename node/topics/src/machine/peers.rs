@@ -36,7 +36,7 @@ pub(super) struct Peer {
     pub(super) tags: Tags,
     /// The peer's last advert; kept after its row is gone.
     pub(super) advert: Advert,
-    /// The advert with which the peer has last left, and when. This node may have missed the rows before that one.
+    /// The advert with which the peer has last left, and when that epoch was known to be over. This node may have missed the rows before that one.
     pub(super) farewell: Option<(Advert, Micros)>,
     /// The latest epoch that the peer itself has reported.
     pub(super) epoch: u64,
@@ -153,8 +153,8 @@ impl Peer {
                 self.note_epoch(now, advert.epoch);
             }
             (Presence::Left, Some(advert)) if has_just_left => {
-                self.farewell = Some((advert, now));
                 self.note_over(now, advert.epoch);
+                self.farewell = Some((advert, self.over_at));
                 self.advert = Advert::default();
             }
             // An advert is never withdrawn, so a live peer without one has restarted.
@@ -182,6 +182,7 @@ impl Topics {
         self.live_rows = 0;
         self.dead_strangers.clear();
         let present = std::mem::take(&mut self.present);
+        let mut leavers = BTreeSet::new();
         for row in rows.filter(|row| row.peer != me) {
             if row.presence == Presence::Live {
                 self.live_rows += 1;
@@ -193,8 +194,8 @@ impl Topics {
             let has_just_left = row.presence == Presence::Left && present.contains(&row.peer);
             if row.presence != Presence::Left {
                 self.present.insert(row.peer);
-            } else if has_just_left {
-                self.doubt_cached_values(row.peer);
+            } else if has_just_left && row.advert.is_some() {
+                leavers.insert(row.peer);
             }
             // The access rules need the tags of a dead or departed node, to check its messages and values.
             let matters = (row.advert.is_some() && (row.presence == Presence::Live || has_just_left))
@@ -207,6 +208,7 @@ impl Topics {
         for (_, peer) in self.peers.iter_mut().filter(|(id, _)| !listed.contains(id)) {
             changed |= peer.presence.take().is_some();
         }
+        self.doubt_cached_values(&leavers);
         if changed {
             self.on_peers_changed();
             self.settle();
