@@ -213,6 +213,7 @@ impl Topics {
             self.send_owed_values(listener, TIME_MAX);
             review.unreached.extend(self.unmet_writers(&self.interests[&id]));
             review.unreached.extend(self.writers_of_doubtful(&self.interests[&id]));
+            review.unreached.extend(self.writers_without_holder(&self.interests[&id]));
             review.unreached.sort_unstable();
             review.unreached.dedup();
             self.note(listener, Item::Synced { unreached: review.unreached });

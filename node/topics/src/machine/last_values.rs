@@ -13,7 +13,7 @@ use banyan_gossip::PeerId;
 use banyan_tree::Right;
 
 use super::{
-    ADVERT_PROPAGATION, Handle, Topics,
+    ADVERT_PROPAGATION, Handle, Presence, Topics,
     follow::State,
     listeners::{Interest, Phase},
     peers::Peer,
@@ -357,6 +357,27 @@ impl Topics {
             }
         }
         writers.retain(|writer| !self.peers.get(writer).is_some_and(Peer::is_live));
+        writers
+    }
+
+    /// The nodes that have left with values that may match `interest`, if no node in reach has values below those first levels.
+    pub(super) fn writers_without_holder(&self, interest: &Interest) -> Vec<PeerId> {
+        let mut served = self.kept().with(self.advert.holds);
+        for peer in self.peers.values().filter(|peer| peer.is_live()) {
+            served = served.with(if peer.advert.is_keeper {
+                Levels::ALL
+            } else {
+                peer.advert.keeps.with(peer.advert.holds)
+            });
+        }
+        let mut writers = Vec::new();
+        for (id, peer) in self.peers.iter().filter(|(_, peer)| peer.presence == Some(Presence::Left)) {
+            if let Some((advert, _)) = peer.farewell
+                && advert.keeps.without(served).overlaps(interest.levels)
+            {
+                writers.push(*id);
+            }
+        }
         writers
     }
 

@@ -175,3 +175,22 @@ fn a_value_that_an_ended_listener_has_left_is_doubtful_once_its_writer_stops() {
         }
     }
 }
+
+#[test]
+fn a_writer_that_has_left_is_named_unless_another_node_has_its_values() {
+    for has_holder in [false, true] {
+        let mut world = World::new(1, 3, Config::default());
+        if has_holder {
+            world.listen(2, filters(&["mode"]));
+        }
+        world.put(0, draft("mode", "on", true)).expect("it is written");
+        world.run(S);
+        world.leave(0);
+        world.run(2 * S);
+        let listeners = ["mode", "other"].map(|filter| world.listen(1, filters(&[filter])));
+        world.run(5 * S);
+        let last = listeners.map(|listener| world.listeners[listener].items.last().cloned());
+        let missed = if has_holder { vec![] } else { vec![peer(0)] };
+        assert_eq!(last, [missed, vec![]].map(|unreached| Some(Item::Synced { unreached })), "{has_holder}");
+    }
+}
