@@ -258,3 +258,27 @@ fn a_new_node_delivers_the_values_that_it_learns_late_as_retained() {
     mesh.run(5 * S);
     assert_eq!(mesh.devices[reader].got, [("lamp".into(), "on".into(), true)]);
 }
+
+#[test]
+fn a_client_that_has_connected_between_the_starts_of_two_nodes_keeps_its_queue_of_qos_2() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let reader = mesh.plug(0, true, &DATA);
+    mesh.send_to(reader, None, true);
+    [1, 0].into_iter().for_each(|node| mesh.leave(node));
+    mesh.start(0);
+    mesh.run(5 * S);
+    let writer = mesh.plug(0, false, &[]);
+    mesh.send_to(reader, Some(0), true);
+    mesh.run(200);
+    mesh.send_to(reader, None, true);
+    for number in 0..20 {
+        mesh.publish(writer, "data/a", &number.to_string(), 2, false);
+        mesh.run(100);
+    }
+    mesh.start(1);
+    mesh.run(5 * S);
+    mesh.send_to(reader, Some(0), true);
+    mesh.run(5 * S);
+    assert_eq!(mesh.devices[reader].payloads("data/").len(), 20);
+    assert_eq!(mesh.devices[reader].resumed, [false, true, true]);
+}

@@ -100,7 +100,8 @@ fn stir(seed: u64, has_faults: bool) -> Stirred {
             mesh.send_to(device, Some(0), true);
         }
     }
-    mesh.run(2 * KEEP_ALIVE + 15 * S);
+    // Copies with a hole are taken after 30 s, which may break a session.
+    mesh.run(30 * S + KEEP_ALIVE);
     Stirred { mesh, written }
 }
 

@@ -6,6 +6,8 @@
 //!
 //! - It was written after the client was last heard and after that keeper last confirmed, and before the client returned.
 //! - A stream has begun or ended since it was written. Otherwise the message has never left this side of the partition.
+//!
+//! The doubt ends when that keeper confirms, since its records then show any other session.
 
 use std::time::Instant;
 
@@ -196,7 +198,18 @@ impl Topics {
     #[must_use]
     pub fn is_doubtful(&self, listener: Handle, message: &Message) -> bool {
         self.inbox.queues.get(&listener).is_some_and(|queue| {
-            queue.doubt.written.contains(&message.born) && message.born <= queue.doubt.disturbed.max(self.disturbed)
+            queue.doubt.written.contains(&message.born)
+                && message.born <= queue.doubt.disturbed.max(self.disturbed)
+                && !self.have_all_confirmed(queue.doubt.written.end - TRANSIT)
+        })
+    }
+
+    /// Whether all keepers have confirmed since `time`, except those that had long been gone by then.
+    fn have_all_confirmed(&self, time: Micros) -> bool {
+        self.marked_keepers().iter().all(|id| match self.peers.get(id) {
+            Some(peer) if peer.confirmed >= Some(time) => true,
+            Some(peer) => !peer.is_live() && time - peer.parted >= micros(self.config.log_age),
+            None => time >= micros(self.config.log_age),
         })
     }
 
