@@ -212,8 +212,7 @@ impl Topics {
         if reached == Phase::Synced && phase != reached && tells_synced {
             self.send_owed_values(listener, TIME_MAX);
             review.unreached.extend(self.unmet_writers(&self.interests[&id]));
-            review.unreached.extend(self.writers_of_doubtful(&self.interests[&id]));
-            review.unreached.extend(self.writers_without_holder(&self.interests[&id]));
+            review.unreached.extend(self.departed_writers(&self.interests[&id]));
             review.unreached.sort_unstable();
             review.unreached.dedup();
             self.note(listener, Item::Synced { unreached: review.unreached });

@@ -16,7 +16,6 @@ use super::{
     ADVERT_PROPAGATION, Handle, Presence, Topics,
     follow::State,
     listeners::{Interest, Phase},
-    peers::Peer,
 };
 use crate::{
     Gap, GapReason, MILLISECOND, Message, MessageId, Micros, STAMP_STEP, TIME_MAX, Topic, TopicError,
@@ -346,39 +345,43 @@ impl Topics {
         }
     }
 
-    /// The absent writers of the doubtful values that match `interest`.
-    pub(super) fn writers_of_doubtful(&self, interest: &Interest) -> BTreeSet<PeerId> {
+    /// The nodes that have left, and may have values for `interest` that no node in reach has.
+    pub(super) fn departed_writers(&self, interest: &Interest) -> BTreeSet<PeerId> {
         let mut writers = BTreeSet::new();
+        for (id, peer) in self.peers.iter().filter(|(_, peer)| peer.presence == Some(Presence::Left)) {
+            if let Some((advert, left)) = peer.farewell
+                && advert.keeps.overlaps(interest.levels)
+                && advert.keeps.without(self.kept_since(left)).overlaps(interest.levels)
+            {
+                writers.insert(*id);
+            }
+        }
+        if writers.is_empty() {
+            return writers;
+        }
+        // A node that has supplied a value of such a writer stands in for it.
         for filter in &interest.asked.filters {
             for entry in self.values.below(filter.prefix(), None) {
-                if entry.is_doubtful && filter.matches(entry.message.topic()) {
-                    writers.insert(entry.message.id.writer);
+                if !entry.is_doubtful && filter.matches(entry.message.topic()) {
+                    writers.remove(&entry.message.id.writer);
                 }
             }
         }
-        writers.retain(|writer| !self.peers.get(writer).is_some_and(Peer::is_live));
         writers
     }
 
-    /// The nodes that have left with values that may match `interest`, if no node in reach has values below those first levels.
-    pub(super) fn writers_without_holder(&self, interest: &Interest) -> Vec<PeerId> {
-        let mut served = self.kept().with(self.advert.holds);
+    /// The first levels below which a node in reach has kept all values since `time`. A keeper has them on disk.
+    fn kept_since(&self, time: Micros) -> Levels {
+        let mut levels = Levels::NONE;
         for peer in self.peers.values().filter(|peer| peer.is_live()) {
-            served = served.with(if peer.advert.is_keeper {
-                Levels::ALL
-            } else {
-                peer.advert.keeps.with(peer.advert.holds)
-            });
-        }
-        let mut writers = Vec::new();
-        for (id, peer) in self.peers.iter().filter(|(_, peer)| peer.presence == Some(Presence::Left)) {
-            if let Some((advert, _)) = peer.farewell
-                && advert.keeps.without(served).overlaps(interest.levels)
-            {
-                writers.push(*id);
+            if peer.advert.is_keeper {
+                return Levels::ALL;
+            }
+            if peer.keeps_since <= time {
+                levels = levels.with(peer.advert.keeps);
             }
         }
-        writers
+        levels
     }
 
     /// Drops old removals, and cached values for which this node no longer receives updates.

@@ -506,7 +506,11 @@ impl Topics {
             self.advert_grew = self.now;
         }
         self.advert = advert;
-        self.peers.entry(self.me.writer).or_default().advert = advert;
+        let own = self.peers.entry(self.me.writer).or_default();
+        if own.advert.keeps != advert.keeps {
+            own.keeps_since = self.now;
+        }
+        own.advert = advert;
         self.outputs.retain(|output| !matches!(output, Output::Advert(_)));
         self.outputs.push_back(Output::Advert(advert.encode()));
         self.due.streams = true;

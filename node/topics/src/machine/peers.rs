@@ -6,7 +6,7 @@ use banyan_gossip::PeerId;
 
 use super::{Now, Output, PeerRow, Presence, StreamId, Tags, Topics};
 use crate::{
-    MILLISECOND, Message, Micros, SECOND,
+    MILLISECOND, Message, Micros, SECOND, TIME_MAX,
     advert::{Advert, Levels},
     message::{SKEW_US_MAX, Source},
     wire::{Decoder, Frame, Outbox},
@@ -37,7 +37,10 @@ pub(super) struct Peer {
     /// The peer's last advert; kept after its row is gone.
     pub(super) advert: Advert,
     /// The advert with which the peer has last left, and when that epoch was known to be over. This node may have missed the rows before that one.
+    /// The time is the earliest possible if the peer had left before this node knew it.
     pub(super) farewell: Option<(Advert, Micros)>,
+    /// Since when the peer has been in reach, and has kept the first levels of its advert.
+    pub(super) keeps_since: Micros,
     /// The latest epoch that the peer itself has reported.
     pub(super) epoch: u64,
     /// Epochs up to and including this one are known to have ended.
@@ -157,6 +160,11 @@ impl Peer {
                 self.farewell = Some((advert, self.over_at));
                 self.advert = Advert::default();
             }
+            (Presence::Left, Some(advert)) if self.farewell.is_none() => {
+                self.note_over(now, self.advert.epoch);
+                self.farewell = Some((advert, -TIME_MAX));
+                self.advert = Advert::default();
+            }
             // An advert is never withdrawn, so a live peer without one has restarted.
             (Presence::Live, None) | (Presence::Left, _) => {
                 self.note_over(now, self.advert.epoch);
@@ -164,7 +172,11 @@ impl Peer {
             }
         }
         let changed = before != (self.presence, self.advert, self.over);
+        if before.1.keeps != self.advert.keeps {
+            self.keeps_since = now;
+        }
         if before.0 != self.presence || before.1.epoch != self.advert.epoch {
+            self.keeps_since = now;
             (self.failures, self.retry_at, self.refused) = (0, 0, false);
             self.unlisted_since = now;
         }
@@ -198,8 +210,7 @@ impl Topics {
                 leavers.insert(row.peer);
             }
             // The access rules need the tags of a dead or departed node, to check its messages and values.
-            let matters = (row.advert.is_some() && (row.presence == Presence::Live || has_just_left))
-                || (row.presence != Presence::Live && !row.tags.is_empty());
+            let matters = row.advert.is_some() || (row.presence != Presence::Live && !row.tags.is_empty());
             if self.peers.contains_key(&row.peer) || (matters && self.peers.len() < PEERS_MAX) {
                 listed.insert(row.peer);
                 changed |= self.peers.entry(row.peer).or_default().update(self.now, &row, has_just_left);

@@ -194,3 +194,31 @@ fn a_writer_that_has_left_is_named_unless_another_node_has_its_values() {
         assert_eq!(last, [missed, vec![]].map(|unreached| Some(Item::Synced { unreached })), "{has_holder}");
     }
 }
+
+#[test]
+fn a_node_that_was_off_does_not_stand_in_for_a_writer_that_has_left() {
+    for was_off in [false, true] {
+        let mut world = World::new(1, 3, Config::default());
+        world.put(1, draft("mode", "first", true)).expect("it is written");
+        world.run(S);
+        world.put(0, draft("mode", "second", true)).expect("it is written");
+        world.run(S);
+        if was_off {
+            world.leave(0);
+        }
+        world.put(if was_off { 1 } else { 0 }, draft("mode", "third", true)).expect("it is written");
+        world.run(S);
+        world.leave(1);
+        world.run(S);
+        if was_off {
+            world.start(0);
+        }
+        world.run(S);
+        for node in [0, 2] {
+            let listener = world.listen(node, filters(&["mode"]));
+            world.run(5 * S);
+            let unreached = if was_off { vec![peer(1)] } else { vec![] };
+            assert_eq!(world.listeners[listener].items.last(), Some(&Item::Synced { unreached }), "{was_off} {node}");
+        }
+    }
+}
