@@ -139,12 +139,11 @@ impl PeerTable {
         self.entries.get(peer)?.extension()
     }
 
-    /// The extension of the row with which a peer has left.
+    /// The extension of a peer's last row, also if the peer is dead or has left.
     #[doc(hidden)]
     #[must_use]
-    pub fn farewell(&self, peer: &PeerId) -> Option<&RowExtension> {
-        let entry = self.entries.get(peer)?;
-        if entry.status() == Some(Status::Left) { entry.signed_row()?.extension() } else { None }
+    pub fn last_extension(&self, peer: &PeerId) -> Option<&RowExtension> {
+        self.entries.get(peer)?.signed_row()?.extension()
     }
 
     /// Whether a live peer may follow tracks that neither its row nor its digest names.

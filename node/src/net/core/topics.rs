@@ -112,10 +112,7 @@ impl Core {
                 Status::Left => Presence::Left,
             },
             tags: &row.tags,
-            advert: table
-                .extension(&row.peer)
-                .or_else(|| table.farewell(&row.peer))
-                .and_then(|extension| extension.topics()),
+            advert: table.last_extension(&row.peer).and_then(|extension| extension.topics()),
         });
         self.topics.hub.with(|topics, now| topics.set_peers(now, &self.mesh.config().tags, rows));
         self.topics.revision = Some(table.revision());

@@ -64,7 +64,7 @@ pub struct PeerRow<'a> {
     pub presence: Presence,
     /// The node's tags, for the access rules.
     pub tags: &'a Tags,
-    /// The node's [`Output::Advert`], if the node has one, and is live or has left.
+    /// The node's last [`Output::Advert`], if it has one.
     pub advert: Option<&'a [u8]>,
 }
 

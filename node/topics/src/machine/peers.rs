@@ -150,7 +150,10 @@ impl Peer {
         }
         self.presence = Some(row.presence);
         match (row.presence, row.advert.and_then(Advert::decode)) {
-            (Presence::Dead, _) => self.was_absent = true,
+            (Presence::Dead, advert) => {
+                self.was_absent = true;
+                self.advert = advert.unwrap_or(self.advert);
+            }
             (Presence::Live, Some(advert)) => {
                 self.advert = advert;
                 self.note_epoch(now, advert.epoch);

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use banyan_topics::{Config, Item, TopicError};
+use banyan_topics::{Config, Item, PeerRow, Presence, Tags, TopicError};
 use banyan_tree::Rules;
 
 use crate::world::{S, World, draft, filters, peer};
@@ -221,4 +221,22 @@ fn a_node_that_was_off_does_not_stand_in_for_a_writer_that_has_left() {
             assert_eq!(world.listeners[listener].items.last(), Some(&Item::Synced { unreached }), "{was_off} {node}");
         }
     }
+}
+
+#[test]
+fn a_new_node_names_a_dead_writer_whose_last_row_it_gets() {
+    let mut world = World::new(1, 2, Config::default());
+    world.put(0, draft("mode", "on", true)).expect("it is written");
+    let advert = world.nodes[0].advert.clone();
+    world.kill(1);
+    world.kill(0);
+    world.run(10 * S);
+    world.start(1);
+    world.run(10 * S);
+    let tags = Tags::new();
+    let row = PeerRow { peer: peer(0), presence: Presence::Dead, tags: &tags, advert: advert.as_deref() };
+    world.with(1, |topics, now| topics.set_peers(now, &tags, [row].into_iter()));
+    let listener = world.listen(1, filters(&["mode"]));
+    world.run(5 * S);
+    assert_eq!(world.listeners[listener].items, [Item::Synced { unreached: vec![peer(0)] }]);
 }

@@ -50,7 +50,7 @@ pub(crate) struct Node {
     pub(crate) adverts: usize,
     busy_until: Time,
     head: u64,
-    advert: Option<Vec<u8>>,
+    pub(crate) advert: Option<Vec<u8>>,
     has_left: bool,
     /// Added to its time of day.
     skew: u64,
