@@ -168,6 +168,20 @@ fn messages_outlive_orderly_restarts_unless_their_file_is_damaged_or_the_identit
 }
 
 #[test]
+fn a_node_that_restarts_while_its_only_peer_hangs_names_that_peer() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [mut a, b] = mesh(folder.path(), [("a", &[]), ("b", &[])]);
+    assert_eq!(said(&b, &["put", "mode", "on", "--retain"]).0, 0);
+    b.signal("STOP");
+    a.signal("TERM");
+    assert_eq!(a.ended(), Some(0));
+    let a = Process::start(folder.path(), "a", &[]);
+    assert_eq!(said(&a, &["listen", "mode", "--once"]).0, 9);
+    let (code, answers, _) = said(&a, &["ask", "uptime"]);
+    assert!(code == 9 && answers.contains("[unreachable]"), "{code} {answers}");
+}
+
+#[test]
 fn a_timeout_ends_a_command_whose_node_hangs() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let node = Process::start(folder.path(), "a", &[]);

@@ -132,7 +132,10 @@ impl Node {
             (is_live(peer) || is_missed || options.to.contains(&Target::Peer(id))).then(candidate)
         });
         let me = Candidate { id: self.peer_id(), label: own.label.clone(), tags: own.tags.clone(), is_live: true };
-        let candidates: Vec<Candidate> = candidates.chain([me]).collect();
+        let missed = self.topics.with(|topics, _| topics.missed_peers().to_vec());
+        let missed =
+            missed.into_iter().map(|id| Candidate { id, label: None, tags: Default::default(), is_live: false });
+        let candidates: Vec<Candidate> = candidates.chain(missed).chain([me]).collect();
         let is_responder = self.topics.with(|topics, _| topics.answers(&name));
         let mut meant = BTreeMap::new();
         for target in if options.to.is_empty() { &[Target::All][..] } else { &options.to } {

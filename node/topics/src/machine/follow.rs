@@ -12,7 +12,7 @@ use super::{
     peers::Peer,
 };
 use crate::{
-    Filter, Gap, GapReason, Item, Micros, SECOND, TIME_MAX,
+    Gap, GapReason, Item, Micros, SECOND, TIME_MAX,
     message::Source,
     micros,
     wire::{Frame, Start},
@@ -177,7 +177,7 @@ impl Topics {
         let mut interest = self.interests.remove(&id).expect("it was just found");
         // A node that has just started knows no writer yet, and may have stale values.
         let awaits_peers = interest.asked.synced && self.expected_peers.is_some();
-        let waits_from = if awaits_peers { interest.created.max(self.rows_due(0)) } else { interest.created };
+        let waits_from = if awaits_peers { interest.created.max(self.expected_rows_due()) } else { interest.created };
         let is_early = self.now < waits_from;
         let mut review = Review { listing: is_early, offering: is_early, ..Review::default() };
         self.register(id, &mut interest, &mut review);
@@ -224,17 +224,24 @@ impl Topics {
         self.merge_readings(listener);
     }
 
-    /// The nodes that this node has not met since its start, if they may have replaced a matching value from before that.
+    /// The nodes that this node has not met since its start, if they may have replaced a matching value from before that. A
+    /// node that is still alone names its former peers also if a filter has no value.
     fn unmet_writers(&self, interest: &Interest) -> Vec<PeerId> {
-        let mut unmet = Vec::from_iter(self.dead_strangers.iter().copied());
-        if self.first_met.is_none() && self.now < micros(self.config.log_age) {
-            unmet.extend(self.expected_peers.iter().flatten());
+        let mut unmet = self.missed_peers().to_vec();
+        if unmet.is_empty() && self.dead_strangers.is_empty() {
+            return unmet;
         }
-        let may_be_stale = |filter: &Filter| {
-            self.values_below(filter.prefix())
-                .any(|value| value.born < 0 && filter.matches(value.topic()) && !self.is_current(value.id.source()))
-        };
-        if unmet.is_empty() || interest.asked.filters.iter().any(may_be_stale) { unmet } else { Vec::new() }
+        let mut lacks_value = false;
+        for filter in &interest.asked.filters {
+            let mut values =
+                self.values_below(filter.prefix()).filter(|value| filter.matches(value.topic())).peekable();
+            lacks_value |= values.peek().is_none();
+            if values.any(|value| value.born < 0 && !self.is_current(value.id.source())) {
+                unmet.extend(&self.dead_strangers);
+                return unmet;
+            }
+        }
+        if lacks_value { unmet } else { Vec::new() }
     }
 
     /// Sends the subscription to every peer that may have matching data, and creates its position in each writer's log.

@@ -119,7 +119,7 @@ pub struct Topics {
     /// The number of live rows of other nodes, and when there first was one.
     live_rows: usize,
     first_met: Option<Micros>,
-    /// If this node has had peers, or was told of some: those whose ids it knows.
+    /// If this node has had peers, or was told of some: those whose ids it knows, and whose rows have not come.
     expected_peers: Option<Vec<PeerId>>,
     /// The peers whose rows are dead, and whose adverts this node has never seen.
     dead_strangers: BTreeSet<PeerId>,

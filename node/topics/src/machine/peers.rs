@@ -9,6 +9,7 @@ use crate::{
     MILLISECOND, Message, Micros, SECOND, TIME_MAX,
     advert::{Advert, Levels},
     message::{SKEW_US_MAX, Source},
+    micros,
     wire::{Decoder, Frame, Outbox},
 };
 
@@ -199,6 +200,9 @@ impl Topics {
         let present = std::mem::take(&mut self.present);
         let mut leavers = BTreeSet::new();
         for row in rows.filter(|row| row.peer != me) {
+            if let Some(expected) = &mut self.expected_peers {
+                expected.retain(|peer| *peer != row.peer);
+            }
             if row.presence == Presence::Live {
                 self.live_rows += 1;
                 self.first_met.get_or_insert(self.now);
@@ -248,7 +252,23 @@ impl Topics {
     #[doc(hidden)]
     pub fn awaits_peers(&mut self, now: Now) -> bool {
         self.advance(now);
-        self.expected_peers.is_some() && self.now < self.rows_due(0)
+        self.expected_peers.is_some() && self.now < self.expected_rows_due()
+    }
+
+    /// The former peers of a node that has started lately, and has met no peer since.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missed_peers(&self) -> &[PeerId] {
+        match &self.expected_peers {
+            Some(peers) if self.first_met.is_none() && self.now < micros(self.config.log_age) => peers,
+            _ => &[],
+        }
+    }
+
+    /// Until when the first listeners and questions wait for rows: to the end while that of a former peer is missing.
+    pub(super) fn expected_rows_due(&self) -> Micros {
+        let lacks_row = self.expected_peers.as_ref().is_some_and(|peers| !peers.is_empty());
+        self.rows_due(0).max(if lacks_row { MEETING_WAIT } else { 0 })
     }
 
     /// Until when a node that expects peers from the time `since` on waits for their rows.

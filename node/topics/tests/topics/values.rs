@@ -240,3 +240,21 @@ fn a_new_node_names_a_dead_writer_whose_last_row_it_gets() {
     world.run(5 * S);
     assert_eq!(world.listeners[listener].items, [Item::Synced { unreached: vec![peer(0)] }]);
 }
+
+#[test]
+fn the_first_listener_waits_for_a_former_peer_whose_row_comes_after_the_others() {
+    let mut world = World::new(1, 3, Config::default());
+    world.put(0, draft("mode", "on", true)).expect("it is written");
+    world.put(2, draft("other", "on", true)).expect("it is written");
+    world.run(S);
+    world.leave(1);
+    world.isolate(0, 1);
+    world.start(1);
+    world.with(1, |topics, _| topics.expect_peers(vec![peer(0), peer(2)]));
+    let listener = world.listen(1, filters(&["mode"]));
+    world.run(9 * S / 10);
+    world.isolate(0, 0);
+    world.run(5 * S);
+    let items = &world.listeners[listener].items;
+    assert!(matches!(items[..], [Item::Value(_), Item::Synced { .. }]), "{items:?}");
+}
