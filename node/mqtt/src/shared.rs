@@ -1,6 +1,6 @@
 //! Shared subscriptions: `$share/GROUP/FILTER`. Each message goes to one connected member of the group, on whichever node.
 //!
-//! The [seats](crate::seats) say to which node a message falls. That node hands it to its members in turn, or
+//! The [seats] say to which node a message falls. That node hands it to its members in turn, or
 //! [passes](crate::passing) it on if they do not take it.
 
 use std::{
