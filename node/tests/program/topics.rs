@@ -5,7 +5,7 @@ use std::{
     io::{BufRead, Read, Write},
     os::unix::net::UnixStream,
     path::Path,
-    process::{Child, Stdio},
+    process::{Child, Command, Stdio},
     thread,
 };
 
@@ -163,7 +163,33 @@ fn messages_outlive_orderly_restarts_unless_their_file_is_damaged_or_the_identit
         } else {
             fs::remove_file(folder.path().join("a/identity")).expect("it is there");
         }
-        assert_eq!(history(&Process::start(folder.path(), "a", &[])).1, "", "{fault}");
+        let (code, messages, _) = history(&Process::start(folder.path(), "a", &[]));
+        assert_eq!((code, &*messages), (9, ""), "{fault}");
+    }
+}
+
+#[test]
+fn after_an_outage_of_all_nodes_a_listener_is_told_what_it_lacks() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [mut a, mut b, mut c] = mesh(folder.path(), [("a", &[]), ("b", &[]), ("c", &[])]);
+    assert_eq!(said(&a, &["put", "log", "lost"]).0, 0);
+    until("the writer has noted its message", || folder.path().join("a/topics-writers").exists());
+    assert_eq!(said(&a, &["put", "mode", "old", "--retain"]).0, 0);
+    a.signal("KILL");
+    a.ended();
+    assert_eq!(said(&b, &["put", "mode", "new", "--retain"]).0, 0);
+    until("the new writer is known", || said(&c, &["listen", "mode", "--once"]).1 == "mode new\n");
+    for node in [&mut b, &mut c] {
+        node.signal("TERM");
+        assert_eq!(node.ended(), Some(0));
+    }
+    // Only `c` knows that `b` has values, and only `a` will speak of its own messages.
+    for node in mesh(folder.path(), [("a", &[]), ("c", &[])]).iter() {
+        let (code, values, error) = said(node, &["listen", "mode", "--once"]);
+        assert!(code == 9 && values == "mode old\n" && error.contains("not reached"), "{code} {values} {error}");
+        let (code, _, error) = said(node, &["listen", "log", "--since", "10m", "--once"]);
+        assert!(code == 9 && error.contains("missing from a"), "{code} {error}");
+        assert_eq!(said(node, &["listen", "other", "--once"]).0, 0);
     }
 }
 
@@ -191,7 +217,22 @@ fn a_timeout_ends_a_command_whose_node_hangs() {
             let node = &node;
             scope.spawn(move || assert_eq!(said(node, &[command, "x", "--timeout", "100ms"]).0, 6, "{command}"));
         }
+        assert_eq!(said(&node, &["put", "x", "y", "--wait", "1", "--timeout", "100ms"]).0, 6);
     });
+}
+
+#[test]
+fn an_interrupted_listener_fails_if_it_was_to_count() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let node = Process::start(folder.path(), "a", &[]);
+    for (more, code) in [(&[][..], 0), (&["--count", "2"], 9)] {
+        let (listener, mut lines) = node.follow(&[&["listen", "x", "--format", "jsonl"], more].concat());
+        let mut listener = Running(listener);
+        next(&mut lines, |line| line["data"]["kind"] == "synced");
+        let killed = Command::new("kill").args(["-INT", &listener.0.id().to_string()]).status();
+        assert!(killed.expect("it runs").success());
+        assert_eq!(listener.0.wait().expect("it ends").code(), Some(code));
+    }
 }
 
 #[test]

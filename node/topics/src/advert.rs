@@ -1,5 +1,7 @@
 //! The advert: the field of a node's gossip row that summarises its topics and questions.
 
+use banyan_gossip::unstable::TOPICS_BYTES_MAX;
+
 use crate::{Filter, Topic, wire::Field};
 
 /// A set of first topic levels (`a` in `a/b`), each hashed to one of 256 bits. Lookups may give false positives.
@@ -83,9 +85,15 @@ pub(crate) struct Advert {
     pub(crate) holds: Levels,
     /// First levels of the questions that the node answers.
     pub(crate) answers: Levels,
+    /// First levels of the absent writers, and of the node's own earlier epochs, that the node can name.
+    pub(crate) misses: Levels,
     /// Whether the node stores all last values of the mesh, and serves MQTT clients.
     pub(crate) is_keeper: bool,
 }
+
+/// The bits of an advert's flags.
+const IS_KEEPER: u8 = 1;
+const HAS_MISSES: u8 = 2;
 
 impl Advert {
     /// The first levels of all messages and last values that the node can serve.
@@ -93,12 +101,22 @@ impl Advert {
         self.writes.with(self.keeps).with(self.holds)
     }
 
-    /// Encodes the advert in at most 143 bytes.
+    /// Encodes the advert for a row. If `misses` does not fit, it is left out, and read as all levels.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.epoch.put(&mut out, 0);
         [self.writes, self.keeps, self.holds, self.answers].iter().for_each(|levels| levels.put(&mut out, 0));
-        out.extend(self.is_keeper.then_some(1));
+        let flags = if self.is_keeper { IS_KEEPER } else { 0 };
+        if self.misses != Levels::NONE {
+            out.push(flags | HAS_MISSES);
+            let before = out.len();
+            self.misses.put(&mut out, 0);
+            if out.len() > TOPICS_BYTES_MAX {
+                out.truncate(before);
+            }
+        } else if flags != 0 {
+            out.push(flags);
+        }
         out
     }
 
@@ -106,14 +124,12 @@ impl Advert {
         let epoch = u64::take(&mut input, 0)?;
         let mut levels = || Levels::take(&mut input, 0);
         let (writes, keeps, holds, answers) = (levels()?, levels()?, levels()?, levels()?);
-        Some(Self {
-            epoch,
-            writes,
-            keeps,
-            holds,
-            answers,
-            is_keeper: input.first().is_some_and(|flags| flags & 1 != 0),
-        })
+        let flags = input.split_off_first().copied().unwrap_or(0);
+        let misses = match flags & HAS_MISSES {
+            0 => Levels::NONE,
+            _ => Levels::take(&mut input, 0).unwrap_or(Levels::ALL),
+        };
+        Some(Self { epoch, writes, keeps, holds, answers, misses, is_keeper: flags & IS_KEEPER != 0 })
     }
 }
 
@@ -131,10 +147,13 @@ mod tests {
                 keeps: levels,
                 holds: levels,
                 answers: levels,
+                misses: levels,
                 is_keeper: number % 2 == 0,
             };
-            assert!(advert.encode().len() <= banyan_gossip::unstable::TOPICS_BYTES_MAX);
-            assert_eq!(Advert::decode(&advert.encode()), Some(advert));
+            assert!(advert.encode().len() <= TOPICS_BYTES_MAX);
+            let read = Advert::decode(&advert.encode()).expect("it is well-formed");
+            assert!(read.misses == levels || (read.misses == Levels::ALL && number > 20), "{number}");
+            assert_eq!(Advert { misses: levels, ..read }, advert);
             levels = levels.with(Levels::hashed(&format!("level{number}")));
         }
     }

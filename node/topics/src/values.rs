@@ -43,8 +43,6 @@ pub(crate) struct Entry {
     pub(crate) vouched: u64,
     /// Whether the writer may be unable to serve this value, in which case this node serves it.
     pub(crate) orphan: bool,
-    /// Whether the writer has left while nothing here followed the topic. It may have replaced the value.
-    pub(crate) is_doubtful: bool,
     pub(crate) past: Option<Box<Past>>,
 }
 
@@ -194,15 +192,7 @@ impl Values {
         let (topic, change) = (message.topic().clone(), self.changes);
         self.changes += 1;
         self.by_change.insert(change, topic.clone());
-        self.entries.entry(topic).or_insert(Entry {
-            message,
-            change,
-            durable,
-            vouched: 0,
-            orphan: false,
-            is_doubtful: false,
-            past: None,
-        })
+        self.entries.entry(topic).or_insert(Entry { message, change, durable, vouched: 0, orphan: false, past: None })
     }
 
     /// Marks the value of `topic` as changed, so that it is sent to peers again.

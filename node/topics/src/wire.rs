@@ -55,8 +55,9 @@ macro_rules! frames {
 frames! {
     /// Asks for [`Frame::Clock`].
     1 Ping {}
-    /// Registers a subscription. With `values`, the peer also sends the matching last values.
-    2 Want { id: u64, filters: Vec<Filter>, values: bool }
+    /// Registers a subscription. With `values`, the peer also sends the matching last values. If `absences` is 1, it sends
+    /// those too.
+    2 Want { id: u64, filters: Vec<Filter>, values: bool, absences: Added }
     3 Unwant { id: u64 }
     /// Requests the log from `start` on. Takes effect at the next [`Frame::Go`], so that subscriptions catch up together.
     4 Follow { id: u64, start: Start }
@@ -90,8 +91,9 @@ frames! {
     39 Progress { end: u64 }
     /// The subscription has received all messages that were in the log when it started.
     40 CaughtUp { id: u64 }
-    /// The writer is leaving, and has written `end` messages.
-    41 End { end: u64 }
+    /// The writer is leaving, and has written `end` messages. `withholds` is 1 if access rules keep a last value from this reader,
+    /// and `unkept` if no [`Frame::Keep`] has come.
+    41 End { end: u64, withholds: Added, unkept: Added }
     42 Value { message: Arc<Message> }
     /// All last values and offers of copies for subscription `id` have been sent.
     43 Listed { id: u64 }
@@ -110,6 +112,8 @@ frames! {
     50 Answer { id: u64, outcome: u64, payload: Bytes }
     /// The same as [`Frame::Message`] in fewer bytes.
     51 Own { message: Sourceless }
+    /// Names an absent writer that may concern subscription `id`. Comes after the last values, and before [`Frame::Listed`].
+    52 Absent { id: u64, absence: Absence }
 }
 
 /// Appends a frame whose fields `put` writes.
@@ -149,6 +153,21 @@ impl Sourceless {
         (id.writer, id.epoch) = (source.writer, source.epoch);
         self.0
     }
+}
+
+/// What a node knows of an epoch that its writer does not serve.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Absence {
+    pub(crate) source: Source,
+    /// The first levels of the writer's last values, and of the epoch's messages.
+    pub(crate) keeps: Levels,
+    pub(crate) writes: Levels,
+    /// When the node lost sight of the writer. Times are on the local clock, and are sent as ages.
+    pub(crate) gone: Micros,
+    /// A time after the last matching message, if the node knows that the writer has stopped; else far in the future.
+    pub(crate) quiet: Micros,
+    /// Whether the node has all the writer's last values for the subscription, as they were when the writer stopped.
+    pub(crate) has_stand_in: bool,
 }
 
 /// Where a subscription begins in a log.
@@ -338,6 +357,28 @@ impl Field for Source {
     }
 }
 
+impl Field for Absence {
+    fn put(&self, out: &mut Vec<u8>, now: Micros) {
+        self.source.put(out, now);
+        self.keeps.put(out, now);
+        self.writes.put(out, now);
+        (now - self.gone).put(out, now);
+        (now - self.quiet).put(out, now);
+        self.has_stand_in.put(out, now);
+    }
+
+    fn take(input: &mut &[u8], now: Micros) -> Option<Self> {
+        Some(Self {
+            source: Field::take(input, now)?,
+            keeps: Field::take(input, now)?,
+            writes: Field::take(input, now)?,
+            gone: now - Micros::take(input, now)?,
+            quiet: now - Micros::take(input, now)?,
+            has_stand_in: Field::take(input, now)?,
+        })
+    }
+}
+
 impl Field for Start {
     fn put(&self, out: &mut Vec<u8>, now: Micros) {
         matches!(self, Self::Time(_)).put(out, now);
@@ -475,7 +516,7 @@ mod tests {
                 id: u64::MAX,
                 message: Arc::new(Message { id, draft, stamp: u64::MAX, born: -5, lag: 0, will: None }),
             },
-            Frame::Want { id: 1, filters, values: true },
+            Frame::Want { id: 1, filters, values: true, absences: Added(1) },
             Frame::Follow { id: 1, start: Start::Time(-TIME_MAX) },
         ];
         let mut bytes = vec![0, 0, 0, 0, 0, 0, 0, 2, 200, 7];

@@ -6,8 +6,10 @@
 mod handles;
 mod logs;
 mod questions;
+mod sealed;
 mod store;
 mod streams;
+mod writers;
 
 use std::{
     collections::BTreeMap,
@@ -60,9 +62,10 @@ pub(crate) struct Hub {
     state: Mutex<State>,
     host: Host,
     requests: mpsc::Sender<TopicsRequest>,
-    /// `timer` wakes the task that handles timeouts and adverts; `unsaved` wakes the task that saves last values.
+    /// `timer` wakes the task that handles timeouts and adverts; the other two wake the tasks that save last values and writers.
     timer: Notify,
     unsaved: Notify,
+    unsaved_writers: Notify,
     /// The outcome of the last save; `None` without a data directory.
     saved: Option<watch::Receiver<Saved>>,
     /// Kept for spawning tasks, because handles may be dropped outside the runtime.
@@ -108,13 +111,14 @@ pub(crate) struct Settings {
 #[derive(Debug, Default)]
 pub(crate) struct Stored {
     values: Option<(Store, Vec<Arc<banyan_topics::Message>>)>,
-    logs: Vec<u8>,
+    logs: Option<Vec<u8>>,
+    writers: Option<Vec<u8>>,
 }
 
 impl Stored {
     pub(crate) fn load(data_dir: Option<&Path>) -> Result<Self, BuildError> {
         let Some(data_dir) = data_dir else { return Ok(Self::default()) };
-        Ok(Self { values: Some(Store::open(data_dir)?), logs: logs::read(data_dir) })
+        Ok(Self { values: Some(Store::open(data_dir)?), logs: logs::read(data_dir), writers: writers::read(data_dir) })
     }
 }
 
@@ -135,8 +139,11 @@ impl Hub {
         }
         topics.set_peers(now(), &mesh.tags, std::iter::empty());
         let data_dir = store.as_ref().and_then(|store| store.path.parent()).map(Path::to_owned);
-        if let Some(data_dir) = &data_dir {
-            logs::restore(&mut topics, now(), copies_age, data_dir, &stored.logs);
+        if let (Some(data_dir), Some(body)) = (&data_dir, &stored.logs) {
+            logs::restore(&mut topics, now(), copies_age, data_dir, body);
+        }
+        if let Some(body) = &stored.writers {
+            writers::restore(&mut topics, now(), &mesh.mesh, body);
         }
         let ((requests, received), (save, saved)) = (
             mpsc::channel(REQUESTS_MAX),
@@ -149,6 +156,7 @@ impl Hub {
             requests,
             timer: Notify::new(),
             unsaved: Notify::new(),
+            unsaved_writers: Notify::new(),
             saved: store.is_some().then_some(saved),
             runtime: tokio::runtime::Handle::current(),
             tasks: TaskTracker::new(),
@@ -164,6 +172,9 @@ impl Hub {
         hub.spawn(Arc::clone(&hub).run_timer());
         if let Some(store) = store {
             hub.tasks.spawn(store.run(Arc::clone(&hub), save, save_interval));
+        }
+        if let Some(data_dir) = hub.data_dir.clone() {
+            hub.tasks.spawn(writers::keep_saved(Arc::clone(&hub), data_dir, mesh.mesh.clone(), save_interval));
         }
         (hub, received)
     }
@@ -201,6 +212,9 @@ impl Hub {
         }
         if state.topics.has_unsaved() {
             self.unsaved.notify_one();
+        }
+        if state.topics.has_unsaved_writers() {
+            self.unsaved_writers.notify_one();
         }
         // Unlock before spawning: a runtime that is shutting down drops a new task at once.
         drop(state);
@@ -273,9 +287,9 @@ impl Hub {
         self.tasks.close();
         self.tasks.wait().await;
         let Some(data_dir) = self.data_dir.clone() else { return };
-        let contents = logs::pack(&lock(&self.state).topics, now());
-        if let Some(contents) = contents {
-            let _ = spawn_blocking(move || logs::save(&data_dir, &contents)).await;
+        let body = logs::pack(&lock(&self.state).topics, now());
+        if let Some(body) = body {
+            let _ = spawn_blocking(move || logs::save(&data_dir, &body)).await;
         }
     }
 }

@@ -7,7 +7,7 @@
 use banyan_gossip::PeerId;
 
 use super::{
-    Presence, Topics,
+    Topics,
     listeners::{Interest, Phase},
     peers::Peer,
 };
@@ -15,7 +15,7 @@ use crate::{
     Gap, GapReason, Item, Micros, SECOND, TIME_MAX,
     message::Source,
     micros,
-    wire::{Frame, Start},
+    wire::{Added, Frame, Start},
 };
 
 /// Longest time that a new subscription keeps its listener waiting for last values, once the node has met its peers.
@@ -200,6 +200,10 @@ impl Topics {
         };
         let reported = std::mem::replace(&mut interest.refused, review.refused.clone());
         let (reached, tells_synced) = (interest.phase, interest.asked.synced);
+        let is_synced_now = reached == Phase::Synced && phase != reached && tells_synced;
+        if is_synced_now {
+            review.unreached.extend(self.missed_writers(&mut interest));
+        }
         self.interests.insert(id, interest);
         for writer in review.refused.into_iter().filter(|writer| !reported.contains(writer)) {
             self.note(listener, Item::Refused(writer));
@@ -209,10 +213,8 @@ impl Topics {
             self.inbox.queues.entry(listener).and_modify(|queue| queue.holding -= 1);
             self.woken.insert(listener);
         }
-        if reached == Phase::Synced && phase != reached && tells_synced {
+        if is_synced_now {
             self.send_owed_values(listener, TIME_MAX);
-            review.unreached.extend(self.unmet_writers(&self.interests[&id]));
-            review.unreached.extend(self.departed_writers(&self.interests[&id]));
             review.unreached.sort_unstable();
             review.unreached.dedup();
             self.note(listener, Item::Synced { unreached: review.unreached });
@@ -224,35 +226,15 @@ impl Topics {
         self.merge_readings(listener);
     }
 
-    /// The nodes that this node has not met since its start, if they may have replaced a matching value from before that. A
-    /// node that is still alone names its former peers also if a filter has no value.
-    fn unmet_writers(&self, interest: &Interest) -> Vec<PeerId> {
-        let mut unmet = self.missed_peers().to_vec();
-        if unmet.is_empty() && self.dead_strangers.is_empty() {
-            return unmet;
-        }
-        let mut lacks_value = false;
-        for filter in &interest.asked.filters {
-            let mut values =
-                self.values_below(filter.prefix()).filter(|value| filter.matches(value.topic())).peekable();
-            lacks_value |= values.peek().is_none();
-            if values.any(|value| value.born < 0 && !self.is_current(value.id.source())) {
-                unmet.extend(&self.dead_strangers);
-                return unmet;
-            }
-        }
-        if lacks_value { unmet } else { Vec::new() }
-    }
-
     /// Sends the subscription to every peer that may have matching data, and creates its position in each writer's log.
     fn register(&mut self, id: u64, interest: &mut Interest, review: &mut Review) {
         let mut fresh = Vec::new();
-        for (peer_id, peer) in self.peers.iter().filter(|(_, peer)| peer.advert.offers().overlaps(interest.levels)) {
-            let is_writer = peer.advert.writes.with(peer.advert.keeps).overlaps(interest.levels);
-            if !peer.is_live() {
-                review.unreached.extend((is_writer && peer.presence == Some(Presence::Dead)).then_some(*peer_id));
+        for (peer_id, peer) in self.peers.iter().filter(|(_, peer)| peer.is_live()) {
+            let names_absent = interest.is_syncing() && peer.advert.misses.overlaps(interest.levels);
+            if !names_absent && !peer.advert.offers().overlaps(interest.levels) {
                 continue;
             }
+            let is_writer = peer.advert.writes.with(peer.advert.keeps).overlaps(interest.levels);
             let source = Source { writer: *peer_id, epoch: peer.advert.epoch };
             // The news that an epoch has ended may overtake its advert.
             let has_ended_since = source.epoch <= peer.over && peer.over_at > interest.since;
@@ -277,18 +259,17 @@ impl Topics {
                 None => interest.created,
             };
             if self.is_silent(peer_id, asked) {
-                review.unreached.extend(is_writer.then_some(*peer_id));
+                // Only the peer itself can speak of its earlier epochs.
+                review.unreached.extend((is_writer || (names_absent && interest.has_history())).then_some(*peer_id));
             } else {
                 review.listing = true;
-                review.offering |= peer.advert.holds.overlaps(interest.levels);
+                review.offering |= names_absent || peer.advert.holds.overlaps(interest.levels);
             }
         }
         for peer in fresh {
             self.clients.entry(peer).and_modify(|client| _ = client.wants.insert(id, Some(self.now)));
-            self.request(
-                peer,
-                Frame::Want { id, filters: interest.asked.filters.clone(), values: interest.asked.values },
-            );
+            let (filters, values) = (interest.asked.filters.clone(), interest.asked.values);
+            self.request(peer, Frame::Want { id, filters, values, absences: Added(interest.is_syncing().into()) });
         }
     }
 
@@ -316,18 +297,23 @@ impl Topics {
         };
         let news = interest.offers.iter().filter(|((source, _), offer)| is_news(source, offer));
         for source in news.map(|((source, _), _)| *source).collect::<Vec<_>>() {
-            if interest.places.contains_key(&source) {
-                continue;
+            self.place_ended(interest, source);
+        }
+    }
+
+    /// Creates a position in an epoch that has ended. If it is too late for the epoch's messages, they are a gap.
+    pub(super) fn place_ended(&mut self, interest: &mut Interest, source: Source) {
+        if interest.places.contains_key(&source) {
+            return;
+        }
+        let has_passed = interest.has_passed(source);
+        let state = if has_passed { State::Closed } else { State::Idle };
+        interest.places.insert(source, Place::in_state(state));
+        if has_passed {
+            if interest.asked.reliable && interest.offered_log(source).is_some() {
+                self.set_broken(interest.listener);
             }
-            let has_passed = interest.has_passed(source);
-            let state = if has_passed { State::Closed } else { State::Idle };
-            interest.places.insert(source, Place::in_state(state));
-            if has_passed {
-                if interest.asked.reliable && interest.offered_log(source).is_some() {
-                    self.set_broken(interest.listener);
-                }
-                self.report_gap(interest, Gap { writer: source.writer, count: None, reason: GapReason::WriterLost });
-            }
+            self.report_gap(interest, Gap { writer: source.writer, count: None, reason: GapReason::WriterLost });
         }
     }
 
@@ -375,7 +361,7 @@ impl Topics {
             usize::from(source.writer != self.me.writer && self.peers.get(&source.writer).is_some_and(Peer::is_live));
         let grace = if self.first_met.is_some() && self.live_rows <= writers { OWN_OFFER_GRACE } else { OFFER_GRACE };
         let is_settled = over.is_some_and(|since| self.now - since >= grace) && !review.offering;
-        let has_history = span.is_none() && interest.since < interest.created && !review.offering;
+        let has_history = span.is_none() && interest.has_history() && !review.offering;
         let offers = interest.offers.iter().filter(|((of, _), offer)| {
             *of == source && span.map_or(offer.newest >= interest.since, |span| offer.end > span.next)
         });

@@ -16,7 +16,7 @@ use super::{Handle, Now, Subscription, Topics, peers::Peer};
 use crate::{
     Filter, Message, Micros, RECORDS, SECOND, Topic,
     advert::{Advert, Levels},
-    wire::Frame,
+    wire::{Added, Frame},
 };
 
 /// Longest wait for the values of peers that keep sending: at the start, and on a later stream.
@@ -96,7 +96,8 @@ impl Topics {
 
     /// The request that marks the end of a peer's values.
     pub(super) fn end_mark() -> Frame {
-        Frame::Want { id: END_MARK, filters: vec![Filter::new(RECORDS).expect("it is a filter")], values: false }
+        let filters = vec![Filter::new(RECORDS).expect("it is a filter")];
+        Frame::Want { id: END_MARK, filters, values: false, absences: Added(0) }
     }
 
     /// Whether this node has the last values of all peers that it can reach. Always `true` unless it is a keeper.

@@ -4,16 +4,12 @@
 //! So a changed value is marked as *owed* (pending) for each listener. The mark is cleared when the log delivers that message;
 //! if the log will not, an [`Item::Value`](crate::Item) is sent instead. Delivering a superseded message marks the value again.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
-use banyan_gossip::PeerId;
 use banyan_tree::Right;
 
 use super::{
-    ADVERT_PROPAGATION, Handle, Presence, Topics,
+    ADVERT_PROPAGATION, Handle, Topics,
     follow::State,
     listeners::{Interest, Phase},
 };
@@ -133,13 +129,13 @@ impl Topics {
         let (topic, writer) = (message.topic(), message.id.writer);
         let was_orphan = self.values.get(topic).is_some_and(|entry| entry.orphan);
         let merged = self.values.merge(message, writer == self.me.writer, &self.config);
+        self.writers.has_dropped |= matches!(merged, Merged::Dropped);
         let vouched = self.values.get(topic).map_or(vouched, |entry| entry.vouched.max(vouched));
         let orphan = writer != self.me.writer && !self.is_current(Source { writer, epoch: vouched });
         let Some(entry) = self.values.get_mut(topic).filter(|entry| entry.message.id == message.id) else {
             return !matches!(merged, Merged::Dropped);
         };
         let (durable, is_won) = (entry.durable, matches!(merged, Merged::Won(_)));
-        entry.is_doubtful = false;
         // A known value becomes an orphan (no live writer) only in `review_orphans`, which also forwards the value.
         (entry.vouched, entry.orphan) = (vouched, orphan && (is_won || was_orphan));
         if entry.orphan != was_orphan || (is_won && orphan) {
@@ -307,8 +303,7 @@ impl Topics {
     pub(super) fn review_orphans(&mut self) {
         let (mut holds, mut changed) = (self.copies.lost_levels(), Vec::new());
         for entry in self.values.below("", None).filter(|entry| entry.message.id.writer != self.me.writer) {
-            let orphan = !entry.is_doubtful
-                && !self.is_current(Source { writer: entry.message.id.writer, epoch: entry.vouched });
+            let orphan = !self.is_current(Source { writer: entry.message.id.writer, epoch: entry.vouched });
             if orphan {
                 holds = holds.with(Levels::of(entry.message.topic()));
             }
@@ -326,62 +321,6 @@ impl Topics {
             }
         }
         self.advertise(Advert { holds, ..self.advert });
-    }
-
-    /// Marks the values of `writers`, which have left, that remain from listeners that have ended.
-    pub(super) fn doubt_cached_values(&mut self, writers: &BTreeSet<PeerId>) {
-        if writers.is_empty() || self.keeper.is_some() {
-            return;
-        }
-        let kept = self.kept();
-        let of_writers = self.values.below("", None).filter(|entry| writers.contains(&entry.message.id.writer));
-        let unfollowed = of_writers
-            .map(|entry| entry.message.topic())
-            .filter(|topic| !kept.overlaps(Levels::of(topic)) && self.trie.covering(topic.as_str()).is_empty());
-        for topic in unfollowed.cloned().collect::<Vec<_>>() {
-            if let Some(entry) = self.values.get_mut(&topic) {
-                entry.is_doubtful = true;
-            }
-        }
-    }
-
-    /// The nodes that have left, and may have values for `interest` that no node in reach has.
-    pub(super) fn departed_writers(&self, interest: &Interest) -> BTreeSet<PeerId> {
-        let mut writers = BTreeSet::new();
-        for (id, peer) in self.peers.iter().filter(|(_, peer)| peer.presence == Some(Presence::Left)) {
-            if let Some((advert, left)) = peer.farewell
-                && advert.keeps.overlaps(interest.levels)
-                && advert.keeps.without(self.kept_since(left)).overlaps(interest.levels)
-            {
-                writers.insert(*id);
-            }
-        }
-        if writers.is_empty() {
-            return writers;
-        }
-        // A node that has supplied a value of such a writer stands in for it.
-        for filter in &interest.asked.filters {
-            for entry in self.values.below(filter.prefix(), None) {
-                if !entry.is_doubtful && filter.matches(entry.message.topic()) {
-                    writers.remove(&entry.message.id.writer);
-                }
-            }
-        }
-        writers
-    }
-
-    /// The first levels below which a node in reach has kept all values since `time`. A keeper has them on disk.
-    fn kept_since(&self, time: Micros) -> Levels {
-        let mut levels = Levels::NONE;
-        for peer in self.peers.values().filter(|peer| peer.is_live()) {
-            if peer.advert.is_keeper {
-                return Levels::ALL;
-            }
-            if peer.keeps_since <= time {
-                levels = levels.with(peer.advert.keeps);
-            }
-        }
-        levels
     }
 
     /// Drops old removals, and cached values for which this node no longer receives updates.

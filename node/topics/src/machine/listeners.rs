@@ -16,7 +16,7 @@ use crate::{
     message::Source,
     micros,
     scope::Scope,
-    wire::Frame,
+    wire::{Absence, Added, Frame},
 };
 
 /// Most filters of ended subscriptions that are remembered.
@@ -60,6 +60,10 @@ pub(super) struct Interest {
     pub(super) offers: BTreeMap<(Source, PeerId), Offer>,
     /// Writers that have been reported to the listener as refused.
     pub(super) refused: Vec<PeerId>,
+    /// What nodes have said of absent writers, until the subscription is synced.
+    pub(super) absences: BTreeMap<Source, Absence>,
+    /// The writers that have stopped, and of whose last epoch this subscription has got all matching values.
+    pub(super) stands_in: BTreeMap<PeerId, u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -122,7 +126,7 @@ impl Topics {
         queue.holding += 1;
         asked.filters.iter().for_each(|filter| self.trie.insert(filter, id));
         self.filters += asked.filters.len();
-        self.due.streams |= self.wanted.with(levels) != self.wanted;
+        self.due.streams |= asked.synced || self.wanted.with(levels) != self.wanted;
         self.wanted = self.wanted.with(levels);
         // Advance the clock, so that a message just written here is older than the subscription even on a coarse clock.
         self.now += 1;
@@ -136,6 +140,8 @@ impl Topics {
             places: BTreeMap::new(),
             offers: BTreeMap::new(),
             refused: Vec::new(),
+            absences: BTreeMap::new(),
+            stands_in: BTreeMap::new(),
         };
         self.interests.insert(id, interest);
         self.due.interests.insert(id);
@@ -158,7 +164,10 @@ impl Topics {
                 .map(|(id, _)| *id)
                 .collect();
             for peer in peers {
-                self.request(peer, Frame::Want { id: subscription, filters: filters.clone(), values });
+                self.request(
+                    peer,
+                    Frame::Want { id: subscription, filters: filters.clone(), values, absences: Added(0) },
+                );
             }
         }
         if values && self.interests[&subscription].phase != Phase::Holding {
@@ -186,6 +195,7 @@ impl Topics {
         }
         interest.phase = Phase::Retired;
         interest.offers.clear();
+        interest.absences.clear();
         for (peer, client) in &mut self.clients {
             if client.wants.remove(&id).is_some() {
                 interest.detach(*peer, client.cursor);

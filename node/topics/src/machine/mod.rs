@@ -22,6 +22,7 @@ mod serve;
 mod unread;
 mod upkeep;
 mod wills;
+mod writers;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -47,6 +48,7 @@ use self::{
     questions::Questions,
     serve::Served,
     unread::Unread,
+    writers::Writers,
 };
 use crate::{
     Config, Draft, LARGE_PAYLOAD_BYTES_MAX, MILLISECOND, Message, MessageId, Micros, PROPERTIES_BYTES_MAX, SECOND,
@@ -116,16 +118,15 @@ pub struct Topics {
     peers: BTreeMap<PeerId, Peer>,
     clients: BTreeMap<PeerId, Client>,
     served: BTreeMap<PeerId, Served>,
+    /// What the rows of all other nodes say, also of those that are not in `peers`.
+    rows: BTreeMap<PeerId, Presence>,
     /// The number of live rows of other nodes, and when there first was one.
     live_rows: usize,
     first_met: Option<Micros>,
     /// If this node has had peers, or was told of some: those whose ids it knows, and whose rows have not come.
     expected_peers: Option<Vec<PeerId>>,
-    /// The peers whose rows are dead, and whose adverts this node has never seen.
-    dead_strangers: BTreeSet<PeerId>,
-    /// The nodes whose rows do not say that they have left.
-    present: BTreeSet<PeerId>,
     membership: u64,
+    writers: Writers,
 
     inbox: Inbox,
     interests: BTreeMap<u64, Interest>,
@@ -200,12 +201,12 @@ impl Topics {
             disturbed: -TIME_MAX,
             returned: None,
             left_behind: BTreeMap::new(),
+            rows: BTreeMap::new(),
             live_rows: 0,
             first_met: None,
             expected_peers: None,
-            dead_strangers: BTreeSet::new(),
-            present: BTreeSet::new(),
             membership: 0,
+            writers: Writers::default(),
             peers: BTreeMap::new(),
             clients: BTreeMap::new(),
             served: BTreeMap::new(),
@@ -287,6 +288,7 @@ impl Topics {
         }
         self.head += 1;
         self.log.insert(&message);
+        self.note_written(&message);
         if !message.topic().is_record() {
             self.stats.written += 1;
             self.stats.written_bytes += message.payload().len() as u64;
@@ -406,6 +408,7 @@ impl Topics {
     pub fn leave(&mut self, now: Now) {
         self.advance(now);
         self.leaving = true;
+        self.note_leaving();
         self.schedule_tick();
         self.push_values();
         self.woken.extend(self.served.values().map(|served| served.stream.handle));
@@ -415,7 +418,8 @@ impl Topics {
     #[must_use]
     pub fn is_handed_over(&self) -> bool {
         let others = || self.served.values().filter(|served| served.stream.peer != self.me.writer);
-        self.head == 0 || (self.may_end() && others().all(Served::has_ended))
+        self.advert.writes.with(self.advert.keeps) == Levels::NONE
+            || (self.may_end() && others().all(Served::has_ended))
     }
 
     const fn may_end(&self) -> bool {
@@ -506,11 +510,7 @@ impl Topics {
             self.advert_grew = self.now;
         }
         self.advert = advert;
-        let own = self.peers.entry(self.me.writer).or_default();
-        if own.advert.keeps != advert.keeps {
-            own.keeps_since = self.now;
-        }
-        own.advert = advert;
+        self.peers.entry(self.me.writer).or_default().advert = advert;
         self.outputs.retain(|output| !matches!(output, Output::Advert(_)));
         self.outputs.push_back(Output::Advert(advert.encode()));
         self.due.streams = true;
@@ -548,7 +548,8 @@ impl Topics {
             }
         }
         self.inbox.trim(self.config.queue_bytes);
-        if self.head > 0 || self.values.changes > 0 || self.clients.len() > 1 || !self.interests.is_empty() {
+        let has_data = self.head > 0 || self.values.changes > 0 || self.advert.misses != Levels::NONE;
+        if has_data || self.clients.len() > 1 || !self.interests.is_empty() {
             self.due.sweep.get_or_insert(self.now + micros(self.config.log_age) / upkeep::SWEEPS_PER_LOG_AGE);
         }
     }

@@ -202,6 +202,12 @@ impl Topics {
         (covered.start < covered.next).then_some(covered)
     }
 
+    /// A time after the last message of `source` that `filters` match, if this node has its copies up to the epoch's end.
+    pub(super) fn quiet_since(&self, source: Source, filters: &[Filter]) -> Option<Micros> {
+        let (copied, covered) = (self.copies.all.get(&source)?, self.coverage(source, filters)?);
+        (copied.end == Some(covered.next)).then_some(covered.since.max(copied.log.newest))
+    }
+
     pub(super) fn next_offer(&self, served: &mut Served) -> Option<Frame> {
         while let Some(id) = served.lending.due.pop_first() {
             let Some(want) = served.wants.get(&id) else { continue };

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use banyan_gossip::PeerId;
 
-use super::{Now, Output, PeerRow, Presence, StreamId, Tags, Topics};
+use super::{Now, Output, PeerRow, Presence, StreamId, Tags, Topics, writers::ADVERTISERS};
 use crate::{
-    MILLISECOND, Message, Micros, SECOND, TIME_MAX,
+    MILLISECOND, Message, Micros, SECOND,
     advert::{Advert, Levels},
     message::{SKEW_US_MAX, Source},
     micros,
@@ -37,11 +37,9 @@ pub(super) struct Peer {
     pub(super) tags: Tags,
     /// The peer's last advert; kept after its row is gone.
     pub(super) advert: Advert,
-    /// The advert with which the peer has last left, and when that epoch was known to be over. This node may have missed the rows before that one.
-    /// The time is the earliest possible if the peer had left before this node knew it.
+    /// The advert with which the peer has last left, and when that epoch was known to be over; `None` if it had left before this
+    /// node knew it. This node may have missed the rows before that one.
     pub(super) farewell: Option<(Advert, Micros)>,
-    /// Since when the peer has been in reach, and has kept the first levels of its advert.
-    pub(super) keeps_since: Micros,
     /// The latest epoch that the peer itself has reported.
     pub(super) epoch: u64,
     /// Epochs up to and including this one are known to have ended.
@@ -142,15 +140,15 @@ impl Peer {
         }
     }
 
-    /// Updates the peer from its row, and returns whether anything other than the tags changed. `has_just_left` is not set
-    /// for a peer that had left before this node knew it.
-    fn update(&mut self, now: Micros, row: &PeerRow<'_>, has_just_left: bool) -> bool {
+    /// Updates the peer from its row and the `advert` in it, and returns whether anything other than the tags changed.
+    /// `has_just_left` is not set for a peer that had left before this node knew it.
+    fn update(&mut self, now: Micros, row: &PeerRow<'_>, advert: Option<Advert>, has_just_left: bool) -> bool {
         let before = (self.presence, self.advert, self.over);
         if self.tags != *row.tags {
             self.tags = row.tags.clone();
         }
         self.presence = Some(row.presence);
-        match (row.presence, row.advert.and_then(Advert::decode)) {
+        match (row.presence, advert) {
             (Presence::Dead, advert) => {
                 self.was_absent = true;
                 self.advert = advert.unwrap_or(self.advert);
@@ -164,11 +162,6 @@ impl Peer {
                 self.farewell = Some((advert, self.over_at));
                 self.advert = Advert::default();
             }
-            (Presence::Left, Some(advert)) if self.farewell.is_none() => {
-                self.note_over(now, self.advert.epoch);
-                self.farewell = Some((advert, -TIME_MAX));
-                self.advert = Advert::default();
-            }
             // An advert is never withdrawn, so a live peer without one has restarted.
             (Presence::Live, None) | (Presence::Left, _) => {
                 self.note_over(now, self.advert.epoch);
@@ -176,11 +169,7 @@ impl Peer {
             }
         }
         let changed = before != (self.presence, self.advert, self.over);
-        if before.1.keeps != self.advert.keeps {
-            self.keeps_since = now;
-        }
         if before.0 != self.presence || before.1.epoch != self.advert.epoch {
-            self.keeps_since = now;
             (self.failures, self.retry_at, self.refused) = (0, 0, false);
             self.unlisted_since = now;
         }
@@ -196,9 +185,7 @@ impl Topics {
         self.peers.entry(me).or_default().tags.clone_from(tags);
         let (mut listed, mut changed) = (BTreeSet::from([me]), false);
         self.live_rows = 0;
-        self.dead_strangers.clear();
-        let present = std::mem::take(&mut self.present);
-        let mut leavers = BTreeSet::new();
+        let former = std::mem::take(&mut self.rows);
         for row in rows.filter(|row| row.peer != me) {
             if let Some(expected) = &mut self.expected_peers {
                 expected.retain(|peer| *peer != row.peer);
@@ -207,30 +194,27 @@ impl Topics {
                 self.live_rows += 1;
                 self.first_met.get_or_insert(self.now);
             }
-            if row.presence == Presence::Dead && self.peers.get(&row.peer).is_none_or(|peer| peer.advert.epoch == 0) {
-                self.dead_strangers.insert(row.peer);
-            }
-            let has_just_left = row.presence == Presence::Left && present.contains(&row.peer);
-            if row.presence != Presence::Left {
-                self.present.insert(row.peer);
-            } else if has_just_left && row.advert.is_some() {
-                leavers.insert(row.peer);
-            }
+            let advert = row.advert.and_then(Advert::decode);
+            self.note_row(&row, advert);
+            self.rows.insert(row.peer, row.presence);
+            let has_just_left = row.presence == Presence::Left
+                && matches!(former.get(&row.peer), Some(Presence::Live | Presence::Dead));
             // The access rules need the tags of a dead or departed node, to check its messages and values.
             let matters = row.advert.is_some() || (row.presence != Presence::Live && !row.tags.is_empty());
             if self.peers.contains_key(&row.peer) || (matters && self.peers.len() < PEERS_MAX) {
                 listed.insert(row.peer);
-                changed |= self.peers.entry(row.peer).or_default().update(self.now, &row, has_just_left);
+                changed |= self.peers.entry(row.peer).or_default().update(self.now, &row, advert, has_just_left);
             }
         }
         for (_, peer) in self.peers.iter_mut().filter(|(id, _)| !listed.contains(id)) {
             changed |= peer.presence.take().is_some();
         }
-        self.doubt_cached_values(&leavers);
         if changed {
             self.on_peers_changed();
-            self.settle();
+        } else {
+            self.review_writers();
         }
+        self.settle();
     }
 
     /// Says that this node was stalled, so that its peers may have taken it for dead.
@@ -282,6 +266,7 @@ impl Topics {
     pub(super) fn on_peers_changed(&mut self) {
         (self.due.streams, self.due.losses) = (true, true);
         self.on_membership_changed();
+        self.review_writers();
         self.review_interests();
     }
 
@@ -343,7 +328,7 @@ impl Topics {
     }
 
     /// Chooses the peers to read from: writers up to the limit, preferring connected ones, plus some holders of lost
-    /// writers' copies.
+    /// writers' copies, and some nodes that can name absent writers.
     fn select(&self) -> BTreeSet<PeerId> {
         let me = self.me.writer;
         let mut writers: Vec<PeerId> = self.writers_of(self.wanted).collect();
@@ -356,7 +341,28 @@ impl Topics {
             ring.filter(|(id, peer)| peer.is_live() && peer.advert.holds.overlaps(levels) && !selected.contains(id));
         let holders: Vec<PeerId> = holders.map(|(id, _)| *id).take(self.config.holders).collect();
         selected.extend(holders);
+        let advertisers = self.select_advertisers(&selected);
+        selected.extend(advertisers);
         selected
+    }
+
+    /// The peers beside `selected` that can name absent writers to a new subscription. One that asks for past messages needs each
+    /// restarted writer too.
+    fn select_advertisers(&self, selected: &BTreeSet<PeerId>) -> Vec<PeerId> {
+        let is_advertiser =
+            |id, peer: &Peer| peer.is_live() && peer.advert.misses != Levels::NONE && !selected.contains(id);
+        let mut advertisers = self.peers.iter().filter(|(id, peer)| is_advertiser(*id, peer)).peekable();
+        if advertisers.peek().is_none() {
+            return Vec::new();
+        }
+        let (mut levels, mut count) = (Levels::NONE, ADVERTISERS);
+        for interest in self.interests.values().filter(|interest| interest.is_syncing()) {
+            levels = levels.with(interest.levels);
+            if interest.has_history() {
+                count = self.config.peers;
+            }
+        }
+        advertisers.filter(|(_, peer)| peer.advert.misses.overlaps(levels)).map(|(id, _)| *id).take(count).collect()
     }
 
     /// Opens and closes streams.

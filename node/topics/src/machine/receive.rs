@@ -53,7 +53,7 @@ impl Topics {
             Frame::Message { message } if message.id.source() != source => return Err(Malformed),
             Frame::Message { message } => Some((message.id.number, message.id.number + 1)),
             Frame::Lost { first, end, .. } => Some((*first, *end)),
-            Frame::Forgotten { end, .. } | Frame::Progress { end } | Frame::End { end } => Some((*end, *end)),
+            Frame::Forgotten { end, .. } | Frame::Progress { end } | Frame::End { end, .. } => Some((*end, *end)),
             Frame::Seek { was, to } => Some((*was, *to)),
             _ => None,
         };
@@ -80,8 +80,12 @@ impl Topics {
                     self.due.interests.insert(id);
                 }
             }
-            Frame::End { end } => {
+            Frame::End { end, withholds, unkept } => {
                 self.on_end(source, end);
+                // A leaving node takes no values.
+                if withholds.0 == 0 && !self.leaving && !self.lacks_log(source) {
+                    self.stand_in(source, unkept.0 == 0);
+                }
                 // The writer waits for this, and sends the end again behind the messages that are asked for later.
                 if !self.lacks_log(source) {
                     self.request(peer, Frame::EndSeen {});
@@ -95,6 +99,7 @@ impl Topics {
                 }
                 self.due.interests.insert(id);
             }
+            Frame::Absent { id, absence } => self.on_absence(peer, id, absence),
             Frame::Withheld { source } => self.copies.mark_incomplete(source),
             Frame::Answer { id, outcome, payload } => self.on_answer(peer, id, outcome, payload),
             other => self.on_holder_reply(peer, other),
@@ -179,7 +184,7 @@ impl Topics {
 
     /// Whether `holder` may move the position of subscription `id` in the log of `writer`. A false position skips messages
     /// without a gap, so the holder needs the writer's right to publish on all topics of the subscription.
-    fn may_speak_for(&self, holder: &PeerId, writer: &PeerId, id: u64) -> bool {
+    pub(super) fn may_speak_for(&self, holder: &PeerId, writer: &PeerId, id: u64) -> bool {
         let tagged = |peer| (peer, self.tags_of(peer));
         let mut filters = self.interests.get(&id).into_iter().flat_map(|interest| &interest.asked.filters);
         *holder == self.me.writer

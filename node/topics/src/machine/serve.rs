@@ -20,7 +20,7 @@ use crate::{
     message::Source,
     trie::Trie,
     values::Entry,
-    wire::{Added, Decoder, Frame, Malformed, Outbox, Start},
+    wire::{Absence, Added, Decoder, Frame, Malformed, Outbox, Start},
 };
 
 /// Maximum number of values scanned in one poll. The stream then yields to other tasks and is woken again.
@@ -68,6 +68,8 @@ pub(super) struct Want {
     pub(super) filters: Vec<Filter>,
     /// Whether all matching last values have been sent, or are being sent.
     has_values: bool,
+    /// The absent writers that are yet to be named, as they were before the last values were sent.
+    absences: Vec<Absence>,
     /// `Some((start, from))` if the subscription follows the log. It began at message `start`. If the stream's cursor
     /// moves back for another subscription, this one needs only the messages from `from` on.
     follows: Option<(u64, u64)>,
@@ -196,7 +198,10 @@ impl Topics {
         match frame {
             Frame::Hello {} => served.has_greeted = true,
             Frame::Ping {} => served.out.push(Frame::Clock { epoch: self.me.epoch, clock: self.now }),
-            Frame::Want { id, filters, values } => return self.on_want(peer, id, filters, values),
+            Frame::Want { id, filters, values, absences } => {
+                let absences = if absences.0 == 0 { Vec::new() } else { self.absences(&filters) };
+                return self.on_want(peer, id, Want { filters, has_values: false, absences, follows: None }, values);
+            }
             Frame::Unwant { id } => served.unwant(id),
             Frame::Follow { id, start } if served.wants.get(&id).is_some_and(|want| want.follows.is_none()) => {
                 served.staged.insert(id, start);
@@ -224,16 +229,16 @@ impl Topics {
     }
 
     /// Registers a subscription. A known `id` may be sent again to request the last values.
-    fn on_want(&mut self, peer: PeerId, id: u64, filters: Vec<Filter>, values: bool) -> Result<(), Malformed> {
+    fn on_want(&mut self, peer: PeerId, id: u64, want: Want, values: bool) -> Result<(), Malformed> {
         let Some(served) = self.served.get_mut(&peer) else { return Ok(()) };
         if !served.wants.contains_key(&id) {
-            served.filters += filters.len();
+            served.filters += want.filters.len();
             // A keeper has two filters of its own beyond its limit.
             if served.filters > self.config.filters + 2 {
                 return Err(Malformed);
             }
-            filters.iter().for_each(|filter| served.trie.insert(filter, id));
-            served.wants.insert(id, Want { filters, has_values: false, follows: None });
+            want.filters.iter().for_each(|filter| served.trie.insert(filter, id));
+            served.wants.insert(id, want);
             served.listing.push_back((self.values.changes, id));
             served.lending.want(id);
         }
@@ -392,6 +397,9 @@ impl Topics {
             }
         }
         let (_, id) = served.listing.front().copied().filter(|(change, _)| *change <= served.changes.start)?;
+        if let Some(absence) = served.wants.get_mut(&id).and_then(|want| want.absences.pop()) {
+            return Some(Frame::Absent { id, absence });
+        }
         served.listing.pop_front();
         Some(Frame::Listed { id })
     }
@@ -442,7 +450,13 @@ impl Topics {
     fn next_position(&self, served: &mut Served) -> Option<Frame> {
         if self.may_end() && served.ended.is_none() && !served.refused {
             (served.ended, served.reported_cursor) = (Some(false), self.head);
-            return Some(Frame::End { end: self.head });
+            let is_withheld = |entry: &Entry| {
+                entry.message.id.writer == self.me.writer
+                    && !self.allows(Right::Subscribe, entry.message.topic(), &served.stream.peer)
+            };
+            let withholds = !self.rules.is_empty() && self.values.below("", None).any(is_withheld);
+            let (withholds, unkept) = (Added(withholds.into()), Added((served.keep == Levels::NONE).into()));
+            return Some(Frame::End { end: self.head, withholds, unkept });
         }
         let is_news = std::mem::take(&mut served.progress_due) && served.has_subscriptions();
         (is_news && std::mem::replace(&mut served.reported_cursor, served.cursor) < served.cursor)

@@ -83,6 +83,7 @@ impl Topics {
         if self.due.sweeps.is_multiple_of(FULL_SWEEP_EVERY) {
             self.sweep_values();
             self.sweep_peers();
+            self.sweep_writers();
             self.review_interests();
         }
         self.tick();
@@ -96,6 +97,7 @@ impl Topics {
             self.peers.remove(&id);
             for interest in self.interests.values_mut() {
                 interest.places.retain(|source, _| !epochs(id).contains(source));
+                interest.stands_in.remove(&id);
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Meshes of [`banyan_topics::Topics`] in virtual time.
 
+mod absent;
 mod bounds;
 mod catching_up;
 mod check;

@@ -16,7 +16,7 @@ const RESTART_BEFORE_ADVERT: u64 = 341_463_072;
 /// A reader learns from another node's copies that an epoch has ended, before it has seen that epoch's advert.
 const END_BEFORE_ADVERT: u64 = 664_867_644;
 
-fn seeds(default: Range<u64>) -> Range<u64> {
+pub(crate) fn seeds(default: Range<u64>) -> Range<u64> {
     let given = std::env::var("BANYAN_SEEDS").ok().map(|text| {
         let (from, to) = text.split_once("..").expect("BANYAN_SEEDS is FROM..TO");
         from.parse().expect("a number")..to.parse().expect("a number")

@@ -128,6 +128,7 @@ fn a_restarted_node_names_the_peers_that_it_has_not_met_if_they_may_have_replace
         world.run(S);
         world.leave(1);
         world.put(0, draft("cfg/mode", "current", true)).expect("it is written");
+        world.run(S);
         world.kill(0);
         if is_alone {
             world.leave(2);
@@ -139,7 +140,9 @@ fn a_restarted_node_names_the_peers_that_it_has_not_met_if_they_may_have_replace
         let listeners = ["cfg/mode", "cfg/new"].map(|filter| world.listen(1, filters(&[filter])));
         world.run(5 * S);
         let last = listeners.map(|listener| world.listeners[listener].items.last().cloned());
-        assert_eq!(last, [vec![peer(0)], vec![]].map(|unreached| Some(Item::Synced { unreached })), "{is_alone}");
+        // A dead writer may be writing behind a cut.
+        let of_new = if is_alone { vec![] } else { vec![peer(0)] };
+        assert_eq!(last, [vec![peer(0)], of_new].map(|unreached| Some(Item::Synced { unreached })), "{is_alone}");
     }
 }
 

@@ -47,11 +47,14 @@ pub(crate) struct Node {
     pub(crate) uplink: u64,
     pub(crate) sent: u64,
     pub(crate) disk: Vec<u8>,
+    /// The notes on writers that it had when it went, and when that was.
+    writers: (Vec<u8>, Time),
     pub(crate) adverts: usize,
     busy_until: Time,
     head: u64,
     pub(crate) advert: Option<Vec<u8>>,
     has_left: bool,
+    is_forgotten: bool,
     /// Added to its time of day.
     skew: u64,
     timer: Option<Time>,
@@ -133,11 +136,13 @@ impl World {
             uplink: 125_000_000,
             sent: 0,
             disk: Vec::new(),
+            writers: (Vec::new(), 0),
             adverts: 0,
             busy_until: 0,
             head: 0,
             advert: None,
             has_left: false,
+            is_forgotten: false,
             skew: rng.u64(..20 * MS),
             timer: None,
             table: BTreeMap::new(),
@@ -220,8 +225,11 @@ impl World {
         own.disk = journal::HEADER.to_vec();
         stored.iter().for_each(|value| journal::append(value, &mut own.disk));
         (own.epoch, own.head, own.has_left, own.advert, own.timer) = (own.epoch + 1, 0, false, None, None);
-        own.topics = Some(Topics::new(peer(node), own.epoch, config, stored, now));
+        let topics = own.topics.insert(Topics::new(peer(node), own.epoch, config, stored, now));
+        let (writers, saved) = &own.writers;
+        topics.unpack_writers(now, Duration::from_micros(self.now - saved), writers).expect("they are whole");
         own.table.clear();
+        own.is_forgotten = false;
         self.drain(node);
         self.gossip(node);
     }
@@ -236,7 +244,10 @@ impl World {
     }
 
     pub(crate) fn kill(&mut self, node: usize) {
-        self.nodes[node].topics = None;
+        let now = self.clock(node);
+        if let Some(mut topics) = self.nodes[node].topics.take() {
+            self.nodes[node].writers = (topics.pack_writers(now), self.now);
+        }
         self.listeners.iter_mut().filter(|listener| listener.node == node).for_each(|listener| listener.handle = None);
         let ends: Vec<End> = self.pipes.keys().filter(|end| end.0 == node).copied().collect();
         // A killed process closes its connections; a host without power does not.
@@ -277,6 +288,15 @@ impl World {
         }
     }
 
+    /// Removes the row of `node`, which is off, from all tables. So it is after 15 minutes, or when all others have restarted.
+    pub(crate) fn forget(&mut self, node: usize) {
+        self.nodes[node].is_forgotten = true;
+        for observer in 0..self.nodes.len() {
+            self.nodes[observer].table.remove(&node);
+            self.pass_table(observer);
+        }
+    }
+
     pub(crate) fn is_up(&self, node: usize) -> bool {
         self.nodes[node].topics.is_some()
     }
@@ -301,6 +321,7 @@ impl World {
         let (of, is_reached) = (&self.nodes[subject], self.reaches(observer, subject));
         let presence = match (is_reached && self.is_up(subject), is_reached && of.has_left) {
             (true, _) => Presence::Live,
+            _ if of.is_forgotten => return,
             (_, true) => Presence::Left,
             _ if may_die => Presence::Dead,
             _ => return,
@@ -310,25 +331,30 @@ impl World {
             advert: of.advert.clone().filter(|_| presence != Presence::Dead),
             made: (of.epoch, of.head),
         };
-        let (now, own, tags) = (self.clock(observer), &mut self.nodes[observer], self.tags.clone());
-        let Some(topics) = &mut own.topics else { return };
-        let is_blank =
-            tags.is_empty() && row.advert.is_none() && own.table.get(&subject).is_none_or(|old| old.advert.is_none());
-        let old = own.table.insert(subject, row);
-        if !(is_blank && old.is_none_or(|old| old.presence == presence)) {
-            let rows = own.table.iter();
-            let row = |(node, row): (&usize, &'_ Row)| (peer(*node), row.presence, row.advert.clone());
-            let rows: Vec<_> = rows.map(row).collect();
-            let rows = rows.iter().map(|(peer, presence, advert)| PeerRow {
-                peer: *peer,
-                presence: *presence,
-                tags: &tags,
-                advert: advert.as_deref(),
-            });
-            topics.set_peers(now, &tags, rows);
-            self.note_rows(observer);
-            self.drain(observer);
+        if !self.is_up(observer) {
+            return;
         }
+        let table = &mut self.nodes[observer].table;
+        let is_blank =
+            self.tags.is_empty() && row.advert.is_none() && table.get(&subject).is_none_or(|old| old.advert.is_none());
+        let old = table.insert(subject, row);
+        if !(is_blank && old.is_none_or(|old| old.presence == presence)) {
+            self.pass_table(observer);
+        }
+    }
+
+    fn pass_table(&mut self, node: usize) {
+        let (now, own, tags) = (self.clock(node), &mut self.nodes[node], &self.tags);
+        let Some(topics) = &mut own.topics else { return };
+        let rows = own.table.iter().map(|(node, row)| PeerRow {
+            peer: peer(*node),
+            presence: row.presence,
+            tags,
+            advert: row.advert.as_deref(),
+        });
+        topics.set_peers(now, tags, rows);
+        self.note_rows(node);
+        self.drain(node);
     }
 
     fn note_rows(&mut self, node: usize) {

@@ -1,0 +1,260 @@
+//! What a new listener is told of writers that are off, or have crashed.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use banyan_gossip::PeerId;
+use banyan_topics::{Config, Item, Subscription};
+
+use crate::{
+    random::seeds,
+    world::{S, World, draft, filters, peer},
+};
+
+const TOPICS: [&str; 4] = ["a/1", "a/2", "b/1", "c"];
+const FILTERS: [&str; 5] = ["#", "a/#", "a/1", "b/+", "c"];
+const HOUR: u64 = 3600 * S;
+
+/// Listens until `Synced`. Returns the listener, and the writers that it was told of, also by gaps.
+fn once(world: &mut World, node: usize, asked: Subscription) -> (usize, Vec<PeerId>) {
+    let listener = world.listen(node, asked);
+    world.run(10 * S);
+    world.unlisten(listener);
+    let mut told = Vec::new();
+    for item in &world.listeners[listener].items {
+        match item {
+            Item::Gap(gap) => told.push(gap.writer),
+            Item::Synced { unreached } => return (listener, [&told[..], unreached].concat()),
+            _ => {}
+        }
+    }
+    panic!("it is not synced");
+}
+
+fn told(world: &mut World, node: usize, filter: &str) -> Vec<PeerId> {
+    once(world, node, filters(&[filter])).1
+}
+
+fn retain(world: &mut World, node: usize, topic: &str, payload: &str) {
+    world.put(node, draft(topic, payload, true)).expect("it is written");
+    world.run(S);
+    world.save(node);
+}
+
+/// Node 0 never writes, and is never off while another runs. All others write, listen, stop, crash and start at random.
+fn stir(seed: u64) -> World {
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let nodes = rng.usize(3..6);
+    let mut world = World::new(seed, nodes, Config::default());
+    for step in 0..rng.usize(5..40) {
+        let node = rng.usize(1..nodes);
+        match rng.u8(..20) {
+            0 => {
+                for node in (1..nodes).chain([0]) {
+                    match world.is_up(node) {
+                        true if rng.bool() => world.leave(node),
+                        true => world.kill(node),
+                        false => {}
+                    }
+                }
+                (1..nodes).for_each(|node| world.forget(node));
+                world.start(0);
+            }
+            1..8 if !world.is_up(node) => world.start(node),
+            _ if !world.is_up(node) => world.forget(node),
+            1..4 => world.leave(node),
+            4..6 => world.kill(node),
+            6..9 => drop(world.listen(node, filters(&[FILTERS[rng.usize(..FILTERS.len())]]))),
+            11 if !world.listeners.is_empty() => world.unlisten(rng.usize(..world.listeners.len())),
+            9..11 => drop(told(&mut world, node, FILTERS[rng.usize(..FILTERS.len())])),
+            _ => {
+                let topic = TOPICS[rng.usize(..TOPICS.len())];
+                world.put(node, draft(topic, &step.to_string(), rng.bool())).expect("it is written");
+                world.save(node);
+            }
+        }
+        world.run(rng.u64(S..8 * S));
+    }
+    world
+}
+
+#[test]
+fn a_listener_that_is_told_of_no_writer_has_the_current_values() {
+    let mut untold = 0;
+    for seed in seeds(0..150) {
+        let mut world = stir(seed);
+        for (node, filter) in (0..world.nodes.len()).flat_map(|node| FILTERS.map(|filter| (node, filter))) {
+            if !world.is_up(node) {
+                continue;
+            }
+            let (listener, told) = once(&mut world, node, filters(&[filter]));
+            let listener = &world.listeners[listener];
+            let drafts = world.written.iter().map(|written| &written.draft);
+            let values = drafts.filter(|draft| draft.retain && listener.asked.filters[0].matches(&draft.topic));
+            let current: BTreeMap<String, String> =
+                values.map(|draft| (draft.topic.to_string(), String::from_utf8_lossy(&draft.payload).into())).collect();
+            if told.is_empty() {
+                assert_eq!(listener.dashboard(), current, "seed {seed}, node {node}, {filter}");
+                untold += current.len();
+            }
+        }
+    }
+    assert!(untold > 0);
+}
+
+#[test]
+fn a_listener_that_is_told_of_no_writer_has_all_past_messages() {
+    let mut untold = 0;
+    for seed in seeds(0..150) {
+        let mut world = stir(seed);
+        let mut rng = fastrand::Rng::with_seed(seed);
+        for (node, filter) in (0..world.nodes.len()).flat_map(|node| FILTERS.map(|filter| (node, filter))) {
+            if !world.is_up(node) {
+                continue;
+            }
+            let ago = rng.u64(S..world.now);
+            let start = world.now - ago;
+            let asked = Subscription { since: Duration::from_micros(ago), ..filters(&[filter]) };
+            let (listener, told) = once(&mut world, node, asked);
+            let listener = &world.listeners[listener];
+            for written in &world.written {
+                let is_due = written.at > start && listener.asked.filters[0].matches(&written.draft.topic);
+                if is_due && !told.contains(&written.id.writer) {
+                    assert!(listener.messages().contains(&written.id), "seed {seed}, node {node}: {}", written.id);
+                    untold += 1;
+                }
+            }
+        }
+    }
+    assert!(untold > 0);
+}
+
+#[test]
+fn an_absent_writer_is_named_for_a_day_or_until_its_value_is_replaced() {
+    let mut world = World::new(1, 2, Config::default());
+    retain(&mut world, 0, "a/1", "x");
+    retain(&mut world, 0, "a/2", "x");
+    world.kill(0);
+    world.run(10 * S);
+    world.forget(0);
+    world.run(20 * HOUR);
+    retain(&mut world, 1, "a/2", "y");
+    world.leave(1);
+    world.run(3 * HOUR);
+    world.start(1);
+    assert_eq!(["a/1", "a/2", "b"].map(|filter| told(&mut world, 1, filter)), [vec![peer(0)], vec![], vec![]]);
+    world.run(HOUR + 100 * S);
+    assert_eq!(told(&mut world, 1, "a/1"), []);
+}
+
+#[test]
+fn a_listener_stands_in_for_a_stopped_writer_only_with_its_own_filters() {
+    for has_restarted in [false, true] {
+        let mut world = World::new(1, 3, Config::default());
+        world.listen(1, filters(&["a/1/#"]));
+        retain(&mut world, 0, "a/1/x", "x");
+        retain(&mut world, 0, "a/2", "x");
+        if has_restarted {
+            world.leave(0);
+            world.start(0);
+            world.run(10 * S);
+        }
+        world.leave(0);
+        world.run(S);
+        let told = ["a/1/x", "a/1/+", "a/#"].map(|filter| told(&mut world, 2, filter));
+        assert_eq!(told, [vec![], vec![], vec![peer(0)]], "{has_restarted}");
+    }
+}
+
+#[test]
+fn a_stopped_writer_is_not_named_for_a_time_in_which_a_listener_has_got_nothing() {
+    let mut world = World::new(1, 3, Config::default());
+    world.listen(1, filters(&["a"]));
+    world.put(0, draft("a", "x", false)).expect("it is written");
+    world.run(100 * S);
+    world.leave(0);
+    world.run(S);
+    for (seconds, messages) in [(50, 0), (200, 1)] {
+        let (listener, told) =
+            once(&mut world, 2, Subscription { since: Duration::from_secs(seconds), ..filters(&["a"]) });
+        assert_eq!((world.listeners[listener].messages().len(), told), (messages, vec![]));
+    }
+}
+
+#[test]
+fn copies_that_end_early_do_not_hide_a_stopped_writer_from_a_new_node() {
+    let mut world = World::new(1, 3, Config::default());
+    world.leave(2);
+    let holder = world.listen(1, filters(&["a"]));
+    for _ in 0..2 {
+        world.put(0, draft("a", "x", false)).expect("it is written");
+        world.run(S);
+        world.unlisten(holder);
+    }
+    world.leave(0);
+    world.start(2);
+    world.run(S);
+    let (listener, told) = once(&mut world, 2, Subscription { since: Duration::from_secs(60), ..filters(&["a"]) });
+    assert_eq!((world.listeners[listener].messages().len(), told), (1, vec![peer(0)]));
+}
+
+#[test]
+fn the_first_listener_after_a_night_gets_no_gap_of_the_day_before() {
+    let mut world = World::new(1, 2, Config::default());
+    world.put(0, draft("a", "x", false)).expect("it is written");
+    world.run(S);
+    [1, 0].into_iter().for_each(|node| world.leave(node));
+    world.run(10 * HOUR);
+    [0, 1].into_iter().for_each(|node| world.start(node));
+    world.with(1, |topics, _| topics.expect_peers(vec![peer(0)]));
+    assert_eq!(once(&mut world, 1, Subscription { since: Duration::from_secs(60), ..filters(&["a"]) }).1, []);
+}
+
+#[test]
+fn a_node_with_values_below_the_same_level_stands_in_for_all_filters() {
+    let mut world = World::new(1, 3, Config::default());
+    retain(&mut world, 0, "a/1", "x");
+    retain(&mut world, 1, "a/2", "x");
+    world.put(0, draft("log", "x", false)).expect("it is written");
+    world.leave(0);
+    world.run(S);
+    assert_eq!(told(&mut world, 2, "#"), []);
+}
+
+#[test]
+fn a_keeper_that_is_leaving_does_not_stand_in() {
+    let mut world = World::new(1, 2, Config::default());
+    world.with(1, |topics, now| topics.keep_all(now, false));
+    retain(&mut world, 0, "a", "old");
+    world.with(1, |topics, now| topics.leave(now));
+    retain(&mut world, 0, "a", "new");
+    [0, 1].into_iter().for_each(|node| world.leave(node));
+    world.start(1);
+    assert_eq!(told(&mut world, 1, "a"), [peer(0)]);
+}
+
+#[test]
+fn a_keeper_stands_in_also_after_its_restart_unless_it_was_off_first() {
+    for was_off in [false, true] {
+        let mut world = World::new(1, 3, Config::default());
+        world.with(1, |topics, now| topics.keep_all(now, false));
+        retain(&mut world, 0, "a/1", "x");
+        for node in if was_off { [1, 0] } else { [0, 1] } {
+            world.leave(node);
+            world.run(S);
+        }
+        world.start(1);
+        world.with(1, |topics, now| topics.keep_all(now, true));
+        world.run(S);
+        assert_eq!(told(&mut world, 2, "#").contains(&peer(0)), was_off);
+    }
+}
+
+#[test]
+fn few_nodes_of_a_large_mesh_advertise_an_absent_writer() {
+    let mut world = World::new(1, 40, Config::default());
+    retain(&mut world, 39, "a/1", "x");
+    world.kill(38);
+    world.kill(39);
+    world.run(10 * S);
+    assert_eq!(world.nodes[..38].iter().filter(|node| node.adverts > 0).count(), 16);
+}
