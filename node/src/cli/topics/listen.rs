@@ -82,7 +82,10 @@ pub(crate) async fn listen(args: Args) -> Outcome {
             let heard = hearing.run(&mut lines, &stdout).await;
             finish(stdout).await.and(heard)
         } => ended?,
-        () = signals.next() => {}
+        () = signals.next() => if args.once || args.count.is_some() {
+            let message = format!("interrupted after {} messages", hearing.messages);
+            return Err(Failure::new(Exit::Partial, message, "the output is incomplete"));
+        }
     }
     let hint = "a node that stays within the log's 10 minutes and 32 MiB misses nothing; use a track for heavy streams";
     hearing.shortfall.map_or(Ok(()), |shortfall| Err(Failure::new(Exit::Partial, shortfall, hint)))

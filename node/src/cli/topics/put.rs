@@ -74,23 +74,31 @@ pub(crate) async fn put(mut args: Args) -> Outcome {
 
 async fn put_lines(client: &Client, args: &Args) -> Outcome {
     let ((mut chunks, mut failure), mut rest) = (pipe::stdin(), BytesMut::new());
+    let mut number = 0;
     loop {
         let chunk = chunks.recv().await;
         rest.extend_from_slice(chunk.as_deref().unwrap_or(b"\n"));
         while let Some(at) = rest.iter().position(|byte| *byte == b'\n') {
             let line = rest.split_to(at + 1).freeze();
+            number += 1;
             let length = at - usize::from(line.ends_with(b"\r\n"));
             if length > 0 {
-                write(client, args, line.slice(..length)).await?;
+                write(client, args, line.slice(..length)).await.map_err(|failure| at_line(failure, number))?;
             }
         }
         if rest.len() > PAYLOAD_BYTES_MAX {
-            return Err(too_large("a line"));
+            return Err(at_line(too_large("a line"), number + 1));
         }
         if chunk.is_none() {
             return failure.try_recv().map_or(Ok(()), |error| Err(unreadable(&error)));
         }
     }
+}
+
+/// Adds to `failure` where the input has ended.
+fn at_line(mut failure: Failure, number: u64) -> Failure {
+    failure.view.message += &format!("; stopped at line {number}, and no later line is written");
+    failure
 }
 
 async fn write(client: &Client, args: &Args, value: Bytes) -> Outcome {
@@ -100,7 +108,8 @@ async fn write(client: &Client, args: &Args, value: Bytes) -> Outcome {
     let (topic, retain, millis) =
         (percent_encode(args.topic.as_str()), args.retain || args.remove, args.timeout.as_millis());
     let path = format!("/v1/topics/{topic}?retain={retain}&wait={}&timeout={millis}ms", args.wait);
-    let written: Written = client.post(&path, value, args.timeout).await?;
+    let answer = client.post::<Written>(&path, value, args.timeout);
+    let written = if args.wait > 0 { client.in_time(args.timeout, answer).await? } else { answer.await? };
     print_view(args.show.format, written, |_, written| {
         written.receipts.iter().map(|node| name(node) + " has it\n").collect()
     })
