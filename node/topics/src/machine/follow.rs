@@ -9,7 +9,7 @@ use banyan_gossip::PeerId;
 use super::{
     Topics,
     listeners::{Interest, Phase},
-    peers::Peer,
+    peers::{MEETING_WAIT, Peer},
 };
 use crate::{
     Gap, GapReason, Item, Micros, SECOND, TIME_MAX,
@@ -146,6 +146,10 @@ impl Interest {
         self.offers.get(&(source, source.writer)).filter(|offer| offer.is_log)
     }
 
+    fn has_later_place(&self, source: Source) -> bool {
+        self.places.range(epochs(source.writer)).next_back().is_some_and(|(last, _)| *last > source)
+    }
+
     /// Whether the subscription has begun a later epoch of the same writer. Messages of `source` would then be out of order.
     pub(super) fn has_passed(&self, source: Source) -> bool {
         let mut later = self.places.range(epochs(source.writer)).filter(|(other, _)| **other > source);
@@ -192,7 +196,10 @@ impl Topics {
             }
         }
         let (listener, phase) = (interest.listener, interest.phase);
-        let is_released = !(review.listing || review.syncing) || self.now - waits_from >= VALUES_WAIT_MAX;
+        // A last value would overtake the past messages that a peer has yet to offer.
+        let awaits_past = interest.is_syncing() && interest.has_history() && review.listing;
+        let is_overdue = self.now - waits_from >= VALUES_WAIT_MAX && !awaits_past;
+        let is_released = !(review.listing || review.syncing) || is_overdue;
         interest.phase = match (is_released, review.listing || review.syncing) {
             (false, _) => phase,
             (true, true) => phase.max(Phase::Released),
@@ -258,7 +265,9 @@ impl Topics {
                 }
                 None => interest.created,
             };
-            if self.is_silent(peer_id, asked) {
+            // A peer refuses the streams of a starting node until it has that node's row.
+            let is_meeting = interest.is_syncing() && self.now < MEETING_WAIT;
+            if self.is_silent(peer_id, asked) && !is_meeting {
                 // Only the peer itself can speak of its earlier epochs.
                 review.unreached.extend((is_writer || (names_absent && interest.has_history())).then_some(*peer_id));
             } else {
@@ -320,7 +329,7 @@ impl Topics {
     /// Advances the subscription in the epoch `source`. Returns whether that epoch is closed, so that the next may begin.
     fn advance_place(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) -> bool {
         let is_over = self.peers.get(&source.writer).is_some_and(|peer| source.epoch <= peer.over)
-            || interest.places.range(epochs(source.writer)).next_back().is_some_and(|(last, _)| *last > source);
+            || interest.has_later_place(source);
         let now = self.now;
         let Some(place) = interest.places.get_mut(&source) else { return true };
         place.lost = (!self.is_current(source)).then(|| place.lost.unwrap_or(now));
@@ -384,6 +393,7 @@ impl Topics {
             }
             review.timed = true;
         }
+        let is_followed = interest.has_later_place(source);
         let is_late = lost.is_some_and(|since| self.now - since >= micros(self.config.log_age));
         if (is_settled || is_late) && !gap_reported {
             interest.places.entry(source).or_default().gap_reported = true;
@@ -393,12 +403,14 @@ impl Topics {
             }
             self.report_gap(interest, Gap { writer: source.writer, count: None, reason: GapReason::WriterLost });
         }
-        if is_settled {
+        // The writer may return with its saved log, until a later epoch begins. An MQTT session has been broken by then instead.
+        let is_closed = is_settled && (is_followed || !interest.asked.synced);
+        if is_closed {
             interest.close(source);
         }
         review.timed |= over.is_some() && !is_settled;
         review.syncing |= over.is_some() && !is_settled;
-        is_settled
+        is_closed
     }
 
     /// Asks the writer for its log.

@@ -26,7 +26,7 @@ const DELAY_LIFE: Micros = SECOND;
 /// The streams that end within this time are taken to be behind the same cut.
 const CUT_SPREAD: Micros = 10 * SECOND;
 /// How long a starting node waits for the first of the peers that it expects.
-const MEETING_WAIT: Micros = 3 * SECOND;
+pub(super) const MEETING_WAIT: Micros = 3 * SECOND;
 /// Time for the other rows to arrive after the first.
 const ROWS_WAIT: Micros = 300 * MILLISECOND;
 

@@ -311,3 +311,45 @@ fn a_writer_whose_first_row_with_the_level_says_that_it_has_left_causes_a_gap() 
     world.run(10 * S);
     assert_eq!(world.listeners[later].gaps(), []);
 }
+
+#[test]
+fn a_writer_that_has_stopped_out_of_sight_still_delivers_its_saved_log_after_the_gap() {
+    for seed in 0..10 {
+        let mut world = World::new(seed, 3, Config::default());
+        let listener = world.listen(1, filters(&["a/x"]));
+        write(&mut world, 1);
+        world.run(S);
+        world.isolate(1, 1);
+        write(&mut world, 1);
+        let logs = world.with(0, |topics, _| topics.pack_logs());
+        world.leave(0);
+        world.isolate(1, 0);
+        world.run(20 * S);
+        assert_eq!(world.listeners[listener].gaps().len(), 1, "seed {seed}");
+        world.start(0);
+        world.with(0, |topics, now| topics.unpack_log(now, Duration::from_secs(25), &logs[0])).expect("it is whole");
+        write(&mut world, 1);
+        world.run(10 * S);
+        assert_eq!(world.listeners[listener].messages().len(), 3, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_last_value_does_not_overtake_the_past_messages_of_a_slow_holder() {
+    let mut world = World::new(1, 3, Config::default());
+    world.listen(2, filters(&["a"]));
+    world.put(1, draft("a", "first", true)).expect("it is written");
+    world.run(20 * S);
+    for payload in ["1", "2"] {
+        world.put(0, draft("a", payload, true)).expect("it is written");
+    }
+    world.run(S);
+    world.leave(0);
+    world.run(S);
+    // Its answers take longer than a subscription waits for last values.
+    world.nodes[2].uplink = 100;
+    let listener = world.listen(1, Subscription { since: Duration::from_secs(10), ..filters(&["a"]) });
+    world.run(20 * S);
+    let items = &world.listeners[listener].items;
+    assert!(matches!(items[..], [Item::Message(_), Item::Message(_), Item::Synced { .. }]), "{items:?}");
+}
