@@ -51,8 +51,8 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan listen config/mode --once --raw
   banyan listen '#' --format jsonl | jq -r .data.payload
 
-Gaps and unreachable writers are told on standard error, or as lines of JSON. The code is 9 after a gap,
-and with --once also for an unreachable writer.";
+Gaps and unreachable writers are told on standard error, or as lines of JSON.
+The code is 9 after a gap, and with --once also for an unreachable writer.";
 
 /// Output is written in pieces of up to this many bytes.
 const BATCH_BYTES: usize = 64 * 1024;
