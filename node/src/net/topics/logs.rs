@@ -19,7 +19,7 @@ pub(super) fn pack(topics: &Topics, now: Now) -> Option<Vec<u8>> {
         return None;
     }
     let logs = topics.pack_logs();
-    if logs.len() == 1 && topics.stats().written == 0 {
+    if logs.is_empty() {
         return None;
     }
     let mut body = Packer::default();

@@ -237,7 +237,7 @@ impl Topics {
     fn register(&mut self, id: u64, interest: &mut Interest, review: &mut Review) {
         let mut fresh = Vec::new();
         for (peer_id, peer) in self.peers.iter().filter(|(_, peer)| peer.is_live()) {
-            let names_absent = interest.is_syncing() && peer.advert.misses.overlaps(interest.levels);
+            let names_absent = interest.asked.synced && peer.advert.misses.overlaps(interest.levels);
             if !names_absent && !peer.advert.offers().overlaps(interest.levels) {
                 continue;
             }
@@ -278,7 +278,7 @@ impl Topics {
         for peer in fresh {
             self.clients.entry(peer).and_modify(|client| _ = client.wants.insert(id, Some(self.now)));
             let (filters, values) = (interest.asked.filters.clone(), interest.asked.values);
-            self.request(peer, Frame::Want { id, filters, values, absences: Added(interest.is_syncing().into()) });
+            self.request(peer, Frame::Want { id, filters, values, absences: Added(interest.asked.synced.into()) });
         }
     }
 

@@ -20,12 +20,12 @@ const LOST_OF_QOS_0: u64 = 2;
 const EPOCHS_MAX: usize = 8;
 
 impl Topics {
-    /// The logs of this epoch and of the last ones before it, each for [`Topics::unpack_log`].
+    /// The logs of the last epochs that have had messages, each for [`Topics::unpack_log`].
     #[doc(hidden)]
     #[must_use]
     pub fn pack_logs(&self) -> Vec<Vec<u8>> {
         let earlier = self.copies.own_past(self.me.writer).rev();
-        let logs = std::iter::once((self.me, &self.log, self.head)).chain(earlier);
+        let logs = std::iter::once((self.me, &self.log, self.head)).chain(earlier).filter(|(_, _, end)| *end > 0);
         logs.take(EPOCHS_MAX).map(|(source, log, end)| self.pack_log(source, log, end)).collect()
     }
 

@@ -195,7 +195,9 @@ impl Topics {
                 self.first_met.get_or_insert(self.now);
             }
             let advert = row.advert.and_then(Advert::decode);
-            self.note_row(&row, advert);
+            if let Some(advert) = advert {
+                self.note_row(&row, advert);
+            }
             self.rows.insert(row.peer, row.presence);
             let has_just_left = row.presence == Presence::Left
                 && matches!(former.get(&row.peer), Some(Presence::Live | Presence::Dead));

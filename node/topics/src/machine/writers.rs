@@ -14,6 +14,7 @@ use super::{
     Now, PeerRow, Presence, Topics,
     follow::{EPOCHS_MAX, State, epochs},
     listeners::{Interest, Phase},
+    peers::Peer,
 };
 use crate::{
     Filter, Message, Micros, SECOND, TIME_MAX, Topic,
@@ -45,6 +46,8 @@ struct Note {
     writes: Levels,
     /// When the writer went; `None` while it is in reach. For this node's present epoch: a time after its last message.
     gone: Option<Micros>,
+    /// For an epoch of this node: when a first level was last added to `writes`.
+    grew: Micros,
     /// Whether the writer has stopped in good order. Otherwise it may have gone on out of sight.
     has_left: bool,
     /// The first levels below which this node has had all values of the writer at the epoch's end.
@@ -56,8 +59,8 @@ impl Writers {
     fn set(&mut self, source: Source, note: Note) {
         let former = self.notes.insert(source, note);
         self.is_unsaved |= former != Some(note);
-        if former.is_none() {
-            self.truncate(source.writer, EPOCHS_MAX);
+        if let Some((&first, _)) = self.notes.range(epochs(source.writer)).nth_back(EPOCHS_MAX) {
+            self.notes.remove(&first);
         }
         if self.notes.len() > NOTES_MAX
             && let Some((&oldest, _)) = self.notes.iter().min_by_key(|(_, note)| note.gone.unwrap_or(Micros::MAX))
@@ -65,44 +68,30 @@ impl Writers {
             self.notes.remove(&oldest);
         }
     }
-
-    fn remove(&mut self, source: Source) {
-        self.is_unsaved |= self.notes.remove(&source).is_some();
-    }
-
-    /// Keeps only the last `count` epochs of `writer`.
-    fn truncate(&mut self, writer: PeerId, count: usize) {
-        for source in self.notes.range(epochs(writer)).rev().skip(count).map(|(of, _)| *of).collect::<Vec<_>>() {
-            self.remove(source);
-        }
-    }
 }
 
 impl Topics {
-    /// Notes the `advert` in a writer's row.
-    pub(super) fn note_row(&mut self, row: &PeerRow<'_>, advert: Option<Advert>) {
-        match advert {
-            Some(Advert { epoch, keeps, writes, .. }) => {
-                let source = Source { writer: row.peer, epoch };
-                let mut note = self.writers.notes.get(&source).copied().unwrap_or_default();
-                if row.presence == Presence::Left && !note.has_left {
-                    (note.has_left, note.gone) = (true, Some(self.now));
-                }
-                if keeps.with(writes) != Levels::NONE {
-                    self.writers.set(source, Note { keeps, writes: writes.with(note.writes), ..note });
-                }
-            }
-            // An advert is never withdrawn, so a live node without one has restarted, and has nothing.
-            None if row.presence == Presence::Live => self.writers.truncate(row.peer, 0),
-            None => {}
+    /// Notes the `advert` in a writer's row. A row may be older than the note, so it takes nothing away.
+    pub(super) fn note_row(&mut self, row: &PeerRow<'_>, advert: Advert) {
+        if advert.keeps.with(advert.writes) == Levels::NONE {
+            return;
         }
+        let source = Source { writer: row.peer, epoch: advert.epoch };
+        let mut note = self.writers.notes.get(&source).copied().unwrap_or_default();
+        (note.keeps, note.writes) = (note.keeps.with(advert.keeps), note.writes.with(advert.writes));
+        if row.presence == Presence::Left && !note.has_left {
+            (note.has_left, note.gone) = (true, Some(self.now));
+        }
+        self.writers.set(source, note);
     }
 
     /// Notes which writers have gone or returned.
     pub(super) fn review_writers(&mut self) {
         let mut changed = Vec::new();
         for (source, note) in self.writers.notes.iter().filter(|(source, _)| source.writer != self.me.writer) {
-            let is_present = self.is_running(source.writer, source.epoch);
+            let is_up_to_date = |peer: &Peer| note.writes.without(peer.advert.writes) == Levels::NONE;
+            let is_present =
+                !note.has_left && self.is_current(*source) && self.peers.get(&source.writer).is_some_and(is_up_to_date);
             if is_present == note.gone.is_some() {
                 changed.push((*source, Note { gone: (!is_present).then_some(self.now), ..*note }));
             }
@@ -130,7 +119,8 @@ impl Topics {
         let note = self.writers.notes.get(&self.me).copied().unwrap_or_default();
         let writes = note.writes.with(Levels::of(message.topic()));
         if writes != note.writes || note.gone < Some(self.now + ahead / 2) {
-            self.writers.set(self.me, Note { writes, gone: Some(self.now + ahead), ..note });
+            let grew = if writes == note.writes { note.grew } else { self.now };
+            self.writers.set(self.me, Note { writes, gone: Some(self.now + ahead), grew, ..note });
         }
     }
 
@@ -188,6 +178,7 @@ impl Topics {
                 keeps: note.keeps,
                 writes: note.writes,
                 gone,
+                grew: note.grew,
                 quiet: self.quiet_since(source, filters).unwrap_or(ended),
                 has_stand_in: note.has_left && !self.writers.has_dropped && filters.iter().all(is_covered),
             });
@@ -211,12 +202,17 @@ impl Topics {
             (absence.quiet, absence.has_stand_in) = (TIME_MAX, false);
         }
         let Some(mut interest) = self.interests.remove(&id) else { return };
-        if interest.is_syncing() && sender != absence.source.writer {
-            interest.add_absence(absence);
-        } else if interest.is_syncing() && interest.may_lack_past(&absence) && self.has_restarted(absence.source) {
+        if sender != absence.source.writer {
+            if interest.is_syncing() {
+                interest.add_absence(absence);
+            }
+        } else if self.has_restarted(absence.source) && interest.phase != Phase::Retired {
             // The writer speaks of an earlier epoch. That ends like any other: with its saved log, with copies, or with a gap.
-            self.place_ended(&mut interest, absence.source);
-            self.due.interests.insert(id);
+            let was_unseen = absence.grew > interest.created && absence.writes.overlaps(interest.levels);
+            if was_unseen || (interest.is_syncing() && interest.may_lack_past(&absence)) {
+                self.place_ended(&mut interest, absence.source);
+                self.due.interests.insert(id);
+            }
         }
         self.interests.insert(id, interest);
     }
@@ -235,14 +231,14 @@ impl Topics {
             if is_last && absence.has_stand_in && interest.asked.values {
                 interest.stands_in.insert(source.writer, source.epoch);
             }
-            let is_missed = match self.rows.get(&source.writer) {
-                _ if source.writer == self.me.writer => false,
-                Some(Presence::Live) => false,
-                // It may be writing behind a cut.
-                Some(Presence::Dead) if lacks_values => true,
-                _ => (lacks_values && !self.has_newer_values(interest, absence)) || interest.may_lack_past(absence),
-            };
-            if is_missed {
+            if self.is_asked(*source, interest.levels) {
+                continue;
+            }
+            // A dead writer may be writing behind a cut.
+            let is_dead = self.rows.get(&source.writer) == Some(&Presence::Dead);
+            if (lacks_values && (is_dead || !self.has_newer_values(interest, absence)))
+                || interest.may_lack_past(absence)
+            {
                 missed.push(source.writer);
             }
         }
@@ -251,6 +247,13 @@ impl Topics {
             missed.extend(self.missed_peers());
         }
         missed
+    }
+
+    /// Whether the writer of `source` is asked itself for `levels`. A live row may be older than what others know of the writer.
+    fn is_asked(&self, source: Source, levels: Levels) -> bool {
+        let has_levels = |peer: &Peer| peer.advert.epoch == source.epoch && peer.advert.offers().overlaps(levels);
+        self.has_restarted(source)
+            || self.peers.get(&source.writer).is_some_and(|peer| peer.is_live() && has_levels(peer))
     }
 
     /// Whether each filter that the absent writer's values concern is one topic, with a value that was written after it went.
@@ -300,6 +303,7 @@ impl Topics {
                 levels.put(&mut out, 0);
             }
             note.has_left.put(&mut out, 0);
+            (note.grew - self.now).put(&mut out, 0);
             note.gone.map_or(TIME_MAX, |gone| gone - self.now).put(&mut out, 0);
         }
         out
@@ -315,9 +319,10 @@ impl Topics {
             let mut levels = || Levels::take(&mut input, 0);
             let (keeps, writes, stood_in) = (levels()?, levels()?, levels()?);
             let has_left = bool::take(&mut input, 0)?;
+            let grew = self.now + Micros::take(&mut input, 0)? - micros(age);
             // A writer that was in reach may have run until now.
             let gone = self.now + (Micros::take(&mut input, 0)? - micros(age)).min(0);
-            notes.push((source, Note { keeps, writes, gone: Some(gone), has_left, stood_in }));
+            notes.push((source, Note { keeps, writes, gone: Some(gone), grew, has_left, stood_in }));
         }
         for (source, note) in notes {
             self.writers.set(source, note);

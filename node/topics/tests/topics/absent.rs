@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Config, Item, Subscription};
+use banyan_topics::{Config, Item, PeerRow, Presence, Subscription, Tags};
 
 use crate::{
     random::seeds,
@@ -218,6 +218,44 @@ fn a_node_with_values_below_the_same_level_stands_in_for_all_filters() {
     world.leave(0);
     world.run(S);
     assert_eq!(told(&mut world, 2, "#"), []);
+}
+
+#[test]
+fn an_old_row_that_shows_a_stopped_writer_alive_does_not_clear_it() {
+    for has_advert in [false, true] {
+        let mut world = World::new(1, 2, Config::default());
+        retain(&mut world, 0, "other", "x");
+        let advert = world.nodes[0].advert.clone().filter(|_| has_advert);
+        retain(&mut world, 0, "a", "x");
+        [0, 1].into_iter().for_each(|node| world.leave(node));
+        world.forget(0);
+        world.start(1);
+        let tags = Tags::new();
+        let row = PeerRow { peer: peer(0), presence: Presence::Live, tags: &tags, advert: advert.as_deref() };
+        world.with(1, |topics, now| topics.set_peers(now, &tags, [row].into_iter()));
+        assert_eq!(told(&mut world, 1, "a"), [peer(0)], "{has_advert}");
+    }
+}
+
+#[test]
+fn a_running_listener_gets_a_gap_for_a_crashed_epoch_only_if_it_was_there_before_the_messages() {
+    for seed in 0..10 {
+        let mut world = World::new(seed, 2, Config::default());
+        let early = world.listen(1, filters(&["a"]));
+        world.run(S);
+        world.isolate(1, 1);
+        world.put(0, draft("a", "lost", false)).expect("it is written");
+        world.kill(0);
+        world.run(S);
+        let late = world.listen(1, filters(&["a"]));
+        world.run(S);
+        world.start(0);
+        world.put(0, draft("a", "new", false)).expect("it is written");
+        world.isolate(1, 0);
+        world.run(10 * S);
+        let counts = [early, late].map(|of| (world.listeners[of].gaps().len(), world.listeners[of].messages().len()));
+        assert_eq!(counts, [(1, 1), (0, 1)], "seed {seed}");
+    }
 }
 
 #[test]
