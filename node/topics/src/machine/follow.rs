@@ -189,6 +189,7 @@ impl Topics {
         self.place_offers(&mut interest);
         let mut busy = None;
         for source in interest.places.keys().copied().collect::<Vec<_>>() {
+            self.note_if_over(&mut interest, source);
             if busy == Some(source.writer) {
                 interest.places.entry(source).and_modify(|place| place.asked = None);
             } else if !self.advance_place(id, &mut interest, source, &mut review) {
@@ -326,14 +327,20 @@ impl Topics {
         }
     }
 
-    /// Advances the subscription in the epoch `source`. Returns whether that epoch is closed, so that the next may begin.
-    fn advance_place(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) -> bool {
+    /// Notes when the epoch `source` was known to have ended. The waits for copies of several epochs thus run at the same time.
+    fn note_if_over(&self, interest: &mut Interest, source: Source) {
         let is_over = self.peers.get(&source.writer).is_some_and(|peer| source.epoch <= peer.over)
             || interest.has_later_place(source);
+        if let Some(place) = interest.places.get_mut(&source) {
+            place.over = is_over.then(|| place.over.unwrap_or(self.now));
+        }
+    }
+
+    /// Advances the subscription in the epoch `source`. Returns whether that epoch is closed, so that the next may begin.
+    fn advance_place(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) -> bool {
         let now = self.now;
         let Some(place) = interest.places.get_mut(&source) else { return true };
         place.lost = (!self.is_current(source)).then(|| place.lost.unwrap_or(now));
-        place.over = is_over.then(|| place.over.unwrap_or(now));
         let asked = *place.asked.get_or_insert(now);
         let provider = match place.state {
             State::Closed => return true,

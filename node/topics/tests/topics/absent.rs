@@ -259,6 +259,19 @@ fn a_running_listener_gets_a_gap_for_a_crashed_epoch_only_if_it_was_there_before
 }
 
 #[test]
+fn the_history_of_many_crashes_takes_no_longer_than_that_of_one() {
+    let mut world = World::new(1, 3, Config::default());
+    for _ in 0..10 {
+        world.put(0, draft("a", "x", false)).expect("it is written");
+        world.kill(0);
+        world.start(0);
+    }
+    world.run(S);
+    let (_, told) = once(&mut world, 1, Subscription { since: Duration::from_secs(60), ..filters(&["a"]) });
+    assert!(told.contains(&peer(0)));
+}
+
+#[test]
 fn a_keeper_that_is_leaving_does_not_stand_in() {
     let mut world = World::new(1, 2, Config::default());
     world.with(1, |topics, now| topics.keep_all(now, false));

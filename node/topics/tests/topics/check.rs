@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use banyan_topics::{Gap, Item, MessageId, Topic, journal};
 
-use crate::world::{Listener, World, Written, index};
+use crate::world::{Listener, S, World, Written, index};
 
 impl Listener {
     pub(crate) fn messages(&self) -> Vec<MessageId> {
@@ -57,7 +57,14 @@ impl World {
         let matching = self.written.iter().filter(|written| index(written.id.writer) == writer);
         let matching: Vec<&Written> = matching.filter(|written| listener.matches(&written.draft.topic)).collect();
         let node = &self.nodes[writer];
-        // Nobody can tell of an epoch that has ended before a row or a copy of it reached the listener's node.
+        // Only its writer can tell of an epoch that has ended before a row or a copy of it reached the listener's node. It does
+        // if it is read again, and has begun its first levels there after the listener.
+        let is_recalled = |id: MessageId| {
+            let is_read = self.is_up(writer) && matching.last().is_some_and(|last| last.id.epoch == node.epoch);
+            let begun =
+                self.written.iter().find(|written| (written.id.writer, written.id.epoch) == (id.writer, id.epoch));
+            is_read && begun.is_some_and(|begun| begun.at > listener.created + S / 2)
+        };
         let is_advertised = |id: MessageId| {
             let head = listener.advertised.get(&(id.writer, id.epoch)).copied().unwrap_or(0);
             matching.iter().any(|written| written.id.epoch == id.epoch && written.id.number < head)
@@ -65,7 +72,9 @@ impl World {
         let since = listener.created.saturating_sub(listener.asked.since.as_micros() as u64);
         let is_due = |written: &&&Written| {
             let is_running = written.id.epoch == node.epoch && self.is_up(writer);
-            written.at > since && (is_running || (written.at > listener.created && is_advertised(written.id)))
+            written.at > since
+                && (is_running
+                    || (written.at > listener.created && (is_advertised(written.id) || is_recalled(written.id))))
         };
         let (mut next, mut told, mut unknown) = (0, 0, false);
         let judge = |passed: &[&Written], told: u64, unknown: bool| {
