@@ -139,7 +139,8 @@ impl ListenState<'_> {
                 let warning =
                     format!("last values may be missing or old, because these writers were not reached: {names}");
                 if self.args.once {
-                    return Err(Failure::new(Exit::Partial, warning, "see what is known of them with `banyan peers`"));
+                    let hint = "see `banyan peers`; a node that names itself has reached none of its bootstrap nodes";
+                    return Err(Failure::new(Exit::Partial, warning, hint));
                 }
                 (warning, true)
             }

@@ -246,9 +246,14 @@ impl Topics {
     #[must_use]
     pub fn missed_peers(&self) -> &[PeerId] {
         match &self.expected_peers {
-            Some(peers) if self.first_met.is_none() && self.now < micros(self.config.log_age) => peers,
+            Some(peers) if self.is_alone() => peers,
             _ => &[],
         }
+    }
+
+    /// Whether this node has started lately and expects peers, but has met none.
+    pub(super) fn is_alone(&self) -> bool {
+        self.expected_peers.is_some() && self.first_met.is_none() && self.now < micros(self.config.log_age)
     }
 
     /// Until when the first listeners and questions wait for rows: to the end while that of a former peer is missing.

@@ -242,9 +242,12 @@ impl Topics {
                 missed.push(source.writer);
             }
         }
-        // A node that is alone since its start does not know who has become a writer meanwhile.
-        if !self.missed_peers().is_empty() && !self.has_only_new_values(interest) {
-            missed.extend(self.missed_peers());
+        // A node that is alone since its start does not know who has become a writer meanwhile. A new one knows no id but its own.
+        if self.is_alone() && !self.has_only_new_values(interest) {
+            match self.missed_peers() {
+                [] => missed.push(self.me.writer),
+                former => missed.extend(former),
+            }
         }
         missed
     }

@@ -272,6 +272,20 @@ fn the_history_of_many_crashes_takes_no_longer_than_that_of_one() {
 }
 
 #[test]
+fn a_new_node_names_itself_until_it_has_reached_a_bootstrap_node() {
+    let mut world = World::new(1, 2, Config::default());
+    world.kill(1);
+    retain(&mut world, 0, "a", "x");
+    world.isolate(1, 1);
+    world.start(1);
+    world.with(1, |topics, _| topics.expect_peers(Vec::new()));
+    assert_eq!(told(&mut world, 1, "a"), [peer(1)]);
+    world.isolate(1, 0);
+    world.run(S);
+    assert_eq!(told(&mut world, 1, "a"), []);
+}
+
+#[test]
 fn a_keeper_that_is_leaving_does_not_stand_in() {
     let mut world = World::new(1, 2, Config::default());
     world.with(1, |topics, now| topics.keep_all(now, false));
