@@ -234,10 +234,9 @@ impl Topics {
             if self.is_asked(*source, interest.levels) {
                 continue;
             }
-            // A dead writer may be writing behind a cut.
+            // A dead writer may be writing behind a cut, or may have written in an epoch that nobody has seen.
             let is_dead = self.rows.get(&source.writer) == Some(&Presence::Dead);
-            if (lacks_values && (is_dead || !self.has_newer_values(interest, absence)))
-                || interest.may_lack_past(absence)
+            if is_dead || (lacks_values && !self.has_newer_values(interest, absence)) || interest.may_lack_past(absence)
             {
                 missed.push(source.writer);
             }

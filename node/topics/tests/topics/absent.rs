@@ -286,6 +286,21 @@ fn a_new_node_names_itself_until_it_has_reached_a_bootstrap_node() {
 }
 
 #[test]
+fn a_writer_that_dies_before_its_new_advert_has_spread_is_named_despite_its_earlier_orderly_stop() {
+    let mut world = World::new(1, 2, Config::default());
+    world.listen(1, filters(&["a"]));
+    retain(&mut world, 0, "a", "old");
+    world.leave(0);
+    world.run(S);
+    assert_eq!(told(&mut world, 1, "a"), []);
+    world.start(0);
+    world.put(0, draft("a", "new", true)).expect("it is written");
+    world.kill(0);
+    world.run(10 * S);
+    assert_eq!(told(&mut world, 1, "a"), [peer(0)]);
+}
+
+#[test]
 fn a_keeper_that_is_leaving_does_not_stand_in() {
     let mut world = World::new(1, 2, Config::default());
     world.with(1, |topics, now| topics.keep_all(now, false));
