@@ -24,6 +24,11 @@ impl Levels {
         }
     }
 
+    /// The first levels of all topics that any of `filters` matches.
+    pub(crate) fn matching_any(filters: &[Filter]) -> Self {
+        filters.iter().map(Self::matching).fold(Self::NONE, Self::with)
+    }
+
     /// FNV-1a with 32 bits, folded to 8.
     fn hashed(level: &str) -> Self {
         let hash = level.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));

@@ -155,7 +155,7 @@ impl Sourceless {
     }
 }
 
-/// What a node knows of an epoch that its writer does not serve.
+/// A node's report on an epoch that its writer does not serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Absence {
     pub(crate) source: Source,

@@ -60,7 +60,7 @@ pub(super) struct Interest {
     pub(super) offers: BTreeMap<(Source, PeerId), Offer>,
     /// Writers that have been reported to the listener as refused.
     pub(super) refused: Vec<PeerId>,
-    /// What nodes have said of absent writers, until the subscription is synced.
+    /// The reports of nodes on absent writers, until the subscription is synced.
     pub(super) absences: BTreeMap<Source, Absence>,
     /// The writers that have stopped, and of whose last epoch this subscription has got all matching values.
     pub(super) stands_in: BTreeMap<PeerId, u64>,
@@ -114,7 +114,7 @@ impl Topics {
         if asked.filters.len() > SUBSCRIPTION_FILTERS_MAX || self.filters + asked.filters.len() > self.config.filters {
             return Err(TopicError::Full("filters"));
         }
-        let levels = asked.filters.iter().map(Levels::matching).fold(Levels::NONE, Levels::with);
+        let levels = Levels::matching_any(&asked.filters);
         let is_read = |id: &PeerId| self.peers[id].advert.writes.with(self.peers[id].advert.keeps).overlaps(levels);
         let nodes = self.writers_of(levels).filter(is_read).count();
         if nodes > self.config.peers {
@@ -213,6 +213,12 @@ impl Topics {
         while self.retired_filters > RETIRED_FILTERS_MAX {
             self.forget_retired();
         }
+    }
+
+    /// The subscriptions, also ended ones, that match all topics of `filter`.
+    pub(super) fn covering_interests(&self, filter: &Filter) -> impl Iterator<Item = &Interest> {
+        let ids = [&self.trie, &self.retired_trie].into_iter().flat_map(|trie| trie.covering(filter.as_str()));
+        ids.filter_map(|id| self.interests.get(&id))
     }
 
     /// Forgets the oldest ended subscription.

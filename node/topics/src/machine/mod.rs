@@ -118,7 +118,7 @@ pub struct Topics {
     peers: BTreeMap<PeerId, Peer>,
     clients: BTreeMap<PeerId, Client>,
     served: BTreeMap<PeerId, Served>,
-    /// What the rows of all other nodes say, also of those that are not in `peers`.
+    /// The presence of all other nodes with a row, also of those that are not in `peers`.
     rows: BTreeMap<PeerId, Presence>,
     /// The number of live rows of other nodes, and when there first was one.
     live_rows: usize,

@@ -183,8 +183,7 @@ impl Topics {
         }
         let mut covered = Span { start, next: u64::MAX, since };
         for filter in filters {
-            let ids = [&self.trie, &self.retired_trie].into_iter().flat_map(|trie| trie.covering(filter.as_str()));
-            let places = ids.filter_map(|id| self.interests.get(&id)?.places.get(&source));
+            let places = self.covering_interests(filter).filter_map(|interest| interest.places.get(&source));
             let mut spans: Vec<Span> = places
                 .filter_map(|place| Some(Span { next: place.position(self.cursor(source))?, ..place.span? }))
                 .collect();
@@ -204,7 +203,8 @@ impl Topics {
 
     /// A time after the last message of `source` that `filters` match, if this node has its copies up to the epoch's end.
     pub(super) fn quiet_since(&self, source: Source, filters: &[Filter]) -> Option<Micros> {
-        let (copied, covered) = (self.copies.all.get(&source)?, self.coverage(source, filters)?);
+        let copied = self.copies.all.get(&source)?;
+        let covered = self.coverage(source, filters)?;
         (copied.end == Some(covered.next)).then_some(covered.since.max(copied.log.newest))
     }
 

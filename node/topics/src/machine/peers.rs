@@ -362,7 +362,8 @@ impl Topics {
         if advertisers.peek().is_none() {
             return Vec::new();
         }
-        let (mut levels, mut count) = (Levels::NONE, ADVERTISERS);
+        let mut levels = Levels::NONE;
+        let mut count = ADVERTISERS;
         for interest in self.interests.values().filter(|interest| interest.is_syncing()) {
             levels = levels.with(interest.levels);
             if interest.has_history() {

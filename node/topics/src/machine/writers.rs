@@ -1,4 +1,4 @@
-//! What a node remembers of writers, so that a listener is told whose values and past messages it may lack.
+//! A node's notes on writers, so that a listener is told whose values and past messages it may lack.
 //!
 //! The peer table forgets an absent node after minutes, and at a restart. So each node notes the first levels of every writer
 //! itself, and the driver keeps these notes on disk. A node also notes its own epochs, whose logs a crash destroys.
@@ -165,9 +165,9 @@ impl Topics {
         self.peers.get(&source.writer).is_some_and(|peer| peer.is_live() && source.epoch < peer.epoch)
     }
 
-    /// What this node knows of the absent writers that `filters` may concern.
+    /// This node's reports on the absent writers that `filters` may concern.
     pub(super) fn absences(&self, filters: &[Filter]) -> Vec<Absence> {
-        let levels = filters.iter().map(Levels::matching).fold(Levels::NONE, Levels::with);
+        let levels = Levels::matching_any(filters);
         let mut absences = Vec::new();
         for (source, note) in self.absent_notes().filter(|(_, note)| note.keeps.with(note.writes).overlaps(levels)) {
             let is_covered = |filter: &Filter| self.has_values(source, note, filter);
@@ -191,9 +191,7 @@ impl Topics {
         if !note.keeps.without(note.stood_in).overlaps(Levels::matching(filter)) {
             return true;
         }
-        let ids = [&self.trie, &self.retired_trie].into_iter().flat_map(|trie| trie.covering(filter.as_str()));
-        let mut interests = ids.filter_map(|id| self.interests.get(&id));
-        interests.any(|interest| interest.stands_in.get(&source.writer) == Some(&source.epoch))
+        self.covering_interests(filter).any(|interest| interest.stands_in.get(&source.writer) == Some(&source.epoch))
     }
 
     /// Handles what `sender` says of an absent writer. Its values for subscription `id` have come before.

@@ -1,4 +1,4 @@
-//! What a new listener is told of writers that are off, or have crashed.
+//! The notices that a listener gets of writers that are off, or have crashed.
 
 use std::{collections::BTreeMap, time::Duration};
 
