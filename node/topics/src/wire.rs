@@ -162,10 +162,8 @@ pub(crate) struct Absence {
     /// The first levels of the writer's last values, and of the epoch's messages.
     pub(crate) keeps: Levels,
     pub(crate) writes: Levels,
-    /// When the node lost sight of the writer. Times are on the local clock, and are sent as ages.
+    /// When the node lost sight of the writer, or a time after its own last message. Times are on the local clock, and are sent as ages.
     pub(crate) gone: Micros,
-    /// If the node is the writer: when it last began a first level in that epoch.
-    pub(crate) grew: Micros,
     /// A time after the last matching message, if the node knows that the writer has stopped; else far in the future.
     pub(crate) quiet: Micros,
     /// Whether the node has all the writer's last values for the subscription, as they were when the writer stopped.
@@ -365,7 +363,6 @@ impl Field for Absence {
         self.keeps.put(out, now);
         self.writes.put(out, now);
         (now - self.gone).put(out, now);
-        (now - self.grew).put(out, now);
         (now - self.quiet).put(out, now);
         self.has_stand_in.put(out, now);
     }
@@ -376,7 +373,6 @@ impl Field for Absence {
             keeps: Field::take(input, now)?,
             writes: Field::take(input, now)?,
             gone: now - Micros::take(input, now)?,
-            grew: now - Micros::take(input, now)?,
             quiet: now - Micros::take(input, now)?,
             has_stand_in: Field::take(input, now)?,
         })

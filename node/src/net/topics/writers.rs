@@ -44,7 +44,8 @@ pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName,
     loop {
         let is_last = hub.stopped.is_cancelled();
         let notes = hub.with(|topics, now| {
-            (has_failed || topics.has_unsaved_writers()).then(|| (now.unix_us, topics.pack_writers(now)))
+            (has_failed || topics.has_unsaved_writers())
+                .then(|| (now.unix_us, topics.pack_writers(now, interval.unwrap_or_default())))
         });
         if let Some((unix_us, notes)) = notes {
             let pause = interval.unwrap_or(PAUSE_PER_BYTE * u32::try_from(notes.len()).unwrap_or(u32::MAX));

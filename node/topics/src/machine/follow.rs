@@ -222,6 +222,7 @@ impl Topics {
             self.woken.insert(listener);
         }
         if is_synced_now {
+            self.due.streams = true;
             self.send_owed_values(listener, TIME_MAX);
             review.unreached.sort_unstable();
             review.unreached.dedup();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use banyan_gossip::PeerId;
 
-use super::{Now, Output, PeerRow, Presence, StreamId, Tags, Topics, writers::ADVERTISERS};
+use super::{Now, Output, PeerRow, Presence, StreamId, Tags, Topics, listeners::Phase, writers::ADVERTISERS};
 use crate::{
     MILLISECOND, Message, Micros, SECOND,
     advert::{Advert, Levels},
@@ -46,6 +46,8 @@ pub(super) struct Peer {
     pub(super) over: u64,
     /// When `over` last rose.
     pub(super) over_at: Micros,
+    /// The last epoch in which the peer has told this node's subscriptions of its earlier ones.
+    pub(super) reported: u64,
     /// Set if an epoch of the peer has ended gracefully: (that epoch, the number of its messages).
     pub(super) end: Option<(u64, u64)>,
     /// Whether this node has chosen to read from the peer.
@@ -354,23 +356,49 @@ impl Topics {
     }
 
     /// The peers beside `selected` that can name absent writers to a new subscription. One that asks for past messages needs each
-    /// restarted writer too.
+    /// restarted writer too. A running one asks each peer once that has started since, because it may have missed a whole epoch.
     fn select_advertisers(&self, selected: &BTreeSet<PeerId>) -> Vec<PeerId> {
         let is_advertiser =
             |id, peer: &Peer| peer.is_live() && peer.advert.misses != Levels::NONE && !selected.contains(id);
-        let mut advertisers = self.peers.iter().filter(|(id, peer)| is_advertiser(*id, peer)).peekable();
-        if advertisers.peek().is_none() {
+        let advertisers: Vec<_> = self.peers.iter().filter(|(id, peer)| is_advertiser(*id, peer)).collect();
+        if advertisers.is_empty() {
             return Vec::new();
         }
-        let mut levels = Levels::NONE;
+        let (mut syncing, mut running, mut oldest) = (Levels::NONE, Levels::NONE, self.now);
         let mut count = ADVERTISERS;
-        for interest in self.interests.values().filter(|interest| interest.is_syncing()) {
-            levels = levels.with(interest.levels);
-            if interest.has_history() {
-                count = self.config.peers;
+        for interest in self.interests.values().filter(|interest| interest.asked.synced) {
+            match interest.phase {
+                Phase::Retired => {}
+                Phase::Synced => (running, oldest) = (running.with(interest.levels), oldest.min(interest.created)),
+                Phase::Holding | Phase::Released => {
+                    syncing = syncing.with(interest.levels);
+                    if interest.has_history() {
+                        count = self.config.peers;
+                    }
+                }
             }
         }
-        advertisers.filter(|(_, peer)| peer.advert.misses.overlaps(levels)).map(|(id, _)| *id).take(count).collect()
+        let mut chosen = Vec::new();
+        for (id, peer) in advertisers {
+            let has_news = peer.over_at > oldest && peer.reported < peer.advert.epoch;
+            let is_for_new = peer.advert.misses.overlaps(syncing) && chosen.len() < count;
+            let is_for_running = has_news && peer.advert.misses.overlaps(running) && chosen.len() < self.config.peers;
+            if is_for_new || is_for_running {
+                chosen.push(*id);
+            }
+        }
+        chosen
+    }
+
+    /// Notes that `id` has sent its last values and absences for subscription `listed`.
+    pub(super) fn on_listed(&mut self, id: PeerId, listed: u64) {
+        let (Some(client), Some(peer)) = (self.clients.get_mut(&id), self.peers.get_mut(&id)) else { return };
+        client.wants.entry(listed).and_modify(|asked| *asked = None);
+        self.due.interests.insert(listed);
+        let is_news = peer.reported < peer.advert.epoch && client.epoch == Some(peer.advert.epoch);
+        if is_news && peer.selected && client.wants.values().all(Option::is_none) {
+            (peer.reported, self.due.streams) = (peer.advert.epoch, true);
+        }
     }
 
     /// Opens and closes streams.

@@ -26,6 +26,8 @@ use crate::{
 
 /// How long an absent writer is remembered. A night's outage is shorter, and a retired node is not missed for ever.
 const MEMORY: Micros = 24 * 3600 * SECOND;
+/// The least and the most time by which a node's note on its own epoch reaches beyond its last message.
+const REACH: (Micros, Micros) = (SECOND, 60 * SECOND);
 /// Most notes of a node, and most absences of a subscription.
 const NOTES_MAX: usize = 4096;
 /// Only this many nodes, those with the lowest ids, advertise absent writers. Otherwise each death would change all rows.
@@ -36,6 +38,8 @@ pub(super) const ADVERTISERS: usize = 16;
 pub(super) struct Writers {
     notes: BTreeMap<Source, Note>,
     is_unsaved: bool,
+    /// When this node wrote its first message.
+    first_written: Option<Micros>,
     /// Whether a last value was dropped for want of room. The node then stands in for nobody.
     pub(super) has_dropped: bool,
 }
@@ -46,8 +50,6 @@ struct Note {
     writes: Levels,
     /// When the writer went; `None` while it is in reach. For this node's present epoch: a time after its last message.
     gone: Option<Micros>,
-    /// For an epoch of this node: when a first level was last added to `writes`.
-    grew: Micros,
     /// Whether the writer has stopped in good order. Otherwise it may have gone on out of sight.
     has_left: bool,
     /// The first levels below which this node has had all values of the writer at the epoch's end.
@@ -110,17 +112,18 @@ impl Topics {
         self.advertise(Advert { misses, ..self.advert });
     }
 
-    /// Notes a message of this node. The note reaches ahead by the log's age, so that it is saved only now and then.
+    /// Notes a message of this node. The note reaches ahead, so that it is saved only now and then: by as long as the node has
+    /// been writing.
     pub(super) fn note_written(&mut self, message: &Message) {
         if message.topic().is_record() {
             return;
         }
-        let ahead = micros(self.config.log_age);
+        let first = *self.writers.first_written.get_or_insert(self.now);
+        let ahead = (self.now - first).clamp(REACH.0, REACH.1);
         let note = self.writers.notes.get(&self.me).copied().unwrap_or_default();
         let writes = note.writes.with(Levels::of(message.topic()));
         if writes != note.writes || note.gone < Some(self.now + ahead / 2) {
-            let grew = if writes == note.writes { note.grew } else { self.now };
-            self.writers.set(self.me, Note { writes, gone: Some(self.now + ahead), grew, ..note });
+            self.writers.set(self.me, Note { writes, gone: Some(self.now + ahead), ..note });
         }
     }
 
@@ -178,7 +181,6 @@ impl Topics {
                 keeps: note.keeps,
                 writes: note.writes,
                 gone,
-                grew: note.grew,
                 quiet: self.quiet_since(source, filters).unwrap_or(ended),
                 has_stand_in: note.has_left && !self.writers.has_dropped && filters.iter().all(is_covered),
             });
@@ -204,13 +206,11 @@ impl Topics {
             if interest.is_syncing() {
                 interest.add_absence(absence);
             }
-        } else if self.has_restarted(absence.source) && interest.phase != Phase::Retired {
+        } else if self.has_restarted(absence.source) && interest.phase != Phase::Retired && interest.may_lack(&absence)
+        {
             // The writer speaks of an earlier epoch. That ends like any other: with its saved log, with copies, or with a gap.
-            let was_unseen = absence.grew > interest.created && absence.writes.overlaps(interest.levels);
-            if was_unseen || (interest.is_syncing() && interest.may_lack_past(&absence)) {
-                self.place_ended(&mut interest, absence.source);
-                self.due.interests.insert(id);
-            }
+            self.place_ended(&mut interest, absence.source);
+            self.due.interests.insert(id);
         }
         self.interests.insert(id, interest);
     }
@@ -234,8 +234,8 @@ impl Topics {
             }
             // A dead writer may be writing behind a cut, or may have written in an epoch that nobody has seen.
             let is_dead = self.rows.get(&source.writer) == Some(&Presence::Dead);
-            if is_dead || (lacks_values && !self.has_newer_values(interest, absence)) || interest.may_lack_past(absence)
-            {
+            let lacks_past = interest.has_history() && interest.may_lack(absence);
+            if is_dead || lacks_past || (lacks_values && !self.has_newer_values(interest, absence)) {
                 missed.push(source.writer);
             }
         }
@@ -289,9 +289,9 @@ impl Topics {
         self.writers.is_unsaved
     }
 
-    /// The notes on writers, for [`Topics::unpack_writers`].
+    /// The notes on writers, for [`Topics::unpack_writers`]. The next ones may be packed only after `pause`.
     #[doc(hidden)]
-    pub fn pack_writers(&mut self, now: Now) -> Vec<u8> {
+    pub fn pack_writers(&mut self, now: Now, pause: Duration) -> Vec<u8> {
         self.advance(now);
         self.writers.is_unsaved = false;
         let mut out = Vec::new();
@@ -303,8 +303,8 @@ impl Topics {
                 levels.put(&mut out, 0);
             }
             note.has_left.put(&mut out, 0);
-            (note.grew - self.now).put(&mut out, 0);
-            note.gone.map_or(TIME_MAX, |gone| gone - self.now).put(&mut out, 0);
+            let unsaved = if *source == self.me && !self.leaving { micros(pause) } else { 0 };
+            note.gone.map_or(TIME_MAX, |gone| (gone + unsaved - self.now).min(TIME_MAX)).put(&mut out, 0);
         }
         out
     }
@@ -319,10 +319,9 @@ impl Topics {
             let mut levels = || Levels::take(&mut input, 0);
             let (keeps, writes, stood_in) = (levels()?, levels()?, levels()?);
             let has_left = bool::take(&mut input, 0)?;
-            let grew = self.now + Micros::take(&mut input, 0)? - micros(age);
             // A writer that was in reach may have run until now.
             let gone = self.now + (Micros::take(&mut input, 0)? - micros(age)).min(0);
-            notes.push((source, Note { keeps, writes, gone: Some(gone), grew, has_left, stood_in }));
+            notes.push((source, Note { keeps, writes, gone: Some(gone), has_left, stood_in }));
         }
         for (source, note) in notes {
             self.writers.set(source, note);
@@ -358,11 +357,10 @@ impl Interest {
         }
     }
 
-    /// Whether the subscription asks for past messages that the absent epoch may have, and has neither got them nor a gap.
-    fn may_lack_past(&self, absence: &Absence) -> bool {
+    /// Whether the subscription asks for messages that the absent epoch may have, and has neither got them nor a gap.
+    fn may_lack(&self, absence: &Absence) -> bool {
         let place = self.places.get(&absence.source);
-        self.has_history()
-            && self.since < absence.gone.min(absence.quiet)
+        self.since < absence.gone.min(absence.quiet)
             && absence.writes.overlaps(self.levels)
             && !place.is_some_and(|place| place.state == State::Closed || place.gap_reported)
     }

@@ -238,23 +238,33 @@ fn an_old_row_that_shows_a_stopped_writer_alive_does_not_clear_it() {
 }
 
 #[test]
-fn a_running_listener_gets_a_gap_for_a_crashed_epoch_only_if_it_was_there_before_the_messages() {
-    for seed in 0..10 {
+fn a_running_listener_gets_a_gap_for_a_crashed_epoch_only_if_it_was_there_before_its_last_message() {
+    for (seed, writes_again) in (0..10).flat_map(|seed| [(seed, false), (seed, true)]) {
         let mut world = World::new(seed, 2, Config::default());
-        let early = world.listen(1, filters(&["a"]));
-        world.run(S);
         world.isolate(1, 1);
-        world.put(0, draft("a", "lost", false)).expect("it is written");
+        let mut listeners = Vec::new();
+        for _ in 0..2 {
+            listeners.push(world.listen(1, filters(&["a"])));
+            world.run(5 * S);
+            world.put(0, draft("a", "lost", false)).expect("it is written");
+        }
         world.kill(0);
-        world.run(S);
-        let late = world.listen(1, filters(&["a"]));
+        world.run(10 * S);
+        listeners.push(world.listen(1, filters(&["a"])));
         world.run(S);
         world.start(0);
-        world.put(0, draft("a", "new", false)).expect("it is written");
+        if writes_again {
+            world.put(0, draft("a", "new", false)).expect("it is written");
+        }
         world.isolate(1, 0);
         world.run(10 * S);
-        let counts = [early, late].map(|of| (world.listeners[of].gaps().len(), world.listeners[of].messages().len()));
-        assert_eq!(counts, [(1, 1), (0, 1)], "seed {seed}");
+        for (listener, gaps) in listeners.into_iter().zip([1, 1, 0]) {
+            let listener = &world.listeners[listener];
+            assert_eq!((listener.gaps().len(), listener.messages().len()), (gaps, writes_again.into()), "seed {seed}");
+            assert!(!writes_again || matches!(listener.items.last(), Some(Item::Message(_))), "the gap comes first");
+        }
+        world.run(60 * S);
+        assert_eq!(world.with(0, |topics, _| topics.stats().readers), writes_again.into(), "it is asked only once");
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use banyan_topics::{Gap, Item, MessageId, Topic, journal};
 
-use crate::world::{Listener, S, World, Written, index};
+use crate::world::{Listener, World, Written, index};
 
 impl Listener {
     pub(crate) fn messages(&self) -> Vec<MessageId> {
@@ -57,35 +57,31 @@ impl World {
         let matching = self.written.iter().filter(|written| index(written.id.writer) == writer);
         let matching: Vec<&Written> = matching.filter(|written| listener.matches(&written.draft.topic)).collect();
         let node = &self.nodes[writer];
-        // Only its writer can tell of an epoch that has ended before a row or a copy of it reached the listener's node. It does
-        // if it is read again, and has begun its first levels there after the listener.
-        let is_recalled = |id: MessageId| {
-            let is_read = self.is_up(writer) && matching.last().is_some_and(|last| last.id.epoch == node.epoch);
-            let begun =
-                self.written.iter().find(|written| (written.id.writer, written.id.epoch) == (id.writer, id.epoch));
-            is_read && begun.is_some_and(|begun| begun.at > listener.created + S / 2)
-        };
         let is_advertised = |id: MessageId| {
             let head = listener.advertised.get(&(id.writer, id.epoch)).copied().unwrap_or(0);
             matching.iter().any(|written| written.id.epoch == id.epoch && written.id.number < head)
         };
         let since = listener.created.saturating_sub(listener.asked.since.as_micros() as u64);
-        let is_due = |written: &&&Written| {
-            let is_running = written.id.epoch == node.epoch && self.is_up(writer);
-            written.at > since
-                && (is_running
-                    || (written.at > listener.created && (is_advertised(written.id) || is_recalled(written.id))))
+        let is_running = |id: MessageId| id.epoch == node.epoch && self.is_up(writer);
+        // Only its writer can tell of an epoch that has ended before a row or a copy of it reached the listener's node. Copies of
+        // a later epoch may come before the writer does, so `is_told_later` allows that gap to follow them.
+        let is_due = |written: &Written, is_told_later: bool| {
+            let is_known = is_advertised(written.id) || (self.is_up(writer) && !is_told_later);
+            written.at > since && (is_running(written.id) || (written.at > listener.created && is_known))
         };
+        let is_uncounted =
+            |item: &Item| matches!(item, Item::Gap(gap) if index(gap.writer) == writer && gap.count.is_none());
+        let last_uncounted = listener.items.iter().rposition(is_uncounted);
         let (mut next, mut told, mut unknown) = (0, 0, false);
-        let judge = |passed: &[&Written], told: u64, unknown: bool| {
-            let missing = passed.iter().filter(is_due).count() as u64;
-            let is_exact = (unknown || missing <= told) && told <= passed.len() as u64;
-            let first = passed.iter().find(is_due).map(|written| (written.id.epoch, written.id.number, written.at));
-            is_exact
-                .then_some(())
-                .ok_or(format!("{missing} of {} are missing from {first:?} on, {told} were told", passed.len()))
+        let judge = |passed: &[&Written], told: u64, unknown: bool, is_told_later: bool| {
+            let due: Vec<_> = passed.iter().filter(|written| is_due(written, is_told_later)).collect();
+            if (unknown || due.len() as u64 <= told) && told <= passed.len() as u64 {
+                return Ok(());
+            }
+            let first = due.first().map(|written| (written.id.epoch, written.id.number, written.at));
+            Err(format!("{} of {} are missing from {first:?} on, {told} were told", due.len(), passed.len()))
         };
-        for item in &listener.items {
+        for (position, item) in listener.items.iter().enumerate() {
             match item {
                 Item::Message(message) if index(message.id().writer) == writer => {
                     let at = matching[next..].iter().position(|written| written.id == message.id());
@@ -93,7 +89,9 @@ impl World {
                     if *message.draft() != matching[at].draft {
                         return Err(format!("{} was changed", message.id()));
                     }
-                    judge(&matching[next..at], told, unknown)?;
+                    // A listener that has ended may not have lived to hear it.
+                    let may_hear_later = last_uncounted > Some(position) || listener.handle.is_none();
+                    judge(&matching[next..at], told, unknown, may_hear_later)?;
                     (next, told, unknown) = (at + 1, 0, false);
                 }
                 Item::Gap(gap) if index(gap.writer) == writer => {
@@ -103,7 +101,7 @@ impl World {
                 _ => {}
             }
         }
-        if listener.handle.is_some() { judge(&matching[next..], told, unknown) } else { Ok(()) }
+        if listener.handle.is_some() { judge(&matching[next..], told, unknown, false) } else { Ok(()) }
     }
 
     /// All listeners show the same value of a topic, and none that is older than one on the disk of a running node.

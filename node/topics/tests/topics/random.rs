@@ -15,6 +15,8 @@ const LOG_AGE: u64 = 120 * S;
 const RESTART_BEFORE_ADVERT: u64 = 341_463_072;
 /// A reader learns from another node's copies that an epoch has ended, before it has seen that epoch's advert.
 const END_BEFORE_ADVERT: u64 = 664_867_644;
+/// Copies of a later epoch reach a reader before their writer can tell it of one that it has missed.
+const COPIES_BEFORE_WRITER: u64 = 487_827_716;
 
 pub(crate) fn seeds(default: Range<u64>) -> Range<u64> {
     let given = std::env::var("BANYAN_SEEDS").ok().map(|text| {
@@ -113,7 +115,7 @@ fn fault(world: &mut World, node: usize, rng: &mut fastrand::Rng) {
 #[test]
 fn every_listener_has_every_message_once_and_in_order_or_was_told_and_all_agree_on_last_values() {
     let (mut failed, mut totals) = (Vec::new(), [0; 4]);
-    for seed in seeds(0..150).chain([RESTART_BEFORE_ADVERT, END_BEFORE_ADVERT]) {
+    for seed in seeds(0..150).chain([RESTART_BEFORE_ADVERT, END_BEFORE_ADVERT, COPIES_BEFORE_WRITER]) {
         let mut world = stir(seed, 0.0);
         // A newcomer must agree with those that were there all along.
         if let Some(node) = (0..world.nodes.len()).rfind(|node| world.is_up(*node)) {
