@@ -211,7 +211,8 @@ impl Labels {
             self.0.extend(peers.filter_map(|peer| Some((peer.peer_id.parse().ok()?, peer.label))));
             self.0.insert(node.peer_id(), own);
         }
-        PeerName { peer_id: peer.to_string(), label: self.0.entry(peer).or_default().clone() }
+        let label = self.0.entry(peer).or_insert_with(|| node.topics.names(&peer).label);
+        PeerName { peer_id: peer.to_string(), label: label.clone() }
     }
 
     async fn names(&mut self, node: &Node, peers: &[PeerId]) -> Vec<PeerName> {

@@ -49,6 +49,12 @@ impl Drop for Running {
     }
 }
 
+/// Answers the questions `disk/free` on `node` with a shell's `script`.
+fn respond(node: &Process, script: &str) -> Running {
+    let mut command = banyan(&["answer", "disk/free", "--socket"]);
+    Running(command.arg(&node.socket).args(["--", "sh", "-c", script]).stderr(Stdio::null()).spawn().expect("it runs"))
+}
+
 /// The status and the body; `None` if the node has gone.
 fn http(node: &Path, request: &str, body: &[u8]) -> Option<(u16, String)> {
     let (mut stream, mut answer) = (UnixStream::connect(node).ok()?, Vec::new());
@@ -184,13 +190,45 @@ fn after_an_outage_of_all_nodes_a_listener_is_told_what_it_lacks() {
         assert_eq!(node.ended(), Some(0));
     }
     // Only `c` knows that `b` has values, and only `a` will speak of its own messages.
-    for node in mesh(folder.path(), [("a", &[]), ("c", &[])]).iter() {
+    let [a, c] = mesh(folder.path(), [("a", &[]), ("c", &[])]);
+    for (node, told) in [(&a, "not reached"), (&c, "not reached: b\n")] {
         let (code, values, error) = said(node, &["listen", "mode", "--once"]);
-        assert!(code == 9 && values == "mode old\n" && error.contains("not reached"), "{code} {values} {error}");
+        assert!(code == 9 && values == "mode old\n" && error.contains(told), "{code} {values} {error}");
         let (code, _, error) = said(node, &["listen", "log", "--since", "10m", "--once"]);
         assert!(code == 9 && error.contains("missing from a"), "{code} {error}");
         assert_eq!(said(node, &["listen", "other", "--once"]).0, 0);
     }
+}
+
+#[test]
+fn after_an_outage_of_all_nodes_a_question_misses_a_responder_until_its_label_is_taken() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let nodes = mesh(folder.path(), [("a", &[]), ("b", &["--tag", "role=db"]), ("c", &[])]);
+    let responders = [&nodes[1], &nodes[2]].map(|node| respond(node, "echo up"));
+    until("both respond", || said(&nodes[0], &["ask", "disk/free"]).0 == 0);
+    until("their names are saved", || {
+        let notes = fs::read(folder.path().join("a/topics-writers")).unwrap_or_default();
+        notes.windows(4).any(|bytes| bytes == b"role")
+    });
+    for mut node in nodes {
+        node.signal("KILL");
+        node.ended();
+    }
+    drop(responders);
+    let [a, c] = mesh(folder.path(), [("a", &[]), ("c", &[])]);
+    let _responder = respond(&c, "echo up");
+    let ask = |more: &[&str]| {
+        let (code, out, _) = said(&a, &[&["ask", "disk/free"], more].concat());
+        (code, out)
+    };
+    until("b is missed", || ask(&[]) == (9, "b [unreachable]\nc: up\n".to_owned()));
+    assert_eq!(ask(&["--to", "tag:role=db"]), (9, "b [unreachable]\n".to_owned()));
+    assert_eq!(said(&a, &["ask", "other"]).1, "c [no responder]\n");
+    fs::remove_dir_all(folder.path().join("b")).expect("it is there");
+    let b = Process::start(folder.path(), "b", &[]);
+    b.json(&["join", &a.address()]).expect("it joins");
+    let _responder = respond(&b, "echo up");
+    until("the new b takes its place", || ask(&[]).0 == 0);
 }
 
 #[test]
@@ -205,6 +243,18 @@ fn a_node_that_restarts_while_its_only_peer_hangs_names_that_peer() {
     assert_eq!(said(&a, &["listen", "mode", "--once"]).0, 9);
     let (code, answers, _) = said(&a, &["ask", "uptime"]);
     assert!(code == 9 && answers.contains("[unreachable]"), "{code} {answers}");
+}
+
+#[test]
+fn put_says_at_which_line_it_has_stopped() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let node = Process::start(folder.path(), "a", &[]);
+    let input = folder.path().join("lines");
+    fs::write(&input, format!("1\n\n{}\n4\n", "x".repeat((1 << 20) + 1))).expect("it is written");
+    let mut put = banyan(&["put", "x", "--lines", "--socket"]);
+    let output = put.arg(&node.socket).stdin(fs::File::open(input).expect("it is there")).output().expect("it runs");
+    assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("stopped at line 3"));
+    assert_eq!(said(&node, &["listen", "x", "--since", "1m", "--once", "--raw"]).1, "1\n");
 }
 
 #[test]
@@ -240,12 +290,6 @@ fn a_question_names_every_node_that_is_meant() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let tag: &[&str] = &["--tag", "role=db"];
     let [a, b, c, d] = mesh(folder.path(), [("a", &[]), ("b", tag), ("c", tag), ("d", &[])]);
-    let respond = |node: &Process, script: &str| {
-        let mut command = banyan(&["answer", "disk/free", "--socket"]);
-        Running(
-            command.arg(&node.socket).args(["--", "sh", "-c", script]).stderr(Stdio::null()).spawn().expect("it runs"),
-        )
-    };
     let _responders = [respond(&b, "tr a-z A-Z"), respond(&c, "echo full >&2; exit 3")];
     let ask = |more: &[&str]| {
         let (code, out, _) = said(&a, &[&["ask", "disk/free", "var", "--timeout", "20s"], more].concat());

@@ -6,8 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, table::Status};
-use banyan_topics::{Handle, PeerRow, Presence};
+use banyan_gossip::PeerId;
+use banyan_topics::Handle;
 
 use super::Core;
 use crate::net::{
@@ -104,17 +104,7 @@ impl Core {
 
     pub(super) fn update_topics_peers(&mut self, now: Instant) {
         let table = self.mesh.table();
-        let rows = table.iter().map(|(status, row)| PeerRow {
-            peer: row.peer,
-            presence: match status {
-                Status::Alive | Status::Suspect => Presence::Live,
-                Status::Dead => Presence::Dead,
-                Status::Left => Presence::Left,
-            },
-            tags: &row.tags,
-            advert: table.last_extension(&row.peer).and_then(|extension| extension.topics()),
-        });
-        self.topics.hub.with(|topics, now| topics.set_peers(now, &self.mesh.config().tags, rows));
+        self.topics.hub.set_peers(&self.mesh.config().tags, table);
         self.topics.revision = Some(table.revision());
         self.topics.next_scan = now + SCAN_INTERVAL_PER_ROW * u32::try_from(table.len()).unwrap_or(u32::MAX);
     }

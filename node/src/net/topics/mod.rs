@@ -5,6 +5,7 @@
 
 mod handles;
 mod logs;
+mod names;
 mod questions;
 mod sealed;
 mod store;
@@ -18,8 +19,11 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use banyan_gossip::LocalPeer;
-use banyan_topics::{Config, Handle, Now, Output, StreamId, Topics};
+use banyan_gossip::{
+    LocalPeer, PeerId,
+    table::{PeerTable, Status},
+};
+use banyan_topics::{Config, Handle, Now, Output, PeerRow, Presence, StreamId, Tags, Topics};
 use tokio::{
     sync::{Notify, mpsc, oneshot, watch},
     task::spawn_blocking,
@@ -27,10 +31,13 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use self::store::{Saved, Store};
 pub use self::{
     handles::{ListenOptions, Listener, PutOptions, Receipts},
     questions::{Answers, AskOptions, Responder, Target},
+};
+use self::{
+    names::{Directory, Names},
+    store::{Saved, Store},
 };
 use super::{activity::Activity, host::Host, system::lock, types::BuildError};
 use crate::mesh;
@@ -87,6 +94,7 @@ pub(crate) struct Hub {
 #[derive(Debug)]
 struct State {
     topics: Topics,
+    names: Directory,
     wakers: BTreeMap<Handle, Arc<Notify>>,
     streams: BTreeMap<StreamId, CancellationToken>,
     advert: Option<Vec<u8>>,
@@ -142,14 +150,19 @@ impl Hub {
         if let (Some(data_dir), Some(body)) = (&data_dir, &stored.logs) {
             logs::restore(&mut topics, now(), copies_age, data_dir, body);
         }
-        if let Some(body) = &stored.writers {
-            writers::restore(&mut topics, now(), &mesh.mesh, body);
-        }
+        let names = stored.writers.and_then(|body| writers::restore(&mut topics, now(), &mesh.mesh, &body));
         let ((requests, received), (save, saved)) = (
             mpsc::channel(REQUESTS_MAX),
             watch::channel(Saved { mark: if save_interval.is_some() { u64::MAX } else { 0 }, error: None }),
         );
-        let state = State { topics, wakers: BTreeMap::new(), streams: BTreeMap::new(), advert: None, timer: None };
+        let state = State {
+            topics,
+            names: names.unwrap_or_default(),
+            wakers: BTreeMap::new(),
+            streams: BTreeMap::new(),
+            advert: None,
+            timer: None,
+        };
         let hub = Arc::new(Self {
             state: Mutex::new(state),
             host,
@@ -213,7 +226,7 @@ impl Hub {
         if state.topics.has_unsaved() {
             self.unsaved.notify_one();
         }
-        if state.topics.has_unsaved_writers() {
+        if state.has_unsaved_writers() {
             self.unsaved_writers.notify_one();
         }
         // Unlock before spawning: a runtime that is shutting down drops a new task at once.
@@ -222,6 +235,29 @@ impl Hub {
             self.spawn(streams::open(Arc::clone(self), stream, end));
         }
         result
+    }
+
+    /// Passes the peer table and this node's `tags` to the state machine.
+    pub(crate) fn set_peers(self: &Arc<Self>, tags: &Tags, table: &PeerTable) {
+        let rows = table.iter().map(|(status, row)| PeerRow {
+            peer: row.peer,
+            presence: match status {
+                Status::Alive | Status::Suspect => Presence::Live,
+                Status::Dead => Presence::Dead,
+                Status::Left => Presence::Left,
+            },
+            tags: &row.tags,
+            advert: table.last_extension(&row.peer).and_then(|extension| extension.topics()),
+        });
+        self.with_state(|state, now| {
+            state.topics.set_peers(now, tags, rows);
+            state.names.update(&state.topics, table.iter().map(|(_, row)| row));
+        });
+    }
+
+    /// The last label and tags of a writer or responder, also if its row has gone.
+    pub(crate) fn names(&self, peer: &PeerId) -> Names {
+        lock(&self.state).names.get(peer)
     }
 
     /// Registers `waker` to be notified when `handle` is woken; `None` unregisters it. The caller must poll afterwards.
@@ -295,6 +331,10 @@ impl Hub {
 }
 
 impl State {
+    const fn has_unsaved_writers(&self) -> bool {
+        self.topics.has_unsaved_writers() || self.names.is_unsaved
+    }
+
     fn add_stream(&mut self, stream: StreamId) -> streams::End {
         let end = streams::End::default();
         self.wakers.insert(stream.handle, Arc::clone(&end.wake));

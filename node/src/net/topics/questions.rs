@@ -1,12 +1,17 @@
 //! Asking and answering questions from Rust programs.
 
-use std::{collections::BTreeMap, fmt, str::FromStr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    str::FromStr,
+    time::Duration,
+};
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Answer, Question, Tags, Topic, TopicError};
+use banyan_topics::{Answer, Presence, Question, Tags, Topic, TopicError};
 use bytes::Bytes;
 
-use super::handles::Waiter;
+use super::{handles::Waiter, names::Names};
 use crate::{Node, Targets, views::Peer};
 
 /// Nodes to which a question goes.
@@ -96,7 +101,7 @@ struct Candidate {
     id: PeerId,
     label: Option<String>,
     tags: Tags,
-    is_live: bool,
+    presence: Presence,
 }
 
 impl Node {
@@ -119,23 +124,8 @@ impl Node {
         }
         let own = self.status().await.map_err(|_| TopicError::Shutdown)?;
         let peers = self.known_peers().await.ok_or(TopicError::Shutdown)?;
-        let is_live = |peer: &Peer| !matches!(&*peer.state, "dead" | "left");
-        let is_replaced = |gone: &Peer| {
-            gone.label.is_some()
-                && (gone.label == own.label || peers.iter().any(|peer| is_live(peer) && peer.label == gone.label))
-        };
-        let candidates = peers.iter().filter_map(|peer| {
-            let id = peer.peer_id.parse().ok()?;
-            let is_missed = peer.state == "dead" && !is_replaced(peer);
-            let candidate =
-                || Candidate { id, label: peer.label.clone(), tags: peer.tags.clone(), is_live: is_live(peer) };
-            (is_live(peer) || is_missed || options.to.contains(&Target::Peer(id))).then(candidate)
-        });
-        let me = Candidate { id: self.peer_id(), label: own.label.clone(), tags: own.tags.clone(), is_live: true };
-        let missed = self.topics.with(|topics, _| topics.missed_peers().to_vec());
-        let missed =
-            missed.into_iter().map(|id| Candidate { id, label: None, tags: Default::default(), is_live: false });
-        let candidates: Vec<Candidate> = candidates.chain(missed).chain([me]).collect();
+        let me = Candidate { id: self.peer_id(), label: own.label, tags: own.tags, presence: Presence::Live };
+        let candidates = self.candidates(&name, me, peers, &options.to);
         let is_responder = self.topics.with(|topics, _| topics.answers(&name));
         let mut meant = BTreeMap::new();
         for target in if options.to.is_empty() { &[Target::All][..] } else { &options.to } {
@@ -149,10 +139,39 @@ impl Node {
             }
             meant.extend(matching);
         }
-        let targets: Vec<_> = meant.values().map(|node| (node.id, node.is_live)).collect();
+        let targets: Vec<_> = meant.values().map(|node| (node.id, node.presence == Presence::Live)).collect();
         let handle = self.topics.with(|topics, now| topics.ask(now, (name, payload), options.timeout, &targets))?;
         let labels = meant.values().map(|node| (node.id, node.label.clone())).collect();
         Ok(Answers { waiter: Waiter::new(&self.topics, handle), labels, remaining: targets.len() })
+    }
+
+    /// The nodes that a question called `name` may go to: `me`, `peers`, and those that only the topics remember.
+    fn candidates(&self, name: &Topic, me: Candidate, peers: Vec<Peer>, to: &[Target]) -> Vec<Candidate> {
+        let mut nodes = BTreeMap::from([(me.id, me)]);
+        for Peer { peer_id, label, tags, state, .. } in peers {
+            let Ok(id) = peer_id.parse() else { continue };
+            let presence = match &*state {
+                "dead" => Presence::Dead,
+                "left" => Presence::Left,
+                _ => Presence::Live,
+            };
+            nodes.insert(id, Candidate { id, label, tags, presence });
+        }
+        let mut absent = self.topics.with(|topics, now| topics.forgotten_responders(now, name));
+        self.topics.with(|topics, _| absent.extend(topics.missed_peers()));
+        for id in absent {
+            let Names { label, tags } = self.topics.names(&id);
+            nodes.entry(id).or_insert(Candidate { id, label, tags, presence: Presence::Dead });
+        }
+        let live = nodes.values().filter(|node| node.presence == Presence::Live);
+        let live_labels: BTreeSet<String> = live.filter_map(|node| node.label.clone()).collect();
+        let is_meant = |node: &Candidate| match node.presence {
+            _ if to.contains(&Target::Peer(node.id)) => true,
+            Presence::Live => true,
+            Presence::Dead => node.label.as_ref().is_none_or(|label| !live_labels.contains(label)),
+            Presence::Left => false,
+        };
+        nodes.into_values().filter(is_meant).collect()
     }
 
     /// Registers a responder for incoming questions called `name`. Several responders of one name share the questions.

@@ -1,6 +1,6 @@
 //! The file `topics-writers`, in which a node's notes on writers outlive a restart or a crash.
 //!
-//! Its [body](super::sealed) has the name of the mesh, the time of saving, and the notes.
+//! Its [body](super::sealed) has the name of the mesh, the time of saving, the notes, and the [names](super::names).
 
 use std::{
     path::{Path, PathBuf},
@@ -12,11 +12,11 @@ use banyan_gossip::MeshName;
 use banyan_topics::{Now, Packer, Topics, Unpacker};
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{Hub, sealed::Sealed};
+use super::{Hub, State, names::Directory, sealed::Sealed};
 
-/// The most notes, with the largest sets of levels, take 0.6 MiB.
-const FILE: Sealed = Sealed { name: "topics-writers", header: b"banyan-topics-writers 1\n", bytes_max: 1 << 20 };
-/// The pause after a save, for each byte of the notes. Those of a large mesh change often.
+/// The most notes, with the largest sets of levels and tags, take half of `bytes_max`.
+const FILE: Sealed = Sealed { name: "topics-writers", header: b"banyan-topics-writers 1\n", bytes_max: 16 << 20 };
+/// The pause after a save, for each byte of the file. The notes of a large mesh change often.
 const PAUSE_PER_BYTE: Duration = Duration::from_micros(10);
 /// The pause after a failed save.
 const RETRY: Duration = Duration::from_secs(5);
@@ -28,14 +28,23 @@ pub(super) fn read(data_dir: &Path) -> Option<Vec<u8>> {
     })
 }
 
-/// Gives `topics` the notes in `body`, unless they are of another mesh.
-pub(super) fn restore(topics: &mut Topics, now: Now, mesh: &MeshName, body: &[u8]) -> Option<()> {
+/// Gives `topics` the notes in `body`, unless they are of another mesh. Returns the names.
+pub(super) fn restore(topics: &mut Topics, now: Now, mesh: &MeshName, body: &[u8]) -> Option<Directory> {
     let mut body = Unpacker::new(body, Duration::ZERO);
     if body.text()? != mesh.as_str() {
         return None;
     }
     let age = Duration::from_micros(now.unix_us.saturating_sub(body.number()?));
-    topics.unpack_writers(now, age, body.bytes()?)
+    topics.unpack_writers(now, age, body.bytes()?)?;
+    Directory::unpack(&mut body)
+}
+
+/// The body of the file. The next one may be packed only after `pause`.
+fn pack(state: &mut State, now: Now, mesh: &MeshName, pause: Duration) -> Vec<u8> {
+    let mut body = Packer::default();
+    body.bytes(mesh.as_str()).number(now.unix_us).bytes(state.topics.pack_writers(now, pause));
+    state.names.pack(&mut body);
+    body.finish()
 }
 
 /// Saves the notes until the node has left: when they change, but at most once in each `interval`.
@@ -43,15 +52,12 @@ pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName,
     let mut has_failed = false;
     loop {
         let is_last = hub.stopped.is_cancelled();
-        let notes = hub.with(|topics, now| {
-            (has_failed || topics.has_unsaved_writers())
-                .then(|| (now.unix_us, topics.pack_writers(now, interval.unwrap_or_default())))
+        let body = hub.with_state(|state, now| {
+            (has_failed || state.has_unsaved_writers()).then(|| pack(state, now, &mesh, interval.unwrap_or_default()))
         });
-        if let Some((unix_us, notes)) = notes {
-            let pause = interval.unwrap_or(PAUSE_PER_BYTE * u32::try_from(notes.len()).unwrap_or(u32::MAX));
-            let mut body = Packer::default();
-            body.bytes(mesh.as_str()).number(unix_us).bytes(notes);
-            let (data_dir, body) = (data_dir.clone(), body.finish());
+        if let Some(body) = body {
+            let pause = interval.unwrap_or(PAUSE_PER_BYTE * u32::try_from(body.len()).unwrap_or(u32::MAX));
+            let data_dir = data_dir.clone();
             let Ok(saved) = spawn_blocking(move || FILE.save(&data_dir, &body)).await else { return };
             if let (Err(error), false) = (&saved, has_failed) {
                 tracing::warn!(%error, "cannot store the writers of topics; it is tried again");

@@ -4,6 +4,7 @@
 //! `follow.rs`, `receive.rs`); as a *server* it sends its log, last values, copies and answers (`serve.rs`, `offers.rs`). It is
 //! also its own client, over a loopback stream without encoding, so that local and remote messages take the same path.
 
+mod absences;
 mod follow;
 mod io;
 mod keeper;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Config, Item, PeerRow, Presence, Subscription, Tags};
+use banyan_topics::{Config, Item, PeerRow, Presence, Subscription, Tags, Topic};
 
 use crate::{
     random::seeds,
@@ -347,4 +347,53 @@ fn few_nodes_of_a_large_mesh_advertise_an_absent_writer() {
     world.kill(39);
     world.run(10 * S);
     assert_eq!(world.nodes[..38].iter().filter(|node| node.adverts > 0).count(), 16);
+}
+
+#[test]
+fn a_responder_is_remembered_across_a_restart_for_a_day_unless_it_has_left() {
+    let name = Topic::new("uptime").expect("a name");
+    let mut world = World::new(1, 4, Config::default());
+    for node in 1..4 {
+        world.with(node, |topics, now| topics.add_responder(now, name.clone())).expect("there is room");
+    }
+    world.run(S);
+    world.leave(1);
+    [2, 3].into_iter().for_each(|node| world.kill(node));
+    world.start(2);
+    world.leave(2);
+    world.run(10 * S);
+    world.kill(0);
+    (1..4).for_each(|node| world.forget(node));
+    world.start(0);
+    for (wait, responders) in [(23 * HOUR, vec![peer(3)]), (2 * HOUR, vec![])] {
+        world.run(wait);
+        assert_eq!(world.with(0, |topics, now| topics.forgotten_responders(now, &name)), responders);
+    }
+}
+
+#[test]
+fn notes_that_are_saved_rarely_cover_the_messages_until_the_next_save() {
+    let mut world = World::new(1, 1, Config::default());
+    world.put(0, draft("a", "x", false)).expect("it is written");
+    let saved = (world.with(0, |topics, now| topics.pack_writers(now, Duration::from_secs(1800))), world.now);
+    world.run(1000 * S);
+    world.put(0, draft("a", "x", false)).expect("it is written");
+    world.kill(0);
+    world.nodes[0].writers = saved;
+    world.start(0);
+    assert_eq!(once(&mut world, 0, Subscription { since: Duration::from_secs(60), ..filters(&["a"]) }).1, [peer(0)]);
+}
+
+#[test]
+fn beyond_the_limit_of_notes_the_writer_that_is_absent_longest_is_forgotten() {
+    let mut world = World::new(1, 2, Config::default());
+    retain(&mut world, 1, "a", "x");
+    world.kill(1);
+    world.run(10 * S);
+    let (tags, advert) = (Tags::new(), world.nodes[1].advert.clone());
+    for (others, is_noted) in [(4095, true), (4096, false)] {
+        let row = |node| PeerRow { peer: peer(node), presence: Presence::Dead, tags: &tags, advert: advert.as_deref() };
+        world.with(0, |topics, now| topics.set_peers(now, &tags, (2..2 + others).map(row)));
+        assert_eq!(world.with(0, |topics, _| topics.has_noted(peer(1))), is_noted);
+    }
 }

@@ -48,7 +48,7 @@ pub(crate) struct Node {
     pub(crate) sent: u64,
     pub(crate) disk: Vec<u8>,
     /// The notes on writers that it had when it went, and when that was.
-    writers: (Vec<u8>, Time),
+    pub(crate) writers: (Vec<u8>, Time),
     pub(crate) adverts: usize,
     busy_until: Time,
     head: u64,

@@ -1,0 +1,158 @@
+//! Decides of which absent writers a listener is told.
+//!
+//! A new subscription collects the [notes](super::writers) of this node and of some peers, as [`Absence`]s.
+//! [`Topics::missed_writers`] judges them. A writer that has stopped in good order is not missed if a node *stands in* for it: one
+//! that has read it to its end.
+
+use banyan_gossip::PeerId;
+
+use super::{
+    Presence, Topics,
+    follow::{State, epochs},
+    listeners::{Interest, Phase},
+    peers::Peer,
+    writers::{NOTES_MAX, Note},
+};
+use crate::{Filter, TIME_MAX, Topic, advert::Levels, message::Source, wire::Absence};
+
+impl Topics {
+    /// This node's reports on the absent writers that `filters` may concern.
+    pub(super) fn absences(&self, filters: &[Filter]) -> Vec<Absence> {
+        let levels = Levels::matching_any(filters);
+        let mut absences = Vec::new();
+        for (source, note) in self.absent_notes().filter(|(_, note)| note.keeps.with(note.writes).overlaps(levels)) {
+            let is_covered = |filter: &Filter| self.has_values(source, note, filter);
+            let gone = note.gone.unwrap_or(self.now);
+            let ended = if note.has_left { gone } else { TIME_MAX };
+            absences.push(Absence {
+                source,
+                keeps: note.keeps,
+                writes: note.writes,
+                gone,
+                quiet: self.quiet_since(source, filters).unwrap_or(ended),
+                has_stand_in: note.has_left && !self.writers.has_dropped && filters.iter().all(is_covered),
+            });
+        }
+        absences
+    }
+
+    /// Whether this node has every value that the writer of `source` has had for `filter`.
+    fn has_values(&self, source: Source, note: &Note, filter: &Filter) -> bool {
+        if !note.keeps.without(note.stood_in).overlaps(Levels::matching(filter)) {
+            return true;
+        }
+        self.covering_interests(filter).any(|interest| interest.stands_in.get(&source.writer) == Some(&source.epoch))
+    }
+
+    /// Handles what `sender` says of an absent writer. Its values for subscription `id` have come before.
+    pub(super) fn on_absence(&mut self, sender: PeerId, id: u64, mut absence: Absence) {
+        if !self.may_speak_for(&sender, &absence.source.writer, id) {
+            (absence.quiet, absence.has_stand_in) = (TIME_MAX, false);
+        }
+        let Some(mut interest) = self.interests.remove(&id) else { return };
+        if sender != absence.source.writer {
+            if interest.is_syncing() {
+                interest.add_absence(absence);
+            }
+        } else if self.has_restarted(absence.source) && interest.phase != Phase::Retired && interest.may_lack(&absence)
+        {
+            // The writer speaks of an earlier epoch. That ends like any other: with its saved log, with copies, or with a gap.
+            self.place_ended(&mut interest, absence.source);
+            self.due.interests.insert(id);
+        }
+        self.interests.insert(id, interest);
+    }
+
+    /// The writers out of reach whose values or past messages `interest` may lack. Ends its collecting of absences.
+    pub(super) fn missed_writers(&self, interest: &mut Interest) -> Vec<PeerId> {
+        for absence in self.absences(&interest.asked.filters) {
+            interest.add_absence(absence);
+        }
+        let absences = std::mem::take(&mut interest.absences);
+        let mut missed = Vec::new();
+        for (source, absence) in &absences {
+            // Only the last epoch has the writer's present values.
+            let is_last = absences.range(epochs(source.writer)).next_back().is_some_and(|(last, _)| last == source);
+            let lacks_values = is_last && !absence.has_stand_in;
+            if is_last && absence.has_stand_in && interest.asked.values {
+                interest.stands_in.insert(source.writer, source.epoch);
+            }
+            if self.is_asked(*source, interest.levels) {
+                continue;
+            }
+            // A dead writer may be writing behind a cut, or may have written in an epoch that nobody has seen.
+            let is_dead = self.rows.get(&source.writer) == Some(&Presence::Dead);
+            let lacks_past = interest.has_history() && interest.may_lack(absence);
+            if is_dead || lacks_past || (lacks_values && !self.has_newer_values(interest, absence)) {
+                missed.push(source.writer);
+            }
+        }
+        // A node that is alone since its start does not know who has become a writer meanwhile. A new one knows no id but its own.
+        if self.is_alone() && !self.has_only_new_values(interest) {
+            match self.missed_peers() {
+                [] => missed.push(self.me.writer),
+                former => missed.extend(former),
+            }
+        }
+        missed
+    }
+
+    /// Whether the writer of `source` is asked itself for `levels`. A live row may be older than what others know of the writer.
+    fn is_asked(&self, source: Source, levels: Levels) -> bool {
+        let has_levels = |peer: &Peer| peer.advert.epoch == source.epoch && peer.advert.offers().overlaps(levels);
+        self.has_restarted(source)
+            || self.peers.get(&source.writer).is_some_and(|peer| peer.is_live() && has_levels(peer))
+    }
+
+    /// Whether each filter that the absent writer's values concern is one topic, with a value that was written after it went.
+    fn has_newer_values(&self, interest: &Interest, absence: &Absence) -> bool {
+        let is_concerned = |filter: &&Filter| absence.keeps.overlaps(Levels::matching(filter));
+        let is_replaced = |filter: &Filter| {
+            let value = Topic::new(filter.as_str()).ok().and_then(|topic| self.value(&topic));
+            value.is_some_and(|value| value.born > absence.gone.min(absence.quiet))
+        };
+        interest.asked.filters.iter().filter(is_concerned).all(is_replaced)
+    }
+
+    /// Whether each filter of `interest` has a value, and all of them were written since this node's start.
+    fn has_only_new_values(&self, interest: &Interest) -> bool {
+        interest.asked.filters.iter().all(|filter| {
+            let values = self.values_below(filter.prefix()).filter(|value| filter.matches(value.topic()));
+            values.map(|value| value.born).min() >= Some(0)
+        })
+    }
+}
+
+impl Interest {
+    /// Whether the listener waits for this subscription's [`Item::Synced`](crate::Item::Synced).
+    pub(super) fn is_syncing(&self) -> bool {
+        self.asked.synced && self.phase < Phase::Synced
+    }
+
+    /// Whether the subscription has asked for past messages.
+    pub(super) const fn has_history(&self) -> bool {
+        self.since < self.created
+    }
+
+    /// Merges `absence` with what others have said of the same epoch. The later `gone` counts, since a node may have lost sight of
+    /// a writer that went on.
+    fn add_absence(&mut self, absence: Absence) {
+        if let Some(known) = self.absences.get_mut(&absence.source) {
+            known.keeps = known.keeps.with(absence.keeps);
+            known.writes = known.writes.with(absence.writes);
+            known.gone = known.gone.max(absence.gone);
+            known.quiet = known.quiet.min(absence.quiet);
+            known.has_stand_in |= absence.has_stand_in;
+        } else if self.absences.len() < NOTES_MAX {
+            self.absences.insert(absence.source, absence);
+        }
+    }
+
+    /// Whether the subscription asks for messages that the absent epoch may have, and has neither got them nor a gap.
+    fn may_lack(&self, absence: &Absence) -> bool {
+        let place = self.places.get(&absence.source);
+        self.since < absence.gone.min(absence.quiet)
+            && absence.writes.overlaps(self.levels)
+            && !place.is_some_and(|place| place.state == State::Closed || place.gap_reported)
+    }
+}
