@@ -69,10 +69,11 @@ pub(crate) struct Hub {
     state: Mutex<State>,
     host: Host,
     requests: mpsc::Sender<TopicsRequest>,
-    /// `timer` wakes the task that handles timeouts and adverts; the other two wake the tasks that save last values and writers.
+    /// `timer` wakes the task that handles timeouts and adverts; the others wake the tasks that save last values and writers.
     timer: Notify,
     unsaved: Notify,
     unsaved_writers: Notify,
+    unsaved_epoch: Notify,
     /// The outcome of the last save; `None` without a data directory.
     saved: Option<watch::Receiver<Saved>>,
     /// Kept for spawning tasks, because handles may be dropped outside the runtime.
@@ -141,6 +142,7 @@ impl Hub {
         let copies_age = config.log_age.saturating_mul(2);
         let mut topics = Topics::new(me.peer, me.incarnation, config, values.unwrap_or_default(), now());
         topics.set_rules(Arc::clone(&mesh.tree.rules));
+        topics.set_epoch_save_interval(save_interval.unwrap_or_default());
         let has_had_peers = mesh.address_book.contacts().next().is_some();
         if has_had_peers || mesh.bootstraps > 0 {
             topics.expect_peers(mesh.address_book.contacts().map(|(peer, _)| peer).collect());
@@ -170,6 +172,7 @@ impl Hub {
             timer: Notify::new(),
             unsaved: Notify::new(),
             unsaved_writers: Notify::new(),
+            unsaved_epoch: Notify::new(),
             saved: store.is_some().then_some(saved),
             runtime: tokio::runtime::Handle::current(),
             tasks: TaskTracker::new(),
@@ -228,6 +231,9 @@ impl Hub {
         }
         if state.has_unsaved_writers() {
             self.unsaved_writers.notify_one();
+        }
+        if state.topics.has_unsaved_epoch() {
+            self.unsaved_epoch.notify_one();
         }
         // Unlock before spawning: a runtime that is shutting down drops a new task at once.
         drop(state);

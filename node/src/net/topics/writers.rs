@@ -39,22 +39,21 @@ pub(super) fn restore(topics: &mut Topics, now: Now, mesh: &MeshName, body: &[u8
     Directory::unpack(&mut body)
 }
 
-/// The body of the file. The next one may be packed only after `pause`.
-fn pack(state: &mut State, now: Now, mesh: &MeshName, pause: Duration) -> Vec<u8> {
+/// The body of the file.
+fn pack(state: &mut State, now: Now, mesh: &MeshName) -> Vec<u8> {
     let mut body = Packer::default();
-    body.bytes(mesh.as_str()).number(now.unix_us).bytes(state.topics.pack_writers(now, pause));
+    body.bytes(mesh.as_str()).number(now.unix_us).bytes(state.topics.pack_writers(now));
     state.names.pack(&mut body);
     body.finish()
 }
 
-/// Saves the notes until the node has left: when they change, but at most once in each `interval`.
+/// Saves the notes until the node has left: when they change, but those on other nodes at most once in each `interval`.
 pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName, interval: Option<Duration>) {
     let mut has_failed = false;
     loop {
         let is_last = hub.stopped.is_cancelled();
-        let body = hub.with_state(|state, now| {
-            (has_failed || state.has_unsaved_writers()).then(|| pack(state, now, &mesh, interval.unwrap_or_default()))
-        });
+        let body =
+            hub.with_state(|state, now| (has_failed || state.has_unsaved_writers()).then(|| pack(state, now, &mesh)));
         if let Some(body) = body {
             let pause = interval.unwrap_or(PAUSE_PER_BYTE * u32::try_from(body.len()).unwrap_or(u32::MAX));
             let data_dir = data_dir.clone();
@@ -63,12 +62,22 @@ pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName,
                 tracing::warn!(%error, "cannot store the writers of topics; it is tried again");
             }
             has_failed = saved.is_err();
-            hub.stopped.run_until_cancelled(sleep(if has_failed { RETRY } else { pause })).await;
+            tokio::select! {
+                () = hub.stopped.cancelled() => {}
+                () = sleep(if has_failed { RETRY } else { pause }) => {}
+                () = until_epoch_is_unsaved(&hub), if !has_failed => {}
+            }
         } else {
             hub.stopped.run_until_cancelled(hub.unsaved_writers.notified()).await;
         }
         if is_last {
             return;
         }
+    }
+}
+
+async fn until_epoch_is_unsaved(hub: &Arc<Hub>) {
+    while !hub.with(|topics, _| topics.has_unsaved_epoch()) {
+        hub.unsaved_epoch.notified().await;
     }
 }

@@ -134,6 +134,11 @@ impl Interest {
         self.since < self.created
     }
 
+    /// Whether `peer` has yet to speak of its earlier epochs. They may have ended unseen after the subscription's start.
+    pub(super) fn awaits_report(&self, id: &PeerId, peer: &Peer) -> bool {
+        peer.advert.has_past && peer.over_at > self.since && self.reported.get(id) < Some(&peer.advert.epoch)
+    }
+
     /// Merges `absence` with what others have said of the same epoch. The later `gone` counts, since a node may have lost sight of
     /// a writer that went on.
     fn add_absence(&mut self, absence: Absence) {

@@ -62,6 +62,8 @@ pub(super) struct Interest {
     pub(super) refused: Vec<PeerId>,
     /// The reports of nodes on absent writers, until the subscription is synced.
     pub(super) absences: BTreeMap<Source, Absence>,
+    /// The peers that have made their reports, each with the epoch in which it has.
+    pub(super) reported: BTreeMap<PeerId, u64>,
     /// The writers that have stopped, and of whose last epoch this subscription has got all matching values.
     pub(super) stands_in: BTreeMap<PeerId, u64>,
 }
@@ -141,6 +143,7 @@ impl Topics {
             offers: BTreeMap::new(),
             refused: Vec::new(),
             absences: BTreeMap::new(),
+            reported: BTreeMap::new(),
             stands_in: BTreeMap::new(),
         };
         self.interests.insert(id, interest);
@@ -196,6 +199,7 @@ impl Topics {
         interest.phase = Phase::Retired;
         interest.offers.clear();
         interest.absences.clear();
+        interest.reported.clear();
         for (peer, client) in &mut self.clients {
             if client.wants.remove(&id).is_some() {
                 interest.detach(*peer, client.cursor);

@@ -4,7 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use banyan_gossip::PeerId;
 
-use super::{Now, Output, PeerRow, Presence, StreamId, Tags, Topics, listeners::Phase, writers::ADVERTISERS};
+use super::{
+    Now, Output, PeerRow, Presence, StreamId, Tags, Topics,
+    listeners::{Interest, Phase},
+    writers::ADVERTISERS,
+};
 use crate::{
     MILLISECOND, Message, Micros, SECOND,
     advert::{Advert, Levels},
@@ -46,8 +50,6 @@ pub(super) struct Peer {
     pub(super) over: u64,
     /// When `over` last rose.
     pub(super) over_at: Micros,
-    /// The last epoch in which the peer has told this node's subscriptions of its earlier ones.
-    pub(super) reported: u64,
     /// Set if an epoch of the peer has ended gracefully: (that epoch, the number of its messages).
     pub(super) end: Option<(u64, u64)>,
     /// Whether this node has chosen to read from the peer.
@@ -355,50 +357,39 @@ impl Topics {
         selected
     }
 
-    /// The peers beside `selected` that can name absent writers to a new subscription. One that asks for past messages needs each
-    /// restarted writer too. A running one asks each peer once that has started since, because it may have missed a whole epoch.
+    /// The peers beside `selected` that can name absent writers to a new subscription, and the restarted writers that owe a report.
     fn select_advertisers(&self, selected: &BTreeSet<PeerId>) -> Vec<PeerId> {
         let is_advertiser =
             |id, peer: &Peer| peer.is_live() && peer.advert.misses != Levels::NONE && !selected.contains(id);
-        let advertisers: Vec<_> = self.peers.iter().filter(|(id, peer)| is_advertiser(*id, peer)).collect();
-        if advertisers.is_empty() {
+        let mut advertisers = self.peers.iter().filter(|(id, peer)| is_advertiser(*id, peer)).peekable();
+        if advertisers.peek().is_none() {
             return Vec::new();
         }
-        let (mut syncing, mut running, mut oldest) = (Levels::NONE, Levels::NONE, self.now);
-        let mut count = ADVERTISERS;
-        for interest in self.interests.values().filter(|interest| interest.asked.synced) {
-            match interest.phase {
-                Phase::Retired => {}
-                Phase::Synced => (running, oldest) = (running.with(interest.levels), oldest.min(interest.created)),
-                Phase::Holding | Phase::Released => {
-                    syncing = syncing.with(interest.levels);
-                    if interest.has_history() {
-                        count = self.config.peers;
-                    }
-                }
-            }
-        }
+        let is_told = |interest: &&Interest| interest.asked.synced && interest.phase != Phase::Retired;
+        let interests: Vec<&Interest> = self.interests.values().filter(is_told).collect();
         let mut chosen = Vec::new();
         for (id, peer) in advertisers {
-            let has_news = peer.over_at > oldest && peer.reported < peer.advert.epoch;
-            let is_for_new = peer.advert.misses.overlaps(syncing) && chosen.len() < count;
-            let is_for_running = has_news && peer.advert.misses.overlaps(running) && chosen.len() < self.config.peers;
-            if is_for_new || is_for_running {
+            let is_wanted = |interest: &&Interest| {
+                peer.advert.misses.overlaps(interest.levels)
+                    && ((interest.is_syncing() && chosen.len() < ADVERTISERS) || interest.awaits_report(id, peer))
+            };
+            if chosen.len() < self.config.peers && interests.iter().any(is_wanted) {
                 chosen.push(*id);
             }
         }
         chosen
     }
 
-    /// Notes that `id` has sent its last values and absences for subscription `listed`.
-    pub(super) fn on_listed(&mut self, id: PeerId, listed: u64) {
-        let (Some(client), Some(peer)) = (self.clients.get_mut(&id), self.peers.get_mut(&id)) else { return };
-        client.wants.entry(listed).and_modify(|asked| *asked = None);
-        self.due.interests.insert(listed);
-        let is_news = peer.reported < peer.advert.epoch && client.epoch == Some(peer.advert.epoch);
-        if is_news && peer.selected && client.wants.values().all(Option::is_none) {
-            (peer.reported, self.due.streams) = (peer.advert.epoch, true);
+    /// Notes that the writer of `source` has sent its last values and absences for subscription `id`.
+    pub(super) fn on_listed(&mut self, source: Source, id: u64) {
+        if let Some(client) = self.clients.get_mut(&source.writer) {
+            client.wants.entry(id).and_modify(|asked| *asked = None);
         }
+        if let Some(interest) = self.interests.get_mut(&id).filter(|interest| interest.asked.synced) {
+            interest.reported.insert(source.writer, source.epoch);
+            self.due.streams |= self.peers.get(&source.writer).is_some_and(|peer| peer.advert.has_past);
+        }
+        self.due.interests.insert(id);
     }
 
     /// Opens and closes streams.

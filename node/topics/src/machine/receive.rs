@@ -93,7 +93,7 @@ impl Topics {
             }
             Frame::Value { message } => self.on_value(source, &message),
             Frame::Listed { id: END_MARK } => self.on_end_mark(peer),
-            Frame::Listed { id } => self.on_listed(peer, id),
+            Frame::Listed { id } => self.on_listed(source, id),
             Frame::Absent { id, absence } => self.on_absence(peer, id, absence),
             Frame::Withheld { source } => self.copies.mark_incomplete(source),
             Frame::Answer { id, outcome, payload } => self.on_answer(peer, id, outcome, payload),

@@ -98,6 +98,7 @@ impl Topics {
             for interest in self.interests.values_mut() {
                 interest.places.retain(|source, _| !epochs(id).contains(source));
                 interest.stands_in.remove(&id);
+                interest.reported.remove(&id);
             }
         }
     }

@@ -34,6 +34,10 @@ pub(super) const ADVERTISERS: usize = 16;
 pub(super) struct Writers {
     notes: BTreeMap<Source, Note>,
     is_unsaved: bool,
+    /// Whether the note on this node's present epoch is among the unsaved ones.
+    is_own_unsaved: bool,
+    /// The least reach of that note, if the driver wants it longer than [`REACH`] has it.
+    least_reach: Micros,
     /// When this node wrote its first message.
     first_written: Option<Micros>,
     /// Whether a last value was dropped for want of room. The node then stands in for nobody.
@@ -67,6 +71,19 @@ impl Writers {
             self.notes.remove(&oldest);
         }
     }
+
+    /// Removes the note on the epoch before `source`, if that has only answered, and returns the levels of its questions. So
+    /// restarts of responders do not push out the notes on dead writers.
+    fn take_earlier_responder(&mut self, source: Source) -> Levels {
+        let earlier = self.notes.range(*epochs(source.writer).start()..source).next_back();
+        match earlier {
+            Some((&earlier, &note)) if note.keeps.with(note.writes) == Levels::NONE => {
+                self.notes.remove(&earlier);
+                note.answers
+            }
+            _ => Levels::NONE,
+        }
+    }
 }
 
 impl Topics {
@@ -78,8 +95,9 @@ impl Topics {
         let source = Source { writer: row.peer, epoch: advert.epoch };
         let mut note = self.writers.notes.get(&source).copied().unwrap_or_default();
         (note.keeps, note.writes) = (note.keeps.with(advert.keeps), note.writes.with(advert.writes));
-        note.answers = note.answers.with(advert.answers);
-        if row.presence == Presence::Left && !note.has_left {
+        if row.presence != Presence::Left {
+            note.answers = note.answers.with(advert.answers).with(self.writers.take_earlier_responder(source));
+        } else if !note.has_left {
             (note.has_left, note.gone) = (true, Some(self.now));
         }
         self.writers.set(source, note);
@@ -105,13 +123,14 @@ impl Topics {
         }
         let mut lower = self.rows.range(..self.me.writer).filter(|(_, presence)| **presence == Presence::Live);
         let is_advertiser = lower.nth(ADVERTISERS - 1).is_none();
-        let mut misses = Levels::NONE;
+        let (mut misses, mut has_past) = (Levels::NONE, false);
         for (source, note) in self.absent_notes() {
+            has_past |= source.writer == self.me.writer;
             if is_advertiser || source.writer == self.me.writer {
                 misses = misses.with(note.keeps).with(note.writes);
             }
         }
-        self.advertise(Advert { misses, ..self.advert });
+        self.advertise(Advert { misses, has_past, ..self.advert });
     }
 
     /// Notes a message of this node. The note reaches ahead, so that it is saved only now and then: by as long as the node has
@@ -121,11 +140,12 @@ impl Topics {
             return;
         }
         let first = *self.writers.first_written.get_or_insert(self.now);
-        let ahead = (self.now - first).clamp(REACH.0, REACH.1);
+        let ahead = (self.now - first).clamp(REACH.0, REACH.1).max(self.writers.least_reach);
         let note = self.writers.notes.get(&self.me).copied().unwrap_or_default();
         let writes = note.writes.with(Levels::of(message.topic()));
         if writes != note.writes || note.gone < Some(self.now + ahead / 2) {
             self.writers.set(self.me, Note { writes, gone: Some(self.now + ahead), ..note });
+            self.writers.is_own_unsaved = true;
         }
     }
 
@@ -207,11 +227,24 @@ impl Topics {
         self.writers.is_unsaved
     }
 
-    /// The notes on writers, for [`Topics::unpack_writers`]. The next ones may be packed only after `pause`.
+    /// Whether those news are of this node's own messages. They must be saved at once, or a crash could go unreported.
     #[doc(hidden)]
-    pub fn pack_writers(&mut self, now: Now, pause: Duration) -> Vec<u8> {
+    #[must_use]
+    pub const fn has_unsaved_epoch(&self) -> bool {
+        self.writers.is_own_unsaved
+    }
+
+    /// Lets further messages of the same first levels cause [`Topics::has_unsaved_epoch`] at most once in each `interval`.
+    #[doc(hidden)]
+    pub fn set_epoch_save_interval(&mut self, interval: Duration) {
+        self.writers.least_reach = micros(interval).min(MEMORY) * 2;
+    }
+
+    /// The notes on writers, for [`Topics::unpack_writers`].
+    #[doc(hidden)]
+    pub fn pack_writers(&mut self, now: Now) -> Vec<u8> {
         self.advance(now);
-        self.writers.is_unsaved = false;
+        (self.writers.is_unsaved, self.writers.is_own_unsaved) = (false, false);
         let mut out = Vec::new();
         for (source, note) in &self.writers.notes {
             source.put(&mut out, 0);
@@ -222,8 +255,7 @@ impl Topics {
                 levels.put(&mut out, 0);
             }
             note.has_left.put(&mut out, 0);
-            let unsaved = if *source == self.me && !self.leaving { micros(pause) } else { 0 };
-            note.gone.map_or(TIME_MAX, |gone| (gone + unsaved - self.now).min(TIME_MAX)).put(&mut out, 0);
+            note.gone.map_or(TIME_MAX, |gone| gone - self.now).put(&mut out, 0);
         }
         out
     }

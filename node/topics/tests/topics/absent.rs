@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Config, Item, PeerRow, Presence, Subscription, Tags, Topic};
+use banyan_topics::{Config, Item, PeerRow, Presence, Subscription, Tags, Topic, Topics};
 
 use crate::{
     random::seeds,
@@ -358,6 +358,11 @@ fn a_responder_is_remembered_across_a_restart_for_a_day_unless_it_has_left() {
     }
     world.run(S);
     world.leave(1);
+    world.kill(3);
+    world.start(3);
+    let other = Topic::new("other").expect("a name");
+    world.with(3, |topics, now| topics.add_responder(now, other)).expect("there is room");
+    world.run(S);
     [2, 3].into_iter().for_each(|node| world.kill(node));
     world.start(2);
     world.leave(2);
@@ -372,16 +377,28 @@ fn a_responder_is_remembered_across_a_restart_for_a_day_unless_it_has_left() {
 }
 
 #[test]
-fn notes_that_are_saved_rarely_cover_the_messages_until_the_next_save() {
-    let mut world = World::new(1, 1, Config::default());
-    world.put(0, draft("a", "x", false)).expect("it is written");
-    let saved = (world.with(0, |topics, now| topics.pack_writers(now, Duration::from_secs(1800))), world.now);
-    world.run(1000 * S);
-    world.put(0, draft("a", "x", false)).expect("it is written");
-    world.kill(0);
-    world.nodes[0].writers = saved;
-    world.start(0);
-    assert_eq!(once(&mut world, 0, Subscription { since: Duration::from_secs(60), ..filters(&["a"]) }).1, [peer(0)]);
+fn a_writer_saves_its_note_rarely_and_the_saved_one_covers_its_last_message() {
+    for seed in 0..40 {
+        let mut world = World::new(seed, 1, Config::default());
+        let interval = [0, 1800 * S][seed as usize % 2];
+        world.with(0, |topics, _| topics.set_epoch_save_interval(Duration::from_micros(interval)));
+        let mut saves = Vec::new();
+        for _ in 0..world.rng.usize(1..2000) {
+            let pause = world.rng.u64(..4 * S);
+            world.run(pause);
+            world.put(0, draft("a", "x", false)).expect("it is written");
+            if world.with(0, |topics, _| topics.has_unsaved_epoch()) {
+                saves.push((world.with(0, Topics::pack_writers), world.now));
+            }
+        }
+        assert!(saves.len() as u64 <= 12 + world.now / interval.max(30 * S), "seed {seed}: {}", saves.len());
+        world.kill(0);
+        world.nodes[0].writers = saves.pop().expect("the first message is saved");
+        world.run(10 * S);
+        world.start(0);
+        let asked = Subscription { since: Duration::from_millis(10_001), ..filters(&["a"]) };
+        assert_eq!(once(&mut world, 0, asked).1, [peer(0)], "seed {seed}");
+    }
 }
 
 #[test]
@@ -395,5 +412,19 @@ fn beyond_the_limit_of_notes_the_writer_that_is_absent_longest_is_forgotten() {
         let row = |node| PeerRow { peer: peer(node), presence: Presence::Dead, tags: &tags, advert: advert.as_deref() };
         world.with(0, |topics, now| topics.set_peers(now, &tags, (2..2 + others).map(row)));
         assert_eq!(world.with(0, |topics, _| topics.has_noted(peer(1))), is_noted);
+    }
+}
+
+#[test]
+fn a_restarted_writer_that_is_silent_keeps_no_reader() {
+    for seed in 0..40 {
+        let mut world = World::new(seed, 2, Config::default());
+        world.listen(1, filters(&["a"]));
+        world.put(0, draft("a", "x", false)).expect("it is written");
+        world.run(5 * S);
+        world.kill(0);
+        world.start(0);
+        world.run(60 * S);
+        assert_eq!(world.with(0, |topics, _| topics.stats().readers), 0, "seed {seed}");
     }
 }

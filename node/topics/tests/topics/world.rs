@@ -246,7 +246,7 @@ impl World {
     pub(crate) fn kill(&mut self, node: usize) {
         let now = self.clock(node);
         if let Some(mut topics) = self.nodes[node].topics.take() {
-            self.nodes[node].writers = (topics.pack_writers(now, Duration::ZERO), self.now);
+            self.nodes[node].writers = (topics.pack_writers(now), self.now);
         }
         self.listeners.iter_mut().filter(|listener| listener.node == node).for_each(|listener| listener.handle = None);
         let ends: Vec<End> = self.pipes.keys().filter(|end| end.0 == node).copied().collect();
