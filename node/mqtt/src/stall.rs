@@ -37,7 +37,7 @@ impl Server {
     /// Handles the news that this server has not run since `began`. Call it before any other input.
     #[doc(hidden)]
     pub fn handle_stall(&mut self, topics: &mut Topics, now: Now, began: Instant) {
-        topics.note_stall();
+        topics.note_stall(now);
         for group in self.groups.values_mut() {
             group.handle_stall(now);
         }

@@ -179,9 +179,9 @@ impl Topics {
             return;
         }
         let mut interest = self.interests.remove(&id).expect("it was just found");
-        // A node that has just started knows no writer yet, and may have stale values.
-        let awaits_peers = interest.asked.synced && self.expected_peers.is_some();
-        let waits_from = if awaits_peers { interest.created.max(self.expected_rows_due()) } else { interest.created };
+        // A node that has just started or woken does not know all writers yet, and may have stale values.
+        let waits_from =
+            if interest.asked.synced { interest.created.max(self.fresh_rows_due()) } else { interest.created };
         let is_early = self.now < waits_from;
         let mut review = Review { listing: is_early, offering: is_early, ..Review::default() };
         self.register(id, &mut interest, &mut review);

@@ -110,6 +110,8 @@ pub struct Topics {
     roll_called: Option<Micros>,
     /// When a stream to or from another node last began or ended.
     disturbed: Micros,
+    /// When this node's last stall has ended.
+    stalled: Micros,
     /// When a peer last answered on a new stream, in the epoch in which its former stream had ended.
     returned: Option<Micros>,
     /// The keepers that were absent when a peer came back from the same cut, and when that was.
@@ -200,6 +202,7 @@ impl Topics {
             unread: Unread::default(),
             roll_called: None,
             disturbed: -TIME_MAX,
+            stalled: -TIME_MAX,
             returned: None,
             left_behind: BTreeMap::new(),
             rows: BTreeMap::new(),

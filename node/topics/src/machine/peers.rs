@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use banyan_gossip::PeerId;
 
 use super::{
-    Now, Output, PeerRow, Presence, StreamId, Tags, Topics,
+    ADVERT_PROPAGATION, Now, Output, PeerRow, Presence, StreamId, Tags, Topics,
     listeners::{Interest, Phase},
     writers::ADVERTISERS,
 };
@@ -223,9 +223,11 @@ impl Topics {
         self.settle();
     }
 
-    /// Says that this node was stalled, so that its peers may have taken it for dead.
+    /// Says that this node was stalled, so that its peers may have taken it for dead, and its rows are old.
     #[doc(hidden)]
-    pub fn note_stall(&mut self) {
+    pub fn note_stall(&mut self, now: Now) {
+        self.advance(now);
+        self.stalled = self.now;
         for peer in self.peers.values_mut() {
             peer.was_absent = true;
         }
@@ -260,8 +262,14 @@ impl Topics {
         self.expected_peers.is_some() && self.first_met.is_none() && self.now < micros(self.config.log_age)
     }
 
+    /// Until when new listeners wait for rows, after this node's start or a stall.
+    pub(super) fn fresh_rows_due(&self) -> Micros {
+        let after_start = if self.expected_peers.is_some() { self.expected_rows_due() } else { 0 };
+        after_start.max(self.stalled + ADVERT_PROPAGATION)
+    }
+
     /// Until when the first listeners and questions wait for rows: to the end while that of a former peer is missing.
-    pub(super) fn expected_rows_due(&self) -> Micros {
+    fn expected_rows_due(&self) -> Micros {
         let lacks_row = self.expected_peers.as_ref().is_some_and(|peers| !peers.is_empty());
         self.rows_due(0).max(if lacks_row { MEETING_WAIT } else { 0 })
     }

@@ -428,3 +428,17 @@ fn a_restarted_writer_that_is_silent_keeps_no_reader() {
         assert_eq!(world.with(0, |topics, _| topics.stats().readers), 0, "seed {seed}");
     }
 }
+
+#[test]
+fn a_listener_on_a_node_that_has_just_woken_waits_for_the_rows_of_new_writers() {
+    for seed in 0..10 {
+        let mut world = World::new(seed, 2, Config::default());
+        world.isolate(1, 1);
+        retain(&mut world, 0, "a", "x");
+        world.isolate(1, 0);
+        world.with(1, Topics::note_stall);
+        let listener = world.listen(1, filters(&["a"]));
+        world.run(10 * S);
+        assert!(matches!(world.listeners[listener].items[..], [Item::Value(_), Item::Synced { .. }]), "seed {seed}");
+    }
+}
