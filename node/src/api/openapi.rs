@@ -222,6 +222,10 @@ const ROUTES: &[Route] = &[
             ("filter", "topics, with + for one level and a last # (%23) for any number; may be repeated"),
             ("since", "begin with the messages of so long ago: 30s, 10m"),
             ("once", "true: end after the line synced"),
+            (
+                "lost",
+                "true: only a line synced, with the writers that were lost within since; a listener may lack their messages",
+            ),
         ],
         Nothing,
         Lines("banyan.heard/v1"),

@@ -379,7 +379,10 @@ pub(crate) fn parse_receivers(text: &str) -> Result<usize, String> {
 pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
     let time = text::duration(text).filter(|time| !time.is_zero() && *time <= TIMEOUT_MAX);
     time.ok_or_else(|| {
-        format!("{} is no timeout: it is a time of more than 0, as in 5 or 10s, 500ms, 2m", quoted(text))
+        format!(
+            "{} is no timeout: it is a time of more than 0 and at most a year, as in 5 or 10s, 500ms, 2m",
+            quoted(text)
+        )
     })
 }
 

@@ -11,6 +11,7 @@ use axum::{
     routing::{get, post},
 };
 use banyan_gossip::PeerId;
+use banyan_topics::Filter;
 use bytes::Bytes;
 use data_encoding::BASE64;
 use futures::{Stream, StreamExt, stream};
@@ -124,13 +125,14 @@ async fn write(State(shared): State<Shared>, method: Method, uri: Uri, body: Bod
 }
 
 async fn listen(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    let (mut filters, mut options, mut once) = (Vec::new(), ListenOptions::default(), false);
+    let (mut filters, mut since, mut once, mut lost) = (Vec::new(), Duration::ZERO, false, false);
     for (key, value) in arguments(&uri)? {
         match &*key {
             "filter" => filters.push(value),
-            "since" => options = options.since(parse_duration(&key, &value)?),
+            "since" => since = parse_duration(&key, &value)?,
             "once" => once = parse_flag(&key, &value)?,
-            _ => return Err(query::unknown_parameter(&key, "filter, since and once")),
+            "lost" => lost = parse_flag(&key, &value)?,
+            _ => return Err(query::unknown_parameter(&key, "filter, since, once and lost")),
         }
     }
     if filters.is_empty() {
@@ -139,6 +141,10 @@ async fn listen(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiE
             "write ?filter=sensors/%23, where %23 is #",
         ));
     }
+    if lost {
+        return lost_writers(&shared, &filters, since).await;
+    }
+    let options = ListenOptions::default().since(since);
     let listener = shared.node.listen(&filters.iter().map(String::as_str).collect::<Vec<_>>(), options)?;
     let reading =
         ListenStream { node: shared.node.clone(), listener, labels: Labels::default(), once, has_ended: false };
@@ -146,6 +152,15 @@ async fn listen(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiE
         &shared,
         stream::unfold(reading, async |mut reading| Some((reading.next_batch().await?, reading))),
     ))
+}
+
+/// One line `synced`, with the writers for which a listener of the last `time` still waits.
+async fn lost_writers(shared: &Shared, filters: &[String], time: Duration) -> Result<Response, ApiError> {
+    let filters = filters.iter().map(|filter| Filter::new(filter)).collect::<Result<Vec<_>, _>>()?;
+    let lost = shared.node.topics.with(|topics, now| topics.lost_writers(now, &filters, time));
+    let mut line = Vec::new();
+    write_json_line(Heard::Synced { unreached: Labels::default().names(&shared.node, &lost).await }, &mut line);
+    Ok(json_lines_response(shared, stream::iter([line])))
 }
 
 /// The state of `GET /v1/topics`.

@@ -272,13 +272,24 @@ fn a_timeout_ends_a_command_whose_node_hangs() {
 }
 
 #[test]
-fn an_interrupted_listener_fails_if_it_was_to_count() {
+fn an_interrupted_listener_fails_if_it_was_to_count_or_its_writer_is_lost() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let node = Process::start(folder.path(), "a", &[]);
-    for (more, code) in [(&[][..], 0), (&["--count", "2"], 9)] {
-        let (listener, mut lines) = node.follow(&[&["listen", "x", "--format", "jsonl"], more].concat());
-        let mut listener = Running(listener);
+    let [a, mut b, mut c] = mesh(folder.path(), [("a", &[]), ("b", &[]), ("c", &[])]);
+    let cases = [(&["other"][..], 0), (&["other", "--count", "2"], 9), (&["stopped"], 0), (&["killed"], 9)];
+    let listeners = cases.map(|(words, code)| {
+        let (listener, mut lines) = a.follow(&[&["listen", "--format", "jsonl"], words].concat());
         next(&mut lines, |line| line["data"]["kind"] == "synced");
+        (Running(listener), lines, code)
+    });
+    for (writer, topic, signal) in [(&mut b, "stopped", "TERM"), (&mut c, "killed", "KILL")] {
+        assert_eq!(said(writer, &["put", topic, "x", "--wait", "1"]).0, 0);
+        writer.signal(signal);
+        writer.ended();
+    }
+    until("the writer is lost", || {
+        http(&a.socket, "GET /v1/topics?filter=%23&lost", b"").is_some_and(|(_, line)| line.contains(r#""label":"c""#))
+    });
+    for (mut listener, _lines, code) in listeners {
         let killed = Command::new("kill").args(["-INT", &listener.0.id().to_string()]).status();
         assert!(killed.expect("it runs").success());
         assert_eq!(listener.0.wait().expect("it ends").code(), Some(code));

@@ -46,8 +46,17 @@ pub fn append(message: &Arc<Message>, out: &mut Vec<u8>) {
 /// # Errors
 /// [`UnknownFormat`].
 pub fn load(file: &[u8]) -> Result<Loaded, UnknownFormat> {
+    Ok(load_with_end(file)?.0)
+}
+
+/// Like [`load`], and says whether the file is truncated: it ends within its header or a record.
+///
+/// # Errors
+/// [`UnknownFormat`].
+#[doc(hidden)]
+pub fn load_with_end(file: &[u8]) -> Result<(Loaded, bool), UnknownFormat> {
     if HEADER.starts_with(file) {
-        return Ok(Loaded::default());
+        return Ok((Loaded::default(), file != HEADER));
     }
     let records = file.strip_prefix(HEADER);
     let version = file.strip_prefix(NAME).and_then(|rest| rest.split(|byte| *byte == b'\n').next());
@@ -69,7 +78,7 @@ pub fn load(file: &[u8]) -> Result<Loaded, UnknownFormat> {
         }
         (rest, skipping) = (&rest[1..], true);
     }
-    Ok(Loaded { values: values.into_values().collect(), damaged: damaged || skipping })
+    Ok((Loaded { values: values.into_values().collect(), damaged: damaged || skipping }, !rest.is_empty()))
 }
 
 fn record(bytes: &[u8]) -> Option<(Arc<Message>, &[u8])> {
@@ -118,7 +127,8 @@ mod tests {
     fn a_file_that_is_cut_anywhere_gives_every_whole_record() {
         let (file, ends) = file();
         for cut in 0..=file.len() {
-            let loaded = load(&file[..cut]).expect("it has the header");
+            let (loaded, is_truncated) = load_with_end(&file[..cut]).expect("it has the header");
+            assert_eq!(is_truncated, cut != HEADER.len() && !ends.contains(&cut));
             assert_eq!((loaded.values.len(), loaded.damaged), (ends.iter().filter(|end| **end <= cut).count(), false));
         }
     }

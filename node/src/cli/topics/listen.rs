@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use banyan_topics::Filter;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{Lines, bytes_of, escaped, finish, name, warn};
 use crate::{
     api::query::parse_timeout,
     cli::{
         args::{Format, Show},
+        client::Client,
         exit::{Exit, Failure, Outcome},
         library::percent_encode,
         pipe::Stdout,
@@ -52,10 +53,12 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan listen '#' --format jsonl | jq -r .data.payload
 
 Gaps and unreachable writers are told on standard error, or as lines of JSON.
-The code is 9 after a gap, and with --once also for an unreachable writer.";
+The code is 9 after a gap, and with --once or at Ctrl-C also for an unreachable writer.";
 
 /// Output is written in pieces of up to this many bytes.
 const BATCH_BYTES: usize = 64 * 1024;
+/// How long an interrupted listener waits for its node.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of `banyan listen`: pending output and the count of messages so far.
 struct ListenState<'a> {
@@ -68,9 +71,7 @@ struct ListenState<'a> {
 
 pub(crate) async fn listen(args: Args) -> Outcome {
     let client = client(&args.show)?;
-    let filters = args.filters.iter().map(|filter| format!("filter={}&", percent_encode(filter.as_str())));
-    let since = args.since.unwrap_or_default().as_millis();
-    let path = format!("/v1/topics?{}since={since}ms", filters.collect::<String>());
+    let (started, path) = (Instant::now(), path(&args.filters, args.since.unwrap_or_default()));
     let stream = match args.timeout {
         Some(wait) => client.in_time(wait, client.stream(&path)).await?,
         None => client.stream(&path).await?,
@@ -83,13 +84,37 @@ pub(crate) async fn listen(args: Args) -> Outcome {
             let heard = hearing.run(&mut lines, &stdout).await;
             finish(stdout).await.and(heard)
         } => ended?,
-        () = signals.next() => if args.once || args.count.is_some() {
-            let message = format!("interrupted after {} messages", hearing.messages);
-            return Err(Failure::new(Exit::Partial, message, "the output is incomplete"));
+        () = signals.next() => {
+            if args.once || args.count.is_some() {
+                let message = format!("interrupted after {} messages", hearing.messages);
+                return Err(Failure::new(Exit::Partial, message, "the output is incomplete"));
+            }
+            check_writers(&client, &args.filters, started.elapsed()).await?;
         }
     }
     let hint = "a node that stays within the log's 10 minutes and 32 MiB misses nothing; use a track for heavy streams";
     hearing.shortfall.map_or(Ok(()), |shortfall| Err(Failure::new(Exit::Partial, shortfall, hint)))
+}
+
+fn path(filters: &[Filter], since: Duration) -> String {
+    let filters = filters.iter().map(|filter| format!("filter={}&", percent_encode(filter.as_str())));
+    format!("/v1/topics?{}since={}ms", filters.collect::<String>(), since.as_millis())
+}
+
+/// Fails if the node still waits for a writer that was lost in the last `time`, or hangs. A gap would have been told only later.
+async fn check_writers(client: &Client, filters: &[Filter], time: Duration) -> Outcome {
+    let path = path(filters, time) + "&lost";
+    let answer = async { Lines::new(client.clone(), client.stream(&path).await?).next().await };
+    let message = match timeout(CHECK_TIMEOUT, answer).await {
+        Ok(Ok(Heard::Synced { unreached })) if !unreached.is_empty() => {
+            let names = unreached.iter().map(name).collect::<Vec<_>>().join(", ");
+            format!("messages may be missing from writers that are out of reach: {names}")
+        }
+        Err(_) => "messages may be missing, because the node does not answer".to_owned(),
+        // A node that is older or stopping cannot tell.
+        Ok(_) => return Ok(()),
+    };
+    Err(Failure::new(Exit::Partial, message, "listen again with --since to get what is still to be had"))
 }
 
 impl ListenState<'_> {

@@ -69,7 +69,7 @@ impl Store {
         // A worn card may fail in the middle. What was read until then is used.
         let mut bytes = Vec::new();
         let is_whole = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).is_ok();
-        let loaded = journal::load(&bytes).map_err(io::Error::other)?;
+        let (loaded, is_truncated) = journal::load_with_end(&bytes).map_err(io::Error::other)?;
         if loaded.damaged || !is_whole {
             let (copy, values) = (path.with_extension("damaged"), loaded.values.len());
             // A link needs no room on a full disk. The file is never appended to before a new one has replaced it.
@@ -77,6 +77,9 @@ impl Store {
             let kept = fs::hard_link(path, &copy).or_else(|_| fs::write(&copy, &bytes));
             let copy = kept.map_or_else(|error| format!("none: {error}"), |()| copy.display().to_string());
             tracing::warn!(%copy, values, "the file of last values is damaged; its readable values are used");
+        } else if is_truncated {
+            let values = loaded.values.len();
+            tracing::warn!(values, "the file of last values is cut short, as by a power cut; the newest may be lost");
         }
         Ok(loaded.values)
     }

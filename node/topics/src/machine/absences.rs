@@ -4,16 +4,18 @@
 //! [`Topics::missed_writers`] judges them. A writer that has stopped in good order is not missed if a node *stands in* for it: one
 //! that has read it to its end.
 
+use std::time::Duration;
+
 use banyan_gossip::PeerId;
 
 use super::{
-    Presence, Topics,
+    Now, Presence, Topics,
     follow::{State, epochs},
     listeners::{Interest, Phase},
     peers::Peer,
     writers::{NOTES_MAX, Note},
 };
-use crate::{Filter, TIME_MAX, Topic, advert::Levels, message::Source, wire::Absence};
+use crate::{Filter, TIME_MAX, Topic, advert::Levels, message::Source, micros, wire::Absence};
 
 impl Topics {
     /// This node's reports on the absent writers that `filters` may concern.
@@ -95,6 +97,24 @@ impl Topics {
             }
         }
         missed
+    }
+
+    /// The writers that are out of reach without having stopped in good order, and may have written for `filters` in the last
+    /// `time`. A listener gets their messages or a gap only later, so one that ends now may lack messages.
+    #[doc(hidden)]
+    pub fn lost_writers(&mut self, now: Now, filters: &[Filter], time: Duration) -> Vec<PeerId> {
+        self.advance(now);
+        let levels = Levels::matching_any(filters);
+        let mut lost = Vec::new();
+        for (source, note) in self.absent_notes() {
+            let is_dead = self.rows.get(&source.writer) == Some(&Presence::Dead);
+            let is_recent = is_dead || note.gone > Some(self.now - micros(time));
+            if is_recent && !note.has_left && note.writes.overlaps(levels) && !self.is_asked(source, levels) {
+                lost.push(source.writer);
+            }
+        }
+        lost.dedup();
+        lost
     }
 
     /// Whether the writer of `source` is asked itself for `levels`. A live row may be older than what others know of the writer.
