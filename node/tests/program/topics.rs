@@ -42,6 +42,13 @@ pub(crate) fn said(node: &Process, words: &[&str]) -> (i32, String, String) {
 /// A process that ends with the test.
 pub(crate) struct Running(pub(crate) Child);
 
+impl Running {
+    fn interrupt(&self) {
+        let killed = Command::new("kill").args(["-INT", &self.0.id().to_string()]).status();
+        assert!(killed.expect("it runs").success());
+    }
+}
+
 impl Drop for Running {
     fn drop(&mut self) {
         let _ = self.0.kill();
@@ -179,7 +186,6 @@ fn after_an_outage_of_all_nodes_a_listener_is_told_what_it_lacks() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let [mut a, mut b, mut c] = mesh(folder.path(), [("a", &[]), ("b", &[]), ("c", &[])]);
     assert_eq!(said(&a, &["put", "log", "lost"]).0, 0);
-    until("the writer has noted its message", || folder.path().join("a/topics-writers").exists());
     assert_eq!(said(&a, &["put", "mode", "old", "--retain"]).0, 0);
     a.signal("KILL");
     a.ended();
@@ -290,9 +296,29 @@ fn an_interrupted_listener_fails_if_it_was_to_count_or_its_writer_is_lost() {
         http(&a.socket, "GET /v1/topics?filter=%23&lost", b"").is_some_and(|(_, line)| line.contains(r#""label":"c""#))
     });
     for (mut listener, _lines, code) in listeners {
-        let killed = Command::new("kill").args(["-INT", &listener.0.id().to_string()]).status();
-        assert!(killed.expect("it runs").success());
+        listener.interrupt();
         assert_eq!(listener.0.wait().expect("it ends").code(), Some(code));
+    }
+}
+
+#[test]
+fn an_interrupted_listener_writes_whole_lines_or_fails() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let node = Process::start(folder.path(), "a", &[]);
+    // It is larger than a pipe holds.
+    let message = vec![b'x'; 1 << 20];
+    assert_eq!(http(&node.socket, "POST /v1/topics/x?retain", &message).map(|(status, _)| status), Some(200));
+    for reads_on in [true, false] {
+        let mut listen = banyan(&["listen", "x", "--raw", "--socket"]);
+        let mut listener = Running(listen.arg(&node.socket).stdout(Stdio::piped()).spawn().expect("it runs"));
+        let (mut output, mut rest) = (listener.0.stdout.take().expect("it is piped"), Vec::new());
+        output.read_exact(&mut [0]).expect("the message begins");
+        listener.interrupt();
+        if reads_on {
+            output.read_to_end(&mut rest).expect("it ends");
+        }
+        let code = listener.0.wait().expect("it ends").code();
+        assert_eq!((code, rest.len()), if reads_on { (Some(0), message.len()) } else { (Some(9), 0) });
     }
 }
 

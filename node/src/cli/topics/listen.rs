@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use banyan_topics::Filter;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Lines, bytes_of, escaped, finish, name, warn};
 use crate::{
@@ -57,8 +57,10 @@ The code is 9 after a gap, and with --once or at Ctrl-C also for an unreachable 
 
 /// Output is written in pieces of up to this many bytes.
 const BATCH_BYTES: usize = 64 * 1024;
-/// How long an interrupted listener waits for its node.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an interrupted listener waits for its reader, and for its node.
+const END_TIMEOUT: Duration = Duration::from_secs(2);
+/// The hint for output that its reader has not taken.
+const UNREAD: &str = "the reader of the output has not taken all of them, and its last line may be cut";
 
 /// The state of `banyan listen`: pending output and the count of messages so far.
 struct ListenState<'a> {
@@ -79,18 +81,21 @@ pub(crate) async fn listen(args: Args) -> Outcome {
     let mut lines = Lines::new(client.clone(), stream);
     let (mut signals, stdout) = (Signals::listen()?, Stdout::new());
     let mut hearing = ListenState { args: &args, out: Vec::new(), messages: 0, shortfall: None };
+    let ended = tokio::select! {
+        heard = hearing.run(&mut lines, &stdout) => Some(heard),
+        () = signals.next() => None,
+    };
+    let interrupted =
+        |hint| Failure::new(Exit::Partial, format!("interrupted after {} messages", hearing.messages), hint);
     tokio::select! {
-        ended = async {
-            let heard = hearing.run(&mut lines, &stdout).await;
-            finish(stdout).await.and(heard)
-        } => ended?,
-        () = signals.next() => {
-            if args.once || args.count.is_some() {
-                let message = format!("interrupted after {} messages", hearing.messages);
-                return Err(Failure::new(Exit::Partial, message, "the output is incomplete"));
-            }
-            check_writers(&client, &args.filters, started.elapsed()).await?;
-        }
+        written = finish(stdout) => written?,
+        () = sleep(END_TIMEOUT), if ended.is_none() => return Err(interrupted(UNREAD)),
+        () = signals.next() => return Err(interrupted(UNREAD)),
+    }
+    match ended {
+        Some(heard) => heard?,
+        None if args.once || args.count.is_some() => return Err(interrupted("the output is incomplete")),
+        None => check_writers(&client, &args.filters, started.elapsed()).await?,
     }
     let hint = "a node that stays within the log's 10 minutes and 32 MiB misses nothing; use a track for heavy streams";
     hearing.shortfall.map_or(Ok(()), |shortfall| Err(Failure::new(Exit::Partial, shortfall, hint)))
@@ -105,7 +110,7 @@ fn path(filters: &[Filter], since: Duration) -> String {
 async fn check_writers(client: &Client, filters: &[Filter], time: Duration) -> Outcome {
     let path = path(filters, time) + "&lost";
     let answer = async { Lines::new(client.clone(), client.stream(&path).await?).next().await };
-    let message = match timeout(CHECK_TIMEOUT, answer).await {
+    let message = match timeout(END_TIMEOUT, answer).await {
         Ok(Ok(Heard::Synced { unreached })) if !unreached.is_empty() => {
             let names = unreached.iter().map(name).collect::<Vec<_>>().join(", ");
             format!("messages may be missing from writers that are out of reach: {names}")
@@ -174,7 +179,7 @@ impl ListenState<'_> {
                 let why = match &*reason {
                     "expired" => "they had left its log",
                     "slow" => "this listener was too slow",
-                    "writer_lost" => "it has crashed or stays away",
+                    "writer_lost" => "it has stopped, crashed or stays away",
                     _ => "this node has no room for more last values",
                 };
                 self.shortfall = Some("messages were missing, or may have been".to_owned());

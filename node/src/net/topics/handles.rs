@@ -41,6 +41,14 @@ impl ListenOptions {
     }
 }
 
+/// The counts of changes that must be in the files before a message is acknowledged.
+struct Marks {
+    /// Of the node's note on its own epoch.
+    epoch: u64,
+    /// Of the last values, if the message is one.
+    value: Option<u64>,
+}
+
 impl Node {
     /// Writes a message to a topic without waiting for readers. A retained value is in the data directory when the call
     /// returns.
@@ -53,8 +61,8 @@ impl Node {
         payload: impl Into<Bytes>,
         options: PutOptions,
     ) -> Result<MessageId, TopicError> {
-        let (id, mark) = self.write(topic, payload.into(), options, false)?;
-        self.saved(mark).await.map(|()| id)
+        let (id, marks) = self.write(topic, payload.into(), options, false)?;
+        self.saved(marks).await.map(|()| id)
     }
 
     /// Like [`Node::put`], but each node that receives the message acknowledges it.
@@ -67,32 +75,35 @@ impl Node {
         payload: impl Into<Bytes>,
         options: PutOptions,
     ) -> Result<Receipts, TopicError> {
-        let (id, mark) = self.write(topic, payload.into(), options, true)?;
+        let (id, marks) = self.write(topic, payload.into(), options, true)?;
         let handle = self.topics.with(|topics, _| topics.receipts(id.number).map(|(handle, _)| handle));
         let receipts = Receipts { waiter: Waiter::new(&self.topics, handle.unwrap_or_default()), id, taken: 0 };
-        self.saved(mark).await.map(|()| receipts)
+        self.saved(marks).await.map(|()| receipts)
     }
 
-    /// Writes a message. Returns its id and, for a retained value, a mark (a change count). Pass the mark to `saved` to
-    /// wait until the value is in the file.
+    /// Writes a message. Returns its id, and the marks to pass to `saved`.
     fn write(
         &self,
         topic: &str,
         payload: Bytes,
         options: PutOptions,
         receipt: bool,
-    ) -> Result<(MessageId, Option<u64>), TopicError> {
+    ) -> Result<(MessageId, Marks), TopicError> {
         if payload.len() > banyan_topics::PAYLOAD_BYTES_MAX {
             return Err(TopicError::TooLarge);
         }
         // Copy a small payload. If it is a slice of a large buffer, the log would otherwise keep the whole buffer alive.
         let payload = if payload.len() < 64 * 1024 { Bytes::copy_from_slice(&payload) } else { payload };
         let draft = Draft { retain: options.retain, receipt, ..Draft::new(Topic::new(topic)?, payload) };
-        self.topics.with(|topics, now| Ok((topics.put(now, draft)?, options.retain.then(|| topics.value_mark()))))
+        self.topics.with(|topics, now| {
+            let id = topics.put(now, draft)?;
+            Ok((id, Marks { epoch: topics.epoch_mark(), value: options.retain.then(|| topics.value_mark()) }))
+        })
     }
 
-    async fn saved(&self, mark: Option<u64>) -> Result<(), TopicError> {
-        match mark {
+    async fn saved(&self, marks: Marks) -> Result<(), TopicError> {
+        self.topics.noted(marks.epoch).await;
+        match marks.value {
             Some(mark) => self.topics.saved(mark).await,
             // Yield occasionally, so that a loop of writes does not starve the tasks that send the messages.
             None => {

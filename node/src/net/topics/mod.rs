@@ -76,6 +76,8 @@ pub(crate) struct Hub {
     unsaved_epoch: Notify,
     /// The outcome of the last save; `None` without a data directory.
     saved: Option<watch::Receiver<Saved>>,
+    /// The [`Topics::epoch_mark`] up to which no writer needs to wait for the file of writers.
+    noted: watch::Sender<u64>,
     /// Kept for spawning tasks, because handles may be dropped outside the runtime.
     runtime: tokio::runtime::Handle,
     tasks: TaskTracker,
@@ -174,6 +176,7 @@ impl Hub {
             unsaved_writers: Notify::new(),
             unsaved_epoch: Notify::new(),
             saved: store.is_some().then_some(saved),
+            noted: watch::Sender::new(0),
             runtime: tokio::runtime::Handle::current(),
             tasks: TaskTracker::new(),
             stopped: CancellationToken::new(),

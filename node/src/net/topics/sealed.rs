@@ -35,8 +35,13 @@ impl Sealed {
         }
     }
 
-    /// Replaces the file. It is synced only afterwards, so that it outlives a crash of the process from the first moment.
+    /// Replaces the file, and syncs it.
     pub(super) fn save(&self, data_dir: &Path, body: &[u8]) -> io::Result<()> {
+        self.replace(data_dir, body)?.sync_all()
+    }
+
+    /// Replaces the file, so that it outlives a crash of the process. Returns the file, which is not synced yet.
+    pub(super) fn replace(&self, data_dir: &Path, body: &[u8]) -> io::Result<File> {
         self.read_own(data_dir, self.header.len() as u64)?;
         let path = self.path(data_dir);
         let temporary = path.with_extension("tmp");
@@ -46,7 +51,7 @@ impl Sealed {
                 file.write_all(part)?;
             }
             fs::rename(&temporary, &path)?;
-            file.sync_all()
+            Ok(file)
         };
         write().inspect_err(|_| drop(fs::remove_file(&temporary)))
     }

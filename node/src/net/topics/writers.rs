@@ -10,7 +10,10 @@ use std::{
 
 use banyan_gossip::MeshName;
 use banyan_topics::{Now, Packer, Topics, Unpacker};
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 
 use super::{Hub, State, names::Directory, sealed::Sealed};
 
@@ -18,6 +21,8 @@ use super::{Hub, State, names::Directory, sealed::Sealed};
 const FILE: Sealed = Sealed { name: "topics-writers", header: b"banyan-topics-writers 1\n", bytes_max: 16 << 20 };
 /// The pause after a save, for each byte of the file. The notes of a large mesh change often.
 const PAUSE_PER_BYTE: Duration = Duration::from_micros(10);
+/// The longest time for which a slow disk delays a message that is no last value.
+const NOTE_WAIT: Duration = Duration::from_millis(100);
 /// The pause after a failed save.
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -52,12 +57,19 @@ pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName,
     let mut has_failed = false;
     loop {
         let is_last = hub.stopped.is_cancelled();
-        let body =
-            hub.with_state(|state, now| (has_failed || state.has_unsaved_writers()).then(|| pack(state, now, &mesh)));
-        if let Some(body) = body {
+        let news = hub.with_state(|state, now| {
+            (has_failed || state.has_unsaved_writers()).then(|| (pack(state, now, &mesh), state.topics.epoch_mark()))
+        });
+        if let Some((body, mark)) = news {
             let pause = interval.unwrap_or(PAUSE_PER_BYTE * u32::try_from(body.len()).unwrap_or(u32::MAX));
-            let data_dir = data_dir.clone();
-            let Ok(saved) = spawn_blocking(move || FILE.save(&data_dir, &body)).await else { return };
+            let (data_dir, noted) = (data_dir.clone(), hub.noted.clone());
+            let save = move || {
+                let file = FILE.replace(&data_dir, &body);
+                // Nobody waits for a disk that fails.
+                noted.send_replace(if file.is_ok() { mark } else { u64::MAX });
+                file?.sync_all()
+            };
+            let Ok(saved) = spawn_blocking(save).await else { return };
             if let (Err(error), false) = (&saved, has_failed) {
                 tracing::warn!(%error, "cannot store the writers of topics; it is tried again");
             }
@@ -72,6 +84,18 @@ pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName,
         }
         if is_last {
             return;
+        }
+    }
+}
+
+impl Hub {
+    /// Waits until the file covers this node's messages up to [`Topics::epoch_mark`], so that their loss by a crash is reported.
+    pub(super) async fn noted(&self, mark: u64) {
+        if self.data_dir.is_some() && *self.noted.borrow() < mark {
+            let mut noted = self.noted.subscribe();
+            if timeout(NOTE_WAIT, noted.wait_for(|noted| *noted >= mark)).await.is_err() {
+                self.noted.send_modify(|noted| *noted = mark.max(*noted));
+            }
         }
     }
 }

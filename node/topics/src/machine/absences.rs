@@ -99,8 +99,8 @@ impl Topics {
         missed
     }
 
-    /// The writers that are out of reach without having stopped in good order, and may have written for `filters` in the last
-    /// `time`. A listener gets their messages or a gap only later, so one that ends now may lack messages.
+    /// The writers that are out of reach, and whose messages of the last `time` a listener with `filters` has not got to
+    /// their end. A listener gets their messages or a gap only later, so one that ends now may lack messages.
     #[doc(hidden)]
     pub fn lost_writers(&mut self, now: Now, filters: &[Filter], time: Duration) -> Vec<PeerId> {
         self.advance(now);
@@ -113,6 +113,14 @@ impl Topics {
                 lost.push(source.writer);
             }
         }
+        // An epoch that has just ended waits for copies.
+        let is_meant = |interest: &&Interest| interest.phase != Phase::Retired && interest.asked.filters == filters;
+        for (source, place) in self.interests.values().filter(is_meant).flat_map(|interest| &interest.places) {
+            if place.state == State::Idle && !place.gap_reported && !self.is_current(*source) {
+                lost.push(source.writer);
+            }
+        }
+        lost.sort_unstable();
         lost.dedup();
         lost
     }

@@ -120,6 +120,8 @@ pub(super) struct Responder {
     /// The questions that the responder has not polled yet. `load` counts all its unanswered questions.
     waiting: BTreeSet<Handle>,
     load: usize,
+    /// The last question that it was given.
+    last: Handle,
 }
 
 /// A question to this node.
@@ -287,7 +289,8 @@ impl Topics {
         }
     }
 
-    /// Registers a program that answers questions called `name`. If there are several, each question goes to the least busy.
+    /// Registers a program that answers questions called `name`. If there are several, each question goes to the least busy,
+    /// and to equally busy ones in turn.
     ///
     /// # Errors
     /// [`TopicError`].
@@ -299,7 +302,7 @@ impl Topics {
         }
         let handle = self.handle();
         self.advertise(Advert { answers: self.advert.answers.with(Levels::of(&name)), ..self.advert });
-        self.questions.responders.insert(handle, Responder { name, waiting: BTreeSet::new(), load: 0 });
+        self.questions.responders.insert(handle, Responder { name, waiting: BTreeSet::new(), load: 0, last: 0 });
         self.settle();
         Ok(handle)
     }
@@ -322,7 +325,7 @@ impl Topics {
 
     pub(super) fn on_ask(&mut self, from: PeerId, id: u64, name: Topic, payload: Bytes, timeout: Micros) {
         let responders = self.questions.responders.iter().filter(|(_, responder)| responder.name == name);
-        let Some((&responder, _)) = responders.min_by_key(|(_, responder)| responder.load) else {
+        let Some((&responder, _)) = responders.min_by_key(|(_, responder)| (responder.load, responder.last)) else {
             return self.send_answer(from, id, NO_RESPONDER, Bytes::new());
         };
         let Questions { open, open_bytes, .. } = &self.questions;
@@ -343,6 +346,7 @@ impl Topics {
         self.questions.responders.entry(responder).and_modify(|responder| {
             responder.waiting.insert(handle);
             responder.load += 1;
+            responder.last = handle;
         });
         self.woken.insert(responder);
     }

@@ -36,6 +36,8 @@ pub(super) struct Writers {
     is_unsaved: bool,
     /// Whether the note on this node's present epoch is among the unsaved ones.
     is_own_unsaved: bool,
+    /// The number of messages so far that this note did not cover when they were written.
+    uncovered: u64,
     /// The least reach of that note, if the driver wants it longer than [`REACH`] has it.
     least_reach: Micros,
     /// When this node wrote its first message.
@@ -144,6 +146,7 @@ impl Topics {
         let note = self.writers.notes.get(&self.me).copied().unwrap_or_default();
         let writes = note.writes.with(Levels::of(message.topic()));
         if writes != note.writes || note.gone < Some(self.now + ahead / 2) {
+            self.writers.uncovered += u64::from(writes != note.writes || note.gone <= Some(self.now));
             self.writers.set(self.me, Note { writes, gone: Some(self.now + ahead), ..note });
             self.writers.is_own_unsaved = true;
         }
@@ -232,6 +235,13 @@ impl Topics {
     #[must_use]
     pub const fn has_unsaved_epoch(&self) -> bool {
         self.writers.is_own_unsaved
+    }
+
+    /// A count that rises with each message whose loss by a crash would go unreported until the notes are saved again.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn epoch_mark(&self) -> u64 {
+        self.writers.uncovered
     }
 
     /// Lets further messages of the same first levels cause [`Topics::has_unsaved_epoch`] at most once in each `interval`.

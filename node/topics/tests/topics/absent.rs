@@ -442,3 +442,29 @@ fn a_listener_on_a_node_that_has_just_woken_waits_for_the_rows_of_new_writers() 
         assert!(matches!(world.listeners[listener].items[..], [Item::Value(_), Item::Synced { .. }]), "seed {seed}");
     }
 }
+
+#[test]
+fn a_writer_is_lost_to_a_listener_from_its_crash_until_the_gap() {
+    let mut world = World::new(1, 3, Config::default());
+    let listener = world.listen(1, filters(&["a"]));
+    let lost = |world: &mut World| {
+        let time = Duration::from_micros(world.now - world.listeners[listener].created);
+        let lost = world.with(1, |topics, now| topics.lost_writers(now, &filters(&["a"]).filters, time));
+        (lost, world.listeners[listener].gaps().len())
+    };
+    for writer in [0, 2] {
+        world.put(writer, draft("a", "x", false)).expect("it is written");
+    }
+    world.leave(2);
+    assert_eq!(lost(&mut world), (vec![], 0));
+    world.kill(0);
+    world.run(10 * S);
+    assert_eq!(lost(&mut world), (vec![peer(0)], 0));
+    world.start(0);
+    for _ in 0..50 {
+        world.run(S / 10);
+        let (lost, gaps) = lost(&mut world);
+        assert_eq!(lost.len() + gaps, 1);
+    }
+    assert_eq!(lost(&mut world), (vec![], 1));
+}

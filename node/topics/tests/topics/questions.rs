@@ -106,3 +106,18 @@ fn a_responder_that_the_rules_of_the_asker_exclude_gets_no_question() {
     assert_eq!(is_asked, [true, false]);
     assert_eq!(outcomes(&mut world, ask), [(2, Outcome::NoResponder)]);
 }
+
+#[test]
+fn a_responder_that_hangs_does_not_get_every_question() {
+    let mut world = World::new(1, 1, Config::default());
+    let responders =
+        [0, 0].map(|node| world.with(node, |topics, now| topics.add_responder(now, name())).expect("added"));
+    for responder in [responders, responders].concat() {
+        let question = (name(), Bytes::new());
+        world
+            .with(0, |topics, now| topics.ask(now, question, Duration::from_secs(1), &[(peer(0), true)]))
+            .expect("asked");
+        assert!(world.with(0, |topics, now| topics.poll_question(now, responder)).is_some());
+        world.run(2 * S);
+    }
+}
