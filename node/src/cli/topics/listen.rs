@@ -73,7 +73,8 @@ struct ListenState<'a> {
 
 pub(crate) async fn listen(args: Args) -> Outcome {
     let client = client(&args.show)?;
-    let (started, path) = (Instant::now(), path(&args.filters, args.since.unwrap_or_default()));
+    let since = args.since.unwrap_or_default();
+    let (started, path) = (Instant::now(), path(&args.filters, since));
     let stream = match args.timeout {
         Some(wait) => client.in_time(wait, client.stream(&path)).await?,
         None => client.stream(&path).await?,
@@ -88,14 +89,15 @@ pub(crate) async fn listen(args: Args) -> Outcome {
     let interrupted =
         |hint| Failure::new(Exit::Partial, format!("interrupted after {} messages", hearing.messages), hint);
     tokio::select! {
+        biased;
         written = finish(stdout) => written?,
         () = sleep(END_TIMEOUT), if ended.is_none() => return Err(interrupted(UNREAD)),
-        () = signals.next() => return Err(interrupted(UNREAD)),
+        () = signals.next(), if ended.is_some() => return Err(interrupted(UNREAD)),
     }
     match ended {
         Some(heard) => heard?,
         None if args.once || args.count.is_some() => return Err(interrupted("the output is incomplete")),
-        None => check_writers(&client, &args.filters, started.elapsed()).await?,
+        None => check_writers(&client, &args.filters, started.elapsed() + since).await?,
     }
     let hint = "a node that stays within the log's 10 minutes and 32 MiB misses nothing; use a track for heavy streams";
     hearing.shortfall.map_or(Ok(()), |shortfall| Err(Failure::new(Exit::Partial, shortfall, hint)))

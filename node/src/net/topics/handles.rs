@@ -51,7 +51,7 @@ struct Marks {
 
 impl Node {
     /// Writes a message to a topic without waiting for readers. A retained value is in the data directory when the call
-    /// returns.
+    /// returns. The first message below a first level waits up to 0.1 s for the disk, so that its loss by a crash is reported.
     ///
     /// # Errors
     /// [`TopicError`].

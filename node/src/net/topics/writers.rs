@@ -11,8 +11,8 @@ use std::{
 use banyan_gossip::MeshName;
 use banyan_topics::{Now, Packer, Topics, Unpacker};
 use tokio::{
-    task::spawn_blocking,
-    time::{sleep, timeout},
+    task::{JoinSet, spawn_blocking},
+    time::sleep,
 };
 
 use super::{Hub, State, names::Directory, sealed::Sealed};
@@ -23,6 +23,8 @@ const FILE: Sealed = Sealed { name: "topics-writers", header: b"banyan-topics-wr
 const PAUSE_PER_BYTE: Duration = Duration::from_micros(10);
 /// The longest time for which a slow disk delays a message that is no last value.
 const NOTE_WAIT: Duration = Duration::from_millis(100);
+/// Most syncs under way. A later save does not wait for them, since a message may be waiting for that save.
+const SYNCS_MAX: usize = 4;
 /// The pause after a failed save.
 const RETRY: Duration = Duration::from_secs(5);
 
@@ -54,7 +56,7 @@ fn pack(state: &mut State, now: Now, mesh: &MeshName) -> Vec<u8> {
 
 /// Saves the notes until the node has left: when they change, but those on other nodes at most once in each `interval`.
 pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName, interval: Option<Duration>) {
-    let mut has_failed = false;
+    let (mut has_failed, mut syncs) = (false, JoinSet::new());
     loop {
         let is_last = hub.stopped.is_cancelled();
         let news = hub.with_state(|state, now| {
@@ -62,14 +64,14 @@ pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName,
         });
         if let Some((body, mark)) = news {
             let pause = interval.unwrap_or(PAUSE_PER_BYTE * u32::try_from(body.len()).unwrap_or(u32::MAX));
-            let (data_dir, noted) = (data_dir.clone(), hub.noted.clone());
-            let save = move || {
-                let file = FILE.replace(&data_dir, &body);
-                // Nobody waits for a disk that fails.
-                noted.send_replace(if file.is_ok() { mark } else { u64::MAX });
-                file?.sync_all()
-            };
-            let Ok(saved) = spawn_blocking(save).await else { return };
+            let data_dir = data_dir.clone();
+            let Ok(replaced) = spawn_blocking(move || FILE.replace(&data_dir, &body)).await else { return };
+            // Nobody waits for a disk that fails.
+            hub.noted.send_replace(if replaced.is_ok() { mark } else { u64::MAX });
+            let saved = replaced.map(|file| syncs.spawn_blocking(move || file.sync_all()));
+            if syncs.len() > SYNCS_MAX {
+                syncs.join_next().await;
+            }
             if let (Err(error), false) = (&saved, has_failed) {
                 tracing::warn!(%error, "cannot store the writers of topics; it is tried again");
             }
@@ -83,6 +85,7 @@ pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName,
             hub.stopped.run_until_cancelled(hub.unsaved_writers.notified()).await;
         }
         if is_last {
+            syncs.join_all().await;
             return;
         }
     }
@@ -91,12 +94,16 @@ pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName,
 impl Hub {
     /// Waits until the file covers this node's messages up to [`Topics::epoch_mark`], so that their loss by a crash is reported.
     pub(super) async fn noted(&self, mark: u64) {
-        if self.data_dir.is_some() && *self.noted.borrow() < mark {
-            let mut noted = self.noted.subscribe();
-            if timeout(NOTE_WAIT, noted.wait_for(|noted| *noted >= mark)).await.is_err() {
-                self.noted.send_modify(|noted| *noted = mark.max(*noted));
-            }
+        if self.data_dir.is_none() || *self.noted.borrow() >= mark {
+            return;
         }
+        // The timer is a task, because the caller may run outside the runtime.
+        let noted = self.noted.clone();
+        self.spawn(async move {
+            sleep(NOTE_WAIT).await;
+            noted.send_modify(|noted| *noted = mark.max(*noted));
+        });
+        self.stopped.run_until_cancelled(self.noted.subscribe().wait_for(|noted| *noted >= mark)).await;
     }
 }
 

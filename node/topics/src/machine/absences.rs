@@ -15,7 +15,13 @@ use super::{
     peers::Peer,
     writers::{NOTES_MAX, Note},
 };
-use crate::{Filter, TIME_MAX, Topic, advert::Levels, message::Source, micros, wire::Absence};
+use crate::{
+    Filter, TIME_MAX, Topic,
+    advert::{Advert, Levels},
+    message::Source,
+    micros,
+    wire::Absence,
+};
 
 impl Topics {
     /// This node's reports on the absent writers that `filters` may concern.
@@ -63,6 +69,21 @@ impl Topics {
             self.due.interests.insert(id);
         }
         self.interests.insert(id, interest);
+    }
+
+    /// Handles the `advert` of an epoch that `writer` has begun and ended while this node was out of reach. Running listeners get
+    /// its copies, or a gap. An MQTT session waits for the writer's log instead.
+    pub(super) fn on_unseen_epoch(&mut self, writer: PeerId, advert: Advert) {
+        let Some(peer) = self.peers.get_mut(&writer) else { return };
+        peer.note_over(self.now, advert.epoch);
+        let source = Source { writer, epoch: advert.epoch };
+        for (id, interest) in &mut self.interests {
+            let is_told = interest.asked.synced && interest.phase != Phase::Retired;
+            if is_told && advert.writes.overlaps(interest.levels) && !interest.has_passed(source) {
+                interest.places.entry(source).or_default();
+                self.due.interests.insert(*id);
+            }
+        }
     }
 
     /// The writers out of reach whose values or past messages `interest` may lack. Ends its collecting of absences.
@@ -113,10 +134,11 @@ impl Topics {
                 lost.push(source.writer);
             }
         }
-        // An epoch that has just ended waits for copies.
+        // A stream ends before the writer's row changes, and an epoch that has just ended waits for copies.
         let is_meant = |interest: &&Interest| interest.phase != Phase::Retired && interest.asked.filters == filters;
         for (source, place) in self.interests.values().filter(is_meant).flat_map(|interest| &interest.places) {
-            if place.state == State::Idle && !place.gap_reported && !self.is_current(*source) {
+            let is_cut_off = place.span.is_some() || !self.is_current(*source);
+            if place.state == State::Idle && !place.gap_reported && is_cut_off {
                 lost.push(source.writer);
             }
         }

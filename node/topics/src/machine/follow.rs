@@ -18,7 +18,7 @@ use crate::{
     wire::{Added, Frame, Start},
 };
 
-/// Longest time that a new subscription keeps its listener waiting for last values, once the node has met its peers.
+/// Longest time that a new subscription keeps its listener waiting for last values, once the node has fresh rows.
 const VALUES_WAIT_MAX: Micros = SECOND;
 /// Time for other nodes to notice that an epoch has ended, and to offer their copies.
 const OFFER_GRACE: Micros = 3 * SECOND;

@@ -233,7 +233,7 @@ impl Topics {
         self.retired_filters -= interest.asked.filters.len();
     }
 
-    /// Whether a listener waits for the last values of a new subscription, which takes 1 s at most once the node has met its peers.
+    /// Whether a listener waits for the last values of a new subscription, which takes 1 s at most once the node has fresh rows.
     #[must_use]
     pub fn is_holding(&self, listener: Handle) -> bool {
         self.inbox.queues.get(&listener).is_some_and(|queue| queue.holding > 0)

@@ -188,6 +188,7 @@ impl Topics {
         let me = self.me.writer;
         self.peers.entry(me).or_default().tags.clone_from(tags);
         let (mut listed, mut changed) = (BTreeSet::from([me]), false);
+        let mut unseen = Vec::new();
         self.live_rows = 0;
         let former = std::mem::take(&mut self.rows);
         for row in rows.filter(|row| row.peer != me) {
@@ -199,8 +200,15 @@ impl Topics {
                 self.first_met.get_or_insert(self.now);
             }
             let advert = row.advert.and_then(Advert::decode);
-            if let Some(advert) = advert {
-                self.note_row(&row, advert);
+            // The rows that come at this node's start are of earlier times.
+            let is_news =
+                former.contains_key(&row.peer) || self.first_met.is_some_and(|met| self.now - met > MEETING_WAIT);
+            if let Some(advert) = advert
+                && self.note_row(&row, advert)
+                && row.presence == Presence::Left
+                && is_news
+            {
+                unseen.push((row.peer, advert));
             }
             self.rows.insert(row.peer, row.presence);
             let has_just_left = row.presence == Presence::Left
@@ -214,6 +222,9 @@ impl Topics {
         }
         for (_, peer) in self.peers.iter_mut().filter(|(id, _)| !listed.contains(id)) {
             changed |= peer.presence.take().is_some();
+        }
+        for (writer, advert) in unseen {
+            self.on_unseen_epoch(writer, advert);
         }
         if changed {
             self.on_peers_changed();

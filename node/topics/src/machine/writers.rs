@@ -22,7 +22,7 @@ use crate::{
 
 /// How long an absent writer is remembered. A night's outage is shorter, and a retired node is not missed for ever.
 const MEMORY: Micros = 24 * 3600 * SECOND;
-/// The least and the most time by which a node's note on its own epoch reaches beyond its last message.
+/// The least and the most time by which a node's note on its own epoch reaches beyond its last message, by default.
 const REACH: (Micros, Micros) = (SECOND, 60 * SECOND);
 /// Most notes of a node, and most absences of a subscription.
 pub(super) const NOTES_MAX: usize = 4096;
@@ -90,12 +90,14 @@ impl Writers {
 
 impl Topics {
     /// Notes the `advert` in a writer's row. A row may be older than the note, so it takes nothing away.
-    pub(super) fn note_row(&mut self, row: &PeerRow<'_>, advert: Advert) {
+    /// Returns whether the note is new.
+    pub(super) fn note_row(&mut self, row: &PeerRow<'_>, advert: Advert) -> bool {
         if advert.keeps.with(advert.writes).with(advert.answers) == Levels::NONE {
-            return;
+            return false;
         }
         let source = Source { writer: row.peer, epoch: advert.epoch };
-        let mut note = self.writers.notes.get(&source).copied().unwrap_or_default();
+        let known = self.writers.notes.get(&source).copied();
+        let mut note = known.unwrap_or_default();
         (note.keeps, note.writes) = (note.keeps.with(advert.keeps), note.writes.with(advert.writes));
         if row.presence != Presence::Left {
             note.answers = note.answers.with(advert.answers).with(self.writers.take_earlier_responder(source));
@@ -103,6 +105,7 @@ impl Topics {
             (note.has_left, note.gone) = (true, Some(self.now));
         }
         self.writers.set(source, note);
+        known.is_none()
     }
 
     /// Notes which writers have gone or returned.

@@ -468,3 +468,31 @@ fn a_writer_is_lost_to_a_listener_from_its_crash_until_the_gap() {
     }
     assert_eq!(lost(&mut world), (vec![], 1));
 }
+
+#[test]
+fn a_running_listener_gets_a_gap_and_then_the_log_of_an_epoch_that_began_and_ended_behind_a_cut() {
+    for (seed, is_forgotten) in (0..10).flat_map(|seed| [(seed, false), (seed, true)]) {
+        let mut world = World::new(seed, 2, Config::default());
+        let listener = world.listen(1, filters(&["a"]));
+        world.put(0, draft("a", "old", false)).expect("it is written");
+        world.leave(0);
+        world.run(10 * S);
+        world.isolate(1, 1);
+        if is_forgotten {
+            world.forget(0);
+        }
+        world.start(0);
+        world.put(0, draft("a", "new", false)).expect("it is written");
+        let logs = world.with(0, |topics, _| topics.pack_logs());
+        world.leave(0);
+        world.isolate(1, 0);
+        let counts =
+            |world: &World| (world.listeners[listener].gaps().len(), world.listeners[listener].messages().len());
+        world.run(10 * S);
+        assert_eq!(counts(&world), (1, 1), "seed {seed}");
+        world.start(0);
+        world.with(0, |topics, now| topics.unpack_log(now, Duration::from_secs(10), &logs[0])).expect("it is whole");
+        world.run(10 * S);
+        assert_eq!(counts(&world), (1, 2), "seed {seed}");
+    }
+}
