@@ -137,7 +137,8 @@ impl Advert {
             0 => Levels::NONE,
             _ => Levels::take(&mut input, 0).unwrap_or(Levels::ALL),
         };
-        let (has_past, is_keeper) = (flags & HAS_PAST != 0, flags & IS_KEEPER != 0);
+        let has_past = flags & HAS_PAST != 0;
+        let is_keeper = flags & IS_KEEPER != 0;
         Some(Self { epoch, writes, keeps, holds, answers, misses, has_past, is_keeper })
     }
 }

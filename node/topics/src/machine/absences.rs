@@ -78,8 +78,8 @@ impl Topics {
         peer.note_over(self.now, advert.epoch);
         let source = Source { writer, epoch: advert.epoch };
         for (id, interest) in &mut self.interests {
-            let is_told = interest.asked.synced && interest.phase != Phase::Retired;
-            if is_told && advert.writes.overlaps(interest.levels) && !interest.has_passed(source) {
+            if interest.is_told_of_absences() && advert.writes.overlaps(interest.levels) && !interest.has_passed(source)
+            {
                 interest.places.entry(source).or_default();
                 self.due.interests.insert(*id);
             }
@@ -104,7 +104,7 @@ impl Topics {
                 continue;
             }
             // A dead writer may be writing behind a cut, or may have written in an epoch that nobody has seen.
-            let is_dead = self.rows.get(&source.writer) == Some(&Presence::Dead);
+            let is_dead = self.is_dead(&source.writer);
             let lacks_past = interest.has_history() && interest.may_lack(absence);
             if is_dead || lacks_past || (lacks_values && !self.has_newer_values(interest, absence)) {
                 missed.push(source.writer);
@@ -128,8 +128,7 @@ impl Topics {
         let levels = Levels::matching_any(filters);
         let mut lost = Vec::new();
         for (source, note) in self.absent_notes() {
-            let is_dead = self.rows.get(&source.writer) == Some(&Presence::Dead);
-            let is_recent = is_dead || note.gone > Some(self.now - micros(time));
+            let is_recent = self.is_dead(&source.writer) || note.gone > Some(self.now - micros(time));
             if is_recent && !note.has_left && note.writes.overlaps(levels) && !self.is_asked(source, levels) {
                 lost.push(source.writer);
             }
@@ -145,6 +144,10 @@ impl Topics {
         lost.sort_unstable();
         lost.dedup();
         lost
+    }
+
+    fn is_dead(&self, writer: &PeerId) -> bool {
+        self.rows.get(writer) == Some(&Presence::Dead)
     }
 
     /// Whether the writer of `source` is asked itself for `levels`. A live row may be older than what others know of the writer.
@@ -174,6 +177,11 @@ impl Topics {
 }
 
 impl Interest {
+    /// Whether the subscription runs, and has asked for reports on absent writers. Those of MQTT sessions have not.
+    pub(super) fn is_told_of_absences(&self) -> bool {
+        self.asked.synced && self.phase != Phase::Retired
+    }
+
     /// Whether the listener waits for this subscription's [`Item::Synced`](crate::Item::Synced).
     pub(super) fn is_syncing(&self) -> bool {
         self.asked.synced && self.phase < Phase::Synced

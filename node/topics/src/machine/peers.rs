@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use banyan_gossip::PeerId;
 
 use super::{
-    ADVERT_PROPAGATION, Now, Output, PeerRow, Presence, StreamId, Tags, Topics,
-    listeners::{Interest, Phase},
+    ADVERT_PROPAGATION, Now, Output, PeerRow, Presence, StreamId, Tags, Topics, listeners::Interest,
     writers::ADVERTISERS,
 };
 use crate::{
@@ -384,8 +383,8 @@ impl Topics {
         if advertisers.peek().is_none() {
             return Vec::new();
         }
-        let is_told = |interest: &&Interest| interest.asked.synced && interest.phase != Phase::Retired;
-        let interests: Vec<&Interest> = self.interests.values().filter(is_told).collect();
+        let interests: Vec<&Interest> =
+            self.interests.values().filter(|interest| interest.is_told_of_absences()).collect();
         let mut chosen = Vec::new();
         for (id, peer) in advertisers {
             let is_wanted = |interest: &&Interest| {

@@ -128,10 +128,12 @@ impl Topics {
         }
         let mut lower = self.rows.range(..self.me.writer).filter(|(_, presence)| **presence == Presence::Live);
         let is_advertiser = lower.nth(ADVERTISERS - 1).is_none();
-        let (mut misses, mut has_past) = (Levels::NONE, false);
+        let mut misses = Levels::NONE;
+        let mut has_past = false;
         for (source, note) in self.absent_notes() {
-            has_past |= source.writer == self.me.writer;
-            if is_advertiser || source.writer == self.me.writer {
+            let is_own = source.writer == self.me.writer;
+            has_past |= is_own;
+            if is_advertiser || is_own {
                 misses = misses.with(note.keeps).with(note.writes);
             }
         }
