@@ -11,10 +11,11 @@ use serde_json::Value;
 
 use crate::kit::fleet::{BANYAN, eventually};
 
-/// A port that nothing listens on.
-fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    listener.local_addr().expect("it is bound").port()
+/// Ports that nothing listens on. They lie below those that systems hand out, so no other test gets one while its node is
+/// off. Each test process starts its search elsewhere.
+fn free_ports() -> impl Iterator<Item = u16> {
+    let first = 10_000 + (std::process::id() % 1_000) as u16 * 10;
+    (first..22_000).filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
 }
 
 struct Machine {
@@ -24,10 +25,10 @@ struct Machine {
 }
 
 impl Machine {
-    fn new(folder: &Path, name: usize) -> Self {
+    fn new(folder: &Path, name: usize, port: u16) -> Self {
         let folder = folder.join(name.to_string());
         std::fs::create_dir(&folder).expect("a new folder");
-        Self { folder, port: free_port(), node: None }
+        Self { folder, port, node: None }
     }
 
     fn start(&mut self, bootstrap: Option<u16>) {
@@ -52,6 +53,12 @@ impl Machine {
         serde_json::from_slice::<Value>(&output.ok()?.stdout).ok()?["data"]["peers"].as_u64()
     }
 
+    /// The number of peers whose addresses are on the node's disk.
+    fn stored_peers(&self) -> usize {
+        let text = std::fs::read_to_string(self.folder.join("data/peers")).unwrap_or_default();
+        text.lines().skip(1).count()
+    }
+
     fn cut(&mut self) {
         if let Some(mut node) = self.node.take() {
             let _ = node.kill();
@@ -69,25 +76,25 @@ impl Drop for Machine {
 #[test]
 fn after_a_power_cut_the_nodes_find_one_another_without_the_one_that_they_began_with() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut machines: Vec<Machine> = (0..5).map(|name| Machine::new(folder.path(), name)).collect();
+    let mut ports = free_ports();
+    let mut machines: Vec<Machine> =
+        (0..5).zip(&mut ports).map(|(name, port)| Machine::new(folder.path(), name, port)).collect();
     let first = machines[0].port;
     machines[0].start(None);
     machines[1..].iter_mut().for_each(|machine| machine.start(Some(first)));
     let all_know = |machines: &[Machine], count| {
-        eventually("everyone knows everyone", || {
+        eventually(&format!("every node has {count} peers"), || {
             machines.iter().all(|machine| machine.peers() == Some(count)).then_some(())
         });
     };
     all_know(&machines, 4);
-    // What a node remembers is on its disk soon after it has met somebody.
-    eventually("the peers are written down", || {
-        let book =
-            |machine: &Machine| std::fs::metadata(machine.folder.join("data/peers")).is_ok_and(|at| at.len() > 0);
-        machines.iter().all(book).then_some(())
+    // A node saves at intervals, so its first file may name the bootstrap node alone.
+    eventually("all peers are written down", || {
+        machines.iter().all(|machine| machine.stored_peers() == 4).then_some(())
     });
     machines.iter_mut().for_each(Machine::cut);
     // Another lease.
-    machines[1].port = free_port();
+    machines[1].port = ports.next().expect("a port is free");
     machines[1..].iter_mut().for_each(|machine| machine.start(Some(first)));
     all_know(&machines[1..], 3);
 }
