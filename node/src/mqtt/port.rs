@@ -12,7 +12,10 @@ use banyan_topics::{Now, Topics};
 use tokio::sync::{Notify, Semaphore};
 
 use super::Settings;
-use crate::net::{system::lock, topics::Hub};
+use crate::net::{
+    system::lock,
+    topics::{Hub, Pulse},
+};
 
 /// Maximum number of connections in a graceful close. Each waits for its client to read the last packets and disconnect.
 const CLOSING_MAX: usize = 256;
@@ -41,8 +44,7 @@ struct State {
     clients: usize,
     /// For other lines and for warnings.
     budgets: [LogBudget; 2],
-    /// The time of the last call.
-    called: Now,
+    pulse: Pulse,
 }
 
 /// A token bucket for lines in the log.
@@ -59,7 +61,8 @@ impl Port {
         let called = hub.with(|_, now| now);
         let server = Server::with_settings(settings.access.clone(), settings.limits, settings.policy, called);
         let budgets = [LogBudget { full_at: Instant::now(), left_out: 0 }; 2];
-        let state = Mutex::new(State { server, wakers: BTreeMap::new(), clients: 0, budgets, called });
+        let state =
+            Mutex::new(State { server, wakers: BTreeMap::new(), clients: 0, budgets, pulse: Pulse::new(called) });
         let close_permits = Semaphore::new(CLOSING_MAX);
         let port = Arc::new(Self { hub: Arc::clone(hub), state, woken: Arc::default(), close_permits });
         port.read_disk();
@@ -74,11 +77,8 @@ impl Port {
         let state = &mut *lock(&self.state);
         let due = state.server.poll_timeout();
         let result = self.hub.with(|topics, now| {
-            let last = std::mem::replace(&mut state.called, now);
-            // The monotonic clock stands still while a machine is suspended.
-            let pause = (now.at - last.at).max(Duration::from_micros(now.unix_us.saturating_sub(last.unix_us)));
-            if pause > 3 * PULSE {
-                state.server.handle_stall(topics, now, now.at.checked_sub(pause).unwrap_or(last.at));
+            if let Some(began) = state.pulse.stall_start(now, 3 * PULSE) {
+                state.server.handle_stall(topics, now, began);
             }
             call(&mut state.server, topics, now)
         });

@@ -144,7 +144,8 @@ fn every_acknowledged_value_survives_a_kill_at_any_moment_and_a_damaged_file_is_
     let mut bytes = fs::read(&file).expect("it is there");
     bytes[100] ^= 1;
     fs::write(&file, &bytes).expect("it is written");
-    assert!(said(&Process::start(folder.path(), "a", &[]), &["listen", "#", "--once"]).1.lines().count() >= 3);
+    let (code, values, _) = said(&Process::start(folder.path(), "a", &[]), &["listen", "#", "--once"]);
+    assert!(code == 9 && values.lines().count() >= 3, "seed {seed}: {code}");
     assert_eq!(fs::read(file.with_extension("damaged")).ok(), Some(bytes));
 
     fs::write(&file, "banyan-values 2\n").expect("it is written");
@@ -153,6 +154,34 @@ fn every_acknowledged_value_survives_a_kill_at_any_moment_and_a_damaged_file_is_
         banyan(&["run", "--no-mdns", "--data-dir"]).arg(data).arg("--socket").arg(socket).output().expect("it runs");
     assert!(String::from_utf8_lossy(&output.stderr).contains("a newer version") && !output.status.success());
     assert_eq!(fs::read_to_string(&file).expect("it is there"), "banyan-values 2\n");
+}
+
+#[test]
+fn listeners_are_told_of_a_file_of_values_that_is_cut_or_gone_until_their_value_is_new() {
+    for fault in ["cut", "gone"] {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let [mut a, b] = mesh(folder.path(), [("a", &[]), ("b", &[])]);
+        for value in ["old", "new"] {
+            assert_eq!(said(&a, &["put", "mode", value, "--retain"]).0, 0);
+        }
+        a.signal("TERM");
+        assert_eq!(a.ended(), Some(0));
+        let file = folder.path().join("a/values");
+        let bytes = fs::read(&file).expect("it is there");
+        if fault == "cut" { fs::write(&file, &bytes[..bytes.len() - 1]) } else { fs::remove_file(&file) }
+            .expect("it is changed");
+        let a = Process::start(folder.path(), "a", &[]);
+        let read = |node: &Process, topic| said(node, &["listen", topic, "--once", "--raw"]);
+        assert_eq!(read(&a, "mode").0, 9, "{fault}");
+        // A value of the new epoch shows that the peer has the writer's present advert.
+        assert_eq!(said(&a, &["put", "other", "x", "--retain"]).0, 0);
+        until("the writer is back", || read(&b, "other") == (0, "x\n".to_owned(), String::new()));
+        assert_eq!(read(&b, "mode").0, 9, "{fault}");
+        assert_eq!(said(&a, &["put", "mode", "newer", "--retain"]).0, 0);
+        for node in [&a, &b] {
+            until("the new value is read", || read(node, "mode") == (0, "newer\n".to_owned(), String::new()));
+        }
+    }
 }
 
 #[test]

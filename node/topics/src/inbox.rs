@@ -26,7 +26,7 @@ pub enum Item {
     Value(Arc<Message>),
     /// All initial last values and requested past messages have been delivered. Sent once.
     Synced {
-        /// Nodes that may have more values or messages, but could not be reached.
+        /// Nodes that may have more values or messages, but could not be reached, or have lost values by a damaged file.
         unreached: Vec<PeerId>,
     },
     /// Messages are permanently lost.

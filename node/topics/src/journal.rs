@@ -8,7 +8,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use crate::{Message, wire::Field};
+use crate::{Message, Micros, wire::Field};
 
 /// The beginning of a file of this version.
 pub const HEADER: &[u8] = b"banyan-values 1\n";
@@ -30,15 +30,30 @@ pub struct Loaded {
     pub damaged: bool,
 }
 
+/// A last value that is to be saved, with its lag. It shares the value's memory.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Record {
+    pub(crate) message: Arc<Message>,
+    pub(crate) lag: Micros,
+}
+
+impl Record {
+    /// Appends the record.
+    pub fn append(&self, out: &mut Vec<u8>) {
+        let at = out.len();
+        out.extend([0; 4]);
+        self.message.put(out, self.message.born + self.lag);
+        let length = (out.len() - at - 4) as u32;
+        out[at..at + 4].copy_from_slice(&length.to_be_bytes());
+        let hash = blake3::hash(&out[at..]);
+        out.extend(&hash.as_bytes()[..CHECKSUM_BYTES]);
+    }
+}
+
 /// Appends a record.
 pub fn append(message: &Arc<Message>, out: &mut Vec<u8>) {
-    let at = out.len();
-    out.extend([0; 4]);
-    message.put(out, message.born + message.lag);
-    let length = (out.len() - at - 4) as u32;
-    out[at..at + 4].copy_from_slice(&length.to_be_bytes());
-    let hash = blake3::hash(&out[at..]);
-    out.extend(&hash.as_bytes()[..CHECKSUM_BYTES]);
+    Record { message: Arc::clone(message), lag: message.lag }.append(out);
 }
 
 /// Reads a file.

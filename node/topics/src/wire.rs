@@ -91,8 +91,8 @@ frames! {
     39 Progress { end: u64 }
     /// The subscription has received all messages that were in the log when it started.
     40 CaughtUp { id: u64 }
-    /// The writer is leaving, and has written `end` messages. `withholds` is 1 if access rules keep a last value from this reader,
-    /// and `unkept` if no [`Frame::Keep`] has come.
+    /// The writer is leaving, and has written `end` messages. `withholds` is 1 if access rules keep a last value from this reader
+    /// or a file was damaged, and `unkept` if no [`Frame::Keep`] has come.
     41 End { end: u64, withholds: Added, unkept: Added }
     42 Value { message: Arc<Message> }
     /// All last values and offers of copies for subscription `id` have been sent.
@@ -112,7 +112,8 @@ frames! {
     50 Answer { id: u64, outcome: u64, payload: Bytes }
     /// The same as [`Frame::Message`] in fewer bytes.
     51 Own { message: Sourceless }
-    /// Names an absent writer that may concern subscription `id`. Comes after the last values, and before [`Frame::Listed`].
+    /// Names an absent writer that may concern subscription `id`, or the sender if it has lost values. Comes after the last values,
+    /// and before [`Frame::Listed`].
     52 Absent { id: u64, absence: Absence }
 }
 

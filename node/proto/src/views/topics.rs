@@ -50,7 +50,7 @@ pub enum Heard {
     },
     /// All last values and all requested past messages have been delivered.
     Synced {
-        /// Unreachable nodes, which may have further messages.
+        /// Unreachable nodes, which may have further messages, and nodes that have lost values by a damaged file.
         unreached: Vec<PeerName>,
     },
     /// Messages of a writer are permanently lost.

@@ -17,7 +17,7 @@ use crate::{
         show::{client, items},
         signals::Signals,
     },
-    views::{View, topics::Heard},
+    views::{View, peers::PeerName, topics::Heard},
 };
 
 #[derive(Debug, clap::Args)]
@@ -67,8 +67,8 @@ struct ListenState<'a> {
     args: &'a Args,
     out: Vec<u8>,
     messages: u64,
-    /// Why the output may be incomplete.
-    shortfall: Option<String>,
+    /// The remedy for the last gap.
+    gap_hint: Option<&'static str>,
 }
 
 pub(crate) async fn listen(args: Args) -> Outcome {
@@ -81,7 +81,7 @@ pub(crate) async fn listen(args: Args) -> Outcome {
     };
     let mut lines = Lines::new(client.clone(), stream);
     let (mut signals, stdout) = (Signals::listen()?, Stdout::new());
-    let mut hearing = ListenState { args: &args, out: Vec::new(), messages: 0, shortfall: None };
+    let mut hearing = ListenState { args: &args, out: Vec::new(), messages: 0, gap_hint: None };
     let ended = tokio::select! {
         heard = hearing.run(&mut lines, &stdout) => Some(heard),
         () = signals.next() => None,
@@ -99,13 +99,19 @@ pub(crate) async fn listen(args: Args) -> Outcome {
         None if args.once || args.count.is_some() => return Err(interrupted("the output is incomplete")),
         None => check_writers(&client, &args.filters, started.elapsed() + since).await?,
     }
-    let hint = "a node that stays within the log's 10 minutes and 32 MiB misses nothing; use a track for heavy streams";
-    hearing.shortfall.map_or(Ok(()), |shortfall| Err(Failure::new(Exit::Partial, shortfall, hint)))
+    match hearing.gap_hint {
+        Some(hint) => Err(Failure::new(Exit::Partial, "messages were missing, or may have been", hint)),
+        None => Ok(()),
+    }
 }
 
 fn path(filters: &[Filter], since: Duration) -> String {
     let filters = filters.iter().map(|filter| format!("filter={}&", percent_encode(filter.as_str())));
     format!("/v1/topics?{}since={}ms", filters.collect::<String>(), since.as_millis())
+}
+
+fn names(nodes: &[PeerName]) -> String {
+    nodes.iter().map(name).collect::<Vec<_>>().join(", ")
 }
 
 /// Fails if the node still waits for a writer that was lost in the last `time`, or hangs. A gap would have been told only later.
@@ -114,8 +120,7 @@ async fn check_writers(client: &Client, filters: &[Filter], time: Duration) -> O
     let answer = async { Lines::new(client.clone(), client.stream(&path).await?).next().await };
     let message = match timeout(END_TIMEOUT, answer).await {
         Ok(Ok(Heard::Synced { unreached })) if !unreached.is_empty() => {
-            let names = unreached.iter().map(name).collect::<Vec<_>>().join(", ");
-            format!("messages may be missing from writers that are out of reach: {names}")
+            format!("messages may be missing from writers that are out of reach: {}", names(&unreached))
         }
         Err(_) => "messages may be missing, because the node does not answer".to_owned(),
         // A node that is older or stopping cannot tell.
@@ -167,24 +172,30 @@ impl ListenState<'_> {
             }
             Heard::Synced { unreached } if unreached.is_empty() => return Ok(!self.args.once),
             Heard::Synced { unreached } => {
-                let names = unreached.iter().map(name).collect::<Vec<_>>().join(", ");
-                let warning =
-                    format!("last values may be missing or old, because these writers were not reached: {names}");
+                let warning = format!(
+                    "last values may be missing or old, because these writers were not reached, or have lost values: {}",
+                    names(&unreached)
+                );
                 if self.args.once {
-                    let hint = "see `banyan peers`; a node that names itself has reached none of its bootstrap nodes";
+                    let hint = "see `banyan peers`. A running node is named while it has met no peer, and for a day after its file `values` was damaged or missing";
                     return Err(Failure::new(Exit::Partial, warning, hint));
                 }
                 (warning, true)
             }
             Heard::Gap { writer, count, reason } => {
                 let what = count.map_or("messages may be".to_owned(), |count| format!("{count} of the messages are"));
-                let why = match &*reason {
-                    "expired" => "they had left its log",
-                    "slow" => "this listener was too slow",
-                    "writer_lost" => "it has stopped, crashed or stays away",
-                    _ => "this node has no room for more last values",
+                let (why, hint) = match &*reason {
+                    "expired" => {
+                        ("they had left its log", "a log holds 10 minutes within 32 MiB; use a track for heavy streams")
+                    }
+                    "slow" => ("this listener was too slow", "read faster, or raise `topics-queue`"),
+                    "writer_lost" => (
+                        "it has stopped, crashed or stays away",
+                        "with `banyan put --wait 1` a message outlives its writer",
+                    ),
+                    _ => ("this node has no room for more last values", "listen to fewer topics"),
                 };
-                self.shortfall = Some("messages were missing, or may have been".to_owned());
+                self.gap_hint = Some(hint);
                 (format!("{what} missing from {}: {why}", name(&writer)), true)
             }
             Heard::Refused { writer } => (

@@ -414,7 +414,6 @@ pub(crate) async fn run(parts: Parts) {
             break;
         }
         let timer = core.deadline();
-        let due = timer.max(core.turn_start);
         // Inputs before timers: a node that was starved of CPU reads its peers' messages before timing the peers out.
         // Messages before host events: a peer's last messages are handled before the closing of its link.
         tokio::select! {
@@ -485,7 +484,6 @@ pub(crate) async fn run(parts: Parts) {
             }
             () = sleep_until(timer.into()) => core.turn_start = Instant::now(),
         }
-        core.note_if_stalled(due);
         core.on_time();
     }
     drop((library_requests, topics_requests));

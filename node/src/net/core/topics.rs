@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Handle, Topics};
+use banyan_topics::Handle;
 
 use super::Core;
 use crate::net::{
@@ -17,8 +17,6 @@ use crate::net::{
 
 /// The minimum interval between two scans of the peer table is this duration times the number of rows.
 const SCAN_INTERVAL_PER_ROW: Duration = Duration::from_micros(100);
-/// A turn of the core task that begins this long after it was due follows a stall.
-const STALL: Duration = Duration::from_secs(1);
 
 /// The core task's state for topics: the links that they use, and their view of the peer table.
 #[derive(Debug)]
@@ -96,13 +94,6 @@ impl Core {
         match self.links.get(&peer).zip(self.mesh.table().row(&peer)) {
             Some((link, row)) => self.topics.hub.accept(peer, Some(&row.tags), stream, Arc::clone(&link.activity)),
             None => tracing::debug!(%peer, "refused a topics stream"),
-        }
-    }
-
-    /// Tells the topics if this turn, which was `due` by that time, follows a stall.
-    pub(super) fn note_if_stalled(&self, due: Instant) {
-        if self.turn_start > due + STALL {
-            self.topics.hub.with(Topics::note_stall);
         }
     }
 

@@ -6,6 +6,7 @@
 mod handles;
 mod logs;
 mod names;
+mod pulse;
 mod questions;
 mod sealed;
 mod store;
@@ -31,13 +32,14 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+pub(crate) use self::pulse::Pulse;
 pub use self::{
     handles::{ListenOptions, Listener, PutOptions, Receipts},
     questions::{Answers, AskOptions, Responder, Target},
 };
 use self::{
     names::{Directory, Names},
-    store::{Saved, Store},
+    store::{Found, Saved, Store},
 };
 use super::{activity::Activity, host::Host, system::lock, types::BuildError};
 use crate::mesh;
@@ -48,6 +50,8 @@ const REQUESTS_MAX: usize = 64;
 const HANDOVER: Duration = Duration::from_secs(3);
 /// The interval between checks of whether the readers have confirmed.
 const HANDOVER_POLL: Duration = Duration::from_millis(10);
+/// The timer task calls the state machine at least this often. A pause of twice this time is a stall.
+const PULSE: Duration = Duration::from_secs(1);
 
 /// The reply channel of a link request: receives the link's activity tracker, or is dropped if there is no link.
 pub(crate) type LinkReply = oneshot::Sender<Arc<Activity>>;
@@ -102,7 +106,8 @@ struct State {
     streams: BTreeMap<StreamId, CancellationToken>,
     advert: Option<Vec<u8>>,
     /// The deadline until which the timer task sleeps.
-    timer: Option<Instant>,
+    timer: Instant,
+    pulse: Pulse,
 }
 
 fn now() -> Now {
@@ -155,18 +160,28 @@ impl Hub {
             logs::restore(&mut topics, now(), copies_age, data_dir, body);
         }
         let names = stored.writers.and_then(|body| writers::restore(&mut topics, now(), &mesh.mesh, &body));
+        let has_lost_values = match store.as_ref().map(|store| store.found) {
+            Some(Found::Damaged) => topics.note_damaged_values(now()),
+            // Only the notes can tell whether there should be a file.
+            Some(Found::Missing) => names.is_some() && topics.note_damaged_values(now()),
+            Some(Found::Whole) | None => false,
+        };
         let ((requests, received), (save, saved)) = (
             mpsc::channel(REQUESTS_MAX),
             watch::channel(Saved { mark: if save_interval.is_some() { u64::MAX } else { 0 }, error: None }),
         );
-        let state = State {
+        let mut state = State {
             topics,
             names: names.unwrap_or_default(),
             wakers: BTreeMap::new(),
             streams: BTreeMap::new(),
             advert: None,
-            timer: None,
+            timer: Instant::now(),
+            pulse: Pulse::new(now()),
         };
+        if has_lost_values && let Some(data_dir) = &data_dir {
+            writers::save_loss(&mut state, now(), &mesh.mesh, data_dir);
+        }
         let hub = Arc::new(Self {
             state: Mutex::new(state),
             host,
@@ -209,7 +224,12 @@ impl Hub {
 
     fn with_state<T>(self: &Arc<Self>, call: impl FnOnce(&mut State, Now) -> T) -> T {
         let mut state = lock(&self.state);
-        let result = call(&mut state, now());
+        let now = now();
+        // Before the call, which may be a request that has waited through the stall.
+        if state.pulse.stall_start(now, 2 * PULSE).is_some() {
+            state.topics.note_stall(now);
+        }
+        let result = call(&mut state, now);
         let mut opened = Vec::new();
         while let Some(output) = state.topics.poll_output() {
             match output {
@@ -225,8 +245,10 @@ impl Hub {
                 }
             }
         }
-        if let Some(due) = state.topics.poll_timeout().filter(|due| state.timer.is_none_or(|set| *due < set)) {
-            state.timer = Some(due);
+        if let Some(due) = state.topics.poll_timeout()
+            && due < state.timer
+        {
+            state.timer = due;
             self.timer.notify_one();
         }
         if state.topics.has_unsaved() {
@@ -291,7 +313,8 @@ impl Hub {
         loop {
             let (advert, due) = self.with_state(|state, now| {
                 state.topics.handle_timeout(now);
-                state.timer = state.topics.poll_timeout();
+                let next_pulse = now.at + PULSE;
+                state.timer = state.topics.poll_timeout().map_or(next_pulse, |due| due.min(next_pulse));
                 (state.advert.take(), state.timer)
             });
             if let Some(advert) = advert {
@@ -299,7 +322,7 @@ impl Hub {
             }
             tokio::select! {
                 () = self.timer.notified() => {}
-                () = sleep_until(due.unwrap_or_else(Instant::now).into()), if due.is_some() => {}
+                () = sleep_until(due.into()) => {}
             }
         }
     }

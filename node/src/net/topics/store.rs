@@ -12,7 +12,10 @@ use std::{
     time::Duration,
 };
 
-use banyan_topics::{Message, TopicError, journal};
+use banyan_topics::{
+    Message, TopicError,
+    journal::{self, Record},
+};
 use tokio::{
     sync::watch,
     task::{JoinSet, spawn_blocking},
@@ -40,9 +43,19 @@ pub(crate) struct Saved {
     pub(crate) error: Option<String>,
 }
 
+/// The state in which a start has found the file. Until it is whole, a save interval does not apply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Found {
+    Whole,
+    Missing,
+    /// With corrupt bytes, or cut short.
+    Damaged,
+}
+
 #[derive(Debug)]
 pub(super) struct Store {
     pub(super) path: PathBuf,
+    pub(super) found: Found,
     /// The open file. `None` until the first rewrite. Also `None` after a failure, since the file may then end within a
     /// record.
     file: Option<File>,
@@ -53,13 +66,13 @@ pub(super) struct Store {
 impl Store {
     pub(super) fn open(data_dir: &Path) -> Result<(Self, Vec<Arc<Message>>), BuildError> {
         let path = data_dir.join("values");
-        let values = Self::read(&path).map_err(|source| BuildError::DataDir { path: path.clone(), source })?;
-        Ok((Self { path, file: None, bytes: 0, rewrite_at: 0 }, values))
+        let (values, found) = Self::read(&path).map_err(|source| BuildError::DataDir { path: path.clone(), source })?;
+        Ok((Self { path, found, file: None, bytes: 0, rewrite_at: 0 }, values))
     }
 
-    fn read(path: &Path) -> io::Result<Vec<Arc<Message>>> {
+    fn read(path: &Path) -> io::Result<(Vec<Arc<Message>>, Found)> {
         let file = match File::open(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((Vec::new(), Found::Missing)),
             file => file?,
         };
         let metadata = file.metadata()?;
@@ -80,21 +93,25 @@ impl Store {
         } else if is_truncated {
             let values = loaded.values.len();
             tracing::warn!(values, "the file of last values is cut short, as by a power cut; the newest may be lost");
+        } else {
+            return Ok((loaded.values, Found::Whole));
         }
-        Ok(loaded.values)
+        Ok((loaded.values, Found::Damaged))
     }
 
-    fn save(&mut self, values: &[Arc<Message>], is_all: bool) -> io::Result<()> {
+    fn save(&mut self, records: &[Record], is_all: bool) -> io::Result<()> {
         let mut bytes = if is_all { journal::HEADER.to_vec() } else { Vec::new() };
-        values.iter().for_each(|value| journal::append(value, &mut bytes));
+        records.iter().for_each(|record| record.append(&mut bytes));
         // Windows cannot replace an open file, so the file is closed before a rewrite.
         if let Some(mut file) = self.file.take().filter(|_| !is_all) {
-            file.write_all(&bytes)?;
+            // A part of a record would look like damage at the next start.
+            file.write_all(&bytes).inspect_err(|_| drop(file.set_len(self.bytes)))?;
             (self.file, self.bytes) = (Some(file), self.bytes + bytes.len() as u64);
             return Ok(());
         }
         // What a failed attempt leaves would take the last room on the disk.
         write_private(&self.path, &bytes).inspect_err(|_| drop(fs::remove_file(self.path.with_extension("tmp"))))?;
+        self.found = Found::Whole;
         self.file = Some(private().append(true).open(&self.path)?);
         (self.bytes, self.rewrite_at) = (bytes.len() as u64, 2 * bytes.len() as u64 + SLACK_BYTES);
         Ok(())
@@ -115,7 +132,7 @@ impl Store {
             let has_failed = saved.borrow().error.is_some();
             let mut result = Ok(());
             tokio::select! {
-                () = hub.unsaved.notified(), if save_at.is_none() => if let Some(interval) = interval {
+                () = hub.unsaved.notified(), if save_at.is_none() => if let (Some(interval), Found::Whole) = (interval, self.found) {
                     save_at = Some(Instant::now() + interval);
                     continue;
                 },
@@ -135,10 +152,10 @@ impl Store {
             let rewrites = self.file.is_none() || self.bytes > self.rewrite_at;
             let (batch, mark) = hub.with(|topics, _| {
                 let is_due = result.is_ok() && (has_failed || topics.has_unsaved());
-                (is_due.then(|| topics.take_unsaved(rewrites)), topics.value_mark())
+                (is_due.then(|| topics.take_records(rewrites)), topics.value_mark())
             });
-            if let Some((values, is_all)) = batch {
-                let work = spawn_blocking(move || (self.save(&values, is_all), self));
+            if let Some((records, is_all)) = batch {
+                let work = spawn_blocking(move || (self.save(&records, is_all), self));
                 let Ok(done) = work.await else { return };
                 (result, self) = done;
                 if !is_all {

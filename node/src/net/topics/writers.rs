@@ -54,6 +54,13 @@ fn pack(state: &mut State, now: Now, mesh: &MeshName) -> Vec<u8> {
     body.finish()
 }
 
+/// Saves the notes at a start that has found last values lost, before anything else is written.
+pub(super) fn save_loss(state: &mut State, now: Now, mesh: &MeshName, data_dir: &Path) {
+    tracing::warn!("last values may be lost with the file `values`; their listeners are told so for a day");
+    // `keep_saved` repeats a save that has failed, and reports it.
+    state.names.is_unsaved = FILE.save(data_dir, &pack(state, now, mesh)).is_err();
+}
+
 /// Saves the notes until the node has left: when they change, but those on other nodes at most once in each `interval`.
 pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName, interval: Option<Duration>) {
     let (mut has_failed, mut syncs) = (false, JoinSet::new());

@@ -62,6 +62,11 @@ impl Topics {
             if interest.is_syncing() {
                 interest.add_absence(absence);
             }
+        } else if absence.keeps != Levels::NONE {
+            // The writer speaks of values that it has lost.
+            if interest.is_syncing() {
+                interest.damages.insert(sender, absence);
+            }
         } else if self.has_restarted(absence.source) && interest.phase != Phase::Retired && interest.may_lack(&absence)
         {
             // The writer speaks of an earlier epoch. That ends like any other: with its saved log, with copies, or with a gap.
@@ -86,7 +91,7 @@ impl Topics {
         }
     }
 
-    /// The writers out of reach whose values or past messages `interest` may lack. Ends its collecting of absences.
+    /// The writers whose values or past messages `interest` may lack. Ends its collecting of absences.
     pub(super) fn missed_writers(&self, interest: &mut Interest) -> Vec<PeerId> {
         for absence in self.absences(&interest.asked.filters) {
             interest.add_absence(absence);
@@ -108,6 +113,11 @@ impl Topics {
             let lacks_past = interest.has_history() && interest.may_lack(absence);
             if is_dead || lacks_past || (lacks_values && !self.has_newer_values(interest, absence)) {
                 missed.push(source.writer);
+            }
+        }
+        for (writer, damage) in std::mem::take(&mut interest.damages) {
+            if !self.has_newer_values(interest, &damage) {
+                missed.push(writer);
             }
         }
         // A node that is alone since its start does not know who has become a writer meanwhile. A new one knows no id but its own.

@@ -80,7 +80,7 @@ impl Topics {
         );
         // The values of other writers are served only as orphans, so they are no reason to ask this node, or to miss it.
         let own = self.values.below("", None).filter(|entry| entry.message.id.writer == self.me.writer);
-        let keeps = own.fold(Levels::NONE, |levels, entry| levels.with(Levels::of(entry.message.topic())));
+        let keeps = own.fold(self.damaged_levels(), |levels, entry| levels.with(Levels::of(entry.message.topic())));
         self.advertise(Advert { keeps, is_keeper: true, ..self.advert });
         self.mark_keeper(now);
         self.review_absent_keepers(now);

@@ -17,6 +17,7 @@ use crate::{
     Gap, GapReason, MILLISECOND, Message, MessageId, Micros, STAMP_STEP, TIME_MAX, Topic, TopicError,
     advert::{Advert, Levels},
     inbox::Entry,
+    journal::Record,
     message::{FACT, Source},
     values::Merged,
 };
@@ -52,11 +53,8 @@ impl Topics {
     }
 
     /// `value` as it is saved: with its lag, so that its age outlasts a restart.
-    fn with_lag(&self, value: &Arc<Message>) -> Arc<Message> {
-        match self.age_of_stamp(value) - (self.now - value.born) {
-            ..=0 => Arc::clone(value),
-            lag => Arc::new(Message { lag, ..Message::clone(value) }),
-        }
+    fn record_of(&self, value: &Arc<Message>) -> Record {
+        Record { message: Arc::clone(value), lag: (self.age_of_stamp(value) - (self.now - value.born)).max(0) }
     }
 
     /// The number of changes of last values so far.
@@ -74,6 +72,17 @@ impl Topics {
 
     /// Returns (values to save, whether they are the full set). The full set must replace the file; `all` forces it.
     pub fn take_unsaved(&mut self, all: bool) -> (Vec<Arc<Message>>, bool) {
+        let (records, all) = self.take_records(all);
+        let with_lag = |Record { message, lag }| match lag {
+            0 => message,
+            _ => Arc::new(Message { lag, ..Arc::unwrap_or_clone(message) }),
+        };
+        (records.into_iter().map(with_lag).collect(), all)
+    }
+
+    /// Like [`Topics::take_unsaved`], but no value is copied.
+    #[doc(hidden)]
+    pub fn take_records(&mut self, all: bool) -> (Vec<Record>, bool) {
         let all = std::mem::take(&mut self.values.needs_rewrite) || all;
         let unsaved = std::mem::take(&mut self.values.unsaved);
         let entries: Vec<_> = if all {
@@ -81,7 +90,7 @@ impl Topics {
         } else {
             unsaved.iter().filter_map(|topic| self.values.get(topic)).collect()
         };
-        (entries.into_iter().map(|entry| self.with_lag(&entry.message)).collect(), all)
+        (entries.into_iter().map(|entry| self.record_of(&entry.message)).collect(), all)
     }
 
     pub(super) fn store_own(&mut self, message: &Arc<Message>) -> Result<(), TopicError> {

@@ -62,6 +62,8 @@ pub(super) struct Interest {
     pub(super) refused: Vec<PeerId>,
     /// The reports of nodes on absent writers, until the subscription is synced.
     pub(super) absences: BTreeMap<Source, Absence>,
+    /// The reports of nodes on their own [damaged](super::damage) values, until the subscription is synced.
+    pub(super) damages: BTreeMap<PeerId, Absence>,
     /// The peers that have made their reports, each with the epoch in which it has.
     pub(super) reported: BTreeMap<PeerId, u64>,
     /// The writers that have stopped, and of whose last epoch this subscription has got all matching values.
@@ -143,6 +145,7 @@ impl Topics {
             offers: BTreeMap::new(),
             refused: Vec::new(),
             absences: BTreeMap::new(),
+            damages: BTreeMap::new(),
             reported: BTreeMap::new(),
             stands_in: BTreeMap::new(),
         };
@@ -199,6 +202,7 @@ impl Topics {
         interest.phase = Phase::Retired;
         interest.offers.clear();
         interest.absences.clear();
+        interest.damages.clear();
         interest.reported.clear();
         for (peer, client) in &mut self.clients {
             if client.wants.remove(&id).is_some() {

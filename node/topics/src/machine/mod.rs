@@ -5,6 +5,7 @@
 //! also its own client, over a loopback stream without encoding, so that local and remote messages take the same path.
 
 mod absences;
+mod damage;
 mod follow;
 mod io;
 mod keeper;
@@ -513,6 +514,7 @@ impl Topics {
         if advert.writes != self.advert.writes {
             self.advert_grew = self.now;
         }
+        self.writers.is_unsaved |= advert.keeps != self.advert.keeps;
         self.advert = advert;
         self.peers.entry(self.me.writer).or_default().advert = advert;
         self.outputs.retain(|output| !matches!(output, Output::Advert(_)));

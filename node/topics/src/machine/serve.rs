@@ -199,7 +199,10 @@ impl Topics {
             Frame::Hello {} => served.has_greeted = true,
             Frame::Ping {} => served.out.push(Frame::Clock { epoch: self.me.epoch, clock: self.now }),
             Frame::Want { id, filters, values, absences } => {
-                let absences = if absences.0 == 0 { Vec::new() } else { self.absences(&filters) };
+                let absences = match absences.0 {
+                    0 => Vec::new(),
+                    _ => self.absences(&filters).into_iter().chain(self.damage_report(&filters)).collect(),
+                };
                 return self.on_want(peer, id, Want { filters, has_values: false, absences, follows: None }, values);
             }
             Frame::Unwant { id } => served.unwant(id),
@@ -454,7 +457,8 @@ impl Topics {
                 entry.message.id.writer == self.me.writer
                     && !self.allows(Right::Subscribe, entry.message.topic(), &served.stream.peer)
             };
-            let withholds = !self.rules.is_empty() && self.values.below("", None).any(is_withheld);
+            let withholds = self.damaged_levels() != Levels::NONE
+                || (!self.rules.is_empty() && self.values.below("", None).any(is_withheld));
             let (withholds, unkept) = (Added(withholds.into()), Added((served.keep == Levels::NONE).into()));
             return Some(Frame::End { end: self.head, withholds, unkept });
         }

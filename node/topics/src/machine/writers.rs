@@ -9,6 +9,7 @@ use banyan_gossip::PeerId;
 
 use super::{
     Now, PeerRow, Presence, Topics,
+    damage::Damage,
     follow::{EPOCHS_MAX, epochs},
     peers::Peer,
 };
@@ -21,7 +22,7 @@ use crate::{
 };
 
 /// How long an absent writer is remembered. A night's outage is shorter, and a retired node is not missed for ever.
-const MEMORY: Micros = 24 * 3600 * SECOND;
+pub(super) const MEMORY: Micros = 24 * 3600 * SECOND;
 /// The least and the most time by which a node's note on its own epoch reaches beyond its last message, by default.
 const REACH: (Micros, Micros) = (SECOND, 60 * SECOND);
 /// Most notes of a node, and most absences of a subscription.
@@ -33,7 +34,7 @@ pub(super) const ADVERTISERS: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct Writers {
     notes: BTreeMap<Source, Note>,
-    is_unsaved: bool,
+    pub(super) is_unsaved: bool,
     /// Whether the note on this node's present epoch is among the unsaved ones.
     is_own_unsaved: bool,
     /// The number of messages so far that this note did not cover when they were written.
@@ -44,6 +45,9 @@ pub(super) struct Writers {
     first_written: Option<Micros>,
     /// Whether a last value was dropped for want of room. The node then stands in for nobody.
     pub(super) has_dropped: bool,
+    /// The first levels of this node's stored values before its start; `None` without saved notes.
+    pub(super) kept_before: Option<Levels>,
+    pub(super) damage: Damage,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -71,6 +75,17 @@ impl Writers {
             && let Some((&oldest, _)) = self.notes.iter().min_by_key(|(_, note)| note.gone.unwrap_or(Micros::MAX))
         {
             self.notes.remove(&oldest);
+        }
+    }
+
+    pub(super) const fn set_damage(&mut self, damage: Damage) {
+        (self.damage, self.is_unsaved) = (damage, true);
+    }
+
+    /// Notes that the values are gone which this node has stored for absent writers.
+    pub(super) fn stand_in_for_nobody(&mut self) {
+        for note in self.notes.values_mut() {
+            self.is_unsaved |= std::mem::take(&mut note.stood_in) != Levels::NONE;
         }
     }
 
@@ -261,6 +276,9 @@ impl Topics {
         self.advance(now);
         (self.writers.is_unsaved, self.writers.is_own_unsaved) = (false, false);
         let mut out = Vec::new();
+        self.advert.keeps.put(&mut out, 0);
+        self.damaged_levels().put(&mut out, 0);
+        (self.writers.damage.at - self.now).put(&mut out, 0);
         for (source, note) in &self.writers.notes {
             source.put(&mut out, 0);
             // Only a keeper has the values of others on disk.
@@ -279,6 +297,8 @@ impl Topics {
     #[doc(hidden)]
     pub fn unpack_writers(&mut self, now: Now, age: Duration, mut input: &[u8]) -> Option<()> {
         self.advance(now);
+        let (kept, damaged) = (Levels::take(&mut input, 0)?, Levels::take(&mut input, 0)?);
+        let damaged_at = self.now + (Micros::take(&mut input, 0)? - micros(age)).min(0);
         let mut notes = Vec::new();
         while !input.is_empty() {
             let source = Source::take(&mut input, 0)?;
@@ -291,6 +311,10 @@ impl Topics {
         }
         for (source, note) in notes {
             self.writers.set(source, note);
+        }
+        self.writers.kept_before = Some(kept);
+        if damaged != Levels::NONE {
+            self.set_damage(Damage { levels: damaged, at: damaged_at });
         }
         self.sweep_writers();
         self.settle();

@@ -40,7 +40,8 @@ fn retain(world: &mut World, node: usize, topic: &str, payload: &str) {
     world.save(node);
 }
 
-/// Node 0 never writes, and is never off while another runs. All others write, listen, stop, crash and start at random.
+/// Node 0 never writes, and is never off while another runs. All others write, listen, stop, crash, start and lose stored
+/// values at random.
 fn stir(seed: u64) -> World {
     let mut rng = fastrand::Rng::with_seed(seed);
     let nodes = rng.usize(3..6);
@@ -60,6 +61,10 @@ fn stir(seed: u64) -> World {
                 world.start(0);
             }
             1..8 if !world.is_up(node) => world.start(node),
+            12..16 if !world.is_up(node) => {
+                world.damage(node);
+                world.start(node);
+            }
             _ if !world.is_up(node) => world.forget(node),
             1..4 => world.leave(node),
             4..6 => world.kill(node),
@@ -126,6 +131,30 @@ fn a_listener_that_is_told_of_no_writer_has_all_past_messages() {
         }
     }
     assert!(untold > 0);
+}
+
+#[test]
+fn a_node_with_damaged_values_is_named_for_a_day_below_its_first_levels_only() {
+    let mut world = World::new(1, 2, Config::default());
+    retain(&mut world, 0, "a/1", "x");
+    retain(&mut world, 1, "b/1", "x");
+    world.leave(0);
+    world.run(30 * HOUR);
+    world.damage(0);
+    world.start(0);
+    world.run(20 * HOUR);
+    world.kill(0);
+    world.start(0);
+    world.with(0, |topics, now| topics.keep_all(now, false));
+    world.run(10 * S);
+    for node in 0..2 {
+        let told = ["a/1", "#", "b/#"].map(|filter| told(&mut world, node, filter));
+        assert_eq!(told, [vec![peer(0)], vec![peer(0)], vec![]]);
+    }
+    retain(&mut world, 0, "a/1", "y");
+    assert_eq!([told(&mut world, 1, "a/1"), told(&mut world, 1, "a/#")], [vec![], vec![peer(0)]]);
+    world.run(5 * HOUR);
+    assert_eq!(told(&mut world, 1, "#"), []);
 }
 
 #[test]

@@ -8,7 +8,8 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_topics::{
     Config, Draft, Handle, Item, MessageId, Now, Output, PeerRow, Presence, StreamId, Subscription, Tags, Topic,
-    TopicError, Topics, journal,
+    TopicError, Topics,
+    journal::{self, Loaded},
 };
 
 /// Virtual microseconds.
@@ -135,7 +136,7 @@ impl World {
             island: 0,
             uplink: 125_000_000,
             sent: 0,
-            disk: Vec::new(),
+            disk: journal::HEADER.to_vec(),
             writers: (Vec::new(), 0),
             adverts: 0,
             busy_until: 0,
@@ -221,13 +222,18 @@ impl World {
 
     pub(crate) fn start(&mut self, node: usize) {
         let (now, config, own) = (self.clock(node), self.config.clone(), &mut self.nodes[node]);
-        let stored = journal::load(&own.disk).expect("the format is known").values;
+        let (Loaded { values: stored, damaged }, is_cut) = journal::load_with_end(&own.disk).expect("it is known");
         own.disk = journal::HEADER.to_vec();
         stored.iter().for_each(|value| journal::append(value, &mut own.disk));
         (own.epoch, own.head, own.has_left, own.advert, own.timer) = (own.epoch + 1, 0, false, None, None);
         let topics = own.topics.insert(Topics::new(peer(node), own.epoch, config, stored, now));
         let (writers, saved) = &own.writers;
-        topics.unpack_writers(now, Duration::from_micros(self.now - saved), writers).expect("they are whole");
+        if !writers.is_empty() {
+            topics.unpack_writers(now, Duration::from_micros(self.now - saved), writers).expect("they are whole");
+        }
+        if damaged || is_cut {
+            topics.note_damaged_values(now);
+        }
         own.table.clear();
         own.is_forgotten = false;
         self.drain(node);
@@ -241,6 +247,20 @@ impl World {
             self.nodes[node].disk = journal::HEADER.to_vec();
         }
         values.iter().for_each(|value| journal::append(value, &mut self.nodes[node].disk));
+    }
+
+    /// Changes a byte of a record on the disk of a node that is off, or cuts the file within a record.
+    pub(crate) fn damage(&mut self, node: usize) {
+        let disk = &mut self.nodes[node].disk;
+        if disk.len() <= journal::HEADER.len() {
+            return;
+        }
+        let at = self.rng.usize(journal::HEADER.len()..disk.len());
+        if self.rng.bool() && journal::load_with_end(&disk[..at]).is_ok_and(|(_, is_cut)| is_cut) {
+            disk.truncate(at);
+        } else {
+            disk[at] = disk[at].wrapping_add(1);
+        }
     }
 
     pub(crate) fn kill(&mut self, node: usize) {

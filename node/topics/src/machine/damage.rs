@@ -1,0 +1,55 @@
+//! The loss of last values by a damaged file. A node cannot know which topics the unreadable records had, so it names itself to
+//! the listeners of all first levels that it has stored, for as long as an absent writer is named.
+
+use super::{Now, Topics, writers::MEMORY};
+use crate::{
+    Filter, Micros, TIME_MAX,
+    advert::{Advert, Levels},
+    wire::Absence,
+};
+
+/// The first levels below which last values may be lost, and when the loss was noticed.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Damage {
+    pub(super) levels: Levels,
+    pub(super) at: Micros,
+}
+
+impl Topics {
+    /// Says that the stored last values of this node could not all be read. Call it after [`Topics::unpack_writers`].
+    /// Returns whether values may be lost. The notes must then be saved before the values, whose rewrite ends the evidence.
+    #[doc(hidden)]
+    pub fn note_damaged_values(&mut self, now: Now) -> bool {
+        self.advance(now);
+        self.writers.stand_in_for_nobody();
+        let levels = self.writers.kept_before.unwrap_or(Levels::ALL);
+        if levels == Levels::NONE {
+            return false;
+        }
+        // Otherwise the next start would find the damage anew.
+        self.values.needs_rewrite = true;
+        self.set_damage(Damage { levels, at: self.now });
+        self.settle();
+        true
+    }
+
+    /// Notes `damage`, and advertises its levels, so that their listeners ask this node.
+    pub(super) fn set_damage(&mut self, damage: Damage) {
+        self.writers.set_damage(damage);
+        self.advertise(Advert { keeps: self.advert.keeps.with(self.damaged_levels()), ..self.advert });
+    }
+
+    /// The first levels below which this node names itself.
+    pub(super) const fn damaged_levels(&self) -> Levels {
+        if self.now - self.writers.damage.at <= MEMORY { self.writers.damage.levels } else { Levels::NONE }
+    }
+
+    /// The report of the damage, if `filters` may concern it: an absence of the present epoch, which its writer reports itself.
+    pub(super) fn damage_report(&self, filters: &[Filter]) -> Option<Absence> {
+        let (keeps, gone) = (self.damaged_levels(), self.writers.damage.at);
+        if !keeps.overlaps(Levels::matching_any(filters)) {
+            return None;
+        }
+        Some(Absence { source: self.me, keeps, writes: Levels::NONE, gone, quiet: TIME_MAX, has_stand_in: false })
+    }
+}
