@@ -120,12 +120,10 @@ impl Topics {
                 missed.push(writer);
             }
         }
-        // A node that is alone since its start does not know who has become a writer meanwhile. A new one knows no id but its own.
-        if self.is_alone() && !self.has_only_new_values(interest) {
-            match self.missed_peers() {
-                [] => missed.push(self.me.writer),
-                former => missed.extend(former),
-            }
+        // A node that is alone does not know who has become a writer meanwhile.
+        let unheard = self.unheard_peers();
+        if !unheard.is_empty() && !self.has_only_new_values(interest) {
+            missed.extend(unheard);
         }
         missed
     }
@@ -136,7 +134,7 @@ impl Topics {
     pub fn lost_writers(&mut self, now: Now, filters: &[Filter], time: Duration) -> Vec<PeerId> {
         self.advance(now);
         let levels = Levels::matching_any(filters);
-        let mut lost = Vec::new();
+        let mut lost = self.unheard_peers();
         for (source, note) in self.absent_notes() {
             let is_recent = self.is_dead(&source.writer) || note.gone > Some(self.now - micros(time));
             if is_recent && !note.has_left && note.writes.overlaps(levels) && !self.is_asked(source, levels) {
@@ -154,6 +152,16 @@ impl Topics {
         lost.sort_unstable();
         lost.dedup();
         lost
+    }
+
+    /// The peers that a node without a live one may be cut off from. A new node knows no id but its own.
+    fn unheard_peers(&self) -> Vec<PeerId> {
+        match self.missed_peers() {
+            _ if self.live_rows > 0 => Vec::new(),
+            [] if self.is_alone() => vec![self.me.writer],
+            [] => self.rows.keys().filter(|peer| self.is_dead(peer)).copied().collect(),
+            former => former.to_vec(),
+        }
     }
 
     fn is_dead(&self, writer: &PeerId) -> bool {
@@ -177,11 +185,11 @@ impl Topics {
         interest.asked.filters.iter().filter(is_concerned).all(is_replaced)
     }
 
-    /// Whether each filter of `interest` has a value, and all of them were written since this node's start.
+    /// Whether each filter of `interest` has a value, and all of them were written since this node is alone.
     fn has_only_new_values(&self, interest: &Interest) -> bool {
         interest.asked.filters.iter().all(|filter| {
             let values = self.values_below(filter.prefix()).filter(|value| filter.matches(value.topic()));
-            values.map(|value| value.born).min() >= Some(0)
+            values.map(|value| value.born).min() >= Some(self.last_met)
         })
     }
 }

@@ -127,6 +127,8 @@ pub struct Topics {
     /// The number of live rows of other nodes, and when there first was one.
     live_rows: usize,
     first_met: Option<Micros>,
+    /// When the last live row has ended, if there is none; 0 if there never was one.
+    last_met: Micros,
     /// If this node has had peers, or was told of some: those whose ids it knows, and whose rows have not come.
     expected_peers: Option<Vec<PeerId>>,
     membership: u64,
@@ -209,6 +211,7 @@ impl Topics {
             rows: BTreeMap::new(),
             live_rows: 0,
             first_met: None,
+            last_met: 0,
             expected_peers: None,
             membership: 0,
             writers: Writers::default(),

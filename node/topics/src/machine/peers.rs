@@ -4,10 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use banyan_gossip::PeerId;
 
-use super::{
-    ADVERT_PROPAGATION, Now, Output, PeerRow, Presence, StreamId, Tags, Topics, listeners::Interest,
-    writers::ADVERTISERS,
-};
+use super::{Now, Output, PeerRow, Presence, StreamId, Tags, Topics, listeners::Interest, writers::ADVERTISERS};
 use crate::{
     MILLISECOND, Message, Micros, SECOND,
     advert::{Advert, Levels},
@@ -28,7 +25,7 @@ const RESPONSE_TIMEOUT: Micros = 3 * SECOND;
 const DELAY_LIFE: Micros = SECOND;
 /// The streams that end within this time are taken to be behind the same cut.
 const CUT_SPREAD: Micros = 10 * SECOND;
-/// How long a starting node waits for the first of the peers that it expects.
+/// How long a starting node waits for the first of the peers that it expects, and a stalled one for its links to return.
 pub(super) const MEETING_WAIT: Micros = 3 * SECOND;
 /// Time for the other rows to arrive after the first.
 const ROWS_WAIT: Micros = 300 * MILLISECOND;
@@ -188,7 +185,9 @@ impl Topics {
         self.peers.entry(me).or_default().tags.clone_from(tags);
         let (mut listed, mut changed) = (BTreeSet::from([me]), false);
         let mut unseen = Vec::new();
-        self.live_rows = 0;
+        if std::mem::take(&mut self.live_rows) > 0 {
+            self.last_met = self.now;
+        }
         let former = std::mem::take(&mut self.rows);
         for row in rows.filter(|row| row.peer != me) {
             if let Some(expected) = &mut self.expected_peers {
@@ -275,7 +274,7 @@ impl Topics {
     /// Until when new listeners wait for rows, after this node's start or a stall.
     pub(super) fn fresh_rows_due(&self) -> Micros {
         let after_start = if self.expected_peers.is_some() { self.expected_rows_due() } else { 0 };
-        after_start.max(self.stalled + ADVERT_PROPAGATION)
+        after_start.max(self.stalled + MEETING_WAIT)
     }
 
     /// Until when the first listeners and questions wait for rows: to the end while that of a former peer is missing.

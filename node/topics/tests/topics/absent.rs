@@ -473,6 +473,18 @@ fn a_listener_on_a_node_that_has_just_woken_waits_for_the_rows_of_new_writers() 
 }
 
 #[test]
+fn a_node_that_is_cut_off_from_all_peers_names_them_unless_its_values_are_newer() {
+    let mut world = World::new(1, 3, Config::default());
+    retain(&mut world, 2, "a", "old");
+    world.isolate(2, 1);
+    world.run(20 * S);
+    retain(&mut world, 0, "a", "new");
+    retain(&mut world, 2, "b", "own");
+    assert_eq!([told(&mut world, 2, "a"), told(&mut world, 2, "b")], [vec![peer(0), peer(1)], vec![]]);
+    assert_eq!(told(&mut world, 1, "c"), [], "a node with a peer misses only the writers that it knows");
+}
+
+#[test]
 fn a_writer_is_lost_to_a_listener_from_its_crash_until_the_gap() {
     let mut world = World::new(1, 3, Config::default());
     let listener = world.listen(1, filters(&["a"]));
