@@ -309,7 +309,8 @@ fn a_timeout_ends_a_command_whose_node_hangs() {
 #[test]
 fn an_interrupted_listener_fails_if_it_was_to_count_or_its_writer_is_lost() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let [a, mut b, mut c] = mesh(folder.path(), [("a", &[]), ("b", &[]), ("c", &[])]);
+    // One peer stays, since a node that is alone misses every peer that has died.
+    let [a, mut b, mut c, _d] = mesh(folder.path(), [("a", &[]), ("b", &[]), ("c", &[]), ("d", &[])]);
     let cases = [(&["other"][..], 0), (&["other", "--count", "2"], 9), (&["stopped"], 0), (&["killed"], 9)];
     let listeners = cases.map(|(words, code)| {
         let (listener, mut lines) = a.follow(&[&["listen", "--format", "jsonl"], words].concat());
