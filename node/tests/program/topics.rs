@@ -158,21 +158,29 @@ fn every_acknowledged_value_survives_a_kill_at_any_moment_and_a_damaged_file_is_
 
 #[test]
 fn listeners_are_told_of_a_file_of_values_that_is_cut_or_gone_until_their_value_is_new() {
-    for fault in ["cut", "gone"] {
+    for fault in ["cut", "cut between records", "gone"] {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let [mut a, b] = mesh(folder.path(), [("a", &[]), ("b", &[])]);
-        for value in ["old", "new"] {
+        let file = folder.path().join("a/values");
+        let [old, new] = ["old", "new"].map(|value| {
             assert_eq!(said(&a, &["put", "mode", value, "--retain"]).0, 0);
-        }
+            fs::read(&file).expect("it is there")
+        });
         a.signal("TERM");
         assert_eq!(a.ended(), Some(0));
-        let file = folder.path().join("a/values");
-        let bytes = fs::read(&file).expect("it is there");
-        if fault == "cut" { fs::write(&file, &bytes[..bytes.len() - 1]) } else { fs::remove_file(&file) }
-            .expect("it is changed");
+        let changed = match fault {
+            "cut" => fs::write(&file, &new[..new.len() - 1]),
+            "cut between records" => fs::write(&file, old),
+            _ => fs::remove_file(&file),
+        };
+        changed.expect("it is changed");
         let a = Process::start(folder.path(), "a", &[]);
         let read = |node: &Process, topic| said(node, &["listen", topic, "--once", "--raw"]);
         assert_eq!(read(&a, "mode").0, 9, "{fault}");
+        if fault != "gone" {
+            let (code, value, _) = said(&a, &["listen", "mode", "--count", "1", "--raw"]);
+            assert_eq!((code, &*value), (9, "old\n"), "{fault}");
+        }
         // A value of the new epoch shows that the peer has the writer's present advert.
         assert_eq!(said(&a, &["put", "other", "x", "--retain"]).0, 0);
         until("the writer is back", || read(&b, "other") == (0, "x\n".to_owned(), String::new()));

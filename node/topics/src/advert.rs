@@ -92,8 +92,6 @@ pub(crate) struct Advert {
     pub(crate) answers: Levels,
     /// First levels of the absent writers, and of the node's own earlier epochs, that the node can name.
     pub(crate) misses: Levels,
-    /// Whether `misses` includes earlier epochs of the node itself.
-    pub(crate) has_past: bool,
     /// Whether the node stores all last values of the mesh, and serves MQTT clients.
     pub(crate) is_keeper: bool,
 }
@@ -101,7 +99,6 @@ pub(crate) struct Advert {
 /// The bits of an advert's flags.
 const IS_KEEPER: u8 = 1;
 const HAS_MISSES: u8 = 2;
-const HAS_PAST: u8 = 4;
 
 impl Advert {
     /// The first levels of all messages and last values that the node can serve.
@@ -114,7 +111,7 @@ impl Advert {
         let mut out = Vec::new();
         self.epoch.put(&mut out, 0);
         [self.writes, self.keeps, self.holds, self.answers].iter().for_each(|levels| levels.put(&mut out, 0));
-        let flags = (u8::from(self.is_keeper) * IS_KEEPER) | (u8::from(self.has_past) * HAS_PAST);
+        let flags = u8::from(self.is_keeper) * IS_KEEPER;
         if self.misses != Levels::NONE {
             out.push(flags | HAS_MISSES);
             let before = out.len();
@@ -137,9 +134,8 @@ impl Advert {
             0 => Levels::NONE,
             _ => Levels::take(&mut input, 0).unwrap_or(Levels::ALL),
         };
-        let has_past = flags & HAS_PAST != 0;
         let is_keeper = flags & IS_KEEPER != 0;
-        Some(Self { epoch, writes, keeps, holds, answers, misses, has_past, is_keeper })
+        Some(Self { epoch, writes, keeps, holds, answers, misses, is_keeper })
     }
 }
 
@@ -158,7 +154,6 @@ mod tests {
                 holds: levels,
                 answers: levels,
                 misses: levels,
-                has_past: number % 3 == 0,
                 is_keeper: number % 2 == 0,
             };
             assert!(advert.encode().len() <= TOPICS_BYTES_MAX);

@@ -53,7 +53,8 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan listen '#' --format jsonl | jq -r .data.payload
 
 Gaps and unreachable writers are told on standard error, or as lines of JSON.
-The code is 9 after a gap, and with --once or at Ctrl-C also for an unreachable writer.";
+The code is 9 after a gap. It is also 9 for an unreachable writer with --once, at Ctrl-C,
+and if --count ends among the first last values.";
 
 /// Output is written in pieces of up to this many bytes.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -62,11 +63,18 @@ const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// The hint for output that its reader has not taken.
 const UNREAD: &str = "the reader of the output has not taken all of them, and its last line may be cut";
 
+/// The hint for the nodes that `synced` names.
+const DOUBT_HINT: &str = "see `banyan peers`. A running node is named while it has met no peer, and for a day after its file \
+                          `values` was damaged or missing";
+
 /// The state of `banyan listen`: pending output and the count of messages so far.
 struct ListenState<'a> {
     args: &'a Args,
     out: Vec<u8>,
     messages: u64,
+    /// Whether the output is only good if `synced` names nobody: with `--once`, or if it has a last value.
+    needs_sync: bool,
+    is_synced: bool,
     /// The remedy for the last gap.
     gap_hint: Option<&'static str>,
 }
@@ -81,7 +89,14 @@ pub(crate) async fn listen(args: Args) -> Outcome {
     };
     let mut lines = Lines::new(client.clone(), stream);
     let (mut signals, stdout) = (Signals::listen()?, Stdout::new());
-    let mut hearing = ListenState { args: &args, out: Vec::new(), messages: 0, gap_hint: None };
+    let mut hearing = ListenState {
+        args: &args,
+        out: Vec::new(),
+        messages: 0,
+        needs_sync: args.once,
+        is_synced: false,
+        gap_hint: None,
+    };
     let ended = tokio::select! {
         heard = hearing.run(&mut lines, &stdout) => Some(heard),
         () = signals.next() => None,
@@ -112,6 +127,13 @@ fn path(filters: &[Filter], since: Duration) -> String {
 
 fn names(nodes: &[PeerName]) -> String {
     nodes.iter().map(name).collect::<Vec<_>>().join(", ")
+}
+
+fn doubt(unreached: &[PeerName]) -> String {
+    format!(
+        "last values may be missing or old, because these writers were not reached, or have lost values: {}",
+        names(unreached)
+    )
 }
 
 /// Fails if the node still waits for a writer that was lost in the last `time`, or hangs. A gap would have been told only later.
@@ -156,32 +178,35 @@ impl ListenState<'_> {
 
     /// Handles one line of the stream, and returns whether to keep listening.
     fn handle_line(&mut self, heard: Heard) -> Outcome<bool> {
+        // The count is reached, but the node has yet to say whether the values were current.
+        if Some(self.messages) == self.args.count {
+            return match heard {
+                Heard::Synced { unreached } if unreached.is_empty() => Ok(false),
+                Heard::Synced { unreached } => Err(Failure::new(Exit::Partial, doubt(&unreached), DOUBT_HINT)),
+                _ => Ok(true),
+            };
+        }
         let is_text = self.args.show.format == Format::Table;
+        self.is_synced |= matches!(heard, Heard::Synced { .. });
         if !is_text {
             self.out.extend(items(Heard::SCHEMA, std::slice::from_ref(&heard)).bytes());
         }
         let (warning, goes_on) = match heard {
-            Heard::Message { topic, content, .. } => {
+            Heard::Message { topic, content, last_value, .. } => {
                 if self.args.raw {
                     self.out.extend(bytes_of(content).into_iter().chain([b'\n']));
                 } else if is_text {
                     self.out.extend(format!("{} {}\n", escaped(topic.as_bytes()), escaped(&bytes_of(content))).bytes());
                 }
                 self.messages += 1;
-                return Ok(Some(self.messages) != self.args.count);
+                self.needs_sync |= last_value;
+                return Ok(Some(self.messages) != self.args.count || (self.needs_sync && !self.is_synced));
             }
             Heard::Synced { unreached } if unreached.is_empty() => return Ok(!self.args.once),
-            Heard::Synced { unreached } => {
-                let warning = format!(
-                    "last values may be missing or old, because these writers were not reached, or have lost values: {}",
-                    names(&unreached)
-                );
-                if self.args.once {
-                    let hint = "see `banyan peers`. A running node is named while it has met no peer, and for a day after its file `values` was damaged or missing";
-                    return Err(Failure::new(Exit::Partial, warning, hint));
-                }
-                (warning, true)
+            Heard::Synced { unreached } if self.args.once => {
+                return Err(Failure::new(Exit::Partial, doubt(&unreached), DOUBT_HINT));
             }
+            Heard::Synced { unreached } => (doubt(&unreached), true),
             Heard::Gap { writer, count, reason } => {
                 let what = count.map_or("messages may be".to_owned(), |count| format!("{count} of the messages are"));
                 let (why, hint) = match &*reason {
@@ -191,7 +216,7 @@ impl ListenState<'_> {
                     "slow" => ("this listener was too slow", "read faster, or raise `topics-queue`"),
                     "writer_lost" => (
                         "it has stopped, crashed or stays away",
-                        "with `banyan put --wait 1` a message outlives its writer",
+                        "listen again with --since; with `banyan put --wait 1` a message outlives its writer",
                     ),
                     _ => ("this node has no room for more last values", "listen to fewer topics"),
                 };

@@ -145,7 +145,7 @@ impl Hub {
         mesh: &mesh::Config,
         host: Host,
     ) -> (Arc<Self>, mpsc::Receiver<TopicsRequest>) {
-        let (store, values) = stored.values.unzip();
+        let (mut store, values) = stored.values.unzip();
         let copies_age = config.log_age.saturating_mul(2);
         let mut topics = Topics::new(me.peer, me.incarnation, config, values.unwrap_or_default(), now());
         topics.set_rules(Arc::clone(&mesh.tree.rules));
@@ -159,7 +159,11 @@ impl Hub {
         if let (Some(data_dir), Some(body)) = (&data_dir, &stored.logs) {
             logs::restore(&mut topics, now(), copies_age, data_dir, body);
         }
-        let names = stored.writers.and_then(|body| writers::restore(&mut topics, now(), &mesh.mesh, &body));
+        let noted = stored.writers.and_then(|body| writers::restore(&mut topics, now(), &mesh.mesh, &body));
+        let (names, values_bytes) = noted.unzip();
+        if let (Some(store), Some(bytes)) = (&mut store, values_bytes) {
+            store.expect_bytes(bytes);
+        }
         let has_lost_values = match store.as_ref().map(|store| store.found) {
             Some(Found::Damaged) => topics.note_damaged_values(now()),
             // Only the notes can tell whether there should be a file.

@@ -28,6 +28,7 @@ use crate::{
     platform::files::{private, write_private},
 };
 
+const NAME: &str = "values";
 /// The file is rewritten when its size exceeds twice the size after the last rewrite, plus this many bytes.
 const SLACK_BYTES: u64 = 1 << 20;
 /// Maximum size of the file, in bytes. A valid file stays below 7 GiB even with the greatest limits reached.
@@ -65,7 +66,7 @@ pub(super) struct Store {
 
 impl Store {
     pub(super) fn open(data_dir: &Path) -> Result<(Self, Vec<Arc<Message>>), BuildError> {
-        let path = data_dir.join("values");
+        let path = data_dir.join(NAME);
         let (values, found) = Self::read(&path).map_err(|source| BuildError::DataDir { path: path.clone(), source })?;
         Ok((Self { path, found, file: None, bytes: 0, rewrite_at: 0 }, values))
     }
@@ -97,6 +98,14 @@ impl Store {
             return Ok((loaded.values, Found::Whole));
         }
         Ok((loaded.values, Found::Damaged))
+    }
+
+    /// Notes that the file had `bytes` at an orderly stop. A file that is cut between two records looks whole.
+    pub(super) fn expect_bytes(&mut self, bytes: u64) {
+        if self.found == Found::Whole && fs::metadata(&self.path).is_ok_and(|file| file.len() < bytes) {
+            tracing::warn!("the file of last values is shorter than at the last stop");
+            self.found = Found::Damaged;
+        }
     }
 
     fn save(&mut self, records: &[Record], is_all: bool) -> io::Result<()> {
@@ -194,6 +203,13 @@ impl Hub {
     /// The outcomes of saves; `None` without a data directory.
     pub(crate) fn saves(&self) -> Option<watch::Receiver<Saved>> {
         self.saved.clone()
+    }
+
+    /// The length of the file once the node has stopped and saved for the last time; 0 if there is none.
+    pub(super) async fn final_values_bytes(&self) -> u64 {
+        let (Some(mut saves), Some(data_dir)) = (self.saves(), &self.data_dir) else { return 0 };
+        while saves.changed().await.is_ok() {}
+        fs::metadata(data_dir.join(NAME)).map_or(0, |file| file.len())
     }
 
     /// Asks for an outcome that covers all changes so far.

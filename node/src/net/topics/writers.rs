@@ -1,6 +1,7 @@
 //! The file `topics-writers`, in which a node's notes on writers outlive a restart or a crash.
 //!
-//! Its [body](super::sealed) has the name of the mesh, the time of saving, the notes, and the [names](super::names).
+//! Its [body](super::sealed) has the name of the mesh, the time of saving, the notes, the length of the file `values`
+//! at an orderly stop (else 0), and the [names](super::names).
 
 use std::{
     path::{Path, PathBuf},
@@ -35,21 +36,25 @@ pub(super) fn read(data_dir: &Path) -> Option<Vec<u8>> {
     })
 }
 
-/// Gives `topics` the notes in `body`, unless they are of another mesh. Returns the names.
-pub(super) fn restore(topics: &mut Topics, now: Now, mesh: &MeshName, body: &[u8]) -> Option<Directory> {
+/// Gives `topics` the notes in `body`, unless they are of another mesh. Returns the names, and the least length of `values`.
+pub(super) fn restore(topics: &mut Topics, now: Now, mesh: &MeshName, body: &[u8]) -> Option<(Directory, u64)> {
     let mut body = Unpacker::new(body, Duration::ZERO);
     if body.text()? != mesh.as_str() {
         return None;
     }
     let age = Duration::from_micros(now.unix_us.saturating_sub(body.number()?));
     topics.unpack_writers(now, age, body.bytes()?)?;
-    Directory::unpack(&mut body)
+    let values_bytes = body.number()?;
+    let mut names = Directory::unpack(&mut body)?;
+    // The length holds only until this run writes values.
+    names.is_unsaved |= values_bytes > 0;
+    Some((names, values_bytes))
 }
 
 /// The body of the file.
-fn pack(state: &mut State, now: Now, mesh: &MeshName) -> Vec<u8> {
+fn pack(state: &mut State, now: Now, mesh: &MeshName, values_bytes: u64) -> Vec<u8> {
     let mut body = Packer::default();
-    body.bytes(mesh.as_str()).number(now.unix_us).bytes(state.topics.pack_writers(now));
+    body.bytes(mesh.as_str()).number(now.unix_us).bytes(state.topics.pack_writers(now)).number(values_bytes);
     state.names.pack(&mut body);
     body.finish()
 }
@@ -58,7 +63,7 @@ fn pack(state: &mut State, now: Now, mesh: &MeshName) -> Vec<u8> {
 pub(super) fn save_loss(state: &mut State, now: Now, mesh: &MeshName, data_dir: &Path) {
     tracing::warn!("last values may be lost with the file `values`; their listeners are told so for a day");
     // `keep_saved` repeats a save that has failed, and reports it.
-    state.names.is_unsaved = FILE.save(data_dir, &pack(state, now, mesh)).is_err();
+    state.names.is_unsaved = FILE.save(data_dir, &pack(state, now, mesh, 0)).is_err();
 }
 
 /// Saves the notes until the node has left: when they change, but those on other nodes at most once in each `interval`.
@@ -66,8 +71,10 @@ pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName,
     let (mut has_failed, mut syncs) = (false, JoinSet::new());
     loop {
         let is_last = hub.stopped.is_cancelled();
+        let values_bytes = if is_last { hub.final_values_bytes().await } else { 0 };
         let news = hub.with_state(|state, now| {
-            (has_failed || state.has_unsaved_writers()).then(|| (pack(state, now, &mesh), state.topics.epoch_mark()))
+            let is_due = has_failed || values_bytes > 0 || state.has_unsaved_writers();
+            is_due.then(|| (pack(state, now, &mesh, values_bytes), state.topics.epoch_mark()))
         });
         if let Some((body, mark)) = news {
             let pause = interval.unwrap_or(PAUSE_PER_BYTE * u32::try_from(body.len()).unwrap_or(u32::MAX));

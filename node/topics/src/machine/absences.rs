@@ -54,22 +54,28 @@ impl Topics {
 
     /// Handles what `sender` says of an absent writer. Its values for subscription `id` have come before.
     pub(super) fn on_absence(&mut self, sender: PeerId, id: u64, mut absence: Absence) {
-        if !self.may_speak_for(&sender, &absence.source.writer, id) {
+        let is_credible = self.may_speak_for(&sender, &absence.source.writer, id);
+        if !is_credible {
             (absence.quiet, absence.has_stand_in) = (TIME_MAX, false);
         }
         let Some(mut interest) = self.interests.remove(&id) else { return };
-        if sender != absence.source.writer {
-            if interest.is_syncing() {
-                interest.add_absence(absence);
-            }
-        } else if absence.keeps != Levels::NONE {
+        let is_own = sender == absence.source.writer;
+        let is_missed = if !interest.is_told_of_absences() {
+            false
+        } else if is_own && absence.keeps != Levels::NONE {
             // The writer speaks of values that it has lost.
-            if interest.is_syncing() {
-                interest.damages.insert(sender, absence);
-            }
-        } else if self.has_restarted(absence.source) && interest.phase != Phase::Retired && interest.may_lack(&absence)
-        {
-            // The writer speaks of an earlier epoch. That ends like any other: with its saved log, with copies, or with a gap.
+            interest.damages.insert(sender, absence);
+            false
+        } else if is_own {
+            self.has_restarted(absence.source)
+        } else if interest.is_syncing() {
+            interest.add_absence(absence);
+            false
+        } else {
+            is_credible && absence.gone > interest.created && self.is_unseen(absence.source, interest.levels)
+        };
+        if is_missed && interest.may_lack(&absence) {
+            // The epoch ends like any other: with its saved log, with copies, or with a gap.
             self.place_ended(&mut interest, absence.source);
             self.due.interests.insert(id);
         }
@@ -115,9 +121,9 @@ impl Topics {
                 missed.push(source.writer);
             }
         }
-        for (writer, damage) in std::mem::take(&mut interest.damages) {
-            if !self.has_newer_values(interest, &damage) {
-                missed.push(writer);
+        for (writer, damage) in &interest.damages {
+            if !self.has_newer_values(interest, damage) {
+                missed.push(*writer);
             }
         }
         // A node that is alone does not know who has become a writer meanwhile.
@@ -129,7 +135,8 @@ impl Topics {
     }
 
     /// The writers that are out of reach, and whose messages of the last `time` a listener with `filters` has not got to
-    /// their end. A listener gets their messages or a gap only later, so one that ends now may lack messages.
+    /// their end, and those that it has missed from its start. A listener gets their messages or a gap only later, so one that
+    /// ends now may lack messages.
     #[doc(hidden)]
     pub fn lost_writers(&mut self, now: Now, filters: &[Filter], time: Duration) -> Vec<PeerId> {
         self.advance(now);
@@ -141,12 +148,20 @@ impl Topics {
                 lost.push(source.writer);
             }
         }
-        // A stream ends before the writer's row changes, and an epoch that has just ended waits for copies.
         let is_meant = |interest: &&Interest| interest.phase != Phase::Retired && interest.asked.filters == filters;
-        for (source, place) in self.interests.values().filter(is_meant).flat_map(|interest| &interest.places) {
-            let is_cut_off = place.span.is_some() || !self.is_current(*source);
-            if place.state == State::Idle && !place.gap_reported && is_cut_off {
-                lost.push(source.writer);
+        for interest in self.interests.values().filter(is_meant) {
+            // A stream ends before the writer's row changes, and an epoch that has just ended waits for copies.
+            for (source, place) in &interest.places {
+                let is_cut_off = place.span.is_some() || !self.is_current(*source);
+                if place.state == State::Idle && !place.gap_reported && is_cut_off {
+                    lost.push(source.writer);
+                }
+            }
+            for writer in &interest.unreached {
+                let is_back = *writer == self.me.writer || self.rows.get(writer) == Some(&Presence::Live);
+                if !is_back || interest.damages.contains_key(writer) {
+                    lost.push(*writer);
+                }
             }
         }
         lost.sort_unstable();
@@ -162,6 +177,11 @@ impl Topics {
             [] => self.rows.keys().filter(|peer| self.is_dead(peer)).copied().collect(),
             former => former.to_vec(),
         }
+    }
+
+    /// Whether `source` has written below `levels` out of this node's sight, and its writer is not here to contradict.
+    fn is_unseen(&self, source: Source, levels: Levels) -> bool {
+        !self.noted_writes(source).overlaps(levels) && self.rows.get(&source.writer) != Some(&Presence::Live)
     }
 
     fn is_dead(&self, writer: &PeerId) -> bool {
@@ -210,9 +230,11 @@ impl Interest {
         self.since < self.created
     }
 
-    /// Whether `peer` has yet to speak of its earlier epochs. They may have ended unseen after the subscription's start.
+    /// Whether `peer` has yet to speak of absent epochs. It has come or restarted after the subscription's start, so it may know
+    /// some that have ended unseen.
     pub(super) fn awaits_report(&self, id: &PeerId, peer: &Peer) -> bool {
-        peer.advert.has_past && peer.over_at > self.since && self.reported.get(id) < Some(&peer.advert.epoch)
+        (peer.over_at > self.since || peer.arrived > self.created)
+            && self.reported.get(id) < Some(&(peer.advert.epoch, peer.arrived))
     }
 
     /// Merges `absence` with what others have said of the same epoch. The later `gone` counts, since a node may have lost sight of

@@ -211,6 +211,9 @@ impl Topics {
         let is_synced_now = reached == Phase::Synced && phase != reached && tells_synced;
         if is_synced_now {
             review.unreached.extend(self.missed_writers(&mut interest));
+            review.unreached.sort_unstable();
+            review.unreached.dedup();
+            interest.unreached.clone_from(&review.unreached);
         }
         self.interests.insert(id, interest);
         for writer in review.refused.into_iter().filter(|writer| !reported.contains(writer)) {
@@ -224,8 +227,6 @@ impl Topics {
         if is_synced_now {
             self.due.streams = true;
             self.send_owed_values(listener, TIME_MAX);
-            review.unreached.sort_unstable();
-            review.unreached.dedup();
             self.note(listener, Item::Synced { unreached: review.unreached });
         }
         if review.timed || reached != Phase::Synced {

@@ -62,10 +62,12 @@ pub(super) struct Interest {
     pub(super) refused: Vec<PeerId>,
     /// The reports of nodes on absent writers, until the subscription is synced.
     pub(super) absences: BTreeMap<Source, Absence>,
-    /// The reports of nodes on their own [damaged](super::damage) values, until the subscription is synced.
+    /// The reports of nodes on their own [damaged](super::damage) values.
     pub(super) damages: BTreeMap<PeerId, Absence>,
-    /// The peers that have made their reports, each with the epoch in which it has.
-    pub(super) reported: BTreeMap<PeerId, u64>,
+    /// The peers that have made their reports, each with its epoch and its time of arrival then.
+    pub(super) reported: BTreeMap<PeerId, (u64, Micros)>,
+    /// The nodes that [`Item::Synced`] has named.
+    pub(super) unreached: Vec<PeerId>,
     /// The writers that have stopped, and of whose last epoch this subscription has got all matching values.
     pub(super) stands_in: BTreeMap<PeerId, u64>,
 }
@@ -147,6 +149,7 @@ impl Topics {
             absences: BTreeMap::new(),
             damages: BTreeMap::new(),
             reported: BTreeMap::new(),
+            unreached: Vec::new(),
             stands_in: BTreeMap::new(),
         };
         self.interests.insert(id, interest);
@@ -204,6 +207,7 @@ impl Topics {
         interest.absences.clear();
         interest.damages.clear();
         interest.reported.clear();
+        interest.unreached.clear();
         for (peer, client) in &mut self.clients {
             if client.wants.remove(&id).is_some() {
                 interest.detach(*peer, client.cursor);

@@ -46,6 +46,8 @@ pub(super) struct Peer {
     pub(super) over: u64,
     /// When `over` last rose.
     pub(super) over_at: Micros,
+    /// When the peer's row has last become live.
+    pub(super) arrived: Micros,
     /// Set if an epoch of the peer has ended gracefully: (that epoch, the number of its messages).
     pub(super) end: Option<(u64, u64)>,
     /// Whether this node has chosen to read from the peer.
@@ -146,6 +148,9 @@ impl Peer {
         let before = (self.presence, self.advert, self.over);
         if self.tags != *row.tags {
             self.tags = row.tags.clone();
+        }
+        if row.presence == Presence::Live && !self.is_live() {
+            self.arrived = now;
         }
         self.presence = Some(row.presence);
         match (row.presence, advert) {
@@ -374,7 +379,7 @@ impl Topics {
         selected
     }
 
-    /// The peers beside `selected` that can name absent writers to a new subscription, and the restarted writers that owe a report.
+    /// The peers beside `selected` that can name absent writers to a new subscription, and those that owe a running one a report.
     fn select_advertisers(&self, selected: &BTreeSet<PeerId>) -> Vec<PeerId> {
         let is_advertiser =
             |id, peer: &Peer| peer.is_live() && peer.advert.misses != Levels::NONE && !selected.contains(id);
@@ -402,9 +407,11 @@ impl Topics {
         if let Some(client) = self.clients.get_mut(&source.writer) {
             client.wants.entry(id).and_modify(|asked| *asked = None);
         }
-        if let Some(interest) = self.interests.get_mut(&id).filter(|interest| interest.asked.synced) {
-            interest.reported.insert(source.writer, source.epoch);
-            self.due.streams |= self.peers.get(&source.writer).is_some_and(|peer| peer.advert.has_past);
+        if let (Some(interest), Some(peer)) = (self.interests.get_mut(&id), self.peers.get(&source.writer))
+            && interest.asked.synced
+        {
+            interest.reported.insert(source.writer, (source.epoch, peer.arrived));
+            self.due.streams |= peer.advert.misses != Levels::NONE;
         }
         self.due.interests.insert(id);
     }

@@ -144,15 +144,12 @@ impl Topics {
         let mut lower = self.rows.range(..self.me.writer).filter(|(_, presence)| **presence == Presence::Live);
         let is_advertiser = lower.nth(ADVERTISERS - 1).is_none();
         let mut misses = Levels::NONE;
-        let mut has_past = false;
         for (source, note) in self.absent_notes() {
-            let is_own = source.writer == self.me.writer;
-            has_past |= is_own;
-            if is_advertiser || is_own {
+            if is_advertiser || source.writer == self.me.writer {
                 misses = misses.with(note.keeps).with(note.writes);
             }
         }
-        self.advertise(Advert { misses, has_past, ..self.advert });
+        self.advertise(Advert { misses, ..self.advert });
     }
 
     /// Notes a message of this node. The note reaches ahead, so that it is saved only now and then: by as long as the node has
@@ -206,6 +203,11 @@ impl Topics {
             note.gone.is_some_and(|gone| self.now - gone <= MEMORY)
                 && self.has_restarted(*source) == (source.writer == self.me.writer)
         })
+    }
+
+    /// The first levels below which this node has seen `source` write.
+    pub(super) fn noted_writes(&self, source: Source) -> Levels {
+        self.writers.notes.get(&source).map_or(Levels::NONE, |note| note.writes)
     }
 
     /// Whether the writer of `source` is live in a later epoch.

@@ -485,6 +485,56 @@ fn a_node_that_is_cut_off_from_all_peers_names_them_unless_its_values_are_newer(
 }
 
 #[test]
+fn a_running_listener_hears_from_others_of_a_writer_that_came_and_went_behind_a_cut() {
+    for seed in seeds(0..20) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut world = World::new(seed, 3, Config::default());
+        world.leave(0);
+        world.forget(0);
+        let listener = world.listen(2, filters(&["a"]));
+        world.run(5 * S);
+        world.isolate(2, 1);
+        world.run(10 * S);
+        world.start(0);
+        world.put(0, draft("a", "x", false)).expect("it is written");
+        world.run(5 * S);
+        if rng.bool() {
+            world.kill(0)
+        } else {
+            world.leave(0)
+        }
+        world.run(10 * S);
+        world.forget(0);
+        if rng.bool() {
+            world.leave(1);
+            world.start(1);
+        }
+        world.isolate(2, 0);
+        world.run(10 * S);
+        let lost = world.with(2, |topics, now| topics.lost_writers(now, &filters(&["a"]).filters, Duration::ZERO));
+        assert_eq!(lost, [peer(0)], "seed {seed}");
+        world.run(HOUR / 4);
+        assert_eq!(world.listeners[listener].gaps().len(), 1, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_writer_that_a_listener_has_missed_from_its_start_is_lost_until_it_returns() {
+    let mut world = World::new(1, 2, Config::default());
+    retain(&mut world, 0, "a", "x");
+    world.leave(0);
+    world.run(10 * S);
+    world.listen(1, filters(&["a"]));
+    let lost = |world: &mut World| {
+        world.run(10 * S);
+        world.with(1, |topics, now| topics.lost_writers(now, &filters(&["a"]).filters, Duration::ZERO))
+    };
+    assert_eq!(lost(&mut world), [peer(0)]);
+    world.start(0);
+    assert_eq!(lost(&mut world), []);
+}
+
+#[test]
 fn a_writer_is_lost_to_a_listener_from_its_crash_until_the_gap() {
     let mut world = World::new(1, 3, Config::default());
     let listener = world.listen(1, filters(&["a"]));
