@@ -275,6 +275,49 @@ fn after_an_outage_of_all_nodes_a_question_misses_a_responder_until_its_label_is
 }
 
 #[test]
+fn a_question_misses_the_dead_one_of_two_responders_with_one_label() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().expect("a temporary folder"));
+    let [a, b] = mesh(folders[0].path(), [("a", &[]), ("b", &[])]);
+    let mut clone = Process::start(folders[1].path(), "b", &[]);
+    clone.json(&["join", &a.address()]).expect("it joins");
+    let _responders = [&b, &clone].map(|node| respond(node, "echo up"));
+    until("both respond", || said(&a, &["ask", "disk/free"]).1 == "b: up\nb: up\n");
+    // A later row of the clone shows that its advert as a responder has come.
+    assert_eq!(said(&clone, &["put", "mode", "on", "--retain"]).0, 0);
+    until("both are noted", || said(&a, &["listen", "mode", "--once"]).1 == "mode on\n");
+    clone.signal("KILL");
+    clone.ended();
+    until("the clone is dead", || a.json(&["status"]).is_some_and(|status| status["peers"] == 1));
+    let (code, answers, _) = said(&a, &["ask", "disk/free"]);
+    assert!(code == 9 && answers.contains("b [unreachable]"), "{code} {answers}");
+}
+
+#[test]
+fn with_a_save_interval_listeners_are_told_of_a_crash_and_not_of_a_stop() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let start = || Process::start(folder.path(), "a", &["--topics-save-interval", "1h"]);
+    let mut node = start();
+    for (value, signal, code) in [("saved", "TERM", 0), ("lost", "KILL", 9)] {
+        assert_eq!(said(&node, &["put", "mode", value, "--retain"]).0, 0);
+        node.signal(signal);
+        node.ended();
+        node = start();
+        let read = said(&node, &["listen", "mode", "--once", "--raw"]);
+        assert_eq!((read.0, &*read.1), (code, "saved\n"));
+    }
+}
+
+#[test]
+fn a_node_that_cannot_note_its_messages_says_so_at_its_stop() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    fs::create_dir_all(folder.path().join("a/topics-writers.tmp")).expect("it takes the place of a file");
+    let mut node = Process::start(folder.path(), "a", &[]);
+    assert_eq!(said(&node, &["put", "log", "x"]).0, 0);
+    node.signal("TERM");
+    assert_eq!(node.ended(), Some(9));
+}
+
+#[test]
 fn a_node_that_restarts_while_its_only_peer_hangs_names_that_peer() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let [mut a, b] = mesh(folder.path(), [("a", &[]), ("b", &[])]);

@@ -165,6 +165,8 @@ pub(crate) struct Absence {
     pub(crate) writes: Levels,
     /// When the node lost sight of the writer, or a time after its own last message. Times are on the local clock, and are sent as ages.
     pub(crate) gone: Micros,
+    /// When the node has last seen the writer. It is earlier than `gone` if the node was off itself.
+    pub(crate) seen: Micros,
     /// A time after the last matching message, if the node knows that the writer has stopped; else far in the future.
     pub(crate) quiet: Micros,
     /// Whether the node has all the writer's last values for the subscription, as they were when the writer stopped.
@@ -364,6 +366,7 @@ impl Field for Absence {
         self.keeps.put(out, now);
         self.writes.put(out, now);
         (now - self.gone).put(out, now);
+        (now - self.seen).put(out, now);
         (now - self.quiet).put(out, now);
         self.has_stand_in.put(out, now);
     }
@@ -374,6 +377,7 @@ impl Field for Absence {
             keeps: Field::take(input, now)?,
             writes: Field::take(input, now)?,
             gone: now - Micros::take(input, now)?,
+            seen: now - Micros::take(input, now)?,
             quiet: now - Micros::take(input, now)?,
             has_stand_in: Field::take(input, now)?,
         })

@@ -64,8 +64,8 @@ const END_TIMEOUT: Duration = Duration::from_secs(2);
 const UNREAD: &str = "the reader of the output has not taken all of them, and its last line may be cut";
 
 /// The hint for the nodes that `synced` names.
-const DOUBT_HINT: &str = "see `banyan peers`. A running node is named while it has met no peer, and for a day after its file \
-                          `values` was damaged or missing";
+const DOUBT_HINT: &str = "see `banyan peers`. A running node is named while it has met no peer, and for a day after it has \
+                          lost stored values; its log says why";
 
 /// The state of `banyan listen`: pending output and the count of messages so far.
 struct ListenState<'a> {
@@ -142,7 +142,10 @@ async fn check_writers(client: &Client, filters: &[Filter], time: Duration) -> O
     let answer = async { Lines::new(client.clone(), client.stream(&path).await?).next().await };
     let message = match timeout(END_TIMEOUT, answer).await {
         Ok(Ok(Heard::Synced { unreached })) if !unreached.is_empty() => {
-            format!("messages may be missing from writers that are out of reach: {}", names(&unreached))
+            format!(
+                "messages may be missing from nodes that are out of reach, or have lost values: {}",
+                names(&unreached)
+            )
         }
         Err(_) => "messages may be missing, because the node does not answer".to_owned(),
         // A node that is older or stopping cannot tell.
@@ -159,6 +162,10 @@ impl ListenState<'_> {
                 biased;
                 heard = lines.next() => heard?,
                 () = sleep_until(last + self.args.timeout.unwrap_or_default()), if self.args.timeout.is_some() => {
+                    if Some(self.messages) == self.args.count {
+                        let message = "last values may be old, because not all writers have answered in time";
+                        return Err(Failure::new(Exit::Partial, message, "give --timeout at least 5s"));
+                    }
                     return Err(Failure::new(Exit::Timeout, "no message came in time", "is the filter right? try '#'"));
                 }
             };

@@ -168,7 +168,11 @@ impl Hub {
             Some(Found::Damaged) => topics.note_damaged_values(now()),
             // Only the notes can tell whether there should be a file.
             Some(Found::Missing) => names.is_some() && topics.note_damaged_values(now()),
-            Some(Found::Whole) | None => false,
+            // The last run has crashed, and has acknowledged values without saving them.
+            Some(Found::Whole) => {
+                save_interval.is_some() && values_bytes == Some(0) && topics.note_damaged_values(now())
+            }
+            None => false,
         };
         let ((requests, received), (save, saved)) = (
             mpsc::channel(REQUESTS_MAX),
@@ -183,8 +187,14 @@ impl Hub {
             timer: Instant::now(),
             pulse: Pulse::new(now()),
         };
-        if has_lost_values && let Some(data_dir) = &data_dir {
-            writers::save_loss(&mut state, now(), &mesh.mesh, data_dir);
+        if has_lost_values {
+            tracing::warn!("last values may be missing from the file `values`; their listeners are told so for a day");
+        }
+        // A rewrite of `values` ends the evidence of a loss, and changes the length that the notes have.
+        if let Some(data_dir) = &data_dir
+            && (has_lost_values || values_bytes > Some(0))
+        {
+            writers::save_first(&mut state, now(), &mesh.mesh, data_dir);
         }
         let hub = Arc::new(Self {
             state: Mutex::new(state),
@@ -286,7 +296,7 @@ impl Hub {
         });
         self.with_state(|state, now| {
             state.topics.set_peers(now, tags, rows);
-            state.names.update(&state.topics, table.iter().map(|(_, row)| row));
+            state.names.update(&state.topics, table);
         });
     }
 

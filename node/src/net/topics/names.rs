@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use banyan_gossip::{PeerId, Row};
+use banyan_gossip::{
+    PeerId,
+    table::{PeerTable, Status},
+};
 use banyan_topics::{Packer, Tags, Topics, Unpacker};
 
 /// What a peer's last row has called it.
@@ -10,6 +13,8 @@ use banyan_topics::{Packer, Tags, Topics, Unpacker};
 pub(crate) struct Names {
     pub(crate) label: Option<String>,
     pub(crate) tags: Tags,
+    /// Whether another node has had the label at the same time, as clones of one machine do.
+    pub(crate) is_shared: bool,
 }
 
 /// The names of the noted peers.
@@ -20,14 +25,25 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Takes the names in `rows`, and drops those of the peers that `topics` have forgotten.
-    pub(super) fn update<'a>(&mut self, topics: &Topics, rows: impl Iterator<Item = &'a Row>) {
+    /// Takes the names in `table`, and drops those of the peers that `topics` have forgotten.
+    pub(super) fn update(&mut self, topics: &Topics, table: &PeerTable) {
         self.names.retain(|peer, _| topics.has_noted(*peer));
-        for row in rows.filter(|row| topics.has_noted(row.peer)) {
+        let me = topics.me().0;
+        let rows: Vec<_> = table.iter().filter(|(_, row)| row.peer == me || topics.has_noted(row.peer)).collect();
+        let mut bearers = BTreeMap::<&str, usize>::new();
+        for (status, row) in &rows {
+            if let (Status::Alive, Some(label)) = (status, &row.label) {
+                *bearers.entry(label.as_str()).or_default() += 1;
+            }
+        }
+        for (status, row) in rows.iter().filter(|(_, row)| topics.has_noted(row.peer)) {
             let label = row.label.as_ref().map(|label| label.as_str());
             let names = self.names.entry(row.peer).or_default();
-            if names.label.as_deref() != label || names.tags != row.tags {
-                *names = Names { label: label.map(str::to_owned), tags: row.tags.clone() };
+            let is_same = names.label.as_deref() == label;
+            let has_namesake = *status == Status::Alive && label.and_then(|label| bearers.get(label)) > Some(&1);
+            let is_shared = has_namesake || (is_same && names.is_shared);
+            if !is_same || names.tags != row.tags || names.is_shared != is_shared {
+                *names = Names { label: label.map(str::to_owned), tags: row.tags.clone(), is_shared };
                 self.is_unsaved = true;
             }
         }
@@ -40,8 +56,9 @@ impl Directory {
 
     pub(super) fn pack(&mut self, out: &mut Packer) {
         self.is_unsaved = false;
-        for (peer, Names { label, tags }) in &self.names {
-            out.bytes(peer.key_bytes()).bytes(label.as_deref().unwrap_or_default()).number(tags.len() as u64);
+        for (peer, Names { label, tags, is_shared }) in &self.names {
+            out.bytes(peer.key_bytes()).bytes(label.as_deref().unwrap_or_default());
+            out.number(u64::from(*is_shared)).number(tags.len() as u64);
             for (key, value) in tags {
                 out.bytes(key).bytes(value);
             }
@@ -54,7 +71,9 @@ impl Directory {
         while !input.is_empty() {
             let peer = PeerId::from_key_bytes(input.bytes()?.try_into().ok()?);
             let label = input.text()?;
-            let mut names = Names { label: (!label.is_empty()).then(|| label.to_owned()), tags: Tags::new() };
+            let is_shared = input.number::<u64>()? != 0;
+            let mut names =
+                Names { label: (!label.is_empty()).then(|| label.to_owned()), tags: Tags::new(), is_shared };
             for _ in 0..input.number::<u64>()? {
                 names.tags.insert(input.text()?.to_owned(), input.text()?.to_owned());
             }

@@ -160,7 +160,7 @@ impl Node {
         let mut absent = self.topics.with(|topics, now| topics.forgotten_responders(now, name));
         self.topics.with(|topics, _| absent.extend(topics.missed_peers()));
         for id in absent {
-            let Names { label, tags } = self.topics.names(&id);
+            let Names { label, tags, .. } = self.topics.names(&id);
             nodes.entry(id).or_insert(Candidate { id, label, tags, presence: Presence::Dead });
         }
         let live = nodes.values().filter(|node| node.presence == Presence::Live);
@@ -168,7 +168,10 @@ impl Node {
         let is_meant = |node: &Candidate| match node.presence {
             _ if to.contains(&Target::Peer(node.id)) => true,
             Presence::Live => true,
-            Presence::Dead => node.label.as_ref().is_none_or(|label| !live_labels.contains(label)),
+            Presence::Dead => match &node.label {
+                Some(label) if live_labels.contains(label) => self.topics.names(&node.id).is_shared,
+                _ => true,
+            },
             Presence::Left => false,
         };
         nodes.into_values().filter(is_meant).collect()

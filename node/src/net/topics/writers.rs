@@ -45,10 +45,7 @@ pub(super) fn restore(topics: &mut Topics, now: Now, mesh: &MeshName, body: &[u8
     let age = Duration::from_micros(now.unix_us.saturating_sub(body.number()?));
     topics.unpack_writers(now, age, body.bytes()?)?;
     let values_bytes = body.number()?;
-    let mut names = Directory::unpack(&mut body)?;
-    // The length holds only until this run writes values.
-    names.is_unsaved |= values_bytes > 0;
-    Some((names, values_bytes))
+    Some((Directory::unpack(&mut body)?, values_bytes))
 }
 
 /// The body of the file.
@@ -59,16 +56,15 @@ fn pack(state: &mut State, now: Now, mesh: &MeshName, values_bytes: u64) -> Vec<
     body.finish()
 }
 
-/// Saves the notes at a start that has found last values lost, before anything else is written.
-pub(super) fn save_loss(state: &mut State, now: Now, mesh: &MeshName, data_dir: &Path) {
-    tracing::warn!("last values may be lost with the file `values`; their listeners are told so for a day");
+/// Saves the notes before a start writes any value.
+pub(super) fn save_first(state: &mut State, now: Now, mesh: &MeshName, data_dir: &Path) {
     // `keep_saved` repeats a save that has failed, and reports it.
     state.names.is_unsaved = FILE.save(data_dir, &pack(state, now, mesh, 0)).is_err();
 }
 
 /// Saves the notes until the node has left: when they change, but those on other nodes at most once in each `interval`.
 pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName, interval: Option<Duration>) {
-    let (mut has_failed, mut syncs) = (false, JoinSet::new());
+    let (mut has_failed, mut saved_mark, mut syncs) = (false, 0, JoinSet::new());
     loop {
         let is_last = hub.stopped.is_cancelled();
         let values_bytes = if is_last { hub.final_values_bytes().await } else { 0 };
@@ -90,6 +86,14 @@ pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName,
                 tracing::warn!(%error, "cannot store the writers of topics; it is tried again");
             }
             has_failed = saved.is_err();
+            match saved {
+                Ok(_) => saved_mark = mark,
+                Err(error) if is_last && saved_mark < mark => {
+                    hub.lost_at_stop
+                        .get_or_init(|| format!("listeners may miss messages without a gap: {}: {error}", FILE.name));
+                }
+                Err(_) => {}
+            }
             tokio::select! {
                 () = hub.stopped.cancelled() => {}
                 () = sleep(if has_failed { RETRY } else { pause }) => {}

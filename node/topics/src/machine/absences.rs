@@ -13,7 +13,7 @@ use super::{
     follow::{State, epochs},
     listeners::{Interest, Phase},
     peers::Peer,
-    writers::{NOTES_MAX, Note},
+    writers::{MEMORY, NOTES_MAX, Note},
 };
 use crate::{
     Filter, TIME_MAX, Topic,
@@ -37,6 +37,7 @@ impl Topics {
                 keeps: note.keeps,
                 writes: note.writes,
                 gone,
+                seen: gone - note.unwatched,
                 quiet: self.quiet_since(source, filters).unwrap_or(ended),
                 has_stand_in: note.has_left && !self.writers.has_dropped && filters.iter().all(is_covered),
             });
@@ -72,7 +73,7 @@ impl Topics {
             interest.add_absence(absence);
             false
         } else {
-            is_credible && absence.gone > interest.created && self.is_unseen(absence.source, interest.levels)
+            is_credible && absence.seen > interest.created && self.is_unseen(absence.source, interest.levels)
         };
         if is_missed && interest.may_lack(&absence) {
             // The epoch ends like any other: with its saved log, with copies, or with a gap.
@@ -121,11 +122,7 @@ impl Topics {
                 missed.push(source.writer);
             }
         }
-        for (writer, damage) in &interest.damages {
-            if !self.has_newer_values(interest, damage) {
-                missed.push(*writer);
-            }
-        }
+        missed.extend(self.damaged_writers(interest));
         // A node that is alone does not know who has become a writer meanwhile.
         let unheard = self.unheard_peers();
         if !unheard.is_empty() && !self.has_only_new_values(interest) {
@@ -149,7 +146,10 @@ impl Topics {
             }
         }
         let is_meant = |interest: &&Interest| interest.phase != Phase::Retired && interest.asked.filters == filters;
-        for interest in self.interests.values().filter(is_meant) {
+        let start = self.now - micros(time);
+        if let Some(interest) =
+            self.interests.values().filter(is_meant).min_by_key(|interest| interest.since.abs_diff(start))
+        {
             // A stream ends before the writer's row changes, and an epoch that has just ended waits for copies.
             for (source, place) in &interest.places {
                 let is_cut_off = place.span.is_some() || !self.is_current(*source);
@@ -157,16 +157,25 @@ impl Topics {
                     lost.push(source.writer);
                 }
             }
-            for writer in &interest.unreached {
-                let is_back = *writer == self.me.writer || self.rows.get(writer) == Some(&Presence::Live);
-                if !is_back || interest.damages.contains_key(writer) {
-                    lost.push(*writer);
-                }
-            }
+            lost.extend(interest.unreached.iter().filter(|node| self.is_still_missed(interest, node)));
+            lost.extend(self.damaged_writers(interest));
         }
         lost.sort_unstable();
         lost.dedup();
         lost
+    }
+
+    /// The writers that have lost values which `interest` may lack.
+    fn damaged_writers<'a>(&'a self, interest: &'a Interest) -> impl Iterator<Item = PeerId> + 'a {
+        let is_lacking =
+            |damage: &&Absence| self.now - damage.gone <= MEMORY && !self.has_newer_values(interest, damage);
+        interest.damages.values().filter(is_lacking).map(|damage| damage.source.writer)
+    }
+
+    /// Whether `node`, which `interest` has missed at its start, is still away, and is remembered.
+    pub(super) fn is_still_missed(&self, interest: &Interest, node: &PeerId) -> bool {
+        let is_back = *node == self.me.writer || self.rows.get(node) == Some(&Presence::Live);
+        !is_back && self.now - interest.created <= MEMORY
     }
 
     /// The peers that a node without a live one may be cut off from. A new node knows no id but its own.

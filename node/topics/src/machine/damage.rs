@@ -50,6 +50,14 @@ impl Topics {
         if !keeps.overlaps(Levels::matching_any(filters)) {
             return None;
         }
-        Some(Absence { source: self.me, keeps, writes: Levels::NONE, gone, quiet: TIME_MAX, has_stand_in: false })
+        Some(Absence {
+            source: self.me,
+            keeps,
+            writes: Levels::NONE,
+            gone,
+            seen: gone,
+            quiet: TIME_MAX,
+            has_stand_in: false,
+        })
     }
 }

@@ -215,6 +215,9 @@ impl Topics {
             review.unreached.dedup();
             interest.unreached.clone_from(&review.unreached);
         }
+        let mut unreached = std::mem::take(&mut interest.unreached);
+        unreached.retain(|node| self.is_still_missed(&interest, node));
+        interest.unreached = unreached;
         self.interests.insert(id, interest);
         for writer in review.refused.into_iter().filter(|writer| !reported.contains(writer)) {
             self.note(listener, Item::Refused(writer));

@@ -66,7 +66,7 @@ pub(super) struct Interest {
     pub(super) damages: BTreeMap<PeerId, Absence>,
     /// The peers that have made their reports, each with its epoch and its time of arrival then.
     pub(super) reported: BTreeMap<PeerId, (u64, Micros)>,
-    /// The nodes that [`Item::Synced`] has named.
+    /// The nodes that [`Item::Synced`] has named, until they return.
     pub(super) unreached: Vec<PeerId>,
     /// The writers that have stopped, and of whose last epoch this subscription has got all matching values.
     pub(super) stands_in: BTreeMap<PeerId, u64>,

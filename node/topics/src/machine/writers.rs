@@ -57,6 +57,8 @@ pub(super) struct Note {
     answers: Levels,
     /// When the writer went; `None` while it is in reach. For this node's present epoch: a time after its last message.
     pub(super) gone: Option<Micros>,
+    /// The time before `gone` in which this node was off. The writer may have gone at any moment of it.
+    pub(super) unwatched: Micros,
     /// Whether the writer has stopped in good order. Otherwise it may have gone on out of sight.
     pub(super) has_left: bool,
     /// The first levels below which this node has had all values of the writer at the epoch's end.
@@ -64,12 +66,15 @@ pub(super) struct Note {
 }
 
 impl Writers {
-    /// Stores a note. Beyond the limit, the writer that has been absent longest is forgotten.
+    /// Stores a note. Beyond the limits, a writer's oldest epoch becomes part of its next, and the writer that has been absent longest is forgotten.
     fn set(&mut self, source: Source, note: Note) {
         let former = self.notes.insert(source, note);
         self.is_unsaved |= former != Some(note);
-        if let Some((&first, _)) = self.notes.range(epochs(source.writer)).nth_back(EPOCHS_MAX) {
+        if let Some((&first, &Note { writes, .. })) = self.notes.range(epochs(source.writer)).nth_back(EPOCHS_MAX) {
             self.notes.remove(&first);
+            if let Some((_, next)) = self.notes.range_mut(epochs(source.writer)).next() {
+                next.writes = next.writes.with(writes);
+            }
         }
         if self.notes.len() > NOTES_MAX
             && let Some((&oldest, _)) = self.notes.iter().min_by_key(|(_, note)| note.gone.unwrap_or(Micros::MAX))
@@ -135,7 +140,8 @@ impl Topics {
             let has_left = self.rows.get(&source.writer) == Some(&Presence::Left);
             let answers = if has_left { Levels::NONE } else { note.answers };
             if (gone, answers) != (note.gone, note.answers) {
-                changed.push((*source, Note { gone, answers, ..*note }));
+                let unwatched = if is_present { 0 } else { note.unwatched };
+                changed.push((*source, Note { gone, unwatched, answers, ..*note }));
             }
         }
         for (source, note) in changed {
@@ -291,6 +297,7 @@ impl Topics {
             }
             note.has_left.put(&mut out, 0);
             note.gone.map_or(TIME_MAX, |gone| gone - self.now).put(&mut out, 0);
+            note.unwatched.put(&mut out, 0);
         }
         out
     }
@@ -308,8 +315,10 @@ impl Topics {
             let (keeps, writes, answers, stood_in) = (levels()?, levels()?, levels()?, levels()?);
             let has_left = bool::take(&mut input, 0)?;
             // A writer that was in reach may have run until now.
-            let gone = self.now + (Micros::take(&mut input, 0)? - micros(age)).min(0);
-            notes.push((source, Note { keeps, writes, answers, gone: Some(gone), has_left, stood_in }));
+            let after_saving = Micros::take(&mut input, 0)?.min(micros(age));
+            let gone = Some(self.now - micros(age) + after_saving);
+            let unwatched = Micros::take(&mut input, 0)? + after_saving.max(0);
+            notes.push((source, Note { keeps, writes, answers, gone, unwatched, has_left, stood_in }));
         }
         for (source, note) in notes {
             self.writers.set(source, note);

@@ -532,6 +532,42 @@ fn a_writer_that_a_listener_has_missed_from_its_start_is_lost_until_it_returns()
     assert_eq!(lost(&mut world), [peer(0)]);
     world.start(0);
     assert_eq!(lost(&mut world), []);
+    world.leave(0);
+    assert_eq!(lost(&mut world), []);
+}
+
+#[test]
+fn any_number_of_restarts_hides_no_lost_message() {
+    for restarts in [1, 15, 16, 17, 40] {
+        let mut world = World::new(1, 2, Config::default());
+        world.put(0, draft("a", "x", false)).expect("it is written");
+        for _ in 0..restarts {
+            world.kill(0);
+            world.start(0);
+            world.put(0, draft("b", "x", false)).expect("it is written");
+            world.run(S);
+        }
+        let asked = Subscription { since: Duration::from_secs(300), ..filters(&["a"]) };
+        assert_eq!(once(&mut world, 1, asked).1, [peer(0)], "{restarts}");
+    }
+}
+
+#[test]
+fn a_peer_that_returns_causes_no_gap_for_a_writer_that_has_gone_meanwhile() {
+    let mut world = World::new(1, 3, Config::default());
+    world.put(0, draft("a", "x", false)).expect("it is written");
+    world.run(5 * S);
+    for node in [1, 0] {
+        world.leave(node);
+        world.run(10 * S);
+        world.forget(node);
+    }
+    world.run(30 * HOUR);
+    let listener = world.listen(2, filters(&["a"]));
+    world.run(10 * S);
+    world.start(1);
+    world.run(HOUR);
+    assert_eq!(world.listeners[listener].gaps(), []);
 }
 
 #[test]
