@@ -224,7 +224,7 @@ const ROUTES: &[Route] = &[
             ("once", "true: end after the line synced"),
             (
                 "lost",
-                "true: only a line synced, with the writers that were lost within since; a listener may lack their messages",
+                "true: only a line synced, with the writers that were lost within since and are not back; a running listener may lack their messages, and has no gap yet",
             ),
         ],
         Nothing,

@@ -308,6 +308,22 @@ fn with_a_save_interval_listeners_are_told_of_a_crash_and_not_of_a_stop() {
 }
 
 #[test]
+fn a_gap_gives_code_9_however_the_listener_ends() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut node = Process::start(folder.path(), "a", &[]);
+    assert_eq!(said(&node, &["put", "t/x", "lost"]).0, 0);
+    assert_eq!(said(&node, &["put", "t/k", "kept", "--retain"]).0, 0);
+    until("the note is saved", || folder.path().join("a/topics-writers").exists());
+    node.signal("KILL");
+    node.ended();
+    let node = Process::start(folder.path(), "a", &[]);
+    for end in [&["--once"][..], &["--count", "1"], &["--timeout", "5s"]] {
+        let (code, out, _) = said(&node, &[&["listen", "t/#", "--since", "10m", "--raw"], end].concat());
+        assert_eq!((code, &*out), (9, "kept\n"), "{end:?}");
+    }
+}
+
+#[test]
 fn a_node_that_cannot_note_its_messages_says_so_at_its_stop() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     fs::create_dir_all(folder.path().join("a/topics-writers.tmp")).expect("it takes the place of a file");

@@ -35,7 +35,7 @@ pub(crate) struct Args {
     /// End after this many messages
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// End with code 6 when no message has come for this long
+    /// End with code 6 when no message has come for this long; with 9 if some may be missing
     #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     timeout: Option<Duration>,
     /// Print only the payloads, unchanged, each with a line end
@@ -53,8 +53,8 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan listen '#' --format jsonl | jq -r .data.payload
 
 Gaps and unreachable writers are told on standard error, or as lines of JSON.
-The code is 9 after a gap. It is also 9 for an unreachable writer with --once, at Ctrl-C,
-and if --count ends among the first last values.";
+The code is 9 after a gap. It is also 9 for an unreachable writer with --once, at Ctrl-C or --timeout,
+and if --count ends among the first last values or past messages.";
 
 /// Output is written in pieces of up to this many bytes.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -72,7 +72,7 @@ struct ListenState<'a> {
     args: &'a Args,
     out: Vec<u8>,
     messages: u64,
-    /// Whether the output is only good if `synced` names nobody: with `--once`, or if it has a last value.
+    /// Whether the output is only good if `synced` names nobody: with `--once` or `--since`, or if it has a last value.
     needs_sync: bool,
     is_synced: bool,
     /// The remedy for the last gap.
@@ -93,7 +93,7 @@ pub(crate) async fn listen(args: Args) -> Outcome {
         args: &args,
         out: Vec::new(),
         messages: 0,
-        needs_sync: args.once,
+        needs_sync: args.once || args.since.is_some(),
         is_synced: false,
         gap_hint: None,
     };
@@ -109,13 +109,22 @@ pub(crate) async fn listen(args: Args) -> Outcome {
         () = sleep(END_TIMEOUT), if ended.is_none() => return Err(interrupted(UNREAD)),
         () = signals.next(), if ended.is_some() => return Err(interrupted(UNREAD)),
     }
+    let time = started.elapsed() + since;
+    let is_quiet = matches!(&ended, Some(Err(failure)) if failure.exit == Exit::Timeout);
     match ended {
+        Some(_) if is_quiet && hearing.is_synced => check_writers(&client, &args.filters, time).await?,
+        Some(_) if is_quiet && hearing.messages > 0 => {
+            let message = "the output may be incomplete or old, because not all writers have answered in time";
+            return Err(Failure::new(Exit::Partial, message, "give --timeout at least 5s"));
+        }
+        Some(_) if is_quiet => {}
         Some(heard) => heard?,
         None if args.once || args.count.is_some() => return Err(interrupted("the output is incomplete")),
-        None => check_writers(&client, &args.filters, started.elapsed() + since).await?,
+        None => check_writers(&client, &args.filters, time).await?,
     }
     match hearing.gap_hint {
         Some(hint) => Err(Failure::new(Exit::Partial, "messages were missing, or may have been", hint)),
+        None if is_quiet => Err(no_message()),
         None => Ok(()),
     }
 }
@@ -123,6 +132,10 @@ pub(crate) async fn listen(args: Args) -> Outcome {
 fn path(filters: &[Filter], since: Duration) -> String {
     let filters = filters.iter().map(|filter| format!("filter={}&", percent_encode(filter.as_str())));
     format!("/v1/topics?{}since={}ms", filters.collect::<String>(), since.as_millis())
+}
+
+fn no_message() -> Failure {
+    Failure::new(Exit::Timeout, "no message came in time", "is the filter right? try '#'")
 }
 
 fn names(nodes: &[PeerName]) -> String {
@@ -162,11 +175,7 @@ impl ListenState<'_> {
                 biased;
                 heard = lines.next() => heard?,
                 () = sleep_until(last + self.args.timeout.unwrap_or_default()), if self.args.timeout.is_some() => {
-                    if Some(self.messages) == self.args.count {
-                        let message = "last values may be old, because not all writers have answered in time";
-                        return Err(Failure::new(Exit::Partial, message, "give --timeout at least 5s"));
-                    }
-                    return Err(Failure::new(Exit::Timeout, "no message came in time", "is the filter right? try '#'"));
+                    return Err(no_message());
                 }
             };
             let (before, mut flow) = (self.messages, self.handle_line(first));
@@ -185,11 +194,14 @@ impl ListenState<'_> {
 
     /// Handles one line of the stream, and returns whether to keep listening.
     fn handle_line(&mut self, heard: Heard) -> Outcome<bool> {
-        // The count is reached, but the node has yet to say whether the values were current.
+        // The count is reached, but the node has yet to say whether the output is complete.
         if Some(self.messages) == self.args.count {
             return match heard {
                 Heard::Synced { unreached } if unreached.is_empty() => Ok(false),
                 Heard::Synced { unreached } => Err(Failure::new(Exit::Partial, doubt(&unreached), DOUBT_HINT)),
+                Heard::Gap { .. } => {
+                    Err(Failure::new(Exit::Partial, "messages may be missing", "listen without --count to see whose"))
+                }
                 _ => Ok(true),
             };
         }
