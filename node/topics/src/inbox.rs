@@ -74,6 +74,9 @@ impl GapReason {
     }
 }
 
+/// See [`Queue::ahead`].
+pub(crate) const FALLEN_BACK: u64 = 0;
+
 /// Counts the queues that hold one message.
 pub(crate) type Share = Arc<()>;
 
@@ -82,7 +85,7 @@ pub(crate) enum Entry {
     /// A message, and whether its delivery must be reliable; dropping such a message sets [`Queue::broken`].
     /// Queues that share the message also share the [`Share`], and the last to release that subtracts the message's size from the total.
     Message(Arc<Message>, bool, Option<Share>),
-    /// The last value of a topic, with its (timestamp, message number). Skipped on dequeue if the value has changed since.
+    /// The last value of a topic, with its [version](Entry::version_of). Skipped on dequeue if the value has changed since.
     /// `is_first` says that it begins a subscription; otherwise it is a correction.
     Value {
         topic: Topic,
@@ -109,6 +112,7 @@ pub(crate) struct Queue {
     /// Topics whose last value the listener may lack, each with the earliest time to send the value.
     pub(crate) owed: BTreeMap<Topic, Micros>,
     /// The topics of which the listener has had a newer value on another node than this node has, each with that value's stamp.
+    /// The stamp is [`FALLEN_BACK`] once a log has given the listener an older value here.
     pub(crate) ahead: BTreeMap<Topic, u64>,
     /// Whether a last value was dropped. If so, all last values are resent once the queue is empty.
     pub(crate) stale: bool,
@@ -322,8 +326,14 @@ impl Queue {
 }
 
 impl Entry {
+    /// The (timestamp, message number) of a last value. All removals are one version, because a removal that replaces another
+    /// is no change, and causes no entry of its own.
+    pub(crate) fn version_of(value: &Message) -> (u64, u64) {
+        if value.payload().is_empty() { (0, 0) } else { (value.stamp, value.id.number) }
+    }
+
     pub(crate) fn value(message: &Message, is_first: bool) -> Self {
-        Self::Value { topic: message.topic().clone(), version: (message.stamp, message.id.number), is_first }
+        Self::Value { topic: message.topic().clone(), version: Self::version_of(message), is_first }
     }
 
     fn weight(&self) -> usize {

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     Gap, GapReason, MILLISECOND, Message, MessageId, Micros, STAMP_STEP, TIME_MAX, Topic, TopicError,
     advert::{Advert, Levels},
-    inbox::Entry,
+    inbox::{Entry, FALLEN_BACK},
     journal::Record,
     message::{FACT, Source},
     values::Merged,
@@ -188,15 +188,21 @@ impl Topics {
     }
 
     /// The listeners with a matching subscription that wants values and has reached `phase`. Those that have got `value` on
-    /// another node are left out, unless they may have got the `old` value here since.
+    /// another node are left out, unless they may have got the `old` value or an older one here since.
     fn value_listeners(&self, value: &Message, old: Option<&Message>, phase: Phase) -> Vec<Handle> {
         let interests = self.trie.covering(value.topic().as_str()).into_iter().filter_map(|id| self.interests.get(&id));
         let is_new = |interest: &Interest, value: &Message| {
             interest.places.get(&value.id.source()).is_none_or(|place| value.id.number >= place.inherited)
         };
+        let has_fallen_back = |interest: &Interest| {
+            self.inbox.queues.get(&interest.listener).and_then(|queue| queue.ahead.get(value.topic()))
+                == Some(&FALLEN_BACK)
+        };
         interests
             .filter(|interest| interest.asked.values && interest.phase >= phase)
-            .filter(|interest| is_new(interest, value) || old.is_some_and(|old| is_new(interest, old)))
+            .filter(|interest| {
+                is_new(interest, value) || old.is_some_and(|old| is_new(interest, old)) || has_fallen_back(interest)
+            })
             .map(|interest| interest.listener)
             .collect()
     }
@@ -211,6 +217,12 @@ impl Topics {
 
     /// Updates the pending last values of `listener` after the log has delivered a retained message to it.
     pub(super) fn on_value_delivered(&mut self, listener: Handle, message: &Message) {
+        if let Some(queue) = self.inbox.queues.get_mut(&listener)
+            && let Some(stamp) = queue.ahead.get_mut(message.topic())
+            && message.stamp < *stamp
+        {
+            *stamp = FALLEN_BACK;
+        }
         if !self.leaving && self.values.get(message.topic()).is_some_and(|entry| !entry.message.is_twin(message)) {
             self.mark_owed(listener, message.topic(), self.now + CORRECTION_DELAY);
         } else if let Some(queue) = self.inbox.queues.get_mut(&listener) {

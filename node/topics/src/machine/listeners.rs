@@ -328,8 +328,9 @@ impl Topics {
                 Some(Entry::Value { topic, version, .. }) => {
                     let value = self.values.get(&topic).map(|entry| &entry.message);
                     let is_wanted = |value: &&Arc<Message>| {
-                        // A twin replaces a value without another entry.
-                        ((value.stamp, value.id.number) == version || value.is_will())
+                        // A twin replaces a value without another entry. Version 0.2.0 has saved removals like other values.
+                        ([Entry::version_of(value), (value.stamp, value.id.number)].contains(&version)
+                            || value.is_will())
                             && self.allows(Right::Subscribe, &topic, &self.me.writer)
                     };
                     let Some(value) = value.filter(is_wanted) else { continue };

@@ -36,14 +36,16 @@ impl Topics {
         if keeper.present.contains(&will.record) && server == self.me {
             return Standing::Refuted;
         }
+        // An adoption is no connection, though it may have chosen the same claim behind a cut.
+        let offset = record.stamp - will.claim();
+        let is_same_connection = offset < STAMP_STEP && offset != ADOPTED;
         // A node of version 0.2.0 does not mark its guesses.
-        let is_guess =
-            will.is_guess() || (record.stamp - will.claim() < STAMP_STEP && server.writer != message.id.writer);
+        let is_guess = will.is_guess() || (is_same_connection && server.writer != message.id.writer);
         // A record may overtake the log. If the will's own writer knows of a later connection, that began after the will.
         if !is_guess || server == message.id.source() {
             return Standing::Believed;
         }
-        match record.stamp - will.claim() {
+        match offset {
             FACT.. => Standing::Refuted,
             0 if server == self.me => Standing::Refuted,
             0 if self.is_running(server.writer, server.epoch) => Standing::Doubted,

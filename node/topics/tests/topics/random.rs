@@ -17,6 +17,8 @@ const RESTART_BEFORE_ADVERT: u64 = 341_463_072;
 const END_BEFORE_ADVERT: u64 = 664_867_644;
 /// Copies of a later epoch reach a reader before their writer can tell it of one that it has missed.
 const COPIES_BEFORE_WRITER: u64 = 487_827_716;
+/// A removal replaces another, which still waits in a listener's queue.
+const REMOVAL_AFTER_REMOVAL: u64 = 7_005_241;
 
 pub(crate) fn seeds(default: Range<u64>) -> Range<u64> {
     let given = std::env::var("BANYAN_SEEDS").ok().map(|text| {
@@ -115,7 +117,9 @@ fn fault(world: &mut World, node: usize, rng: &mut fastrand::Rng) {
 #[test]
 fn every_listener_has_every_message_once_and_in_order_or_was_told_and_all_agree_on_last_values() {
     let (mut failed, mut totals) = (Vec::new(), [0; 4]);
-    for seed in seeds(0..150).chain([RESTART_BEFORE_ADVERT, END_BEFORE_ADVERT, COPIES_BEFORE_WRITER]) {
+    for seed in
+        seeds(0..150).chain([RESTART_BEFORE_ADVERT, END_BEFORE_ADVERT, COPIES_BEFORE_WRITER, REMOVAL_AFTER_REMOVAL])
+    {
         let mut world = stir(seed, 0.0);
         // A newcomer must agree with those that were there all along.
         if let Some(node) = (0..world.nodes.len()).rfind(|node| world.is_up(*node)) {
