@@ -50,8 +50,7 @@ const EXAMPLES: &str = "EXAMPLES:
 The program gets the question on standard input, and the asker's peer id in BANYAN_ASKER. Its standard
 output is the answer. If its code is not 0, the asker is told that it failed, with the beginning of its
 standard error. It is killed when the question times out; processes that it has started go on.
-Any node of the mesh may ask, unless a rule
-says otherwise: see `banyan run --help`.";
+Any node of the mesh may ask, unless a rule says otherwise: see `banyan run --help`.";
 
 pub(crate) async fn answer(args: Args) -> Outcome {
     let client = Client::new(args.at.path())?;

@@ -39,7 +39,7 @@ pub use self::{
 };
 use self::{
     names::{Directory, Names},
-    store::{Found, Saved, Store},
+    store::{Saved, Store},
 };
 use super::{activity::Activity, host::Host, system::lock, types::BuildError};
 use crate::mesh;
@@ -161,19 +161,8 @@ impl Hub {
         }
         let noted = stored.writers.and_then(|body| writers::restore(&mut topics, now(), &mesh.mesh, &body));
         let (names, values_bytes) = noted.unzip();
-        if let (Some(store), Some(bytes)) = (&mut store, values_bytes) {
-            store.expect_bytes(bytes);
-        }
-        let has_lost_values = match store.as_ref().map(|store| store.found) {
-            Some(Found::Damaged) => topics.note_damaged_values(now()),
-            // Only the notes can tell whether there should be a file.
-            Some(Found::Missing) => names.is_some() && topics.note_damaged_values(now()),
-            // The last run has crashed, and has acknowledged values without saving them.
-            Some(Found::Whole) => {
-                save_interval.is_some() && values_bytes == Some(0) && topics.note_damaged_values(now())
-            }
-            None => false,
-        };
+        let may_lack = store.as_mut().is_some_and(|store| store.may_lack_values(values_bytes, save_interval));
+        let has_lost_values = may_lack && topics.note_damaged_values(now());
         let ((requests, received), (save, saved)) = (
             mpsc::channel(REQUESTS_MAX),
             watch::channel(Saved { mark: if save_interval.is_some() { u64::MAX } else { 0 }, error: None }),

@@ -46,7 +46,7 @@ pub(crate) struct Saved {
 
 /// The state in which a start has found the file. Until it is whole, a save interval does not apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Found {
+enum Found {
     Whole,
     Missing,
     /// With corrupt bytes, or cut short.
@@ -56,7 +56,7 @@ pub(super) enum Found {
 #[derive(Debug)]
 pub(super) struct Store {
     pub(super) path: PathBuf,
-    pub(super) found: Found,
+    found: Found,
     /// The open file. `None` until the first rewrite. Also `None` after a failure, since the file may then end within a
     /// record.
     file: Option<File>,
@@ -100,11 +100,19 @@ impl Store {
         Ok((loaded.values, Found::Damaged))
     }
 
-    /// Notes that the file had `bytes` at an orderly stop. A file that is cut between two records looks whole.
-    pub(super) fn expect_bytes(&mut self, bytes: u64) {
-        if self.found == Found::Whole && fs::metadata(&self.path).is_ok_and(|file| file.len() < bytes) {
+    /// Whether the file may lack values that were acknowledged. `noted_bytes` is its length in the [notes](super::writers) of the
+    /// last run, if there are any: 0 unless that run has saved all and stopped in good order.
+    pub(super) fn may_lack_values(&mut self, noted_bytes: Option<u64>, interval: Option<Duration>) -> bool {
+        // A file that is cut between two records looks whole.
+        if self.found == Found::Whole && fs::metadata(&self.path).is_ok_and(|file| Some(file.len()) < noted_bytes) {
             tracing::warn!("the file of last values is shorter than at the last stop");
             self.found = Found::Damaged;
+        }
+        match self.found {
+            Found::Damaged => true,
+            // Only the notes can tell whether there should be a file.
+            Found::Missing => noted_bytes.is_some(),
+            Found::Whole => interval.is_some() && noted_bytes == Some(0),
         }
     }
 
@@ -205,11 +213,14 @@ impl Hub {
         self.saved.clone()
     }
 
-    /// The length of the file once the node has stopped and saved for the last time; 0 if there is none.
+    /// The length of the file once the node has stopped and saved for the last time; 0 if that has failed.
     pub(super) async fn final_values_bytes(&self) -> u64 {
         let (Some(mut saves), Some(data_dir)) = (self.saves(), &self.data_dir) else { return 0 };
         while saves.changed().await.is_ok() {}
-        fs::metadata(data_dir.join(NAME)).map_or(0, |file| file.len())
+        match fs::metadata(data_dir.join(NAME)) {
+            Ok(file) if saves.borrow().error.is_none() => file.len(),
+            _ => 0,
+        }
     }
 
     /// Asks for an outcome that covers all changes so far.
