@@ -234,7 +234,7 @@ fn after_an_outage_of_all_nodes_a_listener_is_told_what_it_lacks() {
     }
     // Only `c` knows that `b` has values, and only `a` will speak of its own messages.
     let [a, c] = mesh(folder.path(), [("a", &[]), ("c", &[])]);
-    for (node, told) in [(&a, "not reached"), (&c, "values: b\n")] {
+    for (node, told) in [(&a, "not reached"), (&c, "not reached, or have lost values: b\n")] {
         let (code, values, error) = said(node, &["listen", "mode", "--once"]);
         assert!(code == 9 && values == "mode old\n" && error.contains(told), "{code} {values} {error}");
         let (code, _, error) = said(node, &["listen", "log", "--since", "10m", "--once"]);

@@ -118,7 +118,9 @@ impl Store {
 
     fn save(&mut self, records: &[Record], is_all: bool) -> io::Result<()> {
         let mut bytes = if is_all { journal::HEADER.to_vec() } else { Vec::new() };
-        records.iter().for_each(|record| record.append(&mut bytes));
+        for record in records {
+            record.append(&mut bytes);
+        }
         // Windows cannot replace an open file, so the file is closed before a rewrite.
         if let Some(mut file) = self.file.take().filter(|_| !is_all) {
             // A part of a record would look like damage at the next start.

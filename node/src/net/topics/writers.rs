@@ -64,7 +64,9 @@ pub(super) fn save_first(state: &mut State, now: Now, mesh: &MeshName, data_dir:
 
 /// Saves the notes until the node has left: when they change, but those on other nodes at most once in each `interval`.
 pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName, interval: Option<Duration>) {
-    let (mut has_failed, mut saved_mark, mut syncs) = (false, 0, JoinSet::new());
+    let mut has_failed = false;
+    let mut saved_mark = 0;
+    let mut syncs = JoinSet::new();
     loop {
         let is_last = hub.stopped.is_cancelled();
         let values_bytes = if is_last { hub.final_values_bytes().await } else { 0 };

@@ -138,15 +138,15 @@ impl Topics {
     pub fn lost_writers(&mut self, now: Now, filters: &[Filter], time: Duration) -> Vec<PeerId> {
         self.advance(now);
         let levels = Levels::matching_any(filters);
+        let start = self.now - micros(time);
         let mut lost = self.unheard_peers();
         for (source, note) in self.absent_notes() {
-            let is_recent = self.is_dead(&source.writer) || note.gone > Some(self.now - micros(time));
+            let is_recent = self.is_dead(&source.writer) || note.gone > Some(start);
             if is_recent && !note.has_left && note.writes.overlaps(levels) && !self.is_asked(source, levels) {
                 lost.push(source.writer);
             }
         }
         let is_meant = |interest: &&Interest| interest.phase != Phase::Retired && interest.asked.filters == filters;
-        let start = self.now - micros(time);
         if let Some(interest) =
             self.interests.values().filter(is_meant).min_by_key(|interest| interest.since.abs_diff(start))
         {
@@ -174,7 +174,7 @@ impl Topics {
 
     /// Whether `node`, which `interest` has missed at its start, is still away, and is remembered.
     pub(super) fn is_still_missed(&self, interest: &Interest, node: &PeerId) -> bool {
-        let is_back = *node == self.me.writer || self.rows.get(node) == Some(&Presence::Live);
+        let is_back = *node == self.me.writer || self.has_live_row(node);
         !is_back && self.now - interest.created <= MEMORY
     }
 
@@ -190,7 +190,11 @@ impl Topics {
 
     /// Whether `source` has written below `levels` out of this node's sight, and its writer is not here to contradict.
     fn is_unseen(&self, source: Source, levels: Levels) -> bool {
-        !self.noted_writes(source).overlaps(levels) && self.rows.get(&source.writer) != Some(&Presence::Live)
+        !self.noted_writes(source).overlaps(levels) && !self.has_live_row(&source.writer)
+    }
+
+    fn has_live_row(&self, node: &PeerId) -> bool {
+        self.rows.get(node) == Some(&Presence::Live)
     }
 
     fn is_dead(&self, writer: &PeerId) -> bool {

@@ -35,7 +35,8 @@ impl Topics {
 
     /// Notes `damage`, and advertises its levels, so that their listeners ask this node.
     pub(super) fn set_damage(&mut self, damage: Damage) {
-        self.writers.set_damage(damage);
+        self.writers.damage = damage;
+        self.writers.is_unsaved = true;
         self.advertise(Advert { keeps: self.advert.keeps.with(self.damaged_levels()), ..self.advert });
     }
 
@@ -46,10 +47,11 @@ impl Topics {
 
     /// The report of the damage, if `filters` may concern it: an absence of the present epoch, which its writer reports itself.
     pub(super) fn damage_report(&self, filters: &[Filter]) -> Option<Absence> {
-        let (keeps, gone) = (self.damaged_levels(), self.writers.damage.at);
+        let keeps = self.damaged_levels();
         if !keeps.overlaps(Levels::matching_any(filters)) {
             return None;
         }
+        let gone = self.writers.damage.at;
         Some(Absence {
             source: self.me,
             keeps,

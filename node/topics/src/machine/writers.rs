@@ -66,7 +66,8 @@ pub(super) struct Note {
 }
 
 impl Writers {
-    /// Stores a note. Beyond the limits, a writer's oldest epoch becomes part of its next, and the writer that has been absent longest is forgotten.
+    /// Stores a note. Beyond the limits, a writer's oldest epoch becomes part of its next, and the writer that has been
+    /// absent longest is forgotten.
     fn set(&mut self, source: Source, note: Note) {
         let former = self.notes.insert(source, note);
         self.is_unsaved |= former != Some(note);
@@ -81,10 +82,6 @@ impl Writers {
         {
             self.notes.remove(&oldest);
         }
-    }
-
-    pub(super) const fn set_damage(&mut self, damage: Damage) {
-        (self.damage, self.is_unsaved) = (damage, true);
     }
 
     /// Notes that the values are gone which this node has stored for absent writers.
@@ -306,7 +303,8 @@ impl Topics {
     #[doc(hidden)]
     pub fn unpack_writers(&mut self, now: Now, age: Duration, mut input: &[u8]) -> Option<()> {
         self.advance(now);
-        let (kept, damaged) = (Levels::take(&mut input, 0)?, Levels::take(&mut input, 0)?);
+        let kept = Levels::take(&mut input, 0)?;
+        let damaged = Levels::take(&mut input, 0)?;
         let damaged_at = self.now + (Micros::take(&mut input, 0)? - micros(age)).min(0);
         let mut notes = Vec::new();
         while !input.is_empty() {
