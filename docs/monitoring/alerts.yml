@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. The job label is `banyan`; see docs/WATCHING.md.
+# Alert rules for Prometheus. The job label is `banyan`; see docs/reference/watching.md.
 groups:
   - name: banyan
     rules:

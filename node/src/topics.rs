@@ -1,4 +1,4 @@
-//! Topics and questions: small messages from any node to any node. `docs/TOPICS.md` says what is guaranteed.
+//! Topics and questions: small messages from any node to any node. `docs/reference/topics.md` says what is guaranteed.
 //!
 //! Begin at [`Node::put`](crate::Node::put), [`Node::listen`](crate::Node::listen), [`Node::ask_peers`](crate::Node::ask_peers) and
 //! [`Node::answer`](crate::Node::answer).

@@ -1,9 +1,9 @@
 //! Faults on real processes: nodes in network namespaces, what is done to them, and what became of the stream.
 //!
 //! `e2e faults` runs all faults and prints a table; `e2e strangers` measures the cost of unauthorised connections; `e2e
-//! soak` lets nodes die for as long as it is told. See `docs/FAULTS.md`. `e2e links` measures hosts whose links have a
-//! rate, `e2e sites` sites behind narrow trunks. `e2e crowd`, `many`, `quiet` and `overload` measure what a node costs, and
-//! `e2e scale` is their short form.
+//! soak` lets nodes die for as long as it is told. See `docs/internals/faults.md`. `e2e links` measures hosts whose
+//! links have a rate, `e2e sites` sites behind narrow trunks. `e2e crowd`, `many`, `quiet` and `overload` measure what
+//! a node costs, and `e2e scale` is their short form.
 
 mod cpu;
 mod faults;

@@ -1,6 +1,6 @@
 //! The price list: processor time and bytes on the wire of each kind of work.
 //!
-//! The figures are those of a release build on one core. `docs/SIMULATION.md` says how each was measured.
+//! The figures are those of a release build on one core. `docs/internals/simulation.md` says how each was measured.
 
 use crate::queue::Nanos;
 

@@ -1,5 +1,5 @@
 //! Runs a scenario of the simulator, or sweeps over sizes and writes the tables of
-//! `docs/SIMULATION.md`.
+//! `docs/internals/simulation.md`.
 
 use std::{
     num::NonZero,
@@ -24,7 +24,8 @@ use clap::{Parser, ValueEnum};
 
 /// Whole meshes in one thread of virtual time. The same seed gives the same run.
 #[derive(Debug, Parser)]
-#[command(name = "sim", version, after_help = "Scenarios:\n  see `sim list`; `sim sweep` writes docs/SIMULATION.md")]
+#[command(name = "sim", version)]
+#[command(after_help = "Scenarios:\n  see `sim list`; `sim sweep` writes docs/internals/simulation.md")]
 struct Args {
     /// A scenario, `list`, `sweep`, or `cost-plot`.
     scenario: String,
@@ -79,7 +80,7 @@ struct Args {
     /// How to say it.
     #[arg(long, value_enum, default_value_t = Format::Table)]
     format: Format,
-    /// With `sweep`: the folder for SIMULATION.md and its plots. With `cost-plot`: the file to write.
+    /// With `sweep`: the folder for simulation.md and its plots. With `cost-plot`: the file to write.
     #[arg(long)]
     plot: Option<PathBuf>,
     /// With `cost-plot`: a file with lines of `e2e crowd --json`, which is drawn under its name. May be repeated.
@@ -251,13 +252,13 @@ fn show(report: &Report, format: Format) {
 }
 
 fn sweep(args: &Args) -> ExitCode {
-    let folder = args.plot.clone().unwrap_or_else(|| PathBuf::from("docs"));
+    let folder = args.plot.clone().unwrap_or_else(|| PathBuf::from("docs/internals"));
     let seeds = args.seeds.clone().unwrap_or(1..=5);
     exit_code(sweep::run(&folder, &args.sizes, seeds, args.table_rows))
 }
 
 fn plot_costs(args: &Args) -> ExitCode {
-    let file = args.plot.clone().unwrap_or_else(|| PathBuf::from("docs/simulation/costs.svg"));
+    let file = args.plot.clone().unwrap_or_else(|| PathBuf::from("docs/internals/simulation/costs.svg"));
     let seeds = args.seeds.clone().unwrap_or(1..=3);
     exit_code(cost_plot::run(&file, &args.real, &args.sizes, seeds, args.table_rows))
 }

@@ -1,4 +1,4 @@
-//! Sweeps over sizes: the tables and plots of `docs/SIMULATION.md`.
+//! Sweeps over sizes: the tables and plots of `docs/internals/simulation.md`.
 
 use std::{collections::BTreeMap, error::Error, fmt::Write, fs, ops::RangeInclusive, path::Path, time::Instant};
 
@@ -139,7 +139,7 @@ pub fn run(
         }
         writeln!(text, "\n")?;
     }
-    insert(&folder.join("SIMULATION.md"), &text)
+    insert(&folder.join("simulation.md"), &text)
 }
 
 fn median_of(

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Video at both ends, with real partners: the page and sharing in Chromium and Firefox; RTSP with ffmpeg, GStreamer and MediaMTX; recording.
-# Prints the figures of docs/VIDEO.md, and fails if one misses its target. The machine must be otherwise idle.
+# Prints the figures of docs/reference/video.md, and fails if one misses its target. The machine must be otherwise idle.
 #
 #   tests/watch/run.sh [path to banyan] [case …]       # the cases are in tests/watch/cases.py; SHOTS=DIR keeps screenshots
 #

@@ -52,9 +52,9 @@ fn schemas_and_openapi_are_current() {
 #[test]
 fn the_list_of_settings_is_current() {
     const MARK: &str = "<!-- generated -->\n";
-    let page = manual("SETTINGS.md");
+    let page = manual("reference/settings.md");
     let (introduction, _) = page.split_once(MARK).expect("the page marks where its table begins");
-    is_current(&docs().join("SETTINGS.md"), &format!("{introduction}{MARK}\n{}", manual_table()));
+    is_current(&docs().join("reference/settings.md"), &format!("{introduction}{MARK}\n{}", manual_table()));
 }
 
 // --- Every command ---------------------------------------------------------------------------

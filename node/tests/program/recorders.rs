@@ -234,7 +234,7 @@ fn srt_comes_in_by_the_command_of_the_manual() {
     let stage = Stage::start(folder.path(), "a", &[]);
     let address =
         UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a port is free").to_string();
-    let page = crate::contract::manual("VIDEO.md");
+    let page = crate::contract::manual("reference/video.md");
     let line = page.lines().find(|line| line.contains("srt://")).expect("it shows SRT");
     let line = line.replace("0.0.0.0:9000", &address).replace('\'', "");
     let words: Vec<&str> = line.split(' ').skip(1).collect();

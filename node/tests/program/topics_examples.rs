@@ -1,4 +1,4 @@
-//! The examples of `docs/TOPICS.md`, run as they stand there.
+//! The manual's examples of topics and MQTT, run as they stand there.
 
 #![cfg(feature = "mqtt")]
 
@@ -17,10 +17,11 @@ use crate::{
     topics::{Running, mesh, said},
 };
 
-/// The block of the page whose first line is this comment.
+/// The block of the manual whose first line is this comment.
 pub(crate) fn example(title: &str) -> String {
-    let page = crate::contract::manual("TOPICS.md");
-    page.split("```")
+    let pages = ["reference/topics.md", "reference/mqtt.md", "guides/mosquitto.md"];
+    let text = pages.map(crate::contract::manual).concat();
+    text.split("```")
         .find_map(|block| block.split_once('\n').filter(|(_, code)| code.starts_with(title)))
         .expect("it is there")
         .1

@@ -2,7 +2,7 @@
 //!
 //! Each node logs the messages written on it. A node with listeners opens one stream to each peer whose gossip row
 //! advertises a matching first topic level, and sends its filters and log positions. [`Topics`] is the state machine of
-//! one node; `docs/TOPICS.md` describes the behaviour, and `docs/PROTOCOL.md` the frames.
+//! one node; `docs/reference/topics.md` describes the behaviour, and `docs/internals/protocol.md` the frames.
 //!
 //! This crate is an inner part of `banyan-node`, which re-exports what programs need. Its other items may change.
 

@@ -1,5 +1,5 @@
 //! The frames between the two ends of a [`Link`](super::Link): `[kind: u8][body]`, with big-endian numbers.
-//! `docs/PROTOCOL.md` has the table.
+//! `docs/internals/protocol.md` has the table.
 //!
 //! Each direction of a stream is identified by its sender's *channel*: the stream's index in the low 12 bits, and the
 //! generation of that index in the high bits. The generation grows each time the index is reused. So the receiver can tell

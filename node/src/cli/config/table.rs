@@ -1,4 +1,4 @@
-//! The table of all settings in the manual, `docs/SETTINGS.md`.
+//! The table of all settings in the manual, `docs/reference/settings.md`.
 
 use super::settings::{Kind, Setting, arguments};
 

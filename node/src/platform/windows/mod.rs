@@ -1,5 +1,5 @@
 //! Windows 10 and later. `unsafe` is forbidden here, so features that need the system's C API are left out.
-//! docs/WINDOWS.md lists them.
+//! docs/reference/windows.md lists them.
 
 #[cfg(feature = "net")]
 pub(crate) mod console;

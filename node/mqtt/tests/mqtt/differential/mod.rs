@@ -1,7 +1,7 @@
 //! The clients of two or three nodes see what those of one real mosquitto see. Each seed draws clients, rights, reloads, wills,
 //! sessions, moves and orderly restarts. `BANYAN_SEEDS=0..1000` runs other seeds than the first 8.
 //!
-//! The differences that `docs/TOPICS.md` states are kept out:
+//! The differences that `docs/reference/mqtt.md` states are kept out:
 //!
 //! - Messages of different nodes have no common order, so what a client gets in one step is sorted.
 //! - A client's filters do not overlap, for which mosquitto sends copies.

@@ -2,7 +2,7 @@
 //!
 //! An object travels as one or more chunk frames of at most [`CHUNK_BYTES_MAX`] payload bytes, so that a large object is passed
 //! on while it arrives. The origin cuts the chunks; relays forward the frame bytes as they came. Frames with the flag `CONTROL`
-//! carry no object: the low bits give their kind; see the table in `docs/PROTOCOL.md`.
+//! carry no object: the low bits give their kind; see the table in `docs/internals/protocol.md`.
 //!
 //! A receiver may handle consecutive small objects as one *run*: a single [`Chunk`] that holds their frames unchanged. A relay
 //! then pays the per-object cost once for the whole run. Runs do not exist on the wire.

@@ -239,7 +239,7 @@ impl Translation {
         }
         self.notes.push("a message of QoS 0 is dropped when it is 10 s old; see mqtt-qos0-age".to_owned());
         self.notes.push(
-            "sessions do not come along; \"From mosquitto\" in docs/TOPICS.md copies the retained messages".to_owned(),
+            "sessions do not come along; docs/guides/mosquitto.md says how to copy the retained messages".to_owned(),
         );
         self.notes.push(
             "set key-file too: without a key of the mesh, any machine can start a node and pass by all passwords"
