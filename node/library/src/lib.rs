@@ -47,7 +47,7 @@ pub mod unstable {
     pub use crate::changes::{Change, Changes, Doubt, Estimate, REFUSAL_PREFIX, Refusal, Removal, Terms};
     pub use crate::download::seeders::{CongestedSeeders, Swarm};
     pub use crate::download::surroundings::{Position, Surroundings};
-    pub use crate::excludes::{Excludes, TooManyRules};
+    pub use crate::excludes::{Excludes, NameRules, TooManyRules};
     pub use crate::link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, nested_path, substitute};
     pub use crate::path::fold;
     pub use crate::piece::{hash_piece, hashes_of_pieces};

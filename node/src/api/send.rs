@@ -35,7 +35,7 @@ const ORDER_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Largest frame after the order, in bytes.
 pub(crate) const FRAME_BYTES_MAX: usize = 1 + PIECE_BYTES as usize;
 /// Maximum number of choices of nodes in an order, and the length of each in bytes.
-const CHOICES_MAX: (usize, usize) = (256, 256);
+pub(crate) const CHOICES_MAX: (usize, usize) = (256, 256);
 /// The time that the command has for its order, and for each answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 

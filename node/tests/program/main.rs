@@ -32,6 +32,7 @@ mod power_cut;
 mod recorders;
 mod rtmp;
 mod send;
+mod send_arguments;
 mod send_dry_runs;
 mod send_in_place;
 mod send_nested;

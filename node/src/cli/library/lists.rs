@@ -1,54 +1,109 @@
 //! Lists that `banyan send` reads from files as people save them: in UTF-8 or UTF-16, with any line ends, and with comments.
 
 use std::{
+    collections::BTreeMap,
     fs::File,
     io::{self, Read},
     path::{Path, PathBuf},
 };
 
-use banyan_library::unstable::{Excludes, raw_names::escape};
+use banyan_library::unstable::{Excludes, TooManyRules, raw_names::escape};
+use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use crate::cli::exit::{Exit, Failure, Outcome};
 
 /// Size limit of a list.
 const LIST_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// The names of the standard input.
+const INPUT_NAMES: [&str; 3] = ["-", "/dev/stdin", "/dev/fd/0"];
 
-/// The choices in the words of `--to`. A word `@FILE` stands for the content of that file.
-pub(super) fn targets(words: &[String]) -> Outcome<Vec<String>> {
-    let mut targets: Vec<String> = Vec::new();
-    for word in words {
-        let text = match word.trim().strip_prefix('@') {
-            Some(file) => read(Path::new(file))?,
-            None => word.clone(),
-        };
-        for line in text.split(['\r', '\n']) {
-            let names = without_comment(line).split([',', ';', '\t']).map(|name| name.trim().trim_matches('"'));
-            targets.extend(names.filter(|name| !name.is_empty()).map(str::to_owned));
+// The flags that leave paths out. A doc comment here would replace the help of the command.
+#[derive(Debug, Args)]
+struct ExcludeFlags {
+    /// Leave out what matches this pattern, as for rsync: '*.log', /build, cache/; may be repeated
+    #[arg(long, value_name = "PATTERN", allow_hyphen_values = true)]
+    exclude: Vec<String>,
+    /// Read such patterns from a file, one a line; may be repeated
+    #[arg(long, value_name = "FILE")]
+    exclude_from: Vec<PathBuf>,
+}
+
+/// The value of one such flag.
+#[derive(Debug)]
+enum Exclusion {
+    Pattern(String),
+    File(PathBuf),
+}
+
+/// The values of `--exclude` and `--exclude-from`, in the order of the command line.
+#[derive(Debug)]
+pub(super) struct Exclusions(Vec<Exclusion>);
+
+impl Args for Exclusions {
+    fn augment_args(command: Command) -> Command {
+        ExcludeFlags::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        ExcludeFlags::augment_args_for_update(command)
+    }
+}
+
+impl FromArgMatches for Exclusions {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let flags = ExcludeFlags::from_arg_matches(matches)?;
+        let places = |id| matches.indices_of(id).into_iter().flatten();
+        let mut by_place = BTreeMap::new();
+        by_place.extend(places("exclude").zip(flags.exclude.into_iter().map(Exclusion::Pattern)));
+        by_place.extend(places("exclude_from").zip(flags.exclude_from.into_iter().map(Exclusion::File)));
+        Ok(Self(by_place.into_values().collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.0.extend(Self::from_arg_matches(matches)?.0);
+        Ok(())
+    }
+}
+
+impl Exclusions {
+    /// The rules, with those of each file in the place of its flag. Blocks.
+    pub(super) fn read(&self, lists: &mut Lists) -> Outcome<Excludes> {
+        let mut all = Vec::new();
+        for exclusion in &self.0 {
+            match exclusion {
+                Exclusion::Pattern(pattern) => all.push(pattern.clone()),
+                Exclusion::File(file) => {
+                    let text = lists.read(file)?;
+                    let is_rule = |line: &&str| !line.is_empty() && !line.starts_with(['#', ';']);
+                    all.extend(text.split(['\r', '\n']).filter(is_rule).map(str::to_owned));
+                }
+            }
         }
+        Excludes::try_from(all).map_err(too_many_rules)
     }
-    targets.sort();
-    targets.dedup();
-    if targets.is_empty() {
-        return Err(Failure::usage("--to names no node", "give labels with commas between them, or @FILE"));
-    }
-    Ok(targets)
 }
 
-/// `line` up to a `#` that begins it, or follows a space.
-fn without_comment(line: &str) -> &str {
-    let begins = |(at, _): &(usize, &str)| *at == 0 || line[..*at].ends_with(char::is_whitespace);
-    line.match_indices('#').find(begins).map_or(line, |(at, _)| &line[..at])
+/// The failure of a command that has too many patterns.
+pub(super) fn too_many_rules(error: TooManyRules) -> Failure {
+    Failure::usage(error.to_string(), "use wildcards")
 }
 
-/// The `patterns`, followed by those in `files`.
-pub(super) fn excludes(patterns: &[String], files: &[PathBuf]) -> Outcome<Excludes> {
-    let mut all = patterns.to_vec();
-    for file in files {
-        let text = read(file)?;
-        let lines = text.split(['\r', '\n']).filter(|line| !line.is_empty() && !line.starts_with(['#', ';']));
-        all.extend(lines.map(str::to_owned));
+/// Reads the lists of one command.
+#[derive(Debug, Default)]
+pub(super) struct Lists {
+    has_read_input: bool,
+}
+
+impl Lists {
+    /// The text of `file`, or of the standard input. That can be named once: a second list would seem to be empty. Blocks.
+    pub(super) fn read(&mut self, file: &Path) -> Outcome<String> {
+        let is_input = INPUT_NAMES.iter().any(|name| file == Path::new(name));
+        if is_input && self.has_read_input {
+            return Err(Failure::usage("two lists are to come from the standard input", "put one of them into a file"));
+        }
+        self.has_read_input |= is_input;
+        read(file)
     }
-    Excludes::try_from(all).map_err(|error| Failure::usage(error.to_string(), "use wildcards"))
 }
 
 /// The text of `file`, or of the standard input for `-`. Blocks.
@@ -78,23 +133,5 @@ fn decode(bytes: &[u8]) -> String {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => escape(rest),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn targets_are_read_as_people_write_and_save_them() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let (file, text) = (dir.path().join("hosts"), "\u{feff}# room 1\r\npc1\r\n\r\n pc2 , \"pc#3\" # new\r\npc1");
-        let word = [format!("@{}", file.display()), " pc4\r".to_owned()];
-        for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
-            std::fs::write(&file, bytes).expect("writes");
-            assert_eq!(targets(&word).ok(), Some(["pc#3", "pc1", "pc2", "pc4"].map(str::to_owned).to_vec()));
-        }
-        std::fs::write(&file, "# nobody\n").expect("writes");
-        assert!(targets(&word[..1]).is_err());
     }
 }

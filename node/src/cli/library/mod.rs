@@ -5,6 +5,7 @@ mod bar;
 mod dialogue;
 mod lists;
 mod send;
+mod targets;
 mod wait;
 mod watch;
 

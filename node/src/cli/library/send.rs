@@ -9,11 +9,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_library::unstable::{Excludes, Removal, Sender, Wishes};
+use banyan_library::unstable::{Excludes, NameRules, Removal, Sender, Wishes};
 use clap::Args;
 use hyper::Method;
 
-use super::{dialogue, lists, wait};
+use super::{
+    dialogue,
+    lists::{Exclusions, Lists, too_many_rules},
+    targets, wait,
+};
 use crate::{
     api::query::parse_timeout,
     cli::{
@@ -54,8 +58,8 @@ pub(crate) struct Send {
     /// Files or folders to send; several are sent one after the other
     #[arg(value_name = "FILE|DIR", required_unless_present = "forget")]
     paths: Vec<PathBuf>,
-    /// To whom: all, a label or a pattern like 'pc-*', tag:KEY, tag:KEY=VALUE, site=NAME or a peer id; several with commas, or @FILE
-    #[arg(long, value_name = "TARGETS", default_value = "all", value_delimiter = ',')]
+    /// To whom: all, a label or a pattern like 'pc-*', a range like 'pc[01-12]', tag:KEY, tag:KEY=VALUE, site=NAME or a peer id; several with commas, or @FILE
+    #[arg(long, value_name = "TARGETS", default_value = "all")]
     to: Vec<String>,
     /// Put it into this folder at the receivers: a path from their library, or an absolute path within one
     #[arg(long, value_name = "PATH")]
@@ -66,12 +70,8 @@ pub(crate) struct Send {
     /// List what would change at the receivers, and change nothing
     #[arg(long, conflicts_with_all = ["detach", "keep_offering"])]
     dry_run: bool,
-    /// Leave out what matches this pattern, as for rsync: '*.log', /build, cache/; may be repeated
-    #[arg(long, value_name = "PATTERN", allow_hyphen_values = true)]
-    exclude: Vec<String>,
-    /// Read such patterns from a file, one a line; may be repeated
-    #[arg(long, value_name = "FILE")]
-    exclude_from: Vec<PathBuf>,
+    #[command(flatten)]
+    exclusions: Exclusions,
     /// Exit with 9 unless at least this many nodes have it
     #[arg(long, value_name = "N", conflicts_with = "detach")]
     expect: Option<usize>,
@@ -97,7 +97,7 @@ pub(crate) struct Send {
     #[arg(long)]
     overwrite: bool,
     /// Send nothing, and no longer wait for these nodes, which are off for good; as for --to
-    #[arg(long, value_name = "TARGETS", value_delimiter = ',', conflicts_with_all = ["paths", "dry_run"])]
+    #[arg(long, value_name = "TARGETS", conflicts_with_all = ["paths", "dry_run"])]
     forget: Vec<String>,
     /// Do not wait for the receivers: the node goes on by itself
     #[arg(long)]
@@ -123,13 +123,14 @@ pub(crate) async fn send(args: Send) -> Outcome {
         return Err(Failure::usage("the second path would wait until the first is no longer offered", "add --detach"));
     }
     let client = client(&args.show)?;
+    let mut lists = Lists::default();
     if !args.forget.is_empty() {
-        let names = dialogue::retire(&client, lists::targets(&args.forget)?).await?;
+        let names = dialogue::retire(&client, targets::read(&args.forget, &mut lists)?).await?;
         let text = one_line(&format!("forgot {}", names.join(", "))) + "\n";
         return if args.show.format == Format::Table { print(&text) } else { Ok(()) };
     }
-    let args = Send { to: lists::targets(&args.to)?, ..args };
-    let excludes = lists::excludes(&args.exclude, &args.exclude_from)?;
+    let args = Send { to: targets::read(&args.to, &mut lists)?, ..args };
+    let excludes = args.exclusions.read(&mut lists)?;
     let links = if args.copy_links {
         Links::Followed
     } else if cfg!(windows) {
@@ -138,19 +139,11 @@ pub(crate) async fn send(args: Send) -> Outcome {
         Links::Kept
     };
     // All are listed first, so that a mistyped path sends nothing. A signal still ends the process here.
-    let listings: Vec<Listing> =
-        args.paths.iter().map(|path| list(path, (links, &excludes))).collect::<Outcome<_>>()?;
-    let is_twice = |(at, listing): &(usize, &Listing)| listings[..*at].iter().any(|other| other.name == listing.name);
-    if let Some((_, listing)) = listings.iter().enumerate().find(is_twice) {
-        let message = format!("two of them are called {}, and one would replace the other", listing.name);
-        return Err(Failure::usage(message, "send the folder that holds both"));
-    }
-    let wishes =
-        Wishes { into: args.into.clone(), adopt: args.adopt, overwrite: args.overwrite, excludes, ..Wishes::default() };
+    let listings = list_all(&args.paths, links, &excludes)?;
     // A program that reads JSON expects one document.
     let is_one_document = args.show.format == Format::Json && listings.len() > 1;
     let mut output = Output { format: args.show.format, gathered: is_one_document.then(Vec::new) };
-    let sent = send_all(&client, (&args, &wishes), listings, &mut output).await;
+    let sent = send_all(&client, &args, listings, &mut output).await;
     if let Some(jobs) = output.gathered {
         print_view(Format::Json, JobReports::new(jobs), |_, _| String::new())?;
     }
@@ -158,21 +151,23 @@ pub(crate) async fn send(args: Send) -> Outcome {
 }
 
 /// Sends each of `listings`, also after one has failed.
-async fn send_all(
-    client: &Client,
-    (args, wishes): (&Send, &Wishes),
-    listings: Vec<Listing>,
-    output: &mut Output,
-) -> Outcome {
+async fn send_all(client: &Client, args: &Send, listings: Vec<(Listing, Excludes)>, output: &mut Output) -> Outcome {
     let (mut signals, mut failure) = (Signals::listen()?, None::<Failure>);
     let started = Instant::now();
-    for listing in listings {
+    for (listing, excludes) in listings {
+        let wishes = Wishes {
+            into: args.into.clone(),
+            adopt: args.adopt,
+            overwrite: args.overwrite,
+            excludes,
+            ..Wishes::default()
+        };
         let (mut begun, timeout) =
             (None, args.timeout.map(|time| if args.detach { time } else { time.saturating_sub(started.elapsed()) }));
         let sent = tokio::select! {
             biased;
             signal = interruption(&mut signals) => Err(signal),
-            sent = send_one(client, (args, wishes), (listing, timeout), (&mut begun, output)) => Ok(sent),
+            sent = send_one(client, (args, &wishes), (listing, timeout), (&mut begun, output)) => Ok(sent),
         };
         let sent = match (sent, begun) {
             (Ok(sent), _) => sent,
@@ -211,6 +206,51 @@ async fn interruption(signals: &mut Signals) -> Signal {
             Signal::Hangup => {}
             signal => return signal,
         }
+    }
+}
+
+/// Lists those of `paths` that are not excluded, each with the rules for its content. Blocks.
+fn list_all(paths: &[PathBuf], links: Links, excludes: &Excludes) -> Outcome<Vec<(Listing, Excludes)>> {
+    let mut listings: Vec<(Listing, Excludes)> = Vec::new();
+    let mut left_out = Vec::new();
+    for given in paths {
+        let name = given.file_name().unwrap_or_default().to_string_lossy();
+        let is_folder = given.is_dir();
+        let within = excludes.within(&name, is_folder, name_rules(given, is_folder, paths.len() == 1));
+        let Some(within) = within.map_err(too_many_rules)? else {
+            left_out.push(given.display().to_string());
+            continue;
+        };
+        let listing = list(given, (links, &within))?;
+        if listings.iter().any(|(other, _)| other.name == listing.name) {
+            let message = format!("two of them are called {}, and one would replace the other", listing.name);
+            return Err(Failure::usage(message, "send the folder that holds both"));
+        }
+        listings.push((listing, within));
+    }
+    if listings.is_empty() {
+        let message = format!("all that is named is excluded: {}", some_of(&left_out, NAMED_MAX, ", "));
+        return Err(Failure::usage(
+            message,
+            "for a single folder written as DIR/, the patterns apply only to its content",
+        ));
+    }
+    warn("these are excluded, and are not sent", &left_out);
+    Ok(listings)
+}
+
+/// The patterns that apply to the name of `given`. A folder that ends in a slash stands for its content, as for rsync. Among
+/// others it keeps its name all the same, so `course/*/` does not pass by a pattern.
+fn name_rules(given: &Path, is_folder: bool, is_alone: bool) -> NameRules {
+    if given.file_name().is_none() {
+        return NameRules::None;
+    }
+    let text = given.to_string_lossy();
+    let ends_in_slash = text.strip_suffix('.').unwrap_or(&text).ends_with(std::path::is_separator);
+    match (is_folder, ends_in_slash, is_alone) {
+        (false, ..) | (true, false, false) => NameRules::All,
+        (true, true, false) | (true, false, true) => NameRules::Specific,
+        (true, true, true) => NameRules::None,
     }
 }
 
@@ -309,11 +349,11 @@ async fn send_one(
     output.show(report).and(verdict)
 }
 
-/// Warns of `links`, if there are any.
-fn warn(text: &str, links: &[String]) {
-    if !links.is_empty() {
+/// Warns of `paths`, if there are any.
+fn warn(text: &str, paths: &[String]) {
+    if !paths.is_empty() {
         // The terminal may be gone.
-        let _ = writeln!(io::stderr(), "warning: {text}: {}", one_line(&some_of(links, NAMED_MAX, ", ")));
+        let _ = writeln!(io::stderr(), "warning: {text}: {}", one_line(&some_of(paths, NAMED_MAX, ", ")));
     }
 }
 
