@@ -82,11 +82,18 @@ impl Conf {
             let (name, value) = text.split_once([' ', '\t']).unwrap_or((text, ""));
             let (reach, fate) = match name {
                 "listener" | "port" | "bind_address" | "include_dir" => (Reach::Listener, Fate::Translated),
-                _ => classify(name),
+                _ => classify(name, value.split_whitespace().next().unwrap_or_default()),
             };
             let line = Line { place, name: name.to_owned(), value: value.trim().to_owned(), fate };
-            if fate == Fate::Translated && line.value.is_empty() {
+            if matches!(fate, Fate::Translated | Fate::Closes(_)) && line.value.is_empty() {
                 return Err(format!("{}: {name} has no value", line.place));
+            }
+            // Other versions of mosquitto may apply the line to the latest listener of any file.
+            if matches!(fate, Fate::Closes(_))
+                && listener != self.listeners.len().checked_sub(1)
+                && let Some(latest) = self.listeners.last_mut()
+            {
+                latest.0.push(line.clone());
             }
             let is_per_listener = self.broker.flag("per_listener_settings") == Some(true);
             match name {

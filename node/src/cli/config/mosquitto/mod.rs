@@ -1,5 +1,5 @@
 //! `banyan config from-mosquitto`. The settings never admit more than mosquitto did: a listener is left out if a node cannot
-//! restrict it in the same way.
+//! restrict it in the same way, or if it is not known to have served MQTT at that address.
 
 mod conf;
 mod options;

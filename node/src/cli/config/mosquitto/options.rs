@@ -11,6 +11,8 @@ pub(super) enum Fate {
     Differs(&'static str),
     /// It keeps clients out in a way that a node cannot, unless it is `false`.
     Restricts(&'static str),
+    /// With its value the listener is not known to serve MQTT over TCP.
+    Closes(&'static str),
     /// It belongs to a bridge.
     Bridge,
 }
@@ -24,10 +26,16 @@ pub(super) enum Reach {
     Security,
 }
 
-pub(super) fn classify(name: &str) -> (Reach, Fate) {
-    use Fate::{Bridge, Differs, Irrelevant, Restricts, Translated};
+/// Classifies the option `name`, whose value begins with `word`.
+pub(super) fn classify(name: &str, word: &str) -> (Reach, Fate) {
+    use Fate::{Bridge, Closes, Differs, Irrelevant, Restricts, Translated};
     use Reach::{Broker, Listener, Security};
     match name {
+        "protocol" if !matches!(word, "mqtt" | "websockets") => {
+            (Listener, Closes("only the protocols mqtt and websockets carry MQTT"))
+        }
+        "socket_domain" if !matches!(word, "ipv4" | "ipv6") => (Listener, Closes("a node has only ipv4 and ipv6")),
+
         "acl_file" | "allow_anonymous" | "password_file" => (Security, Translated),
         "cafile" | "certfile" | "keyfile" | "listener_allow_anonymous" | "protocol" | "socket_domain" => {
             (Listener, Translated)

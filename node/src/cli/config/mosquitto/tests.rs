@@ -79,6 +79,29 @@ fn a_listener_that_would_admit_more_is_left_out() {
 }
 
 #[test]
+fn only_what_has_served_mqtt_becomes_a_port() {
+    for lines in [
+        "listener 2\nprotocol http_api",
+        "listener 2\nprotocol false",
+        "listener 2\nprotocol mqttsn\nprotocol mqtt",
+        "listener 2\nsocket_domain unix",
+        "listener 2 127.0.0.1\nsocket_domain ipv6",
+        "listener 2 ::\nsocket_domain ipv4",
+        "listener 0 /run/mqtt.sock",
+        "listener 2 /run/mqtt.sock",
+        "port 2\nprotocol http_api",
+        "bind_address 127.0.0.1\nbind_address 0.0.0.0",
+    ] {
+        let translation = translated(&format!("allow_anonymous true\n{lines}\nlistener 1\nprotocol mqtt"), &[]);
+        assert_eq!((ports(&translation), translation.left_out), (vec!["*:1 anonymous".to_owned()], 1), "{lines}");
+    }
+    for main in ["", "listener 1", "port 1\nlistener 2"] {
+        let translation = translated(&format!("allow_anonymous true\n{main}"), &[("x.conf", "protocol http_api")]);
+        assert!(translation.ports.is_empty() && translation.left_out > 0, "{main}");
+    }
+}
+
+#[test]
 fn the_password_of_a_bridge_is_not_repeated() {
     let text = translated("connection cloud\naddress a:1\nremote_password secret", &[]).to_toml();
     assert!(text.contains("opens no bridge") && !text.contains("secret"), "{text}");

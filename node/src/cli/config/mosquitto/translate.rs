@@ -70,6 +70,7 @@ fn restriction(conf: &Conf, section: &Section, has_default: bool) -> Option<Stri
     }
     conf.broker.0.iter().chain(&section.0).chain(stray).find_map(|line| match line.fate {
         Fate::Restricts(why) if line.word() != "false" => Some(format!("{} in {}: {why}", line.name, line.place)),
+        Fate::Closes(why) => Some(format!("{} {} in {}: {why}", line.name, line.word(), line.place)),
         _ => None,
     })
 }
@@ -79,6 +80,9 @@ fn listener<'a>(conf: &'a Conf, section: &'a Section, name: &str) -> Result<List
         Some(line) => (Some(line.word()), line.value.split_whitespace().nth(1)),
         None => (section.line("port").map(Line::word), section.line("bind_address").map(Line::word)),
     };
+    if section.0.iter().filter(|line| line.name == "bind_address").count() > 1 {
+        return Err("it has several bind_address, with which mosquitto does not start".to_owned());
+    }
     // Without any listener mosquitto serves only this machine.
     let is_local_only = port.is_none() && host.is_none();
     let port = match port.map(str::parse) {
@@ -97,6 +101,11 @@ fn listener<'a>(conf: &'a Conf, section: &'a Section, name: &str) -> Result<List
         (Some("localhost"), _) => Host::Loopback,
         (Some(address), _) => Host::Only(address.parse::<IpAddr>().map_err(|_| "a node binds addresses, not names")?),
     };
+    if let (Host::Only(address), Some(family)) = (host, family)
+        && address.is_ipv4() != (family == "ipv4")
+    {
+        return Err(format!("its address is not of its socket_domain {family}, so mosquitto does not open it"));
+    }
     let security = if conf.broker.flag("per_listener_settings") == Some(true) { section } else { &conf.broker };
     let passwords = security.value("password_file");
     let is_anonymous = section
