@@ -71,6 +71,12 @@ impl Entry {
         self.folder.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
+    /// The track's part of the name.
+    pub(super) fn stem(&self) -> &str {
+        let name = self.folder.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        name.split('_').next().unwrap_or_default()
+    }
+
     pub(super) fn file(&self) -> PathBuf {
         self.folder.join(format!("{}.mp4", self.name()))
     }

@@ -5,6 +5,7 @@
 //! has written. A recording leaves the ledger as soon as somebody has changed it. One that is absent stays listed but takes no
 //! room, so it counts again when its disk comes back.
 
+mod shares;
 #[cfg(test)]
 mod tests;
 
@@ -18,10 +19,11 @@ use std::{
 
 use banyan_gossip::TrackName;
 
+use self::shares::{Choice, Limit};
 use super::entry::{self, Entry, State};
 use crate::platform::files::{canonical, free_bytes, identity, write_private};
 
-/// Maximum number of recordings. Beyond it the oldest is deleted, as beyond the quota. A library lists at most 16,384 packages.
+/// Maximum number of recordings. Beyond it one is deleted, as beyond the quota. A library lists at most 16,384 packages.
 /// As many absent ones are remembered besides.
 const RECORDINGS_MAX: usize = 10_000;
 /// Maximum number of recordings with the same name and second.
@@ -36,6 +38,7 @@ const ROOM_PARTS: u64 = 4;
 const DISK_FULL: &str = "the disk is full before the quota is, so the oldest recordings are deleted";
 const QUOTA_FULL: &str = "the quota is full, so the oldest recordings are deleted";
 const RECENT_DELETED: &str = "also a recent one, which may be the beginning of the running recording";
+const LAST_DELETED: &str = "also the last one of a track, which was larger than that track's share";
 
 /// Where the recording of a track has left off.
 #[derive(Debug, Clone, Copy)]
@@ -137,7 +140,9 @@ impl Shelf {
     /// The size at which a file that begins now is to end. The room is the quota, or what the disk leaves for recordings.
     pub(super) fn file_bytes_max(&self) -> u64 {
         let disk_bytes = free_bytes(&self.folder).unwrap_or(u64::MAX).saturating_add(self.used_bytes());
-        self.quota_bytes.min(disk_bytes) / ROOM_PARTS / self.tracks
+        // Tracks that are no longer recorded have a share too.
+        let tracks = self.tracks.max(shares::count_tracks(&self.entries) as u64);
+        self.quota_bytes.min(disk_bytes) / ROOM_PARTS / tracks
     }
 
     /// The end of the newest recording of `track`.
@@ -162,7 +167,7 @@ impl Shelf {
             }
         }
         self.review();
-        self.make_room(0)?;
+        self.make_room(track, 0)?;
         let name = entry::name(track, now_s);
         let numbers = number..number + NAMESAKES_MAX;
         let names = numbers.map(|number| if number == 1 { name.clone() } else { format!("{name}-{number}") });
@@ -171,7 +176,7 @@ impl Shelf {
         };
         let folder = names.map(|name| self.folder.join(name)).find(is_free).ok_or(io::ErrorKind::AlreadyExists)?;
         let entry = Entry::new(folder.clone(), self.mount.clone(), track, epoch);
-        let file = self.with_disk_space(|_| {
+        let file = self.with_disk_space(track, |_| {
             fs::create_dir(&folder)?;
             File::create_new(entry.file()).inspect_err(|_| drop(fs::remove_dir(&folder)))
         })?;
@@ -184,8 +189,8 @@ impl Shelf {
 
     /// Appends to the recording of `track`, after deleting what the quota or a full disk demands.
     pub(super) fn write(&mut self, track: &TrackName, bytes: &[u8]) -> io::Result<()> {
-        self.make_room(bytes.len() as u64)?;
-        if let Err(error) = self.with_disk_space(|shelf| shelf.append(track, bytes)) {
+        self.make_room(track, bytes.len() as u64)?;
+        if let Err(error) = self.with_disk_space(track, |shelf| shelf.append(track, bytes)) {
             // The file ends now. Deleting it would trade most of a lesson for its rest, so it stays as long as it would have been open.
             let length = self.length;
             if let Some((open, entry)) = self.open_recording(track) {
@@ -211,7 +216,7 @@ impl Shelf {
         let completed = if self.entries[at].close()? {
             // While the entry is out of the ledger, it cannot be deleted to make room for its own sentinel.
             let mut entry = self.entries.remove(at).expect("it has just been found");
-            let written = self.with_disk_space(|_| entry.write_sentinel());
+            let written = self.with_disk_space(track, |_| entry.write_sentinel());
             self.entries.push_back(entry);
             written
         } else {
@@ -286,19 +291,27 @@ impl Shelf {
         self.present().map(|entry| entry.bytes).fold(0, u64::saturating_add)
     }
 
-    /// Deletes the oldest closed recordings until `bytes` more fit into the quota.
-    fn make_room(&mut self, bytes: u64) -> io::Result<()> {
+    /// Deletes closed recordings until `bytes` more of `track` fit into the quota.
+    fn make_room(&mut self, track: &TrackName, bytes: u64) -> io::Result<()> {
         loop {
-            if self.used_bytes().saturating_add(bytes) <= self.quota_bytes && self.present().count() <= RECORDINGS_MAX {
+            let limit = if self.used_bytes().saturating_add(bytes) > self.quota_bytes {
+                Limit::Bytes(self.quota_bytes)
+            } else if self.present().count() > RECORDINGS_MAX {
+                Limit::Recordings(RECORDINGS_MAX)
+            } else {
                 return Ok(());
-            }
-            let oldest = self.entries.iter().position(|entry| entry.modified.is_some() && !entry.is_absent);
-            self.delete(oldest.ok_or_else(|| io::Error::other("the open files fill the quota"))?, QUOTA_FULL)?;
+            };
+            let choice = shares::choose(&self.entries, track, limit, |_| true);
+            self.delete(choice.ok_or_else(|| io::Error::other("the open files fill the quota"))?, QUOTA_FULL)?;
         }
     }
 
-    /// Runs `work`. While it fails for a full disk, deletes the oldest recording in the folder and runs it again.
-    fn with_disk_space<T>(&mut self, mut work: impl FnMut(&mut Self) -> io::Result<T>) -> io::Result<T> {
+    /// Runs `work` for `track`. While it fails for a full disk, deletes a recording in the folder and runs it again.
+    fn with_disk_space<T>(
+        &mut self,
+        track: &TrackName,
+        mut work: impl FnMut(&mut Self) -> io::Result<T>,
+    ) -> io::Result<T> {
         loop {
             let full = match work(self) {
                 Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
@@ -306,22 +319,22 @@ impl Shelf {
                 }
                 done => return done,
             };
-            let oldest = self.entries.iter().position(|entry| {
-                let is_here = !entry.is_absent && entry.folder.parent() == Some(self.folder.as_path());
+            let choice = shares::choose(&self.entries, track, Limit::Bytes(self.quota_bytes), |entry| {
+                let is_here = entry.folder.parent() == Some(self.folder.as_path());
                 let is_spared = entry.spared_until.is_some_and(|until| Instant::now() < until);
-                entry.modified.is_some() && is_here && !is_spared
+                is_here && !is_spared
             });
-            let Some(oldest) = oldest else { return Err(full) };
+            let Some(choice) = choice else { return Err(full) };
             if self.futile_bytes >= FUTILE_BYTES_MAX {
                 return Err(full);
             }
             self.warning = Some(DISK_FULL.to_owned());
-            self.futile_bytes += self.delete(oldest, DISK_FULL)?;
+            self.futile_bytes += self.delete(choice, DISK_FULL)?;
         }
     }
 
-    /// Stops counting the recording `at`, and deletes it if it is untouched. Returns the number of bytes deleted. A warning names the `cause`.
-    fn delete(&mut self, at: usize, cause: &str) -> io::Result<u64> {
+    /// Stops counting the chosen recording, and deletes it if it is untouched. Returns the number of bytes deleted. A warning names the `cause`.
+    fn delete(&mut self, Choice { at, is_last }: Choice, cause: &str) -> io::Result<u64> {
         let entry = &mut self.entries[at];
         let deleted_bytes = match entry.state() {
             State::Absent => {
@@ -332,8 +345,11 @@ impl Shelf {
             State::Untouched => {
                 entry.delete()?;
                 tracing::info!(recording = %entry.name(), "the oldest recording is deleted to make room");
-                // With room enough, that recording might still have been a part of the open file.
-                if entry.written.and_then(|written| written.elapsed().ok()).is_some_and(|age| age < self.length) {
+                if is_last {
+                    self.warning = Some(format!("{cause}, {LAST_DELETED}: {}", entry.name()));
+                } else if entry.written.and_then(|written| written.elapsed().ok()).is_some_and(|age| age < self.length)
+                {
+                    // With room enough, that recording might still have been a part of the open file.
                     self.warning = Some(format!("{cause}, {RECENT_DELETED}"));
                 }
                 entry.bytes

@@ -12,9 +12,52 @@ fn track() -> TrackName {
 }
 
 fn record(shelf: &mut Shelf, second: u64) -> PathBuf {
-    shelf.begin(&track(), 1, second, 1).expect("it begins");
-    shelf.write(&track(), &fragment()).and_then(|()| shelf.end(&track())).expect("it is written");
+    record_of(shelf, track().as_str(), second, 1)
+}
+
+/// Makes a recording of the track `name` with so many `fragments`, and returns its file.
+fn record_of(shelf: &mut Shelf, name: &str, second: u64, fragments: usize) -> PathBuf {
+    let track = TrackName::new(name).expect("a name");
+    shelf.begin(&track, 1, second, 1).expect("it begins");
+    shelf.write(&track, &fragment().repeat(fragments)).and_then(|()| shelf.end(&track)).expect("it is written");
     shelf.entries.back().expect("it is listed").file()
+}
+
+#[test]
+fn track_that_takes_the_most_room_makes_room() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut shelf = Shelf::open(folder.path(), folder.path(), 1000).expect("it opens");
+    // The files of this track are named like those of the camera.
+    let lessons = [0, 1].map(|second| record_of(&mut shelf, "cam-1", second, 1));
+    let camera: Vec<PathBuf> = (2..30).map(|second| record(&mut shelf, second)).collect();
+    assert!(lessons.iter().all(|file| file.exists()) && !camera[19].exists() && camera[20].exists());
+    for second in 30..60 {
+        record_of(&mut shelf, "cam-1", second, 1);
+    }
+    assert!((4..=5).contains(&camera.iter().filter(|file| file.exists()).count()));
+}
+
+#[test]
+fn last_recording_of_a_track_goes_only_beyond_its_share_and_with_a_warning() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut shelf = Shelf::open(folder.path(), folder.path(), 1000).expect("it opens");
+    let lesson = record_of(&mut shelf, "room", 0, 8);
+    for second in 1..10 {
+        record(&mut shelf, second);
+    }
+    assert!(lesson.exists() && shelf.take_warning().is_none());
+    record_of(&mut shelf, track().as_str(), 10, 3);
+    assert!(!lesson.exists() && shelf.take_warning().is_some_and(|warning| warning.contains(LAST_DELETED)));
+}
+
+#[test]
+fn full_disk_leaves_other_tracks_a_recording() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut shelf = Shelf::open(folder.path(), folder.path(), 10_000).expect("it opens");
+    let lessons = [0, 1].map(|second| record_of(&mut shelf, "room", second, 3));
+    let camera = record(&mut shelf, 2);
+    assert!(shelf.with_disk_space::<()>(&track(), |_| Err(io::ErrorKind::StorageFull.into())).is_err());
+    assert!(!camera.exists() && !lessons[0].exists() && lessons[1].exists());
 }
 
 #[test]
@@ -123,11 +166,13 @@ fn full_disk_costs_the_oldest_recordings_as_long_as_that_helps() {
     let mut shelf = Shelf::open(folder.path(), folder.path(), 1000).expect("it opens");
     let files = [0, 1, 2, 3, 4].map(|second| record(&mut shelf, second));
     let full = || Err(io::Error::from(io::ErrorKind::StorageFull));
-    shelf.with_disk_space(|_| if files[1].exists() { full() } else { Ok(()) }).expect("there is room");
+    shelf.with_disk_space(&track(), |_| if files[1].exists() { full() } else { Ok(()) }).expect("there is room");
     assert_eq!(files.each_ref().map(|file| file.exists()), [false, false, true, true, true]);
     assert!(shelf.take_warning().is_some_and(|warning| warning.contains("full")));
     shelf.futile_bytes = FUTILE_BYTES_MAX - 1;
-    assert!(shelf.with_disk_space(|_| full()).is_err() && shelf.with_disk_space(|_| full()).is_err());
+    assert!(
+        shelf.with_disk_space(&track(), |_| full()).is_err() && shelf.with_disk_space(&track(), |_| full()).is_err()
+    );
     assert_eq!(files.map(|file| file.exists()), [false, false, false, true, true]);
 }
 
@@ -142,7 +187,7 @@ fn file_that_a_full_disk_has_ended_makes_room_only_for_another_publication() {
     assert!(shelf.write(&track(), &fragment()).is_err());
     for (epoch, is_kept) in [(1, true), (2, false)] {
         shelf.end(&track()).and_then(|()| shelf.begin(&track(), epoch, epoch, 1)).expect("it begins");
-        assert!(shelf.with_disk_space::<()>(|_| Err(io::ErrorKind::StorageFull.into())).is_err());
+        assert!(shelf.with_disk_space::<()>(&track(), |_| Err(io::ErrorKind::StorageFull.into())).is_err());
         assert_eq!(lesson.exists(), is_kept);
     }
 }
