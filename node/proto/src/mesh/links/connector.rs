@@ -2,7 +2,8 @@
 //! members that may be back, the address book, and peers that a tree needs.
 //!
 //! A node that has just started dials its whole address book once. A node without any link keeps dialling all peers
-//! that it ever knew. Otherwise one gone member is dialled at intervals, which joins the halves of a split mesh.
+//! that it ever knew. Otherwise one dead and one departed member are dialled at intervals. That joins the halves of a
+//! split mesh, and finds a restarted node that cannot dial the others, such as the hub of sites behind NAT.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,8 +50,12 @@ impl Default for ConnectorConfig {
 const REMEMBERED_MAX: usize = 1024;
 /// Number of random peers drawn from the table for each missing link. A drawn peer may already be linked.
 const SAMPLES_PER_LINK: usize = 4;
-/// A dead peer is redialled for this long. A node without any link ignores this limit.
+/// A dead or departed peer is redialled for this long. A node without any link ignores this limit.
 const REDIAL_GONE_FOR: Duration = Duration::from_secs(24 * 3600);
+/// The pause between dials of a departed peer is its absence divided by this: most restarts are short.
+const ABSENCE_DIVISOR: u32 = 8;
+/// The longest such pause, in units of [`ConnectorConfig::revisit`].
+const DEPARTED_PAUSE_MAX: u32 = 5;
 /// Maximum concurrent dials of dead or departed peers, while this node is starting or has no link. Dialling a machine that is
 /// switched off takes seconds.
 const GONE_DIALS_MAX: usize = 16;
@@ -90,6 +95,8 @@ struct GonePeer {
     since: Instant,
     /// Whether the member left gracefully.
     left: bool,
+    /// The time of the last redial; `since` before the first.
+    dialled: Instant,
 }
 
 /// A peer that discovery has found and that the table does not list.
@@ -175,7 +182,7 @@ impl Connector {
         let bootstraps = vec![Bootstrap::new(now); bootstraps];
         let mut gone = BTreeMap::new();
         for (peer, addresses) in book.contacts() {
-            gone.insert(peer, GonePeer { addresses: addresses.to_owned(), since: now, left: false });
+            gone.insert(peer, GonePeer { addresses: addresses.to_owned(), since: now, left: false, dialled: now });
         }
         Self {
             me,
@@ -271,8 +278,15 @@ impl Connector {
 
     fn remember_gone(&mut self, now: Instant, peers: &PeerTable, peer: PeerId, left: bool) {
         let addresses = peers.row(&peer).map(|row| row.addresses.clone()).unwrap_or_default();
+        if self.gone.len() >= REMEMBERED_MAX && !self.gone.contains_key(&peer) {
+            // Visitors that have left long ago must not keep out a peer that the mesh depends on.
+            let departed = self.gone.iter().filter(|(_, lost)| lost.left);
+            if let Some((&oldest, _)) = departed.min_by_key(|(_, lost)| lost.since) {
+                self.gone.remove(&oldest);
+            }
+        }
         if self.gone.len() < REMEMBERED_MAX || self.gone.contains_key(&peer) {
-            self.gone.insert(peer, GonePeer { addresses, since: now, left });
+            self.gone.insert(peer, GonePeer { addresses, since: now, left, dialled: now });
         }
     }
 
@@ -498,7 +512,7 @@ impl Connector {
             let young = now.saturating_duration_since(lost.since) < REDIAL_GONE_FOR;
             (young || alone) && peers.live(peer).is_none()
         });
-        // Peers that left gracefully are dialled only by a node without links: they may be back and know other peers.
+        // In a node with links, departed peers have a turn of their own, so that they do not delay the healing of a partition.
         let candidates = self.gone.iter().filter(|(peer, lost)| {
             (alone || !lost.left) && links.link(peer).is_none() && !self.dialling.contains_key(*peer)
         });
@@ -506,13 +520,37 @@ impl Connector {
         self.rng.shuffle(&mut candidates);
         let many = alone || now < self.start_phase_end;
         let calls = if many { GONE_DIALS_MAX.saturating_sub(self.redials.len()) } else { 1 };
-        for peer in candidates.into_iter().take(calls) {
+        candidates.truncate(calls);
+        if !alone {
+            candidates.extend(self.next_departed(now, links));
+        }
+        for peer in candidates {
+            if let Some(lost) = self.gone.get_mut(&peer) {
+                lost.dialled = now;
+            }
             if let Some(addresses) = self.addresses(peers, &peer) {
                 self.dialling.insert(peer, now);
                 self.redials.insert(peer);
                 dials.push(Dial::Peer(peer, addresses));
             }
         }
+    }
+
+    /// The departed peer to dial now, if one is due: the one that has not been dialled for the greatest part of its absence.
+    /// So a recent departure gets most dials, and no peer is passed over for good.
+    fn next_departed(&self, now: Instant, links: &Links) -> Option<PeerId> {
+        let revisit = self.config.revisit;
+        let mut next = None;
+        for (peer, lost) in &self.gone {
+            let absence = now.saturating_duration_since(lost.since);
+            let waited = now.saturating_duration_since(lost.dialled);
+            let pause = (absence / ABSENCE_DIVISOR).clamp(revisit, revisit * DEPARTED_PAUSE_MAX);
+            if lost.left && waited > pause && links.link(peer).is_none() && !self.dialling.contains_key(peer) {
+                let per_mille = waited.as_millis() * 1_000 / absence.as_millis().max(1);
+                next = next.max(Some((per_mille, lost.since, *peer)));
+            }
+        }
+        next.map(|(.., peer)| peer)
     }
 
     fn probe(&mut self, now: Instant, peers: &PeerTable, links: &Links, dials: &mut Vec<Dial>) {

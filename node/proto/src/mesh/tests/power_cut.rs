@@ -26,6 +26,16 @@ impl World {
         self.start(index, 2, |config: &mut Config| config.address_book = book.clone());
     }
 
+    /// Lets a node leave in order, and ends it.
+    fn stop(&mut self, index: usize) {
+        let now = self.now;
+        self.mesh(index).leave(now);
+        self.collect();
+        self.run(Duration::from_secs(1));
+        assert!(self.left.contains(&self.order[index]));
+        self.crash(index);
+    }
+
     fn sizes(&self) -> BTreeSet<usize> {
         self.nodes.values().map(|mesh| mesh.table().live_len()).collect()
     }
@@ -106,6 +116,26 @@ fn halves_that_were_restarted_apart_find_each_other() {
     }
     world.run(Duration::from_secs(30));
     assert_eq!(world.sizes(), BTreeSet::from([6]));
+}
+
+/// As the hub of sites behind NAT, which cannot dial inwards. The others keep links among themselves.
+#[test]
+fn a_node_that_has_left_in_order_is_dialled_again() {
+    for (visitors, away_s) in [(0, 2), (0, 3_600), (20, 2)] {
+        let mut world = World::new(4 + visitors, |_| {});
+        world.run(Duration::from_secs(20));
+        for visitor in 4..4 + visitors {
+            world.stop(visitor);
+        }
+        world.run(Duration::from_secs(600));
+        world.stop(3);
+        world.dials.clear();
+        world.run(Duration::from_secs(away_s));
+        assert!(world.dials.len() as u64 <= 10 + away_s / 3, "{} dials in {away_s} s", world.dials.len());
+        world.start(3, 2, |config| config.bootstraps = 0);
+        world.run(Duration::from_secs(15));
+        assert_eq!(world.sizes(), BTreeSet::from([4]), "{visitors} visitors, away for {away_s} s");
+    }
 }
 
 #[test]
