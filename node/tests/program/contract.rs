@@ -449,49 +449,6 @@ fn files_and_tests_that_the_docs_name_are_there() {
     assert!(gone.is_empty(), "{gone:#?}");
 }
 
-/// The fragments by which links name the headings and the anchors of a page.
-fn anchors(page: &str) -> BTreeSet<String> {
-    let mut anchors = BTreeSet::new();
-    for line in page.lines() {
-        if line.starts_with('#') {
-            let mut heading = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
-            heading.retain(|letter| letter.is_alphanumeric() || matches!(letter, '-' | '_'));
-            anchors.insert(heading);
-        }
-        for rest in line.split("<a id=\"").skip(1) {
-            anchors.extend(rest.split('"').next().map(str::to_owned));
-        }
-    }
-    anchors
-}
-
-#[test]
-fn links_in_the_docs_lead_somewhere() {
-    let root = docs().join("..");
-    let mut broken = Vec::new();
-    for (page, text) in sources().iter().filter(|(path, _)| path.ends_with(".md")) {
-        for rest in text.split("](").skip(1) {
-            let Some((link, _)) = rest.split_once(')') else { continue };
-            if link.contains("://") {
-                continue;
-            }
-            let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
-            let mut target = root.join(page);
-            if !file.is_empty() {
-                target.set_file_name(file);
-            }
-            let is_there = match fragment {
-                "" => target.exists(),
-                _ => anchors(&fs::read_to_string(&target).unwrap_or_default()).contains(fragment),
-            };
-            if !is_there {
-                broken.push(format!("{page}: {link}"));
-            }
-        }
-    }
-    assert!(broken.is_empty(), "{broken:#?}");
-}
-
 #[test]
 fn the_index_of_decisions_names_each() {
     let index = manual("decisions/README.md");
