@@ -60,8 +60,8 @@ pub(crate) struct Publish {
     /// Largest object of bytes framing [default: 64KiB, where streams of video and sound are cut so that late viewers can begin]
     #[arg(long, value_name = "N", value_parser = query::parse_object_size)]
     pub(crate) object_size: Option<usize>,
-    /// Let the members of the track keep its objects for this long, or this much of them, for subscribers that come back:
-    /// 10m, 2h, 100MB
+    /// Let the members of the track keep its objects for at least this long, or at least this much of them, for subscribers
+    /// that come back: 10m, 2h, 100MB
     #[arg(long, value_name = "TIME|SIZE", value_parser = query::parse_keep)]
     pub(crate) keep: Option<Keep>,
     /// Go on after the node's restart, as the same publication; the command holds what it has read meanwhile

@@ -8,7 +8,7 @@ fn a_subscriber_that_was_away_for_more_than_is_kept_is_told_one_exact_gap() {
     let source = Process::start(folder.path(), "source", &[]);
     let sink = join(folder.path(), "sink", &source);
     let mut follower = Running::subscribe(&sink, "--position feed.position");
-    let mut publisher = Running::start(&source, "publish feed --mode reliable --keep 100kB", Stdio::null());
+    let mut publisher = Running::start(&source, "publish feed --mode reliable --keep 9MB", Stdio::null());
     let mut input = publisher.input();
     input.write_all(lines(0..10).as_bytes()).expect("it is taken");
     got_up_to(&sink, 10);
@@ -16,13 +16,15 @@ fn a_subscriber_that_was_away_for_more_than_is_kept_is_told_one_exact_gap() {
     until("the node has left the track", || {
         sink.json(&["tracks"]).is_some_and(|all| all["tracks"][0]["here"].is_null())
     });
-    input.write_all(lines(10..5_000).as_bytes()).expect("it is taken");
-    until("the oldest lines are gone", || here(&source, "ring_next") == 5_000 && here(&source, "ring_bytes") < 200_000);
+    input.write_all(lines(10..120_000).as_bytes()).expect("it is taken");
+    until("the oldest lines are gone", || {
+        here(&source, "ring_next") == 120_000 && here(&source, "ring_bytes") < 12_000_000
+    });
 
     let mut follower = Running::subscribe(&sink, "--position feed.position");
-    let got = got_up_to(&sink, 5_000);
+    let got = got_up_to(&sink, 120_000);
     let resumed = got[10];
-    assert!(resumed <= 4_000 && got.into_iter().eq((0..10).chain(resumed..5_000)));
+    assert!(resumed <= 30_000 && got.into_iter().eq((0..10).chain(resumed..120_000)));
     let warning = format!("warning: {} objects of feed are missing (ids 10 to {})\n", resumed - 10, resumed - 1);
     assert_eq!(follower.said(), warning);
     assert_eq!(here(&sink, "missing"), resumed - 10);

@@ -282,7 +282,7 @@ impl<L: Line> Archive<L> {
     }
 
     /// Evicts from the earlier publications, so that all rings of the track together take no more than one ring may. That
-    /// is `share` bytes, and `extra` more for kept publications. A ring that is being read stays as it is.
+    /// is `share` bytes, and `extra` more for those that are still kept. A ring that is being read stays as it is.
     pub(crate) fn trim(&mut self, now: Instant, current: Option<&L>, share: usize, extra: usize) {
         let size = |track: &mut Track| (track.ring().memory(), track.ring().payload_bytes());
         let (current_memory, mut newer_bytes) = current.map(|line| line.with(size)).unwrap_or_default();
@@ -292,7 +292,7 @@ impl<L: Line> Archive<L> {
             let used = current_memory + self.memory;
             let stays = line.with(|track| {
                 past.extent = past.extent.merge(track.extent());
-                let room = if track.keep().is_some() { share.saturating_add(extra) } else { share };
+                let room = if track.is_still_kept(now, newer_bytes) { share.saturating_add(extra) } else { share };
                 track.readers(ReaderKind::Local) > 0 || track.trim(now, room.saturating_sub(used), newer_bytes)
             });
             if stays {

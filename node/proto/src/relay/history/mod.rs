@@ -37,7 +37,8 @@ pub use self::{
     replay::Replay,
 };
 
-/// How much of a publication its members keep. The node's memory budget for rings is a further limit.
+/// How much of a publication its members keep at least: they never hold less than without it. The node's memory budget for
+/// rings is a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keep {
     #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]

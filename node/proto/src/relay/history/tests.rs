@@ -164,7 +164,7 @@ fn a_kept_publication_holds_its_time_or_its_size_within_its_room() {
     for (keep, room, held) in [
         (Keep::for_time(20 * SECOND), usize::MAX, 21),
         (Keep::for_bytes(30_000_000), usize::MAX, 30),
-        (Keep::for_bytes(1), usize::MAX, 1),
+        (Keep::for_bytes(1), usize::MAX, 8),
         (Keep::for_time(20 * SECOND), 12_500_000, 12),
     ] {
         let mut track = kept_origin(Mode::Live, keep);
@@ -173,6 +173,28 @@ fn a_kept_publication_holds_its_time_or_its_size_within_its_room() {
             track.publish(start + second * SECOND, &megabyte);
         }
         assert_eq!(50 - track.ring().oldest(), held, "{keep:?}");
+    }
+}
+
+#[test]
+fn a_kept_publication_never_holds_less_than_a_plain_one() {
+    let start = Instant::now();
+    let later = start + 3_600 * SECOND;
+    for keep in [Keep::for_time(SECOND), Keep::for_bytes(1)] {
+        for (mode, length) in [(Mode::Live, 10), (Mode::Reliable, 10), (Mode::Live, 20_000), (Mode::Live, 200_000)] {
+            let mut tracks = [Track::new_origin(TrackConfig::default(), mode), kept_origin(mode, keep)];
+            for track in &mut tracks {
+                for second in 0..400 {
+                    track.publish(start + second * SECOND, &vec![7; length]);
+                }
+                track.handle_timeout(later);
+            }
+            let [plain, kept] = &mut tracks;
+            assert_eq!(kept.ring().oldest(), plain.ring().oldest(), "{keep:?}, {length} bytes");
+            // The same holds after a newer publication has begun.
+            assert!(plain.trim(later, 1 << 20, 100) && kept.trim(later, 1 << 20, 100), "{keep:?}, {length} bytes");
+            assert_eq!(kept.ring().oldest(), plain.ring().oldest(), "{keep:?}, {length} bytes");
+        }
     }
 }
 
@@ -189,6 +211,8 @@ fn a_copy_expires_about_when_its_original_does() {
     fetch(start + 96 * SECOND, &mut holder, &mut copy, (0, 96));
     assert_eq!(copy.ring().oldest(), 0);
     for track in [&mut holder, &mut copy] {
+        // An ordinary share would hold them all.
+        track.set_share(1 << 20);
         track.handle_timeout(start + 150 * SECOND);
     }
     assert_eq!(holder.ring().oldest(), 50);

@@ -15,8 +15,8 @@ pub(in crate::relay) enum Retention {
     Recent,
     /// Also older objects if they are small, as long as the ring has room. Minutes of a feed fit into one ring.
     Small,
-    /// The objects that the publication keeps, in at most `room` bytes of memory. Newer publications of the track have
-    /// `newer_bytes` of payload, which count towards a kept size.
+    /// All that [`Retention::Small`] holds, and also the objects that the publication keeps, in at most `room` bytes of memory.
+    /// Newer publications of the track have `newer_bytes` of payload, which count towards a kept size.
     Kept { keep: Keep, room: usize, newer_bytes: usize },
 }
 
@@ -55,11 +55,13 @@ impl Ring {
         let is_old = others >= self.config.objects_min && age > self.config.age_min;
         let is_part = matches!(&front.content, Content::Chunk(chunk) if !chunk.last);
         let is_small = !is_part && bytes <= objects * OPEN_OBJECT_BYTES_MAX;
+        let may_grow_old = self.retention != Retention::Recent && is_small && self.start == u64::MAX;
+        let has_aged_out = is_old && (!may_grow_old || self.memory() > self.share);
+        if self.bytes <= self.share && !has_aged_out {
+            return false;
+        }
         match self.retention {
-            Retention::Small if is_small && self.start == u64::MAX => {
-                self.bytes > self.share || is_old && self.memory() > self.share
-            }
-            Retention::Recent | Retention::Small => self.bytes > self.share || is_old,
+            Retention::Recent | Retention::Small => true,
             Retention::Kept { keep, room, newer_bytes } => {
                 self.memory() > room || others > 0 && keep.has_expired(age, newer_bytes + self.payload_after(front))
             }

@@ -68,14 +68,21 @@ impl Track {
         }
     }
 
+    /// Whether the publication is kept, and its newest object has not expired. Newer publications have `newer_bytes` of payload.
+    pub(crate) fn is_still_kept(&self, now: Instant, newer_bytes: usize) -> bool {
+        match (self.keep(), self.ring.newest_arrival()) {
+            (Some(keep), Some(newest)) => !keep.has_expired(now.saturating_duration_since(newest), newer_bytes),
+            _ => false,
+        }
+    }
+
     /// Shrinks the ring of an earlier publication to `room` bytes of memory. Returns whether the ring is still worth keeping.
     pub(crate) fn trim(&mut self, now: Instant, room: usize, newer_bytes: usize) -> bool {
-        let Some(newest) = self.ring.newest_arrival() else { return false };
-        let is_over = match self.keep() {
-            Some(keep) => keep.has_expired(now.saturating_duration_since(newest), newer_bytes),
-            // Pictures of a former source are of no use to any viewer.
-            None => !self.marks.is_empty(),
-        };
+        if self.ring.newest_arrival().is_none() {
+            return false;
+        }
+        // Pictures of a former source are of no use to any viewer.
+        let is_over = !self.is_still_kept(now, newer_bytes) && !self.marks.is_empty();
         if self.wanted.is_none() && (is_over || room == 0) {
             return false;
         }
@@ -107,8 +114,7 @@ impl Track {
 
     /// The first stored object and the id after the last one, if other members can fetch them and they have not all expired.
     pub(crate) fn kept_range(&self, now: Instant) -> Option<(u64, u64)> {
-        let age = now.saturating_duration_since(self.ring.newest_arrival()?);
-        if self.keep()?.has_expired(age, 0) || self.integrity == Integrity::Signed {
+        if !self.is_still_kept(now, 0) || self.integrity == Integrity::Signed {
             return None;
         }
         Some((self.first_held(0)?, self.ring.verified().id))
