@@ -48,8 +48,8 @@ VARYING = re.compile(
     """,
     re.VERBOSE,
 )
-# Lines that a busy machine adds: a node's log, and the progress of a job.
-NOISE = re.compile(r"\d{4}-\d\d-\d\dT\S+ +(INFO|WARN) |.* \d+ % ")
+# Lines that a busy machine adds: a node's log, the progress of a job, and what a command says while it waits.
+NOISE = re.compile(r"\d{4}-\d\d-\d\dT\S+ +(INFO|WARN) |.*\d %|waiting for |\d+ of \d+ receivers wait for ")
 
 
 class Mismatch(Exception):
