@@ -24,12 +24,6 @@ pub enum Directive {
     Offer(PeerId),
     /// Free this node's slot at its parent, by moving to a peer that already feeds this node on another track.
     Vacate,
-    /// At the origin: rebuild a tree that has just turned out to need a chain, or a chain whose sites are in the wrong
-    /// order. The table must list all followers.
-    Regroup {
-        /// Whether the track is live.
-        live: bool,
-    },
     /// Send this node's only child to the parent, if this node prefers to be a leaf.
     StepAside,
     /// End one spur that no longer fits. The estimates on which a spur rests may have been too low or too high.

@@ -92,7 +92,7 @@ pub enum MoveReason {
     Loop,
     /// The node's depth exceeded the limit.
     TooDeep,
-    /// The track became striped, and another node invited this node to its new position.
+    /// Another node invited this node to a planned place. Only nodes up to version 0.3.0 move for this reason.
     Called,
 }
 

@@ -2,8 +2,7 @@
 //!
 //! The origin feeds a few peers, and each of them feeds a few more. Every node runs one [`Tree`] per track,
 //! chooses its own parent from the gossiped [`PeerTable`](banyan_gossip::table::PeerTable), and admits its own children.
-//! Only if uplinks carry a single child does the origin plan the tree, and invite the followers to their places
-//! ([`Message::Call`]). The example `grow_and_repair` drives ten nodes.
+//! No node plans a tree. The example `grow_and_repair` drives ten nodes.
 //!
 //! # Driving a tree
 //! [`Tree`] is a pure machine: time, randomness, the table, the node's slots and its links are
@@ -42,7 +41,8 @@
 //! ([`Input::Brought`]) and the first parent does not, the first parent is dropped and reported.
 //!
 //! # Tracks that take most of an uplink
-//! Several consecutive nodes of a branch share the work of feeding one more child: see [`Stripes`].
+//! If an uplink carries one child, the tree is a *chain*. A tree becomes a chain in one step: each node keeps its first child,
+//! and sends each other child to the end of the subtree before it.
 //!
 //! # Slots
 //! Each node has one [`SlotPool`] for the children and reservations of all its tracks. A slot is reserved when a child is
@@ -56,10 +56,10 @@ mod io;
 mod load;
 mod machine;
 mod message;
+mod retired;
 mod rules;
 mod slots;
 mod source;
-mod stripes;
 mod wire;
 
 pub use config::{Config, LinkSettings};
@@ -68,10 +68,11 @@ pub use io::{Context, Input, Links, Output};
 pub use load::{Load, SHARE, SHARE_ALONE};
 pub use machine::{CANDIDATES_MAX, Candidate, Explanation, NotAsked, Search, Step, Tree, VOLUNTEER_SLOTS_MIN, Verdict};
 pub use message::{BACKUPS_MAX, CALLED_MAX, Malformed, Message, PATH_MAX, RefuseReason, TRY_INSTEAD_MAX, Unwilling};
+#[expect(deprecated, reason = "they are released")]
+pub use retired::{LENDER_SLOTS, LENDERS_MAX, Stripes};
 pub use rules::{RULE_BYTES_MAX, RULES_MAX, Right, Rule, RuleError, Rules};
 pub use slots::SlotPool;
 pub use source::Source;
-pub use stripes::{LENDER_SLOTS, LENDERS_MAX, Stripes};
 
 /// Items for the other crates of Banyan. They may change in any version.
 #[doc(hidden)]

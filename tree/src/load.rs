@@ -2,10 +2,9 @@
 //!
 //! The origin measures the track's rate, and pulses pass it down the tree. Each node decides for itself how many
 //! children fit, by the state of its own connections ([`Input::Fit`](crate::Input::Fit)).
+#![expect(deprecated, reason = "the field `stripes` is released")]
 
 use serde::{Deserialize, Serialize};
-
-use crate::Stripes;
 
 /// A track's rate and the limits that follow from it; passed down the tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -24,9 +23,9 @@ pub struct Load {
     /// Whether the publisher's uplink seems to be full. Only origins before version 0.2.0 set this flag.
     #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
     pub full: bool,
-    /// How the track is striped, if it is.
+    /// Only origins up to version 0.3.0 set this field. A tree passes on `None`.
     #[serde(rename = "s", default, skip_serializing_if = "Option::is_none")]
-    pub stripes: Option<Stripes>,
+    pub stripes: Option<crate::Stripes>,
 }
 
 impl Load {
@@ -40,7 +39,7 @@ impl Load {
     #[doc(hidden)]
     #[must_use]
     pub fn is_light(&self) -> bool {
-        self.rate < LIGHT_BYTES_PER_S && !self.takes_all() && self.stripes.is_none()
+        self.rate < LIGHT_BYTES_PER_S && !self.takes_all()
     }
 
     /// The number of children that fit at `rate`. `room` is the bandwidth available to several children, and `alone` the

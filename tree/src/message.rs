@@ -111,8 +111,7 @@ pub enum Message {
         /// The reason for a refusal. `None` if the peer relays the track; its row will show when it has a free slot.
         refused: Option<Unwilling>,
     },
-    /// An invitation to a follower of a striped track: the sender has reserved a place for it.
-    /// Sent only to peers whose rows have a digest of tracks.
+    /// An invitation to a planned place. Only nodes up to version 0.3.0 send it, and the answer is `NotComing`.
     Call {
         /// The publication that the sender follows.
         source: Source,

@@ -4,7 +4,7 @@
 
 use banyan_gossip::PeerId;
 
-use crate::{LinkSettings, Load, Message, Stripes};
+use crate::{LinkSettings, Load, Message};
 
 /// The meaning of a [`Message::Shed`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,33 +32,19 @@ impl Dismissal {
     }
 }
 
-/// The meaning of [`Load::stripes`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Striping {
-    /// Each child gets the whole track from its parent.
-    None,
-    /// The track is striped, and each fork needs so many lenders.
-    Forks { lenders: u8 },
-    /// The track is not striped, but calls are putting its chain in order. Only stripes can announce calls, so the wire has
-    /// stripes whose forks need more lenders than any node has.
-    ChainInCalls,
-}
-
-/// The lender count of [`Striping::ChainInCalls`].
+/// The lender count with which an origin up to version 0.3.0 says that it is putting an unstriped chain in order.
 const NO_FORKS: u8 = u8::MAX;
 
-impl Striping {
-    pub(crate) const fn decode(load: &Load) -> Self {
-        match load.stripes {
-            None => Self::None,
-            Some(Stripes { lenders: NO_FORKS, .. }) => Self::ChainInCalls,
-            Some(Stripes { lenders, .. }) => Self::Forks { lenders },
-        }
-    }
-
-    /// The stripes that stand for [`Striping::ChainInCalls`].
-    pub(crate) fn encode_chain_in_calls(live: bool) -> Stripes {
-        Stripes { lenders: NO_FORKS, live, calling: true, ..Stripes::default() }
+impl Load {
+    /// This load for a node that neither borrows nor lends. An older origin stripes an unpaced track if a chain does not hold
+    /// all followers, so such a node feeds two children.
+    #[expect(deprecated, reason = "older origins send stripes")]
+    pub(crate) fn without_stripes(self) -> Self {
+        let children_max = match self.stripes {
+            Some(stripes) if stripes.lenders != NO_FORKS && self.takes_all() => self.children_max.max(Some(2)),
+            _ => self.children_max,
+        };
+        Self { children_max, stripes: None, ..self }
     }
 }
 
@@ -124,11 +110,14 @@ mod tests {
     }
 
     #[test]
-    fn the_calls_of_a_chain_are_255_lenders_on_the_wire() {
-        let stripes = Striping::encode_chain_in_calls(false);
-        assert_eq!((stripes.lenders, stripes.calling), (255, true));
-        let load = |stripes| Load { stripes: Some(stripes), ..Load::default() };
-        assert_eq!(Striping::decode(&load(stripes)), Striping::ChainInCalls);
-        assert_eq!(Striping::decode(&load(Stripes { lenders: 3, ..stripes })), Striping::Forks { lenders: 3 });
+    #[expect(deprecated, reason = "older origins send stripes")]
+    fn the_stripes_of_an_older_origin_mean_two_children() {
+        for (lenders, limit, expected) in
+            [(3, Some(1), Some(2)), (NO_FORKS, Some(1), Some(1)), (3, None, None), (3, Some(0), Some(0))]
+        {
+            let stripes = Some(crate::Stripes { lenders, ..Default::default() });
+            let load = Load { children_max: limit, stripes, ..Load::default() }.without_stripes();
+            assert_eq!((load.children_max, load.stripes), (expected, None));
+        }
     }
 }

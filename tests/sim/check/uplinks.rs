@@ -5,17 +5,14 @@ use banyan_gossip::TrackName;
 use crate::world::World;
 
 impl World {
-    /// Hosts whose children and borrowers need more than their uplinks carry, if these tracks have so many bytes a second.
+    /// Hosts whose children need more than their uplinks carry, if these tracks have so many bytes a second.
     #[must_use]
     pub fn overbooked<'a>(&self, tracks: impl IntoIterator<Item = (&'a TrackName, u64)>) -> Vec<u32> {
         let mut booked = vec![0.0; self.hosts.len()];
         for (track, need) in tracks {
             for tree in self.running().filter_map(|(_, mesh)| mesh.tree(track)) {
-                let lenders = tree.lenders().len() as f64;
-                let stripe = 1.0 / (2.0 * lenders + 2.0);
-                let parent = tree.parent().map(|parent| (parent, 1.0 - lenders * stripe));
-                for (peer, part) in tree.lenders().iter().map(|lender| (*lender, stripe)).chain(parent) {
-                    self.host_of(&peer).into_iter().for_each(|host| booked[host as usize] += part * need as f64);
+                if let Some(host) = tree.parent().and_then(|parent| self.host_of(&parent)) {
+                    booked[host as usize] += need as f64;
                 }
             }
         }

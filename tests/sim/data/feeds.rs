@@ -41,9 +41,6 @@ impl World {
         let Some(opening) = Opening::decode(bytes).ok().filter(|_| linked) else {
             return self.close_end(conn, host);
         };
-        if opening.is_loan() {
-            return self.on_loan_opening(host, conn, &opening);
-        }
         if opening.is_fetch() {
             if self.on_fetch_opening(host, other, conn, &opening).is_none() {
                 self.close_end(conn, host);
@@ -67,7 +64,7 @@ impl World {
         };
         let key = (other, ticket);
         let link = self.process(host).and_then(|process| process.links.get(&other).copied());
-        let levels = self.mesh(host).and_then(|mesh| mesh.tree(track)).map_or(0, banyan_tree::Tree::delay_levels);
+        let levels = self.mesh(host).and_then(|mesh| mesh.tree(track)).map_or(0, banyan_tree::Tree::height);
         let Some(local) = self.track(host, track) else {
             return;
         };
@@ -139,9 +136,6 @@ impl World {
     }
 
     pub(crate) fn on_ack(&mut self, host: u32, conn: ConnId, frame: Frame) {
-        if let Frame::Borrow(stub) = &frame {
-            self.on_borrow(host, conn, stub);
-        }
         let now = self.instant();
         let Some((track, key)) = self.feed_of(host, conn) else {
             return;
@@ -155,9 +149,6 @@ impl World {
         let Some(local) = self.track(host, &track) else {
             return;
         };
-        if let (Some(feeding), Frame::Lenders(lenders)) = (local.feeds.get_mut(&key), &frame) {
-            feeding.feed.set_lenders(*lenders);
-        }
         if let (Some(feeding), Ok(id)) = (local.feeds.get(&key), feed::take_ack(&frame)) {
             feeding.line.lock().on_ack_frame(now, feeding.feed.reader(), id);
         }

@@ -5,7 +5,6 @@ mod feeds;
 mod followers;
 mod history;
 mod line;
-mod loans;
 mod partings;
 mod publications;
 mod pulls;
@@ -54,9 +53,6 @@ pub(crate) struct LocalTrack {
     feeds: BTreeMap<(u32, u64), Feeding>,
     /// Streams of children that the tree has not judged yet.
     waiting: BTreeMap<(u32, u64), (ConnId, Opening)>,
-    /// Streams of those who borrow here, and the bytes that they got since traffic was last sampled.
-    borrowers: BTreeMap<ConnId, Line>,
-    lent: u64,
     whereabouts: Whereabouts,
     told: (u64, u64, u64, bool),
     sampled: Sampled,
@@ -136,7 +132,6 @@ impl World {
             self.input(host, Input::ChildClosed { track, peer, ticket: key.1 });
         } else {
             self.on_kept_stream_closed(host, conn);
-            self.on_loan_closed(host, conn);
         }
     }
 
@@ -157,7 +152,6 @@ impl World {
             self.tend_awaited(host, &track);
             self.tend(host, &track);
             self.lapse_claims(host, &track);
-            self.tend_loans(host, &track);
             self.tend_history(host, &track);
             self.tend_ended(host, &track);
             self.leave_if_unneeded(host, &track);
@@ -226,7 +220,7 @@ impl World {
             }
         } else if let Some(local) = self.process(host).and_then(|process| process.tracks.remove(track)) {
             let partings = local.partings.into_iter().map(|parting| parting.conn);
-            for conn in local.borrowers.into_keys().chain(partings).chain(local.history.into_conns()) {
+            for conn in partings.chain(local.history.into_conns()) {
                 self.close_end(conn, host);
             }
         }

@@ -1,7 +1,5 @@
 //! Pulls: what comes from parents, and what they are told of it.
 
-use std::collections::BTreeMap;
-
 use banyan_gossip::{PeerId, TrackName};
 use banyan_node::{
     mesh::Input,
@@ -9,7 +7,6 @@ use banyan_node::{
         Frame, Integrity, Opening, Pull, Terms, TrackConfig,
         epochs::Publication,
         pull::{AckStep, Acks, Begin},
-        stripes::Merger,
     },
 };
 
@@ -25,9 +22,6 @@ use crate::{
 pub(super) struct Pulling {
     pub(super) conn: ConnId,
     pub(super) epoch: u64,
-    pub(super) merger: Merger,
-    pub(super) loans: BTreeMap<PeerId, ConnId>,
-    pub(super) told_lenders: u8,
     /// From the parent's first frame on.
     pull: Option<(Pull, Line)>,
     /// The parent's newest object at that time.
@@ -64,9 +58,7 @@ impl World {
         let opening = Opening { track: track.clone(), ticket, epoch, from, header: Some(header) };
         let conn = self.open_stream(host, other, &opening);
         if let Some(local) = self.track(host, &track) {
-            let (merger, loans, acks) = (Merger::new(*parent, terms), BTreeMap::new(), Acks::default());
-            let pulling =
-                Pulling { conn, epoch, merger, loans, told_lenders: 0, pull: None, newest: None, acks, ack_due: None };
+            let pulling = Pulling { conn, epoch, pull: None, newest: None, acks: Acks::default(), ack_due: None };
             local.pulls.insert((other, ticket), pulling);
         }
     }
@@ -90,61 +82,42 @@ impl World {
         conn
     }
 
-    fn close_streams(&mut self, host: u32, pulling: Pulling) {
-        pulling.loans.into_values().chain([pulling.conn]).for_each(|conn| self.close_end(conn, host));
-    }
-
     pub(crate) fn close_pull(&mut self, host: u32, track: &TrackName, parent: &PeerId, ticket: u64, owed: bool) {
         let (now, other) = (self.now, self.host_of(parent));
         let Some((local, other)) = self.track(host, track).zip(other) else { return };
         let Some(mut pulling) = local.pulls.remove(&(other, ticket)) else { return };
-        let Some((_, line)) = pulling.pull.take().filter(|_| !owed) else { return self.close_streams(host, pulling) };
+        let Some((_, line)) = pulling.pull.take().filter(|_| !owed) else { return self.close_end(pulling.conn, host) };
         let until = local.pulls.values().filter_map(|other| other.newest).max().unwrap_or_else(|| line.lock().newest());
         let moved = pulling.acks.moved();
         local.partings.push(Parting::new(now, pulling.conn, line, pulling.acks, until));
         if let Some(frame) = moved {
             self.send_upstream(pulling.conn, frame);
         }
-        pulling.loans.into_values().for_each(|conn| self.close_end(conn, host));
         self.poll_partings(host, track);
     }
 
     /// A stream from a parent ended by itself.
     pub(super) fn end_pull(&mut self, host: u32, track: &TrackName, key: (u32, u64)) {
         if let Some(pulling) = self.track(host, track).and_then(|local| local.pulls.remove(&key)) {
-            self.close_streams(host, pulling);
+            self.close_end(pulling.conn, host);
             let parent = self.peer(key.0);
             self.input(host, parent_closed(track.clone(), parent, key.1));
         }
     }
 
-    pub(crate) fn on_frames(&mut self, host: u32, conn: ConnId, mut frames: Vec<Frame>) {
+    pub(crate) fn on_frames(&mut self, host: u32, conn: ConnId, frames: Vec<Frame>) {
         let Some((track, key)) = self.pull_of(host, conn) else {
-            match self.fetch_of(host, conn) {
-                Some(track) => self.on_fetched_frames(host, &track, &frames),
-                None => self.on_loan(host, conn, frames.pop()),
-            };
+            if let Some(track) = self.fetch_of(host, conn) {
+                self.on_fetched_frames(host, &track, &frames);
+            }
             return;
         };
         let (peer, at) = (self.peer(key.0), self.instant());
         self.input(host, Input::Heard { peer, at, times: 1 });
-        if let Some(pulling) = self.track(host, &track).and_then(|local| local.pulls.get_mut(&key)) {
-            frames.into_iter().for_each(|frame| pulling.merger.push(frame));
-        }
-        self.merge(host, &track, key);
-    }
-
-    /// Takes the frames of a parent, as far as nothing before them is still to be borrowed.
-    pub(super) fn merge(&mut self, host: u32, track: &TrackName, key: (u32, u64)) {
-        let mut works = self.ask_lenders(host, track, key).is_some();
-        while works
-            && let Some(frame) = self.track(host, track).and_then(|local| local.pulls.get_mut(&key)?.merger.pop())
-        {
-            works = self.take_frame(host, track, key, frame);
-        }
-        self.stir(host, track);
+        let works = frames.into_iter().all(|frame| self.take_frame(host, &track, key, frame));
+        self.stir(host, &track);
         if !works {
-            self.end_pull(host, track, key);
+            self.end_pull(host, &track, key);
         }
     }
 
@@ -247,7 +220,7 @@ impl World {
         }
     }
 
-    /// Sends a frame to the parent or the lender of a stream.
+    /// Sends a frame to the parent of a stream.
     pub(super) fn send_upstream(&mut self, conn: ConnId, frame: Frame) {
         let size = frame.wire_bytes();
         self.transmit(conn, 1, Packet::Ack(frame), size);

@@ -98,15 +98,13 @@ impl World {
         let children = self.streams_fed(host).filter(|(of, ..)| **of == track);
         let peers: Vec<_> = children.map(|(_, child, _)| self.peer(child)).collect();
         let tree = self.mesh(host)?.tree(&track);
-        let (levels, hurried) = tree.map_or((0, false), |tree| (tree.delay_levels(), tree.load().takes_all()));
-        let is_striped = tree.is_some_and(|tree| tree.load().stripes.is_some());
-        let LocalTrack { epochs, feeds, sampled, lent, .. } = self.track(host, &track)?;
+        let (levels, hurried) = tree.map_or((0, false), |tree| (tree.height(), tree.load().takes_all()));
+        let LocalTrack { epochs, feeds, sampled, .. } = self.track(host, &track)?;
         let mut arrived = 0;
         if let Some(line) = epochs.line() {
             let mut ours = line.lock();
             ours.set_way(!feeds.is_empty(), levels);
             ours.set_hurried(hurried);
-            ours.set_striped(is_striped);
             let (epoch, bytes) = std::mem::replace(&mut sampled.arrived, (line.epoch, ours.weighed_bytes()));
             arrived = sampled.arrived.1 - if epoch == line.epoch { bytes } else { 0 };
         }
@@ -118,6 +116,6 @@ impl World {
             Flow { child, bytes: std::mem::take(&mut feeding.given), behind, reach }
         });
         let flows = flows.collect();
-        Some(Carried { track, arrived, held: sampled.held.take(now), flows, lent: std::mem::take(lent) })
+        Some(Carried { track, arrived, held: sampled.held.take(now), flows, lent: 0 })
     }
 }

@@ -35,7 +35,6 @@ impl Tree {
         self.end_all_children(cx, reason);
         self.leave_parent(cx, has_orphans);
         self.part = Part::Idle;
-        self.shape.is_origin = false;
         self.left = true;
     }
 }

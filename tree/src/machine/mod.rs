@@ -9,10 +9,9 @@
 //! | [`children`] | the parent's side: the admission, the rank of children, their sessions |
 //!
 //! Each refinement owns its state, and its first page lists where the plain case calls it: [`fit`] (limited uplinks),
-//! [`sites`], [`crowd`], [`stripes`] and [`calls`]. The [`Shape`] says how tight the uplinks are. A `pub(crate)` method
+//! [`sites`] and [`crowd`]. The [`Shape`] says how tight the uplinks are. A `pub(crate)` method
 //! of [`Tree`] is called from outside of its folder; all others are not.
 
-mod calls;
 mod children;
 pub(crate) mod crowd;
 mod explain;
@@ -23,7 +22,6 @@ mod publication;
 mod shape;
 mod sites;
 mod step;
-mod stripes;
 mod upstream;
 mod view;
 mod volunteer;
@@ -33,14 +31,12 @@ use std::{collections::VecDeque, time::Instant};
 use banyan_gossip::{PeerId, TrackEntry, TrackName};
 
 use self::{
-    calls::{Calls, Regrouping},
     children::Children,
     crowd::Crowd,
     explain::Recent,
     fit::Fit,
     shape::Shape,
     sites::Sites,
-    stripes::Fork,
     upstream::{Upstream, backup::Backups, moves::Moves, withheld::Pauses},
     volunteer::Summons,
 };
@@ -79,9 +75,6 @@ pub struct Tree {
     progress: progress::Progress,
     pauses: Pauses,
     summons: Summons,
-    calls: Calls,
-    regrouping: Regrouping,
-    fork: Fork,
     crowd: Crowd,
     sites: Sites,
     shape: Shape,
@@ -143,9 +136,6 @@ impl Tree {
             progress: progress::Progress::default(),
             pauses: Pauses::new(now),
             summons: Summons::default(),
-            calls: Calls::default(),
-            regrouping: Regrouping::default(),
-            fork: Fork::default(),
             crowd: Crowd::default(),
             sites: Sites::default(),
             shape: Shape::default(),

@@ -4,12 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use banyan_gossip::PeerId;
 
-use super::{
-    Part, Tree,
-    calls::{Calls, Regrouping},
-    upstream::search::Goal,
-    volunteer::Summons,
-};
+use super::{Part, Tree, upstream::search::Goal, volunteer::Summons};
 use crate::{Context, DetachReason, Event, MoveReason, Right, Rules, Source, candidates, source::OriginAge};
 
 impl Tree {
@@ -56,9 +51,6 @@ impl Tree {
         }
         self.reset_upstream(cx);
         self.summons = Summons::default();
-        self.calls = Calls::of_new_publication(self.shape.lenders_of_forks().is_some());
-        self.regrouping = Regrouping::default();
-        self.shape.load.stripes = None;
         self.sites.forget_publication();
         self.fit.forget_publication();
         self.ring = None;
@@ -101,7 +93,6 @@ impl Tree {
         self.leaving = None;
         self.volunteer = false;
         self.part = Part::Origin { ended: false };
-        self.shape.is_origin = true;
         self.age = Some(OriginAge::from_ms(now, 0));
     }
 }

@@ -6,14 +6,10 @@
 //! | several children | as flat as the uplinks allow | none of these |
 //! | one child, or the track is unpaced | *tight*: free places are rare | [`Shape::is_tight`] |
 //! | one child, also of an unpaced track | a *chain* | [`Shape::is_chain`] |
-//! | one child and a part of another | striped, and this node is *narrow* | [`Shape::is_narrow`] |
 
 use banyan_gossip::{PeerId, table::PeerTable, unstable::RowExtension};
 
-use crate::{
-    Load, Stripes,
-    wire::{ChildLimit, Striping},
-};
+use crate::{Load, wire::ChildLimit};
 
 /// The facts from which the shape of a tree follows.
 #[derive(Debug, Clone, Copy, Default)]
@@ -24,8 +20,6 @@ pub(crate) struct Shape {
     pub(crate) uplink: Option<u64>,
     /// Whether the followed publication is reliable.
     pub(crate) is_reliable: bool,
-    /// Whether this node is the origin, which must feed one child on any uplink.
-    pub(crate) is_origin: bool,
 }
 
 impl Shape {
@@ -55,14 +49,11 @@ impl Shape {
 
     /// Whether the track takes most of the upload bandwidth of this node's ancestors.
     pub(crate) fn is_tight(&self) -> bool {
-        self.load.tight_uplink().is_some() || self.is_unpaced() || self.is_planned()
+        self.load.tight_uplink().is_some() || self.is_unpaced()
     }
 
-    /// Whether a node may feed only one child with the whole track, so that the tree must be a chain or striped.
+    /// Whether a node may feed only one child, so that the tree must be a chain.
     pub(crate) fn is_chain(&self) -> bool {
-        if self.is_planned() {
-            return true;
-        }
         match self.child_limit() {
             ChildLimit::Everywhere(most) => most == 1,
             ChildLimit::None | ChildLimit::Banned => {
@@ -71,46 +62,12 @@ impl Shape {
         }
     }
 
-    /// Whether the tree is the finished chain of an unpaced track.
+    /// Whether the tree is the chain of an unpaced track.
     pub(crate) fn is_unpaced_chain(&self) -> bool {
-        self.child_limit() == ChildLimit::Everywhere(1) && !self.is_planned()
-    }
-
-    /// Whether the origin plans the places: the track is striped, or calls are putting its chain in order.
-    pub(crate) fn is_planned(&self) -> bool {
-        Striping::decode(&self.load) != Striping::None
-    }
-
-    /// Whether the followers are being called to their places.
-    pub(crate) fn is_calling(&self) -> bool {
-        self.load.stripes.is_some_and(|stripes| stripes.calling)
-    }
-
-    /// The number of lenders that each fork needs, if the track is striped.
-    pub(crate) const fn lenders_of_forks(&self) -> Option<u8> {
-        match Striping::decode(&self.load) {
-            Striping::Forks { lenders } => Some(lenders),
-            Striping::None | Striping::ChainInCalls => None,
-        }
+        self.child_limit() == ChildLimit::Everywhere(1)
     }
 
     // --- The nodes ---------------------------------------------------------------------------
-
-    /// Whether the places are [planned](Self::is_planned), and this node's uplink carries one child but not two.
-    pub(crate) fn is_narrow(&self) -> bool {
-        self.is_planned() && self.unstriped_children_max() == 1
-    }
-
-    /// The number of children that this node's uplink carries without lenders.
-    pub(crate) fn unstriped_children_max(&self) -> u16 {
-        let carried = match (self.child_limit(), self.uplink.or(self.load.uplink)) {
-            (ChildLimit::Everywhere(most), _) => most,
-            (ChildLimit::Banned, _) => 0,
-            (ChildLimit::None, Some(uplink)) => self.load.fitting_into(uplink),
-            (ChildLimit::None, None) => 1,
-        };
-        if self.is_origin { carried.max(1) } else { carried }
-    }
 
     /// The limit on this node's children that its parent has sent.
     pub(crate) const fn child_limit(&self) -> ChildLimit {
@@ -124,18 +81,12 @@ impl Shape {
 
     /// Whether `peer` would rather be a leaf, and the track is heavy enough for that to count.
     pub(crate) fn prefers_leaf(&self, peers: &PeerTable, peer: &PeerId) -> bool {
-        !self.is_light() && !self.is_planned() && peers.extension(peer).is_some_and(RowExtension::prefers_leaf)
+        !self.is_light() && peers.extension(peer).is_some_and(RowExtension::prefers_leaf)
     }
 
     /// Whether orphans are rescued. On a live track a gap costs less than a surplus child, which would delay everybody below this node.
     pub(crate) fn is_tight_and_reliable(&self) -> bool {
         self.is_tight() && self.is_lossless()
-    }
-
-    /// Whether this node's uplink is fast enough for a fork or a lender. `true` if the uplink has not been measured.
-    pub(crate) fn uplink_carries_stripes(&self) -> bool {
-        let lenders = self.load.stripes.map_or(0, |stripes| stripes.lenders);
-        self.uplink.is_none_or(|uplink| uplink >= Stripes::sent(lenders, self.load.rate))
     }
 }
 
@@ -144,17 +95,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rising_rate_makes_a_tree_heavy_then_a_chain_then_narrow() {
-        let striped = Some(Stripes { lenders: 3, ..Stripes::default() });
-        for (rate, stripes, expected) in [
-            (1_000, None, [true, false, false, false]),
-            (100_000, None, [false, false, false, false]),
-            (600_000, None, [false, true, true, false]),
-            (600_000, striped, [false, true, true, true]),
-        ] {
-            let load = Load { rate, stripes, uplink: Some(1_000_000), ..Load::default() };
+    fn a_rising_rate_makes_a_tree_heavy_then_a_chain() {
+        for (rate, expected) in
+            [(1_000, [true, false, false]), (100_000, [false, false, false]), (600_000, [false, true, true])]
+        {
+            let load = Load { rate, uplink: Some(1_000_000), ..Load::default() };
             let shape = Shape { load, ..Shape::default() };
-            assert_eq!([shape.is_light(), shape.is_tight(), shape.is_chain(), shape.is_narrow()], expected, "{rate}");
+            assert_eq!([shape.is_light(), shape.is_tight(), shape.is_chain()], expected, "{rate}");
         }
     }
 }

@@ -61,7 +61,6 @@ impl Tree {
                 self.on_backup_lost(now, peer);
                 self.on_connect_failed(now, cx, peer);
                 self.on_summons_failed(now, peer);
-                self.calls.mark_declined(peer);
             }
             Input::Silent { peer } => self.on_silent(now, cx, peer),
             Input::Lost { peer } => {
@@ -76,7 +75,7 @@ impl Tree {
             Input::Lied { peer } => self.on_lied(now, cx, peer),
             Input::TableChanged => self.on_table_changed(now, cx),
             Input::CapacityChanged => self.on_capacity_changed(now, cx),
-            Input::Load(load) if self.is_origin() => self.on_own_load(now, cx, load),
+            Input::Load(load) if self.is_origin() => self.on_load(now, cx, load),
             Input::Load(_) => {}
             Input::Fit { children_max, uplink } => self.on_fit(now, cx, children_max, uplink),
             Input::SlowChild { peer } => self.on_slow_child(now, cx, peer),
@@ -103,7 +102,6 @@ impl Tree {
                 effect = Effect::Acted;
             }
             Directive::Vacate => effect = self.vacate(now, cx),
-            Directive::Regroup { live } => effect = self.regroup(now, cx, live),
             Directive::StepAside => effect = self.step_aside(now, cx),
             Directive::ReviewSpurs => effect = self.review_spurs(now, cx),
             Directive::NarrowPath { child, any_order } => effect = self.on_narrow_path(now, cx, child, any_order),
@@ -153,7 +151,6 @@ impl Tree {
             self.moves.deadline(),
             self.pauses.deadline(),
             self.summons.at,
-            self.calls.deadline(),
             self.idle_until,
             self.crowd.deadline(),
         ];
@@ -204,8 +201,8 @@ impl Tree {
                 Dismissal::Shed(named) => self.on_shed(now, cx, from, named),
                 Dismissal::Redirect(to) => self.on_redirect(now, cx, from, to),
             },
-            Message::Call { source, load, below } => self.on_call(now, cx, from, source, load, below),
-            Message::NotComing => self.calls.mark_declined(from),
+            Message::Call { .. } => self.send(from, Message::NotComing),
+            Message::NotComing => {}
             Message::Summon { .. } => self.on_summon(from),
             Message::Summoned { refused } => self.on_summoned(now, from, refused),
         }
@@ -264,7 +261,6 @@ impl Tree {
             }
             return self.push(Output::Left);
         }
-        self.update_calls(now, cx);
         self.defer_children();
         self.send_path_if_changed(cx);
         self.send_height_if_changed();

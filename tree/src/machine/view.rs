@@ -124,12 +124,11 @@ impl Tree {
         self.malformed
     }
 
-    /// The peers whose links this tree uses: parent, lenders, children, backups, and the current candidate.
+    /// The peers whose links this tree uses: parent, children, backups, and the current candidate.
     #[must_use]
     pub fn link_peers(&self) -> BTreeSet<PeerId> {
         let asked = self.upstream.candidate();
-        let upstream =
-            self.parent().into_iter().chain(asked).chain(self.summons.asked).chain(self.lenders().iter().copied());
+        let upstream = self.parent().into_iter().chain(asked).chain(self.summons.asked);
         upstream.chain(self.children.peers()).chain(self.backups().iter().copied()).collect()
     }
 
@@ -137,25 +136,6 @@ impl Tree {
     #[must_use]
     pub const fn load(&self) -> Load {
         self.shape.load
-    }
-
-    /// Whether the followers are being called to their places in a striped tree.
-    #[must_use]
-    pub fn is_calling(&self) -> bool {
-        self.shape.is_calling()
-    }
-
-    /// The number of lenders that each fork needs, if the track is striped.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn lenders_of_forks(&self) -> Option<u8> {
-        self.shape.lenders_of_forks()
-    }
-
-    /// Whether this node is *narrow*: the track is striped, and the node's uplink carries one child but not two.
-    #[must_use]
-    pub fn is_narrow(&self) -> bool {
-        self.shape.is_narrow()
     }
 
     /// Whether this node has refused an unattached peer for lack of a slot since `then`.
@@ -232,7 +212,6 @@ impl Tree {
         if self.part == Part::Member && self.leaving.is_none() && self.parent().is_none() {
             assert!(self.upstream.is_searching(), "a member without a parent looks for one");
         }
-        assert_eq!(self.shape.is_origin, self.is_origin(), "the shape knows the origin");
         assert!(self.backups().len() <= crate::BACKUPS_MAX, "backups are bounded");
         assert!(!self.backups().contains(&self.me), "a node is not its own backup");
         if self.volunteer {

@@ -1,7 +1,7 @@
 //! Whatever peers send, in whatever order: no panic, no slot too many, no broken invariant.
 
 use banyan_gossip::PeerId;
-use banyan_tree::{Config, DetachReason, Input, LinkSettings, Load, Message, RefuseReason, Source, Stripes};
+use banyan_tree::{Config, DetachReason, Input, LinkSettings, Load, Message, RefuseReason, Source};
 use proptest::{collection::vec, prelude::*};
 
 use crate::kit::{SOURCE, Solo, ms, peer};
@@ -30,9 +30,12 @@ fn number() -> impl Strategy<Value = u64> {
     prop_oneof![4 => Just(OWN), 1 => any::<u64>()]
 }
 
+#[expect(deprecated, reason = "older origins send stripes")]
 fn load() -> impl Strategy<Value = Load> {
-    let stripes = (height(), any::<[bool; 2]>(), height(), height())
-        .prop_map(|(lenders, [live, calling], spare, borrow)| Stripes { lenders, live, calling, spare, borrow });
+    let stripes =
+        (height(), any::<[bool; 2]>(), height(), height()).prop_map(|(lenders, [live, calling], spare, borrow)| {
+            banyan_tree::Stripes { lenders, live, calling, spare, borrow }
+        });
     (number(), prop::option::of(0..3_u16), prop::option::of(number()), prop::option::of(stripes))
         .prop_map(|(rate, children_max, uplink, stripes)| Load { rate, children_max, uplink, full: false, stripes })
 }

@@ -8,6 +8,5 @@ mod hostile;
 mod kit;
 mod rules;
 mod sites;
-mod stripes;
 mod volunteers;
 mod withheld;

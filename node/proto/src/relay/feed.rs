@@ -5,7 +5,6 @@ use std::time::Instant;
 use super::{
     Frame, Integrity, Mode, Opening, Start, Track,
     frame::Chunk,
-    stripes::Splitter,
     track::{Read, ReaderId, ReaderKind},
 };
 
@@ -28,7 +27,6 @@ pub struct Feed {
     sent_start: Option<u64>,
     /// Whether `Frame::End` or `Frame::CutOff` has been sent.
     ended: bool,
-    splitter: Splitter,
 }
 
 /// The result of [`Feed::fill`].
@@ -80,27 +78,13 @@ impl Feed {
         let (newest, reliable) = (track.ring().newest(), track.mode() == Mode::Reliable);
         let marks = late.is_some();
         let start = Some(Frame::Start { from, newest, reliable, epoch, late });
-        Self {
-            reader,
-            start,
-            header: Vec::new(),
-            sent_stable: 0,
-            marks,
-            sent_start: None,
-            ended: false,
-            splitter: Splitter::default(),
-        }
+        Self { reader, start, header: Vec::new(), sent_stable: 0, marks, sent_start: None, ended: false }
     }
 
     /// The id of the child's reader.
     #[must_use]
     pub const fn reader(&self) -> ReaderId {
         self.reader
-    }
-
-    /// Sets the number of the child's lenders. The chunks that the lenders supply are replaced by stubs.
-    pub fn set_lenders(&mut self, lenders: u8) {
-        self.splitter.set_lenders(lenders);
     }
 
     /// The budget for the next [`Feed::fill`], if `usual` is the driver's. The start frame goes alone: in a batch it can take
@@ -127,7 +111,6 @@ impl Feed {
             self.ended |= matches!(read, Read::Ended | Read::CutOff);
             match read {
                 Read::Frame(frame) => {
-                    let frame = self.splitter.split(frame);
                     bytes += frame.wire_bytes();
                     send(frame);
                     continue;

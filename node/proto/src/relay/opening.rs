@@ -47,24 +47,10 @@ pub enum OpeningFrom {
 #[error("the opening cannot be read")]
 pub struct OpeningError;
 
-/// The ticket that marks a borrower's stream; no parent issues it.
-const LOAN_TICKET: u64 = 0;
 /// The ticket that marks a fetch of kept objects.
 const FETCH_TICKET: u64 = u64::MAX;
 
 impl Opening {
-    /// The opening of a stream that borrows [stripes](super::stripes) of an epoch.
-    #[must_use]
-    pub const fn of_loan(track: TrackName, epoch: u64) -> Self {
-        Self { track, ticket: LOAN_TICKET, epoch, from: OpeningFrom::Stable, header: None }
-    }
-
-    /// Whether the sender wants to borrow stripes rather than be a child.
-    #[must_use]
-    pub const fn is_loan(&self) -> bool {
-        self.ticket == LOAN_TICKET
-    }
-
     /// The opening of a stream that fetches the kept objects of an epoch from `id` on.
     pub(crate) const fn of_fetch(track: TrackName, epoch: u64, id: u64) -> Self {
         Self { track, ticket: FETCH_TICKET, epoch, from: OpeningFrom::Id(id), header: None }

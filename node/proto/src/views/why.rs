@@ -36,7 +36,7 @@ pub struct WhyTrack {
     pub depth: Option<u8>,
     /// The ancestors, topmost first.
     pub root_path: Vec<PeerName>,
-    /// The ancestors that send stripes (parts of the track) to this node, in addition to its parent.
+    /// Always empty: a node gets the whole track from its parent.
     #[serde(default)]
     pub lenders: Vec<PeerName>,
     /// The peers chosen in advance to replace the parent if it is lost.

@@ -38,9 +38,6 @@ fn track(style: Style, why: &WhyTrack, labels: &Labels, sites: &Sites) -> String
     if !why.root_path.is_empty() {
         lines.push(("path", list(&why.root_path, " → ") + " → here"));
     }
-    if !why.lenders.is_empty() {
-        lines.push(("stripes", format!("from the parent and from {}", list(&why.lenders, ", "))));
-    }
     if why.role.is_some() {
         lines.push(("backups", list(&why.backups, ", ")));
         lines.push(("children", list(&why.children, ", ")));
@@ -323,11 +320,6 @@ AGO        WHAT HAPPENED
 ";
         let labels = Labels([(name("a").peer_id, "a".to_owned())].into());
         assert_eq!(track(Style::PLAIN, &sample(), &labels, &Sites::default()), expected);
-        let striped = WhyTrack { lenders: vec![name("c"), name("d")], ..sample() };
-        assert!(
-            track(Style::PLAIN, &striped, &labels, &Sites::default())
-                .contains("\nstripes   from the parent and from c, d\n")
-        );
     }
 
     #[test]

@@ -145,7 +145,6 @@ async fn read_acks(
         while let Some(frame) = decoder.decode(&mut buffer)? {
             match frame {
                 Frame::Leave => return Err(DataError::Left),
-                Frame::Lenders(lenders) => feeder.set_lenders(lenders),
                 frame => {
                     let id = feed::take_ack(&frame)?;
                     let was_held = line.acking(|track| {

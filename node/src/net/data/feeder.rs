@@ -66,11 +66,6 @@ impl Sent {
         }
     }
 
-    /// Counts `bytes` written to the stream of a loan.
-    pub(in crate::net) fn count_lent(&self, bytes: usize) {
-        self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-    }
-
     /// The objects and bytes sent so far.
     pub(crate) fn volume(&self) -> Volume {
         Volume { objects: self.objects.load(Ordering::Relaxed), bytes: self.bytes.load(Ordering::Relaxed) }
@@ -165,10 +160,6 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
 
     fn lock(&self) -> MutexGuard<'_, Sending<S>> {
         lock(&self.sending)
-    }
-
-    pub(in crate::net) fn set_lenders(&self, lenders: u8) {
-        self.lock().feed.set_lenders(lenders);
     }
 
     /// Takes the next batch from the line, unless the previous one is still unsent.

@@ -84,12 +84,6 @@ impl<S: AsyncRead + Unpin> Frames<S> {
         self.decoder.decode(&mut self.buffer)
     }
 
-    /// Announces a pause in reading, so that the connection's other streams do not wait for this one.
-    pub(in crate::net) async fn pause(&mut self) {
-        // The next read reports any error.
-        let _ = futures::poll!(self.stream.read(&mut []));
-    }
-
     async fn read_some(&mut self) -> Result<(), ReadError> {
         let read = self.stream.read(&mut self.read);
         let length = if self.full.is_empty() {

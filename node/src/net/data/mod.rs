@@ -4,12 +4,10 @@
 //! parent responds with frames (see [`crate::relay::frame`]), which the child acknowledges.
 
 pub(super) mod bell;
-pub(super) mod borrow;
 pub(super) mod feed;
 pub(super) mod feeder;
 pub(super) mod fetch;
 pub(super) mod frames;
-pub(super) mod lend;
 pub(super) mod line;
 pub(super) mod pull;
 pub(super) mod sealer;
@@ -25,7 +23,6 @@ use crate::relay::{
     feed::NotAnAck,
     opening::{OPENING_BYTES_MAX, OpeningError},
     pull::PullError,
-    stripes::MergeError,
 };
 use frames::ReadError;
 
@@ -46,10 +43,6 @@ pub(crate) enum DataError {
     Feed(#[from] NotAnAck),
     #[error(transparent)]
     Pull(#[from] PullError),
-    #[error(transparent)]
-    Merge(#[from] MergeError),
-    #[error("the peer sent a frame that does not belong to a loan")]
-    NoLoan,
     #[error("the parent is not of this publication: it says another mode than the origin")]
     OtherTerms,
     #[error("this node follows another epoch meanwhile")]

@@ -14,13 +14,12 @@ use banyan_proto::unstable::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL};
 use bytes::BytesMut;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::{
-    sync::{Notify, oneshot, watch},
+    sync::{Notify, oneshot},
     time::{sleep_until, timeout},
 };
 
 use super::{
     DataError, LEAVE_TIMEOUT, OPENING_TIMEOUT,
-    borrow::{Answers, Merged},
     frames::Frames,
     line::{Line, SharedTrack},
     write_flushed, write_opening,
@@ -61,13 +60,6 @@ pub(crate) struct Wanted {
     pub(crate) keys: Arc<dyn Keys>,
 }
 
-/// The channels from the rest of the node to a pull task.
-pub(crate) struct Inputs {
-    /// The request to leave the parent; see [`pull`].
-    pub(crate) leave: oneshot::Receiver<Option<u64>>,
-    pub(crate) answers: Answers,
-}
-
 /// Pulls a track from a parent until the stream breaks. Cancel by dropping, or leave gracefully by sending on `leave`.
 /// The pull then ends once this node and its subtree have consumed all objects below the sent id. If `None` is sent, they
 /// must consume all objects that have arrived.
@@ -77,10 +69,10 @@ pub(crate) async fn pull(
     wanted: Wanted,
     stream: impl AsyncRead + AsyncWrite + Unpin,
     activity: Arc<Activity>,
-    inputs: Inputs,
+    leave: oneshot::Receiver<Option<u64>>,
     events: impl PullEvents,
 ) -> DataError {
-    let Err(error) = try_pull(&shared, config, &wanted, stream, activity, inputs, events).await;
+    let Err(error) = try_pull(&shared, config, &wanted, stream, activity, leave, events).await;
     error
 }
 
@@ -90,7 +82,7 @@ async fn try_pull(
     wanted: &Wanted,
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     activity: Arc<Activity>,
-    Inputs { leave, answers }: Inputs,
+    leave: oneshot::Receiver<Option<u64>>,
     mut events: impl PullEvents,
 ) -> Result<Infallible, DataError> {
     let (ticket, epoch) = (wanted.ticket, wanted.scope.epoch);
@@ -114,11 +106,10 @@ async fn try_pull(
     let line = line.ok_or(DataError::OtherEpoch)?;
     events.opened(begin).await;
     let pull = if integrity == Integrity::Signed { Pull::new_signed(ticket) } else { Pull::new(ticket) };
-    let (frames, lenders) = Merged::new(frames, wanted.terms, answers);
     let signals = Signals::default();
     tokio::select! {
         result = read_frames(&line, pull, wanted, frames, events, &signals) => result,
-        result = write_acks(&line, to_parent, leave, lenders, &config, &signals) => result,
+        result = write_acks(&line, to_parent, leave, &config, &signals) => result,
     }
 }
 
@@ -135,7 +126,7 @@ async fn read_frames<S: AsyncRead + Unpin>(
     line: &Line,
     pull: Pull,
     wanted: &Wanted,
-    mut frames: Merged<S>,
+    mut frames: Frames<S>,
     mut events: impl PullEvents,
     signals: &Signals,
 ) -> Result<Infallible, DataError> {
@@ -143,11 +134,11 @@ async fn read_frames<S: AsyncRead + Unpin>(
     loop {
         let first = if source.pull.waits_for_seal() {
             let patience = SEAL_TIMEOUT + SEAL_TIMEOUT_PER_LEVEL * u32::from(wanted.depth);
-            timeout(patience, frames.next()).await.unwrap_or_else(|_| Err(PullError::Late.into()))
+            timeout(patience, frames.next()).await.map_err(|_| PullError::Late)?
         } else {
             frames.next().await
         };
-        let mut next = first.map(Some);
+        let mut next = Ok(Some(first?));
         while let Ok(Some(frame)) = next {
             // Ignore a gap from a parent that this node is leaving: the next parent may have those objects.
             if matches!(frame, Frame::Gap { .. }) && signals.is_leaving.load(Ordering::Relaxed) {
@@ -190,7 +181,7 @@ fn apply_frames<S: AsyncRead + Unpin>(
     Source { line, pull, unacked_bytes }: &mut Source<'_>,
     wanted: &Wanted,
     first: Frame,
-    frames: &mut Merged<S>,
+    frames: &mut Frames<S>,
     events: &mut impl PullEvents,
 ) -> Result<Option<Frame>, DataError> {
     if let Frame::Seal(seal) = &first {
@@ -217,12 +208,11 @@ fn apply_frames<S: AsyncRead + Unpin>(
     })
 }
 
-/// Sends the parent this subtree's acknowledgements, the number of lenders, and finally the `Leave` frame.
+/// Sends the parent this subtree's acknowledgements, and finally the `Leave` frame.
 async fn write_acks(
     line: &Line,
     mut stream: impl AsyncWrite + Unpin,
     mut leave: oneshot::Receiver<Option<u64>>,
-    mut lenders: watch::Receiver<u8>,
     config: &TrackConfig,
     signals: &Signals,
 ) -> Result<Infallible, DataError> {
@@ -266,10 +256,6 @@ async fn write_acks(
                 (live_ack_at, has_received) = (Instant::now() + LIVE_ACK_INTERVAL, false);
                 let next = line.lock().ring().next().id;
                 Frame::Ack(next).encode(&mut bytes);
-                write_flushed(&mut stream, &bytes.split()).await?;
-            }
-            Ok(()) = lenders.changed() => {
-                Frame::Lenders(*lenders.borrow_and_update()).encode(&mut bytes);
                 write_flushed(&mut stream, &bytes.split()).await?;
             }
             until = &mut leave, if leaving.is_none() => {

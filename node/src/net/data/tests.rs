@@ -11,10 +11,9 @@ use tokio::sync::oneshot;
 use tokio_util::compat::TokioAsyncReadCompatExt;
 
 use super::{
-    borrow::Loans,
     feed::{Child, feed},
     line::{Line, SharedTrack},
-    pull::{Inputs, PullEvents, Wanted, pull},
+    pull::{PullEvents, Wanted, pull},
     *,
 };
 use crate::{
@@ -42,10 +41,6 @@ impl PullEvents for Told {
     }
 
     fn gap(&mut self, _: u64, _: u64) {}
-}
-
-fn inputs(leave: oneshot::Receiver<Option<u64>>) -> Inputs {
-    Inputs { leave, answers: Loans::new(PeerId::from_key_bytes([1; 32])).1 }
 }
 
 fn wanted(shared: &SharedTrack) -> Wanted {
@@ -77,7 +72,7 @@ async fn fed(
         wanted,
         down.compat(),
         Arc::clone(&activity),
-        inputs(left),
+        left,
         Told(Some(told)),
     ));
     let opening = read_opening(&mut up, true).await.expect("is said");
@@ -182,15 +177,8 @@ async fn a_parent_that_is_left_has_no_say_in_what_is_missing() {
     shared.lock().epochs.follow(Instant::now(), PUBLICATION);
     let ((told, opened), (leave, left)) = (oneshot::channel(), oneshot::channel());
     let (wanted, told) = (wanted(&shared), Told(Some(told)));
-    let pulling = tokio::spawn(pull(
-        Arc::clone(&shared),
-        TrackConfig::default(),
-        wanted,
-        down,
-        Arc::default(),
-        inputs(left),
-        told,
-    ));
+    let pulling =
+        tokio::spawn(pull(Arc::clone(&shared), TrackConfig::default(), wanted, down, Arc::default(), left, told));
     read_opening(&mut up, true).await.expect("is said");
     let mut bytes = BytesMut::new();
     Frame::Start { from: 0, newest: 0, reliable: true, epoch: EPOCH, late: None }.encode(&mut bytes);

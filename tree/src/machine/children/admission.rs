@@ -29,10 +29,6 @@ enum Admission {
 /// The reason for one child more than the limit allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Extra {
-    /// This node has called the peer, and kept the place for it.
-    Called,
-    /// The peer stands in for its lost parent, a fork.
-    StandIn,
     /// This peer, the newcomer or a child, becomes a leaf beside a chain.
     Spur(PeerId),
     /// The peer is an orphan that would otherwise lose objects.
@@ -67,8 +63,8 @@ impl Tree {
         if has_slot && self.cap_free_slots(self.slots_open_to(cx, join)) > 0 {
             return Admission::Accept;
         }
-        if has_slot && let Some(reason) = self.planned_extra(cx, join) {
-            return Admission::Extra(reason);
+        if has_slot && let Some(spur) = self.spur_for(cx, join.peer) {
+            return Admission::Extra(Extra::Spur(spur));
         }
         if let Some(child) = self.outranked_child(now, cx, join) {
             return Admission::Replace(child);
@@ -131,22 +127,9 @@ impl Tree {
 
     /// Whether the asker is [far ahead](crate::machine::progress) of this node, and can stay with its present parent.
     fn is_outrun_by(&self, join: &Join) -> bool {
-        let is_optional = !join.repair && !self.calls.awaits(&join.peer) && join.source == self.source;
+        let is_optional = !join.repair && join.source == self.source;
         let can_lag = self.part == Part::Member && self.shape.can_lag();
         is_optional && can_lag && join.need.is_some_and(|need| self.progress.is_far_behind(need))
-    }
-
-    /// The reason for which the shape of the tree wants this peer as a child, although the limit is reached.
-    fn planned_extra(&self, cx: &Context<'_>, join: &Join) -> Option<Extra> {
-        if self.slots_open_to(cx, join) > 0 && self.free_root_slots() > 0 {
-            if self.calls.awaits(&join.peer) {
-                return Some(Extra::Called);
-            }
-            if self.stands_in_for_fork(join) {
-                return Some(Extra::StandIn);
-            }
-        }
-        self.spur_for(cx, join.peer).map(Extra::Spur)
     }
 
     // --- Room --------------------------------------------------------------------------------
@@ -174,7 +157,7 @@ impl Tree {
 
     /// How many of the node's `free` slots this track may use, given its limits on children.
     fn cap_free_slots(&self, free: u16) -> u16 {
-        let room = self.admitted_max().saturating_sub(self.children.staying() + self.awaited_calls());
+        let room = self.admitted_max().saturating_sub(self.children.staying());
         free.min(room).min(self.free_root_slots())
     }
 
@@ -253,7 +236,6 @@ impl Tree {
     fn accept_extra(&mut self, now: Instant, cx: &mut Context<'_>, join: &Join, reason: Extra) {
         self.accept(now, cx, join);
         match reason {
-            Extra::Called | Extra::StandIn => {}
             Extra::Spur(spur) => self.fit.add_spur(spur),
             Extra::Rescue => {
                 self.children.all.entry(join.peer).and_modify(|child| child.is_surplus = true);
@@ -268,7 +250,6 @@ impl Tree {
     }
 
     fn refuse(&mut self, now: Instant, cx: &mut Context<'_>, join: &Join, reason: RefuseReason) {
-        self.calls.mark_declined(join.peer);
         if reason == RefuseReason::Full {
             self.note_refused_orphan(now, cx, join);
             if self.listed(cx, &join.peer).is_none_or(|entry| entry.depth.is_none()) {

@@ -78,7 +78,7 @@ impl Tree {
 
     /// The last node of a chain, which is suggested directly. Otherwise each node would send the seeker to the next.
     fn end_of_chain(&self, cx: &Context<'_>, seeker: PeerId) -> Option<PeerId> {
-        if self.admitted_max() != 1 || self.shape.is_narrow() {
+        if self.admitted_max() != 1 {
             return None;
         }
         let last = self.children.last_below()?;

@@ -40,8 +40,6 @@ pub(crate) struct Join {
 #[derive(Debug, Default)]
 pub(crate) struct Children {
     all: BTreeMap<PeerId, Child>,
-    /// The child whose open session ended last.
-    former: Option<PeerId>,
     /// The lost parent named in the latest orphan's join request. Cleared when that parent itself sends a join request.
     reported_lost: Option<PeerId>,
     /// Time at which this node last refused an unattached peer for lack of a slot.
@@ -156,10 +154,6 @@ impl Children {
         Some(child.last.unwrap_or(*peer))
     }
 
-    pub(crate) fn all_are_open(&self) -> bool {
-        self.all.values().all(Child::is_open)
-    }
-
     pub(crate) fn any_is_shed_for(&self, why: ShedFor) -> bool {
         self.all.values().any(|child| child.is_shed_for(why))
     }
@@ -195,24 +189,12 @@ impl Children {
         self.all.get(peer).is_some_and(Child::stays)
     }
 
-    pub(crate) fn is_open(&self, peer: &PeerId) -> bool {
-        self.all.get(peer).is_some_and(Child::is_open)
-    }
-
     pub(crate) fn is_deferred(&self, peer: &PeerId) -> bool {
         self.all.get(peer).is_some_and(|child| child.deferred)
     }
 
     pub(crate) fn has_session(&self, peer: &PeerId, ticket: u64) -> bool {
         self.all.get(peer).is_some_and(|child| child.ticket == ticket)
-    }
-
-    /// Whether `peer` is a child that is shed, or the child that has left last.
-    pub(crate) fn is_vacating(&self, peer: &PeerId) -> bool {
-        match self.all.get(peer) {
-            Some(child) => !child.stays(),
-            None => self.former == Some(*peer),
-        }
     }
 
     // --- Changes that send no message --------------------------------------------------------
@@ -222,22 +204,6 @@ impl Children {
         if let Some(child) = self.all.get_mut(peer) {
             child.height = height;
             child.last = last;
-        }
-    }
-
-    /// Marks a child as shed for lack of bandwidth, unless it is shed already.
-    pub(crate) fn shed_quietly(&mut self, peer: &PeerId, until: Instant) {
-        if let Some(child) = self.all.get_mut(peer) {
-            child.shed.get_or_insert(Shed { until, why: ShedFor::Link });
-        }
-    }
-
-    /// Lets a shed child stay, unless the node has no slot for it.
-    pub(crate) fn keep(&mut self, peer: &PeerId) {
-        if let Some(child) = self.all.get_mut(peer)
-            && !child.is_shed_for(ShedFor::Capacity)
-        {
-            child.shed = None;
         }
     }
 

@@ -160,10 +160,9 @@ impl Tree {
         Some(row.capacity > 0 && self.uplink_carries_child(now, cx, peer) && !self.is_spent(row))
     }
 
-    /// Whether a row shows a leaf that has slots, but whose uplink is spent on other tracks. Chains and striped trees
-    /// reserve places for calls, so their rows do not show this.
+    /// Whether a row shows a leaf that has slots, but whose uplink is spent on other tracks.
     fn is_spent(&self, row: &Row) -> bool {
-        if self.shape.is_unpaced() || self.shape.is_planned() || row.free == 0 || row.uplink.is_none() {
+        if self.shape.is_unpaced() || row.free == 0 || row.uplink.is_none() {
             return false;
         }
         let entry = row.tracks.get(&self.track);

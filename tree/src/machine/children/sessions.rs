@@ -26,10 +26,7 @@ impl Tree {
         {
             self.send_shed(outranked, vec![peer], ShedFor::Newcomer);
         }
-        // The children of a new fork must borrow at once.
-        if self.children.next_pulse.is_none() || self.shape.is_narrow() {
-            self.children.next_pulse = Some(now);
-        }
+        self.children.next_pulse.get_or_insert(now);
         self.push(Output::Serve { child: peer, ticket });
         self.event(Event::ChildJoined { child: peer });
         if is_surplus {
@@ -61,7 +58,6 @@ impl Tree {
             self.send(peer, Message::Detach { ticket: child.ticket, reason });
         }
         if child.is_open() {
-            self.children.former = Some(peer);
             // Drop the stream even after `StreamClosed`: the child may have reported that while this end is still open.
             self.push(Output::Drop { child: peer, ticket: child.ticket });
             self.event(Event::ChildLeft { child: peer, reason });
@@ -91,13 +87,12 @@ impl Tree {
 
     /// Drops unused reservations, and shed children that have not left in time.
     pub(crate) fn expire_children(&mut self, now: Instant, cx: &mut Context<'_>) {
-        let carried = if self.shape.is_narrow() { 2 } else { 1 };
         for peer in self.children.select(|child| child.deadline().is_some_and(|at| at <= now)) {
-            let is_among_last = self.children.len() <= carried;
+            let is_last = self.children.len() == 1;
             let Some(child) = self.children.all.get_mut(&peer) else { continue };
             if !child.is_open() {
                 self.end_child(cx, peer, DetachReason::Cancelled, true);
-            } else if is_among_last && child.is_shed_for(ShedFor::Link) {
+            } else if is_last && child.is_shed_for(ShedFor::Link) {
                 // A slow parent is better than none.
                 child.shed = None;
             } else {
@@ -173,10 +168,8 @@ impl Tree {
     /// Called after every step: lowers the priority of children that are shed because the uplink is full. They get only
     /// spare bandwidth. The remaining children thus receive every object, and can feed the shed ones.
     pub(crate) fn defer_children(&mut self) {
-        // A fork feeds both children at full priority until the shed child has left.
-        let carries_all = self.shape.is_narrow() && !self.shape.is_calling() && self.children.len() <= 2;
         for (peer, child) in &mut self.children.all {
-            let deferred = child.is_open() && child.is_shed_for(ShedFor::Link) && !carries_all;
+            let deferred = child.is_open() && child.is_shed_for(ShedFor::Link);
             if child.deferred != deferred {
                 child.deferred = deferred;
                 self.outputs.push_back(Output::Defer { child: *peer, ticket: child.ticket, deferred });

@@ -8,9 +8,6 @@ impl Tree {
     /// The maximum number of children on this track. Both the uplink's bandwidth and the origin's limit apply.
     #[must_use]
     pub fn children_max(&self) -> u16 {
-        if self.shape.is_narrow() {
-            return self.narrow_children_max();
-        }
         match self.shape.load.children_max {
             Some(most) => self.fit.fitting.min(most.saturating_add(self.spurs())),
             None => self.fit.fitting,
@@ -20,7 +17,7 @@ impl Tree {
     /// The child limit for new joins. Until this node has its own limit or measurement, it assumes its ancestors' uplink.
     pub(crate) fn admitted_max(&self) -> u16 {
         let most = self.children_max().min(self.cautious_max());
-        let has_own_limit = self.fit.fitting < u16::MAX || self.shape.uplink.is_some() || self.shape.is_narrow();
+        let has_own_limit = self.fit.fitting < u16::MAX || self.shape.uplink.is_some();
         match self.shape.load.uplink {
             Some(inherited) if !has_own_limit => most.min(self.shape.load.fitting_into(inherited)),
             _ => most,
@@ -40,18 +37,11 @@ impl Tree {
 
     /// Sheds the children beyond the limit, or lets shed children stay if there is room again.
     pub(crate) fn fit_children(&mut self, now: Instant, cx: &mut Context<'_>) {
-        if self.shape.is_calling() {
-            return;
-        }
         let staying = self.children.staying();
         let most = self.children_max();
         if staying <= most {
             return self.children.keep_shed_for(ShedFor::Link, usize::from(most - staying));
         }
         self.shed_to_planned_places(now, cx, usize::from(staying - most));
-        if self.shape.is_narrow() {
-            // This node can now be a lender. So the remaining child may become a fork, and accept the shed child.
-            self.pulse(now);
-        }
     }
 }

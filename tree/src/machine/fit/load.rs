@@ -14,7 +14,7 @@ const SLOW_AFTER_MOVE: Duration = Duration::from_secs(4);
 impl Tree {
     /// Applies a new load, which this node has measured as the origin or received from its parent.
     pub(crate) fn on_load(&mut self, now: Instant, cx: &mut Context<'_>, load: Load) {
-        let load = self.carry_over_ban(now, cx, load);
+        let load = self.carry_over_ban(now, cx, load.without_stripes());
         let before = std::mem::replace(&mut self.shape.load, load);
         // Nobody knows yet how many children of this rate fit. Moves would gather children at the shallow nodes.
         if before.is_light() && !load.is_light() {
@@ -22,19 +22,10 @@ impl Tree {
         } else if before.uplink.is_none() {
             self.postpone_moves(now);
         }
-        let was_calling = before.stripes.is_some_and(|stripes| stripes.calling);
-        if was_calling && !self.shape.is_calling() {
-            self.end_calls();
-        }
-        if load.stripes.is_some() {
-            self.update_fork(now, cx);
-        }
-        if before.children_max != load.children_max || before.stripes.is_some() != load.stripes.is_some() {
+        if before.children_max != load.children_max {
             // Send the new limit at once: the children must know it before they get join requests.
             self.pulse(now);
             self.fit_children(now, cx);
-        } else if before.stripes != load.stripes {
-            self.pulse(now);
         }
     }
 
@@ -65,12 +56,7 @@ impl Tree {
             ChildLimit::Banned => ChildLimit::None,
             limit => limit,
         };
-        let load = Load {
-            children_max: limit.encode(),
-            uplink: self.shape.best_uplink(),
-            stripes: self.stripes_below(),
-            ..self.shape.load
-        };
+        let load = Load { children_max: limit.encode(), uplink: self.shape.best_uplink(), ..self.shape.load };
         if load == Load::default() { None } else { Some(load) }
     }
 
@@ -86,7 +72,7 @@ impl Tree {
         }
         self.pulse(now);
         // Shed children wait until the others have caught up, and a slow one never does. So choose again who stays.
-        if !self.shape.is_calling() && self.children.any_is_shed_for(ShedFor::Link) {
+        if self.children.any_is_shed_for(ShedFor::Link) {
             self.children.keep_shed_for(ShedFor::Link, usize::MAX);
             self.fit_children(now, cx);
         }

@@ -82,7 +82,7 @@ impl Tree {
 
     /// Whether this node is an entry of a site that has a better one.
     fn is_surplus_entry(&self, now: Instant, cx: &Context<'_>) -> bool {
-        if !self.is_entry(cx.peers) || !self.is_attached() || self.shape.is_calling() {
+        if !self.is_entry(cx.peers) || !self.is_attached() {
             return false;
         }
         if self.sites.outrun_until.is_some_and(|until| now < until) {

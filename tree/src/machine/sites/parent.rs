@@ -13,7 +13,7 @@ use crate::{
 impl Tree {
     /// If the asker is in another site and a child of this node is that site's entry: the child, to which the asker is referred.
     pub(crate) fn referral_for(&self, now: Instant, cx: &Context<'_>, join: &Join) -> Option<PeerId> {
-        if !cx.peers.is_far(&self.me, &join.peer) || self.calls.awaits(&join.peer) {
+        if !cx.peers.is_far(&self.me, &join.peer) {
             return None;
         }
         let former = if join.repair { self.listed_parent(cx, &join.peer) } else { None };

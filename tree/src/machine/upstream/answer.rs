@@ -149,7 +149,7 @@ impl Tree {
 
     /// Whether this node's subtree stays within the depth limit below the candidate.
     fn fits_below(&self, opening: &Opening) -> bool {
-        opening.path.len() + usize::from(self.height_after_move()) <= usize::from(self.config.max_depth)
+        opening.path.len() + usize::from(self.height()) <= usize::from(self.config.max_depth)
     }
 
     /// Continues the search after an unusable response.
@@ -230,7 +230,6 @@ impl Tree {
         if let Some(load) = opening.load {
             self.on_load(now, cx, load);
         }
-        self.continue_calls(now, cx);
         if let Some(try_instead) = opening.shed {
             self.on_shed(now, cx, peer, try_instead);
         }

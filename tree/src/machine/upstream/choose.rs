@@ -26,8 +26,6 @@ enum Next {
     BackOff(StuckReason),
     /// No peer holds the needed object, so the search goes on and accepts a gap.
     AcceptGap,
-    /// The only peer that the search may ask has failed.
-    GiveUp,
 }
 
 /// Number of candidates drawn from the table at a time.
@@ -50,7 +48,6 @@ impl Tree {
                 Next::Ask(peer) => return self.connect_or_ask(now, cx, peer),
                 Next::Wait(until) => return self.wait_for_more_peers(now, cx, until),
                 Next::BackOff(reason) => return self.back_off(now, cx, reason),
-                Next::GiveUp => return self.abandon_call(now, cx),
                 Next::AcceptGap => self.upstream.accept_gap(),
             }
         }
@@ -60,12 +57,6 @@ impl Tree {
     fn next_step(&mut self, now: Instant, cx: &Context<'_>) -> Option<Next> {
         let search = self.upstream.search()?;
         let goal = &search.goal;
-        if goal.named_only {
-            return match goal.ask_first.front() {
-                Some(peer) if search.burst == 0 => Some(Next::Ask(*peer)),
-                _ => Some(Next::GiveUp),
-            };
-        }
         // A redirect names only a site's entry, and the free place may be far below that node.
         let tries_max = if goal.must_move || goal.is_redirect() { self.config.burst } else { MOVE_TRIES };
         if search.burst >= tries_max {

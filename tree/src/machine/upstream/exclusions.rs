@@ -105,11 +105,6 @@ impl Exclusions {
         Some((exclusion.why, exclusion.until.saturating_duration_since(now)))
     }
 
-    /// Whether `peer` has recently forged or withheld objects.
-    pub(crate) fn distrusts(&self, now: Instant, peer: &PeerId) -> bool {
-        self.0.get(peer).is_some_and(|exclusion| now < exclusion.until && exclusion.why.is_misbehaviour())
-    }
-
     /// Ends the exclusion of `peer`, but only if a change of the peer's row would also end it.
     pub(crate) fn forget_refusal(&mut self, peer: &PeerId) {
         self.forget_if(peer, |exclusion| exclusion.row.is_some());

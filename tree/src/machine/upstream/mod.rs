@@ -106,13 +106,6 @@ impl Upstream {
         self.last_depth
     }
 
-    /// Called when the parent takes back its `Shed`.
-    pub(crate) fn forget_shed(&mut self) {
-        if let Some(parent) = &mut self.parent {
-            parent.shed = None;
-        }
-    }
-
     /// The session with the parent, if that is `peer`.
     fn parent_mut(&mut self, peer: PeerId) -> Option<&mut Parent> {
         self.parent.as_mut().filter(|parent| parent.peer == peer)

@@ -10,7 +10,7 @@ use banyan_gossip::table::{Publication, Status};
 
 use super::search::Goal;
 use crate::{
-    Context, LENDERS_MAX, MoveReason, Source, State, Stripes,
+    Context, MoveReason, Source, State,
     candidates::{self, Constraints},
     machine::{Part, Tree},
     wire::ChildLimit,
@@ -191,19 +191,13 @@ impl Tree {
     ///
     /// If uplinks carry few children, each move frees a slot that the next node moves to, and the whole tree keeps
     /// shifting. In that case the limit is twice the depth of a binary tree of all followers: only a deeper node moves,
-    /// and only to a place within the limit. In a striped tree a node moves if it is a whole fork (with its lenders)
-    /// deeper than necessary.
+    /// and only to a place within the limit.
     fn worthwhile_parent_depth(&self, cx: &Context<'_>, source: Source, depth: u8) -> Option<u8> {
         // A link that is too slow for the track has no room for the second stream of a move.
         if self.shape.child_limit() == ChildLimit::Banned {
             return None;
         }
         let followers = cx.peers.publication(&self.track, source.epoch, source.origin).map_or(0, Publication::attached);
-        if let Some(Stripes { lenders, calling, .. }) = self.shape.load.stripes {
-            let lenders = lenders.min(LENDERS_MAX);
-            let is_far = usize::from(depth) > Stripes::depth(lenders, followers) + usize::from(lenders);
-            return if is_far && !calling { Some(u8::MAX) } else { None };
-        }
         // On a track that is published at full speed, depth costs little, and each move pauses the whole subtree.
         if self.shape.is_unpaced() {
             return None;

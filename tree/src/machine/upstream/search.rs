@@ -10,7 +10,6 @@
 //! | frees its slot, or merges two entries of a site | `MovedUp` | no | its other parents, or none | |
 //! | tests a parent that sends nothing | `Withheld` | no | | |
 //! | is redirected | `Shed` | no | a site's entry | `within_site_of` |
-//! | is called | `Called` | yes | the caller | `named_only` |
 
 use std::{collections::VecDeque, time::Instant};
 
@@ -27,8 +26,6 @@ pub(crate) struct Goal {
     pub(crate) must_move: bool,
     /// Peers to ask before the table is read. Backups, and the suggestions of peers that refuse, are added.
     pub(crate) ask_first: VecDeque<PeerId>,
-    /// Whether only the first of those peers is asked.
-    pub(crate) named_only: bool,
     /// Greatest depth that the new parent may have.
     pub(crate) deepest: u8,
     /// A peer of the site that the new parent must be in.
@@ -44,7 +41,6 @@ impl Goal {
             reason,
             must_move: true,
             ask_first: VecDeque::new(),
-            named_only: false,
             deepest: u8::MAX,
             within_site_of: None,
             may_skip: false,

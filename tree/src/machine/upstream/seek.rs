@@ -55,15 +55,6 @@ impl Tree {
         }
     }
 
-    /// Starts a search if the node has no parent, or is shed.
-    pub(crate) fn seek_if_needed(&mut self, now: Instant, cx: &mut Context<'_>) {
-        match self.upstream.parent.as_ref().map(|parent| parent.shed.clone()) {
-            None => self.seek(now, cx, Goal::needed(MoveReason::Joined)),
-            Some(Some(named)) => self.seek(now, cx, Goal::needed(MoveReason::Shed).asking(named)),
-            Some(None) => {}
-        }
-    }
-
     /// Whether this node wants a parent.
     pub(crate) fn may_seek(&self) -> bool {
         self.part == Part::Member && self.leaving.is_none()
@@ -128,7 +119,7 @@ impl Tree {
             Some((_, next)) if next > 0 && !goal.may_skip => Some(next - u64::from(self.is_newest_partial)),
             _ => None,
         };
-        let height = self.height_after_move();
+        let height = self.height();
         let lost = self.upstream.lost.filter(|lost| cx.links.silent(lost) || !cx.links.linked(lost));
         self.upstream.timed_out.retain(|(asked, _)| *asked != peer);
         if let Some(search) = self.upstream.search.as_mut() {
@@ -206,7 +197,7 @@ impl Tree {
     /// timeout, and the search would dial one peer after the other without asking any.
     fn use_slow_dial(&mut self, now: Instant, cx: &Context<'_>, peer: PeerId) {
         let Some(search) = self.upstream.search() else { return };
-        if search.goal.named_only || !search.slow_dials.contains(&peer) || !self.may_ask(now, cx, peer) {
+        if !search.slow_dials.contains(&peer) || !self.may_ask(now, cx, peer) {
             return;
         }
         let Some(search) = self.upstream.search.as_mut() else { return };

@@ -103,7 +103,6 @@ impl Tree {
         let fed = self.upstream.parent.as_ref().is_some_and(|parent| !parent.silent && parent.shed.is_none());
         if !self.config.doubts
             || !fed
-            || self.shape.is_calling()
             || self.upstream.is_searching()
             || !self.may_seek()
             || self.state != State::Attached

@@ -83,7 +83,7 @@ pub fn track(mesh: &Mesh, now: Instant, name: &TrackName) -> Option<WhyTrack> {
         parent: tree.parent().as_ref().map(|peer| inspect::name(mesh, peer)),
         depth: tree.depth(),
         root_path: tree.root_path().iter().map(|peer| inspect::name(mesh, peer)).collect(),
-        lenders: tree.lenders().iter().map(|peer| inspect::name(mesh, peer)).collect(),
+        lenders: Vec::new(),
         backups: tree.backups().iter().map(|peer| inspect::name(mesh, peer)).collect(),
         children: tree.children().map(|(child, _)| inspect::name(mesh, &child)).collect(),
         uplink_bytes_per_s: mesh.uplink(),

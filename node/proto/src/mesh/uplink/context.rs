@@ -51,17 +51,14 @@ impl Context<'_> {
         tree.is_deferred(child) && self.mode(tree) == Some(Mode::Live)
     }
 
-    /// The flows of unpaced tracks. A chain that is being rebuilt is left out, because its children are expected to lag.
+    /// The flows of unpaced tracks.
     pub(super) fn unpaced_flows<'t>(&self, traffic: &'t Traffic) -> impl Iterator<Item = &'t Flow> {
-        let unpaced =
-            traffic.tracks.iter().filter(move |carried| self.trees.get(&carried.track).is_some_and(is_unpaced));
+        let unpaced = traffic
+            .tracks
+            .iter()
+            .filter(move |carried| self.trees.get(&carried.track).is_some_and(|tree| tree.load().takes_all()));
         unpaced.flat_map(|carried| &carried.flows)
     }
-}
-
-/// Whether the track takes all bandwidth, and its tree is not being laid out.
-fn is_unpaced(tree: &Tree) -> bool {
-    tree.load().takes_all() && !tree.is_calling()
 }
 
 /// What the node must do after a step.

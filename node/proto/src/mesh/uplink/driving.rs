@@ -4,17 +4,14 @@ use std::time::Instant;
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_tree::{
-    Input, Right, State, Tree,
+    Input, State, Tree,
     unstable::{Directive, Effect},
 };
 
 use super::{
     Action, Card, Context, Traffic, Uplink, estimate::Source, relief::NARROW_AFTER, widening::UNPROVEN_CHILDREN,
 };
-use crate::{
-    mesh::{Event, Mesh, Output, message::Probed, sites::Paths},
-    relay::Mode,
-};
+use crate::mesh::{Event, Mesh, Output, message::Probed, sites::Paths};
 
 impl Mesh {
     /// Bytes a second that this node's uplink carries, as far as it was measured.
@@ -31,22 +28,6 @@ impl Mesh {
     pub fn set_uplink(&mut self, now: Instant, rate: u64) {
         self.step_uplink(now, |uplink, _| uplink.update_estimate(now, rate, Source::Configured));
         self.settle(now);
-    }
-
-    /// The linked peers from which to borrow stripes of `track`: its lenders, and the parent as a fallback.
-    #[must_use]
-    pub fn lenders(&self, track: &TrackName) -> Vec<PeerId> {
-        let Some(tree) = self.trees.get(track) else { return Vec::new() };
-        if tree.lenders().is_empty() {
-            return Vec::new();
-        }
-        tree.lenders().iter().copied().chain(tree.parent()).filter(|peer| self.links.link(peer).is_some()).collect()
-    }
-
-    /// Whether a peer is linked, and this node's rules let it have stripes of a track.
-    #[must_use]
-    pub fn may_borrow(&self, track: &TrackName, peer: &PeerId) -> bool {
-        self.links.link(peer).is_some() && self.slots.capacity() > 0 && self.allows(Right::Subscribe, track, peer)
     }
 
     /// Makes every later tree begin narrow. Only for a driver that reports [traffic](crate::mesh::Input::Traffic): no tree would
@@ -141,26 +122,20 @@ impl Mesh {
         }
     }
 
-    /// For a track that this node publishes: updates the tree's load, and lets the tree regroup by sites.
+    /// For a track that this node publishes: updates the tree's load.
     ///
-    /// If the track fills uplinks, all members are asked to list it in their rows, from which the tree is laid out. A chain or
-    /// stripes must wait for those rows: their shape depends on the number of members.
+    /// If the track fills uplinks, all members are asked to list it in their rows. The limit of an unpaced track must wait for those
+    /// rows: it depends on the number of members.
     fn shape_tree(&mut self, now: Instant, track: &TrackName) {
-        let Some((load, mode)) = self.step_uplink(now, |uplink, cx| {
+        let Some(load) = self.step_uplink(now, |uplink, cx| {
             let tree = cx.trees.get(track)?;
-            if tree.state() != State::Origin {
-                return None;
-            }
-            Some((uplink.load_of(now, cx, tree)?, cx.mode(tree)))
+            if tree.state() == State::Origin { uplink.load_of(now, cx, tree) } else { None }
         }) else {
             return;
         };
         let has_rows = self.uplink.shapes(&load) && self.call_roll(now, track);
-        if has_rows || !load.takes_all() && load.stripes.is_none() {
+        if has_rows || !load.takes_all() {
             self.tree_input(now, track, Input::Load(load));
-        }
-        if has_rows {
-            self.direct_tree(now, track, Directive::Regroup { live: mode == Some(Mode::Live) });
         }
     }
 

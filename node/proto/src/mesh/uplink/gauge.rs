@@ -136,7 +136,6 @@ impl Gauge {
                 .unwrap_or_else(|| (carried.track.clone(), TrackMeter::default()));
             meter.note(now, since, carried);
             meters.insert(track, meter);
-            bytes += carried.lent;
             for flow in &carried.flows {
                 let Some(need) = need(&carried.track) else {
                     unpaced += flow.bytes;

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_tree::{Load, Stripes, Tree, unstable::LIGHT_BYTES_PER_S};
+use banyan_tree::{Load, Tree, unstable::LIGHT_BYTES_PER_S};
 
 use super::{Context, Uplink, shape::Followers};
-use crate::{mesh::CAPACITY_CEILING, relay::Mode};
+use crate::mesh::CAPACITY_CEILING;
 
 /// Whether a track with a fixed rate is so heavy that an `uplink`, rather than a node's slots, limits its children.
 pub(super) fn is_limited_by(load: &Load, uplink: Option<u64>) -> bool {
@@ -15,39 +15,24 @@ pub(super) fn is_limited_by(load: &Load, uplink: Option<u64>) -> bool {
 impl Uplink {
     /// Whether uplinks decide the shape of the tree of a track that this node publishes.
     pub(super) fn shapes(&self, load: &Load) -> bool {
-        load.takes_all() || load.stripes.is_some() || is_limited_by(load, self.capacity.rate())
+        load.takes_all() || is_limited_by(load, self.capacity.rate())
     }
 
     /// The load of a track that this node publishes.
     pub(super) fn load_of(&self, now: Instant, cx: &Context<'_>, tree: &Tree) -> Option<Load> {
         let meter = self.gauge.meter(tree.track())?;
         let before = tree.load();
-        let lenders = tree.lenders_of_forks();
         if meter.is_unpaced {
-            let (children, lenders) =
-                Followers::of(cx.table, tree, &Load::default(), cx.max_depth).unpaced_shape(lenders);
-            return Some(Load { children_max: Some(children), stripes: stripes(cx, tree, lenders), ..Load::default() });
+            let children = Followers::of(cx.table, tree.track(), cx.max_depth).unpaced_children();
+            return Some(Load { children_max: Some(children), ..Load::default() });
         }
         let Some(rate) = meter.rate() else {
             // The first objects looked light, and more have come.
             let is_new = cx.deed(tree).and_then(|deed| deed.age(now)).is_some_and(|age| age < Duration::from_secs(1));
             return if is_new && before.is_light() { Some(Load::default()) } else { None };
         };
-        let load = Load { rate: if is_news(rate, before.rate) { rate } else { before.rate }, ..Load::default() };
-        let Some(own) = self.capacity.rate() else { return Some(load) };
-        // Most tracks are too light for stripes; skip counting their followers.
-        if load.rate <= own / u64::from(CAPACITY_CEILING) {
-            return Some(load);
-        }
-        let followers = Followers::of(cx.table, tree, &load, cx.max_depth);
-        let lenders = followers.lenders(load.rate, followers.uplink.unwrap_or(own), lenders);
-        Some(Load { stripes: stripes(cx, tree, lenders), ..load })
+        Some(Load { rate: if is_news(rate, before.rate) { rate } else { before.rate }, ..Load::default() })
     }
-}
-
-/// The stripes of `tree` with that many lenders, or none.
-fn stripes(cx: &Context<'_>, tree: &Tree, lenders: Option<u8>) -> Option<Stripes> {
-    Some(Stripes { lenders: lenders?, live: cx.mode(tree) == Some(Mode::Live), ..Stripes::default() })
 }
 
 /// Whether a track's `rate` differs enough from the `announced` one.

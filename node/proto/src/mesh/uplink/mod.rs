@@ -81,7 +81,7 @@ pub struct Carried {
     pub held: Duration,
     /// The traffic to each child.
     pub flows: Vec<Flow>,
-    /// Bytes of stripes sent to nodes further down the tree.
+    /// Ignored: tracks are not striped.
     pub lent: u64,
 }
 

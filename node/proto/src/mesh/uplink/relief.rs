@@ -16,9 +16,9 @@ impl Uplink {
     pub(super) fn on_slow_path(&mut self, now: Instant, cx: &Context<'_>, path: SlowPath) {
         let track = &path.track;
         let peer = path.child;
-        // While a striped tree is being laid out, children are expected to lag. So is a child that waits for its siblings.
         let Some(tree) = cx.trees.get(track) else { return };
-        if tree.is_calling() || tree.is_deferred(&peer) {
+        // A child that waits for its siblings is expected to lag.
+        if tree.is_deferred(&peer) {
             return;
         }
         if path.is_far {
@@ -44,7 +44,7 @@ impl Uplink {
     }
 }
 
-/// Whether a child in `tree` waits for its siblings, while the tree is not being laid out.
+/// Whether a child in `tree` waits for its siblings.
 fn has_waiting_child(cx: &Context<'_>, tree: &Tree) -> bool {
-    !tree.is_calling() && tree.children().any(|(child, _)| cx.is_waiting(tree, &child))
+    tree.children().any(|(child, _)| cx.is_waiting(tree, &child))
 }

@@ -65,8 +65,7 @@ impl Use {
         Self {
             rate: if load.takes_all() { 0 } else { rate },
             unpaced: if load.takes_all() { seen.saturating_mul(tree.staying().into()) } else { 0 },
-            // Do not count a fork's second child: lenders send most of that child's data.
-            staying: if tree.is_narrow() && tree.staying() > 1 { tree.staying() - 1 } else { tree.staying() },
+            staying: tree.staying(),
             least: u16::from(tree.state() == State::Origin),
             reliable: cx.mode(tree) == Some(Mode::Reliable),
             inherited: load.uplink,

@@ -102,9 +102,7 @@ fn lacks_bandwidth(load: &Load, row: &Row, entry: &TrackEntry) -> bool {
 
 /// Whether `children` take more than an uplink `carries`.
 const fn is_overbooked(load: &Load, children: u64, carries: u64) -> bool {
-    // Do not count a fork's second child: lenders send most of that child's data.
-    let whole = if load.stripes.is_some() && children == 2 { 1 } else { children };
-    whole.saturating_mul(load.rate) > carries
+    children.saturating_mul(load.rate) > carries
 }
 
 /// The greatest track rate at which the uplinks of `origin` and `relays` can together feed all `followers`.

@@ -81,7 +81,8 @@ pub enum Frame {
     Mark(StartPoint),
     /// Parent to child: the end at this id is only a pause; the source may come back.
     Pause(u64),
-    /// Child to parent: the number of the child's lenders. Sent only to a parent that has told the child to borrow.
+    /// Child to parent: the number of the child's lenders. This frame and the next three belong to
+    /// [stripes](super::stripes), and only nodes up to version 0.3.0 exchange them.
     Lenders(u8),
     /// Parent to child: get the next chunk from a lender. Sent only to a child that has reported lenders.
     Stub(Stub),

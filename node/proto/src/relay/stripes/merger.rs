@@ -24,12 +24,14 @@ const RETRIES_MAX: u8 = 15;
 /// Why the parent's stream cannot go on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the parent left out a chunk that neither it nor a lender sends")]
+#[deprecated(note = "tracks are not striped")]
 pub struct MergeError;
 
 /// Puts borrowed chunks into the stream of one parent.
 ///
 /// Pass it the lenders' responses, and also the parent's frames unless it [is full](Merger::is_full). Then send the
 /// requests from [`Merger::poll_ask`], and take frames with [`Merger::pop`].
+#[deprecated(note = "tracks are not striped")]
 #[derive(Debug)]
 pub struct Merger {
     parent: PeerId,

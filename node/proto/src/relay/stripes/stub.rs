@@ -24,6 +24,7 @@ impl Stub {
     pub(in crate::relay) const BYTES: usize = 45;
 
     /// The stub of `chunk`, which has the given `index` within its object.
+    #[cfg(test)]
     pub(in crate::relay) fn of(index: u32, chunk: &Chunk) -> Self {
         let (position, hash) = (Position { id: chunk.id, chunk: index }, blake3::hash(&chunk.wire).into());
         Self { position, count: chunk.count, last: chunk.last, bytes: chunk.wire.len() as u32, hash }

@@ -3,7 +3,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::PeerId;
 use bytes::{Bytes, BytesMut};
 
 use super::*;
@@ -29,13 +28,20 @@ fn track(rng: &mut fastrand::Rng) -> Track {
     track
 }
 
-/// What a child with so many lenders reads from its parent.
-fn stream(track: &mut Track, lenders: u8) -> VecDeque<Frame> {
-    let (mut feed, mut bytes) = (Feed::new(Instant::now(), track, 1, Start::Oldest), BytesMut::new());
-    feed.set_lenders(lenders);
-    feed.fill(track, usize::MAX, |frame| frame.encode(&mut bytes));
-    let mut decoder = Decoder::with_runs();
-    std::iter::from_fn(|| decoder.decode(&mut bytes).expect("frames")).collect()
+/// What a child reads from its parent. With `has_stubs`, the chunks of every third object are left out.
+fn stream(track: &mut Track, has_stubs: bool) -> VecDeque<Frame> {
+    let mut frames = VecDeque::new();
+    let mut index = 0;
+    Feed::new(Instant::now(), track, 1, Start::Oldest).fill(track, usize::MAX, |frame| {
+        frames.push_back(match &frame {
+            Frame::Chunk(chunk) if has_stubs && chunk.id % 3 == 0 => {
+                index = if chunk.first { 0 } else { index + 1 };
+                Frame::Stub(Stub::of(index, chunk))
+            }
+            _ => frame,
+        });
+    });
+    frames
 }
 
 fn encoded(frames: impl IntoIterator<Item = Frame>) -> BytesMut {
@@ -60,29 +66,11 @@ fn chunk(id: u64) -> Chunk {
 }
 
 #[test]
-fn a_fork_and_its_lenders_send_equally_much() {
-    let mut track = track(&mut fastrand::Rng::with_seed(1));
-    let whole = encoded(stream(&mut track, 0)).len();
-    for lenders in 1..=3 {
-        let (mut merger, frames) = (merger(Mode::Reliable, lenders), stream(&mut track, lenders));
-        let mut sent = vec![whole; usize::from(lenders) + 1];
-        sent[0] = 2 * encoded(frames.clone()).len();
-        frames.into_iter().for_each(|frame| merger.push(frame));
-        let now = Instant::now();
-        while let Some((asked, stub)) = merger.poll_ask(now).expect("there are lenders") {
-            sent[(0..=lenders).position(|lender| peer(lender) == asked).expect("a lender")] += 2 * stub.bytes as usize;
-        }
-        let each = banyan_tree::Stripes::sent(lenders, whole as u64) as usize;
-        assert!(sent.iter().all(|bytes| bytes.abs_diff(each) < whole / 30), "{sent:?}, not {each}");
-    }
-}
-
-#[test]
 fn the_stream_is_whole_whatever_lenders_do() {
     for seed in 0..12 {
         let (mut rng, mut now) = (fastrand::Rng::with_seed(seed), Instant::now());
         let mut track = track(&mut rng);
-        let (whole, mut frames) = (encoded(stream(&mut track, 0)), stream(&mut track, 3));
+        let (whole, mut frames) = (encoded(stream(&mut track, false)), stream(&mut track, true));
         let (mut merger, mut merged) = (merger(Mode::Reliable, 3), Vec::new());
         let mut asked: [VecDeque<Stub>; 4] = Default::default();
         for _ in 0..20_000 {

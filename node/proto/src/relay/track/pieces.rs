@@ -20,7 +20,6 @@ const PERIOD: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Pieces {
     is_cut_by_rate: bool,
-    is_striped: bool,
     /// The beginning of the present period, and the track's total bytes then.
     period: Option<(Instant, u64)>,
     /// Bytes a second in the period before.
@@ -55,19 +54,13 @@ impl Track {
         self.pieces.is_cut_by_rate = is_cut_by_rate;
     }
 
-    /// Sets whether the track is striped. Each borrowed chunk then costs a stub and a request, on links that have no room left.
-    #[doc(hidden)]
-    pub const fn set_striped(&mut self, is_striped: bool) {
-        self.pieces.is_striped = is_striped;
-    }
-
-    /// The bytes after which a write to a link should end, at the next end of a frame; `None` if the track is fast, striped,
-    /// or published at full speed.
+    /// The bytes after which a write to a link should end, at the next end of a frame; `None` if the track is fast, or
+    /// published at full speed.
     #[doc(hidden)]
     #[must_use]
     pub fn piece_bytes(&self) -> Option<usize> {
         let bytes = self.pieces.bytes(self.counters.bytes);
-        if self.hurried || self.pieces.is_striped || bytes == CHUNK_BYTES_MAX { None } else { Some(bytes) }
+        if self.hurried || bytes == CHUNK_BYTES_MAX { None } else { Some(bytes) }
     }
 
     /// The payload bytes of the chunks of the next object.

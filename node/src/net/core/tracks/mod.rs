@@ -2,7 +2,6 @@
 
 mod history;
 pub(super) mod lag;
-mod loans;
 mod rest;
 mod retained;
 mod routes;
@@ -17,7 +16,6 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
-use tokio::task::AbortHandle;
 
 use self::{
     history::History,
@@ -85,12 +83,6 @@ pub(super) struct LocalTrack {
     sent: BTreeMap<PeerId, Arc<Sent>>,
     /// The objects and bytes sent to former children, in total.
     sent_before: Volume,
-    /// The peers that currently fetch stripes from this node, each with the task that serves it.
-    borrowers: Vec<(PeerId, AbortHandle)>,
-    /// The counter of the bytes sent to borrowers (peers that fetch stripes from this node).
-    lent: Arc<Sent>,
-    /// The bytes sent to borrowers, as of the last traffic sample.
-    lent_sampled: u64,
     /// The time at which the amounts sent were last reported to the tree.
     reported: Instant,
     /// `(epoch, bytes received, total time that the publisher was blocked)` at the last traffic sample.
@@ -152,9 +144,6 @@ impl LocalTrack {
             feeds: BTreeMap::new(),
             sent: BTreeMap::new(),
             sent_before: Volume::default(),
-            borrowers: Vec::new(),
-            lent: Arc::default(),
-            lent_sampled: 0,
             reported: now,
             sampled: (0, 0, Duration::ZERO),
             waiting: BTreeMap::new(),
@@ -191,7 +180,7 @@ impl LocalTrack {
         self.history.replica.take_charge(now, &self.shared.lock().epochs);
     }
 
-    /// The total sent to all children and borrowers, and the amount for each current child.
+    /// The total sent to all children, and the amount for each current child.
     fn forwarded(&mut self) -> (Volume, Vec<(PeerId, Volume)>) {
         let feeds = &self.feeds;
         let before = &mut self.sent_before;
@@ -203,7 +192,7 @@ impl LocalTrack {
             kept
         });
         let children: Vec<_> = self.sent.iter().map(|(child, sent)| (*child, sent.volume())).collect();
-        (children.iter().fold(before.plus(self.lent.volume()), |sum, (_, volume)| sum.plus(*volume)), children)
+        (children.iter().fold(*before, |sum, (_, volume)| sum.plus(*volume)), children)
     }
 
     /// The number of objects that `parent` already held when its stream opened.
@@ -228,7 +217,6 @@ impl Drop for LocalTrack {
     fn drop(&mut self) {
         self.pulls.values().for_each(Pulling::abort);
         self.feeds.values().for_each(|feeding| feeding.task.abort());
-        self.borrowers.iter().for_each(|(_, task)| task.abort());
     }
 }
 

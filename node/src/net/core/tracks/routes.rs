@@ -21,10 +21,9 @@ use crate::{
     mesh,
     net::{
         data::{
-            borrow::Loans,
             feed::{self, Child},
             line::{Line, SharedTrack},
-            pull::{self, Inputs, PullEvents, Wanted},
+            pull::{self, PullEvents, Wanted},
         },
         host::{Multiaddr, Stream},
     },
@@ -82,7 +81,6 @@ pub(super) struct Pulling {
     leave: oneshot::Sender<Option<u64>>,
     /// Where the stream began, once it is open.
     pub(super) begin: Option<Begin>,
-    pub(super) loans: Loans,
     publication: Publication,
     /// Whether the stream uses the link's connection.
     on_link: bool,
@@ -171,8 +169,6 @@ impl Core {
         let local = self.local_track(track);
         let shared = Arc::clone(&local.shared);
         let (name, (leave, left)) = (track.clone(), oneshot::channel());
-        let (loans, answers) = Loans::new(parent);
-        let inputs = Inputs { leave: left, answers };
         let task = tokio::spawn(async move {
             let report = Report { tasks: tasks.clone(), shared: Arc::clone(&shared), epoch, peer: parent, ticket };
             let open = async {
@@ -184,7 +180,7 @@ impl Core {
             let reason = match timeout(OPEN_TIMEOUT, open).await {
                 Ok(Ok(mut stream)) => {
                     stream.drive();
-                    let error = pull::pull(shared, config, wanted, stream, activity, inputs, report).await;
+                    let error = pull::pull(shared, config, wanted, stream, activity, left, report).await;
                     if error.is_lie() {
                         let (track, peer) = (name.clone(), parent);
                         let _ = tasks.send(FromTask::ParentLied { track, peer }).await;
@@ -200,12 +196,13 @@ impl Core {
         let replaced = local.pulls.remove(&(parent, ticket)).map(Box::new);
         let task = task.abort_handle();
         let begin = replaced.as_ref().and_then(|replaced| replaced.begin);
-        let pulling = Pulling { task, leave, begin, loans, publication, on_link, outdated: false, replaced };
+        let pulling = Pulling { task, leave, begin, publication, on_link, outdated: false, replaced };
         local.pulls.insert((parent, ticket), pulling);
     }
 
     pub(in crate::net::core) fn addresses_of(&self, peer: &PeerId) -> Vec<Multiaddr> {
-        addresses_of(&self.mesh, peer)
+        let row = self.mesh.table().row(peer);
+        row.into_iter().flat_map(|row| &row.addresses).filter_map(|address| address.parse().ok()).collect()
     }
 
     /// Ends the stream from `parent`. If `owed`, the parent keeps this node's claim; otherwise the claim is released.
@@ -244,9 +241,6 @@ impl Core {
     // --- Feeding children --------------------------------------------------------------------
 
     pub(in crate::net::core) fn on_child_opening(&mut self, peer: PeerId, stream: Stream, opening: Opening) {
-        if opening.is_loan() {
-            return self.on_loan_opening(peer, stream, &opening);
-        }
         if opening.is_fetch() {
             return self.on_fetch_opening(peer, stream, opening);
         }
@@ -272,7 +266,7 @@ impl Core {
         let owner = link.map(|link| (child, link.instance()));
         let tasks = self.tasks.clone();
         let pace = self.library.pace();
-        let levels = self.mesh.tree(&track).map_or(0, Tree::delay_levels);
+        let levels = self.mesh.tree(&track).map_or(0, Tree::height);
         let local = self.local_track(&track);
         let waiting = local.waiting.remove(&(child, ticket));
         let line = local.shared.line();
@@ -339,11 +333,6 @@ impl Core {
             self.mesh.handle_input(Instant::now(), mesh::Input::ChildClosed { track, peer, ticket });
         }
     }
-}
-
-pub(super) fn addresses_of(mesh: &mesh::Mesh, peer: &PeerId) -> Vec<Multiaddr> {
-    let row = mesh.table().row(peer);
-    row.into_iter().flat_map(|row| &row.addresses).filter_map(|address| address.parse().ok()).collect()
 }
 
 /// A report from a pull task to the core task.

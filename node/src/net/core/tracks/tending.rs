@@ -73,7 +73,7 @@ impl Core {
             let need = self.tend_track(now, &track);
             most = most.max(need);
             all_slow &= need < Urgency::Soon && self.mesh.is_slow_in_crowd(&track);
-            // A heavy track never counts as idle: even during a pause its traffic is sampled and its loans are kept.
+            // A heavy track never counts as idle: even during a pause its traffic is sampled.
             let is_light = self.mesh.tree(&track).is_none_or(|tree| tree.load().is_light());
             let may_rest = need == Urgency::Quiet && is_light && !self.mesh.lacks_places(&track);
             if let Some(local) = self.tracks.get_mut(&track) {
@@ -202,7 +202,6 @@ impl Core {
         if arrived >= BURST_BYTES || self.mesh.tree(track).is_some_and(|tree| !tree.load().is_light()) {
             self.move_pulls_off_links(track);
         }
-        self.tend_loans(track);
         self.limit_memory(now, track);
         if self.tend_history(now, track) {
             (quiet, is_urgent) = (false, true);

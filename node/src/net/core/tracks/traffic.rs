@@ -50,13 +50,9 @@ impl Core {
         self.mesh.handle_input(now, mesh::Input::Traffic(Traffic { tracks, packages }));
     }
 
-    /// The bytes of a sample that went to other sites. All borrowers are assumed to get equal shares.
+    /// The bytes of a sample that went to other sites.
     fn bytes_to_other_sites(&self, carried: &Carried) -> u64 {
-        let fed: u64 =
-            carried.flows.iter().filter(|flow| self.is_in_other_site(&flow.child)).map(|flow| flow.bytes).sum();
-        let borrowers = self.tracks.get(&carried.track).map_or(&[][..], |local| &local.borrowers);
-        let far = borrowers.iter().filter(|(peer, _)| self.is_in_other_site(peer)).count();
-        fed + carried.lent * far as u64 / borrowers.len().max(1) as u64
+        carried.flows.iter().filter(|flow| self.is_in_other_site(&flow.child)).map(|flow| flow.bytes).sum()
     }
 }
 
@@ -72,9 +68,8 @@ impl LocalTrack {
             let (epoch, bytes, waited) = self.sampled;
             let (before, waited_before) = if epoch == line.epoch { (bytes, waited) } else { Default::default() };
             let mut state = line.lock();
-            state.set_way(self.has_remote_child(), tree.map_or(0, Tree::delay_levels));
+            state.set_way(self.has_remote_child(), tree.map_or(0, Tree::height));
             state.set_hurried(tree.is_some_and(|tree| tree.load().takes_all()));
-            state.set_striped(tree.is_some_and(|tree| tree.load().stripes.is_some()));
             self.sampled = (line.epoch, state.weighed_bytes(), line.held.total(now));
             (arrived, held) = (self.sampled.1.saturating_sub(before), self.sampled.2.saturating_sub(waited_before));
             if state.waits_for_orphans() {
@@ -100,8 +95,6 @@ impl LocalTrack {
             let behind = behind_if_blocked(behind.max(sent.unsent_for(now)), blocked, period);
             Some(Flow { child: *child, bytes, behind, reach })
         });
-        let lent = self.lent.volume().bytes;
-        let lent = lent - std::mem::replace(&mut self.lent_sampled, lent);
-        Carried { track: track.clone(), arrived, held, flows: flows.collect(), lent }
+        Carried { track: track.clone(), arrived, held, flows: flows.collect(), lent: 0 }
     }
 }

@@ -1,17 +1,22 @@
-//! The shape of a tree in which each uplink carries more than one copy of the track, but less than two.
-//!
-//! A *fork* is a node that feeds two children although its uplink carries one. It sends each of them only a part of the track,
-//! a *stripe*. They borrow the other stripes from the *lenders*, the nodes right above the fork, which feed one child each.
-//! With three lenders every uplink carries the track 1¼ times, and the tree doubles its width every four levels.
+//! Released items of *stripes*, which Banyan neither sends nor obeys: a tree that needs them is a chain, or feeds two children.
+//! Nodes up to version 0.3.0 still send them, and [`crate::wire`] translates that.
+#![expect(deprecated, reason = "the deprecated items are defined here")]
 
+use banyan_gossip::PeerId;
 use serde::{Deserialize, Serialize};
 
+use crate::Tree;
+
 /// Maximum number of lenders of one fork.
+#[deprecated(note = "tracks are not striped")]
 pub const LENDERS_MAX: u8 = 3;
 /// Slots that a lender must have free: one for each child of the fork.
+#[deprecated(note = "tracks are not striped")]
 pub const LENDER_SLOTS: u16 = 2;
 
-/// How a track is striped; passed down the tree with its [`Load`](crate::Load).
+/// How an origin up to version 0.3.0 stripes a track. A *fork* feeds two children although its uplink carries one. The children
+/// borrow the missing parts from the *lenders*, the nodes right above the fork.
+#[deprecated(note = "tracks are not striped")]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Stripes {
     /// The number of lenders that a fork needs; set by the origin.
@@ -51,18 +56,32 @@ impl Stripes {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+impl Tree {
+    /// Always empty.
+    #[deprecated(note = "tracks are not striped")]
+    #[must_use]
+    pub fn lenders(&self) -> &[PeerId] {
+        &[]
+    }
 
-    #[test]
-    fn twice_the_followers_take_one_more_fork() {
-        assert_eq!([0, 1, 3, 4, 5, 11, 12].map(|followers| Stripes::depth(3, followers)), [0, 1, 3, 4, 4, 7, 8]);
-        for lenders in 1..=LENDERS_MAX {
-            for followers in 50..2000 {
-                let more = Stripes::depth(lenders, 2 * followers) - Stripes::depth(lenders, followers);
-                assert!(more <= usize::from(lenders) + 1, "{lenders} lenders, {followers} followers");
-            }
-        }
+    /// The same as [`Tree::height`].
+    #[deprecated(note = "use `height`")]
+    #[must_use]
+    pub fn delay_levels(&self) -> u8 {
+        self.height()
+    }
+
+    /// Always `false`.
+    #[deprecated(note = "no node calls others to their places")]
+    #[must_use]
+    pub fn is_calling(&self) -> bool {
+        false
+    }
+
+    /// Always `false`.
+    #[deprecated(note = "tracks are not striped")]
+    #[must_use]
+    pub fn is_narrow(&self) -> bool {
+        false
     }
 }
