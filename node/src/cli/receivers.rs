@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::{
     client::Client,
     exit::{Exit, Failure, Outcome, one_line},
+    library::percent_encode,
     render::{style::Style, table::table},
 };
 use crate::{
@@ -53,7 +54,8 @@ impl Receivers {
         loop {
             let left =
                 deadline.map_or(POLL_INTERVAL, |at| at.saturating_duration_since(Instant::now()).min(POLL_INTERVAL));
-            let path = format!("/v1/wait/receivers={wanted}@{track}?timeout={}", left.as_secs_f64().max(0.001));
+            let condition = percent_encode(&format!("receivers={wanted}@{track}"));
+            let path = format!("/v1/wait/{condition}?timeout={}", left.as_secs_f64().max(0.001));
             let Some(missing) = client.view::<Waited>(&path).await?.missing else { return Ok(()) };
             if deadline.is_some_and(|at| at <= Instant::now()) {
                 return Err(Failure::new(
