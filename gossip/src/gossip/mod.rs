@@ -10,7 +10,7 @@ use crate::{
     Keys, PeerId, Presence, RowBody, TrackEntry, TrackName,
     extension::RowExtension,
     io::{Config, Event, Input, LocalPeer, Output},
-    message::Message,
+    message::{Digest, Message},
     offences::Offences,
     op::{INCARNATION_MAX, Op, OpId, SignedOp},
     own_row::OwnRow,
@@ -22,6 +22,7 @@ use crate::{
 
 mod double;
 mod feeds;
+mod lately;
 mod liveness;
 mod ops;
 mod push;
@@ -32,6 +33,7 @@ mod view;
 mod wanted;
 
 use double::Double;
+use lately::Lately;
 use liveness::Health;
 use push::{News, Push, mark};
 use rates::{Rates, Tokens};
@@ -68,6 +70,7 @@ pub struct Gossip {
     comparisons: Tokens,
     /// The newest known versions of the peers that are not in the table.
     outside: Versions,
+    lately: Lately,
     /// Hashes of the suspicions that this node has forwarded about peers that are not in the table.
     forwarded_suspicions: Recent,
     /// The tombstones that this node has removed.
@@ -123,6 +126,7 @@ impl Gossip {
             rates: Rates::new(salt),
             comparisons: Tokens::new(now, COMPARISON_RATE),
             outside: Versions::new(salt),
+            lately: Lately::default(),
             forwarded_suspicions: Recent::default(),
             swept: Recent::default(),
             user_events: UserEvents::new(now, salt),
@@ -255,6 +259,7 @@ impl Gossip {
         if self.sweep_at <= now {
             self.sweep_at = now + SWEEP_INTERVAL;
             self.sweep_tombstones(now);
+            self.lately.expire(now, self.config.table_rows_max);
         }
         self.publish_if_due(now);
         self.push_if_due(now);
@@ -281,7 +286,7 @@ impl Gossip {
             // Rate-limited: a later round repeats the comparison.
             Message::Root(_) => return,
             Message::Buckets(sums) => self.shared(now).answer_buckets(&sums),
-            Message::Digest(digest) => self.shared(now).answer_digest(&digest),
+            Message::Digest(digest) => self.answer_digest(now, &digest),
             Message::Want(tracks) => self.answer_want(&tracks),
             Message::Prune => {
                 self.push.on_prune(&from);
@@ -297,6 +302,18 @@ impl Gossip {
         for message in answers {
             self.send(from, message);
         }
+    }
+
+    /// Answers a digest from the table, and from the ops that were forwarded [`lately`].
+    fn answer_digest(&mut self, now: Instant, digest: &Digest) -> Vec<Message> {
+        let mut answers = self.shared(now).answer_digest(digest);
+        let outside = digest.entries.iter().filter(|entry| self.table.entry(&entry.0).is_none());
+        answers.extend(ops_messages(outside.filter_map(|entry| self.lately.newer_than(entry)).cloned().collect()));
+        // Only the slice of a full table opens a comparison. Answering the answers too would never end.
+        if digest.full && digest.reply && digest.buckets.is_some() {
+            answers.extend(self.lately.digests());
+        }
+        answers
     }
 
     /// The part of the table that is compared with peers (anti-entropy).
@@ -407,6 +424,9 @@ impl Gossip {
     }
 
     fn queue_push(&mut self, now: Instant, signed: &SignedOp) {
+        if self.is_full() {
+            self.lately.note(now, signed, self.config.table_rows_max);
+        }
         if let Some(op) = signed.op() {
             let id = op.id();
             self.push.queue(

@@ -1,6 +1,6 @@
 //! Requests for the origin of a wanted track, when the table is full and does not hold that origin.
 //!
-//! A pushed op is never resent, and full tables compare only the rows that both hold. So a node that missed the origin's
+//! A pushed op is never resent, and full tables only update the rows that they hold. So a node that missed the origin's
 //! row would not get it until that row changes. Instead the node asks a few linked peers. They respond with the origin's
 //! row and the rows of some possible parents.
 

@@ -5,7 +5,8 @@
 //! checksums. Tombstones are included for the first half of their lifetime.
 //!
 //! Full tables hold different samples of the mesh and never agree. A node with a full table therefore sends a digest of a
-//! *slice* (a random range of buckets), and gets updates only for the peers that both tables hold.
+//! *slice* (a random range of buckets), and gets updates only for the peers that both tables hold, or that the other
+//! node has forwarded lately.
 
 use std::collections::{BTreeMap, BTreeSet};
 

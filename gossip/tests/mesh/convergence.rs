@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{Applied, Event, Gossip, Input, Message, Output, PeerId, op::SignedOp, table::Status};
+use banyan_gossip::{Applied, Config, Event, Gossip, Input, Message, Output, PeerId, op::SignedOp, table::Status};
 use proptest::prelude::*;
 
-use crate::world::{World, body, encode, machine, peer, picture};
+use crate::world::{World, body, config, encode, machine, peer, picture};
 
 #[test]
 fn restarts_neither_revive_a_dead_peer_nor_keep_its_tombstone() {
@@ -312,4 +312,27 @@ proptest! {
             judge.apply(now, None, op.clone());
         }
     }
+}
+
+#[test]
+fn a_full_table_gets_a_missed_row_within_a_minute_although_no_neighbour_holds_it() {
+    let seed = fastrand::u64(..);
+    let mut world = World::random(200, &Config { table_rows_max: 20, ..config() }, seed);
+    world.run(Duration::from_secs(120));
+    let holds = |world: &World, at: usize, of: usize| world.nodes[&at].table().row(&peer(of)).map(|row| row.free);
+    let neighbours = world.links_of(0);
+    let is_rare =
+        |of: &usize| holds(&world, 0, *of).is_some() && neighbours.iter().all(|at| holds(&world, *at, *of).is_none());
+    let authors: Vec<usize> = (1..200).filter(is_rare).take(5).collect();
+    for author in &authors {
+        world.input(*author, Input::Update(body(7)));
+    }
+    // Every push to node 0 is lost for a second.
+    for _ in 0..2_000 {
+        world.under_way.retain(|(_, _, to, message)| *to != 0 || !matches!(message, Message::Ops(_)));
+        world.run(Duration::from_micros(500));
+    }
+    assert!(authors.iter().any(|of| holds(&world, 0, *of) == Some(1)), "seed {seed}: nothing was missed");
+    world.run(Duration::from_secs(59));
+    assert!(authors.iter().all(|of| holds(&world, 0, *of) != Some(1)), "seed {seed}");
 }
