@@ -32,6 +32,8 @@ pub struct RowExtension {
     topics: Vec<u8>,
     #[serde(rename = "h", default, skip_serializing_if = "std::ops::Not::not")]
     serves_history: bool,
+    #[serde(rename = "d", default, skip_serializing_if = "std::ops::Not::not")]
+    takes_long_paths: bool,
     #[serde(rename = "v", default, skip_serializing_if = "Option::is_none")]
     version: Option<String>,
 }
@@ -115,6 +117,20 @@ impl RowExtension {
     #[must_use]
     pub const fn serves_history(&self) -> bool {
         self.serves_history
+    }
+
+    /// The same extension, of a node that [takes long paths](Self::takes_long_paths).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_long_paths(self) -> Self {
+        Self { takes_long_paths: true, ..self }
+    }
+
+    /// Whether the owner accepts root paths of more than 32 nodes. Other nodes would drop such a message without an answer.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn takes_long_paths(&self) -> bool {
+        self.takes_long_paths
     }
 
     /// The same extension with another [version](Self::version).
@@ -202,6 +218,7 @@ mod tests {
             .with_prefers_leaf(true)
             .with_unwired(true)
             .with_history()
+            .with_long_paths()
             .with_topics(&[7; 200])
             .with_version(Some("10.20.300-beta.4"))
             .encode_with(&row);

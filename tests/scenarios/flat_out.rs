@@ -20,7 +20,7 @@ const OBJECT: usize = 16 * 1024;
 /// For the trees to fit, and to be measured then.
 const LEARN: Nanos = 5 * SECOND;
 const MEASURED: Nanos = 10 * SECOND;
-/// A chain gives everybody nearly all of a link, stripes four fifths of that.
+/// A chain gives everybody nearly all of a link.
 const SHARE_MIN: f64 = 0.66;
 
 fn run(world: &mut World, params: &Params, report: &mut Report) {

@@ -19,6 +19,7 @@ mod links;
 mod live_equal;
 mod live_mixed;
 mod live_rush;
+mod long_chain;
 mod many_publishers;
 mod many_tracks;
 mod origin_restart;
@@ -33,7 +34,6 @@ mod sites;
 mod slow_relay;
 mod split;
 mod starved;
-mod striped;
 mod two_orphans;
 mod volunteers;
 mod waiting_crowd;
@@ -128,8 +128,8 @@ const ONE_SITE: &[Scenario] = &[
     sharing::TRACKS,
     sharing::MODES,
     sharing::MEDIUM,
-    striped::SCENARIO,
-    striped::RUSH,
+    long_chain::SCENARIO,
+    long_chain::RUSH,
     flat_out::SCENARIO,
     waiting_crowd::SLOW_ORIGIN,
     waiting_crowd::TWO_CORES,

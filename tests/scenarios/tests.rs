@@ -80,8 +80,8 @@ scenarios! {
     two_live_tracks_share_the_uplinks: "second-track",
     a_reliable_track_makes_room_for_a_live_one: "live-after-reliable",
     stations_of_one_medium_stay_a_star: "shared-medium",
-    a_striped_track_reaches_more_than_a_chain_holds: "live-striped",
-    a_crowd_gets_a_striped_track_that_flows: "striped-rush",
+    a_live_track_passes_a_long_chain: "live-chain",
+    a_crowd_gets_a_place_in_a_chain_that_flows: "chain-rush",
     a_reliable_track_fills_the_links: "flat-out",
     a_waiting_crowd_is_fed_by_a_slow_origin: "waiting-crowd",
     a_waiting_crowd_is_fed_on_two_cores: "crowd-on-two-cores",
@@ -141,8 +141,8 @@ fn a_mesh_larger_than_the_tables_is_repaired_without_loss() {
 }
 
 #[test]
-fn a_reliable_track_fills_the_links_of_more_than_a_chain_holds() {
-    assert!(run("flat-out", Params::new(40, 1)).get("depth_max").expect("it is measured") < 20.0);
+fn a_reliable_track_fills_the_links_of_a_long_chain() {
+    assert_eq!(run("flat-out", Params::new(40, 1)).get("depth_max"), Some(39.0));
 }
 
 /// The chain is given by the capacities, because the way to it is a known miss (`tests/known-misses.txt`). A key frame takes
@@ -156,7 +156,7 @@ fn a_chain_passes_a_picture_on_while_it_arrives() {
 
 /// The scenario's bound on the delay is a known miss (`tests/known-misses.txt`).
 #[test]
-fn forty_hosts_lose_nothing_while_their_tree_becomes_striped() {
+fn forty_hosts_lose_nothing_while_their_tree_becomes_a_chain() {
     let report = run("half-a-link-40", Params { bounds: false, ..Params::new(0, 1) });
     assert_eq!(report.get("lost"), Some(0.0), "{report:?}");
 }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::Rules;
+use crate::{PATH_MAX, Rules};
 
 /// The settings that a parent sends when it accepts a child. They are binding for that session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ impl Default for LinkSettings {
 pub struct Config {
     /// Maximum number of peers that the origin feeds directly.
     pub root_slots: u16,
-    /// Greatest depth of any node; at most [`PATH_MAX`](crate::PATH_MAX).
+    /// Greatest depth of any node; at most [`PATH_MAX`].
     pub max_depth: u8,
     /// Number of slots that only repairs may take. At most a quarter of the capacity is reserved in this way.
     pub repair_slots: u16,
@@ -93,7 +93,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             root_slots: 30,
-            max_depth: 32,
+            max_depth: PATH_MAX as u8,
             repair_slots: 2,
             capacity_ceiling: 32,
             settings: LinkSettings::default(),

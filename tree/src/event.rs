@@ -204,7 +204,7 @@ pub enum StuckReason {
     NoOrigin,
     /// No other node is known to be attached to the origin.
     NobodyAttached,
-    /// Every slot is taken.
+    /// Every slot is taken, or the uplinks carry no further child.
     AllFull,
     /// Only peers at the depth limit have free slots.
     DepthLimit,
@@ -225,7 +225,7 @@ impl fmt::Display for StuckReason {
         match self {
             Self::NoOrigin => f.write_str("no live peer publishes the track"),
             Self::NobodyAttached => f.write_str("nobody known is attached to the origin"),
-            Self::AllFull => f.write_str("every slot is taken"),
+            Self::AllFull => f.write_str("every slot is taken, or the uplinks of the relays carry no further child"),
             Self::DepthLimit => f.write_str("only peers at the depth limit have free slots"),
             Self::OnlyDescendants => f.write_str("only peers below this node have free slots"),
             Self::Refused(reason) => write!(f, "every candidate refused; the last one: {reason}"),

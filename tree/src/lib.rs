@@ -79,7 +79,11 @@ pub use source::Source;
 pub mod unstable {
     pub use crate::{
         directive::{Directive, Effect},
-        load::LIGHT_BYTES_PER_S,
-        machine::crowd::{DOUBLING, Offers},
+        load::{LIGHT_BYTES_PER_S, SHARE_OF_TWO},
+        machine::{
+            crowd::{DOUBLING, Offers},
+            notice_delay,
+        },
+        message::path_max_of,
     };
 }

@@ -20,7 +20,8 @@ pub struct Load {
     /// assumes this value for itself. The maximum is used because one slow relay says nothing about the nodes below it.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub uplink: Option<u64>,
-    /// Whether the publisher's uplink seems to be full. Only origins before version 0.2.0 set this flag.
+    /// Whether the publisher's uplink carries only one child of this paced track, and a chain holds all followers. Origins before
+    /// version 0.2.0 set the flag whenever their uplink seems to be full.
     #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
     pub full: bool,
     /// Only origins up to version 0.3.0 set this field. A tree passes on `None`.
@@ -54,16 +55,23 @@ impl Load {
     }
 
     /// The number of children of this track that fit into an otherwise idle uplink of `uplink` bytes a second.
+    ///
+    /// Two children may take more than [`SHARE`]: in a chain, each failure would pause half of the followers.
     #[must_use]
     pub fn fitting_into(&self, uplink: u64) -> u16 {
+        let fitting = self.fitting_with_headroom(uplink);
+        if 2.0 * self.rate as f64 <= SHARE_OF_TWO * uplink as f64 { fitting.max(2) } else { fitting }
+    }
+
+    fn fitting_with_headroom(&self, uplink: u64) -> u16 {
         Self::fitting(self.rate, SHARE * uplink as f64, SHARE_ALONE * uplink as f64)
     }
 
-    /// The inherited estimate of the uplink, if it is *tight*: it carries at most one child.
+    /// The inherited estimate of the uplink, if it is *tight*: it has no headroom for a second child.
     #[doc(hidden)]
     #[must_use]
     pub fn tight_uplink(&self) -> Option<u64> {
-        self.uplink.filter(|uplink| self.fitting_into(*uplink) <= 1)
+        self.uplink.filter(|uplink| self.fitting_with_headroom(*uplink) <= 1)
     }
 
     /// Whether an uplink of `uplink` bytes a second carries a single child.
@@ -79,5 +87,7 @@ pub const LIGHT_BYTES_PER_S: u64 = 16_000;
 
 /// Share of an uplink that the children of a rate-limited track may use. The rest is headroom for catching up.
 pub const SHARE: f64 = 0.7;
+/// Share of an uplink that the two children of a single track may take. An estimate may be a tenth too high.
+pub const SHARE_OF_TWO: f64 = 0.85;
 /// Share of an uplink that a single child may take.
 pub const SHARE_ALONE: f64 = 0.95;

@@ -4,19 +4,30 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, table::PeerTable};
 use serde::{Deserialize, Serialize};
 
 use crate::{DetachReason, LinkSettings, Load, Source};
 
 /// Longest root path.
-pub const PATH_MAX: usize = 32;
+pub const PATH_MAX: usize = 250;
+/// Longest root path that a node up to version 0.3.0 accepts.
+const SHORT_PATH_MAX: usize = 32;
 /// Maximum number of backups that a parent names.
 pub const BACKUPS_MAX: usize = 4;
 /// Maximum number of peers that a refusal suggests.
 pub const TRY_INSTEAD_MAX: usize = 3;
 /// Maximum number of peers that a call names.
 pub const CALLED_MAX: usize = 4096;
+
+/// The longest root path that `peer` is known to accept.
+#[must_use]
+pub fn path_max_of(peers: &PeerTable, peer: &PeerId) -> usize {
+    match peers.extension(peer) {
+        Some(extension) if extension.takes_long_paths() => PATH_MAX,
+        _ => SHORT_PATH_MAX,
+    }
+}
 
 /// One message about one track.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,7 +96,7 @@ pub enum Message {
     Height {
         /// The levels below the sender; 0 if it has no children.
         height: u8,
-        /// The deepest node below the sender; `None` if that is the sender itself, or unknown.
+        /// The node below the sender at which a chain would continue; `None` if that is the sender itself, or unknown.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         last: Option<PeerId>,
     },

@@ -8,6 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     client::Client,
     exit::{Outcome, one_line},
+    library::percent_encode,
     reconnect::Absence,
     render::{events::sentence, mbit, sites::narrow, style::Style, table::table},
     show::{labels, sites},
@@ -15,7 +16,7 @@ use super::{
 };
 use crate::{
     Since,
-    views::{Event, TrackHere, Tracks},
+    views::{Event, TrackHere, Tracks, TreeNode, TreeView},
 };
 
 /// Tracks below this rate, in bytes per second, are not listed.
@@ -105,6 +106,12 @@ pub(super) async fn warn_publisher(client: &Client, published: &TrackName) -> In
         }
         let Some(event) = newest else { continue };
         eprintln!("warning: {}", sentence(&event));
+        let path = format!("/v1/tracks/{}/tree", percent_encode(published.as_str()));
+        if let Ok(tree) = client.view::<TreeView>(&path).await
+            && let Some(text) = unplaced_leaves(&tree.nodes)
+        {
+            eprintln!("warning: {text}");
+        }
         let links = sites(client, None).await.unwrap_or_default().narrow;
         for link in links.iter().filter(|link| link.track == published.as_str()) {
             eprintln!("warning: {}", narrow(link));
@@ -112,9 +119,37 @@ pub(super) async fn warn_publisher(client: &Client, published: &TrackName) -> In
     }
 }
 
+/// Names the members that have no parent and no slots. In a chain, only the last node may feed nobody.
+fn unplaced_leaves(nodes: &[TreeNode]) -> Option<String> {
+    let leaves = nodes.iter().filter(|node| !node.attached && node.capacity == 0);
+    let leaves: Vec<&str> = leaves.map(|node| node.label.as_deref().unwrap_or(&node.peer_id)).collect();
+    if leaves.is_empty() {
+        return None;
+    }
+    let names = names(leaves);
+    Some(format!("no place for {names}: at this rate each node must pass the track on, and their capacity is 0"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_members_without_a_parent_and_without_slots_are_named() {
+        let nodes = [("a", true, 0), ("b", false, 0), ("c", false, 8)].map(|(label, attached, capacity)| TreeNode {
+            peer_id: String::new(),
+            label: Some(label.to_owned()),
+            role: "leaf".to_owned(),
+            parent: None,
+            depth: None,
+            children: 0,
+            capacity,
+            attached,
+            uplink_bytes_per_s: None,
+        });
+        assert!(unplaced_leaves(&nodes).is_some_and(|text| text.starts_with("no place for b: ")));
+        assert_eq!(unplaced_leaves(&nodes[..1]), None);
+    }
 
     #[test]
     fn of_many_children_the_first_are_named() {

@@ -1,4 +1,5 @@
-//! The hint that `banyan subscribe` prints while nobody publishes the track. It suggests similar names in case of a typo.
+//! The hints that `banyan subscribe` prints while it waits for its first data: nobody publishes the track, or its tree has no
+//! place for this node.
 
 use std::time::Duration;
 
@@ -7,17 +8,27 @@ use crate::views::Track;
 
 /// How long to wait for the first data before printing the hint.
 const HINT_DELAY: Duration = Duration::from_secs(1);
+/// How much longer to wait before saying that the tree has no place. A tree takes seconds to form, or to widen.
+const NO_PLACE_DELAY: Duration = Duration::from_secs(4);
 /// Maximum number of names suggested.
 const NAMES_MAX: usize = 5;
 
-/// Prints the hint on standard error, unless the future is dropped first.
+/// Prints the hints on standard error, unless the future is dropped first.
 pub(super) async fn print_hint(client: Client, track: String) {
     tokio::time::sleep(HINT_DELAY).await;
     // Ignore errors: the subscription itself reports any problem with the node.
     if let Ok(tracks) = client.known_tracks().await
         && let Some(text) = hint_text(&track, &tracks.tracks)
     {
-        eprintln!("{text}");
+        return eprintln!("{text}");
+    }
+    tokio::time::sleep(NO_PLACE_DELAY).await;
+    if let Ok(tracks) = client.known_tracks().await
+        && let Some(known) = tracks.tracks.iter().find(|known| known.track == track && known.state == "live")
+        && let Some(here) = &known.here
+        && let Some(reason) = here.state.strip_prefix("seeking: ")
+    {
+        eprintln!("waiting for a place in the tree of {track}: {reason}");
     }
 }
 

@@ -77,8 +77,8 @@ pub(super) const HELP: &str = "CASES:
   flat12     12 hosts of 100 Mbit/s, a reliable track as fast as it goes
   flat24x50  24 hosts of 50 Mbit/s, the same
   flat24x20  24 hosts of 20 Mbit/s, the same
-  flat40     40 hosts of 20 Mbit/s, the same: more than a chain holds
-  striped    40 hosts of 4 Mbit/s, live video of 2.4 Mbit/s
+  flat40     40 hosts of 20 Mbit/s, the same
+  live60     40 hosts of 4 Mbit/s, live video of 2.4 Mbit/s
   live8, live20, live42
              12 hosts of 20 Mbit/s, live video that takes so many percent of a link
   class      26 hosts of 20 Mbit/s, live, 0.8 Mbit/s: a little more than one uplink carries
@@ -104,7 +104,7 @@ const NAMES: [&str; 16] = [
     "flat24x50",
     "flat24x20",
     "flat40",
-    "striped",
+    "live60",
     "live8",
     "live20",
     "live42",
@@ -223,9 +223,9 @@ fn named(name: &str) -> Option<Case> {
         "flat24x20" => flat(24, 20.0, Must { slowest: 13.0, first_s: Some(2.0), ..Must::default() }),
         // Two children each would give 9.5.
         "flat40" => {
-            Case { seconds: Duration::from_secs(40), ..flat(40, 20.0, Must { slowest: 10.5, ..Must::default() }) }
+            Case { seconds: Duration::from_secs(40), ..flat(40, 20.0, Must { slowest: 15.0, ..Must::default() }) }
         }
-        "striped" => Case {
+        "live60" => Case {
             links: vec![4.0; 40],
             seconds: Duration::from_secs(60),
             must: Must { p99_ms: Some(1_000.0), full_rate_s: None, ..live(2.4).must },

@@ -42,11 +42,7 @@ pub const CASES: &[Case] = &[
         claim: "30 waiting hosts of 10 Mbit/s miss nothing of a live track of 5, and are in time after 15 s",
         plan: || half_a_link(30, 10.0),
     },
-    Case {
-        name: "half-a-link-40",
-        claim: "the same for 40 hosts of 5, which are more than a chain holds",
-        plan: || half_a_link(40, 5.0),
-    },
+    Case { name: "half-a-link-40", claim: "the same for 40 hosts of 5", plan: || half_a_link(40, 5.0) },
     Case {
         name: "lesson",
         claim: "30 viewers on links of 8 Mbit/s get video of 2 within 500 ms",

@@ -45,7 +45,7 @@ use crate::{Config, Context, Event, Message, Output, Right, Source, State, messa
 pub use explain::{CANDIDATES_MAX, Candidate, Explanation, Search, Step, Verdict};
 #[cfg(test)]
 pub(crate) use upstream::exclusions::EXCLUSIONS_MAX;
-pub use upstream::exclusions::NotAsked;
+pub use upstream::{exclusions::NotAsked, withheld::notice_delay};
 pub use volunteer::VOLUNTEER_SLOTS_MIN;
 
 /// This node's state machine for the tree of one track.

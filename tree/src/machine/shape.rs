@@ -62,6 +62,12 @@ impl Shape {
         }
     }
 
+    /// Whether this node has not measured its uplink, and the origin wants a chain for a paced track. The node then does not wait
+    /// for its own uplink to fill, which would happen only after all nodes above it have shed a child.
+    pub(crate) fn is_told_to_chain(&self) -> bool {
+        self.load.full && self.uplink.is_none() && self.is_chain()
+    }
+
     /// Whether the tree is the chain of an unpaced track.
     pub(crate) fn is_unpaced_chain(&self) -> bool {
         self.child_limit() == ChildLimit::Everywhere(1)

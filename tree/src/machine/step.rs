@@ -247,6 +247,7 @@ impl Tree {
             self.follow_source(now, cx);
             self.wake_search(now, cx);
             self.merge_entries(now, cx);
+            self.let_earlier_site_pass(now, cx);
         }
     }
 
@@ -263,7 +264,7 @@ impl Tree {
         }
         self.defer_children();
         self.send_path_if_changed(cx);
-        self.send_height_if_changed();
+        self.send_height_if_changed(now, cx);
         self.update_lease(now);
         self.update_pulses(now);
         let state = self.current_state(now);

@@ -253,7 +253,7 @@ fn lower_id_waits_when_two_move_below_each_other() {
 fn malformed_messages_change_nothing_and_are_counted() {
     let mut solo = Solo::member(2, 8, Config::default());
     let circle = vec![SOURCE.origin, peer(9), peer(9), peer(100)];
-    let long: Vec<PeerId> = (0..33).map(|number| peer(110 + number)).chain([peer(100)]).collect();
+    let long: Vec<PeerId> = (0..=250).filter(|number| *number != 100).map(peer).chain([peer(100)]).collect();
     for path in [Vec::new(), vec![peer(9)], circle, long] {
         let before = solo.tree.malformed();
         solo.message(peer(100), path_message(&path));

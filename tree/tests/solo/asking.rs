@@ -311,10 +311,11 @@ fn a_move_up_is_given_up_if_the_place_is_deeper_than_its_row_said() {
 #[test]
 fn a_node_that_sinks_to_the_depth_limit_lets_its_children_go() {
     let mut solo = Solo::member(2, 4, Config::default());
+    // Peer 10 has no row that would allow a longer path.
     let ticket = solo.take(peer(10));
     let path: Vec<PeerId> = [ORIGIN].into_iter().chain((100..131).rev().map(peer)).collect();
     solo.message(peer(100), path_message(&path));
-    assert_eq!(solo.tree.depth(), Some(Config::default().max_depth));
+    assert_eq!(solo.tree.depth(), Some(32));
     assert!(solo.sent(peer(10), Message::Detach { ticket, reason: DetachReason::TooDeep }));
 }
 

@@ -54,8 +54,51 @@ fn a_child_that_is_only_expected_neither_stays_nor_is_named() {
     solo.take(peer(21));
     solo.ask(peer(22), join(1)).expect("a free slot");
     solo.input(Input::Load(load()));
-    assert!(solo.sent(peer(20), Message::Shed { try_instead: vec![peer(21)] }));
+    assert!(solo.sent(peer(21), Message::Shed { try_instead: vec![peer(20)] }));
     assert_eq!((solo.tree.staying(), solo.tree.slots_held()), (1, 2));
+}
+
+#[test]
+fn a_relay_without_an_estimate_follows_the_origin_into_a_chain_at_once() {
+    for (full, own_uplink, staying) in [(true, None, 1), (false, None, 2), (true, Some(9_000_000), 2)] {
+        let mut solo = Solo::member(2, 8, Config::default());
+        solo.input(Input::Fit { children_max: u16::MAX, uplink: own_uplink });
+        solo.take(peer(20));
+        solo.take(peer(21));
+        let load = Load { rate: 600_000, uplink: Some(1_000_000), full, ..Load::default() };
+        solo.outputs.clear();
+        solo.message(peer(100), Message::Pulse { origin_age_ms: 0, load: Some(load) });
+        assert_eq!(solo.tree.staying(), staying);
+        let passed = Load { uplink: own_uplink.or(load.uplink), ..load };
+        assert!(
+            solo.sent(peer(20), Message::Pulse { origin_age_ms: 0, load: Some(passed) }),
+            "no heartbeat is awaited"
+        );
+    }
+}
+
+#[test]
+fn the_call_of_an_older_node_is_declined() {
+    let mut solo = in_chain();
+    solo.message(peer(30), Message::Call { source: SOURCE, load: load(), below: vec![peer(20)] });
+    assert!(solo.sent(peer(30), Message::NotComing));
+    assert_eq!((solo.all_asked(), solo.tree.parent()), (vec![], Some(peer(100))));
+}
+
+#[test]
+fn a_site_that_is_narrow_outwards_sends_the_next_site_to_its_own_feeder() {
+    for is_narrow in [false, true] {
+        let mut solo = in_chain();
+        solo.egress.extend(is_narrow.then_some((peer(50), 100_000)));
+        for (number, site, depth, parent) in [(100, "a", 1, 1), (50, "b", 2, 100), (20, "c", 3, 50)] {
+            solo.sites.insert(peer(number), site);
+            solo.row(peer(number), Some(depth), Some(peer(parent)), 4);
+        }
+        solo.take(peer(20));
+        solo.input(Input::TableChanged);
+        solo.pass(ms(300));
+        assert_eq!(solo.sent(peer(20), Message::Shed { try_instead: vec![peer(100), peer(50)] }), is_narrow);
+    }
 }
 
 #[test]

@@ -15,7 +15,6 @@ use banyan_tree::{
     Config, Context, Input, LinkSettings, Links, Message, Output, RefuseReason, SlotPool, Source, Tree,
     unstable::{Directive, Effect},
 };
-use ciborium::Value;
 
 /// Linked with everyone but these.
 #[derive(Default)]
@@ -334,13 +333,7 @@ impl Solo {
 fn in_site(row: &Row, site: &str, prefers_leaf: bool, egress: Option<u64>) -> SignedOp {
     let mut extension = vec![("l".into(), site.into()), ("f".into(), prefers_leaf.into())];
     extension.extend(egress.map(|limit| ("e".into(), limit.into())));
-    let mut fields = Value::serialized(row).expect("a row has fields");
-    fields.as_map_mut().expect("a map").push(("x".into(), Value::Map(extension)));
-    let mut bytes = Vec::new();
-    ciborium::into_writer(&Value::Map(vec![("r".into(), fields)]), &mut bytes).expect("written to memory");
-    let mut wire = Vec::new();
-    ciborium::into_writer(&(Value::Bytes(bytes), Value::Bytes(vec![0; 64])), &mut wire).expect("written to memory");
-    ciborium::from_reader(&wire[..]).expect("an op and its signature")
+    crate::extended::with_extension(row, extension)
 }
 
 pub(crate) fn accept(request: u64, path: &[PeerId], ticket: u64) -> Message {

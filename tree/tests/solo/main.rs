@@ -4,6 +4,8 @@ mod admission;
 mod asking;
 mod caution;
 mod chains;
+#[path = "../common/extended.rs"]
+mod extended;
 mod hostile;
 mod kit;
 mod rules;

@@ -39,7 +39,8 @@ impl Mesh {
             self.update_sparse();
             let body = self.row_body();
             let extension = self.uplink.describe(self.budget.extension().with_site(self.sites.own()));
-            let extension = extension.with_topics(&self.topics).with_history().with_version(self.version);
+            let extension =
+                extension.with_topics(&self.topics).with_history().with_long_paths().with_version(self.version);
             self.gossip.update_extended(now, body, extension, self.budget.may_delay_row_updates());
         }
         if let Some(feeders) = self.trees.take_changed_parents() {

@@ -280,12 +280,12 @@ impl Acks {
     }
 
     fn next_deadline(&self, now: Instant, track: &Track) -> Instant {
-        match self.last_ack_at.filter(|_| track.is_hurried()) {
-            // Only leaves use the full delay; otherwise each level of relays would add it again.
-            Some(last) if track.readers(ReaderKind::Child) > 0 => last + COALESCE_DELAY / 4,
-            Some(last) => last + COALESCE_DELAY,
-            None if self.is_slow_track => now + COALESCE_SLOW,
-            None => now + COALESCE_DELAY,
+        let delay = if self.is_slow_track && !track.is_hurried() { COALESCE_SLOW } else { COALESCE_DELAY };
+        match self.last_ack_at {
+            // Only leaves coalesce, or each level would add the delay again. A relay merely limits the rate of its acknowledgements.
+            Some(last) if track.readers(ReaderKind::Child) > 0 => last + delay / 4,
+            Some(last) if track.is_hurried() => last + delay,
+            _ => now + delay,
         }
     }
 }
@@ -341,18 +341,20 @@ mod tests {
     }
 
     #[test]
-    fn a_relay_passes_acknowledgements_on_at_once_while_the_publisher_waits() {
-        let mut now = Instant::now();
-        let (mut acks, mut track) = (Acks::default(), Track::new(TrackConfig::default(), Mode::Reliable, 0));
-        track.set_hurried(true);
-        let (child, _) = track.open_reader(now, ReaderKind::Child, Start::Oldest);
-        acks.poll(now, &track);
-        for (id, pause) in (0..).zip([COALESCE_DELAY, COALESCE_DELAY / 2, Duration::ZERO]) {
-            now += pause;
-            push(now, &mut track, id, 10);
-            track.read(child);
-            track.ack(now, child, id + 1);
-            assert_eq!(acks.poll(now, &track) == AckStep::Send(Frame::Ack(id + 1)), !pause.is_zero());
+    fn a_relay_passes_acknowledgements_on_at_once() {
+        for is_hurried in [true, false] {
+            let mut now = Instant::now();
+            let (mut acks, mut track) = (Acks::default(), Track::new(TrackConfig::default(), Mode::Reliable, 0));
+            track.set_hurried(is_hurried);
+            let (child, _) = track.open_reader(now, ReaderKind::Child, Start::Oldest);
+            acks.poll(now, &track);
+            for (id, pause) in (0..).zip([COALESCE_DELAY, COALESCE_SLOW / 2, Duration::ZERO]) {
+                now += pause;
+                push(now, &mut track, id, 10);
+                track.read(child);
+                track.ack(now, child, id + 1);
+                assert_eq!(acks.poll(now, &track) == AckStep::Send(Frame::Ack(id + 1)), !pause.is_zero());
+            }
         }
     }
 

@@ -13,13 +13,15 @@
 
 use std::time::{Duration, Instant};
 
-use super::delays::Delays;
+use super::{allowance::Allowance, delays::Delays, frame::CHUNK_BYTES_MAX};
 
 /// The initial window. It is small because all children get this data before the tree has adapted to the uplinks, and the
 /// data delays control messages.
 pub(super) const FIRST_BYTES: usize = 64 * 1024;
 /// Minimum size of every window after the first.
 const LEAST_BYTES: usize = 128 * 1024;
+/// One chunk on each level of the tree takes at most this part of the largest window. The rest covers the round trips.
+const CHUNKS_PART: usize = 4;
 /// The allowed delay is the minimum delay times this factor, plus `DELAY_MARGIN`. BBR uses the same factor. Other traffic
 /// on the path also adds delay, and a window that shrank for all of that delay would starve.
 const DELAY_FACTOR: f64 = 2.0;
@@ -157,6 +159,18 @@ impl Window {
         ((self.bytes() as f64 * times) as usize).min(self.most)
     }
 
+    /// The largest chunk with which the window still keeps every level busy. A relay passes on only whole chunks.
+    pub(super) fn chunk_bytes_max(&self) -> usize {
+        (self.most / CHUNKS_PART / usize::from(self.levels.max(1))).min(CHUNK_BYTES_MAX)
+    }
+
+    /// The least window after the first. It holds what each level must receive before it passes anything on: a chunk, or a TLS
+    /// record of small objects. A long chain would need many rounds of seconds to grow to that.
+    fn least_bytes(&self) -> usize {
+        let each = self.largest.0.max(self.largest.1).max(Allowance::LEAST_BYTES).min(self.chunk_bytes_max());
+        LEAST_BYTES.max(each * usize::from(self.levels)).min(self.most)
+    }
+
     /// Sets whether the track crosses links between machines, and its levels of relays. A large change of levels resets the
     /// minimum delay.
     pub fn set_way(&mut self, links: bool, levels: u8) {
@@ -166,6 +180,9 @@ impl Window {
         }
         self.links = links;
         self.levels = levels;
+        if self.least_bytes() > LEAST_BYTES {
+            self.bytes = self.bytes.max(self.least_bytes());
+        }
         if self.measured_levels == 0 {
             self.follow_levels();
         }
@@ -294,7 +311,7 @@ impl Window {
 
     fn resize(&mut self, factor: f64) {
         let bytes = (self.bytes as f64 * factor) as usize;
-        self.bytes = bytes.clamp(LEAST_BYTES.min(self.most), self.most);
+        self.bytes = bytes.clamp(self.least_bytes(), self.most);
     }
 }
 
@@ -426,6 +443,16 @@ mod tests {
         window.follow_levels();
         window.follow_levels();
         assert!(window.bytes() < before, "half of the way has another least delay");
+    }
+
+    #[test]
+    fn the_window_has_a_chunk_for_each_level_from_the_start() {
+        for levels in [1, 32, 100, 250] {
+            let mut window = Window::new(8 << 20);
+            window.set_way(true, levels);
+            let chunk = window.chunk_bytes_max().min(Allowance::LEAST_BYTES);
+            assert!(chunk >= 8_000 && window.bytes() >= chunk * usize::from(levels), "{levels}: {window:?}");
+        }
     }
 
     #[test]

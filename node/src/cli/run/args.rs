@@ -82,8 +82,8 @@ pub(crate) struct Run {
     /// How many peers to feed directly on tracks published here [default: 30]
     #[arg(long, value_name = "N")]
     pub(crate) root_slots: Option<u16>,
-    /// Deepest level of a tree [default: 32]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=32))]
+    /// Deepest level of a tree [default: 250]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=250))]
     pub(crate) max_depth: Option<u8>,
     /// How far a subscriber of a live track may fall behind before it skips to the newest key frame or object: 2s, 500ms [default: 2s]
     #[arg(long, value_name = "TIME", value_parser = query::parse_timeout)]

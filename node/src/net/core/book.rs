@@ -1,4 +1,4 @@
-//! Saving the address book: rarely, and without blocking the core task.
+//! Saving the address book and the measured uplink: rarely, and without blocking the core task.
 
 use std::{
     path::PathBuf,
@@ -38,7 +38,7 @@ impl BookKeeper {
 }
 
 impl Core {
-    /// Writes the book if it has changed.
+    /// Writes the book and the measured uplink, if they have changed.
     pub(super) fn save_book(&mut self, now: Instant) {
         let Some(keeper) = &mut self.book_keeper else { return };
         keeper.next_save = now + now.saturating_duration_since(self.started).clamp(SAVE_INTERVAL.0, SAVE_INTERVAL.1);
@@ -47,14 +47,23 @@ impl Core {
         }
         let links = &self.links;
         let reached = |peer: &_| links.get(peer)?.dialled.as_ref().map(ToString::to_string);
+        let mut files = Vec::new();
         if self.mesh.refresh_book(&mut keeper.book, reached) {
-            let (text, path) = (keeper.book.to_text(&self.mesh.config().mesh), keeper.path.clone());
-            keeper.writing = Some(spawn_blocking(move || {
-                if let Err(error) = write_private(&path, text.as_bytes()) {
-                    tracing::warn!(%error, path = %path.display(), "cannot store the addresses of peers; is the disk full?");
-                }
-            }));
+            files.push(("the addresses of peers", keeper.path.clone(), keeper.book.to_text(&self.mesh.config().mesh)));
         }
+        if let Some((path, text)) = self.mesh.lasting_uplink().and_then(|rate| self.uplinks.note(rate)) {
+            files.push(("the measured uplink", path, text));
+        }
+        if files.is_empty() {
+            return;
+        }
+        keeper.writing = Some(spawn_blocking(move || {
+            for (what, path, text) in files {
+                if let Err(error) = write_private(&path, text.as_bytes()) {
+                    tracing::warn!(%error, path = %path.display(), "cannot store {what}; is the disk full?");
+                }
+            }
+        }));
     }
 
     /// Saves the book at shutdown, for the next start.

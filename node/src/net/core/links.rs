@@ -166,6 +166,11 @@ impl Core {
         let addresses = self.own_addresses.advertised(&ways.likeliest(), &ways.dormant());
         let first = addresses.first().and_then(|first| first.parse().ok());
         self.site.subnet = first.as_ref().and_then(|first| ways.subnet_of(first));
+        if let Some(network) = first.as_ref().and_then(|first| ways.network_of(first))
+            && self.uplinks.enter(network)
+        {
+            self.mesh.recall_uplink(now, self.uplinks.here());
+        }
         self.mesh.set_card(now, first.and_then(|first| ways.card_of(&first)).unwrap_or_default());
         self.declare_site(now);
         self.mesh.handle_input(now, mesh::Input::Addresses(addresses));

@@ -60,7 +60,7 @@ use super::{
     meters::Meters,
     publisher::Publisher,
     resumable::Publishing,
-    state::{data_dir::DataDir, publications::Publications},
+    state::{data_dir::DataDir, publications::Publications, uplinks::Uplinks},
     streams::{session::Incoming, task::SessionId},
     subscriber::Subscriber,
     topics::{Hub, TopicsRequest},
@@ -298,6 +298,7 @@ pub(crate) struct Core {
     roster: Roster,
     heartbeat: Option<Heartbeat>,
     book_keeper: Option<BookKeeper>,
+    uplinks: Uplinks,
     inbox: mpsc::Sender<FromLink>,
     tasks: mpsc::Sender<FromTask>,
     /// The handle with which publishers and the handover ask the mesh for receipts.
@@ -345,6 +346,7 @@ pub(crate) async fn run(parts: Parts) {
     let (canvasser, mut rounds) = mpsc::channel(INBOX_MESSAGES);
     let user_events = UserEvents::load(data_dir.as_ref());
     let publications = Publications::load(data_dir.as_ref());
+    let uplinks = Uplinks::load(data_dir.as_ref());
     let mut core = Core {
         mesh,
         host,
@@ -378,6 +380,7 @@ pub(crate) async fn run(parts: Parts) {
         topics: TopicLinks::new(topics),
         heartbeat,
         book_keeper,
+        uplinks,
         events,
         repairs: RepairLog::new(started),
         silences: BTreeMap::new(),

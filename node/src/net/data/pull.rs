@@ -11,6 +11,7 @@ use std::{
 
 use banyan_gossip::Keys;
 use banyan_proto::unstable::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL};
+use banyan_tree::unstable::notice_delay;
 use bytes::BytesMut;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::{
@@ -36,9 +37,6 @@ use crate::{
 /// How long to wait for a missing seal while the parent sends nothing. A dishonest node or repeated packet loss can delay
 /// a seal.
 const SEAL_TIMEOUT: Duration = Duration::from_millis(2_000);
-/// Extra seal timeout for each level of depth. The child of a faulty node then times out first, and can tell its
-/// descendants before they time out.
-const SEAL_TIMEOUT_PER_LEVEL: Duration = Duration::from_millis(250);
 /// Longest time for which the stream from a former parent stays open, whatever the new parent claims to hold.
 const PARTING_MAX: Duration = Duration::from_secs(30);
 
@@ -133,7 +131,7 @@ async fn read_frames<S: AsyncRead + Unpin>(
     let mut source = Source { line, pull, unacked_bytes: 0 };
     loop {
         let first = if source.pull.waits_for_seal() {
-            let patience = SEAL_TIMEOUT + SEAL_TIMEOUT_PER_LEVEL * u32::from(wanted.depth);
+            let patience = SEAL_TIMEOUT + notice_delay(wanted.depth);
             timeout(patience, frames.next()).await.map_err(|_| PullError::Late)?
         } else {
             frames.next().await

@@ -5,7 +5,7 @@ use std::{
     time::Instant,
 };
 
-use banyan_gossip::{Ed25519Keys, MeshName, PeerId, TrackName};
+use banyan_gossip::{Ed25519Keys, MeshName, TrackName};
 use bytes::BytesMut;
 use tokio::sync::oneshot;
 use tokio_util::compat::TokioAsyncReadCompatExt;

@@ -239,7 +239,7 @@ impl Builder {
         self
     }
 
-    /// Maximum depth of a tree. The default and upper limit is 32.
+    /// Maximum depth of a tree. The default and upper limit is 250.
     #[must_use]
     pub const fn max_depth(mut self, levels: u8) -> Self {
         self.max_depth = levels;

@@ -108,8 +108,8 @@ pub struct Limits {
     pub data_streams: usize,
 }
 
-/// Default limit on a connection's data streams: one for each track that a node may follow, and some more for trials,
-/// stripes and typed streams.
+/// Default limit on a connection's data streams: one for each track that a node may follow, and some more for trials
+/// and typed streams.
 const DATA_STREAMS: usize = crate::mesh::TRACKS_MAX + 32;
 
 impl Default for Limits {

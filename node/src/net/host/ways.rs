@@ -105,22 +105,19 @@ impl Ways {
 
     /// The subnet used as the site of a node whose first advertised address is `address`, such as `10.1.2.0/24`.
     ///
-    /// `None` unless the interface is wired: a wireless node should not relay for its neighbours over the air. The IPv4
-    /// subnet is preferred, so that machines with and without IPv6 agree.
+    /// `None` unless the interface is wired: a wireless node should not relay for its neighbours over the air.
     pub(crate) fn subnet_of(&self, address: &Multiaddr) -> Option<String> {
         let ip = ip_of(address)?;
         let (_, interface) = self.interface_with(ip).filter(|(quality, _)| quality.medium == Medium::Wired)?;
-        let routable = interface.subnets.iter().filter(|subnet| match subnet.ip {
-            IpAddr::V4(ip) => !ip.is_link_local() && (1..32).contains(&subnet.prefix_bits),
-            IpAddr::V6(ip) => !ip.is_unicast_link_local() && (1..128).contains(&subnet.prefix_bits),
-        });
-        let subnet = routable.min_by_key(|subnet| (subnet.ip.is_ipv6(), subnet.ip != ip))?;
-        let bits = u32::from(subnet.prefix_bits);
-        let network: IpAddr = match subnet.ip {
-            IpAddr::V4(ip) => Ipv4Addr::from_bits(ip.to_bits() & (u32::MAX << (32 - bits))).into(),
-            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << (128 - bits))).into(),
-        };
-        Some(format!("{network}/{bits}"))
+        main_subnet(interface, ip)
+    }
+
+    /// A name for the network in which this node has `address`, such as `10.1.2.0/24 eth0`. A cable and Wi-Fi into one subnet
+    /// count as two networks.
+    pub(crate) fn network_of(&self, address: &Multiaddr) -> Option<String> {
+        let ip = ip_of(address)?;
+        let (_, interface) = self.interface_with(ip)?;
+        Some(format!("{} {}", main_subnet(interface, ip).unwrap_or_else(|| ip.to_string()), interface.name))
     }
 
     /// The medium and the speed of the interface that has `address`.
@@ -178,6 +175,22 @@ impl Ways {
         let (quality, interface) = self.interface_with(route(ip)?)?;
         Some((*quality, !interface.is_on_link(ip)))
     }
+}
+
+/// The subnet of the `interface` that has the address `ip`. The IPv4 subnet is preferred, so that machines with and without IPv6
+/// agree.
+fn main_subnet(interface: &Interface, ip: IpAddr) -> Option<String> {
+    let routable = interface.subnets.iter().filter(|subnet| match subnet.ip {
+        IpAddr::V4(ip) => !ip.is_link_local() && (1..32).contains(&subnet.prefix_bits),
+        IpAddr::V6(ip) => !ip.is_unicast_link_local() && (1..128).contains(&subnet.prefix_bits),
+    });
+    let subnet = routable.min_by_key(|subnet| (subnet.ip.is_ipv6(), subnet.ip != ip))?;
+    let bits = u32::from(subnet.prefix_bits);
+    let network: IpAddr = match subnet.ip {
+        IpAddr::V4(ip) => Ipv4Addr::from_bits(ip.to_bits() & (u32::MAX << (32 - bits))).into(),
+        IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << (128 - bits))).into(),
+    };
+    Some(format!("{network}/{bits}"))
 }
 
 /// The addresses of `interface`, best first. `defaults` are the local addresses of the default routes.

@@ -9,7 +9,7 @@ use crate::{
     Context, DetachReason, Message, RefuseReason, Right, ShedFor,
     candidates::is_unwired,
     machine::{Part, Tree},
-    message::PATH_MAX,
+    message::path_max_of,
 };
 
 /// The decision on a join.
@@ -97,7 +97,7 @@ impl Tree {
         }
         self.upstream.check_crossing(self.me, join.peer)?;
         let deepest = self.root_path().len() + 1 + usize::from(join.height);
-        if deepest > usize::from(self.config.max_depth).min(PATH_MAX) {
+        if deepest > usize::from(self.config.max_depth).min(path_max_of(cx.peers, &join.peer)) {
             return Err(RefuseReason::TooDeep);
         }
         if !self.can_serve_need(join) {
@@ -187,7 +187,8 @@ impl Tree {
         let child = Child {
             ticket,
             height: join.height,
-            last: None,
+            tail: None,
+            path_max: path_max_of(cx.peers, &peer),
             stage: Stage::Reserved { until: now + self.config.reserve },
             shed: None,
             deferred: false,

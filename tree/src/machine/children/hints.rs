@@ -29,7 +29,7 @@ impl Tree {
         } else if self.children.staying() > self.admitted_max() {
             self.children_to_keep(now, cx)
         } else {
-            self.places_below(cx, seeker)
+            self.places_below(now, cx, seeker)
         };
         named.retain(|peer| *peer != seeker);
         named.truncate(TRY_INSTEAD_MAX);
@@ -45,7 +45,7 @@ impl Tree {
     }
 
     /// The nodes below this one that are most likely to take `seeker`, the best first.
-    fn places_below(&mut self, cx: &Context<'_>, seeker: PeerId) -> Vec<PeerId> {
+    fn places_below(&mut self, now: Instant, cx: &Context<'_>, seeker: PeerId) -> Vec<PeerId> {
         let mut suggestions = Vec::new();
         for (peer, child) in &self.children.all {
             if *peer != seeker && child.stays() {
@@ -54,7 +54,7 @@ impl Tree {
             }
         }
         suggestions.sort_unstable();
-        let last = self.end_of_chain(cx, seeker);
+        let last = self.end_of_chain(now, cx, seeker);
         let children = suggestions.into_iter().map(|child| child.peer).filter(|peer| Some(*peer) != last);
         last.into_iter().chain(children).collect()
     }
@@ -77,11 +77,11 @@ impl Tree {
     }
 
     /// The last node of a chain, which is suggested directly. Otherwise each node would send the seeker to the next.
-    fn end_of_chain(&self, cx: &Context<'_>, seeker: PeerId) -> Option<PeerId> {
+    fn end_of_chain(&self, now: Instant, cx: &Context<'_>, seeker: PeerId) -> Option<PeerId> {
         if self.admitted_max() != 1 {
             return None;
         }
-        let last = self.children.last_below()?;
+        let last = self.tail(now, cx)?;
         // A seeker from this site belongs in this site's part of the chain.
         if cx.peers.is_near(&self.me, &seeker) && cx.peers.is_far(&self.me, &last) {
             return None;

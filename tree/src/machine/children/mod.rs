@@ -7,10 +7,12 @@
 //! | [`hints`] | whom should a refused peer ask? |
 //! | [`sessions`] | how does a child's session open and end? |
 //! | [`layout`] | where do the children go that no longer fit? |
+//! | [`chain`] | and where, if only one fits? |
 //! | [`path`] | how do the children learn their root path? |
 //! | [`pulses`] | what are the children told about the origin? |
 
 mod admission;
+mod chain;
 mod hints;
 mod layout;
 mod path;
@@ -57,8 +59,10 @@ struct Child {
     ticket: u64,
     /// The height of the child's subtree.
     height: u8,
-    /// The deepest node below the child, as the child reported it.
-    last: Option<PeerId>,
+    /// The [tail](chain) of the child's subtree, unless that is the child itself.
+    tail: Option<PeerId>,
+    /// The longest root path that the child accepts.
+    path_max: usize,
     stage: Stage,
     shed: Option<Shed>,
     /// Whether the child has a lower priority, as last sent in [`Output::Defer`](crate::Output::Defer).
@@ -148,12 +152,6 @@ impl Children {
         self.all.values().map(|child| child.height.saturating_add(1)).max().unwrap_or(0)
     }
 
-    /// The deepest known node in this node's subtree.
-    pub(crate) fn last_below(&self) -> Option<PeerId> {
-        let (peer, child) = self.all.iter().max_by_key(|(_, child)| child.height)?;
-        Some(child.last.unwrap_or(*peer))
-    }
-
     pub(crate) fn any_is_shed_for(&self, why: ShedFor) -> bool {
         self.all.values().any(|child| child.is_shed_for(why))
     }
@@ -199,11 +197,11 @@ impl Children {
 
     // --- Changes that send no message --------------------------------------------------------
 
-    /// Records the height of a child's subtree, and its deepest node.
-    pub(crate) fn set_height(&mut self, peer: &PeerId, height: u8, last: Option<PeerId>) {
+    /// Records the height of a child's subtree, and its tail.
+    pub(crate) fn set_height(&mut self, peer: &PeerId, height: u8, tail: Option<PeerId>) {
         if let Some(child) = self.all.get_mut(peer) {
             child.height = height;
-            child.last = last;
+            child.tail = tail;
         }
     }
 

@@ -10,6 +10,7 @@ impl Tree {
     pub fn children_max(&self) -> u16 {
         match self.shape.load.children_max {
             Some(most) => self.fit.fitting.min(most.saturating_add(self.spurs())),
+            None if self.shape.is_told_to_chain() => self.fit.fitting.min(1),
             None => self.fit.fitting,
         }
     }
@@ -19,7 +20,8 @@ impl Tree {
         let most = self.children_max().min(self.cautious_max());
         let has_own_limit = self.fit.fitting < u16::MAX || self.shape.uplink.is_some();
         match self.shape.load.uplink {
-            Some(inherited) if !has_own_limit => most.min(self.shape.load.fitting_into(inherited)),
+            // A node can pass on what it gets from above, however little that is.
+            Some(inherited) if !has_own_limit => most.min(self.shape.load.fitting_into(inherited).max(1)),
             _ => most,
         }
     }
@@ -42,6 +44,10 @@ impl Tree {
         if staying <= most {
             return self.children.keep_shed_for(ShedFor::Link, usize::from(most - staying));
         }
-        self.shed_to_planned_places(now, cx, usize::from(staying - most));
+        if most == 1 && self.shape.is_chain() {
+            self.shed_into_chain(now, cx);
+        } else {
+            self.shed_to_planned_places(now, cx, usize::from(staying - most));
+        }
     }
 }

@@ -15,6 +15,7 @@ impl Tree {
     /// Applies a new load, which this node has measured as the origin or received from its parent.
     pub(crate) fn on_load(&mut self, now: Instant, cx: &mut Context<'_>, load: Load) {
         let load = self.carry_over_ban(now, cx, load.without_stripes());
+        let limit_before = self.children_max();
         let before = std::mem::replace(&mut self.shape.load, load);
         // Nobody knows yet how many children of this rate fit. Moves would gather children at the shallow nodes.
         if before.is_light() && !load.is_light() {
@@ -22,9 +23,11 @@ impl Tree {
         } else if before.uplink.is_none() {
             self.postpone_moves(now);
         }
-        if before.children_max != load.children_max {
-            // Send the new limit at once: the children must know it before they get join requests.
+        if before != load {
+            // The children must know a new limit before they get join requests, and a heartbeat would pass one level at a time.
             self.pulse(now);
+        }
+        if self.children_max() != limit_before {
             self.fit_children(now, cx);
         }
     }

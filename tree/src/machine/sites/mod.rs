@@ -16,11 +16,11 @@
 //! |---|---|
 //! | `narrow_to_site`, `nearest_first`, `full_peer_in_site`, `referral_in` ([`seeker`]) | a search picks its next candidate, or is refused |
 //! | `referral_for`, `belongs_below` ([`parent`]) | a peer wants to join |
-//! | `merge_entries`, `yield_entry_to` ([`entries`]) | the table has changed, or a near peer is far ahead |
+//! | `merge_entries`, `yield_entry_to` ([`entries`]), `let_earlier_site_pass` ([`redirect`]) | the table has changed, or a near peer is far ahead |
 //! | `on_narrow_path`, `on_redirect` ([`redirect`]) | a link between sites is full |
 
 mod entries;
-pub(super) mod order;
+mod order;
 mod parent;
 mod redirect;
 mod seeker;

@@ -45,8 +45,7 @@ impl Tree {
     /// has no free place, so two sites can only change their order this way.
     fn yields_to_earlier_site(&self, cx: &Context<'_>, child: &PeerId, newcomer: &PeerId) -> bool {
         let peers = cx.peers;
-        !self.shape.is_unpaced()
-            && [child, newcomer].iter().all(|peer| peers.is_far(&self.me, peer))
+        [child, newcomer].iter().all(|peer| peers.is_far(&self.me, peer))
             && self.listed_parent(cx, newcomer).is_some_and(|parent| peers.is_near(&parent, child))
             && Rank::near(peers, newcomer).is_well_before(&Rank::near(peers, child))
     }

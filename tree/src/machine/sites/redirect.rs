@@ -98,6 +98,24 @@ impl Tree {
         if is_well_before { Some(*feeder) } else { None }
     }
 
+    /// In the chain of an unpaced track: sends a far child whose site belongs before this one to the node that feeds this site.
+    /// That node then sends this site to the end. No child of such a track lags, so nothing else would start the move.
+    pub(crate) fn let_earlier_site_pass(&mut self, now: Instant, cx: &Context<'_>) {
+        if !self.shape.is_unpaced_chain() || !self.is_attached() {
+            return;
+        }
+        for child in self.children.peers().collect::<Vec<_>>() {
+            if cx.peers.is_far(&self.me, &child)
+                && self.is_relay(now, cx, &child)
+                && let Some(feeder) = self.bypass(cx.peers, &child)
+            {
+                self.redirect(now, child, feeder);
+                let again = now + REDIRECT_TIMEOUT;
+                self.scan_at = Some(self.scan_at.map_or(again, |at| at.min(again)));
+            }
+        }
+    }
+
     /// Asks `child` to move into the site of `to`. Returns `false` if an earlier redirect of that child has just timed out.
     fn redirect(&mut self, now: Instant, child: PeerId, to: PeerId) -> bool {
         // Two children that move into each other's sites at once would form a loop.

@@ -207,7 +207,7 @@ impl Tree {
             shed: None,
         });
         self.upstream.last_depth = Some(depth);
-        self.upstream.reported_height = reported_height;
+        self.upstream.reported = (reported_height, None);
         self.upstream.lost = None;
         self.upstream.stuck = None;
         self.upstream.failures = 0;

@@ -122,6 +122,10 @@ impl Tree {
             let family = grandparent.into_iter().chain(siblings);
             unknown.extend(family.filter(|peer| self.is_unlisted(cx, peer)).take(wanted));
         }
+        // In a tight tree the grandparent may have the only place for an orphan.
+        if self.shape.is_tight() {
+            unknown.extend(grandparent.filter(|peer| self.is_unlisted(cx, peer)));
+        }
         self.backups.list = choice.into_list();
         self.backups.found_none = constraints.linked_only && self.backups.list.is_empty();
         if self.backups.found_none {

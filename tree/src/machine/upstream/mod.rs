@@ -54,8 +54,8 @@ pub(crate) struct Upstream {
     failures: u32,
     /// The reason why there is no parent.
     stuck: Option<StuckReason>,
-    /// The subtree height that was last sent to the parent.
-    reported_height: u8,
+    /// The height and the tail of this node's subtree, as last sent to the parent.
+    reported: (u8, Option<PeerId>),
 }
 
 /// The session with the parent.

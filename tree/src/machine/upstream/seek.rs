@@ -12,7 +12,7 @@ use super::{
     search::{Goal, HINTS_MAX, Opening, Phase, Search, TIMED_OUT_MAX},
 };
 use crate::{
-    Context, DetachReason, Message, MoveReason, Output, StuckReason,
+    Context, DetachReason, Message, Output, StuckReason,
     machine::{Part, Tree},
 };
 
@@ -97,7 +97,7 @@ impl Tree {
     pub(super) fn connect_or_ask(&mut self, now: Instant, cx: &mut Context<'_>, peer: PeerId) {
         let Some(goal) = self.upstream.goal() else { return };
         let mut timeout = self.config.connect_timeout;
-        if self.upstream.is_repair(goal) || self.is_in_crowd(cx) {
+        if (self.upstream.is_repair(goal) || self.is_in_crowd(cx)) && !self.has_one_place(goal) {
             timeout = timeout.min(REPAIR_CONNECT_TIMEOUT);
         }
         let Some(search) = self.upstream.search.as_mut() else { return };
@@ -134,13 +134,20 @@ impl Tree {
 
     fn answer_timeout(&self, cx: &Context<'_>, goal: &Goal, peer: &PeerId) -> Duration {
         let rtt = cx.links.rtt(peer).unwrap_or(RTT_ASSUMED);
-        if goal.is_sent_away() && !self.shape.is_light() {
+        if self.has_one_place(goal) {
+            self.config.join_timeout
+        } else if goal.is_sent_away() && !self.shape.is_light() {
             SHED_ANSWER_TIMEOUT + rtt
         } else if self.upstream.is_repair(goal) {
             self.config.repair_timeout + rtt
         } else {
             self.config.join_timeout
         }
+    }
+
+    /// Whether this node is sent to its place in a chain. It waits for that peer: every other place is meant for another node.
+    fn has_one_place(&self, goal: &Goal) -> bool {
+        goal.is_sent_away() && self.shape.is_chain()
     }
 
     /// Resends the pending join request after a new link to `peer` has replaced the old one. The deadline is unchanged.

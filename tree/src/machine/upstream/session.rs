@@ -1,6 +1,8 @@
 //! The ways to end the session with a parent. They differ in whether the parent keeps this node's *claim*: the objects that
 //! this subtree has not acknowledged yet.
 
+use std::time::Instant;
+
 use banyan_gossip::PeerId;
 
 use super::{Parent, Upstream};
@@ -62,13 +64,15 @@ impl Tree {
         self.backups.clear();
     }
 
-    /// Called after every step: tells the parent the height of this subtree, and its deepest node.
-    pub(crate) fn send_height_if_changed(&mut self) {
+    /// Called after every step: tells the parent the height of this subtree, and its tail.
+    pub(crate) fn send_height_if_changed(&mut self, now: Instant, cx: &Context<'_>) {
         let Some(parent) = self.parent() else { return };
         let height = self.children.height();
-        if self.upstream.reported_height != height {
-            self.upstream.reported_height = height;
-            self.send(parent, Message::Height { height, last: self.children.last_below() });
+        // A light track never becomes a chain, and a node may have thousands of them.
+        let last = if self.is_proved_light() { None } else { self.tail(now, cx) };
+        if self.upstream.reported != (height, last) {
+            self.upstream.reported = (height, last);
+            self.send(parent, Message::Height { height, last });
         }
     }
 }

@@ -20,8 +20,11 @@ const PARENT_GRACE: Duration = Duration::from_millis(300);
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The shortest pause between objects after which a second parent is tried.
 const TRIAL_AFTER: Duration = Duration::from_secs(1);
-/// Time added to `TRIAL_AFTER` for each level of this node's depth.
-const TRIAL_AFTER_PER_LEVEL: Duration = Duration::from_millis(250);
+/// The [`notice_delay`] for each of the first [`UPPER_LEVELS`], in which a child has the time to find a second parent.
+const NOTICE_PER_UPPER_LEVEL: Duration = Duration::from_millis(250);
+const UPPER_LEVELS: u8 = 8;
+/// The [`notice_delay`] for each further level: the time of a packet on a slow link.
+const NOTICE_PER_LOWER_LEVEL: Duration = Duration::from_millis(5);
 /// A pause is unusual if it is this many times as long as the recent ones.
 const UNUSUAL_FACTOR: u32 = 4;
 /// Longest pause that counts as usual.
@@ -36,6 +39,14 @@ const RARE_INTERVAL_MIN: Duration = Duration::from_secs(60);
 const EXPECTED_PAUSE: Duration = Duration::from_secs(5);
 /// Time for which a parent that has withheld objects is excluded.
 const WITHHOLDER_EXCLUDED_FOR: Duration = Duration::from_secs(600);
+
+/// The extra time after which a node at `depth` suspects its parent. The faulty node's own children must notice
+/// first, or the relays below them would be accused too.
+#[must_use]
+pub fn notice_delay(depth: u8) -> Duration {
+    let upper = depth.min(UPPER_LEVELS);
+    NOTICE_PER_UPPER_LEVEL * upper.into() + NOTICE_PER_LOWER_LEVEL * (depth - upper).into()
+}
 
 /// The history of the pauses between objects.
 #[derive(Debug)]
@@ -109,9 +120,8 @@ impl Tree {
         {
             self.pauses.at = None;
         } else if self.pauses.at.is_none() {
-            let depth = u32::from(self.upstream.last_depth.unwrap_or(0));
-            let usual =
-                (TRIAL_AFTER + TRIAL_AFTER_PER_LEVEL * depth).max((UNUSUAL_FACTOR * self.pauses.usual).min(USUAL_MAX));
+            let depth = self.upstream.last_depth.unwrap_or(0);
+            let usual = (TRIAL_AFTER + notice_delay(depth)).max((UNUSUAL_FACTOR * self.pauses.usual).min(USUAL_MAX));
             let patience = match self.pauses.fruitless {
                 fruitless if fruitless < FREQUENT_TRIALS_MAX => usual * (1 << fruitless),
                 _ => RARE_INTERVAL_MIN.max(RARE_INTERVAL_PER_PEER * u32::try_from(cx.peers.len()).unwrap_or(u32::MAX)),

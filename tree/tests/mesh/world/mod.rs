@@ -41,9 +41,12 @@ pub(crate) fn number(peer: PeerId) -> u16 {
     u16::from_be_bytes([peer.key_bytes()[0], peer.key_bytes()[1]])
 }
 
-/// Tables keep signatures and do not check them.
+/// Tables keep signatures and do not check them. A row with a digest says that its node takes long paths.
 fn unsigned(row: Row) -> SignedOp {
-    SignedOp::new(Op::Row(row), [0; 64])
+    if row.more.is_none() {
+        return SignedOp::new(Op::Row(row), [0; 64]);
+    }
+    crate::extended::with_extension(&row, vec![("d".into(), true.into())])
 }
 
 /// A table of these rows.
@@ -152,6 +155,8 @@ pub(crate) struct World {
     loops: BTreeMap<PeerId, Instant>,
     /// Nodes that have to be fed at every instant.
     pub(crate) never_starving: BTreeSet<PeerId>,
+    /// Nodes of this version. All others take only short root paths.
+    pub(crate) current: BTreeSet<PeerId>,
     lives: u64,
     pub(crate) trace: bool,
 }
@@ -180,6 +185,7 @@ impl World {
             configs: BTreeMap::new(),
             loops: BTreeMap::new(),
             never_starving: BTreeSet::new(),
+            current: BTreeSet::new(),
             lives: 0,
             trace: std::env::var_os("TREE_TRACE").is_some(),
         }

@@ -6,7 +6,8 @@
 //! - the table lists too few free slots at this depth or above, so the node *advertises* its own;
 //! - the node is its site's entry point (its parent is in another site), which the site's other members must find;
 //! - the node is an orphan (it has lost its parent) on a reliable track, so the origin must wait for it;
-//! - the origin makes a *roll call* (asks all members to list the track), to plan the tree of a track that fills uplinks;
+//! - the node has found no place for seconds although the track is published, so that the origin can warn its publisher;
+//! - the origin makes a *roll call* (asks all members to list the track), to count the followers of a track that fills uplinks;
 //! - a node of version 0.1.0 takes part in the track.
 //!
 //! A few advertisers and orphans are enough. Each candidate waits for a random time, and is not listed if enough others are.
@@ -17,7 +18,7 @@ use std::{
 };
 
 use banyan_gossip::{Role, TrackEntry, TrackKey, TrackName, table::PeerTable, unstable::RowExtension};
-use banyan_tree::{Source, State, Tree, VOLUNTEER_SLOTS_MIN, unstable::DOUBLING};
+use banyan_tree::{Source, State, StuckReason, Tree, VOLUNTEER_SLOTS_MIN, unstable::DOUBLING};
 
 use super::search::has_digest;
 use crate::{
@@ -35,6 +36,8 @@ const ADVERTISERS_MAX: usize = 8;
 /// An orphan lists the track after 1 to 2 times this delay. Most repairs finish sooner, and the orphan's unacknowledged objects
 /// are kept for 1.5 s.
 const ORPHAN_LISTING_DELAY: Duration = Duration::from_millis(400);
+/// A node without a place lists the track after 1 to 2 times this delay. A crowd takes some seconds to join.
+const UNPLACED_LISTING_DELAY: Duration = Duration::from_secs(3);
 /// Maximum number of orphans (nodes that have lost their parent) that list themselves for one track.
 const ORPHANS_MAX: usize = 4;
 /// How long the origin waits after a *roll call*, its request that all members list the track. The request must spread, and the
@@ -50,6 +53,8 @@ enum Reason {
     Entry,
     /// This node has lost its parent on a reliable track.
     Orphan,
+    /// Every slot that this node could take is taken.
+    Unplaced,
     /// Required by the origin's roll call (all members must list the track), or by a node of version 0.1.0.
     Demanded,
 }
@@ -96,7 +101,7 @@ impl Budget {
                 }
             }
             Some(Reason::Orphan) => Some(TrackEntry { parent: entry.parent.or(tree.lost_parent()), ..entry }),
-            Some(Reason::Demanded | Reason::Entry) => Some(entry),
+            Some(Reason::Demanded | Reason::Entry | Reason::Unplaced) => Some(entry),
             None => None,
         }
     }
@@ -186,14 +191,14 @@ impl Mesh {
             return if self.lacks_slots(track, source, deepest) { Some(Reason::Advertised) } else { None };
         }
         let is_orphan = entry.depth.is_none() && tree.lost_parent().is_some();
-        if !is_orphan || self.terms_of(track, source).mode != Mode::Reliable {
-            return None;
-        }
-        if entry.volunteer && entry.children == 0 {
-            return None;
-        }
-        let is_needed = listed == Some(Reason::Orphan) || listed_orphans(table, track) < ORPHANS_MAX;
-        if is_needed { Some(Reason::Orphan) } else { None }
+        let reason = match tree.state() {
+            _ if entry.volunteer && entry.children == 0 => return None,
+            _ if is_orphan && self.terms_of(track, source).mode == Mode::Reliable => Reason::Orphan,
+            State::Seeking { reason: Some(StuckReason::AllFull | StuckReason::DepthLimit) } => Reason::Unplaced,
+            _ => return None,
+        };
+        let is_needed = listed == Some(reason) || listed_orphans(table, track) < ORPHANS_MAX;
+        if is_needed { Some(reason) } else { None }
     }
 
     /// Whether the origin is full, and the other rows down to depth `deepest` list too few free slots.
@@ -218,7 +223,8 @@ impl Mesh {
     /// [`DOUBLING`] interval, and the number doubles with each further interval.
     fn listing_delay(&self, reason: Reason, tree: &Tree, rng: &mut fastrand::Rng) -> Duration {
         let (Reason::Advertised, Some(depth)) = (reason, tree.depth()) else {
-            return ORPHAN_LISTING_DELAY.mul_f64(1.0 + rng.f64());
+            let delay = if reason == Reason::Unplaced { UNPLACED_LISTING_DELAY } else { ORPHAN_LISTING_DELAY };
+            return delay.mul_f64(1.0 + rng.f64());
         };
         let fan_out = f64::from(self.slots.capacity().clamp(2, CAPACITY_CEILING));
         let candidates = fan_out.powi(depth.into()).min(self.table().live_len() as f64);
@@ -248,17 +254,21 @@ impl Mesh {
         tree.source().and_then(|source| self.table().extension(&source.origin)).is_some_and(|of| of.calls_roll(key))
     }
 
-    /// Asks all members of `track`, which this node publishes, to list it in their rows. Returns whether the wait is over.
-    pub(in crate::mesh) fn call_roll(&mut self, now: Instant, track: &TrackName) -> bool {
-        if self.table().sparse_len() == 0 {
-            return true;
+    /// Asks all members of `track`, which this node publishes, to list it in their rows.
+    pub(in crate::mesh) fn call_roll(&mut self, now: Instant, track: &TrackName) {
+        if self.table().sparse_len() > 0
+            && let Some(source) = self.trees.get(track).and_then(Tree::source)
+            && !self.budget.roll_calls.contains_key(track)
+        {
+            self.budget.roll_calls.insert(track.clone(), (source, now));
+            self.row_changed = true;
         }
-        let Some(source) = self.trees.get(track).and_then(Tree::source) else {
-            return true;
-        };
-        let (_, since) = *self.budget.roll_calls.entry(track.clone()).or_insert((source, now));
-        self.row_changed |= since == now;
-        now >= since + ROLL_CALL_WAIT
+    }
+
+    /// Whether the rows of all members of `track`, which this node publishes, have had the time to list it.
+    pub(in crate::mesh) fn is_roll_answered(&self, now: Instant, track: &TrackName) -> bool {
+        let called = self.budget.roll_calls.get(track);
+        self.table().sparse_len() == 0 || called.is_some_and(|(_, since)| now >= *since + ROLL_CALL_WAIT)
     }
 
     /// Whether the mesh is large (the row omits most followed tracks) and `track` is known to need under 16 kB/s per child.

@@ -229,9 +229,9 @@ pub(super) fn former_row(world: &mut World, body: RowBody) -> Control {
     Control::Gossip(rows.expect("it introduces itself"))
 }
 
-/// All children of the origin lag for five seconds.
+/// All children of the origin lag for five seconds. A chain would hold the whole mesh, so nobody need be counted.
 #[test]
-fn only_a_heavy_track_causes_probes_and_a_roll_call() {
+fn only_a_heavy_track_causes_probes_and_neither_causes_a_roll_call() {
     for (rate, is_heavy) in [(300, false), (500_000, true)] {
         let nodes = ENTRIES_MAX + 2;
         let mut world = formed(0, nodes);
@@ -257,7 +257,7 @@ fn only_a_heavy_track_causes_probes_and_a_roll_call() {
         }
         let table = world.mesh(0).table();
         let listed = table.iter_live().filter(|row| table.lists(&row.peer, &track())).count();
-        assert_eq!((probes > 0, listed == nodes), (is_heavy, is_heavy), "{rate}: {probes} probes, {listed} rows");
+        assert_eq!((probes > 0, listed == nodes), (is_heavy, false), "{rate}: {probes} probes, {listed} rows");
     }
 }
 

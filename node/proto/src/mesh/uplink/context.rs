@@ -70,6 +70,8 @@ pub(super) enum Action {
     Notice(Notice),
     /// Look for a saturated link between sites.
     Survey,
+    /// Ask all members of a track to list it in their rows.
+    CallRoll(TrackName),
     Tree(TrackName, Input),
     /// Let a tree admit so many children.
     Admit(TrackName, u16),

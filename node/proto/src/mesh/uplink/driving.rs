@@ -1,6 +1,6 @@
 //! Connects the bandwidth model to the mesh: runs its steps, and carries out their actions.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_tree::{
@@ -9,9 +9,13 @@ use banyan_tree::{
 };
 
 use super::{
-    Action, Card, Context, Traffic, Uplink, estimate::Source, relief::NARROW_AFTER, widening::UNPROVEN_CHILDREN,
+    Action, Card, Context, Traffic, Uplink, estimate::Source, load::Members, relief::NARROW_AFTER,
+    widening::UNPROVEN_CHILDREN,
 };
-use crate::mesh::{Event, Mesh, Output, message::Probed, sites::Paths};
+use crate::{
+    mesh::{Event, Mesh, Output, message::Probed, sites::Paths},
+    relay::epochs::YOUNG,
+};
 
 impl Mesh {
     /// Bytes a second that this node's uplink carries, as far as it was measured.
@@ -27,6 +31,25 @@ impl Mesh {
     #[doc(hidden)]
     pub fn set_uplink(&mut self, now: Instant, rate: u64) {
         self.step_uplink(now, |uplink, _| uplink.update_estimate(now, rate, Source::Configured));
+        self.settle(now);
+    }
+
+    /// The estimate of the uplink, unless it is doubtful or configured. A driver stores it for [`Mesh::recall_uplink`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lasting_uplink(&self) -> Option<u64> {
+        self.uplink.capacity.lasting()
+    }
+
+    /// Called when this node has come to a network: forgets the estimate, and assumes the `rate` that it has measured there before.
+    #[doc(hidden)]
+    pub fn recall_uplink(&mut self, now: Instant, rate: Option<u64>) {
+        self.step_uplink(now, |uplink, _| {
+            uplink.capacity.forget();
+            if let Some(rate) = rate {
+                uplink.update_estimate(now, rate, Source::Remembered);
+            }
+        });
         self.settle(now);
     }
 
@@ -123,18 +146,14 @@ impl Mesh {
     }
 
     /// For a track that this node publishes: updates the tree's load.
-    ///
-    /// If the track fills uplinks, all members are asked to list it in their rows. The limit of an unpaced track must wait for those
-    /// rows: it depends on the number of members.
     fn shape_tree(&mut self, now: Instant, track: &TrackName) {
-        let Some(load) = self.step_uplink(now, |uplink, cx| {
-            let tree = cx.trees.get(track)?;
-            if tree.state() == State::Origin { uplink.load_of(now, cx, tree) } else { None }
-        }) else {
-            return;
-        };
-        let has_rows = self.uplink.shapes(&load) && self.call_roll(now, track);
-        if has_rows || !load.takes_all() {
+        let Some(tree) = self.trees.get(track).filter(|tree| tree.state() == State::Origin) else { return };
+        let Some(source) = tree.source() else { return };
+        let age = self.age_of(now, track, source).unwrap_or(Duration::MAX);
+        // Sparse rows do not show who waits. The news spreads in one such delay, and the joins take two more.
+        let are_coming = age < YOUNG && (age < 3 * self.crowd_delay() || self.is_awaited(track, source.epoch));
+        let members = Members { are_listed: self.is_roll_answered(now, track), are_coming };
+        if let Some(load) = self.step_uplink(now, |uplink, cx| uplink.load_of(now, cx, cx.trees.get(track)?, members)) {
             self.tree_input(now, track, Input::Load(load));
         }
     }
@@ -163,6 +182,7 @@ impl Mesh {
             Action::Event(event) => self.outputs.push_back(Output::Event(event)),
             Action::Notice(notice) => self.sites.notify(notice),
             Action::Survey => self.survey_sites(now),
+            Action::CallRoll(track) => self.call_roll(now, &track),
             Action::Tree(track, input) => self.tree_input(now, &track, input),
             Action::Admit(track, children) => {
                 self.direct_tree(now, &track, Directive::ProvenChildren(children));

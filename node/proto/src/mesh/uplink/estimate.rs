@@ -27,6 +27,8 @@ pub(super) enum Source {
     Saturated,
     /// Traffic that has exceeded the former estimate: a lower bound.
     Carried,
+    /// An estimate from before a restart. It limits the children, but is no evidence for more, and the next probe replaces it.
+    Remembered,
     /// The setting `uplink`, which nothing replaces.
     Configured,
 }
@@ -81,6 +83,22 @@ impl Capacity {
         self.estimate.is_some_and(|known| known.source == Source::Configured)
     }
 
+    pub(super) fn is_remembered(&self) -> bool {
+        self.estimate.is_some_and(|known| known.source == Source::Remembered)
+    }
+
+    /// The estimate, if it is worth keeping across a restart.
+    pub(super) fn lasting(&self) -> Option<u64> {
+        if self.is_configured() || self.is_below_peak() { None } else { self.rate() }
+    }
+
+    /// Forgets everything but a configured rate.
+    pub(super) fn forget(&mut self) {
+        if !self.is_configured() {
+            *self = Self::default();
+        }
+    }
+
     /// Records a measurement. Returns whether it replaced the estimate.
     pub(super) fn update(&mut self, now: Instant, rate: u64, source: Source) -> bool {
         let corrects_probe =
@@ -89,11 +107,13 @@ impl Capacity {
             Source::Configured => true,
             _ if self.is_configured() => false,
             Source::Saturated => true,
+            Source::Remembered => self.estimate.is_none(),
+            Source::Probed | Source::Idle if self.is_remembered() => rate > 0,
             Source::Carried => self.exceeds(rate, TRAFFIC_RAISE_FACTOR) == Some(true),
             Source::Probed => rate > 0 && self.exceeds(rate, PROBE_RAISE_FACTOR) != Some(false),
             Source::Idle => corrects_probe || self.exceeds(rate, TRAFFIC_RAISE_FACTOR) == Some(true),
         };
-        if !source.is_probe() {
+        if !source.is_probe() && source != Source::Remembered {
             self.peak = self.peak.max(rate);
         }
         if is_taken {
@@ -144,7 +164,7 @@ impl Capacity {
             return false;
         }
         let Some(known) = self.estimate else { return true };
-        self.is_below_peak() && now >= known.at + self.retry.wait()
+        self.is_remembered() || self.is_below_peak() && now >= known.at + self.retry.wait()
     }
 
     /// The rate that a probe should test for; `None` if there is no estimate.

@@ -9,7 +9,7 @@ use banyan_gossip::{PeerId, TrackName};
 
 use super::{
     SAMPLE_EVERY, Traffic,
-    lag::{LATE, Lag, PAUSED_AFTER},
+    lag::{LATE, Lag, PAUSED_AFTER, STARVED_AFTER},
     recent::Recent,
     track_meter::TrackMeter,
 };
@@ -229,6 +229,11 @@ impl Gauge {
 
     /// The cause of the present lags.
     pub(super) fn judge(&self, now: Instant, room: Room) -> Verdict {
+        if let Some(rate) = self.rate_if_all_starve(now)
+            && self.has_several_near_children()
+        {
+            return Verdict::Full(rate);
+        }
         if let Some(since) = self.full_since {
             // The uplink was already full while the children's lag grew to `LATE`.
             let rate = self.out.per_second(now, now.saturating_duration_since(since) + LATE);
@@ -251,6 +256,30 @@ impl Gauge {
             })
             .collect();
         if has_room && !paths.is_empty() { Verdict::SlowPaths(paths) } else { Verdict::Clear }
+    }
+
+    /// The bytes a second that this node sends, if it has near children and sends none of them the rate of its track.
+    pub(super) fn rate_if_all_starve(&self, now: Instant) -> Option<u64> {
+        let mut near = self.lags.values().filter(|lag| !lag.is_far).peekable();
+        let are_starved = near.peek().is_some() && near.all(|lag| lag.is_starved);
+        if are_starved { Some(self.out.per_second(now, STARVED_AFTER)) } else { None }
+    }
+
+    /// The bytes a second that this node sends, if some near child has lagged for as long as shows a full uplink.
+    pub(super) fn rate_if_any_lags(&self, now: Instant) -> Option<u64> {
+        let lags = self.lags.values().any(|lag| !lag.is_far && lag.has_lasted(now, FULL_FOR));
+        let rate = self.out.per_second(now, FULL_FOR + LATE);
+        if lags && rate > 0 { Some(rate) } else { None }
+    }
+
+    /// The near children that lag or are starved.
+    pub(super) fn held_up(&self) -> Vec<PeerId> {
+        let held_up = self.lags.iter().filter(|(_, lag)| !lag.is_far && (lag.is_starved || lag.since.is_some()));
+        held_up.map(|((_, child), _)| *child).collect()
+    }
+
+    pub(super) fn has_several_near_children(&self) -> bool {
+        self.count_lagging(|lag| !lag.is_far).1 > 1
     }
 
     /// The measurements for a probe of spare bandwidth; `None` unless such a probe should begin or continue. A probe continues

@@ -9,6 +9,9 @@ use crate::relay::allowance::Allowance;
 pub(super) const LATE: Duration = Duration::from_millis(200);
 /// A process that shows no activity for this long stands still.
 pub(super) const PAUSED_AFTER: Duration = Duration::from_millis(400);
+/// A child is starved once its connection has been blocked for this long, at less than the track's rate. A key frame blocks a
+/// connection too, but then at more than that rate.
+pub(super) const STARVED_AFTER: Duration = Duration::from_millis(400);
 /// A late child counts as catching up if its lag shrank by this much in the last 500 ms (3 %).
 const CATCH_UP_MIN: Duration = Duration::from_millis(15);
 /// The period over which a late child must catch up too. Between key frames the lag of video shrinks even on a full link.
@@ -35,6 +38,10 @@ pub(super) struct Lag {
     pub(super) since: Option<Instant>,
     /// Whether the child is in another site. A link between the sites may then cause its lag.
     pub(super) is_far: bool,
+    /// The time since which objects wait for the connection, and the bytes that it has taken since.
+    blocked: Option<(Instant, u64)>,
+    /// Whether the child is [starved](STARVED_AFTER).
+    pub(super) is_starved: bool,
     /// When the connection last took bytes.
     took_bytes_at: Option<Instant>,
     /// Bytes attributed to the connection's buffers so far, up to `BUFFER_BYTES`.
@@ -77,6 +84,7 @@ impl Lag {
             self.restart();
             return 0;
         }
+        self.note_starving(now, flow, need);
         let buffered = flow.bytes.min(BUFFER_BYTES - self.buffered);
         self.buffered += buffered;
         let bytes = flow.bytes - buffered;
@@ -92,8 +100,30 @@ impl Lag {
         bytes
     }
 
+    fn note_starving(&mut self, now: Instant, flow: &Flow, need: u64) {
+        self.is_starved = false;
+        if flow.behind.is_zero() {
+            self.blocked = None;
+            return;
+        }
+        let Some((since, bytes)) = &mut self.blocked else {
+            self.blocked = Some((now, 0));
+            return;
+        };
+        *bytes += flow.bytes;
+        let lasted = now.saturating_duration_since(*since);
+        if *bytes as f64 >= need as f64 * lasted.as_secs_f64() {
+            self.blocked = Some((now, 0));
+        } else {
+            // A connection that takes nothing at all may end at a process that stands still.
+            self.is_starved = *bytes > 0 && lasted >= STARVED_AFTER;
+        }
+    }
+
     /// Forgets for how long the child has lagged.
     pub(super) fn restart(&mut self) {
+        self.blocked = None;
+        self.is_starved = false;
         self.since = None;
         self.trend = Trend::default();
     }

@@ -1,10 +1,13 @@
 //! The load that the origin announces for a track: its rate, and the shape of its tree.
+//!
+//! A chain must hold all followers. Where it would hold the whole mesh, nobody need count them. That spares a roll call, after
+//! which every move changes a row: on slow links those rows would take more than the track.
 
 use std::time::{Duration, Instant};
 
 use banyan_tree::{Load, Tree, unstable::LIGHT_BYTES_PER_S};
 
-use super::{Context, Uplink, shape::Followers};
+use super::{Action, Context, Uplink, shape::Followers};
 use crate::mesh::CAPACITY_CEILING;
 
 /// Whether a track with a fixed rate is so heavy that an `uplink`, rather than a node's slots, limits its children.
@@ -12,18 +15,30 @@ pub(super) fn is_limited_by(load: &Load, uplink: Option<u64>) -> bool {
     !load.is_light() && uplink.is_some_and(|uplink| load.fitting_into(uplink) < CAPACITY_CEILING)
 }
 
-impl Uplink {
-    /// Whether uplinks decide the shape of the tree of a track that this node publishes.
-    pub(super) fn shapes(&self, load: &Load) -> bool {
-        load.takes_all() || is_limited_by(load, self.capacity.rate())
-    }
+/// What the origin knows of the members of its track.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Members {
+    /// Whether the rows list all members.
+    pub(super) are_listed: bool,
+    /// Whether members are probably still on their way into the tree of a young publication.
+    pub(super) are_coming: bool,
+}
 
-    /// The load of a track that this node publishes.
-    pub(super) fn load_of(&self, now: Instant, cx: &Context<'_>, tree: &Tree) -> Option<Load> {
+impl Uplink {
+    /// The load of a track that this node publishes; `None` while that is unknown.
+    pub(super) fn load_of(&mut self, now: Instant, cx: &Context<'_>, tree: &Tree, members: Members) -> Option<Load> {
         let meter = self.gauge.meter(tree.track())?;
         let before = tree.load();
         if meter.is_unpaced {
-            let children = Followers::of(cx.table, tree.track(), cx.max_depth).unpaced_children();
+            let mut children = Followers::of(cx, tree.track(), members.are_listed).unpaced_children();
+            if children > 1 && !members.are_listed {
+                self.actions.push(Action::CallRoll(tree.track().clone()));
+                return None;
+            }
+            // A chain takes in one follower after the other, a tree all at once. So let the tree fill first.
+            if members.are_coming && before.children_max != Some(1) {
+                children = children.max(2);
+            }
             return Some(Load { children_max: Some(children), ..Load::default() });
         }
         let Some(rate) = meter.rate() else {
@@ -31,7 +46,14 @@ impl Uplink {
             let is_new = cx.deed(tree).and_then(|deed| deed.age(now)).is_some_and(|age| age < Duration::from_secs(1));
             return if is_new && before.is_light() { Some(Load::default()) } else { None };
         };
-        Some(Load { rate: if is_news(rate, before.rate) { rate } else { before.rate }, ..Load::default() })
+        let mut load = Load { rate: if is_news(rate, before.rate) { rate } else { before.rate }, ..Load::default() };
+        if self.capacity.rate().is_some_and(|own| load.fitting_into(own) <= 1) {
+            load.full = Followers::of(cx, tree.track(), members.are_listed).are_within_depth();
+            if !load.full {
+                self.actions.push(Action::CallRoll(tree.track().clone()));
+            }
+        }
+        Some(load)
     }
 }
 

@@ -18,6 +18,7 @@ mod backlog;
 mod bottleneck;
 mod context;
 mod driving;
+mod echoes;
 mod egress;
 mod estimate;
 mod gauge;
@@ -34,6 +35,7 @@ mod surge;
 mod tests;
 mod track_meter;
 mod train;
+mod trouble;
 mod warnings;
 mod widening;
 
@@ -47,6 +49,7 @@ use banyan_gossip::{PeerId, TrackName, unstable::RowExtension};
 use banyan_tree::{Input, State, unstable::LIGHT_BYTES_PER_S};
 use bottleneck::Bottleneck;
 use context::{Action, Context};
+use echoes::Echoes;
 use egress::Egress;
 use estimate::{Capacity, Source};
 use gauge::{Gauge, Standing, Verdict};
@@ -110,12 +113,19 @@ pub(super) struct Uplink {
     capacity: Capacity,
     prober: Prober,
     final_probe: FinalProbe,
+    /// Since when this node has been in the chain of a paced track.
+    chained_since: Option<Instant>,
+    /// Since when a parent has barred this node from relaying, for its slow link.
+    barred_since: Option<Instant>,
     shares: Shares,
     warnings: Warnings,
     egress: Egress,
     /// The backlog of unpaced tracks for which this uplink may be to blame.
     backlog: BacklogMeter,
     bottleneck: Bottleneck,
+    echoes: Echoes,
+    /// The end of this node's [resignation](trouble).
+    resigned_until: Option<Instant>,
     /// The child limit and the uplink estimate last given to each tree.
     last_fits: BTreeMap<TrackName, (u16, Option<u64>)>,
     /// The actions of the current step.
@@ -131,11 +141,15 @@ impl Uplink {
             capacity: Capacity::default(),
             prober: Prober::default(),
             final_probe: FinalProbe::default(),
+            chained_since: None,
+            barred_since: None,
             shares: Shares::new(now),
             warnings: Warnings::default(),
             egress: Egress::default(),
             backlog: BacklogMeter::default(),
             bottleneck: Bottleneck::No,
+            echoes: Echoes::default(),
+            resigned_until: None,
             last_fits: BTreeMap::new(),
             actions: Vec::new(),
         }
@@ -173,14 +187,24 @@ impl Uplink {
         self.watch_backlog(now, cx, traffic, is_crowded || branches_unpaced);
         self.watch_bottleneck(now, cx, traffic, tracks);
         self.update_estimate(now, self.gauge.carried(now), Source::Carried);
-        match self.gauge.judge(now, self.prober.room(now)) {
+        self.send_echoes(now, cx);
+        // The trouble says nothing about what the uplink carries.
+        if self.resign_if_in_trouble(now, cx) {
+            return;
+        }
+        let is_catching_up = self.is_in_new_chain(now, cx);
+        let verdict = match self.rate_if_queued(now, cx) {
+            Some(rate) => Verdict::Full(rate),
+            None => self.gauge.judge(now, self.prober.room(now)),
+        };
+        match verdict {
             // A headroom probe makes more children lag on a full uplink. The probe must outlast that.
             Verdict::Clear if self.gauge.lagged_at == now => {}
             Verdict::Clear => self.prober.on_no_lag(now),
             Verdict::Full(rate) => self.update_estimate(now, rate, Source::Saturated),
             // A light track is not worth a probe.
             Verdict::Ambiguous(laggards) => {
-                if self.prober.is_idle() && cx.trees.values().any(|tree| !tree.load().is_light()) {
+                if self.prober.is_idle() && !is_catching_up && cx.trees.values().any(|tree| !tree.load().is_light()) {
                     self.probe_headroom(now, cx, laggards);
                 }
             }
@@ -243,7 +267,7 @@ impl Uplink {
                 tree.state() != State::Origin && !tree.load().is_light() && !tree.load().takes_all();
             // For a peer without a parent, a slow relay is better than none.
             let may_be_limited = is_heavy_paced_relay && !of.wanted;
-            let children_max = if may_be_limited && is_slow {
+            let children_max = if may_be_limited && (is_slow || self.has_resigned_from(now, tree)) {
                 0
             } else if may_be_limited && self.bottleneck.is_confirmed() {
                 fitting.min(1)

@@ -19,6 +19,8 @@ use crate::mesh::message::Probed;
 const EXPECTED_CHILDREN: u64 = 8;
 /// Safety factor on a probed rate.
 const SAFETY_FACTOR: f64 = 0.95;
+/// Time for which nodes that have just been moved catch up, before a probe may delay them. A train takes half a second of a slow link.
+const CATCHING_UP: Duration = Duration::from_secs(5);
 /// Delay from the end of the last heavy track to the final probe. Each node adds random jitter of up to the same length.
 const FINAL_PROBE_DELAY: Duration = Duration::from_millis(1_500);
 
@@ -33,14 +35,29 @@ pub(super) struct FinalProbe {
 }
 
 impl Uplink {
+    /// Whether this node is in a chain that has just formed, and must not probe yet.
+    pub(super) fn is_in_new_chain(&mut self, now: Instant, cx: &Context<'_>) -> bool {
+        let is_chained = cx.trees.values().any(|tree| tree.load().full);
+        self.chained_since = if is_chained { self.chained_since.or(Some(now)) } else { None };
+        self.chained_since.is_some_and(|since| now < since + CATCHING_UP)
+    }
+
     /// Probes the capacity if a track needs an estimate that is missing or doubtful. `is_crowded` says that fixed-rate tracks may
     /// be slowing a full-speed track. All fixed-rate tracks then need the estimate.
     pub(super) fn probe_if_due(&mut self, now: Instant, cx: &mut Context<'_>, is_crowded: bool) {
+        // A slow host measures its link once its children have left, so that its row says so when the next track begins.
+        let is_barred = cx.trees.values().any(|tree| tree.load().children_max == Some(0));
+        self.barred_since = if is_barred { self.barred_since.or(Some(now)) } else { None };
+        let is_slow_host = self.barred_since.is_some_and(|since| now >= since + CATCHING_UP);
         let own = self.capacity.rate();
-        let needy = cx.trees.values().filter(|tree| needs_estimate(now, tree, own, is_crowded)).map(Tree::load);
+        let needy =
+            cx.trees.values().filter(|tree| needs_estimate(now, tree, own, is_crowded || is_slow_host)).map(Tree::load);
         let Some((rate, inherited)) = needy.map(|load| (load.rate, load.uplink)).max() else { return };
         let delay = *self.final_probe.delay.get_or_insert_with(|| FINAL_PROBE_DELAY.mul_f64(1.0 + cx.rng.f64()));
         self.final_probe.at = if own.is_some() && !self.capacity.is_confirmed() { Some(now + delay) } else { None };
+        if self.is_in_new_chain(now, cx) {
+            return;
+        }
         // Lagging children are about to measure the uplink. A probe would take a part of it, and lower their result.
         if cx.may_relay && self.prober.may_measure(now) && !self.gauge.has_many_lagging() && self.capacity.is_due(now) {
             let expected = self.capacity.expected().max(inherited);
@@ -76,6 +93,7 @@ impl Uplink {
     }
 
     pub(super) fn on_probed(&mut self, now: Instant, cx: &mut Context<'_>, from: PeerId, answer: &Probed) {
+        self.echoes.on_answer(now, cx, from, answer.nonce);
         self.prober.on_answer(now, from, answer);
         self.step_prober(now, cx);
     }
@@ -119,13 +137,14 @@ impl Uplink {
     }
 }
 
-/// Whether `tree` is a reason to probe the uplink, of which `own` is the present estimate.
-fn needs_estimate(now: Instant, tree: &Tree, own: Option<u64>, is_crowded: bool) -> bool {
+/// Whether `tree` is a reason to probe the uplink, of which `own` is the present estimate. With `is_urged`, every
+/// heavy paced track is.
+fn needs_estimate(now: Instant, tree: &Tree, own: Option<u64>, is_urged: bool) -> bool {
     let load = tree.load();
     if load.rate == 0 || load.takes_all() || load.is_light() {
         return false;
     }
-    if is_crowded {
+    if is_urged {
         return true;
     }
     if own.is_some() {

@@ -1,6 +1,9 @@
 //! The shape that the origin gives the tree of a track that fills uplinks: a chain, or several children each.
 
-use banyan_gossip::{Role, Row, TrackName, table::PeerTable};
+use banyan_gossip::{Role, Row, TrackName};
+use banyan_tree::unstable::path_max_of;
+
+use super::Context;
 
 /// The upper quartile of the estimates in `rows`. Most errors make an uplink look narrower than it is.
 pub(super) fn usual_uplink<'a>(rows: impl Iterator<Item = &'a Row>) -> Option<u64> {
@@ -16,20 +19,31 @@ pub(super) struct Followers {
     feeders: usize,
     /// The number of followers without a slot.
     leaves: usize,
+    /// The greatest depth that all followers accept.
     max_depth: usize,
 }
 
 impl Followers {
-    pub(super) fn of(table: &PeerTable, track: &TrackName, max_depth: u8) -> Self {
-        let mut followers = Self { max_depth: max_depth.into(), ..Self::default() };
-        for row in table.iter_live().filter(|row| follows(row, track)) {
+    /// The followers of `track` if they `are_listed` in the rows. Otherwise every other node may be one.
+    pub(super) fn of(cx: &Context<'_>, track: &TrackName, are_listed: bool) -> Self {
+        let mut followers = Self { max_depth: cx.max_depth.into(), ..Self::default() };
+        for row in cx.table.iter_live().filter(|row| row.peer != cx.me) {
+            if are_listed && !row.tracks.get(track).is_some_and(|entry| entry.role == Role::Member) {
+                continue;
+            }
             if row.capacity > 0 {
                 followers.feeders += 1;
             } else {
                 followers.leaves += 1;
             }
+            followers.max_depth = followers.max_depth.min(path_max_of(cx.table, &row.peer));
         }
         followers
+    }
+
+    /// Whether a chain of all followers stays within the depth limit.
+    pub(super) const fn are_within_depth(&self) -> bool {
+        self.all() <= self.max_depth
     }
 
     const fn all(&self) -> usize {
@@ -38,16 +52,11 @@ impl Followers {
 
     /// The number of children that each node feeds on an unpaced track: the fewest with which everybody has a place.
     pub(super) fn unpaced_children(&self) -> u16 {
-        if self.all() <= self.max_depth && self.leaves <= 1 {
+        if self.are_within_depth() && self.leaves <= 1 {
             return 1;
         }
         u16::try_from(self.all().div_ceil(self.feeders + 1)).unwrap_or(u16::MAX).max(2)
     }
-}
-
-/// Whether `row` is that of a member of the tree of `track`.
-fn follows(row: &Row, track: &TrackName) -> bool {
-    row.tracks.get(track).is_some_and(|entry| entry.role == Role::Member)
 }
 
 #[cfg(test)]

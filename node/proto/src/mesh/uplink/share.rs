@@ -13,7 +13,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::unstable::Backoff;
-use banyan_tree::{Load, SHARE, SHARE_ALONE, State, Tree};
+use banyan_tree::{Load, SHARE, SHARE_ALONE, State, Tree, unstable::SHARE_OF_TWO};
 
 use super::Context;
 use crate::relay::Mode;
@@ -177,7 +177,10 @@ impl Shares {
             return vec![u16::MAX; uses.len()];
         };
         let unpaced: f64 = uses.iter().map(|of| of.unpaced as f64).sum();
-        let room = (SHARE * carries - UNPACED_GROWTH * unpaced).max(BESIDE_UNPACED * carries);
+        let mut room = (SHARE * carries - UNPACED_GROWTH * unpaced).max(BESIDE_UNPACED * carries);
+        if unpaced == 0.0 {
+            room = room.max(room_for_two(uses, carries));
+        }
         let mut uses = uses.to_vec();
         let fed = Demand::of(uses.iter().filter(|of| of.staying > 0), carries);
         let is_overbooked = fed.total_rate > room * SHARE_ALONE / SHARE;
@@ -204,10 +207,21 @@ impl Shares {
             let part_max = of.rate as f64 + (left - of.rate as f64) / rivals.heavy.max(1) as f64;
             let part = if of.is_heavy(carries) { part.min(part_max) } else { part };
             let fitting = Load::fitting(of.rate, part.max(room - others), left);
-            children_max.push(fitting.saturating_add(extra).max(of.staying).max(of.least));
+            // An ancestor's uplink that carries no child says nothing about this one.
+            let least = of.least.max(u16::from(estimate.is_none()));
+            children_max.push(fitting.saturating_add(extra).max(of.staying).max(least));
         }
         children_max
     }
+}
+
+/// The bandwidth for two children of the only heavy track and for all light tracks, if the uplink carries that; otherwise 0. See
+/// [`Load::fitting_into`].
+fn room_for_two(uses: &[Use], carries: f64) -> f64 {
+    let (heavy, light): (Vec<&Use>, Vec<&Use>) = uses.iter().partition(|of| of.is_heavy(carries));
+    let [only] = heavy[..] else { return 0.0 };
+    let room = 2.0 * only.rate as f64 + light.iter().map(|of| of.takes() as f64).sum::<f64>();
+    if room <= SHARE_OF_TWO * carries { room } else { 0.0 }
 }
 
 /// Reduces `staying` until the tracks fit. Reliable tracks lose children before live ones. Further children go before first

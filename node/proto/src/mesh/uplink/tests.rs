@@ -113,12 +113,32 @@ fn a_child_that_takes_nothing_and_says_nothing_is_no_evidence() {
 #[test]
 fn a_full_uplink_is_measured_soon_and_as_many_children_stay_as_fit() {
     // A small excess shows late, and does little harm until then.
-    for (need, fit, millis) in [(10, 6, 3_000), (20, 3, 1_600), (42, 1, 1_600), (90, 1, 1_600), (120, 0, 1_600)] {
+    for (need, fit, millis) in
+        [(10, 6, 3_000), (20, 3, 1_600), (42, 2, 1_600), (45, 1, 1_600), (90, 1, 1_600), (120, 0, 1_600)]
+    {
         let found = Star::new(11).run(5, need, 100, &[]);
         let Some((Verdict::Full(rate), after)) = found else { panic!("{need}: {found:?}") };
         assert!(after <= Duration::from_millis(millis) && rate.abs_diff(100 * MBIT) < 5 * MBIT, "{need}: {found:?}");
         assert_eq!(Shares::new(Instant::now()).fitting(&[uses(need, 11)], Some(rate), true), [fit], "{need}");
     }
+}
+
+#[test]
+fn an_uplink_that_starves_all_children_is_found_within_a_second_but_an_only_child_proves_nothing() {
+    let found = Star::new(2).run(5, 10, 6, &[]);
+    assert!(matches!(found, Some((Verdict::Full(_), after)) if after < Duration::from_millis(700)), "{found:?}");
+    let mut star = Star::new(1);
+    assert!(!matches!(star.run(1, 10, 100, &[6]), Some((Verdict::Full(_), _))));
+    assert_eq!((star.gauge.held_up(), star.gauge.rate_if_all_starve(star.now).is_some()), (vec![peer(0)], true));
+}
+
+#[test]
+fn a_remembered_estimate_stands_only_until_the_first_measurement() {
+    let (mut capacity, now) = (Capacity::default(), Instant::now());
+    assert!(capacity.update(now, 100 * MBIT, Source::Remembered));
+    assert!(capacity.update(now, 2 * MBIT, Source::Probed), "a probe lowers it, which it does to no other estimate");
+    assert!(!capacity.update(now, 100 * MBIT, Source::Remembered));
+    assert_eq!(capacity.lasting(), Some(2 * MBIT));
 }
 
 #[test]

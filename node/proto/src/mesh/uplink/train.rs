@@ -30,8 +30,8 @@ const TIMED_BYTES: (u32, u32) = (6 * PROBE_BYTES, 24 * PROBE_BYTES);
 const ANSWERED_TIMEOUT: Duration = Duration::from_millis(250);
 /// Timeout for a train until then.
 const UNANSWERED_TIMEOUT: Duration = Duration::from_secs(1);
-/// The nonce bit that distinguishes train probes from a user's pings.
-const TRAIN_NONCE_BIT: u64 = 1 << 63;
+/// The nonce bit that distinguishes this model's probes from a user's pings.
+pub(super) const TRAIN_NONCE_BIT: u64 = 1 << 63;
 
 /// The probes of a train that go to one peer.
 #[derive(Debug)]

@@ -63,10 +63,18 @@ impl Uplink {
         }
         let mut overloaded = BTreeMap::new();
         for (track, tree) in cx.trees.iter().filter(|(_, tree)| tree.state() == State::Origin) {
-            let Some(fits) = self.capacity.rate().and_then(|own| deliverable_rate(cx, tree, own)) else { continue };
+            let Some(own) = self.capacity.rate() else { continue };
+            if !is_short_of_bandwidth(cx, tree, own) {
+                continue;
+            }
+            // The rate that would fit depends on all followers. A shortage that one scan shows may be a repair.
+            if self.warnings.overloaded.contains_key(track) {
+                self.actions.push(Action::CallRoll(track.clone()));
+            }
             let due = self.warnings.overloaded.get(track).map_or(now + OVERLOADED_FOR, |due| *due);
             overloaded.insert(track.clone(), if due <= now { now + REPEAT_INTERVAL } else { due });
-            if due <= now {
+            let fits = deliverable_rate(cx, tree, own);
+            if due <= now && fits < tree.load().rate {
                 self.actions.push(Action::Event(Event::TooMuch(track.clone(), tree.load().rate, fits)));
             }
         }
@@ -75,21 +83,28 @@ impl Uplink {
     }
 }
 
-/// If the track of `tree` overloads the mesh, the bytes a second that could reach all followers. `own` is this node's uplink.
-fn deliverable_rate(cx: &Context<'_>, tree: &Tree, own: u64) -> Option<u64> {
-    let load = tree.load();
+/// The other members of `tree`, by their rows.
+fn followers<'a>(cx: &Context<'a>, tree: &Tree) -> Vec<(&'a Row, &'a TrackEntry)> {
     let others = cx.table.iter_live().filter(|row| row.peer != cx.me);
-    let followers: Vec<(&Row, &TrackEntry)> =
-        others.filter_map(|row| Some((row, row.tracks.get(tree.track())?))).collect();
-    let is_short = followers.iter().any(|(row, entry)| lacks_bandwidth(&load, row, entry));
-    if !is_short && !is_overbooked(&load, tree.children().count() as u64, own) {
-        return None;
-    }
+    others.filter_map(|row| Some((row, row.tracks.get(tree.track())?))).collect()
+}
+
+/// Whether the track is paced and heavy, and a follower or this node lacks bandwidth. `own` is this node's uplink.
+fn is_short_of_bandwidth(cx: &Context<'_>, tree: &Tree, own: u64) -> bool {
+    let load = tree.load();
+    !load.is_light()
+        && !load.takes_all()
+        && (is_overbooked(&load, tree.children().count() as u64, own)
+            || followers(cx, tree).iter().any(|(row, entry)| lacks_bandwidth(&load, row, entry)))
+}
+
+/// The bytes a second that could reach all followers of `tree`.
+fn deliverable_rate(cx: &Context<'_>, tree: &Tree, own: u64) -> u64 {
+    let followers = followers(cx, tree);
     // Assume this node's estimate for nodes that have none.
     let relays = followers.iter().filter(|(row, _)| row.capacity > 0);
     let uplinks: Vec<u64> = relays.map(|(row, _)| row.uplink.unwrap_or(own)).collect();
-    let fits = (SHARE * greatest_rate(own, &uplinks, followers.len()) as f64) as u64;
-    if fits < load.rate { Some(fits) } else { None }
+    (SHARE * greatest_rate(own, &uplinks, followers.len()) as f64) as u64
 }
 
 /// Whether a follower has no parent, or more children than its uplink carries.

@@ -56,9 +56,9 @@ impl Uplink {
         for (of, fitting) in uses.iter().zip(fitting) {
             proven.push(match self.capacity.rate() {
                 _ if of.rate == 0 => UNPROVEN_CHILDREN,
-                Some(_) => u16::MAX,
-                None if fitting >= CAPACITY_CEILING => u16::MAX,
-                None => fitting.max(UNPROVEN_CHILDREN),
+                Some(_) if !self.capacity.is_remembered() => u16::MAX,
+                _ if fitting >= CAPACITY_CEILING => u16::MAX,
+                _ => fitting.max(UNPROVEN_CHILDREN),
             });
         }
         proven

@@ -67,6 +67,7 @@ impl Track {
     pub(super) fn chunk_bytes(&self) -> usize {
         match self.piece_bytes() {
             Some(bytes) if self.pieces.is_cut_by_rate => bytes,
+            None if self.pieces.is_cut_by_rate => self.window.chunk_bytes_max().max(PACKET_BYTES),
             _ => CHUNK_BYTES_MAX,
         }
     }

@@ -1,4 +1,4 @@
-//! A live track of which an uplink carries one child, to more hosts than a chain holds.
+//! A live track of which an uplink carries one child, so that its tree is a long chain.
 
 use banyan_node::relay::Mode;
 
@@ -10,14 +10,14 @@ use super::{
 use crate::{measure::Report, queue::SECOND, world::World};
 
 pub(super) const SCENARIO: Scenario = Scenario {
-    name: "live-striped",
-    claim: "a live track that takes 60 % of an uplink reaches everybody in time, also after the death of forks and lenders",
+    name: "live-chain",
+    claim: "a live track that takes 60 % of an uplink reaches everybody in time, also after the death of relays",
     nodes: 40,
     run,
 };
 
 pub(super) const RUSH: Scenario = Scenario {
-    name: "striped-rush",
+    name: "chain-rush",
     claim: "a crowd that comes at once to a live track that takes 60 % of an uplink gets it in time soon",
     nodes: 40,
     run: rush,
@@ -45,7 +45,7 @@ fn run(world: &mut World, params: &Params, report: &mut Report) {
     world.set_rate(slow, links::LINK / 20, links::LINK / 20);
     flow.settling.excuse(slow);
     flow.settle(world, &mut after);
-    report.set_some("settled_after_slow_lender_s", after.get("settled_s"));
+    report.set_some("settled_after_slow_relay_s", after.get("settled_s"));
 }
 
 fn rush(world: &mut World, params: &Params, report: &mut Report) {

@@ -1,0 +1,97 @@
+//! The file `uplinks` of the data directory: the uplink that this node has measured in each of its last networks.
+//!
+//! A line has bytes a second, a space, and the name of a network. The newest line comes last.
+
+use std::path::PathBuf;
+
+use super::data_dir::{DataDir, read_dispensable};
+
+/// Most networks that are remembered. The one that was measured longest ago is forgotten first.
+const NETWORKS_MAX: usize = 16;
+/// Read limit, in bytes. The largest valid file has less than 2 KiB.
+const BYTES_MAX: u64 = 4 * 1024;
+
+/// The remembered uplinks, and the network that the node is in.
+#[derive(Debug, Default)]
+pub(crate) struct Uplinks {
+    /// `None` for a node without a data directory.
+    path: Option<PathBuf>,
+    known: Vec<(String, u64)>,
+    network: Option<String>,
+}
+
+impl Uplinks {
+    /// Reads the file of `dir`. Damaged lines are skipped: a node measures such an uplink again.
+    pub(crate) fn load(dir: Option<&DataDir>) -> Self {
+        let Some(dir) = dir else { return Self::default() };
+        let path = dir.path().join("uplinks");
+        let known = parse(&read_dispensable(&path, BYTES_MAX, "the measured uplinks"));
+        Self { path: Some(path), known, network: None }
+    }
+
+    /// Notes that the node is in `network`. Returns whether it has just come there.
+    pub(crate) fn enter(&mut self, network: String) -> bool {
+        let is_new = self.network.as_ref() != Some(&network);
+        self.network = Some(network);
+        is_new
+    }
+
+    /// The remembered uplink in the present network.
+    pub(crate) fn here(&self) -> Option<u64> {
+        let (_, rate) = self.known.iter().find(|(network, _)| Some(network) == self.network.as_ref())?;
+        Some(*rate)
+    }
+
+    /// Remembers `rate` for the present network. If that is news, returns the file and the text to store in it.
+    pub(crate) fn note(&mut self, rate: u64) -> Option<(PathBuf, String)> {
+        let network = self.network.clone()?;
+        if self.here() == Some(rate) {
+            return None;
+        }
+        self.known.retain(|(other, _)| *other != network);
+        self.known.push((network, rate));
+        self.known.drain(..self.known.len().saturating_sub(NETWORKS_MAX));
+        let lines: Vec<String> = self.known.iter().map(|(network, rate)| format!("{rate} {network}\n")).collect();
+        Some((self.path.clone()?, lines.concat()))
+    }
+}
+
+fn parse(text: &str) -> Vec<(String, u64)> {
+    let mut known = Vec::new();
+    for line in text.lines().take(NETWORKS_MAX) {
+        if let Some((rate, network)) = line.split_once(' ')
+            && let Ok(rate @ 1..) = rate.parse()
+        {
+            known.push((network.to_owned(), rate));
+        }
+    }
+    known
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_of_the_last_networks_has_its_own_uplink_after_a_restart() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (dir, _) = DataDir::open(folder.path()).expect("it opens");
+        for number in 0..=NETWORKS_MAX as u64 {
+            let mut uplinks = Uplinks::load(Some(&dir));
+            assert!(uplinks.enter(format!("10.{number}.0.0/16 wired")) && uplinks.here().is_none());
+            let (path, text) = uplinks.note(100 + number).expect("it is news");
+            std::fs::write(path, text).expect("it is written");
+            assert_eq!(uplinks.note(100 + number), None);
+        }
+        let mut uplinks = Uplinks::load(Some(&dir));
+        for (number, expected) in [(0, None), (1, Some(101)), (16, Some(116))] {
+            uplinks.enter(format!("10.{number}.0.0/16 wired"));
+            assert_eq!(uplinks.here(), expected);
+        }
+    }
+
+    #[test]
+    fn damaged_lines_are_skipped() {
+        assert_eq!(parse("\0\0\n0 a\n-1 b\n7 c d\n8"), [("c d".to_owned(), 7)]);
+    }
+}

@@ -1,0 +1,60 @@
+//! A tree becomes a chain in one step, whatever its shape and size.
+
+use std::ops::RangeInclusive;
+
+use banyan_tree::{Config, Event, Input, Load, MoveReason};
+
+use crate::world::{Delays, World, ms, peer, s};
+
+/// A tree of `count` followers with drawn capacities. The nodes in `older` take only short root paths.
+fn drawn_tree(seed: u64, count: u16, older: RangeInclusive<u16>) -> World {
+    let mut world = World::new(seed, Delays::LAN);
+    world.current = (0..=count).filter(|number| !older.contains(number)).map(peer).collect();
+    world.origin(4, Config::default());
+    for number in 1..=count {
+        let capacity = world.rng.u16(1..6);
+        world.add(number, capacity, Config::default());
+    }
+    world.run(ms(200));
+    for number in 1..=count {
+        world.input(number, Input::Subscribe);
+    }
+    world.settle(s(10));
+    world.run(ms(200));
+    world
+}
+
+fn demand_a_chain(world: &mut World) {
+    world.events.clear();
+    world.input(0, Input::Load(Load { children_max: Some(1), ..Load::default() }));
+}
+
+#[test]
+fn each_node_moves_at_most_once_and_asks_only_its_new_parent() {
+    let first = fastrand::u64(..1 << 32);
+    for (seed, count) in (first..).zip([2, 5, 17, 40, 140]) {
+        let mut world = drawn_tree(seed, count, u16::MAX..=u16::MAX);
+        world.never_starving = (1..=count).map(peer).collect();
+        demand_a_chain(&mut world);
+        assert!(world.run_until(s(1), |world| u16::from(world.greatest_depth()) == count), "seed {seed}");
+        let mut moved = Vec::new();
+        for (_, number, event) in &world.events {
+            if let Event::Attached { reason: MoveReason::Shed, tries, .. } = event {
+                assert!(*tries == 1 && !moved.contains(number), "seed {seed}: node {number}, {tries} tries");
+                moved.push(*number);
+            }
+        }
+    }
+}
+
+#[test]
+fn an_older_node_never_lies_below_the_depth_that_it_accepts() {
+    let seed = fastrand::u64(..1 << 32);
+    let mut world = drawn_tree(seed, 45, 1..=10);
+    demand_a_chain(&mut world);
+    world.run(s(3));
+    for number in 1..=10 {
+        let tree = world.tree(number);
+        assert!(tree.root_path().len() <= 32, "seed {seed}: node {number} is at {:?}", tree.depth());
+    }
+}
