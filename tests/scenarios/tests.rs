@@ -145,8 +145,8 @@ fn a_reliable_track_fills_the_links_of_a_long_chain() {
     assert_eq!(run("flat-out", Params::new(40, 1)).get("depth_max"), Some(39.0));
 }
 
-/// The chain is given by the capacities, because the way to it is a known miss (`tests/known-misses.txt`). A key frame takes
-/// 150 ms on one link, so 23 relays that waited for all of it would take seconds.
+/// The chain is given by the capacities. A key frame takes 150 ms on one link, so 23 relays that waited for all of it would take
+/// seconds.
 #[test]
 fn a_chain_passes_a_picture_on_while_it_arrives() {
     let report = run("lesson-chain", Params { capacity: Some(1), ..Params::new(0, 1) });
@@ -154,10 +154,9 @@ fn a_chain_passes_a_picture_on_while_it_arrives() {
     assert!(report.get("settled_p99_ms").is_some_and(|ms| ms <= 600.0), "{report:?}");
 }
 
-/// The scenario's bound on the delay is a known miss (`tests/known-misses.txt`).
 #[test]
 fn forty_hosts_lose_nothing_while_their_tree_becomes_a_chain() {
-    let report = run("half-a-link-40", Params { bounds: false, ..Params::new(0, 1) });
+    let report = run("half-a-link-40", Params::new(0, 1));
     assert_eq!(report.get("lost"), Some(0.0), "{report:?}");
 }
 
