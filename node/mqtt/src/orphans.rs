@@ -1,7 +1,7 @@
 //! The wills of clients whose server is lost. An *orphan* is an open record for which no running node has a session.
 //!
 //! Such a will is a guess: the server may only be cut off, and the client may be back under another id. So it is not published if
-//! anybody has written on its topic since the server was last heard. `node/topics/src/machine/wills.rs` has what else refutes it.
+//! anybody has written on its topic since the server was last heard. `node/topics/src/machine/mqtt/wills.rs` has what else refutes it.
 
 use std::{
     collections::BTreeMap,

@@ -105,7 +105,7 @@ pub(crate) struct Queue {
     gaps: BTreeMap<(PeerId, GapReason), Option<u64>>,
     notes: VecDeque<Item>,
     pub(crate) subscriptions: BTreeSet<u64>,
-    /// Whether the subscriptions all have the same filters, and differ only in their positions; see `machine/positions.rs`.
+    /// Whether the subscriptions all have the same filters, and differ only in their positions; see `machine/mqtt/positions.rs`.
     pub(crate) is_continued: bool,
     /// The number of subscriptions that still wait for their last values. The listener gets nothing until this number is 0.
     pub(crate) holding: usize,
@@ -127,7 +127,7 @@ pub(crate) struct Queue {
     pub(crate) doubt: Doubt,
 }
 
-/// Which messages a listener's client may have got in another session; see `machine/roll.rs`.
+/// Which messages a listener's client may have got in another session; see `machine/mqtt/roll.rs`.
 #[derive(Debug)]
 pub(crate) struct Doubt {
     /// No unknown session has begun between the client's last return and this time.

@@ -35,7 +35,7 @@ pub use name::{Filter, Topic, is_plain_text};
 #[doc(hidden)]
 pub mod unstable {
     pub use crate::{
-        machine::{SharedMessages, positions::Positions},
+        machine::{Positions, SharedMessages},
         message::{ADOPTED, FACT, GUESS, RETRACTION, SKEW_US_MAX},
         scope::Scope,
     };

@@ -52,7 +52,7 @@ pub(super) struct Place {
     pub(super) recalls_log: bool,
     /// The messages that were skipped because the copies begin behind them.
     pub(super) skipped: std::ops::Range<u64>,
-    /// Whether an [unread note](super::unread) of this epoch has broken the listener.
+    /// Whether an [unread note](super::mqtt::unread) of this epoch has broken the listener.
     pub(super) has_broken: bool,
 }
 

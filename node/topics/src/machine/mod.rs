@@ -8,22 +8,16 @@ mod absences;
 mod damage;
 mod follow;
 mod io;
-mod keeper;
 mod last_values;
 mod listeners;
+mod mqtt;
 mod offers;
-mod outranked;
-mod parcel;
 mod past_logs;
 mod peers;
-pub(crate) mod positions;
 mod questions;
 mod receive;
-mod roll;
 mod serve;
-mod unread;
 mod upkeep;
-mod wills;
 mod writers;
 
 use std::{
@@ -35,21 +29,19 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_tree::{Right, Rules};
 
-pub use self::parcel::SharedMessages;
 pub use self::{
     io::{Handle, Now, Output, PeerRow, Presence, Stats, StreamId, Tags},
     listeners::Subscription,
-    parcel::{Packer, Unpacker},
+    mqtt::{Packer, Positions, SharedMessages, Unpacker},
     questions::{Answer, Outcome, Question},
 };
 use self::{
-    keeper::Keeper,
     listeners::Interest,
+    mqtt::{keeper::Keeper, unread::Unread},
     offers::Copies,
     peers::{Client, Peer},
     questions::Questions,
     serve::Served,
-    unread::Unread,
     writers::Writers,
 };
 use crate::{

@@ -8,8 +8,8 @@ use banyan_tree::Right;
 use super::{
     Handle, Topics,
     follow::{Offer, Place, Span, State},
-    keeper::END_MARK,
     listeners::Phase,
+    mqtt::keeper::END_MARK,
     peers::PEERS_MAX,
 };
 use crate::{

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Now, Topics};
 use crate::{
     Draft, Message, RECORDS_MAX, STAMP_STEP, Topic,
+    machine::{Now, Topics},
     message::{ADOPTED, FACT, RETRACTION, Will},
     values::{Past, RetractedBy},
 };
@@ -54,7 +54,7 @@ impl Topics {
     }
 
     /// Whether to deliver a message of a log. Only a will or a retraction may be left out.
-    pub(super) fn admit(&mut self, message: &Message) -> bool {
+    pub(crate) fn admit(&mut self, message: &Message) -> bool {
         let Some(will) = &message.will else { return true };
         if self.standing(message, will) != Standing::Believed {
             self.note_contradiction(&will.record, will.claim());
@@ -87,7 +87,7 @@ impl Topics {
     }
 
     /// Whether `value` takes a guess back, and the listeners here have got something newer in its place: the client's last message.
-    pub(super) fn is_retracted_by_birth(&self, value: &Message) -> bool {
+    pub(crate) fn is_retracted_by_birth(&self, value: &Message) -> bool {
         let Some(will) = value.will.as_ref().filter(|will| will.is_retraction()) else { return false };
         let past = self.values.get(&will.record).and_then(|record| record.past.as_ref());
         past.is_some_and(|past| past.retracted == Some((will.claim(), RetractedBy::Birth)))
@@ -110,7 +110,7 @@ impl Topics {
     }
 
     /// Whether a message must not become a last value now, because it is a guess that this keeper does not believe.
-    pub(super) fn sets_aside(&mut self, message: &Arc<Message>) -> bool {
+    pub(crate) fn sets_aside(&mut self, message: &Arc<Message>) -> bool {
         let Some(will) = &message.will else { return self.sets_closing_aside(message) };
         if !self.would_win(message) || self.standing(message, will) == Standing::Believed {
             return false;

@@ -8,13 +8,18 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use banyan_gossip::PeerId;
 
-use super::{
-    Handle, Now, Subscription, Topics,
-    follow::{Place, Span, State},
-    listeners::{Interest, Phase},
-    parcel::{CLOSED, CUT_BY_STOP, Packer, Unpacker},
+use super::parcel::{CLOSED, CUT_BY_STOP, Packer, Unpacker};
+use crate::{
+    MessageId, Micros, SECOND, TIME_MAX, TopicError,
+    machine::{
+        Handle, Now, Subscription, Topics,
+        follow::{Place, Span, State},
+        listeners::{Interest, Phase},
+    },
+    message::Source,
+    micros,
+    wire::Field,
 };
-use crate::{MessageId, Micros, SECOND, TIME_MAX, TopicError, message::Source, micros, wire::Field};
 
 /// Most subscriptions of one listener that go on at positions.
 const READINGS_MAX: usize = 16;
@@ -201,7 +206,7 @@ impl Topics {
     }
 
     /// Ends the subscriptions of `listener` that have met its oldest one.
-    pub(super) fn merge_readings(&mut self, listener: Handle) {
+    pub(crate) fn merge_readings(&mut self, listener: Handle) {
         if !self.inbox.queues.get(&listener).is_some_and(|queue| queue.is_continued) {
             return;
         }

@@ -14,9 +14,17 @@ use std::time::Instant;
 use banyan_gossip::PeerId;
 use bytes::Bytes;
 
-use super::{Handle, Now, Topics, keeper::END_MARK, peers::Peer};
+use super::keeper::END_MARK;
 use crate::{
-    Draft, Message, Micros, RECORDS, SECOND, TIME_MAX, Topic, advert::Levels, inbox::Doubt, micros, wire::Frame,
+    Draft, Message, Micros, RECORDS, SECOND, TIME_MAX, Topic,
+    advert::Levels,
+    inbox::Doubt,
+    machine::{
+        Handle, Now, Topics,
+        peers::{Client, Peer},
+    },
+    micros,
+    wire::Frame,
 };
 
 /// A peer's message seems younger than it is, by its time in transit. This much is allowed for that.
@@ -29,7 +37,7 @@ fn marks() -> String {
 
 impl Topics {
     /// Writes this keeper's mark unless it exists. The mark is a removal, so that of a retired node expires by itself.
-    pub(super) fn mark_keeper(&mut self, now: Now) {
+    pub(crate) fn mark_keeper(&mut self, now: Now) {
         let topic = Topic::known(&format!("{}{}", marks(), self.me.writer));
         if self.keeper.is_some() && self.values.get(&topic).is_none_or(|mark| mark.message.id.source() != self.me) {
             // Where the rules forbid records, there is no failover either.
@@ -56,7 +64,7 @@ impl Topics {
     }
 
     /// Asks for the end mark, which follows all last values that a peer has at that time. Each stream has one request at most.
-    pub(super) fn send_roll(&mut self) {
+    pub(crate) fn send_roll(&mut self) {
         let mut due = Vec::new();
         for (id, client) in self.clients.iter_mut().filter(|(id, _)| **id != self.me.writer && self.keeper.is_some()) {
             let Some(peer) = self.peers.get(id) else { continue };
@@ -72,7 +80,7 @@ impl Topics {
         due.into_iter().for_each(|peer| self.request(peer, Self::end_mark()));
     }
 
-    pub(super) fn on_end_mark(&mut self, peer: PeerId) {
+    pub(crate) fn on_end_mark(&mut self, peer: PeerId) {
         let (Some(client), Some(known)) = (self.clients.get_mut(&peer), self.peers.get_mut(&peer)) else { return };
         let Some((asked, keeps)) = client.roll.take() else { return };
         (known.confirmed, client.has_listed) = (Some(asked), client.has_listed || keeps);
@@ -146,7 +154,7 @@ impl Topics {
     #[must_use]
     pub fn is_roll_pending(&self, at: Instant) -> bool {
         let time = self.time_of(at);
-        let is_silent = |(id, client): (&PeerId, &super::Client)| {
+        let is_silent = |(id, client): (&PeerId, &Client)| {
             *id != self.me.writer
                 && client.roll.is_some()
                 && self.peers.get(id).is_some_and(|peer| peer.confirmed < Some(time))

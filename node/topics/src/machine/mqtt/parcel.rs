@@ -12,14 +12,14 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_tree::Right;
 
-use super::{
-    Handle, Now, Subscription, Topics,
-    follow::{Place, Span, State},
-    listeners::Phase,
-};
 use crate::{
     Filter, Message, MessageId, Micros, TIME_MAX, Topic,
     inbox::{Doubt, Entry, Share},
+    machine::{
+        Handle, Now, Subscription, Topics,
+        follow::{Place, Span, State},
+        listeners::Phase,
+    },
     message::Source,
     micros,
     wire::{Field, put_slice, take_slice},

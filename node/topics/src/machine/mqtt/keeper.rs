@@ -12,20 +12,20 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_tree::Right;
 
-use super::{Handle, Now, Subscription, Topics, peers::Peer};
 use crate::{
     Filter, Message, Micros, RECORDS, SECOND, Topic,
     advert::{Advert, Levels},
+    machine::{Handle, Now, Subscription, Topics, peers::Peer},
     wire::{Added, Frame},
 };
 
 /// Longest wait for the values of peers that keep sending: at the start, and on a later stream.
 const LISTING_WAIT_MAX: [Micros; 2] = [30 * SECOND, 2 * SECOND];
 /// The id of a subscription that matches nothing. Its [`Frame::Listed`] marks the end of the values asked for by [`Frame::Keep`].
-pub(super) const END_MARK: u64 = 0;
+pub(crate) const END_MARK: u64 = 0;
 
 #[derive(Debug)]
-pub(super) struct Keeper {
+pub(crate) struct Keeper {
     /// The listener to all records.
     listener: Handle,
     since: Micros,
@@ -90,7 +90,7 @@ impl Topics {
     }
 
     /// The first levels of which this node wants all last values.
-    pub(super) const fn kept(&self) -> Levels {
+    pub(crate) const fn kept(&self) -> Levels {
         if self.keeper.is_some() { Levels::ALL } else { self.advert.keeps }
     }
 
@@ -106,7 +106,7 @@ impl Topics {
         self.keeper.as_ref().is_none_or(|keeper| keeper.is_informed)
     }
 
-    pub(super) fn review_keeper(&mut self) {
+    pub(crate) fn review_keeper(&mut self) {
         let Some(keeper) = &self.keeper else { return };
         let awaits_rows = self.now < self.rows_due(keeper.since);
         let is_listing = |(id, peer): (&PeerId, &Peer)| {
@@ -139,13 +139,13 @@ impl Topics {
         self.membership
     }
 
-    pub(super) fn on_membership_changed(&mut self) {
+    pub(crate) fn on_membership_changed(&mut self) {
         self.membership += 1;
         self.schedule_notes();
         self.wake_keeper();
     }
 
-    pub(super) fn wake_keeper(&mut self) {
+    pub(crate) fn wake_keeper(&mut self) {
         self.woken.extend(self.keeper.as_ref().map(|keeper| keeper.listener));
     }
 
@@ -264,7 +264,7 @@ impl Topics {
     }
 
     /// Handles a message that has become the last value of its topic.
-    pub(super) fn on_value_kept(&mut self, message: &Message) {
+    pub(crate) fn on_value_kept(&mut self, message: &Message) {
         if let Some(keeper) = &mut self.keeper
             && message.id.source() != self.me
             && message.topic().is_record()

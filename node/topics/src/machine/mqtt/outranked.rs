@@ -5,12 +5,15 @@
 
 use std::sync::Arc;
 
-use super::{Now, Topics};
-use crate::{Draft, Message, Micros, RECORDS, RECORDS_MAX, STAMP_STEP, message::FACT};
+use crate::{
+    Draft, Message, Micros, RECORDS, RECORDS_MAX, STAMP_STEP,
+    machine::{Now, Topics},
+    message::FACT,
+};
 
 impl Topics {
     /// Called when a last value has replaced `old`. Remembers a will that this node has published for a client of its own.
-    pub(super) fn note_outranked(&mut self, old: &Arc<Message>, by: &Message) {
+    pub(crate) fn note_outranked(&mut self, old: &Arc<Message>, by: &Message) {
         let is_own_will =
             old.id.source() == self.me && old.will.as_ref().is_some_and(|will| will.stamp == will.claim());
         if is_own_will

@@ -10,12 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use banyan_gossip::PeerId;
 use banyan_tree::Right;
 
-use super::{
-    Now, Topics,
-    follow::{EPOCHS_MAX, Place, State, epochs},
-    listeners::Phase,
+use crate::{
+    Draft, Message, Micros, RECORDS, SECOND, Topic,
+    advert::Levels,
+    machine::{
+        Now, Topics,
+        follow::{EPOCHS_MAX, Place, State, epochs},
+        listeners::Phase,
+    },
+    wire::Field,
 };
-use crate::{Draft, Message, Micros, RECORDS, SECOND, Topic, advert::Levels, wire::Field};
 
 /// Most topics that have a note of their own in one epoch. One further note has the first levels of all others.
 const TOPICS_MAX: usize = 256;
@@ -24,7 +28,7 @@ const NOTICE_MAX: Micros = 10 * SECOND;
 
 /// What a keeper has noted in this epoch.
 #[derive(Debug, Default)]
-pub(super) struct Unread {
+pub(crate) struct Unread {
     /// The keepers that are out of reach, each with the time at which it has parted.
     absent: Vec<(PeerId, Micros)>,
     /// The index of each topic's note.
@@ -82,7 +86,7 @@ impl Note {
 
 impl Topics {
     /// Notes a message that this node has just written, if a keeper is out of reach.
-    pub(super) fn note_unread(&mut self, now: Now, message: &Message) {
+    pub(crate) fn note_unread(&mut self, now: Now, message: &Message) {
         if self.unread.absent.is_empty() || !needs_note(message) {
             return;
         }
@@ -108,7 +112,7 @@ impl Topics {
     }
 
     /// Updates which keepers are out of reach. If another one is, notes what was written while that went unnoticed.
-    pub(super) fn review_absent_keepers(&mut self, now: Now) {
+    pub(crate) fn review_absent_keepers(&mut self, now: Now) {
         let mut absent = Vec::new();
         for id in self.marked_keepers() {
             match self.peers.get(&id) {
@@ -136,7 +140,7 @@ impl Topics {
     }
 
     /// Has the next tick compare the subscriptions with the notes.
-    pub(super) fn schedule_notes(&mut self) {
+    pub(crate) fn schedule_notes(&mut self) {
         if self.keeper.is_some() {
             self.due.notes = true;
             self.schedule_tick();
@@ -151,7 +155,7 @@ impl Topics {
     }
 
     /// Breaks the subscriptions that have lost a noted message.
-    pub(super) fn review_notes(&mut self) {
+    pub(crate) fn review_notes(&mut self) {
         let prefix = prefix();
         let of_lost_writers = self.values_below(&prefix).filter(|record| !self.is_current(record.id.source()));
         for record in of_lost_writers.cloned().collect::<Vec<_>>() {

@@ -1,0 +1,14 @@
+//! What only MQTT servers need of topics.
+
+pub(super) mod keeper;
+mod outranked;
+mod parcel;
+mod positions;
+mod roll;
+pub(super) mod unread;
+mod wills;
+
+pub use self::{
+    parcel::{Packer, SharedMessages, Unpacker},
+    positions::Positions,
+};
