@@ -57,6 +57,22 @@ impl Topics {
         Record { message: Arc::clone(value), lag: (self.age_of_stamp(value) - (self.now - value.born)).max(0) }
     }
 
+    /// The last value of `topic`, which may be a removal.
+    #[must_use]
+    pub fn value(&self, topic: &Topic) -> Option<&Arc<Message>> {
+        self.values.get(topic).map(|entry| &entry.message)
+    }
+
+    /// The last values of the topics that begin with `prefix`, with removals.
+    pub fn values_below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<Message>> {
+        self.values.below(prefix, None).map(|entry| &entry.message)
+    }
+
+    /// The first levels of which this node wants all last values.
+    pub(super) const fn kept(&self) -> Levels {
+        if self.keeper.is_some() { Levels::ALL } else { self.advert.keeps }
+    }
+
     /// The number of changes of last values so far.
     /// All these changes are on disk once a save completes that began at this count or later.
     #[must_use]

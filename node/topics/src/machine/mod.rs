@@ -227,6 +227,12 @@ impl Topics {
         topics
     }
 
+    /// This node, and its epoch.
+    #[must_use]
+    pub const fn me(&self) -> (PeerId, u64) {
+        (self.me.writer, self.me.epoch)
+    }
+
     /// Applies these rules to every message, value and question from now on.
     pub fn set_rules(&mut self, rules: Arc<Rules>) {
         self.rules = rules;
@@ -252,20 +258,6 @@ impl Topics {
     /// [`TopicError`]: nothing was written.
     pub fn put_at(&mut self, now: Now, draft: Draft, stamp: u64) -> Result<MessageId, TopicError> {
         self.write(now, draft, stamp, None)
-    }
-
-    /// Like [`Topics::put_at`], for the will of the MQTT connection during which the client's `record` had the stamp `claim`.
-    ///
-    /// # Errors
-    /// [`TopicError`]: nothing was written.
-    pub fn put_will(
-        &mut self,
-        now: Now,
-        draft: Draft,
-        stamp: u64,
-        (record, claim): (&Topic, u64),
-    ) -> Result<MessageId, TopicError> {
-        self.write(now, draft, stamp, Some(Box::new(Will { record: record.clone(), stamp: claim })))
     }
 
     fn write(&mut self, now: Now, draft: Draft, stamp: u64, will: Option<Box<Will>>) -> Result<MessageId, TopicError> {

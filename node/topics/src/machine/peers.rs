@@ -6,9 +6,9 @@ use banyan_gossip::PeerId;
 
 use super::{Now, Output, PeerRow, Presence, StreamId, Tags, Topics, listeners::Interest, writers::ADVERTISERS};
 use crate::{
-    MILLISECOND, Message, Micros, SECOND,
+    MILLISECOND, Micros, SECOND,
     advert::{Advert, Levels},
-    message::{SKEW_US_MAX, Source},
+    message::Source,
     micros,
     wire::{Decoder, Frame, Outbox},
 };
@@ -21,10 +21,6 @@ const BACKOFF: (Micros, Micros) = (50 * MILLISECOND, 2 * SECOND);
 const LINGER: Micros = 30 * SECOND;
 /// A peer that has not responded for this long counts as unreachable.
 const RESPONSE_TIMEOUT: Micros = 3 * SECOND;
-/// Time in which the messages that have waited in a socket are read.
-const DELAY_LIFE: Micros = SECOND;
-/// The streams that end within this time are taken to be behind the same cut.
-const CUT_SPREAD: Micros = 10 * SECOND;
 /// How long a starting node waits for the first of the peers that it expects, and a stalled one for its links to return.
 pub(super) const MEETING_WAIT: Micros = 3 * SECOND;
 /// Time for the other rows to arrive after the first.
@@ -54,9 +50,9 @@ pub(super) struct Peer {
     pub(super) selected: bool,
     pub(super) refused: bool,
     /// Whether the peer's stamps have agreed with this node's clock.
-    clock_agrees: bool,
+    pub(super) clock_agrees: bool,
     /// When the first of its stamps came that have not, up to the last.
-    disagrees_since: Option<Micros>,
+    pub(super) disagrees_since: Option<Micros>,
     /// Whether the peer was taken for dead, or this node was stalled, since the peer last answered a new stream or a roll call.
     pub(super) was_absent: bool,
     /// The number of consecutive streams that ended early.
@@ -314,30 +310,6 @@ impl Topics {
         source == self.me || self.peers.get(&source.writer).is_some_and(|peer| serves(peer) && is_witnessed(peer))
     }
 
-    /// Notes whether the stamp of `message` agrees with this node's clock. A delay in transit passes, but a clock stays wrong.
-    pub(super) fn compare_clocks(&mut self, message: &Message) {
-        let Some(peer) = self.peers.get_mut(&message.id.writer) else { return };
-        if peer.epoch != message.id.epoch {
-            return;
-        }
-        let estimate = self.unix_us.saturating_sub((self.now - message.born).max(0).unsigned_abs());
-        if estimate.abs_diff(message.stamp) <= SKEW_US_MAX {
-            peer.clock_agrees = true;
-            peer.disagrees_since = None;
-        } else if message.is_will() || message.is_closing_record() {
-            // These may have the stamp of an earlier connection.
-        } else if self.now - *peer.disagrees_since.get_or_insert(self.now) > DELAY_LIFE {
-            peer.clock_agrees = false;
-        }
-    }
-
-    /// Whether the clock of `node` has agreed with this node's until just now. A stamp that seems early is then probably delayed.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn clock_agrees(&self, node: PeerId) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.clock_agrees)
-    }
-
     /// Whether to stop waiting for the response of peer `id` to a request sent at `asked`.
     pub(super) fn is_silent(&self, id: &PeerId, asked: Micros) -> bool {
         let has_failed = self.peers.get(id).is_none_or(|peer| peer.failures >= 2 || peer.refused);
@@ -535,16 +507,6 @@ impl Topics {
         self.send_questions(id);
         self.on_peers_changed();
         self.review_keeper();
-    }
-
-    /// Notes the keepers that are still behind a cut, from which a peer has come back. The cut has begun at the time `parted`.
-    fn note_left_behind(&mut self, parted: Micros) {
-        for id in self.absent_keepers() {
-            if self.peers.get(&id).is_some_and(|peer| (peer.parted - parted).abs() < CUT_SPREAD && !peer.has_stopped())
-            {
-                self.left_behind.insert(id, self.now);
-            }
-        }
     }
 
     pub(super) fn on_client_closed(&mut self, id: PeerId) {

@@ -6,7 +6,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
 
 use banyan_gossip::PeerId;
@@ -89,11 +88,6 @@ impl Topics {
         Some(listener)
     }
 
-    /// The first levels of which this node wants all last values.
-    pub(crate) const fn kept(&self) -> Levels {
-        if self.keeper.is_some() { Levels::ALL } else { self.advert.keeps }
-    }
-
     /// The request that marks the end of a peer's values.
     pub(super) fn end_mark() -> Frame {
         let filters = vec![Filter::new(RECORDS).expect("it is a filter")];
@@ -149,52 +143,6 @@ impl Topics {
         self.woken.extend(self.keeper.as_ref().map(|keeper| keeper.listener));
     }
 
-    /// This node, and its epoch.
-    #[must_use]
-    pub const fn me(&self) -> (PeerId, u64) {
-        (self.me.writer, self.me.epoch)
-    }
-
-    /// Whether `node` can be reached, and has not been started again since `epoch`.
-    #[must_use]
-    pub fn is_running(&self, node: PeerId, epoch: u64) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.is_live() && peer.over < epoch)
-    }
-
-    /// The time since this node has last heard from `node`; `None` if it has not since its own start.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn silence(&self, node: PeerId) -> Option<Duration> {
-        let heard = self.peers.get(&node)?.heard?;
-        Some(Duration::from_micros((self.now - heard).unsigned_abs()))
-    }
-
-    /// How long `node` has had no stream on which it could read this node's messages; zero if it has one, or never had.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn unserved_for(&self, node: PeerId) -> Duration {
-        match self.peers.get(&node).and_then(|peer| peer.unserved) {
-            Some(at) if !self.served.contains_key(&node) => Duration::from_micros((self.now - at).unsigned_abs()),
-            _ => Duration::ZERO,
-        }
-    }
-
-    /// The time since a peer has come back from a cut, behind which a keeper is still absent; `None` if there is no such keeper.
-    /// A stall of this node counts as a cut.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn since_revival(&self) -> Option<Duration> {
-        let (_, at) = self.left_behind.iter().filter(|(id, _)| self.is_absent(id)).max_by_key(|(_, at)| **at)?;
-        Some(Duration::from_micros((self.now - at).unsigned_abs()))
-    }
-
-    /// The time since a peer has last answered on a new stream, or a keeper was met late; `None` if none has.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn since_return(&self) -> Option<Duration> {
-        Some(Duration::from_micros((self.now - self.returned?).unsigned_abs()))
-    }
-
     /// Whether `node` has sent all its last values on the present stream.
     #[doc(hidden)]
     #[must_use]
@@ -229,24 +177,6 @@ impl Topics {
     #[must_use]
     pub fn may_write(&self, node: PeerId, topic: &Topic) -> bool {
         self.allows(Right::Publish, topic, &node)
-    }
-
-    /// The last value of `topic`, which may be a removal.
-    #[must_use]
-    pub fn value(&self, topic: &Topic) -> Option<&Arc<Message>> {
-        self.values.get(topic).map(|entry| &entry.message)
-    }
-
-    /// The last values of the topics that begin with `prefix`, with removals.
-    pub fn values_below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<Message>> {
-        self.values.below(prefix, None).map(|entry| &entry.message)
-    }
-
-    /// The last value of `topic`; if that is a will, the value that it has replaced.
-    #[must_use]
-    pub fn value_before_will(&self, topic: &Topic) -> Option<&Arc<Message>> {
-        let entry = self.values.get(topic)?;
-        if entry.message.will.is_some() { entry.past.as_ref()?.before_will.as_ref() } else { Some(&entry.message) }
     }
 
     /// The next record that another node has changed.

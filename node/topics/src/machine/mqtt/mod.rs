@@ -4,6 +4,8 @@ pub(super) mod keeper;
 mod outranked;
 mod parcel;
 mod positions;
+mod queues;
+mod reach;
 mod roll;
 pub(super) mod unread;
 mod wills;

@@ -221,13 +221,6 @@ impl Topics {
         })
     }
 
-    /// Notes that `listener` has lost a message; see [`Topics::is_broken`].
-    #[doc(hidden)]
-    pub fn set_broken(&mut self, listener: Handle) {
-        self.inbox.queues.entry(listener).and_modify(|queue| queue.broken = true);
-        self.woken.insert(listener);
-    }
-
     /// The doubt of a listener that is continued at the node `to`, with all that only this node knows.
     pub(super) fn doubt_for(&self, doubt: &Doubt, to: PeerId) -> Doubt {
         // A restart ends all streams.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::{
-    Draft, Message, RECORDS_MAX, STAMP_STEP, Topic,
+    Draft, Message, MessageId, RECORDS_MAX, STAMP_STEP, Topic, TopicError,
     machine::{Now, Topics},
     message::{ADOPTED, FACT, RETRACTION, Will},
     values::{Past, RetractedBy},
@@ -26,6 +26,27 @@ enum Standing {
 }
 
 impl Topics {
+    /// Like [`Topics::put_at`], for the will of the MQTT connection during which the client's `record` had the stamp `claim`.
+    ///
+    /// # Errors
+    /// [`TopicError`]: nothing was written.
+    pub fn put_will(
+        &mut self,
+        now: Now,
+        draft: Draft,
+        stamp: u64,
+        (record, claim): (&Topic, u64),
+    ) -> Result<MessageId, TopicError> {
+        self.write(now, draft, stamp, Some(Box::new(Will { record: record.clone(), stamp: claim })))
+    }
+
+    /// The last value of `topic`; if that is a will, the value that it has replaced.
+    #[must_use]
+    pub fn value_before_will(&self, topic: &Topic) -> Option<&Arc<Message>> {
+        let entry = self.values.get(topic)?;
+        if entry.message.will.is_some() { entry.past.as_ref()?.before_will.as_ref() } else { Some(&entry.message) }
+    }
+
     fn standing(&self, message: &Message, will: &Will) -> Standing {
         let (Some(keeper), Some(record)) = (&self.keeper, self.value(&will.record)) else { return Standing::Believed };
         if message.id.source() == self.me || will.is_retraction() || record.stamp < will.claim() {

@@ -1,0 +1,127 @@
+//! What a session does with its listener besides reading it. Its queue outlasts a connection, and a loss in it ends the session.
+
+use std::{sync::Arc, time::Duration};
+
+use banyan_gossip::PeerId;
+
+use crate::{
+    Message,
+    inbox::Entry,
+    machine::{Handle, Now, Topics, listeners::Phase},
+    scope::Scope,
+    wire::{Added, Frame},
+};
+
+impl Topics {
+    /// Changes [`Subscription::reliable`](crate::Subscription::reliable) without interrupting the subscription. With `values`, the last values are resent.
+    pub fn resubscribe(&mut self, now: Now, subscription: Handle, reliable: bool, values: bool) {
+        self.advance(now);
+        let Some(interest) = self.interests.get_mut(&subscription) else { return };
+        interest.asked.reliable = reliable;
+        if values && !interest.asked.values {
+            // The peers have not sent their values for this subscription yet. Any that differ are delivered on arrival.
+            interest.asked.values = true;
+            let filters = interest.asked.filters.clone();
+            let peers: Vec<PeerId> = self
+                .clients
+                .iter()
+                .filter(|(_, client)| client.wants.contains_key(&subscription))
+                .map(|(id, _)| *id)
+                .collect();
+            for peer in peers {
+                self.request(
+                    peer,
+                    Frame::Want { id: subscription, filters: filters.clone(), values, absences: Added(0) },
+                );
+            }
+        }
+        if values && self.interests[&subscription].phase != Phase::Holding {
+            self.list_values(subscription);
+        }
+        self.settle();
+    }
+
+    /// Whether a listener waits for the last values of a new subscription, which takes 1 s at most once the node has fresh rows.
+    #[must_use]
+    pub fn is_holding(&self, listener: Handle) -> bool {
+        self.inbox.queues.get(&listener).is_some_and(|queue| queue.holding > 0)
+    }
+
+    /// Whether a reliable subscription of this listener has certainly lost a message.
+    #[must_use]
+    pub fn is_broken(&self, listener: Handle) -> bool {
+        self.inbox.queues.get(&listener).is_some_and(|queue| queue.broken)
+    }
+
+    /// Like [`Topics::is_broken`], and resets it.
+    pub fn take_broken(&mut self, listener: Handle) -> bool {
+        self.inbox.queues.get_mut(&listener).is_some_and(|queue| std::mem::take(&mut queue.broken))
+    }
+
+    /// Notes that `listener` has lost a message; see [`Topics::is_broken`].
+    #[doc(hidden)]
+    pub fn set_broken(&mut self, listener: Handle) {
+        self.inbox.queues.entry(listener).and_modify(|queue| queue.broken = true);
+        self.woken.insert(listener);
+    }
+
+    /// The number of items that wait for a listener.
+    #[must_use]
+    pub fn queued(&self, listener: Handle) -> usize {
+        self.inbox.queues.get(&listener).map_or(0, |queue| queue.entries.len())
+    }
+
+    /// Empties the queue of `from` up to the first message that is younger than `age`. The messages for which `is_kept` returns
+    /// `true` go to the listener `to`; all other items are dropped.
+    #[doc(hidden)]
+    pub fn sift_queued(
+        &mut self,
+        now: Now,
+        (from, to): (Handle, Handle),
+        age: Duration,
+        mut is_kept: impl FnMut(&Self, &Message) -> bool,
+    ) {
+        self.advance(now);
+        while let Some(first) = self.inbox.queues.get(&from).and_then(|queue| queue.entries.front()) {
+            match first {
+                Entry::Message(message, ..) if self.age(message) < age => return,
+                Entry::Message(message, ..) if is_kept(self, message) => self.inbox.move_first(from, Some(to)),
+                _ => self.inbox.move_first(from, None),
+            }
+        }
+    }
+
+    /// Sets whether the client of a listener is disconnected; see [`Subscription::reliable`](crate::Subscription::reliable).
+    pub fn set_away(&mut self, listener: Handle, away: bool) {
+        if let Some(queue) = self.inbox.queues.get_mut(&listener) {
+            queue.away = away;
+        }
+    }
+
+    /// Limits the messages that are queued for `listener` from now on to those in any of `scopes`; `None` lifts the limit.
+    /// Other messages are left out without a gap. Last values are not concerned.
+    #[doc(hidden)]
+    pub fn set_scopes(&mut self, listener: Handle, scopes: Option<Vec<Arc<Scope>>>) {
+        if let Some(queue) = self.inbox.queues.get_mut(&listener) {
+            queue.scopes = scopes;
+        }
+    }
+
+    /// Drops the queued messages of `listener` for which `is_wanted` returns `false`.
+    #[doc(hidden)]
+    pub fn retain_queued(&mut self, listener: Handle, is_wanted: impl Fn(&Message) -> bool) {
+        self.inbox.retain_messages(listener, is_wanted);
+    }
+
+    /// The number of filters that subscriptions may still add, and the limit of all.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn free_filters(&self) -> (usize, usize) {
+        (self.config.filters.saturating_sub(self.filters), self.config.filters)
+    }
+
+    /// Appends a message that another listener has received to the queue of `listener`.
+    pub fn requeue(&mut self, listener: Handle, message: &Arc<Message>) {
+        self.inbox.push_message(message, std::iter::once((listener, message.draft.qos > 0)));
+    }
+}
