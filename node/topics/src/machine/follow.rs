@@ -52,7 +52,7 @@ pub(super) struct Place {
     pub(super) recalls_log: bool,
     /// The messages that were skipped because the copies begin behind them.
     pub(super) skipped: std::ops::Range<u64>,
-    /// Whether an [unread note](super::mqtt::unread) of this epoch has broken the listener.
+    /// Whether an unread note (`mqtt/unread.rs`) of this epoch has broken the listener.
     pub(super) has_broken: bool,
 }
 
@@ -463,10 +463,8 @@ impl Topics {
     }
 
     pub(super) fn queue_gap(&mut self, listener: super::Handle, reliable: bool, gap: Gap) {
-        if reliable && gap.reason == GapReason::Expired {
-            self.set_broken(listener);
-        } else if reliable {
-            self.schedule_notes();
+        if reliable {
+            self.on_reliable_gap(listener, gap.reason);
         }
         self.inbox.push_gap(listener, gap);
         self.woken.insert(listener);

@@ -70,7 +70,7 @@ impl Topics {
 
     /// The first levels of which this node wants all last values.
     pub(super) const fn kept(&self) -> Levels {
-        if self.keeper.is_some() { Levels::ALL } else { self.advert.keeps }
+        if self.mqtt.is_keeper() { Levels::ALL } else { self.advert.keeps }
     }
 
     /// The number of changes of last values so far.
@@ -168,11 +168,8 @@ impl Topics {
             self.schedule_tick();
         }
         let Merged::Won(old) = merged else { return true };
-        self.on_value_kept(message);
-        if let Some(old) = &old {
-            self.note_outranked(old, message);
-        }
-        if durable && (self.keeper.is_none() || writer == self.me.writer) {
+        self.on_value_kept(message, old.as_ref());
+        if durable && (!self.mqtt.is_keeper() || writer == self.me.writer) {
             self.advertise(Advert { keeps: self.advert.keeps.with(Levels::of(topic)), ..self.advert });
         }
         if message.will.is_some() && message.id.source() == self.me {

@@ -3,6 +3,8 @@
 //! A node has two roles on separate streams. As a *client* it opens a stream to a peer, subscribes and asks (`peers.rs`,
 //! `follow.rs`, `receive.rs`); as a *server* it sends its log, last values, copies and answers (`serve.rs`, `offers.rs`). It is
 //! also its own client, over a loopback stream without encoding, so that local and remote messages take the same path.
+//!
+//! What only MQTT servers need is in [`mqtt`].
 
 mod absences;
 mod damage;
@@ -37,7 +39,7 @@ pub use self::{
 };
 use self::{
     listeners::Interest,
-    mqtt::{keeper::Keeper, unread::Unread},
+    mqtt::Mqtt,
     offers::Copies,
     peers::{Client, Peer},
     questions::Questions,
@@ -97,18 +99,8 @@ pub struct Topics {
     /// When a first level was last added to `advert.writes`.
     advert_grew: Micros,
     leaving: bool,
-    keeper: Option<Keeper>,
-    unread: Unread,
-    /// When the last roll call was made.
-    roll_called: Option<Micros>,
-    /// When a stream to or from another node last began or ended.
-    disturbed: Micros,
     /// When this node's last stall has ended.
     stalled: Micros,
-    /// When a peer last answered on a new stream, in the epoch in which its former stream had ended.
-    returned: Option<Micros>,
-    /// The keepers that were absent when a peer came back from the same cut, and when that was.
-    left_behind: BTreeMap<PeerId, Micros>,
 
     /// The known nodes. This node itself has an entry here, and in `clients` and `served`.
     peers: BTreeMap<PeerId, Peer>,
@@ -123,7 +115,6 @@ pub struct Topics {
     last_met: Micros,
     /// If this node has had peers, or was told of some: those whose ids it knows, and whose rows have not come.
     expected_peers: Option<Vec<PeerId>>,
-    membership: u64,
     writers: Writers,
 
     inbox: Inbox,
@@ -138,6 +129,7 @@ pub struct Topics {
     retired_trie: Trie,
     retired_filters: usize,
     questions: Questions,
+    mqtt: Mqtt,
     due: Due,
 }
 
@@ -150,14 +142,10 @@ struct Due {
     /// Listeners with pending last values.
     owed: BTreeSet<Handle>,
     streams: bool,
-    /// Whether the next tick makes a roll call.
-    roll: bool,
     /// Whether a writer may have been lost or may have returned.
     losses: bool,
     /// Whether the set of orphaned values (those whose writers no longer serve them) may have changed.
     orphans: bool,
-    /// Whether the next tick compares the subscriptions with the unread notes.
-    notes: bool,
     tick: Option<Micros>,
     push_values: Option<Micros>,
     /// The earliest time for the next `push_values`.
@@ -193,19 +181,12 @@ impl Topics {
             advert: Advert { epoch, ..Advert::default() },
             advert_grew: -TIME_MAX,
             leaving: false,
-            keeper: None,
-            unread: Unread::default(),
-            roll_called: None,
-            disturbed: -TIME_MAX,
             stalled: -TIME_MAX,
-            returned: None,
-            left_behind: BTreeMap::new(),
             rows: BTreeMap::new(),
             live_rows: 0,
             first_met: None,
             last_met: 0,
             expected_peers: None,
-            membership: 0,
             writers: Writers::default(),
             peers: BTreeMap::new(),
             clients: BTreeMap::new(),
@@ -219,6 +200,7 @@ impl Topics {
             retired_trie: Trie::default(),
             retired_filters: 0,
             questions: Questions::default(),
+            mqtt: Mqtt::default(),
             due: Due::default(),
         };
         topics.open_loopback();
@@ -387,9 +369,7 @@ impl Topics {
         self.outputs.push_back(Output::Close(stream));
         if stream.serving {
             self.served.remove(&stream.peer);
-            self.peers.entry(stream.peer).and_modify(|peer| peer.unserved = Some(self.now));
-            self.disturbed = self.now;
-            self.schedule_notes();
+            self.on_peer_unserved(stream.peer);
             self.drop_questions_of(stream.peer);
         } else {
             self.on_client_closed(stream.peer);
@@ -437,7 +417,7 @@ impl Topics {
         let followed = self.served.values().filter(|served| served.has_subscriptions());
         let read = self.clients.values().filter(|client| !client.wants.is_empty());
         let me = self.me.writer;
-        let own = usize::from(self.keeper.is_some());
+        let own = usize::from(self.mqtt.is_keeper());
         Stats {
             gaps: self.inbox.gaps,
             missed: self.inbox.missed,

@@ -4,7 +4,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use banyan_gossip::PeerId;
 
-use super::{Now, Output, PeerRow, Presence, StreamId, Tags, Topics, listeners::Interest, writers::ADVERTISERS};
+use super::{
+    Now, Output, PeerRow, Presence, StreamId, Tags, Topics,
+    listeners::Interest,
+    mqtt::{Contact, Listing},
+    writers::ADVERTISERS,
+};
 use crate::{
     MILLISECOND, Micros, SECOND,
     advert::{Advert, Levels},
@@ -49,27 +54,12 @@ pub(super) struct Peer {
     /// Whether this node has chosen to read from the peer.
     pub(super) selected: bool,
     pub(super) refused: bool,
-    /// Whether the peer's stamps have agreed with this node's clock.
-    pub(super) clock_agrees: bool,
-    /// When the first of its stamps came that have not, up to the last.
-    pub(super) disagrees_since: Option<Micros>,
-    /// Whether the peer was taken for dead, or this node was stalled, since the peer last answered a new stream or a roll call.
-    pub(super) was_absent: bool,
     /// The number of consecutive streams that ended early.
     failures: u32,
     retry_at: Micros,
     /// This node's latest acknowledgements to the peer, as (epoch, message number). They are resent on a new stream.
     pub(super) acks: VecDeque<(u64, u64)>,
-    /// When the last roll call was sent that the peer has answered.
-    pub(super) confirmed: Option<Micros>,
-    /// When this node's stream to the peer last ended.
-    pub(super) parted: Micros,
-    /// When bytes had last come on that stream.
-    pub(super) heard: Option<Micros>,
-    /// When the peer's stream to this node last ended.
-    pub(super) unserved: Option<Micros>,
-    /// When the peer has come into reach, or the last stream has ended on which it had sent all its last values.
-    pub(super) unlisted_since: Micros,
+    pub(super) contact: Contact,
 }
 
 /// A stream that this node has opened.
@@ -79,7 +69,7 @@ pub(super) struct Client {
     decoder: Decoder,
     pub(super) out: Outbox,
     pub(super) opened: Micros,
-    heard: Micros,
+    pub(super) heard: Micros,
     /// When the stream was last needed.
     pub(super) needed: Micros,
     /// The peer's epoch, once it has answered.
@@ -96,10 +86,7 @@ pub(super) struct Client {
     /// The value is the request's time, or `None` once all last values have arrived.
     pub(super) wants: BTreeMap<u64, Option<Micros>>,
     pub(super) keep: Levels,
-    /// An unanswered roll call: when it was sent, and whether the peer had been asked for all last values.
-    pub(super) roll: Option<(Micros, bool)>,
-    /// Whether the peer has sent a keeper all its last values.
-    pub(super) has_listed: bool,
+    pub(super) listing: Listing,
     /// Whether a [`Frame::Follow`] waits for its [`Frame::Go`].
     pub(super) needs_go: bool,
 }
@@ -151,7 +138,7 @@ impl Peer {
         self.presence = Some(row.presence);
         match (row.presence, advert) {
             (Presence::Dead, advert) => {
-                self.was_absent = true;
+                self.contact.note_absent();
                 self.advert = advert.unwrap_or(self.advert);
             }
             (Presence::Live, Some(advert)) => {
@@ -172,7 +159,7 @@ impl Peer {
         let changed = before != (self.presence, self.advert, self.over);
         if before.0 != self.presence || before.1.epoch != self.advert.epoch {
             (self.failures, self.retry_at, self.refused) = (0, 0, false);
-            self.unlisted_since = now;
+            self.contact.note_unlisted(now);
         }
         changed
     }
@@ -239,7 +226,7 @@ impl Topics {
         self.advance(now);
         self.stalled = self.now;
         for peer in self.peers.values_mut() {
-            peer.was_absent = true;
+            peer.contact.note_absent();
         }
     }
 
@@ -439,8 +426,7 @@ impl Topics {
             cursor: 0,
             wants: BTreeMap::new(),
             keep: Levels::NONE,
-            roll: None,
-            has_listed: false,
+            listing: Listing::default(),
             needs_go: false,
         };
         self.clients.insert(peer, client);
@@ -485,25 +471,12 @@ impl Topics {
             return;
         }
         client.epoch = Some(epoch);
-        if id != self.me.writer {
-            self.disturbed = self.now;
-        }
-        let is_back = match peer.heard {
-            Some(_) => peer.epoch == epoch,
-            // This node may have started behind a cut.
-            None => peer.advert.is_keeper && self.now > MEETING_WAIT,
-        };
-        let (was_absent, parted) = (std::mem::take(&mut peer.was_absent), peer.parted);
+        let is_same_epoch = peer.epoch == epoch;
         peer.refused = false;
         peer.note_epoch(self.now, epoch);
         let acks: Vec<u64> = peer.acks.iter().filter(|(of, _)| *of == epoch).map(|(_, number)| *number).collect();
         acks.into_iter().for_each(|number| self.request(id, Frame::Ack { number }));
-        if is_back {
-            self.returned = Some(self.now);
-            if was_absent {
-                self.note_left_behind(parted);
-            }
-        }
+        self.on_peer_answered(id, is_same_epoch);
         self.send_questions(id);
         self.on_peers_changed();
         self.review_keeper();
@@ -514,21 +487,14 @@ impl Topics {
         for interest in self.interests.values_mut() {
             interest.detach(id, client.cursor);
         }
+        self.on_peer_parted(&client);
         if let Some(peer) = self.peers.get_mut(&id) {
-            if client.epoch.is_some() {
-                (peer.parted, self.disturbed) = (self.now, self.now);
-                peer.heard = Some(client.heard);
-            }
-            if client.has_listed {
-                peer.unlisted_since = self.now;
-            }
             self.due.losses |= peer.advert.epoch < peer.epoch;
             let has_lasted = client.epoch.is_some() && self.now - client.opened > BACKOFF.1;
             peer.failures = if has_lasted { 0 } else { peer.failures.saturating_add(1) };
             peer.retry_at = self.now + if has_lasted { 0 } else { (BACKOFF.0 << peer.failures.min(8)).min(BACKOFF.1) };
         }
         self.on_asked_peer_lost(id);
-        self.wake_keeper();
         self.due.streams = true;
         self.review_interests();
     }

@@ -9,7 +9,7 @@ use super::{
     Handle, Topics,
     follow::{Offer, Place, Span, State},
     listeners::Phase,
-    mqtt::keeper::END_MARK,
+    mqtt::END_MARK,
     peers::PEERS_MAX,
 };
 use crate::{
@@ -321,11 +321,8 @@ impl Topics {
         let listeners = routes.iter().map(|route| (route.listener, route.reliable && message.draft.qos > 0));
         self.inbox.push_message(message, listeners);
         for route in &routes {
-            // A message that the keepers have confirmed in time is not doubtful if one of them is lost later.
-            let is_away = || self.inbox.queues.get(&route.listener).is_some_and(|queue| queue.away);
-            if message.draft.qos == 2 && route.reliable && is_away() {
-                self.due.roll = true;
-                self.schedule_tick();
+            if route.reliable {
+                self.on_reliable_message(route.listener, message);
             }
             self.woken.insert(route.listener);
             if route.values && message.is_retained() {

@@ -149,7 +149,7 @@ impl Topics {
             let known = self.peers.entry(peer).or_default();
             (known.tags, known.presence) = (tags.clone(), Some(Presence::Live));
         }
-        self.disturbed = self.now;
+        self.mqtt.note_disturbance(self.now);
         self.serve(peer)
     }
 

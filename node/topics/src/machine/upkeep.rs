@@ -35,15 +35,10 @@ impl Topics {
     fn tick(&mut self) {
         self.due.interests.append(&mut self.due.timed);
         self.due.streams = true;
-        if std::mem::take(&mut self.due.roll) {
-            self.roll_called = Some(self.now);
-        }
         if std::mem::take(&mut self.due.orphans) {
             self.review_orphans();
         }
-        if std::mem::take(&mut self.due.notes) {
-            self.review_notes();
-        }
+        self.tick_keeper();
         for listener in std::mem::take(&mut self.due.owed) {
             self.send_owed_values(listener, self.now);
         }

@@ -287,7 +287,7 @@ impl Topics {
         for (source, note) in &self.writers.notes {
             source.put(&mut out, 0);
             // Only a keeper has the values of others on disk.
-            let is_stored = self.keeper.is_some() && !self.writers.has_dropped;
+            let is_stored = self.mqtt.is_keeper() && !self.writers.has_dropped;
             for levels in [note.keeps, note.writes, note.answers, if is_stored { note.stood_in } else { Levels::NONE }]
             {
                 levels.put(&mut out, 0);

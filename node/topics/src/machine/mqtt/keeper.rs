@@ -24,7 +24,7 @@ const LISTING_WAIT_MAX: [Micros; 2] = [30 * SECOND, 2 * SECOND];
 pub(crate) const END_MARK: u64 = 0;
 
 #[derive(Debug)]
-pub(crate) struct Keeper {
+pub(super) struct Keeper {
     /// The listener to all records.
     listener: Handle,
     since: Micros,
@@ -49,14 +49,14 @@ impl Topics {
     /// Returns a listener that gets every record as it is written. The listener is also woken when [`Topics::is_informed`],
     /// [`Topics::membership`] or [`Topics::poll_changed`] have news. Returns `None` if the node is a keeper already.
     pub fn keep_all(&mut self, now: Now, expects_peers: bool) -> Option<Handle> {
-        if self.keeper.is_some() {
+        if self.mqtt.keeper.is_some() {
             return None;
         }
         self.advance(now);
         let listener = self.add_listener();
         let expects_peers =
             expects_peers || self.values.below("", None).any(|entry| entry.message.id.writer != self.me.writer);
-        self.keeper = Some(Keeper {
+        self.mqtt.keeper = Some(Keeper {
             listener,
             since: self.now,
             expects_peers,
@@ -97,11 +97,11 @@ impl Topics {
     /// Whether this node has the last values of all peers that it can reach. Always `true` unless it is a keeper.
     #[must_use]
     pub fn is_informed(&self) -> bool {
-        self.keeper.as_ref().is_none_or(|keeper| keeper.is_informed)
+        self.mqtt.keeper.as_ref().is_none_or(|keeper| keeper.is_informed)
     }
 
     pub(crate) fn review_keeper(&mut self) {
-        let Some(keeper) = &self.keeper else { return };
+        let Some(keeper) = &self.mqtt.keeper else { return };
         let awaits_rows = self.now < self.rows_due(keeper.since);
         let is_listing = |(id, peer): (&PeerId, &Peer)| {
             let client = self.clients.get(id);
@@ -113,11 +113,11 @@ impl Topics {
             };
             let limit = LISTING_WAIT_MAX[usize::from(!keeper.is_starting)];
             (*id != self.me.writer && peer.selected && peer.advert.keeps.with(peer.advert.holds) != Levels::NONE)
-                && !client.is_some_and(|client| client.has_listed)
+                && !client.is_some_and(|client| client.listing.has_listed)
                 && since.is_some_and(|since| self.now - since < limit && !self.is_silent(id, since))
         };
         let waits = (keeper.is_starting && keeper.expects_peers && awaits_rows) || self.peers.iter().any(is_listing);
-        let Some(keeper) = &mut self.keeper else { return };
+        let Some(keeper) = &mut self.mqtt.keeper else { return };
         keeper.is_starting &= waits;
         if std::mem::replace(&mut keeper.is_informed, !waits) == waits {
             self.woken.insert(keeper.listener);
@@ -127,27 +127,37 @@ impl Topics {
         }
     }
 
+    /// Does what has waited for the tick: a roll call, and the comparison with the unread notes.
+    pub(crate) fn tick_keeper(&mut self) {
+        if std::mem::take(&mut self.mqtt.is_roll_due) {
+            self.mqtt.roll_called = Some(self.now);
+        }
+        if std::mem::take(&mut self.mqtt.are_notes_due) {
+            self.review_notes();
+        }
+    }
+
     /// A number that changes whenever a peer appears, disappears or restarts.
     #[must_use]
     pub const fn membership(&self) -> u64 {
-        self.membership
+        self.mqtt.membership
     }
 
     pub(crate) fn on_membership_changed(&mut self) {
-        self.membership += 1;
+        self.mqtt.membership += 1;
         self.schedule_notes();
         self.wake_keeper();
     }
 
-    pub(crate) fn wake_keeper(&mut self) {
-        self.woken.extend(self.keeper.as_ref().map(|keeper| keeper.listener));
+    pub(super) fn wake_keeper(&mut self) {
+        self.woken.extend(self.mqtt.keeper.as_ref().map(|keeper| keeper.listener));
     }
 
     /// Whether `node` has sent all its last values on the present stream.
     #[doc(hidden)]
     #[must_use]
     pub fn has_values_of(&self, node: PeerId) -> bool {
-        self.clients.get(&node).is_some_and(|client| client.has_listed)
+        self.clients.get(&node).is_some_and(|client| client.listing.has_listed)
     }
 
     /// Whether the stream to a keeper in reach is being opened, so that its latest records are unknown.
@@ -156,7 +166,7 @@ impl Topics {
     pub fn is_reopening(&self) -> bool {
         self.keepers().any(|id| {
             let peer = &self.peers[&id];
-            let is_awaited = peer.selected && self.now - peer.unlisted_since < LISTING_WAIT_MAX[1];
+            let is_awaited = peer.selected && self.now - peer.contact.unlisted_since < LISTING_WAIT_MAX[1];
             id != self.me.writer && is_awaited && !self.has_values_of(id)
         })
     }
@@ -181,27 +191,30 @@ impl Topics {
 
     /// The next record that another node has changed.
     pub fn poll_changed(&mut self) -> Option<Topic> {
-        self.keeper.as_mut()?.changed.pop_first()
+        self.mqtt.keeper.as_mut()?.changed.pop_first()
     }
 
     /// Sets whether the client of `record` is connected to this node. If so, wills from other nodes are not delivered for it.
     pub fn set_present(&mut self, record: &Topic, is_present: bool) {
-        match &mut self.keeper {
+        match &mut self.mqtt.keeper {
             Some(keeper) if is_present => drop(keeper.present.insert(record.clone())),
             Some(keeper) => drop(keeper.present.remove(record)),
             None => {}
         }
     }
 
-    /// Handles a message that has become the last value of its topic.
-    pub(crate) fn on_value_kept(&mut self, message: &Message) {
-        if let Some(keeper) = &mut self.keeper
+    /// Handles a message that has become the last value of its topic, in place of `old`.
+    pub(crate) fn on_value_kept(&mut self, message: &Message, old: Option<&Arc<Message>>) {
+        if let Some(keeper) = &mut self.mqtt.keeper
             && message.id.source() != self.me
             && message.topic().is_record()
         {
             keeper.changed.insert(message.topic().clone());
             self.woken.insert(keeper.listener);
             self.on_record_changed(message);
+        }
+        if let Some(old) = old {
+            self.note_outranked(old, message);
         }
     }
 }

@@ -13,13 +13,13 @@ use crate::{
 
 impl Topics {
     /// Called when a last value has replaced `old`. Remembers a will that this node has published for a client of its own.
-    pub(crate) fn note_outranked(&mut self, old: &Arc<Message>, by: &Message) {
+    pub(super) fn note_outranked(&mut self, old: &Arc<Message>, by: &Message) {
         let is_own_will =
             old.id.source() == self.me && old.will.as_ref().is_some_and(|will| will.stamp == will.claim());
         if is_own_will
             && !by.is_will()
             && by.born < old.born
-            && let Some(keeper) = &mut self.keeper
+            && let Some(keeper) = &mut self.mqtt.keeper
             && keeper.outranked.len() < RECORDS_MAX
         {
             keeper.outranked.insert(old.topic().clone(), Arc::clone(old));
@@ -30,7 +30,7 @@ impl Topics {
     /// Publishes the outranked wills again, unless their clients are back.
     pub(super) fn repeat_outranked(&mut self, now: Now) {
         // The records of later connections may be on their way.
-        let Some(keeper) = self.keeper.as_mut().filter(|keeper| keeper.is_informed) else { return };
+        let Some(keeper) = self.mqtt.keeper.as_mut().filter(|keeper| keeper.is_informed) else { return };
         for (topic, message) in std::mem::take(&mut keeper.outranked) {
             let (Some(will), Some(value)) = (&message.will, self.value(&topic).cloned()) else { continue };
             let Some(published) = self.first_published(&message) else { continue };

@@ -4,7 +4,14 @@ use std::time::Duration;
 
 use banyan_gossip::PeerId;
 
-use crate::{Message, Micros, SECOND, machine::Topics, message::SKEW_US_MAX};
+use crate::{
+    Message, Micros, SECOND,
+    machine::{
+        Topics,
+        peers::{Client, MEETING_WAIT},
+    },
+    message::SKEW_US_MAX,
+};
 
 /// Time in which the messages that have waited in a socket are read.
 const DELAY_LIFE: Micros = SECOND;
@@ -22,7 +29,7 @@ impl Topics {
     #[doc(hidden)]
     #[must_use]
     pub fn silence(&self, node: PeerId) -> Option<Duration> {
-        let heard = self.peers.get(&node)?.heard?;
+        let heard = self.peers.get(&node)?.contact.heard?;
         Some(Duration::from_micros((self.now - heard).unsigned_abs()))
     }
 
@@ -30,7 +37,7 @@ impl Topics {
     #[doc(hidden)]
     #[must_use]
     pub fn unserved_for(&self, node: PeerId) -> Duration {
-        match self.peers.get(&node).and_then(|peer| peer.unserved) {
+        match self.peers.get(&node).and_then(|peer| peer.contact.unserved) {
             Some(at) if !self.served.contains_key(&node) => Duration::from_micros((self.now - at).unsigned_abs()),
             _ => Duration::ZERO,
         }
@@ -41,7 +48,7 @@ impl Topics {
     #[doc(hidden)]
     #[must_use]
     pub fn since_revival(&self) -> Option<Duration> {
-        let (_, at) = self.left_behind.iter().filter(|(id, _)| self.is_absent(id)).max_by_key(|(_, at)| **at)?;
+        let (_, at) = self.mqtt.left_behind.iter().filter(|(id, _)| self.is_absent(id)).max_by_key(|(_, at)| **at)?;
         Some(Duration::from_micros((self.now - at).unsigned_abs()))
     }
 
@@ -49,15 +56,63 @@ impl Topics {
     #[doc(hidden)]
     #[must_use]
     pub fn since_return(&self) -> Option<Duration> {
-        Some(Duration::from_micros((self.now - self.returned?).unsigned_abs()))
+        Some(Duration::from_micros((self.now - self.mqtt.returned?).unsigned_abs()))
+    }
+
+    /// Handles the first answer of the peer `id` on a new stream. `is_same_epoch` says whether its epoch was known before.
+    pub(crate) fn on_peer_answered(&mut self, id: PeerId, is_same_epoch: bool) {
+        let Some(peer) = self.peers.get_mut(&id) else { return };
+        if id != self.me.writer {
+            self.mqtt.note_disturbance(self.now);
+        }
+        let is_back = match peer.contact.heard {
+            Some(_) => is_same_epoch,
+            // This node may have started behind a cut.
+            None => peer.advert.is_keeper && self.now > MEETING_WAIT,
+        };
+        let was_absent = std::mem::take(&mut peer.contact.was_absent);
+        let parted = peer.contact.parted;
+        if is_back {
+            self.mqtt.returned = Some(self.now);
+            if was_absent {
+                self.note_left_behind(parted);
+            }
+        }
+    }
+
+    /// Handles the end of a stream that this node has opened.
+    pub(in crate::machine) fn on_peer_parted(&mut self, client: &Client) {
+        if let Some(peer) = self.peers.get_mut(&client.stream.peer) {
+            if client.epoch.is_some() {
+                peer.contact.parted = self.now;
+                peer.contact.heard = Some(client.heard);
+                self.mqtt.note_disturbance(self.now);
+            }
+            if client.listing.has_listed {
+                peer.contact.note_unlisted(self.now);
+            }
+        }
+        self.wake_keeper();
+    }
+
+    /// Handles the end of the stream that the peer `id` has opened.
+    pub(crate) fn on_peer_unserved(&mut self, id: PeerId) {
+        if let Some(peer) = self.peers.get_mut(&id) {
+            peer.contact.unserved = Some(self.now);
+        }
+        self.mqtt.note_disturbance(self.now);
+        self.schedule_notes();
     }
 
     /// Notes the keepers that are still behind a cut, from which a peer has come back. The cut has begun at the time `parted`.
-    pub(crate) fn note_left_behind(&mut self, parted: Micros) {
+    fn note_left_behind(&mut self, parted: Micros) {
         for id in self.absent_keepers() {
-            if self.peers.get(&id).is_some_and(|peer| (peer.parted - parted).abs() < CUT_SPREAD && !peer.has_stopped())
+            if self
+                .peers
+                .get(&id)
+                .is_some_and(|peer| (peer.contact.parted - parted).abs() < CUT_SPREAD && !peer.has_stopped())
             {
-                self.left_behind.insert(id, self.now);
+                self.mqtt.left_behind.insert(id, self.now);
             }
         }
     }
@@ -70,12 +125,12 @@ impl Topics {
         }
         let estimate = self.unix_us.saturating_sub((self.now - message.born).max(0).unsigned_abs());
         if estimate.abs_diff(message.stamp) <= SKEW_US_MAX {
-            peer.clock_agrees = true;
-            peer.disagrees_since = None;
+            peer.contact.clock_agrees = true;
+            peer.contact.disagrees_since = None;
         } else if message.is_will() || message.is_closing_record() {
             // These may have the stamp of an earlier connection.
-        } else if self.now - *peer.disagrees_since.get_or_insert(self.now) > DELAY_LIFE {
-            peer.clock_agrees = false;
+        } else if self.now - *peer.contact.disagrees_since.get_or_insert(self.now) > DELAY_LIFE {
+            peer.contact.clock_agrees = false;
         }
     }
 
@@ -83,6 +138,6 @@ impl Topics {
     #[doc(hidden)]
     #[must_use]
     pub fn clock_agrees(&self, node: PeerId) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.clock_agrees)
+        self.peers.get(&node).is_some_and(|peer| peer.contact.clock_agrees)
     }
 }

@@ -39,7 +39,8 @@ impl Topics {
     /// Writes this keeper's mark unless it exists. The mark is a removal, so that of a retired node expires by itself.
     pub(crate) fn mark_keeper(&mut self, now: Now) {
         let topic = Topic::known(&format!("{}{}", marks(), self.me.writer));
-        if self.keeper.is_some() && self.values.get(&topic).is_none_or(|mark| mark.message.id.source() != self.me) {
+        if self.mqtt.keeper.is_some() && self.values.get(&topic).is_none_or(|mark| mark.message.id.source() != self.me)
+        {
             // Where the rules forbid records, there is no failover either.
             let _ = self.put(now, Draft { retain: true, qos: 0, ..Draft::new(topic, Bytes::new()) });
         }
@@ -47,7 +48,7 @@ impl Topics {
 
     /// The other nodes that have a keeper's mark; none unless this node is a keeper.
     pub(super) fn marked_keepers(&self) -> Vec<PeerId> {
-        if self.keeper.is_none() {
+        if self.mqtt.keeper.is_none() {
             return Vec::new();
         }
         let prefix = marks();
@@ -58,22 +59,33 @@ impl Topics {
     #[doc(hidden)]
     pub fn call_roll(&mut self, now: Now) -> Instant {
         self.advance(now);
-        self.roll_called = Some(self.now);
+        self.mqtt.roll_called = Some(self.now);
         self.send_roll();
         now.at
+    }
+
+    /// Handles a message that is queued for a reliable subscription of `listener`.
+    pub(crate) fn on_reliable_message(&mut self, listener: Handle, message: &Message) {
+        // A message that the keepers have confirmed in time is not doubtful if one of them is lost later.
+        if message.draft.qos == 2 && self.inbox.queues.get(&listener).is_some_and(|queue| queue.away) {
+            self.mqtt.is_roll_due = true;
+            self.schedule_tick();
+        }
     }
 
     /// Asks for the end mark, which follows all last values that a peer has at that time. Each stream has one request at most.
     pub(crate) fn send_roll(&mut self) {
         let mut due = Vec::new();
-        for (id, client) in self.clients.iter_mut().filter(|(id, _)| **id != self.me.writer && self.keeper.is_some()) {
+        for (id, client) in
+            self.clients.iter_mut().filter(|(id, _)| **id != self.me.writer && self.mqtt.keeper.is_some())
+        {
             let Some(peer) = self.peers.get(id) else { continue };
             let keeps = client.keep == Levels::ALL;
             // A keeper's answer counts only after it has been asked for its values.
-            let is_due = (keeps && !client.has_listed)
-                || ((keeps || !peer.advert.is_keeper) && peer.confirmed < self.roll_called);
-            if is_due && client.roll.is_none() {
-                client.roll = Some((self.now, keeps));
+            let is_due = (keeps && !client.listing.has_listed)
+                || ((keeps || !peer.advert.is_keeper) && peer.contact.confirmed < self.mqtt.roll_called);
+            if is_due && client.listing.roll.is_none() {
+                client.listing.roll = Some((self.now, keeps));
                 due.push(*id);
             }
         }
@@ -82,9 +94,9 @@ impl Topics {
 
     pub(crate) fn on_end_mark(&mut self, peer: PeerId) {
         let (Some(client), Some(known)) = (self.clients.get_mut(&peer), self.peers.get_mut(&peer)) else { return };
-        let Some((asked, keeps)) = client.roll.take() else { return };
-        (known.confirmed, client.has_listed) = (Some(asked), client.has_listed || keeps);
-        known.was_absent = false;
+        let Some((asked, keeps)) = client.listing.roll.take() else { return };
+        (known.contact.confirmed, client.listing.has_listed) = (Some(asked), client.listing.has_listed || keeps);
+        known.contact.was_absent = false;
         self.request(peer, Frame::Unwant { id: END_MARK });
         self.send_roll();
         self.wake_keeper();
@@ -94,10 +106,10 @@ impl Topics {
     /// The other keepers that have not confirmed since `time`. After [`Config::log_age`](crate::Config::log_age) without a
     /// stream, a keeper counts as gone: the logs bridge no longer partition either. So does one that [has stopped](Peer::has_stopped).
     fn unconfirmed(&self, time: Micros) -> impl Iterator<Item = (PeerId, Option<&Peer>)> {
-        let reachable = self.keepers().filter(|id| *id != self.me.writer && self.keeper.is_some());
+        let reachable = self.keepers().filter(|id| *id != self.me.writer && self.mqtt.keeper.is_some());
         let keepers = self.marked_keepers().into_iter().chain(reachable);
         keepers.map(|id| (id, self.peers.get(&id))).filter(move |(_, peer)| {
-            let (confirmed, parted) = peer.map_or((None, 0), |peer| (peer.confirmed, peer.parted));
+            let (confirmed, parted) = peer.map_or((None, 0), |peer| (peer.contact.confirmed, peer.contact.parted));
             confirmed < Some(time)
                 && !peer.is_some_and(Peer::has_stopped)
                 && (peer.is_some_and(Peer::is_live) || self.now - parted < micros(self.config.log_age))
@@ -141,12 +153,12 @@ impl Topics {
     #[must_use]
     pub fn awaits_records(&self) -> bool {
         let mut clients = self.clients.iter().filter(|(id, _)| **id != self.me.writer);
-        clients.any(|(_, client)| client.epoch.is_some() && client.keep == Levels::ALL && !client.has_listed)
+        clients.any(|(_, client)| client.epoch.is_some() && client.keep == Levels::ALL && !client.listing.has_listed)
     }
 
     /// Until when this node has the records of all keepers; `None` if all have confirmed since `time`.
     fn confirmed_until(&self, time: Micros) -> Option<Micros> {
-        self.unconfirmed(time).map(|(_, peer)| peer.and_then(|peer| peer.confirmed).unwrap_or(-TIME_MAX)).min()
+        self.unconfirmed(time).map(|(_, peer)| peer.and_then(|peer| peer.contact.confirmed).unwrap_or(-TIME_MAX)).min()
     }
 
     /// Whether a keeper is unconfirmed, and a peer that seems to be in reach has yet to answer the roll call made `at`.
@@ -156,8 +168,8 @@ impl Topics {
         let time = self.time_of(at);
         let is_silent = |(id, client): (&PeerId, &Client)| {
             *id != self.me.writer
-                && client.roll.is_some()
-                && self.peers.get(id).is_some_and(|peer| peer.confirmed < Some(time))
+                && client.listing.roll.is_some()
+                && self.peers.get(id).is_some_and(|peer| peer.contact.confirmed < Some(time))
         };
         let mut unconfirmed = self.unconfirmed(time).peekable();
         unconfirmed.peek().is_some()
@@ -170,7 +182,7 @@ impl Topics {
     #[must_use]
     pub fn awaits_keepers(&self, at: Instant, since: Instant) -> bool {
         let mut peers = self.unconfirmed(self.time_of(at)).filter_map(|(_, peer)| peer);
-        peers.any(|peer| peer.is_live() || peer.parted > self.time_of(since))
+        peers.any(|peer| peer.is_live() || peer.contact.parted > self.time_of(since))
     }
 
     /// Notes when the client of `listener` was last `heard`, on a connection that began with the roll call made `at`.
@@ -207,7 +219,7 @@ impl Topics {
     pub fn is_doubtful(&self, listener: Handle, message: &Message) -> bool {
         self.inbox.queues.get(&listener).is_some_and(|queue| {
             queue.doubt.written.contains(&message.born)
-                && message.born <= queue.doubt.disturbed.max(self.disturbed)
+                && message.born <= queue.doubt.disturbed.max(self.mqtt.disturbed)
                 && !self.have_all_confirmed(queue.doubt.written.end - TRANSIT)
         })
     }
@@ -215,8 +227,8 @@ impl Topics {
     /// Whether all keepers have confirmed since `time`, except those that had long been gone by then.
     fn have_all_confirmed(&self, time: Micros) -> bool {
         self.marked_keepers().iter().all(|id| match self.peers.get(id) {
-            Some(peer) if peer.confirmed >= Some(time) => true,
-            Some(peer) => !peer.is_live() && time - peer.parted >= micros(self.config.log_age),
+            Some(peer) if peer.contact.confirmed >= Some(time) => true,
+            Some(peer) => !peer.is_live() && time - peer.contact.parted >= micros(self.config.log_age),
             None => time >= micros(self.config.log_age),
         })
     }
@@ -227,7 +239,7 @@ impl Topics {
         let ends_streams = to == self.me.writer && self.served.len() > 1;
         Doubt {
             sure: doubt.sure.max(self.confirmed_until(TIME_MAX).unwrap_or(self.now)),
-            disturbed: if ends_streams { self.now } else { doubt.disturbed.max(self.disturbed) },
+            disturbed: if ends_streams { self.now } else { doubt.disturbed.max(self.mqtt.disturbed) },
             written: doubt.written.clone(),
         }
     }

@@ -11,10 +11,10 @@ use banyan_gossip::PeerId;
 use banyan_tree::Right;
 
 use crate::{
-    Draft, Message, Micros, RECORDS, SECOND, Topic,
+    Draft, GapReason, Message, Micros, RECORDS, SECOND, Topic,
     advert::Levels,
     machine::{
-        Now, Topics,
+        Handle, Now, Topics,
         follow::{EPOCHS_MAX, Place, State, epochs},
         listeners::Phase,
     },
@@ -28,7 +28,7 @@ const NOTICE_MAX: Micros = 10 * SECOND;
 
 /// What a keeper has noted in this epoch.
 #[derive(Debug, Default)]
-pub(crate) struct Unread {
+pub(super) struct Unread {
     /// The keepers that are out of reach, each with the time at which it has parted.
     absent: Vec<(PeerId, Micros)>,
     /// The index of each topic's note.
@@ -87,11 +87,11 @@ impl Note {
 impl Topics {
     /// Notes a message that this node has just written, if a keeper is out of reach.
     pub(crate) fn note_unread(&mut self, now: Now, message: &Message) {
-        if self.unread.absent.is_empty() || !needs_note(message) {
+        if self.mqtt.unread.absent.is_empty() || !needs_note(message) {
             return;
         }
-        let index = self.unread.index_of(message.topic());
-        if self.unread.settled.insert(index) {
+        let index = self.mqtt.unread.index_of(message.topic());
+        if self.mqtt.unread.settled.insert(index) {
             self.write_note(now, index, message);
         }
     }
@@ -103,7 +103,7 @@ impl Topics {
             Levels::of(message.topic()).put(&mut payload, 0);
             message.topic().put(&mut payload, 0);
         } else {
-            self.unread.other_levels.put(&mut payload, 0);
+            self.mqtt.unread.other_levels.put(&mut payload, 0);
         }
         let topic = Topic::known(&format!("{}{}/{}/{index}", prefix(), self.me.writer, self.me.epoch));
         let expiry_s = Some(u32::try_from(self.config.removal_age.as_secs()).unwrap_or(u32::MAX));
@@ -117,21 +117,21 @@ impl Topics {
         for id in self.marked_keepers() {
             match self.peers.get(&id) {
                 Some(peer) if peer.is_live() && self.served.contains_key(&id) => {}
-                Some(peer) => absent.push((id, peer.parted)),
+                Some(peer) => absent.push((id, peer.contact.parted)),
                 None => absent.push((id, 0)),
             }
         }
-        let is_news = absent.iter().any(|keeper| !self.unread.absent.contains(keeper));
-        self.unread.absent = absent;
+        let is_news = absent.iter().any(|keeper| !self.mqtt.unread.absent.contains(keeper));
+        self.mqtt.unread.absent = absent;
         if !is_news {
             return;
         }
-        self.unread.settled.clear();
+        self.mqtt.unread.settled.clear();
         let mut newest = BTreeMap::new();
         for held in self.log.reliable_since(self.now - NOTICE_MAX) {
             let message = held.decode(self.me);
             if needs_note(&message) {
-                newest.entry(self.unread.index_of(message.topic())).or_insert(message);
+                newest.entry(self.mqtt.unread.index_of(message.topic())).or_insert(message);
             }
         }
         for (index, message) in newest {
@@ -140,10 +140,19 @@ impl Topics {
     }
 
     /// Has the next tick compare the subscriptions with the notes.
-    pub(crate) fn schedule_notes(&mut self) {
-        if self.keeper.is_some() {
-            self.due.notes = true;
+    pub(super) fn schedule_notes(&mut self) {
+        if self.mqtt.keeper.is_some() {
+            self.mqtt.are_notes_due = true;
             self.schedule_tick();
+        }
+    }
+
+    /// Handles a gap in a reliable subscription of `listener`. Unless the messages have expired, only a note shows a loss.
+    pub(crate) fn on_reliable_gap(&mut self, listener: Handle, reason: GapReason) {
+        if reason == GapReason::Expired {
+            self.set_broken(listener);
+        } else {
+            self.schedule_notes();
         }
     }
 
@@ -155,7 +164,7 @@ impl Topics {
     }
 
     /// Breaks the subscriptions that have lost a noted message.
-    pub(crate) fn review_notes(&mut self) {
+    pub(super) fn review_notes(&mut self) {
         let prefix = prefix();
         let of_lost_writers = self.values_below(&prefix).filter(|record| !self.is_current(record.id.source()));
         for record in of_lost_writers.cloned().collect::<Vec<_>>() {

@@ -48,7 +48,9 @@ impl Topics {
     }
 
     fn standing(&self, message: &Message, will: &Will) -> Standing {
-        let (Some(keeper), Some(record)) = (&self.keeper, self.value(&will.record)) else { return Standing::Believed };
+        let (Some(keeper), Some(record)) = (&self.mqtt.keeper, self.value(&will.record)) else {
+            return Standing::Believed;
+        };
         if message.id.source() == self.me || will.is_retraction() || record.stamp < will.claim() {
             return Standing::Believed;
         }
@@ -136,7 +138,7 @@ impl Topics {
         if !self.would_win(message) || self.standing(message, will) == Standing::Believed {
             return false;
         }
-        let Some(keeper) = &mut self.keeper else { return false };
+        let Some(keeper) = &mut self.mqtt.keeper else { return false };
         if keeper.guesses.len() >= RECORDS_MAX {
             return false;
         }
@@ -150,7 +152,7 @@ impl Topics {
 
     /// Whether `message` closes the record of a connection in the stead of a server that runs.
     fn sets_closing_aside(&mut self, message: &Message) -> bool {
-        if self.keeper.is_none() || !message.is_closing_record() {
+        if self.mqtt.keeper.is_none() || !message.is_closing_record() {
             return false;
         }
         let Some(open) = self.value(message.topic()) else { return false };
@@ -172,7 +174,7 @@ impl Topics {
     /// Tells the server here, if another node has taken its connection `claim` for dead.
     fn note_contradiction(&mut self, record: &Topic, claim: u64) {
         if self.value(record).is_some_and(|open| open.stamp == claim && open.id.source() == self.me)
-            && let Some(keeper) = &mut self.keeper
+            && let Some(keeper) = &mut self.mqtt.keeper
         {
             keeper.contradicted.insert(record.clone());
             self.wake_keeper();
@@ -182,14 +184,14 @@ impl Topics {
     /// The next open record of this node that another node has taken for that of a dead connection.
     #[doc(hidden)]
     pub fn poll_contradicted(&mut self) -> Option<Topic> {
-        self.keeper.as_mut()?.contradicted.pop_first()
+        self.mqtt.keeper.as_mut()?.contradicted.pop_first()
     }
 
     /// Decides on the retained guesses that were set aside, and repeats outranked wills. Call it when the keeper's listener is woken.
     #[doc(hidden)]
     pub fn review_wills(&mut self, now: Now) {
         self.repeat_outranked(now);
-        let Some(keeper) = &mut self.keeper else { return };
+        let Some(keeper) = &mut self.mqtt.keeper else { return };
         // A retraction repeats the value here, which must be the newest.
         if keeper.guesses.is_empty() || !keeper.is_informed {
             return;
@@ -201,7 +203,7 @@ impl Topics {
             }
             match self.standing(&guess, will) {
                 Standing::Doubted => {
-                    if let Some(keeper) = &mut self.keeper {
+                    if let Some(keeper) = &mut self.mqtt.keeper {
                         keeper.guesses.insert(topic, guess);
                     }
                 }

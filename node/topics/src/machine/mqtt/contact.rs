@@ -1,0 +1,45 @@
+//! What is noted for each peer, and for each stream to one.
+
+use crate::Micros;
+
+/// The history of this node's contact with one peer. It is forgotten with the peer.
+#[derive(Debug, Default)]
+pub(crate) struct Contact {
+    /// Whether the peer's stamps have agreed with this node's clock.
+    pub(super) clock_agrees: bool,
+    /// When the first of its stamps came that have not, up to the last.
+    pub(super) disagrees_since: Option<Micros>,
+    /// Whether the peer was taken for dead, or this node was stalled, since the peer last answered a new stream or a roll call.
+    pub(super) was_absent: bool,
+    /// When the last roll call was sent that the peer has answered.
+    pub(super) confirmed: Option<Micros>,
+    /// When this node's stream to the peer last ended.
+    pub(super) parted: Micros,
+    /// When bytes had last come on that stream.
+    pub(super) heard: Option<Micros>,
+    /// When the peer's stream to this node last ended.
+    pub(super) unserved: Option<Micros>,
+    /// When the peer has come into reach, or the last stream has ended on which it had sent all its last values.
+    pub(super) unlisted_since: Micros,
+}
+
+/// How far a peer has sent its last values on one stream.
+#[derive(Debug, Default)]
+pub(crate) struct Listing {
+    /// An unanswered roll call: when it was sent, and whether the peer had been asked for all last values.
+    pub(super) roll: Option<(Micros, bool)>,
+    /// Whether the peer has sent a keeper all its last values.
+    pub(super) has_listed: bool,
+}
+
+impl Contact {
+    /// Records that the peer is taken for dead, or that this node was stalled.
+    pub(crate) const fn note_absent(&mut self) {
+        self.was_absent = true;
+    }
+
+    /// Records that the peer's last values are to be listed anew.
+    pub(crate) const fn note_unlisted(&mut self, now: Micros) {
+        self.unlisted_since = now;
+    }
+}
