@@ -1,45 +1,25 @@
 //! The server side of MQTT 3.1, 3.1.1 and 5 without IO, on top of a node's [`Topics`](banyan_topics::Topics).
 //!
 //! A session is a listener with a subscription for each filter; a PUBLISH is a message. `mqtt-proto` reads the packets. Those of
-//! version 3 are converted to version 5 and back, so that the logic exists once. `failover.rs` makes the servers of a mesh act
-//! as one.
+//! version 3 are converted to version 5 and back, so that the logic exists once.
+//!
+//! | place | what |
+//! |---|---|
+//! | `server/` | [`Server`]: its inputs and outputs |
+//! | `server/clients/` | a client's packets, from CONNECT to the end of its session |
+//! | `server/failover/` | makes the servers of a mesh act as one |
+//! | `server/moving/` | carries sessions to another node, and across a restart |
+//! | `server/shared/` | shared subscriptions |
+//! | `session/`, `access/`, `record.rs`, `codec.rs`, `limits.rs` | what these work with; none of it knows the server |
 //!
 //! This crate is an inner part of `banyan-node`. Its items may change.
 
-mod abandoned;
 mod access;
-mod acks;
-mod clock;
 mod codec;
-mod connect;
-mod deliver;
-mod ending;
-mod failover;
-mod handover;
-mod leaving;
 mod limits;
-mod losses;
-mod moving;
-mod orphans;
-mod parcel;
-mod passing;
 mod record;
-mod requests;
-mod rights;
-mod rivals;
-mod saved;
-mod seat;
-mod seats;
 mod server;
 mod session;
-mod shared;
-mod skipped;
-mod stall;
-mod status;
-mod succession;
-mod takeovers;
-mod visits;
-mod waivers;
 
 pub use limits::Limits;
 pub use server::{ConnectionId, Server};
@@ -50,11 +30,9 @@ use unstable::{Access, Disk};
 pub mod unstable {
     pub use crate::{
         access::{Access, Acl, LineError, Passwords},
-        acks::Disk,
         limits::Policy,
-        saved::UnreadableSessions,
-        server::Origin,
-        status::ClientStatus,
+        server::{ClientStatus, Origin, UnreadableSessions},
+        session::acks::Disk,
     };
 }
 

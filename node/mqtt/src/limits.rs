@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use banyan_topics::{Message, PROPERTIES_BYTES_MAX, Topics};
 
-use crate::deliver::Kind;
+use crate::server::Kind;
 
 /// The limits of one MQTT server.
 #[derive(Debug, Clone, Copy)]

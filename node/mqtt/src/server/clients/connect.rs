@@ -21,8 +21,10 @@ use crate::{
     access::Login,
     codec,
     record::{self, Record},
-    session::{Connection, Session, State},
-    visits::{self, Horizon},
+    session::{
+        Connection, Session, State,
+        visits::{self, Horizon},
+    },
 };
 
 /// Delay of the answer to a wrong password.

@@ -10,11 +10,8 @@ use banyan_topics::{Now, Packer, Topics, Unpacker, unstable::SharedMessages};
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 
-use crate::{
-    Server,
-    parcel::{self, Unpacked},
-    record,
-};
+use super::parcel::{self, Unpacked};
+use crate::{Server, record};
 
 const HEADER: &[u8] = b"banyan-sessions 3\n";
 /// The beginning of each record: the tag of self-described CBOR (RFC 8949, 3.4.6), and the head of an array of two items.

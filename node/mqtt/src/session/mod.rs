@@ -1,5 +1,8 @@
 //! The state of a connection and of a session. A session may outlive its connection.
 
+pub(crate) mod acks;
+pub(crate) mod visits;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Bound,
@@ -11,13 +14,15 @@ use banyan_topics::{Draft, Filter, Handle, Message, Topic};
 use bytes::BytesMut;
 use mqtt_proto::{Protocol, v5::Packet};
 
+use self::{
+    acks::Acks,
+    visits::{Horizon, Visits},
+};
 use crate::{
     ConnectionId,
     access::{Login, Rights, User},
-    acks::Acks,
     codec,
     server::Origin,
-    visits::{Horizon, Visits},
 };
 
 /// Least delay of a will after its session has moved. The client may be waiting for its CONNACK.

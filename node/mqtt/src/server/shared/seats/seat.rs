@@ -7,7 +7,8 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 use banyan_gossip::PeerId;
 use banyan_topics::{Message, Now, Packer, Unpacker, unstable::SKEW_US_MAX};
 
-use crate::{clock::Clock, record::word, takeovers::Takeovers};
+use super::{clock::Clock, takeovers::Takeovers};
+use crate::record::word;
 
 /// The version of the record's format, and its first number.
 const VERSION: u64 = 1;

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use banyan_gossip::PeerId;
 use banyan_topics::{Draft, Message, Now, Packer, RECORDS, Topic, Topics, Unpacker};
 
-use crate::{Server, rivals::Rivals};
+use super::seats::rivals::Rivals;
+use crate::Server;
 
 /// The beginning of the topics of the passes to `node`. The level of the group follows.
 fn prefix(node: PeerId) -> String {

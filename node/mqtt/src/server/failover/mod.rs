@@ -3,10 +3,13 @@
 //! | the record says | this server |
 //! |---|---|
 //! | a later connection exists | drops its session, without a will if that connection has one on the same topic |
-//! | the connection is open, but its node is gone | [guesses](crate::orphans) that the client is gone too |
+//! | the connection is open, but its node is gone | [guesses](orphans) that the client is gone too |
 //! | another node has guessed so of a connection here | claims again, and takes the will back |
 //!
 //! No server waits for another, so both sides of a partition go on. `docs/decisions/0021-mqtt-failover.md` has the reasons.
+
+mod orphans;
+mod stall;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,12 +19,13 @@ use banyan_topics::{
 };
 use mqtt_proto::v5::DisconnectReasonCode as Reason;
 
+use self::orphans::Orphans;
+pub(super) use self::stall::Stall;
 use crate::{
-    Server, losses,
-    orphans::Orphans,
+    Server,
     record::{self, DISCONNECTED, Record, claim_of},
-    session::Session,
-    visits,
+    server::shared,
+    session::{Session, visits},
 };
 
 /// The state of a server that shares its clients with the other servers of the mesh.
@@ -121,7 +125,7 @@ impl Server {
             topics.review_wills(now);
         }
         if topics.is_informed() && failover.reviewed.replace(topics.membership()) != Some(topics.membership()) {
-            losses::review(topics, now);
+            shared::review_losses(topics, now);
             let prefix = record::prefix();
             let all = topics.values_below(&prefix).filter(|value| !value.payload().is_empty());
             for topic in all.map(|value| value.topic().clone()).collect::<Vec<_>>() {

@@ -11,7 +11,8 @@ use std::{
 
 use banyan_topics::{Draft, Message, Now, RECORDS, Topic, Topics};
 
-use crate::{record, session::Session};
+use super::Session;
+use crate::record;
 
 /// The visits that a session knows, by their fingerprints.
 pub(crate) type Visits = BTreeSet<u64>;

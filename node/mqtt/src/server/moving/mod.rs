@@ -4,6 +4,10 @@
 //! gives the session up with the first piece, and keeps the parcel until the other node has claimed the client. So a piece can be
 //! asked for again if its stream breaks. If the holder stays out of reach, the session is lost, and the client is told by CONNACK.
 
+mod handover;
+mod parcel;
+mod saved;
+
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -14,9 +18,11 @@ use banyan_gossip::PeerId;
 use banyan_topics::{Handle, Now, Outcome, Packer, Question, RECORDS, Topic, Topics, Unpacker};
 use bytes::Bytes;
 
+pub(super) use self::handover::Handover;
+use self::parcel::Unpacked;
+pub use self::saved::UnreadableSessions;
 use crate::{
     Server,
-    parcel::{self, Unpacked},
     record::{self, Record},
 };
 

@@ -1,4 +1,4 @@
-//! A group that ends on a node forgets what it has [skipped](crate::skipped), and gets no late message any more. Some of these
+//! A group that ends on a node forgets what it has [skipped](super::skipped), and gets no late message any more. Some of these
 //! messages may still fall to its seat: one that was kept behind a cut, or one whose winner shrinks its seat or ends a takeover.
 //!
 //! So the node writes a *waiver*, which names them. Its seat has no bid for these messages, and the next node takes them.
@@ -7,7 +7,8 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use banyan_topics::{Draft, Message, MessageId, Now, Packer, RECORDS, Topic, Topics, Unpacker, unstable::Positions};
 
-use crate::{clock::Clock, record::word, seat::MEMORY_US};
+use super::{clock::Clock, seat::MEMORY_US};
+use crate::record::word;
 
 /// Most waivers in a node's record of one group. The oldest is dropped first.
 const WAIVERS_MAX: usize = 16;

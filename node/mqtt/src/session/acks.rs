@@ -8,7 +8,7 @@ use mqtt_proto::{
     v5::{self, Packet, PubackReasonCode, PubrecReasonCode},
 };
 
-use crate::session::{Connection, Session};
+use super::{Connection, Session};
 
 /// How far the last values are on disk, as counted by [`Topics::value_mark`](banyan_topics::Topics::value_mark).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

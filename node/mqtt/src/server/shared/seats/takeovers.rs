@@ -1,10 +1,11 @@
-//! The messages of a group that a node has divided without a node that was out of reach; see [`seats`](crate::seats).
+//! The messages of a group that a node has divided without a node that was out of reach; see [`seats`](super).
 
 use std::time::{Duration, Instant};
 
 use banyan_topics::{MessageId, Packer, Unpacker};
 
-use crate::{record::word, seat::MEMORY_US};
+use super::seat::MEMORY_US;
+use crate::record::word;
 
 /// Most takeovers in a record. Beyond it the closed and the old ones are forgotten, and then a message may go to two members.
 const TAKEOVERS_MAX: usize = 128;

@@ -1,14 +1,14 @@
-//! What a node knows of the other [seats](crate::seat) of a group: their records, and which of their nodes are out of reach.
+//! What a node knows of the other [seats](super::seat) of a group: their records, and which of their nodes are out of reach.
 //!
 //! The seat of a lost node ends when this node notices the loss. Its record is still read, since another server may pass on a
-//! later one, with what the node has taken behind a cut. The [notes](crate::losses) of the writers may end the seat earlier.
+//! later one, with what the node has taken behind a cut. The [notes](super::losses) of the writers may end the seat earlier.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use banyan_gossip::PeerId;
 use banyan_topics::{Message, MessageId, Now, RECORDS, Topics};
 
-use crate::{
+use super::{
     clock::Clock,
     losses::Notes,
     seat::{AWAY, Bid, MEMORY_US, NOTICE_US, Seat},

@@ -1,34 +1,43 @@
 //! Which node hands a message to a group of a shared subscription.
 //!
-//! Every node with members gets every message. Its [seat](crate::seat) says how many members it had at which time. From the
+//! Every node with members gets every message. Its [seat] says how many members it had at which time. From the
 //! seats at the time of a message all nodes compute the same node, by rendezvous hashing. A change thus moves only messages to
 //! or from the node that has changed:
 //!
 //! - A seat grows a little in the future, when the others know of it.
-//! - A seat shrinks in the past, behind the last message divided. The others remember what they have [skipped](crate::skipped), and
+//! - A seat shrinks in the past, behind the last message divided. The others remember what they have [skipped], and
 //!   take it then.
 //! - A node that joins has messages from before its seat. It announces a *standby* for that time, and waits until the others
 //!   know of it. A message at a time without seats goes to the standby that was announced first.
 //! - The share of a node that is lost goes to the others. They list these *takeovers* in their records, so that the node leaves
 //!   those messages alone if it was only cut off. Any node behind a cut may have got a seat meanwhile, so they list
 //!   those without one too.
-//! - A node that stops listening [waives](crate::waivers) the messages that it can no longer take.
+//! - A node that stops listening [waives](waivers) the messages that it can no longer take.
+
+mod clock;
+pub(super) mod losses;
+pub(super) mod rivals;
+mod seat;
+mod skipped;
+pub(super) mod succession;
+mod takeovers;
+mod waivers;
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
 use banyan_topics::{Draft, Handle, Message, MessageId, Now, Topic, Topics, unstable::Positions};
 
-use crate::{
+use self::{
     clock::Clock,
-    record::{self, word},
-    rivals::{self, Rivals},
+    rivals::Rivals,
     seat::{AWAY, Bid, NOTICE_US, Seat, WEIGHT_MAX},
     skipped::{Entry, Skipped},
     succession::{Predecessor, Predecessors, Succession},
     takeovers::{Absence, Takeovers},
     waivers::Waiver,
 };
+use crate::record::{self, word};
 
 /// Time for the other nodes to learn that a seat grows.
 pub(crate) const GROWTH_DELAY: Duration = Duration::from_millis(300);

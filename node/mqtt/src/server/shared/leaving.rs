@@ -1,6 +1,6 @@
 //! A group that has lost its last member on this node. Its seat ends behind the newest message that it has divided. But an older
 //! one of another writer may still be in transit, a skipped one may fall to it when another seat shrinks, and another node may
-//! pass it one. So the group listens a little longer, and passes on what it has not left to a [successor](crate::succession).
+//! pass it one. So the group listens a little longer, and passes on what it has not left to a [successor](super::seats::succession).
 
 use std::{
     collections::VecDeque,
@@ -10,11 +10,11 @@ use std::{
 
 use banyan_topics::{Handle, Item, Message, Now, Topics};
 
-use crate::{
-    Server, passing, record,
-    rivals::Rivals,
-    seats::{GROWTH_DELAY, Seats},
+use super::{
+    passing,
+    seats::{GROWTH_DELAY, Seats, rivals::Rivals},
 };
+use crate::{Server, record};
 
 /// How long a group listens on, unless it waits for a cut to end. It covers the time in which a stream from a restarted writer is
 /// opened anew.

@@ -7,8 +7,8 @@ use mqtt_proto::{Pid, Protocol, v5};
 
 use crate::{
     ConnectionId, Server, codec,
+    server::shared,
     session::{Connection, Delivery, Miss, Session, State, Subscription},
-    shared,
 };
 
 /// No further QoS 1 or 2 message is sent while this many bytes are unacknowledged.

@@ -1,5 +1,5 @@
-//! A server that stops in good order *offers* its lasting sessions to another server, which [fetches](crate::moving) them as if
-//! their clients had come. What no server takes is [saved](crate::saved).
+//! A server that stops in good order *offers* its lasting sessions to another server, which [fetches](super) them as if
+//! their clients had come. What no server takes is [saved](super::saved).
 
 use std::{
     collections::BTreeSet,

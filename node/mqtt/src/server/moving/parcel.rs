@@ -1,4 +1,4 @@
-//! A session as bytes: its *parcel*. It is [moved](crate::moving) to another node, or [saved](crate::saved) across a restart.
+//! A session as bytes: its *parcel*. It is [moved](super) to another node, or [saved](super::saved) across a restart.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -9,10 +9,8 @@ use crate::{
     IN_FLIGHT_MAX,
     access::User,
     record,
-    session::{Delivery, Session, Subscription},
-    shared::{self, Backlogs},
-    succession::Succession,
-    visits::Horizon,
+    server::shared::{self, Backlogs, Succession},
+    session::{Delivery, Session, Subscription, visits::Horizon},
 };
 
 /// The beginning of a parcel for another node, and of the file of sessions of version 0.2.0.

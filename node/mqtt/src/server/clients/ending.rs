@@ -8,8 +8,7 @@ use mqtt_proto::v5::{Disconnect, DisconnectReasonCode as Reason};
 use crate::{
     ConnectionId, Server,
     record::{self, ENDED, Witness},
-    session::State,
-    visits::Horizon,
+    session::{State, visits::Horizon},
 };
 
 impl Server {

@@ -1,5 +1,11 @@
 //! The inputs and outputs of a server, and its connections.
 
+mod clients;
+mod failover;
+mod moving;
+mod shared;
+mod status;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     net::SocketAddr,
@@ -12,19 +18,20 @@ use banyan_topics::{Handle, Now, Topics};
 use bytes::Buf;
 use mqtt_proto::v5::{Connack, ConnectReasonCode, DisconnectReasonCode as Reason};
 
+pub(crate) use self::clients::Kind;
+use self::{
+    clients::Waiting,
+    failover::{Failover, Stall},
+    moving::{Handover, Moves},
+    shared::{Groups, Leaving},
+    status::Counters,
+};
+pub use self::{moving::UnreadableSessions, status::ClientStatus};
 use crate::{
     Access, CONNECT_BYTES_MAX, Disk, Limits,
     codec::{self, Input},
-    connect::Waiting,
-    failover::Failover,
-    handover::Handover,
-    leaving::Leaving,
     limits::Policy,
-    moving::Moves,
     session::{Connection, Session, State},
-    shared::Groups,
-    stall::Stall,
-    status::Counters,
 };
 
 /// Time that a new connection has to send CONNECT.

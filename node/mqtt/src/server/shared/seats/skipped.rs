@@ -1,4 +1,4 @@
-//! The messages of a group that have fallen to other nodes, and may still fall to this one when a [seat](crate::seats) shrinks.
+//! The messages of a group that have fallen to other nodes, and may still fall to this one when a [seat](super) shrinks.
 //!
 //! The news of that comes within seconds, unless the seat's node is cut off. So the messages from before a cut are kept until it
 //! ends, or the seat is forgotten.
@@ -10,7 +10,7 @@ use std::{
 
 use banyan_topics::MessageId;
 
-use crate::{clock::Clock, seat::NOTICE_US, seats::SHRINK_MAX};
+use super::{SHRINK_MAX, clock::Clock, seat::NOTICE_US};
 
 /// How long a message is remembered. A node may shrink its seat just before its cut is noticed.
 const MEMORY: Duration = SHRINK_MAX.saturating_add(Duration::from_micros(NOTICE_US));

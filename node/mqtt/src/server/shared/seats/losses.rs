@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use banyan_gossip::PeerId;
 use banyan_topics::{Draft, Message, MessageId, Now, Packer, RECORDS, Topic, Topics, Unpacker};
 
-use crate::{clock::Clock, rivals, seat::MEMORY_US};
+use super::{clock::Clock, rivals, seat::MEMORY_US};
 
 /// What the servers in reach have noted on one node. Each note has its id, and its time of day in microseconds.
 #[derive(Debug, Default)]

@@ -13,11 +13,10 @@ use mqtt_proto::{
 
 use crate::{
     ALIASES_MAX, ConnectionId, IN_FLIGHT_MAX, Limits, Server,
-    acks::Verdict,
     codec::{self, Incoming},
     limits::Policy,
-    session::{Connection, Session, Subscription},
-    shared,
+    server::shared,
+    session::{Connection, Session, Subscription, acks::Verdict},
 };
 
 /// Largest birth that is kept to be published again, in bytes.

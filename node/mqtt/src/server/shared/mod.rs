@@ -1,7 +1,11 @@
 //! Shared subscriptions: `$share/GROUP/FILTER`. Each message goes to one connected member of the group, on whichever node.
 //!
 //! The [seats] say to which node a message falls. That node hands it to its members in turn, or
-//! [passes](crate::passing) it on if they do not take it.
+//! [passes](passing) it on if they do not take it.
+
+mod leaving;
+mod passing;
+mod seats;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -13,11 +17,14 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_topics::{Draft, Filter, Handle, Item, Message, Now, TopicError, Topics};
 
+use self::seats::{GROWTH_DELAY, SHRINK_MAX, Seats, rivals};
+pub(super) use self::{
+    leaving::Leaving,
+    seats::{losses::review as review_losses, succession::Succession},
+};
 use crate::{
-    Server, passing, record, rivals,
-    seats::{self, GROWTH_DELAY, SHRINK_MAX, Seats},
+    Server, record,
     session::{Delivery, Session, Subscription},
-    succession::Succession,
 };
 
 /// A member is passed over while this many messages for it are unsent.
@@ -464,7 +471,7 @@ impl Group {
         topics.requeue(self.inherited, message);
     }
 
-    /// Handles the end of a [stall](crate::stall) of this node, which was no fault of the members.
+    /// Handles the end of a [stall](super::Stall) of this node, which was no fault of the members.
     pub(crate) const fn handle_stall(&mut self, now: Now) {
         self.stuck = None;
         self.seats.note_reunion(now);
