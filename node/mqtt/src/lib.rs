@@ -22,16 +22,17 @@ mod server;
 mod session;
 
 pub use limits::Limits;
-pub use server::{ConnectionId, Server};
+pub use server::Server;
+pub use session::ConnectionId;
 use unstable::{Access, Disk};
 
 /// The types that only `banyan-node` needs.
 #[doc(hidden)]
 pub mod unstable {
     pub use crate::{
-        access::{Access, Acl, LineError, Passwords},
+        access::{Access, Acl, LineError, Origin, Passwords},
         limits::Policy,
-        server::{ClientStatus, Origin, UnreadableSessions},
+        server::{ClientStatus, UnreadableSessions},
         session::acks::Disk,
     };
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use banyan_topics::{Message, PROPERTIES_BYTES_MAX, Topics};
 
-use crate::server::Kind;
+use crate::session::Kind;
 
 /// The limits of one MQTT server.
 #[derive(Debug, Clone, Copy)]

@@ -3,14 +3,26 @@
 mod acl;
 mod passwords;
 
-use std::sync::Arc;
+use std::{net::SocketAddr, sync::Arc};
 
 use banyan_topics::{Packer, Unpacker};
 use mqtt_proto::v5::ConnectReasonCode as Code;
 
 pub(crate) use self::acl::Rights;
 pub use self::{acl::Acl, passwords::Passwords};
-use crate::server::Origin;
+
+/// Where a connection comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Origin {
+    /// The client's address.
+    pub address: SocketAddr,
+    /// The name of the transport, for people.
+    pub transport: &'static str,
+    /// Whether the client is a program on this machine. While no password is set, only those are admitted.
+    pub is_local: bool,
+    /// Whether the port admits clients without a user name.
+    pub admits_anonymous: bool,
+}
 
 /// The error for a line of a password file or ACL file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

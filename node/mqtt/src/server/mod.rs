@@ -8,7 +8,6 @@ mod status;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -18,7 +17,6 @@ use banyan_topics::{Handle, Now, Topics};
 use bytes::Buf;
 use mqtt_proto::v5::{Connack, ConnectReasonCode, DisconnectReasonCode as Reason};
 
-pub(crate) use self::clients::Kind;
 use self::{
     clients::Waiting,
     failover::{Failover, Stall},
@@ -29,9 +27,10 @@ use self::{
 pub use self::{moving::UnreadableSessions, status::ClientStatus};
 use crate::{
     Access, CONNECT_BYTES_MAX, Disk, Limits,
+    access::Origin,
     codec::{self, Input},
     limits::Policy,
-    session::{Connection, Session, State},
+    session::{Connection, ConnectionId, Session, State},
 };
 
 /// Time that a new connection has to send CONNECT.
@@ -40,22 +39,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const BACKLOG_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of queued log notices.
 const NOTICES_MAX: usize = 1024;
-
-/// Identifies a connection. Ids are not reused.
-pub type ConnectionId = u64;
-
-/// Where a connection comes from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Origin {
-    /// The client's address.
-    pub address: SocketAddr,
-    /// The name of the transport, for people.
-    pub transport: &'static str,
-    /// Whether the client is a program on this machine. While no password is set, only those are admitted.
-    pub is_local: bool,
-    /// Whether the port admits clients without a user name.
-    pub admits_anonymous: bool,
-}
 
 /// The MQTT server of one node.
 ///

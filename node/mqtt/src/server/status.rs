@@ -7,7 +7,10 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use banyan_topics::{Draft, Message, Now, Topic, Topics};
 use mqtt_proto::Protocol;
 
-use crate::{ConnectionId, Server, server::Kind, session::State};
+use crate::{
+    ConnectionId, Server,
+    session::{Kind, State},
+};
 
 /// The interval at which subscribers get the topics of `$SYS`.
 const INTERVAL: Duration = Duration::from_secs(10);

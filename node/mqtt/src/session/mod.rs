@@ -19,14 +19,27 @@ use self::{
     visits::{Horizon, Visits},
 };
 use crate::{
-    ConnectionId,
-    access::{Login, Rights, User},
+    access::{Login, Origin, Rights, User},
     codec,
-    server::Origin,
 };
 
 /// Least delay of a will after its session has moved. The client may be waiting for its CONNACK.
 const MOVED_WILL_DELAY: Duration = Duration::from_secs(1);
+
+/// Identifies a connection. Ids are not reused.
+pub type ConnectionId = u64;
+
+/// Why a message is sent to a client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Live,
+    /// Live, but too old for QoS 0.
+    Late,
+    /// A last value that answers a SUBSCRIBE. Only these have the RETAIN flag of their own accord.
+    First,
+    /// A last value that the messages so far would not leave the client with. It may have been sent before, so not with QoS 2.
+    Correction,
+}
 
 /// Why a message is not sent to a client that has subscribed to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,7 +8,7 @@ use mqtt_proto::{Pid, Protocol, v5};
 use crate::{
     ConnectionId, Server, codec,
     server::shared,
-    session::{Connection, Delivery, Miss, Session, State, Subscription},
+    session::{Connection, Delivery, Kind, Miss, Session, State, Subscription},
 };
 
 /// No further QoS 1 or 2 message is sent while this many bytes are unacknowledged.
@@ -141,18 +141,6 @@ impl Server {
         }
         if is_spent { Err(client) } else { Ok(()) }
     }
-}
-
-/// Why a message is sent to a client.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Live,
-    /// Live, but too old for QoS 0.
-    Late,
-    /// A last value that answers a SUBSCRIBE. Only these have the RETAIN flag of their own accord.
-    First,
-    /// A last value that the messages so far would not leave the client with. It may have been sent before, so not with QoS 2.
-    Correction,
 }
 
 impl Session {

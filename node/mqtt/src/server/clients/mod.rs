@@ -17,4 +17,3 @@ mod requests;
 mod rights;
 
 pub(super) use self::connect::Waiting;
-pub(crate) use self::deliver::Kind;

@@ -17,10 +17,11 @@
 mod clock;
 pub(super) mod losses;
 pub(super) mod rivals;
-mod seat;
+pub(super) mod seat;
 mod skipped;
 pub(super) mod succession;
 mod takeovers;
+mod times;
 mod waivers;
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
@@ -28,21 +29,19 @@ use std::{cmp::Ordering, sync::Arc, time::Duration};
 use banyan_gossip::PeerId;
 use banyan_topics::{Draft, Handle, Message, MessageId, Now, Topic, Topics, unstable::Positions};
 
+pub(super) use self::times::{GROWTH_DELAY, SHRINK_MAX};
 use self::{
     clock::Clock,
     rivals::Rivals,
-    seat::{AWAY, Bid, NOTICE_US, Seat, WEIGHT_MAX},
+    seat::{AWAY, Bid, Seat, WEIGHT_MAX},
     skipped::{Entry, Skipped},
     succession::{Predecessor, Predecessors, Succession},
     takeovers::{Absence, Takeovers},
+    times::NOTICE_US,
     waivers::Waiver,
 };
 use crate::record::{self, word};
 
-/// Time for the other nodes to learn that a seat grows.
-pub(crate) const GROWTH_DELAY: Duration = Duration::from_millis(300);
-/// How far in the past a seat can shrink. An older message must be divided at once, before the seats of its time are forgotten.
-pub(crate) const SHRINK_MAX: Duration = Duration::from_secs(5);
 /// Changes among connected members wait for a multiple of this time, so that the remembered changes outlast the skipped messages.
 const GRID_US: u64 = 100_000;
 /// Time for all nodes behind a cut to come back, after the first.
@@ -84,7 +83,7 @@ impl Seats {
         // A former seat of this node counts like that of another.
         if let Some(record) = last_record(topics, level)
             && record.id().writer == topics.me().0
-            && rivals::is_final(record)
+            && seat::is_final(record)
         {
             let mut former = Seat::default();
             former.read(record.payload(), Clock::of(topics, now, record));
@@ -397,7 +396,7 @@ impl Seats {
 }
 
 fn own_record(topics: &Topics, level: &str) -> Option<Topic> {
-    Topic::new(&format!("{}{level}/{}", rivals::prefix(), topics.me().0)).ok()
+    Topic::new(&format!("{}{level}/{}", seat::prefix(), topics.me().0)).ok()
 }
 
 /// This node's last record in the group with this `level`.

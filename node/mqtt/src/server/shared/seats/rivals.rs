@@ -6,13 +6,14 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Message, MessageId, Now, RECORDS, Topics};
+use banyan_topics::{Message, MessageId, Now, Topics};
 
 use super::{
     clock::Clock,
     losses::Notes,
-    seat::{AWAY, Bid, MEMORY_US, NOTICE_US, Seat},
+    seat::{self, AWAY, Bid, Seat},
     takeovers::Absence,
+    times::{MEMORY_US, NOTICE_US},
     waivers::{self, Waiver},
 };
 
@@ -55,26 +56,6 @@ struct Loss {
     notes: Notes,
 }
 
-/// The beginning of the topics of the records of all groups.
-pub(crate) fn prefix() -> String {
-    format!("{RECORDS}groups/")
-}
-
-/// Whether `record` is that of a node without members. Such a record holds although its node has stopped.
-pub(crate) fn is_final(record: &Message) -> bool {
-    record.draft().expiry_s.is_some()
-}
-
-/// Whether `record` says that its node has members.
-pub(crate) fn is_open(record: &Message) -> bool {
-    !record.payload().is_empty() && !is_final(record)
-}
-
-/// Whether the writer of the record `id` is in reach, and has not been started again since.
-pub(crate) fn is_current(topics: &Topics, id: MessageId) -> bool {
-    topics.has_keeper(id.writer) && topics.is_running(id.writer, id.epoch)
-}
-
 /// Whether `record` of a lost node may tell what that node has taken. Without a server in reach nobody says when it was lost.
 fn is_passed_on(topics: &Topics, record: &Message) -> bool {
     let last_sign = topics.age(record).min(topics.silence(record.id().writer).unwrap_or(Duration::MAX));
@@ -112,7 +93,7 @@ impl Rival {
     /// Takes `record` of the node. Returns whether that is a change.
     fn read(&mut self, topics: &Topics, now: Now, record: &Message) -> bool {
         let id = record.id();
-        let is_running = is_current(topics, id);
+        let is_running = seat::is_current(topics, id);
         if let Some(read) = self.record
             && read.epoch != id.epoch
         {
@@ -139,7 +120,7 @@ impl Rival {
     /// Notices the loss of the `node`, and reads the notes on it. Returns whether that is a change.
     fn review_loss(&mut self, topics: &Topics, now: Now, node: PeerId) -> bool {
         let Some(record) = self.record else { return false };
-        if is_current(topics, record) {
+        if seat::is_current(topics, record) {
             return false;
         }
         let mut has_changed = self.loss.is_none();
@@ -161,7 +142,7 @@ impl Rivals {
     pub(crate) fn new(me: PeerId, level: &str) -> Self {
         Self {
             me,
-            prefix: format!("{}{level}/", prefix()),
+            prefix: format!("{}{level}/", seat::prefix()),
             waivers_prefix: waivers::prefix(level),
             all: BTreeMap::new(),
             absent: BTreeMap::new(),
@@ -178,7 +159,7 @@ impl Rivals {
         let mut has_changed = false;
         for record in topics.values_below(&self.prefix) {
             let id = record.id();
-            let counts = is_current(topics, id) || is_final(record) || is_passed_on(topics, record);
+            let counts = seat::is_current(topics, id) || seat::is_final(record) || is_passed_on(topics, record);
             if counts && id.writer != self.me && !record.payload().is_empty() {
                 has_changed |= self.all.entry(id.writer).or_default().read(topics, now, record);
             }

@@ -5,17 +5,13 @@
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Message, Now, Packer, Unpacker, unstable::SKEW_US_MAX};
+use banyan_topics::{Message, MessageId, Now, Packer, RECORDS, Topics, Unpacker, unstable::SKEW_US_MAX};
 
 use super::{clock::Clock, takeovers::Takeovers};
 use crate::record::word;
 
 /// The version of the record's format, and its first number.
 const VERSION: u64 = 1;
-/// Longest time to notice that a node is lost.
-pub(crate) const NOTICE_US: u64 = 10_000_000;
-/// How long a lost or ended seat matters. After that the messages of its time have left the logs.
-pub(crate) const MEMORY_US: u64 = 600_000_000;
 /// The newest changes of a seat, with which its record begins.
 const FIRST_CHANGES: usize = 8;
 /// Changes that are listed and remembered.
@@ -62,6 +58,26 @@ pub(crate) enum Bid {
     /// With the node's draw.
     Away(u64),
     Connected(u64),
+}
+
+/// The beginning of the topics of the records of all groups.
+pub(crate) fn prefix() -> String {
+    format!("{RECORDS}groups/")
+}
+
+/// Whether `record` is that of a node without members. Such a record holds although its node has stopped.
+pub(crate) fn is_final(record: &Message) -> bool {
+    record.draft().expiry_s.is_some()
+}
+
+/// Whether `record` says that its node has members.
+pub(crate) fn is_open(record: &Message) -> bool {
+    !record.payload().is_empty() && !is_final(record)
+}
+
+/// Whether the writer of the record `id` is in reach, and has not been started again since.
+pub(crate) fn is_current(topics: &Topics, id: MessageId) -> bool {
+    topics.has_keeper(id.writer) && topics.is_running(id.writer, id.epoch)
 }
 
 impl Bid {

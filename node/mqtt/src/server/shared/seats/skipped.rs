@@ -10,7 +10,10 @@ use std::{
 
 use banyan_topics::MessageId;
 
-use super::{SHRINK_MAX, clock::Clock, seat::NOTICE_US};
+use super::{
+    clock::Clock,
+    times::{NOTICE_US, SHRINK_MAX},
+};
 
 /// How long a message is remembered. A node may shrink its seat just before its cut is noticed.
 const MEMORY: Duration = SHRINK_MAX.saturating_add(Duration::from_micros(NOTICE_US));

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use banyan_topics::{MessageId, Packer, Unpacker};
 
-use super::seat::MEMORY_US;
+use super::times::MEMORY_US;
 use crate::record::word;
 
 /// Most takeovers in a record. Beyond it the closed and the old ones are forgotten, and then a message may go to two members.

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use banyan_topics::{Draft, Message, MessageId, Now, Packer, RECORDS, Topic, Topics, Unpacker, unstable::Positions};
 
-use super::{clock::Clock, seat::MEMORY_US};
+use super::{clock::Clock, times::MEMORY_US};
 use crate::record::word;
 
 /// Most waivers in a node's record of one group. The oldest is dropped first.
