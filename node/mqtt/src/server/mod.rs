@@ -21,7 +21,7 @@ use self::{
     clients::Waiting,
     failover::{Failover, Stall},
     moving::{Handover, Moves},
-    shared::{Groups, Leaving},
+    shared::Shared,
     status::Counters,
 };
 pub use self::{moving::UnreadableSessions, status::ClientStatus};
@@ -48,35 +48,34 @@ const NOTICES_MAX: usize = 1024;
 /// [listener](Server::listener) is woken, and at its [deadline](Server::deadline).
 #[derive(Debug)]
 pub struct Server {
-    pub(crate) limits: Limits,
-    pub(crate) policy: Policy,
-    pub(crate) access: Access,
-    pub(crate) disk: Disk,
-    pub(crate) connections: BTreeMap<ConnectionId, Connection>,
+    limits: Limits,
+    policy: Policy,
+    access: Access,
+    disk: Disk,
+    connections: BTreeMap<ConnectionId, Connection>,
     /// The connections that have no session and wait for none.
-    pub(crate) strangers: BTreeSet<ConnectionId>,
-    pub(crate) waiting: BTreeMap<ConnectionId, Waiting>,
+    strangers: BTreeSet<ConnectionId>,
+    waiting: BTreeMap<ConnectionId, Waiting>,
     /// The connections whose acknowledgements wait for the disk.
-    pub(crate) unsaved: BTreeSet<ConnectionId>,
+    unsaved: BTreeSet<ConnectionId>,
     /// The connections that wait for other nodes: with a SUBACK for a group, or with a message for a server's records.
-    pub(crate) awaiting_peers: BTreeSet<ConnectionId>,
-    pub(crate) groups: Groups,
-    pub(crate) leaving: Vec<Leaving>,
-    pub(crate) failover: Option<Failover>,
-    pub(crate) moves: Moves,
-    pub(crate) handover: Handover,
+    awaiting_peers: BTreeSet<ConnectionId>,
+    shared: Shared,
+    failover: Option<Failover>,
+    moves: Moves,
+    handover: Handover,
     /// Set while input is held after a stall.
-    pub(crate) stall: Option<Stall>,
-    pub(crate) counters: Counters,
+    stall: Option<Stall>,
+    counters: Counters,
     /// The lost writer that the log has named last, and the membership then. Many sessions report the same loss.
-    pub(crate) lost_writer: Option<(PeerId, u64)>,
-    pub(crate) started: Option<Instant>,
-    pub(crate) watched: VecDeque<(Handle, bool)>,
-    pub(crate) sessions: BTreeMap<Arc<str>, Session>,
+    lost_writer: Option<(PeerId, u64)>,
+    started: Option<Instant>,
+    watched: VecDeque<(Handle, bool)>,
+    sessions: BTreeMap<Arc<str>, Session>,
     /// The earliest time at which a will message may be due or a session may expire.
     timeout: Option<Instant>,
     last_id: ConnectionId,
-    pub(crate) woken: BTreeSet<ConnectionId>,
+    woken: BTreeSet<ConnectionId>,
     notices: VecDeque<String>,
     events: VecDeque<String>,
 }
@@ -94,8 +93,7 @@ impl Server {
             waiting: BTreeMap::new(),
             unsaved: BTreeSet::new(),
             awaiting_peers: BTreeSet::new(),
-            groups: Groups::new(),
-            leaving: Vec::new(),
+            shared: Shared::default(),
             failover: None,
             moves: Moves::default(),
             handover: Handover::default(),

@@ -27,7 +27,7 @@ impl Server {
                 continue;
             }
             // The filters of leaving groups become free by themselves.
-            let is_enough = free + self.leaving.len() >= count + limit / FREE_SHARE;
+            let is_enough = free + self.shared.leaving_count() >= count + limit / FREE_SHARE;
             if count > limit || is_enough || !self.evict(topics, now, "filters", 1) {
                 return;
             }

@@ -142,7 +142,7 @@ impl Server {
     /// Whether a connection must wait for its session to come from another node.
     fn awaits_session(&mut self, topics: &mut Topics, now: Now, id: ConnectionId, client: &Arc<str>) -> bool {
         if self.has_session(client) {
-            return self.moves.fetched.contains_key(client);
+            return self.moves.is_fetching(client);
         }
         let holder = self.holder_of(topics, client);
         let Some(waiting) = self.waiting.get_mut(&id) else { return false };
@@ -282,7 +282,7 @@ impl Server {
 
     pub(crate) fn insert_session(&mut self, client: &Arc<str>, mut session: Session) {
         if let Some(failover) = &mut self.failover {
-            failover.clients.insert(session.record.insert(record::topic(client)).clone(), Arc::clone(client));
+            session.record = Some(failover.add_client(client));
         }
         self.sessions.insert(Arc::clone(client), session);
     }

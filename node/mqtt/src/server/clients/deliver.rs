@@ -36,7 +36,7 @@ impl Server {
         }
         out.extend(std::mem::take(&mut connection.output));
         if !connection.subacks.is_empty() {
-            if Self::is_joining(&self.groups, topics, now, session) {
+            if self.shared.is_joining(topics, now, session) {
                 self.awaiting_peers.insert(id);
                 return Ok(());
             }

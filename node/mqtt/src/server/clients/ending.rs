@@ -115,7 +115,7 @@ impl Server {
         topics.remove_listener(now, session.listener);
         self.leave_groups(topics, now, client, &session);
         if let Some((failover, topic)) = self.failover.as_mut().zip(session.record) {
-            failover.clients.remove(&topic);
+            failover.remove_client(&topic);
             // A record that cannot be written was reported when it was claimed.
             let _ = record::write(topics, now, &topic, None, session.claimed + ENDED);
         }
@@ -151,9 +151,7 @@ impl Server {
         for client in &clients {
             self.forget_packed(topics, now, client);
         }
-        for group in std::mem::take(&mut self.leaving) {
-            self.end_leaving(topics, now, &group);
-        }
+        self.end_all_leaving(topics, now);
         self.stop_offering(topics, now);
         self.end_handover(topics, now);
         self.failover = None;

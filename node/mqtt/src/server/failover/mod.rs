@@ -34,10 +34,24 @@ pub(crate) struct Failover {
     /// The listener to all records.
     listener: Handle,
     /// The membership for which all records were last reviewed.
-    pub(crate) reviewed: Option<u64>,
+    reviewed: Option<u64>,
     /// The ids of the sessions here, by the topics of their records.
-    pub(crate) clients: BTreeMap<Topic, Arc<str>>,
-    pub(crate) orphans: Orphans,
+    clients: BTreeMap<Topic, Arc<str>>,
+    orphans: Orphans,
+}
+
+impl Failover {
+    /// Notes that the session of `client` is here, and returns the topic of its record.
+    pub(crate) fn add_client(&mut self, client: &Arc<str>) -> Topic {
+        let topic = record::topic(client);
+        self.clients.insert(topic.clone(), Arc::clone(client));
+        topic
+    }
+
+    /// Notes that the session with this `record` is here no longer.
+    pub(crate) fn remove_client(&mut self, record: &Topic) {
+        self.clients.remove(record);
+    }
 }
 
 impl Session {
@@ -244,7 +258,7 @@ impl Server {
         let Some(session) = self.sessions.get_mut(client) else { return };
         session.will = None;
         if let Some((failover, topic)) = self.failover.as_mut().zip(session.record.take()) {
-            failover.clients.remove(&topic);
+            failover.remove_client(&topic);
             topics.set_present(&topic, false);
         }
         self.end_session(topics, now, client, Reason::SessionTakenOver);

@@ -38,9 +38,7 @@ impl Server {
     #[doc(hidden)]
     pub fn handle_stall(&mut self, topics: &mut Topics, now: Now, began: Instant) {
         topics.note_stall(now);
-        for group in self.groups.values_mut() {
-            group.handle_stall(now);
-        }
+        self.shared.handle_stall(now);
         let began = self.stall.map_or(began, |earlier| earlier.began);
         if self.failover.is_none() || !topics.awaits_keepers(now.at, began) {
             return;

@@ -81,7 +81,7 @@ impl Server {
     #[doc(hidden)]
     #[must_use]
     pub fn is_handed_over(&self) -> bool {
-        self.handover.offer.is_none() && !self.moves.is_busy() && self.leaving.is_empty()
+        self.handover.offer.is_none() && !self.moves.is_busy() && self.shared.leaving_count() == 0
     }
 
     pub(crate) fn end_handover(&mut self, topics: &mut Topics, now: Now) {

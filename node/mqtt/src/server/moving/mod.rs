@@ -43,7 +43,7 @@ pub(crate) struct Moves {
     responder: Option<Handle>,
     /// The parcels that other nodes are fetching, or have not claimed yet, by their clients.
     given: BTreeMap<String, Given>,
-    pub(crate) fetched: BTreeMap<Arc<str>, Fetch>,
+    fetched: BTreeMap<Arc<str>, Fetch>,
 }
 
 #[derive(Debug)]
@@ -62,7 +62,7 @@ struct Given {
 }
 
 #[derive(Debug)]
-pub(crate) struct Fetch {
+struct Fetch {
     from: PeerId,
     /// The time of day of the first request. A later fetch must not get the same parcel, whose messages may have been delivered.
     id: u64,
@@ -78,6 +78,11 @@ impl Moves {
     /// Whether a session is on its way here, or a piece of one has yet to be asked for.
     pub(crate) fn is_busy(&self) -> bool {
         !self.fetched.is_empty() || self.given.values().any(|given| given.sent < given.parcel.len())
+    }
+
+    /// Whether the session of `client` is on its way here.
+    pub(crate) fn is_fetching(&self, client: &str) -> bool {
+        self.fetched.contains_key(client)
     }
 
     /// Whether the session of `client` has gone to another node, whose record has yet to come.
@@ -225,7 +230,7 @@ impl Server {
         if !reads_backlogs {
             // A node of version 0.2.0 finds the messages in the session's own queue, and cannot go on at a group's positions.
             for (name, backlog) in std::mem::take(&mut backlogs) {
-                self.groups.entry(name).and_modify(|group| group.seats.revoke_cession());
+                self.shared.revoke_cession(&name);
                 for message in &backlog.messages {
                     topics.requeue(session.listener, message);
                 }

@@ -25,14 +25,14 @@ const LINGER_AT_STOP: Duration = Duration::from_millis(300);
 const LEAVING_MAX: usize = 64;
 
 #[derive(Debug)]
-pub(crate) struct Leaving {
+pub(super) struct Leaving {
     name: Arc<str>,
     /// The topic level that stands for the group.
-    pub(crate) level: String,
+    pub(super) level: String,
     listener: Handle,
     seats: Seats,
     /// Messages for which no heir is known yet.
-    pub(crate) due: Vec<Arc<Message>>,
+    pub(super) due: Vec<Arc<Message>>,
     since: Instant,
     /// Whether the group keeps this node's record up to date. A later seat of this node takes that over.
     has_record: bool,
@@ -41,7 +41,7 @@ pub(crate) struct Leaving {
 impl Server {
     /// Takes over the `listener` and the `seats` of the group `name`, which has no member here any more. The messages
     /// `due` wait for a new member.
-    pub(crate) fn begin_leaving(
+    pub(super) fn begin_leaving(
         &mut self,
         topics: &mut Topics,
         now: Now,
@@ -57,20 +57,20 @@ impl Server {
         if is_done && topics.keepers().count() <= 1 {
             return self.end_leaving(topics, now, &group);
         }
-        if self.leaving.len() >= LEAVING_MAX {
+        if self.shared.leaving.len() >= LEAVING_MAX {
             self.end_idlest_leaving(topics, now);
         }
         // The rights of the heir's members decide.
         topics.set_scopes(listener, None);
         topics.set_away(listener, false);
-        self.leaving.push(group);
+        self.shared.leaving.push(group);
     }
 
     /// Passes on what has fallen to the groups that are leaving, and ends those whose time is over.
     pub(crate) fn review_leaving(&mut self, topics: &mut Topics, now: Now) {
         let linger = if self.handover.is_stopping() { LINGER_AT_STOP } else { LINGER };
-        let skipped_max = self.skipped_max();
-        let mut all = VecDeque::from(std::mem::take(&mut self.leaving));
+        let skipped_max = self.shared.skipped_max();
+        let mut all = VecDeque::from(std::mem::take(&mut self.shared.leaving));
         while let Some(mut group) = all.pop_front() {
             group.due.extend(group.seats.review(topics, now));
             let may_divide = self.handover.is_stopping() || group.seats.may_divide(topics, now);
@@ -83,7 +83,7 @@ impl Server {
             }
             // The record is that of the group's latest seat on this node.
             let later = all.iter_mut().find(|later| later.name == group.name).map(|later| &mut later.seats);
-            match later.or(self.groups.get_mut(&group.name).map(|rejoined| &mut rejoined.seats)) {
+            match later.or(self.shared.groups.get_mut(&group.name).map(|rejoined| &mut rejoined.seats)) {
                 Some(later) => {
                     later.list_takeovers_of(&group.seats);
                     group.has_record = false;
@@ -93,7 +93,7 @@ impl Server {
                 }
                 None => {}
             }
-            if let Some(rejoined) = self.groups.get(&group.name) {
+            if let Some(rejoined) = self.shared.groups.get(&group.name) {
                 for message in group.due.drain(..) {
                     rejoined.inherit(topics, &message);
                 }
@@ -113,7 +113,7 @@ impl Server {
             }
             if now.at < group.since + linger {
                 self.set_timeout(group.since + linger);
-                self.leaving.push(group);
+                self.shared.leaving.push(group);
             } else {
                 self.end_leaving(topics, now, &group);
             }
@@ -122,15 +122,23 @@ impl Server {
 
     /// Ends the leaving group that has been without messages longest. Returns whether there was one.
     pub(crate) fn end_idlest_leaving(&mut self, topics: &mut Topics, now: Now) -> bool {
-        let Some(idlest) = (0..self.leaving.len()).min_by_key(|at| self.leaving[*at].seats.newest()) else {
+        let Some(idlest) = (0..self.shared.leaving.len()).min_by_key(|at| self.shared.leaving[*at].seats.newest())
+        else {
             return false;
         };
-        let group = self.leaving.remove(idlest);
+        let group = self.shared.leaving.remove(idlest);
         self.end_leaving(topics, now, &group);
         true
     }
 
-    pub(crate) fn end_leaving(&mut self, topics: &mut Topics, now: Now, group: &Leaving) {
+    /// Ends all leaving groups at once, because the server stops.
+    pub(crate) fn end_all_leaving(&mut self, topics: &mut Topics, now: Now) {
+        for group in std::mem::take(&mut self.shared.leaving) {
+            self.end_leaving(topics, now, &group);
+        }
+    }
+
+    fn end_leaving(&mut self, topics: &mut Topics, now: Now, group: &Leaving) {
         group.seats.waive(topics, now, &group.level, group.listener);
         topics.remove_listener(now, group.listener);
         self.watched.push_back((group.listener, false));
@@ -138,7 +146,7 @@ impl Server {
     }
 
     /// Passes `messages` of the group `name` to a node that has had members and is out of reach, or else drops them.
-    pub(crate) fn abandon_messages(
+    pub(super) fn abandon_messages(
         &mut self,
         topics: &mut Topics,
         now: Now,

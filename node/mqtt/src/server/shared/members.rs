@@ -6,7 +6,7 @@ use banyan_gossip::PeerId;
 use banyan_topics::{Draft, Filter, Now, TopicError, Topics};
 
 use super::{
-    Backlogs, Choice, Group, Groups, SKIPPED_MAX, STALL, Succession, has_room,
+    Backlogs, Choice, Group, STALL, Succession, has_room,
     seats::{GROWTH_DELAY, SHRINK_MAX, seat},
     split,
 };
@@ -39,7 +39,7 @@ impl Server {
             reliable: true,
             ..banyan_topics::Subscription::new(vec![filter])
         };
-        if let Some(group) = self.groups.get(name) {
+        if let Some(group) = self.shared.groups.get(name) {
             if let Some(succession) = &succession
                 && topics.subscribe_at(now, group.listener, &asked, succession.positions()).is_err()
             {
@@ -48,9 +48,9 @@ impl Server {
         } else {
             let group = Group::new(topics, now, name, asked, succession.as_ref())?;
             self.watched.push_back((group.listener, true));
-            self.groups.insert(name.into(), group);
+            self.shared.groups.insert(name.into(), group);
         }
-        if let Some((group, session)) = self.groups.get_mut(name).zip(self.sessions.get_mut(client)) {
+        if let Some((group, session)) = self.shared.groups.get_mut(name).zip(self.sessions.get_mut(client)) {
             group.members.insert(Arc::clone(client));
             session.shared.insert(name.into(), subscription);
             if let Some(succession) = succession {
@@ -65,7 +65,7 @@ impl Server {
     }
 
     pub(crate) fn leave_group(&mut self, topics: &mut Topics, now: Now, client: &str, name: &str) {
-        if let Some(group) = self.groups.get_mut(name) {
+        if let Some(group) = self.shared.groups.get_mut(name) {
             group.members.remove(client);
         }
         self.count_members(topics, now, name);
@@ -84,7 +84,7 @@ impl Server {
         self.return_to_groups(topics, now, &session.in_flight);
         let goes_on_elsewhere = self.failover.is_some() && session.record.is_none();
         for name in session.shared.keys() {
-            if let Some(group) = self.groups.get_mut(name) {
+            if let Some(group) = self.shared.groups.get_mut(name) {
                 group.expects_member = group.members.len() == 1 && (session.ending.is_some() || goes_on_elsewhere);
             }
             self.leave_group(topics, now, client, name);
@@ -97,7 +97,7 @@ impl Server {
             if let Delivery { message: Some(message), group: Some(name), .. } = delivery
                 && !delivery.may_have_arrived()
             {
-                match self.groups.get_mut(name) {
+                match self.shared.groups.get_mut(name) {
                     Some(group) => group.due.push_front(Arc::clone(message)),
                     // The member has unsubscribed, and was the last one here.
                     None => self.pass_without_members(topics, now, &record::level(name), message),
@@ -118,7 +118,7 @@ impl Server {
 
     /// Updates all groups, because the rights of their members have changed.
     pub(crate) fn review_all_members(&mut self, topics: &mut Topics, now: Now) {
-        for name in self.groups.keys().cloned().collect::<Vec<_>>() {
+        for name in self.shared.groups.keys().cloned().collect::<Vec<_>>() {
             self.count_members(topics, now, &name);
         }
     }
@@ -131,15 +131,9 @@ impl Server {
         }
     }
 
-    /// Whether a group of `session` has yet to reach its writers, or its other nodes.
-    pub(crate) fn is_joining(groups: &Groups, topics: &Topics, now: Now, session: &Session) -> bool {
-        let mut own = session.shared.keys().filter_map(|name| groups.get(name));
-        own.any(|group| topics.is_holding(group.listener) || group.seats.is_growing(now))
-    }
-
     fn count_members(&mut self, topics: &mut Topics, now: Now, name: &str) {
-        let skipped_max = self.skipped_max();
-        let Some(group) = self.groups.get_mut(name) else { return };
+        let skipped_max = self.shared.skipped_max();
+        let Some(group) = self.shared.groups.get_mut(name) else { return };
         let members = group.members.iter().filter_map(|client| self.sessions.get(client));
         topics.set_scopes(group.listener, members.clone().map(|session| session.rights.read_scope()).collect());
         let is_away = members.clone().all(|session| session.connection.is_none());
@@ -160,7 +154,7 @@ impl Server {
         }
         group.update_seat(topics, now, &self.sessions, self.failover.is_some());
         if group.members.is_empty()
-            && let Some(mut group) = self.groups.remove(name)
+            && let Some(mut group) = self.shared.groups.remove(name)
         {
             let mut unpassed = Vec::new();
             if may_drain {
@@ -184,10 +178,10 @@ impl Server {
     /// node, a group that has other members here is left alone. Otherwise its first member takes all.
     pub(crate) fn take_backlogs(&mut self, topics: &mut Topics, now: Now, client: &str, to: PeerId) -> Backlogs {
         let is_restart = to == topics.me().0;
-        let skipped_max = self.skipped_max();
+        let skipped_max = self.shared.skipped_max();
         let mut backlogs = Backlogs::new();
         for name in self.sessions.get(client).iter().flat_map(|session| session.shared.keys()) {
-            if let Some(group) = self.groups.get_mut(name)
+            if let Some(group) = self.shared.groups.get_mut(name)
                 && group.members.first().is_some_and(|first| **first == *client)
                 && (is_restart || group.members.len() == 1)
             {
@@ -200,7 +194,7 @@ impl Server {
     /// Gives the groups here what has come with the session of a member.
     pub(crate) fn add_backlogs(&self, topics: &mut Topics, backlogs: &Backlogs) {
         for (name, backlog) in backlogs {
-            let Some(group) = self.groups.get(name) else { continue };
+            let Some(group) = self.shared.groups.get(name) else { continue };
             for message in &backlog.messages {
                 group.inherit(topics, message);
             }
@@ -218,20 +212,15 @@ impl Server {
         }
     }
 
-    /// The skipped messages that one group may remember.
-    pub(crate) fn skipped_max(&self) -> usize {
-        SKIPPED_MAX / (self.groups.len() + self.leaving.len()).max(1)
-    }
-
     /// Hands the messages of the group `name` to its members, as far as they have room.
     pub(crate) fn share_out(&mut self, topics: &mut Topics, now: Now, name: &Arc<str>) {
-        let skipped_max = self.skipped_max();
-        if self.groups.get_mut(name).is_some_and(|group| group.notice_loss(topics)) {
+        let skipped_max = self.shared.skipped_max();
+        if self.shared.groups.get_mut(name).is_some_and(|group| group.notice_loss(topics)) {
             self.warn(format!(
                 "the members of {name:?} have lost messages of QoS 1 or 2; their sessions end when the others are delivered"
             ));
         }
-        let Some(group) = self.groups.get_mut(name) else { return };
+        let Some(group) = self.shared.groups.get_mut(name) else { return };
         group.due.extend(group.seats.review(topics, now));
         let mut passed = 0;
         let mut again = group.seats.pause(topics, now).map(|left| now.at + left);
@@ -308,10 +297,10 @@ impl Server {
 
     /// Shares out the messages of all groups, and wakes the members that wait for SUBACK.
     pub(crate) fn review_groups(&mut self, topics: &mut Topics, now: Now) {
-        for name in self.groups.keys().cloned().collect::<Vec<_>>() {
+        for name in self.shared.groups.keys().cloned().collect::<Vec<_>>() {
             self.share_out(topics, now, &name);
         }
-        if self.groups.values().any(|group| group.seats.is_growing(now)) {
+        if self.shared.groups.values().any(|group| group.seats.is_growing(now)) {
             self.set_timeout(now.at + GROWTH_DELAY / 3);
         }
         self.woken.append(&mut self.awaiting_peers);

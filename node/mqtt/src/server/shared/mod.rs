@@ -2,6 +2,18 @@
 //!
 //! The [seats] say to which node a message falls. That node hands it to its members in turn, or
 //! [passes](passing) it on if they do not take it.
+//!
+//! The state is [`Shared`]. The rest of the server sees no group and no seat, and calls:
+//!
+//! | when | what |
+//! |---|---|
+//! | a client subscribes or unsubscribes | `join_group`, [`Shared::is_joining`], `leave_group` |
+//! | a member comes, goes, or has other rights | `review_groups_of`, `return_unsent`, `return_to_groups`, `leave_groups`, `review_all_members` |
+//! | a member has room, or the server is woken | `share_out`, `review_groups`, `review_leaving` |
+//! | a session moves, or is saved | `take_backlogs`, `add_backlogs`, [`Shared::revoke_cession`] |
+//! | a pass arrives, or the other servers change | `take_pass`, [`review_losses`] |
+//! | filters run short | [`Shared::leaving_count`], `end_idlest_leaving` |
+//! | the server starts, stalls or stops | `forget_shares`, [`Shared::handle_stall`], `end_all_leaving` |
 
 mod leaving;
 mod members;
@@ -18,11 +30,8 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_topics::{Handle, Item, Message, Now, TopicError, Topics};
 
-use self::seats::Seats;
-pub(super) use self::{
-    leaving::Leaving,
-    seats::{losses::review as review_losses, succession::Succession},
-};
+pub(super) use self::seats::{losses::review as review_losses, succession::Succession};
+use self::{leaving::Leaving, seats::Seats};
 use crate::{record, session::Session};
 
 /// A member is passed over while this many messages for it are unsent.
@@ -32,15 +41,24 @@ const STALL: Duration = Duration::from_secs(2);
 /// Skipped messages that all groups together remember; 72 bytes each.
 const SKIPPED_MAX: usize = 1 << 18;
 
+/// The shared subscriptions of one server.
+#[derive(Debug, Default)]
+pub(crate) struct Shared {
+    /// The groups with members on this node, by their whole names.
+    groups: BTreeMap<Arc<str>, Group>,
+    /// The groups that listen on without members, oldest first.
+    leaving: Vec<Leaving>,
+}
+
 /// The members on this node of one group with one filter.
 #[derive(Debug)]
-pub(crate) struct Group {
+struct Group {
     listener: Handle,
     /// The topic level that stands for the group.
-    pub(crate) level: String,
+    level: String,
     filter: Box<str>,
     members: BTreeSet<Arc<str>>,
-    pub(crate) seats: Seats,
+    seats: Seats,
     /// The member that got the last message.
     last: Arc<str>,
     /// Messages that fall to this node, and wait for a member with room.
@@ -57,8 +75,6 @@ pub(crate) struct Group {
     /// Whether the session of the member that has left last was broken or replaced. Its client is about to subscribe again.
     expects_member: bool,
 }
-
-pub(crate) type Groups = BTreeMap<Arc<str>, Group>;
 
 /// What waits for a group, and goes with the session of a member.
 #[derive(Debug, Default)]
@@ -86,6 +102,38 @@ enum Choice {
 /// The filter of a shared subscription; `None` if `name` is an ordinary filter.
 pub(crate) fn split(name: &str) -> Option<&str> {
     Some(name.strip_prefix("$share/")?.split_once('/').map_or("", |(_, filter)| filter))
+}
+
+impl Shared {
+    /// Whether a group of `session` has yet to reach its writers, or its other nodes.
+    pub(crate) fn is_joining(&self, topics: &Topics, now: Now, session: &Session) -> bool {
+        let mut own = session.shared.keys().filter_map(|name| self.groups.get(name));
+        own.any(|group| topics.is_holding(group.listener) || group.seats.is_growing(now))
+    }
+
+    /// The skipped messages that one group may remember.
+    fn skipped_max(&self) -> usize {
+        SKIPPED_MAX / (self.groups.len() + self.leaving.len()).max(1)
+    }
+
+    /// The number of groups that are [`leaving`]. Each holds a filter.
+    pub(crate) const fn leaving_count(&self) -> usize {
+        self.leaving.len()
+    }
+
+    /// Handles the end of a stall of this node.
+    pub(crate) fn handle_stall(&mut self, now: Now) {
+        for group in self.groups.values_mut() {
+            group.handle_stall(now);
+        }
+    }
+
+    /// Notes that no node goes on at the positions in the [`Backlog`] that was taken of the group `name`.
+    pub(crate) fn revoke_cession(&mut self, name: &str) {
+        if let Some(group) = self.groups.get_mut(name) {
+            group.seats.revoke_cession();
+        }
+    }
 }
 
 /// Whether a member is connected, and can be given another message.
@@ -163,12 +211,12 @@ impl Group {
     }
 
     /// Takes a message that had fallen to another node, or to this one before a restart.
-    pub(crate) fn inherit(&self, topics: &mut Topics, message: &Arc<Message>) {
+    fn inherit(&self, topics: &mut Topics, message: &Arc<Message>) {
         topics.requeue(self.inherited, message);
     }
 
     /// Handles the end of a [stall](super::Stall) of this node, which was no fault of the members.
-    pub(crate) const fn handle_stall(&mut self, now: Now) {
+    const fn handle_stall(&mut self, now: Now) {
         self.stuck = None;
         self.seats.note_reunion(now);
     }

@@ -16,7 +16,7 @@ fn prefix(node: PeerId) -> String {
 }
 
 /// Passes `message` of the group with this `level` to its [heir](Rivals::heir). Returns whether it is passed.
-pub(crate) fn pass_to_heir(
+pub(super) fn pass_to_heir(
     topics: &mut Topics,
     now: Now,
     (level, rivals): (&str, &Rivals),
@@ -27,7 +27,7 @@ pub(crate) fn pass_to_heir(
 }
 
 /// Passes `message` of the group with this `level` to the node `to`. Returns whether it is passed.
-pub(crate) fn pass(topics: &mut Topics, now: Now, (level, to): (&str, PeerId), message: &Arc<Message>) -> bool {
+pub(super) fn pass(topics: &mut Topics, now: Now, (level, to): (&str, PeerId), message: &Arc<Message>) -> bool {
     // All keepers get the pass.
     if !topics.keepers().all(|node| topics.may_read(node, message.topic())) {
         return false;
@@ -55,7 +55,7 @@ impl Server {
                 message.topic().as_str()
             ));
         }
-        if let Some(group) = self.groups.values().find(|group| group.level == level) {
+        if let Some(group) = self.shared.groups.values().find(|group| group.level == level) {
             group.inherit(topics, &message);
             return self.set_timeout(now.at);
         }
@@ -63,9 +63,9 @@ impl Server {
     }
 
     /// Passes on `message` of the group with this `level`, whose members here have left.
-    pub(crate) fn pass_without_members(&mut self, topics: &mut Topics, now: Now, level: &str, message: &Arc<Message>) {
+    pub(super) fn pass_without_members(&mut self, topics: &mut Topics, now: Now, level: &str, message: &Arc<Message>) {
         // The last member may be on its way to a node whose seat is not known yet.
-        if let Some(group) = self.leaving.iter_mut().rfind(|group| group.level == level) {
+        if let Some(group) = self.shared.leaving.iter_mut().rfind(|group| group.level == level) {
             group.due.push(Arc::clone(message));
             return self.set_timeout(now.at);
         }
