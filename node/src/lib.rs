@@ -80,8 +80,6 @@
 
 // The links above lead to items of the default features.
 #![cfg_attr(not(feature = "net"), allow(rustdoc::broken_intra_doc_links))]
-// Some items are used only by the API and the command line.
-#![cfg_attr(all(feature = "embed", not(feature = "net")), allow(dead_code, unreachable_pub))]
 
 #[doc(inline)]
 pub use banyan_proto::{admission, streams, views};
@@ -96,9 +94,6 @@ pub mod library {
         bitfield, cancel, catalog, download, journal, manifest, pace, path, piece, push, scan, sentinel, serve, store,
         transaction, unpack, wire,
     };
-
-    #[cfg(feature = "embed")]
-    pub(crate) use banyan_library::{attributes, author};
 }
 
 /// Audio and video without IO: start points for late viewers, and remuxing. [`banyan_media`] lists the containers.
@@ -106,8 +101,6 @@ pub mod media {
     pub use banyan_media::{Container, Cutter, Piece, remux};
 }
 
-#[cfg(feature = "video")]
-mod record;
 pub mod rtmp;
 #[cfg(feature = "video")]
 pub mod rtsp;
@@ -117,17 +110,11 @@ pub mod api;
 #[cfg(feature = "net")]
 #[cfg_attr(all(doc, not(doc_internals)), doc(hidden))]
 pub mod cli;
-#[cfg(feature = "net")]
-mod logs;
 #[cfg(feature = "mqtt")]
 pub mod mqtt;
 #[cfg(feature = "embed")]
 #[cfg_attr(all(doc, not(doc_internals)), doc(hidden))]
 pub mod net;
-#[cfg(feature = "embed")]
-mod platform;
-#[cfg(feature = "embed")]
-mod text;
 #[cfg(feature = "embed")]
 pub mod topics;
 
@@ -140,23 +127,12 @@ pub use banyan_proto::unstable::history::{Keep, Position, PositionError};
 pub use banyan_tree::{Right, Rule, RuleError, Rules};
 #[cfg(feature = "embed")]
 #[doc(inline)]
-pub use net::{
-    event_log::Since,
-    follower::{FollowFrom, Followed, Follower},
-    handle::{
-        admission::Admission,
-        builder::Builder,
-        join::join,
-        node::{EventStream, Node, Peer},
-        wait::Condition,
+pub use {
+    banyan_files::library::{Library, LibraryError, Selector},
+    banyan_runtime::{
+        Admission, BuildError, Builder, Condition, End, EventStream, FollowFrom, Followed, Follower, From, Item,
+        JoinError, Node, NodeError, Peer, PublishOptions, Publisher, ResumablePublisher, Since, Start, StreamHandle,
+        SubscribeOptions, Subscriber, join,
     },
-    library::{Library, LibraryError, Selector},
-    publisher::Publisher,
-    resumable::ResumablePublisher,
-    streams::StreamHandle,
-    subscriber::Subscriber,
-    types::{
-        BuildError, End, From, Item, JoinError, KeyError, KeyFileError, NodeError, PublishOptions, Start,
-        SubscribeOptions,
-    },
+    banyan_transport::keys::{KeyError, KeyFileError},
 };

@@ -4,6 +4,8 @@
 //! [`Node::answer`](crate::Node::answer).
 #![doc = concat!("\n# Example\n```no_run\n", include_str!("../examples/counter.rs"), "```")]
 
+#[doc(inline)]
+pub use banyan_runtime::topics::{
+    Answers, AskOptions, ListenOptions, Listener, PutOptions, Receipts, Responder, Target,
+};
 pub use banyan_topics::{Answer, Gap, GapReason, Item, Message, MessageId, Outcome, Question, Topic, TopicError};
-
-pub use crate::net::topics::{Answers, AskOptions, ListenOptions, Listener, PutOptions, Receipts, Responder, Target};

@@ -14,30 +14,30 @@ trap 'end_wine; rm -rf "$work"' EXIT
 
 lacks=(
     # QUIC: the socket options that it needs.
-    net::host::tests::admission::an_invitation_brings_the_key_as_often_as_it_says
-    net::host::tests::admission::both_ends_count_another_mesh_that_has_the_same_key
-    net::host::tests::admission::members_link_and_others_are_refused_and_counted
-    net::host::tests::links::a_dropped_or_stopped_host_is_noticed
-    net::host::tests::links::another_peer_at_the_address_is_refused
-    net::host::tests::links::dialling_oneself_is_recognised
-    net::host::tests::links::tcp_is_preferred_to_quic
-    net::host::tests::links::two_hosts_link_over_quic
+    host::tests::admission::an_invitation_brings_the_key_as_often_as_it_says
+    host::tests::admission::both_ends_count_another_mesh_that_has_the_same_key
+    host::tests::admission::members_link_and_others_are_refused_and_counted
+    host::tests::links::a_dropped_or_stopped_host_is_noticed
+    host::tests::links::another_peer_at_the_address_is_refused
+    host::tests::links::dialling_oneself_is_recognised
+    host::tests::links::tcp_is_preferred_to_quic
+    host::tests::links::two_hosts_link_over_quic
     # Links that the file functions of Windows take for links.
-    net::fs_store::tests::links_within_a_package_are_taken_for_what_they_lead_to
-    net::fs_store::tests::no_operation_follows_a_link
+    fs_store::tests::links_within_a_package_are_taken_for_what_they_lead_to
+    fs_store::tests::no_operation_follows_a_link
     # A file that is removed while it is open is gone at once.
-    net::fs_store::tests::real_disk_keeps_the_contract
+    fs_store::tests::real_disk_keeps_the_contract
     # A folder that one program has opened is kept from others.
-    net::fs_store::tests::one_process_at_a_time_holds_a_library
+    fs_store::tests::one_process_at_a_time_holds_a_library
     # What was written to a pipe is read after the writer has closed it. Not known of a real Windows.
     platform::windows::local::tests::one_node_answers_on_a_path_however_it_is_written
     # Not Wine's fault: these make names, file modes and archives that only Unix can make.
-    net::fs_store::tests::names_that_only_windows_cannot_hold_stay_part_of_a_package
-    net::library::root::tests::package_that_cannot_be_read_for_a_while_keeps_its_hashes
+    fs_store::tests::names_that_only_windows_cannot_hold_stay_part_of_a_package
+    library::root::tests::package_that_cannot_be_read_for_a_while_keeps_its_hashes
     unpack::tests::zip_is_unpacked
 )
 code=0
-for crate in banyan_library banyan_node; do
+for crate in banyan_{library,system,transport,files,runtime,broker,video,api,node}; do
     exe=$(ls -t target/windows/x86_64-pc-windows-gnu/debug/deps/"$crate"-*.exe | head -n 1)
     prepare_exe "$exe" "$work/$crate"
     "$wine" "$work/$crate/$(basename "$exe")" --test-threads 4 "${lacks[@]/#/--skip=}" "$@" || code=1

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use axum::{body::Body, http::StatusCode};
+use banyan_topics::TopicError;
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::error::ApiError;
-use crate::topics::TopicError;
 
 /// Largest body of a request, in bytes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -50,8 +50,9 @@ pub(super) async fn collect(body: Body, bytes_max: usize, too_large: fn() -> Api
 
 #[cfg(test)]
 mod tests {
+    use banyan_proto::views::library::StartRequest;
+
     use super::*;
-    use crate::views::library::StartRequest;
 
     #[tokio::test]
     async fn bodies_are_small_documents_of_known_fields() {

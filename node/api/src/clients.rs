@@ -5,33 +5,47 @@ use axum::{
     http::{StatusCode, Uri},
     response::Response,
 };
+#[cfg(feature = "mqtt")]
+use banyan_broker::port::Port;
+use banyan_proto::views::View;
+use banyan_runtime::Node;
+#[cfg(feature = "mqtt")]
+use banyan_runtime::unstable::NodeExt;
+use banyan_system::text;
 use serde::{Deserialize, Serialize};
 
 use super::{Shared, error::ApiError, json_view, query};
-use crate::{Node, text, views::View};
 
 /// `GET /v1/status/clients`: the MQTT sessions on this node, in the order of their ids.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClientsView {
-    pub(crate) clients: Vec<ClientView>,
+pub struct ClientsView {
+    /// The sessions.
+    pub clients: Vec<ClientView>,
 }
 
 /// One MQTT session. The optional fields are `null` while its client is away.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ClientView {
-    pub(crate) id: String,
-    pub(crate) connected: bool,
+pub struct ClientView {
+    /// The client id.
+    pub id: String,
+    /// Whether the client is connected.
+    pub connected: bool,
     /// Seconds since the client connected or disconnected.
-    pub(crate) since_s: u64,
-    pub(crate) user: Option<String>,
-    pub(crate) address: Option<String>,
-    pub(crate) transport: Option<String>,
-    pub(crate) version: Option<String>,
+    pub since_s: u64,
+    /// The user name that the client gave.
+    pub user: Option<String>,
+    /// Where the client connects from.
+    pub address: Option<String>,
+    /// How the client is connected.
+    pub transport: Option<String>,
+    /// The version of MQTT that the client speaks.
+    pub version: Option<String>,
     /// Whether the session outlives its connection.
-    pub(crate) lasting: bool,
-    pub(crate) subscriptions: usize,
+    pub lasting: bool,
+    /// The number of subscriptions.
+    pub subscriptions: usize,
     /// Messages that wait, or are not acknowledged yet.
-    pub(crate) queued: usize,
+    pub queued: usize,
 }
 
 impl View for ClientsView {
@@ -66,13 +80,8 @@ pub(super) async fn remove(State(shared): State<Shared>, uri: Uri) -> Result<Res
 }
 
 #[cfg(feature = "mqtt")]
-fn ports(node: &Node) -> Vec<std::sync::Arc<crate::mqtt::port::Port>> {
-    crate::net::system::lock(&node.topics.mqtt_ports).iter().filter_map(std::sync::Weak::upgrade).collect()
-}
-
-#[cfg(feature = "mqtt")]
 fn remove_session(node: &Node, id: &str) -> bool {
-    ports(node).iter().any(|port| port.with(|server, topics, now| server.remove_session(topics, now, id)))
+    Port::all(node.hub()).iter().any(|port| port.with(|server, topics, now| server.remove_session(topics, now, id)))
 }
 
 #[cfg(not(feature = "mqtt"))]
@@ -82,7 +91,7 @@ const fn remove_session(_: &Node, _: &str) -> bool {
 
 #[cfg(feature = "mqtt")]
 fn sessions(node: &Node) -> Vec<ClientView> {
-    let ports = ports(node);
+    let ports = Port::all(node.hub());
     let all =
         ports.iter().flat_map(|port| port.with(|server, topics, now| server.sessions(topics, now).collect::<Vec<_>>()));
     all.map(|session| ClientView {

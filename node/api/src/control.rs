@@ -13,11 +13,11 @@ use axum::{
     response::Response,
     routing::{get, post, put},
 };
-
-use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};
-use crate::views::control::{
+use banyan_proto::views::control::{
     Capacity, CapacityRequest, Config, JoinRequest, Joined, Left, Log, Tags, TagsRequest, TellRequest, Told,
 };
+
+use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};
 
 /// A callback that replaces the log filter, or returns why the filter is invalid.
 pub type LogControl = Arc<dyn Fn(&str) -> Result<(), String> + Send + Sync>;

@@ -1,23 +1,26 @@
 //! Cuts a publisher's byte stream into objects: by its framing, or at the start points of video and sound.
 
+use banyan_proto::relay::Mark;
 use bytes::Bytes;
 
 use super::framing::{self, Framing, FramingError, OBJECT_BYTES_DEFAULT};
-use crate::{media, relay::Mark};
 
 /// A stream that is being cut. Give it a chunk, take objects until there are none, and so on.
-pub(crate) enum Cutter {
+#[derive(Debug)]
+pub enum Cutter {
+    /// A cutter that follows a framing, or cuts at a size.
     Framed(framing::Cutter),
     /// A cutter for unframed bytes that may be video or audio.
-    Media(media::Cutter),
+    Media(banyan_media::Cutter),
     /// The stream has ended, and all its objects have been returned.
     Ended,
 }
 
 impl Cutter {
-    pub(crate) fn new(framing: Framing, object_bytes: Option<usize>) -> Self {
+    /// Unframed bytes without a size of objects may be video or audio.
+    pub fn new(framing: Framing, object_bytes: Option<usize>) -> Self {
         match (framing, object_bytes) {
-            (Framing::Bytes, None) => Self::Media(media::Cutter::new(OBJECT_BYTES_DEFAULT)),
+            (Framing::Bytes, None) => Self::Media(banyan_media::Cutter::new(OBJECT_BYTES_DEFAULT)),
             (framing, bytes) => Self::Framed(framing::Cutter::new(framing, bytes.unwrap_or(OBJECT_BYTES_DEFAULT))),
         }
     }
@@ -27,7 +30,8 @@ impl Cutter {
         matches!(self, Self::Media(cutter) if cutter.container().is_some())
     }
 
-    pub(crate) fn push(&mut self, chunk: Bytes) {
+    /// Takes the next chunk of the stream.
+    pub fn push(&mut self, chunk: Bytes) {
         match self {
             Self::Framed(cutter) => cutter.push(chunk),
             Self::Media(cutter) => cutter.push(chunk),
@@ -35,7 +39,8 @@ impl Cutter {
         }
     }
 
-    pub(crate) fn next_object(&mut self) -> Result<Option<(Bytes, Mark)>, FramingError> {
+    /// The next whole object, if there is one.
+    pub fn next_object(&mut self) -> Result<Option<(Bytes, Mark)>, FramingError> {
         Ok(match self {
             Self::Framed(cutter) => cutter.next_object()?.map(|object| (object, cutter.mark())),
             Self::Media(cutter) => cutter.next_piece().map(|piece| (piece.payload, piece.mark)),
@@ -44,14 +49,14 @@ impl Cutter {
     }
 
     /// Notes that the source has failed or was interrupted. Half a line must not pass for a whole one.
-    pub(crate) fn break_off(&mut self) {
+    pub fn break_off(&mut self) {
         if let Self::Framed(cutter) = self {
             cutter.drop_unfinished();
         }
     }
 
     /// Returns the next remaining object after the stream has ended. Call it until it returns `None`.
-    pub(crate) fn finish(&mut self) -> Result<Option<(Bytes, Mark)>, FramingError> {
+    pub fn finish(&mut self) -> Result<Option<(Bytes, Mark)>, FramingError> {
         if let Self::Media(cutter) = self {
             return Ok(cutter.finish().map(|piece| (piece.payload, piece.mark)));
         }

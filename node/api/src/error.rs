@@ -8,12 +8,10 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use banyan_gossip::{name::InvalidName, op::UserEventError};
+use banyan_proto::views::{ErrorView, View};
+use banyan_runtime::NodeError;
 
 use super::framing::FramingError;
-use crate::{
-    NodeError,
-    views::{ErrorView, View},
-};
 
 /// An error with its HTTP status.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -132,6 +130,7 @@ const TOO_LARGE: &str = "cut it into objects of at most 16 MiB, or use bytes fra
 impl From<NodeError> for ApiError {
     fn from(error: NodeError) -> Self {
         let message = error.to_string();
+        #[deny(clippy::wildcard_enum_match_arm)]
         let (status, code, hint) = match error {
             NodeError::AlreadyPublished(_) => {
                 (StatusCode::CONFLICT, "already_published", "end that publication first, or use another track name")
@@ -179,6 +178,7 @@ impl From<NodeError> for ApiError {
             NodeError::Shutdown => {
                 (StatusCode::SERVICE_UNAVAILABLE, "shutting_down", "start it again with `banyan run`")
             }
+            _ => unreachable!("the lint keeps this match complete"),
         };
         Self::new(status, code, message, hint)
     }

@@ -6,14 +6,12 @@ use axum::response::{
     IntoResponse, Response, Sse,
     sse::{Event, KeepAlive},
 };
+use banyan_proto::views::{EventView, View};
+use banyan_runtime::{EventStream, Node};
 use futures::{Stream, StreamExt, stream};
 use tokio_util::sync::CancellationToken;
 
 use super::query::Events;
-use crate::{
-    EventStream, Node,
-    views::{EventView, View},
-};
 
 /// The interval between keep-alive comments on an idle stream.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);

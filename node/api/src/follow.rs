@@ -12,6 +12,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use banyan_gossip::TrackName;
+use banyan_runtime::{Followed, Follower, Node, unstable::FollowerExt};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{StreamExt, stream};
 use http_body_util::BodyExt;
@@ -24,7 +25,6 @@ use super::{
     records::{MEDIA_TYPE, Notice, NoticeKind},
     subscribe::BATCH_BYTES,
 };
-use crate::{Followed, Follower, Node};
 
 /// Follows a track.
 pub(super) async fn follow(node: &Node, track: TrackName, uri: &Uri, request: Body) -> Result<Response, ApiError> {
@@ -89,6 +89,7 @@ impl Feed {
 }
 
 fn write(batch: &mut BytesMut, followed: Followed, follower: &Follower) {
+    #[deny(clippy::wildcard_enum_match_arm)]
     let kind = match followed {
         Followed::Object { id, payload } => {
             batch.put_slice(&framing::head(id, payload.len()));
@@ -102,7 +103,8 @@ fn write(batch: &mut BytesMut, followed: Followed, follower: &Follower) {
         Followed::PassedOver => NoticeKind::PassedOver,
         Followed::Placed => NoticeKind::Start,
         Followed::OriginLost(true) => NoticeKind::OriginLost,
-        Followed::OriginLost(false) => NoticeKind::OriginBack,
+        Followed::OriginLost(_) => NoticeKind::OriginBack,
+        _ => unreachable!("the lint keeps this match complete"),
     };
     write_notice(batch, kind, follower);
 }

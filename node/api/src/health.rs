@@ -7,10 +7,11 @@ use axum::{
     http::{StatusCode, Uri},
     response::Response,
 };
+use banyan_proto::views::Health;
+use banyan_runtime::{core::standing::Standing, unstable::NodeExt};
 use tokio::time::timeout;
 
 use super::{Shared, error::ApiError, json_view, query};
-use crate::{net::core::standing::Standing, views::Health};
 
 /// The timeout for the node's main loop to respond to a health check.
 const LOOP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -19,6 +19,7 @@ use axum::{
     middleware::{self, Next},
     response::{IntoResponse, Response},
 };
+use banyan_system::{guessing::WRONG_SECRET_DELAY, logging};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -31,7 +32,6 @@ use super::{
     password::{Credentials, Password, without_key},
     sites::Sites,
 };
-use crate::net::guessing::WRONG_SECRET_DELAY;
 
 /// TCP keep-alive: the idle time before the first probe, and the interval between probes.
 const KEEPALIVE: TcpKeepalive =
@@ -140,7 +140,7 @@ impl Listener for Http {
         let (hosts, sites) = (std::mem::take(&mut self.hosts), std::mem::take(&mut self.sites));
         let guard = Guard { bound: address.ip(), hosts, sites, password: self.password.take() };
         if guard.is_public() {
-            tracing::warn!(%address, "everyone who reaches this address can see this node and receive its tracks");
+            logging::warn!(%address, "everyone who reaches this address can see this node and receive its tracks");
         }
         let guard = Arc::new(guard);
         let routes =
@@ -227,7 +227,7 @@ async fn require_password(password: &Password, mut request: Request<Body>, next:
 
 #[cfg(feature = "video")]
 fn find_invitation(request: &Request<Body>) -> Option<Invited> {
-    request.extensions().get::<Audience>()?.invitations()?.admit(request, crate::net::system::now_ms() / 1000)
+    request.extensions().get::<Audience>()?.invitations()?.admit(request, banyan_system::now_ms() / 1000)
 }
 
 /// Checks a request's host and origin. `is_admitted` skips the origin check, for a web site that may play tracks.

@@ -1,6 +1,8 @@
 //! Routes that explain the node's state: `/v1/repairs`, `/v1/sites`, `/v1/why/…`, `/v1/peers/…`.
 
 use axum::{Router, extract::State, http::Uri, response::Response, routing::get};
+use banyan_proto::views::log::LogLines;
+use banyan_runtime::unstable::NodeExt;
 
 use super::{
     Shared,
@@ -9,7 +11,7 @@ use super::{
     query::{self, name_after},
     wait,
 };
-use crate::{logs, views::log::LogLines};
+use crate::logs;
 
 pub(super) fn routes() -> Router<Shared> {
     Router::new()

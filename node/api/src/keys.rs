@@ -10,13 +10,14 @@ use axum::{
     response::Response,
     routing::any,
 };
-
-use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};
-use crate::{
+use banyan_proto::{
     admission::{Fingerprint, KeyringError, MeshKey},
-    net::{handle::admission::INVITE_MAX, types::KeyError},
     views::keys::{InstallRequest, InviteRequest, InviteView},
 };
+use banyan_runtime::handle::admission::INVITE_MAX;
+use banyan_transport::keys::KeyError;
+
+use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};
 
 /// Maximum number of nodes that one invitation admits.
 const USES_MAX: u32 = 10_000;
@@ -81,25 +82,29 @@ fn invalid_key(reason: &dyn std::fmt::Display) -> ApiError {
 impl From<KeyError> for ApiError {
     fn from(error: KeyError) -> Self {
         let message = error.to_string();
+        #[deny(clippy::wildcard_enum_match_arm)]
         let (status, code, hint) = match error {
-            KeyError::Keyring(KeyringError::Unknown(_)) => {
-                (StatusCode::NOT_FOUND, "not_found", "see the fingerprints with `banyan key list`")
-            }
-            KeyError::Keyring(KeyringError::InUse(_)) => {
-                (StatusCode::CONFLICT, "conflict", "use another key first: `banyan key use FINGERPRINT`")
-            }
-            KeyError::Keyring(KeyringError::TooManyKeys) => {
-                (StatusCode::CONFLICT, "conflict", "remove keys that are no longer needed")
-            }
-            KeyError::Keyring(KeyringError::Known(_)) => (StatusCode::CONFLICT, "conflict", "there is nothing to do"),
-            KeyError::Keyring(KeyringError::TooManyInvites | KeyringError::Spent) => {
-                (StatusCode::CONFLICT, "conflict", "wait until some have expired")
-            }
+            KeyError::Keyring(error) => match error {
+                KeyringError::Unknown(_) => {
+                    (StatusCode::NOT_FOUND, "not_found", "see the fingerprints with `banyan key list`")
+                }
+                KeyringError::InUse(_) => {
+                    (StatusCode::CONFLICT, "conflict", "use another key first: `banyan key use FINGERPRINT`")
+                }
+                KeyringError::TooManyKeys => {
+                    (StatusCode::CONFLICT, "conflict", "remove keys that are no longer needed")
+                }
+                KeyringError::Known(_) => (StatusCode::CONFLICT, "conflict", "there is nothing to do"),
+                KeyringError::TooManyInvites | KeyringError::Spent => {
+                    (StatusCode::CONFLICT, "conflict", "wait until some have expired")
+                }
+            },
             KeyError::File(_) => (
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "unkept",
                 "nothing was changed; is the disk full or the folder gone?",
             ),
+            _ => unreachable!("the lint keeps this match complete"),
         };
         Self::new(status, code, message, hint)
     }

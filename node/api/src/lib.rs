@@ -4,8 +4,8 @@
 //! |---|---|
 //! | `GET /` | a page for browsers |
 //! | `GET /metrics` | OpenMetrics text |
-//! | `GET /livez`, `/readyz?min_peers=` | [health](crate::views::Health), or an error with status 503 |
-//! | `GET /v1/status`, `/v1/peers`, `/v1/tracks` | [views](crate::views) |
+//! | `GET /livez`, `/readyz?min_peers=` | [health](banyan_proto::views::Health), or an error with status 503 |
+//! | `GET /v1/status`, `/v1/peers`, `/v1/tracks` | [views](banyan_proto::views) |
 //! | `GET /v1/tracks/{track}/tree` | the tree of a track |
 //! | `GET /v1/tracks/{track}/lag` | how far each member of a track is behind |
 //! | `GET /v1/sites`, `/v1/tracks/{track}/sites` | the sites and the links between them |
@@ -37,7 +37,7 @@
 //! | `GET /v1/status/topics` | counters of topics and questions |
 //! | `GET /v1/status/clients` | the MQTT clients of this node |
 //! | `DELETE /v1/clients/{id}` | ends the session of an MQTT client |
-//! | `GET /v1/library` | the [library](crate::views::library): what the mesh has |
+//! | `GET /v1/library` | the [library](banyan_proto::views::library): what the mesh has |
 //! | `GET /v1/library/packages/{package}` | one package: name, name@version, or the first digits of its id |
 //! | `GET /v1/library/jobs`, `/v1/library/jobs/{id}`, `/v1/library/jobs/{id}/explain` | the library's jobs |
 //! | `POST /v1/library/get`, `install`, `update`, `uninstall`, `remove`, `verify`, `push` | starts a job: `{"package":…}` |
@@ -53,12 +53,16 @@
 //!
 //! Responses, including errors, have the form `{"schema":"banyan.<thing>/v1","data":…}`. The exceptions are the page, the
 //! metrics and streams.
+//!
+//! This crate is a part of `banyan-node`, which programs depend on. What that crate does not re-export may change in any release.
+
+#![allow(rustdoc::private_intra_doc_links, reason = "these pages are read with their private items")]
 
 mod body;
-pub(crate) mod clients;
+pub mod clients;
 pub mod control;
 mod cut;
-pub(crate) mod cutter;
+pub mod cutter;
 mod error;
 mod events;
 mod follow;
@@ -67,32 +71,35 @@ mod health;
 pub mod http;
 mod insight;
 mod keys;
-pub(crate) mod library;
+pub mod library;
 mod listener;
 #[cfg(feature = "video")]
-pub(crate) mod live;
+pub mod live;
+pub mod logs;
 mod metrics;
-pub(crate) mod monitoring;
+pub mod monitoring;
 mod names;
 mod open;
 pub mod openapi;
 mod page;
 mod password;
-pub(crate) mod publish;
-pub(crate) mod query;
+pub mod publish;
+pub mod query;
 mod questions;
-pub(crate) mod receivers;
-pub(crate) mod records;
-pub(crate) mod send;
+pub mod receivers;
+pub mod records;
+pub mod send;
 mod server;
 #[cfg(feature = "video")]
-pub(crate) mod share;
-pub(crate) mod sites;
+pub mod share;
+pub mod sites;
 pub mod socket;
 pub mod subscribe;
 mod topics;
 mod track_path;
-pub(crate) mod wait;
+#[cfg(feature = "video")]
+pub mod unstable;
+pub mod wait;
 
 use axum::{
     Json, Router,
@@ -102,14 +109,15 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{any, get, post},
 };
+use banyan_proto::views::View;
+use banyan_runtime::{Node, unstable::NodeExt};
 
 use tokio_util::sync::CancellationToken;
 
 use self::{control::Controls, error::ApiError, track_path::Action};
-use crate::{Node, views::View};
 
 #[cfg(feature = "video")]
-pub(crate) use server::serve_beside;
+pub use server::serve_beside;
 pub use server::{serve, serve_http, serve_with};
 
 /// The state that all routes share.
@@ -227,7 +235,7 @@ async fn track(
 }
 
 /// The error that a node would give for a stream that cannot be cut into objects.
-pub(crate) fn framing_failure(error: framing::FramingError) -> crate::views::ErrorView {
+pub fn framing_failure(error: framing::FramingError) -> banyan_proto::views::ErrorView {
     ApiError::from(error).view
 }
 

@@ -8,14 +8,15 @@ use axum::{
     http::{Method, StatusCode, Uri},
     response::Response,
 };
+use banyan_files::{
+    library::{Kind, Library, LibraryError, Selector},
+    unstable::LibraryExt,
+};
+use banyan_library::push::{NoTarget, Targets};
+use banyan_proto::views::library::{JobView, RootRequest, ShareRequest, StartRequest};
+use banyan_system::text::percent_decode;
 
 use super::{Shared, body::read, error::ApiError, json_view, not_allowed, query};
-use crate::{
-    library::push::{NoTarget, Targets},
-    net::library::{Kind, Library, LibraryError, Selector},
-    text::percent_decode,
-    views::library::{JobView, RootRequest, ShareRequest, StartRequest},
-};
 
 /// The common prefix of the library's routes.
 const PREFIX: &str = "/v1/library";
@@ -170,7 +171,7 @@ async fn start(library: &Library, kind: Kind, request: StartRequest) -> Result<J
 }
 
 /// Parses a package selector: `NAME`, `NAME@VERSION`, or the first digits of an id.
-pub(crate) fn parse_selector(text: &str) -> Result<Selector, String> {
+pub fn parse_selector(text: &str) -> Result<Selector, String> {
     if text.is_empty() || text.len() > SELECTOR_BYTES_MAX || text.contains(char::is_control) {
         return Err("a package is NAME, NAME@VERSION, or the first 8 digits or more of its id".to_owned());
     }
@@ -178,7 +179,7 @@ pub(crate) fn parse_selector(text: &str) -> Result<Selector, String> {
 }
 
 /// Parses the targets of a push: `all`, `label=GLOB`, or a peer id.
-pub(crate) fn parse_targets(text: &str) -> Result<Targets, String> {
+pub fn parse_targets(text: &str) -> Result<Targets, String> {
     if text.len() > TARGETS_BYTES_MAX {
         return Err("what names targets has at most 256 bytes".to_owned());
     }

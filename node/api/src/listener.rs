@@ -3,10 +3,10 @@
 use std::{io, net::IpAddr};
 
 use axum::Router;
+use banyan_system::platform::{self, local};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{Shared, socket::Socket};
-use crate::platform::local;
 
 /// A listener that accepts API connections.
 pub(super) trait Listener {
@@ -37,7 +37,7 @@ impl Listener for Socket {
     const CONNECTIONS_MAX: usize = 1280;
 
     async fn accept(&self) -> io::Result<local::Stream> {
-        Self::accept(self).await
+        platform::accept(self).await
     }
 
     fn routes(&mut self, routes: Router) -> Router {

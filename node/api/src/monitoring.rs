@@ -16,6 +16,7 @@ use axum::{
     middleware::{self, Next},
     response::IntoResponse,
 };
+use banyan_runtime::Node;
 use tokio::net::TcpStream;
 
 use super::{
@@ -25,28 +26,27 @@ use super::{
     listener::Listener,
     server::accept_all,
 };
-use crate::Node;
 
 /// A TCP listener for metrics and probes.
 #[derive(Debug)]
-pub(crate) struct Monitoring {
+pub struct Monitoring {
     port: Http,
     hosts: Arc<[String]>,
 }
 
 impl Monitoring {
     /// Binds `address`. Scrapers may call the port by the names in `hosts`, beside those of this machine.
-    pub(crate) async fn bind(address: SocketAddr, hosts: &[String]) -> Result<Self, HttpError> {
+    pub async fn bind(address: SocketAddr, hosts: &[String]) -> Result<Self, HttpError> {
         Ok(Self { port: Http::bind(address).await?, hosts: hosts.into() })
     }
 
     /// The address that the port listens on.
-    pub(crate) const fn address(&self) -> SocketAddr {
+    pub const fn address(&self) -> SocketAddr {
         self.port.address()
     }
 
     /// Serves the port until `stop` completes.
-    pub(crate) async fn serve(self, node: Node, stop: impl Future<Output = ()>) {
+    pub async fn serve(self, node: Node, stop: impl Future<Output = ()>) {
         accept_all(node, self, Controls::default(), stop).await;
     }
 }

@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeSet, fs::File, io::Read, net::IpAddr, path::PathBuf};
 
-use crate::platform::network;
+use banyan_system::platform::network;
 
 /// Top-level domains outside of the public DNS. `svc` is used by Kubernetes.
 const PRIVATE_DOMAINS: [&str; 6] = ["home.arpa", "internal", "lan", "local", "localdomain", "svc"];

@@ -1,16 +1,16 @@
 //! The routes as an OpenAPI 3.1 document, with the schemas of the views.
 
-use schemars::SchemaGenerator;
-use serde_json::{Value, json};
-
-use super::metrics;
-use crate::views::{
+use banyan_proto::views::{
     control::{CapacityRequest, JoinRequest, Log, TagsRequest, TellRequest},
     keys::{InstallRequest, InviteRequest},
     library::{RootRequest, ShareRequest, StartRequest},
     open::OpenRequest,
     schemas::{ALL, definitions, openapi_generator, schema_of},
 };
+use schemars::SchemaGenerator;
+use serde_json::{Value, json};
+
+use super::metrics;
 
 /// The request body of a route.
 #[derive(Debug, Clone, Copy)]
@@ -388,7 +388,7 @@ mod tests {
 
     #[test]
     fn every_route_of_the_router_is_described() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/api");
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
         let mut routes = 0;
         let files = fs::read_dir(folder).expect("it is there").map(|file| file.expect("it is listed").path());
         for file in files.filter(|file| file.extension().is_some_and(|extension| extension == "rs")) {

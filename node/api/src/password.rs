@@ -45,7 +45,7 @@ impl Password {
     pub(super) fn find_credentials(&self, headers: &HeaderMap, uri: &Uri) -> Credentials {
         let key = uri.query().unwrap_or_default().split('&').find(|pair| pair.starts_with("key="));
         if let Some(key) = key
-            && self.is_password(&crate::text::percent_decode(&key[4..]).unwrap_or_default())
+            && self.is_password(&banyan_system::text::percent_decode(&key[4..]).unwrap_or_default())
         {
             return Credentials::Url(Key(key.to_owned()));
         }

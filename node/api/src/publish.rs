@@ -21,6 +21,16 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use banyan_gossip::TrackName;
+use banyan_proto::{
+    relay::{Mark, Mode, Terms},
+    views::{Published, View, delivery::Delivered},
+};
+use banyan_runtime::{
+    Node, Publisher,
+    resumable::{Publishing, Resumption},
+    unstable::NodeExt,
+};
+use banyan_system::logging;
 use bytes::Bytes;
 use futures::stream;
 use http_body_util::BodyExt;
@@ -32,15 +42,9 @@ use super::{
     receivers::Report,
     subscribe::{END_TRAILER, INTERRUPTED},
 };
-use crate::{
-    Node, Publisher,
-    net::resumable::{Publishing, Resumption},
-    relay::{Mark, Mode, Terms},
-    views::{Published, View, delivery::Delivered},
-};
 
 /// The response header with the epoch of a publication that its client may resume.
-pub(crate) const EPOCH_HEADER: HeaderName = HeaderName::from_static("banyan-epoch");
+pub const EPOCH_HEADER: HeaderName = HeaderName::from_static("banyan-epoch");
 
 /// How long the body of a rejected request is drained, so that the client can read the error response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -216,7 +220,7 @@ impl Source {
                 }
             }
             Some(Err(_)) => {
-                tracing::info!("a publishing client is gone without ending its stream");
+                logging::info!("a publishing client is gone without ending its stream");
                 return Err(ApiError::bad_argument("the stream broke off", "end it cleanly"));
             }
         }

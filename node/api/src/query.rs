@@ -6,14 +6,15 @@ use axum::{
     extract::Query,
     http::{HeaderMap, Uri},
 };
-
-use super::{error::ApiError, framing::Framing};
-use crate::{
-    FollowFrom, From, Keep, Since,
+use banyan_proto::{
     mesh::unstable::RECEIVERS_MAX,
     relay::{Integrity, Mode, OBJECT_BYTES_MAX},
-    text,
+    unstable::history::Keep,
 };
+use banyan_runtime::{FollowFrom, From, Since};
+use banyan_system::text;
+
+use super::{error::ApiError, framing::Framing};
 
 /// The maximum `timeout` that a client may request: one year.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86400);
@@ -189,7 +190,7 @@ pub(super) fn follow(uri: &Uri) -> Result<FollowFrom, ApiError> {
 }
 
 /// Parses how much of a track is kept: a time (`10m`) or a size (`100MB`, `64MiB`), with its unit.
-pub(crate) fn parse_keep(text: &str) -> Result<Keep, String> {
+pub fn parse_keep(text: &str) -> Result<Keep, String> {
     let wrong =
         || format!("{} is no time or size to keep: write it with a unit, as in 10m, 2h, 100MB or 64MiB", quoted(text));
     if !text.trim_end().ends_with(|last: char| last.is_ascii_alphabetic()) {
@@ -258,7 +259,7 @@ pub(super) fn events(uri: &Uri, headers: &HeaderMap) -> Result<Events, ApiError>
 }
 
 /// Parses where an event stream starts: after an event number (`90`), a time ago (`30s`, `10m`, `2h`, `1d`), or `all`.
-pub(crate) fn parse_since(text: &str) -> Result<Since, String> {
+pub fn parse_since(text: &str) -> Result<Since, String> {
     let wrong = || format!("{} is no time to start: it is an event's number, or 30s, 10m, 2h, 1d, all", quoted(text));
     if text == "all" {
         return Ok(Since::Oldest);
@@ -329,7 +330,7 @@ pub(super) fn unknown_parameter(key: &str, known: &str) -> ApiError {
 }
 
 /// Where a subscription starts: `latest`, `newest`, `oldest` or an object id.
-pub(crate) fn parse_from(text: &str) -> Result<From, String> {
+pub fn parse_from(text: &str) -> Result<From, String> {
     match text {
         "latest" => Ok(From::Latest),
         "newest" => Ok(From::Newest),
@@ -344,7 +345,7 @@ pub(crate) fn parse_from(text: &str) -> Result<From, String> {
 }
 
 /// `live` or `reliable`.
-pub(crate) fn parse_mode(text: &str) -> Result<Mode, String> {
+pub fn parse_mode(text: &str) -> Result<Mode, String> {
     match text {
         "live" => Ok(Mode::Live),
         "reliable" => Ok(Mode::Reliable),
@@ -353,7 +354,7 @@ pub(crate) fn parse_mode(text: &str) -> Result<Mode, String> {
 }
 
 /// `signed` or `none`.
-pub(crate) fn parse_integrity(text: &str) -> Result<Integrity, String> {
+pub fn parse_integrity(text: &str) -> Result<Integrity, String> {
     match text {
         "signed" => Ok(Integrity::Signed),
         "none" => Ok(Integrity::None),
@@ -362,7 +363,7 @@ pub(crate) fn parse_integrity(text: &str) -> Result<Integrity, String> {
 }
 
 /// A number of bytes from 1 to [`OBJECT_BYTES_MAX`]: `65536`, `64KiB`, `1M`.
-pub(crate) fn parse_object_size(text: &str) -> Result<usize, String> {
+pub fn parse_object_size(text: &str) -> Result<usize, String> {
     let size = text::bytes(text).and_then(|size| usize::try_from(size).ok());
     size.filter(|size| (1..=OBJECT_BYTES_MAX).contains(size)).ok_or_else(|| {
         format!("{} is no object size: it is 1 to {OBJECT_BYTES_MAX} bytes, as in 65536 or 64KiB", quoted(text))
@@ -370,13 +371,13 @@ pub(crate) fn parse_object_size(text: &str) -> Result<usize, String> {
 }
 
 /// Parses a number of receivers, from 1 to `RECEIVERS_MAX`.
-pub(crate) fn parse_receivers(text: &str) -> Result<usize, String> {
+pub fn parse_receivers(text: &str) -> Result<usize, String> {
     let count = text.parse().ok().filter(|count| (1..=RECEIVERS_MAX).contains(count));
     count.ok_or_else(|| format!("{} is no number of receivers: it is 1 to {RECEIVERS_MAX}", quoted(text)))
 }
 
 /// Parses a positive timeout: `5` (seconds), `10s`, `500ms`, `2m`.
-pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
+pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     let time = text::duration(text).filter(|time| !time.is_zero() && *time <= TIMEOUT_MAX);
     time.ok_or_else(|| {
         format!(

@@ -10,7 +10,15 @@ use axum::{
     response::Response,
     routing::{get, post},
 };
-use banyan_proto::unstable::ms;
+use banyan_proto::{
+    unstable::ms,
+    views::{
+        peers::PeerName,
+        topics::{AnswerView, Payload, QuestionView, Replied},
+    },
+};
+use banyan_runtime::{topics::AskOptions, unstable::NodeExt};
+use banyan_topics::Outcome;
 use futures::stream;
 
 use super::{
@@ -19,13 +27,6 @@ use super::{
     json_view, not_allowed, query,
     topics::{
         arguments, invalid, json_lines_response, name_in, parse_duration, parse_flag, payload_view, write_json_line,
-    },
-};
-use crate::{
-    topics::{AskOptions, Outcome},
-    views::{
-        peers::PeerName,
-        topics::{AnswerView, Payload, QuestionView, Replied},
     },
 };
 
@@ -98,7 +99,7 @@ async fn reply(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Res
         };
     }
     let payload = body::payload(body).await;
-    shared.node.topics.with(|topics, now| match &payload {
+    shared.node.hub().with(|topics, now| match &payload {
         Ok(reason) if failed => topics.reply(now, id, Err(&String::from_utf8_lossy(reason))),
         Ok(payload) => topics.reply(now, id, Ok(payload.clone())),
         // Report the failure at once, so that the asking node does not wait for its timeout.

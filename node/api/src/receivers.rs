@@ -4,21 +4,26 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, StatusCode};
 use banyan_gossip::TrackName;
+use banyan_proto::{
+    relay::Mode,
+    views::delivery::{Delivery, Receiver, ReceiverState},
+};
+use banyan_runtime::{
+    Condition, Node, Publisher,
+    publisher::DELIVERY_PATIENCE,
+    resumable::Publishing,
+    unstable::{NodeExt, PublisherExt},
+};
+use banyan_system::text::some_of;
 use tokio::time::timeout;
 
 use super::{error::ApiError, query};
-use crate::{
-    Condition, Mode, Node, Publisher,
-    net::{publisher::DELIVERY_PATIENCE, resumable::Publishing},
-    text::some_of,
-    views::delivery::{Delivery, Receiver, ReceiverState},
-};
 
 /// The `Prefer` header (RFC 7240). A client uses it to request the list of receivers, so that it can check delivery itself.
 /// Nodes of version 0.1.0 ignore the header.
-pub(crate) const PREFER: HeaderName = HeaderName::from_static("prefer");
+pub const PREFER: HeaderName = HeaderName::from_static("prefer");
 /// The value of [`PREFER`] that requests the list of receivers.
-pub(crate) const PREFER_RECEIVERS: &str = "receivers";
+pub const PREFER_RECEIVERS: &str = "receivers";
 
 /// The default timeout for receivers to subscribe. The server may not notice if the client disconnects during this wait.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -96,7 +101,7 @@ impl Report {
 }
 
 /// A one-line summary of the receivers that have not acknowledged every object. `None` if there are none.
-pub(crate) fn shortfall(receivers: &[Receiver]) -> Option<String> {
+pub fn shortfall(receivers: &[Receiver]) -> Option<String> {
     let short = receivers.iter().filter(|receiver| receiver.state != ReceiverState::Complete);
     let short: Vec<String> = short.map(|receiver| format!("{} {}", receiver.name(), receiver.state)).collect();
     let (all, complete) = (receivers.len(), receivers.len() - short.len());

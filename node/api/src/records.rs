@@ -3,37 +3,43 @@
 //! A record is `[id: u64 BE][length: u32 BE][payload]`, as an object in `length` framing. If the id is [`NOTICE_ID`], the
 //! payload is a [`Notice`] in JSON. So a client learns of a gap at the place and at the time where it happens.
 
+use banyan_proto::relay::OBJECT_BYTES_MAX;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::framing::{self, FramingError, HEAD_BYTES};
-use crate::relay::OBJECT_BYTES_MAX;
 
 /// The media type of a stream of records.
-pub(crate) const MEDIA_TYPE: &str = "application/vnd.banyan.records";
+pub const MEDIA_TYPE: &str = "application/vnd.banyan.records";
 /// The id that marks a notice. No object has it.
 const NOTICE_ID: u64 = u64::MAX;
 
 /// Something that a subscriber must know besides the objects.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Notice {
+pub struct Notice {
+    /// What has happened.
     #[serde(flatten)]
-    pub(crate) kind: NoticeKind,
+    pub kind: NoticeKind,
     /// For a follower: the position after this notice.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) position: Option<String>,
+    pub position: Option<String>,
 }
 
 /// The kinds of notices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "notice", rename_all = "snake_case")]
-pub(crate) enum NoticeKind {
+pub enum NoticeKind {
     /// The position at which the follower begins.
     Start,
     /// The next objects belong to the publication that the position names.
     Publication,
     /// The objects `from..to` are missing.
-    Gap { from: u64, to: u64 },
+    Gap {
+        /// The first missing id.
+        from: u64,
+        /// The first id after the missing ones.
+        to: u64,
+    },
     /// The publication has come to its end.
     Complete,
     /// The publication is over without an end, and an unknown number of objects may be missing.
@@ -62,14 +68,21 @@ impl Notice {
 
 /// One whole record.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Record {
-    Object { id: u64, payload: Bytes },
+pub enum Record {
+    /// An object of the track.
+    Object {
+        /// The object's id.
+        id: u64,
+        /// The object's bytes.
+        payload: Bytes,
+    },
+    /// A notice between objects.
     Notice(Notice),
 }
 
 /// Reads records from the chunks of a stream. A payload that lies within one chunk is not copied.
 #[derive(Debug, Default)]
-pub(crate) struct RecordReader {
+pub struct RecordReader {
     chunk: Bytes,
     /// The id and length of the record whose payload comes next.
     head: Option<(u64, usize)>,
@@ -79,12 +92,12 @@ pub(crate) struct RecordReader {
 
 impl RecordReader {
     /// Adds the next chunk. All records of the previous chunk must have been taken.
-    pub(crate) fn push(&mut self, chunk: Bytes) {
+    pub fn push(&mut self, chunk: Bytes) {
         self.chunk = chunk;
     }
 
     /// The next record that is complete.
-    pub(crate) fn next_record(&mut self) -> Result<Option<Record>, FramingError> {
+    pub fn next_record(&mut self) -> Result<Option<Record>, FramingError> {
         let (id, length) = match self.head {
             Some(head) => head,
             None => {

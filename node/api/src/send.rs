@@ -13,6 +13,13 @@ use axum::{
     http::{Uri, header},
     response::{IntoResponse, Response},
 };
+use banyan_files::{
+    library::{Errand, Library, Order, Unread},
+    unstable::LibraryExt,
+};
+use banyan_library::piece::PIECE_BYTES;
+use banyan_proto::views::{ErrorView, library::JobView};
+use banyan_runtime::unstable::NodeExt;
 use bytes::{Buf, Bytes, BytesMut};
 use futures::stream;
 use http_body_util::BodyExt;
@@ -20,30 +27,32 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{Shared, error::ApiError, query};
-use crate::{
-    library::piece::PIECE_BYTES,
-    net::library::{Errand, Library, Order, Unread},
-    views::{ErrorView, library::JobView},
-};
 
 /// The first byte of an answer with the bytes that were asked for.
-pub(crate) const DATA: u8 = 0;
+pub const DATA: u8 = 0;
 /// The first byte of an answer that says why they were not read.
-pub(crate) const UNREAD: u8 = 1;
+pub const UNREAD: u8 = 1;
 /// Largest order, in bytes; enough for the listing of the largest package.
 const ORDER_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Largest frame after the order, in bytes.
-pub(crate) const FRAME_BYTES_MAX: usize = 1 + PIECE_BYTES as usize;
+pub const FRAME_BYTES_MAX: usize = 1 + PIECE_BYTES as usize;
 /// Maximum number of choices of nodes in an order, and the length of each in bytes.
-pub(crate) const CHOICES_MAX: (usize, usize) = (256, 256);
+pub const CHOICES_MAX: (usize, usize) = (256, 256);
 /// The time that the command has for its order, and for each answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A message from the node to the command.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Said {
+pub enum Said {
     /// Asks for `bytes` bytes from `offset` of the listing's file with the index `file`.
-    Read { file: usize, offset: u64, bytes: usize },
+    Read {
+        /// The file's index in the listing.
+        file: usize,
+        /// Where to begin in the file.
+        offset: u64,
+        /// How many bytes to read.
+        bytes: usize,
+    },
     /// The job has begun. Reads may follow until it ends.
     Begun(Box<JobView>),
     /// The names of the nodes that a [`Retire`] has selected.
@@ -54,24 +63,26 @@ pub(crate) enum Said {
 
 /// A request in place of an order: to forget the nodes that these choices select, and that are off.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Retire {
-    pub(crate) retire: Vec<String>,
+pub struct Retire {
+    /// The choices, as in `send --to`.
+    pub retire: Vec<String>,
 }
 
 /// A reader of the frames in a body.
 #[derive(Debug)]
-pub(crate) struct Frames<B> {
+pub struct Frames<B> {
     body: B,
     buffer: BytesMut,
 }
 
 impl<B: hyper::body::Body<Data = Bytes> + Unpin> Frames<B> {
-    pub(crate) fn new(body: B) -> Self {
+    /// Reads the frames of `body`.
+    pub fn new(body: B) -> Self {
         Self { body, buffer: BytesMut::new() }
     }
 
     /// The next frame. `None` if the body has ended or broken, or the frame is longer than `bytes_max`. Cancel-safe.
-    pub(crate) async fn next(&mut self, bytes_max: usize) -> Option<Bytes> {
+    pub async fn next(&mut self, bytes_max: usize) -> Option<Bytes> {
         loop {
             if let Some((head, rest)) = self.buffer.split_first_chunk::<4>() {
                 let bytes = Some(u32::from_be_bytes(*head) as usize).filter(|bytes| *bytes <= bytes_max)?;
@@ -86,18 +97,19 @@ impl<B: hyper::body::Body<Data = Bytes> + Unpin> Frames<B> {
 }
 
 /// The frame that consists of `parts`.
-pub(crate) fn frame(parts: &[&[u8]]) -> Bytes {
+pub fn frame(parts: &[&[u8]]) -> Bytes {
     let bytes = u32::try_from(parts.iter().map(|part| part.len()).sum::<usize>()).unwrap_or(u32::MAX);
     [&[&bytes.to_be_bytes()[..]], parts].concat().concat().into()
 }
 
 /// Encodes a message. `None` if it has a path that is not UTF-8.
-pub(crate) fn encode(message: &impl Serialize) -> Option<Vec<u8>> {
+pub fn encode(message: &impl Serialize) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     ciborium::into_writer(message, &mut bytes).ok().map(|()| bytes)
 }
 
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+/// Reads a message. `None` if it is malformed.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     ciborium::from_reader(bytes).ok()
 }
 

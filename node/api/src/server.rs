@@ -8,6 +8,8 @@ use axum::{
     http::{StatusCode, header},
     response::{Html, IntoResponse, Response},
 };
+use banyan_runtime::Node;
+use banyan_system::{logging, repeats::Repeats};
 use hyper::{
     body::Incoming,
     server::conn::http1,
@@ -27,7 +29,6 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     Shared, control::Controls, error::ApiError, header_contains, http::Http, listener::Listener, router, socket::Socket,
 };
-use crate::{Node, net::repeats::Repeats};
 
 /// Maximum number of excess connections that are sent an error response at a time. Further ones are closed without one.
 const REFUSALS_MAX: usize = 16;
@@ -61,7 +62,7 @@ pub async fn serve_with(node: Node, socket: Socket, controls: Controls, stop: im
 /// As [`serve_with`], for a node whose HTTP port has `audience`. The page for sharing names that port to viewers,
 /// and outlives a restart by a file in `data_dir`.
 #[cfg(feature = "video")]
-pub(crate) async fn serve_beside(
+pub async fn serve_beside(
     node: Node,
     socket: Socket,
     audience: super::live::Audience,
@@ -131,7 +132,7 @@ pub(super) async fn accept_all<L: Listener>(
     stopping.cancel();
     tasks.close();
     if timeout(SHUTDOWN_GRACE, tasks.wait()).await.is_err() {
-        tracing::debug!(connections = tasks.len(), "connections are cut off");
+        logging::debug!(connections = tasks.len(), "connections are cut off");
         cut.cancel();
         tasks.wait().await;
     }
@@ -171,7 +172,7 @@ async fn serve_connection(
         }
     };
     if let Err(error) = served {
-        tracing::debug!(%error, "a connection broke");
+        logging::debug!(%error, "a connection broke");
     }
     drop(permit);
 }

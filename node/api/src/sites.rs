@@ -26,7 +26,7 @@ impl Sites {
 }
 
 /// Validates an origin, and normalises it to the form that browsers send.
-pub(crate) fn parse_origin(text: &str) -> Result<String, &'static str> {
+pub fn parse_origin(text: &str) -> Result<String, &'static str> {
     let text = text.trim_end_matches('/');
     let is_host =
         |host: &str| !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._:[]".contains(c));

@@ -12,7 +12,7 @@
 //! Without a timeout, the subscription ends with the track, or when an interrupted publisher does not return. If the source
 //! of a live stream stops, the subscription continues provided that the track is published again within a minute.
 
-use std::{convert::Infallible, future::pending, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use axum::{
     body::Body,
@@ -20,14 +20,17 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use banyan_gossip::TrackName;
+use banyan_runtime::{
+    End, From, Item, Node, SubscribeOptions, Subscriber,
+    delivery::ledger::Account,
+    ending::{end_name, end_without_publisher, republish_deadline, sleep_until_deadline},
+    unstable::SubscriberExt,
+};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{FutureExt, Stream, StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Body as _, Frame};
-use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep_until},
-};
+use tokio::{sync::oneshot, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -37,7 +40,6 @@ use super::{
     query,
     records::{self, Notice, NoticeKind},
 };
-use crate::{End, From, Item, Node, SubscribeOptions, Subscriber, net::delivery::ledger::Account};
 
 /// The trailer that says how a subscription ended.
 pub const END_TRAILER: HeaderName = HeaderName::from_static("banyan-end");
@@ -47,7 +49,7 @@ pub const INTERRUPTED: &str = "interrupted";
 pub const MISSING_TRAILER: HeaderName = HeaderName::from_static("banyan-missing");
 /// The trailer with the number of objects that a subscription from `latest` or `oldest` skipped at its start.
 /// It is sent only if the track may be a file.
-pub(crate) const SKIPPED_TRAILER: HeaderName = HeaderName::from_static("banyan-skipped");
+pub const SKIPPED_TRAILER: HeaderName = HeaderName::from_static("banyan-skipped");
 /// The value of the `Trailer` header that announces `END_TRAILER` and `MISSING_TRAILER`.
 #[cfg(feature = "video")]
 pub(super) const TRAILERS: &str = "banyan-end, banyan-missing";
@@ -56,9 +58,6 @@ pub(super) const TRAILERS: &str = "banyan-end, banyan-missing";
 pub(super) const BATCH_BYTES: usize = 64 * 1024;
 /// Payloads of more than this many bytes are sent without being copied.
 const COPY_BYTES_MAX: usize = 8 * 1024;
-
-/// How long a subscription waits for an interrupted publisher to publish the track again.
-const REPUBLISH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// If a new subscription gets the end of the track within this time, assume that the end belongs to an earlier publication.
 /// The subscription then waits for the next publication.
@@ -235,6 +234,7 @@ impl Feed {
 
     fn handle_item(&mut self, item: Item) {
         let awaits_first_item = std::mem::take(&mut self.awaits_first_item);
+        #[deny(clippy::wildcard_enum_match_arm)]
         match item {
             Item::End(End::Complete) if awaits_first_item && self.has_come_too_late() => self.subscriber.await_next(),
             Item::Object { id, payload } => {
@@ -270,6 +270,7 @@ impl Feed {
                 }
             }
             Item::End(end) => self.end = Some(end_name(end)),
+            _ => unreachable!("the lint keeps this match complete"),
         }
     }
 
@@ -314,33 +315,5 @@ impl Feed {
         // An error means that the client has gone.
         let _ = self.account_sender.send(subscriber.into_account());
         Part::End { trailers, is_whole }
-    }
-}
-
-/// The value of [`END_TRAILER`] for `end`.
-pub(super) const fn end_name(end: End) -> &'static str {
-    match end {
-        End::Complete => "complete",
-        End::TooSlow => "too-slow",
-        End::Shutdown => "shutdown",
-    }
-}
-
-/// The value of [`END_TRAILER`] when the wait for a new publisher has timed out.
-pub(super) fn end_without_publisher(subscriber: &Subscriber) -> &'static str {
-    // A paused source has published all its objects, and they were all delivered.
-    if subscriber.is_paused() { "complete" } else { "origin-lost" }
-}
-
-/// The deadline for a new publisher to appear. `lost` is when the last publisher was lost. There is no deadline if the
-/// publisher's whole node is gone, since that node may restart or become reachable again.
-pub(super) fn republish_deadline(subscriber: &Subscriber, lost: Option<Instant>) -> Option<Instant> {
-    lost.filter(|_| subscriber.is_interrupted()).map(|lost| lost + REPUBLISH_TIMEOUT)
-}
-
-pub(crate) async fn sleep_until_deadline(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => sleep_until(deadline).await,
-        None => pending().await,
     }
 }

@@ -11,23 +11,24 @@ use axum::{
     routing::{get, post},
 };
 use banyan_gossip::PeerId;
-use banyan_topics::Filter;
+use banyan_proto::views::{
+    View,
+    peers::PeerName,
+    topics::{Heard, Payload, TopicsView, Written},
+};
+use banyan_runtime::{
+    Node,
+    topics::{ListenOptions, Listener, PutOptions},
+    unstable::NodeExt,
+};
+use banyan_system::text::{self, percent_decode};
+use banyan_topics::{Filter, Item, Message, TopicError};
 use bytes::Bytes;
 use data_encoding::BASE64;
 use futures::{Stream, StreamExt, stream};
 use tokio::time::timeout;
 
 use super::{Shared, body, error::ApiError, json_view, not_allowed, query};
-use crate::{
-    Node,
-    text::{self, percent_decode},
-    topics::{Item, ListenOptions, Listener, Message, PutOptions, TopicError},
-    views::{
-        View,
-        peers::PeerName,
-        topics::{Heard, Payload, TopicsView, Written},
-    },
-};
 
 /// The default timeout for other nodes to acknowledge a written message.
 const RECEIPTS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,7 +56,7 @@ async fn status(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiE
 }
 
 pub(super) fn view(node: &Node) -> TopicsView {
-    let stats = node.topics.with(|topics, _| topics.stats());
+    let stats = node.hub().with(|topics, _| topics.stats());
     TopicsView {
         written: stats.written,
         received: stats.received,
@@ -75,7 +76,7 @@ pub(super) fn view(node: &Node) -> TopicsView {
         asked: stats.asked,
         answered: stats.answered,
         responders: stats.responders,
-        mqtt_clients: node.topics.mqtt_clients.load(Ordering::Relaxed),
+        mqtt_clients: node.hub().mqtt_clients.load(Ordering::Relaxed),
     }
 }
 
@@ -157,7 +158,7 @@ async fn listen(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiE
 /// One line `synced`, with the writers for which a listener of the last `time` still waits.
 async fn lost_writers(shared: &Shared, filters: &[String], time: Duration) -> Result<Response, ApiError> {
     let filters = filters.iter().map(|filter| Filter::new(filter)).collect::<Result<Vec<_>, _>>()?;
-    let lost = shared.node.topics.with(|topics, now| topics.lost_writers(now, &filters, time));
+    let lost = shared.node.hub().with(|topics, now| topics.lost_writers(now, &filters, time));
     let mut line = Vec::new();
     write_json_line(Heard::Synced { unreached: Labels::default().names(&shared.node, &lost).await }, &mut line);
     Ok(json_lines_response(shared, stream::iter([line])))
@@ -226,7 +227,7 @@ impl Labels {
             self.0.extend(peers.filter_map(|peer| Some((peer.peer_id.parse().ok()?, peer.label))));
             self.0.insert(node.peer_id(), own);
         }
-        let label = self.0.entry(peer).or_insert_with(|| node.topics.names(&peer).label);
+        let label = self.0.entry(peer).or_insert_with(|| node.hub().names(&peer).label);
         PeerName { peer_id: peer.to_string(), label: label.clone() }
     }
 

@@ -4,9 +4,9 @@
 //! The last segment is always the action, so a track may even be called `tree`.
 
 use banyan_gossip::TrackName;
+use banyan_system::text::percent_decode;
 
 use super::error::ApiError;
-use crate::text::percent_decode;
 
 /// The common prefix of the track routes.
 pub(super) const PREFIX: &str = "/v1/tracks/";

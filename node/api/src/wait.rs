@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use axum::{extract::State, http::Uri, response::Response};
+use banyan_gossip::TrackName;
+use banyan_proto::views::checkup::Waited;
+use banyan_runtime::{NodeError, handle::wait::Condition, unstable::NodeExt};
 use tokio::time::timeout;
 
 use super::{
@@ -11,16 +14,15 @@ use super::{
     json_view,
     query::{self, name_after},
 };
-use crate::{NodeError, TrackName, net::handle::wait::Condition, views::checkup::Waited};
 
 /// The default timeout.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time for finding out what is missing, after the timeout. An inquiry of the mesh takes at most 1.5 s.
-pub(crate) const LAST_LOOK_TIMEOUT: Duration = Duration::from_secs(2);
+pub const LAST_LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parses a condition: `ready`, `peers=N`, `track=T` or `receivers=N@T`.
-pub(crate) fn parse_condition(text: &str) -> Result<Condition, String> {
+pub fn parse_condition(text: &str) -> Result<Condition, String> {
     match text.split_once('=') {
         None if text == "ready" => Ok(Condition::Ready),
         Some(("peers", count)) => count.parse().map(Condition::Peers).map_err(|_| "peers=N takes a number".to_owned()),

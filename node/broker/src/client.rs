@@ -9,6 +9,7 @@ use std::{
 
 use banyan_mqtt::{ConnectionId, unstable::Origin};
 use banyan_topics::Handle;
+use banyan_transport::tls::Certificate;
 use futures::FutureExt;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
@@ -23,7 +24,6 @@ use super::{
     port::Port,
     transport::{self, Stream},
 };
-use crate::net::tls::Certificate;
 
 /// The maximum size of one read, and the approximate size of one write, in bytes.
 const CHUNK_BYTES: usize = 32 * 1024;

@@ -10,10 +10,11 @@ use std::{
 };
 
 use banyan_mqtt::unstable::{Access, Acl, LineError, Passwords};
+use banyan_system::logging;
+use banyan_transport::tls::Certificate;
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::port::Port;
-use crate::net::tls::Certificate;
 
 /// The interval at which the files are read.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -22,10 +23,13 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// The files of a server.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Files {
-    pub(crate) passwords: Option<PathBuf>,
-    pub(crate) acl: Option<PathBuf>,
-    pub(crate) certificate: Option<Arc<Certificate>>,
+pub struct Files {
+    /// The file of users and passwords.
+    pub passwords: Option<PathBuf>,
+    /// The file that says who may use which topics.
+    pub acl: Option<PathBuf>,
+    /// The certificate of the ports with TLS.
+    pub certificate: Option<Arc<Certificate>>,
 }
 
 /// What the last looks at one file have found.
@@ -38,7 +42,7 @@ struct Watched<T> {
 
 impl Files {
     /// Reads the users and their rights. The error is a message for people. Blocks.
-    pub(crate) fn read(&self) -> Result<(Option<Passwords>, Option<Acl>), String> {
+    pub fn read(&self) -> Result<(Option<Passwords>, Option<Acl>), String> {
         Ok((self.read_passwords()?, self.read_acl()?))
     }
 
@@ -70,7 +74,7 @@ impl Files {
             let Ok((read_passwords, read_acl, reloaded)) = work.await else { break };
             log_once(&mut certificate_error, reloaded.as_ref().err());
             if reloaded == Ok(true) {
-                tracing::info!("MQTT: the certificate has changed");
+                logging::info!("MQTT: the certificate has changed");
             }
             let has_new_users = passwords.update(read_passwords, &mut access.users);
             let has_new_rights = acl.update(read_acl, &mut access.acl);
@@ -78,7 +82,7 @@ impl Files {
                 self.log_skipped(&access);
             }
             if has_new_users || has_new_rights {
-                tracing::info!("MQTT: the passwords or rights have changed");
+                logging::info!("MQTT: the passwords or rights have changed");
                 port.with(|server, topics, now| server.set_access(topics, now, access.clone()));
             }
         }
@@ -89,7 +93,7 @@ impl Files {
         if let (Some(path), Some(users)) = (&self.passwords, &access.users)
             && let Some(first) = users.skipped().first()
         {
-            tracing::warn!(lines = users.skipped().len(), "MQTT: skipped in {}: {first}", path.display());
+            logging::warn!(lines = users.skipped().len(), "MQTT: skipped in {}: {first}", path.display());
         }
     }
 }
@@ -119,7 +123,7 @@ fn log_once(logged: &mut Option<String>, error: Option<&String>) {
     if let Some(error) = error
         && logged.as_ref() != Some(error)
     {
-        tracing::warn!("MQTT: {error}; what was read before from this file stays in force");
+        logging::warn!("MQTT: {error}; what was read before from this file stays in force");
     }
     *logged = error.cloned();
 }

@@ -1,14 +1,19 @@
 //! A node's MQTT server, for versions 3.1, 3.1.1 and 5 over TCP and WebSocket. Clients can read and write topics, and access
 //! nothing else.
+//!
+//! This crate is a part of `banyan-node`, which programs depend on. What that crate does not re-export may change in any release.
+
+#![allow(rustdoc::private_intra_doc_links, reason = "these pages are read with their private items")]
 
 mod client;
 mod client_hello;
-pub(crate) mod files;
-pub(crate) mod listen;
+pub mod files;
+pub mod listen;
 mod pieces;
-pub(crate) mod port;
+pub mod port;
 mod saved;
 mod transport;
+pub mod unstable;
 mod websocket;
 
 use std::{
@@ -23,6 +28,8 @@ use banyan_mqtt::{
     Limits, Server,
     unstable::{Access, Policy},
 };
+use banyan_runtime::{Node, unstable::NodeExt};
+use banyan_system::{logging, repeats::Repeats};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -30,7 +37,6 @@ use tokio::{
 };
 
 use self::{client::Client, files::Files, listen::Listen, port::Port};
-use crate::{Node, net::repeats::Repeats};
 
 /// Pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -59,14 +65,17 @@ pub struct Mqtt {
 
 /// The settings of a server, other than its addresses.
 #[derive(Debug, Default)]
-pub(crate) struct Settings {
-    pub(crate) access: Access,
+pub struct Settings {
+    /// Who may connect, read and write.
+    pub access: Access,
     /// The files from which `access` was read, and the certificate.
-    pub(crate) files: Files,
-    pub(crate) limits: Limits,
-    pub(crate) policy: Policy,
+    pub files: Files,
+    /// The limits of the server.
+    pub limits: Limits,
+    /// The choices that MQTT leaves to a server.
+    pub policy: Policy,
     /// Whether the server shares no client ids with other nodes, and stores only the values that are written here.
-    pub(crate) is_alone: bool,
+    pub is_alone: bool,
 }
 
 impl Mqtt {
@@ -91,20 +100,20 @@ impl Mqtt {
             for (listener, address) in listen.bind().await? {
                 let admits_others = settings.access.has_passwords() || settings.access.anonymous || listen.is_anonymous;
                 if !(address.ip().is_loopback() || admits_others) {
-                    tracing::warn!(
+                    logging::warn!(
                         %address,
                         "without --mqtt-password, --mqtt-password-file or --mqtt-anonymous only clients that connect to 127.0.0.1 or ::1 are admitted"
                     );
                 }
                 if !addresses.is_empty() || listen.is_tls {
-                    tracing::info!(%address, "MQTT: listening{}", if listen.is_tls { " for TLS" } else { "" });
+                    logging::info!(%address, "MQTT: listening{}", if listen.is_tls { " for TLS" } else { "" });
                 }
                 addresses.push(address);
                 listeners.push((listener, *listen));
             }
         }
         if let Some(issuer) = settings.files.certificate.as_ref().and_then(|certificate| certificate.missing_issuer()) {
-            tracing::warn!(
+            logging::warn!(
                 "MQTT: the certificate has no chain, so clients must trust {issuer:?} itself; --mqtt-ca-file adds a chain"
             );
         }
@@ -124,16 +133,16 @@ impl Mqtt {
     /// node, or saved in the data directory. If a node has several servers, only the first shares its clients with other nodes and saves its sessions.
     pub async fn serve(self, node: Node, stop: impl Future<Output = ()>) {
         let Self { listeners, settings, .. } = self;
-        let (port, is_first) = Port::open(&node.topics, &settings);
+        let (port, is_first) = Port::open(node.hub(), &settings);
         let Settings { access, files, is_alone, .. } = settings;
         if (access.has_passwords() || access.acl.is_some()) && node.admission().view().keys.is_empty() {
-            tracing::warn!(
+            logging::warn!(
                 "MQTT has passwords or rights, but the mesh has no key: any node on the network may join, and read and write all topics; see `banyan key new`"
             );
         }
-        let file = node.topics.data_dir.as_deref().filter(|_| is_first).map(saved::path);
+        let file = node.hub().data_dir.as_deref().filter(|_| is_first).map(saved::path);
         if is_first && !is_alone {
-            port.with(|server, topics, now| server.join(topics, now, node.topics.has_had_peers));
+            port.with(|server, topics, now| server.join(topics, now, node.hub().has_had_peers));
         }
         if let Some(file) = &file {
             saved::restore(&port, file).await;
@@ -184,7 +193,7 @@ impl Mqtt {
                 () = node.closed() => {}
             }
             let (sessions, count) = port.with(Server::suspend);
-            saved::save(&node.topics, file, sessions, count).await;
+            saved::save(node.hub(), file, sessions, count).await;
         };
         tokio::join!(farewells, end);
     }

@@ -6,6 +6,7 @@ use std::{
     str::FromStr,
 };
 
+use banyan_system::logging;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 
@@ -16,18 +17,22 @@ const BACKLOG: u32 = 1024;
 
 /// A port. As text it is `ADDRESS:PORT`, and any of the words `tls`, `websocket` and `anonymous`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Listen {
-    pub(crate) host: Host,
-    pub(crate) port: u16,
-    pub(crate) is_tls: bool,
+pub struct Listen {
+    /// The addresses to listen on.
+    pub host: Host,
+    /// The port's number.
+    pub port: u16,
+    /// Whether clients speak TLS.
+    pub is_tls: bool,
     /// Whether clients may speak WebSocket too. Any page on the web can then reach the port through a browser.
-    pub(crate) takes_websocket: bool,
-    pub(crate) is_anonymous: bool,
+    pub takes_websocket: bool,
+    /// Whether clients need no password.
+    pub is_anonymous: bool,
 }
 
 /// The addresses of a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Host {
+pub enum Host {
     /// `*`: all addresses of IPv4, and of IPv6 if the machine has it.
     Any,
     /// `localhost`: the loopback addresses of both.
@@ -40,7 +45,7 @@ pub(crate) enum Host {
 
 impl Listen {
     /// A port of `--mqtt`, `--mqtt-websocket` or `--mqtt-tls`.
-    pub(crate) const fn at(address: SocketAddr, is_tls: bool) -> Self {
+    pub const fn at(address: SocketAddr, is_tls: bool) -> Self {
         Self { host: Host::System(address), port: address.port(), is_tls, takes_websocket: true, is_anonymous: false }
     }
 
@@ -59,7 +64,7 @@ impl Listen {
             match bound(bind_one_family(address), address) {
                 Ok(socket) => sockets.push(socket),
                 Err(error) if error.source.kind() == io::ErrorKind::AddrInUse => return Err(error),
-                Err(error) => tracing::info!("MQTT: no IPv6: {error}"),
+                Err(error) => logging::info!("MQTT: no IPv6: {error}"),
             }
         }
         Ok(sockets)

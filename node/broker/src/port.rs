@@ -8,14 +8,12 @@ use std::{
 };
 
 use banyan_mqtt::{ConnectionId, Server, unstable::Disk};
+use banyan_runtime::topics::{Hub, Pulse};
+use banyan_system::{lock, logging};
 use banyan_topics::{Now, Topics};
 use tokio::sync::{Notify, Semaphore};
 
 use super::Settings;
-use crate::net::{
-    system::lock,
-    topics::{Hub, Pulse},
-};
 
 /// Maximum number of connections in a graceful close. Each waits for its client to read the last packets and disconnect.
 const CLOSING_MAX: usize = 256;
@@ -27,7 +25,7 @@ const PULSE: Duration = Duration::from_millis(250);
 
 /// The state shared by the connections of one server. Lock order: `state` first, then the topics in `hub`.
 #[derive(Debug)]
-pub(crate) struct Port {
+pub struct Port {
     pub(super) hub: Arc<Hub>,
     state: Mutex<State>,
     /// Notified when the server has work of its own, or another timeout.
@@ -66,14 +64,19 @@ impl Port {
         let close_permits = Semaphore::new(CLOSING_MAX);
         let port = Arc::new(Self { hub: Arc::clone(hub), state, woken: Arc::default(), close_permits });
         port.read_disk();
-        let mut ports = lock(&hub.mqtt_ports);
-        ports.retain(|other| other.strong_count() > 0);
-        ports.push(Arc::downgrade(&port));
-        (port, ports.len() == 1)
+        let mut servers = lock(&hub.servers);
+        servers.retain(|other| other.strong_count() > 0);
+        servers.push(Arc::<Self>::downgrade(&port));
+        (port, servers.len() == 1)
+    }
+
+    /// The running servers of a node.
+    pub fn all(hub: &Hub) -> Vec<Arc<Self>> {
+        lock(&hub.servers).iter().filter_map(|server| server.upgrade()?.downcast().ok()).collect()
     }
 
     /// Runs `call` on the server, then wakes the affected connections, logs notices and updates the timer and client count.
-    pub(crate) fn with<T>(&self, call: impl FnOnce(&mut Server, &mut Topics, Now) -> T) -> T {
+    pub fn with<T>(&self, call: impl FnOnce(&mut Server, &mut Topics, Now) -> T) -> T {
         let state = &mut *lock(&self.state);
         let due = state.server.poll_timeout();
         let result = self.hub.with(|topics, now| {
@@ -156,10 +159,10 @@ impl State {
         let (budget, now) = (&mut self.budgets[usize::from(is_warning)], Instant::now());
         if budget.full_at > now + LOG_INTERVAL * LOG_BURST {
             budget.left_out += 1;
-            return tracing::debug!("MQTT: {text}");
+            return logging::debug!("MQTT: {text}");
         }
         budget.full_at = budget.full_at.max(now) + LOG_INTERVAL;
         let left_out = Some(std::mem::take(&mut budget.left_out)).filter(|lines| *lines > 0);
-        if is_warning { tracing::warn!(left_out, "MQTT: {text}") } else { tracing::info!(left_out, "MQTT: {text}") }
+        if is_warning { logging::warn!(left_out, "MQTT: {text}") } else { logging::info!(left_out, "MQTT: {text}") }
     }
 }

@@ -7,10 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use banyan_runtime::topics::Hub;
+use banyan_system::{logging, platform::files::write_private};
 use tokio::task::spawn_blocking;
 
 use super::port::Port;
-use crate::{net::topics::Hub, platform::files::write_private};
 
 /// No more of the file is read than this many bytes; a longer one counts as damaged.
 const FILE_BYTES_MAX: u64 = 4 << 30;
@@ -39,7 +40,7 @@ pub(super) async fn restore(port: &Port, file: &Path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => {
             let _ = tokio::fs::rename(taken, &aside).await;
-            tracing::warn!(%error, copy = %aside.display(), "MQTT: saved sessions cannot be read, and are lost");
+            logging::warn!(%error, copy = %aside.display(), "MQTT: saved sessions cannot be read, and are lost");
         }
     }
 }
@@ -51,7 +52,7 @@ pub(super) async fn save(hub: &Hub, file: Option<PathBuf>, sessions: Vec<u8>, co
         Some(file) => file,
         None if count == 0 => return,
         None => {
-            return tracing::warn!("MQTT: {count} lasting sessions end, because there is no data directory for them");
+            return logging::warn!("MQTT: {count} lasting sessions end, because there is no data directory for them");
         }
     };
     let write = spawn_blocking(move || {
@@ -62,10 +63,10 @@ pub(super) async fn save(hub: &Hub, file: Option<PathBuf>, sessions: Vec<u8>, co
     });
     match write.await.unwrap_or_else(|error| Err(error.to_string())) {
         Ok(()) if count == 0 => {}
-        Err(error) if count == 0 => tracing::warn!("MQTT: the log is not saved; {error}"),
-        Ok(()) => tracing::info!("MQTT: {count} lasting sessions are saved"),
+        Err(error) if count == 0 => logging::warn!("MQTT: the log is not saved; {error}"),
+        Ok(()) => logging::info!("MQTT: {count} lasting sessions are saved"),
         Err(error) => {
-            tracing::warn!("{error}");
+            logging::warn!("{error}");
             hub.lost_at_stop.get_or_init(|| error);
         }
     }

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use banyan_transport::tls::Certificate;
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, BufReader},
     net::TcpStream,
@@ -9,7 +10,6 @@ use tokio::{
 use tokio_util::compat::{FuturesAsyncReadCompatExt, TokioAsyncReadCompatExt};
 
 use super::{client_hello, websocket};
-use crate::net::tls::Certificate;
 
 /// The first byte of a TLS handshake.
 const TLS: u8 = 0x16;

@@ -36,6 +36,7 @@ pub mod sentinel;
 pub mod serve;
 mod shift;
 pub mod store;
+mod target;
 pub mod transaction;
 pub mod unpack;
 pub mod wire;
@@ -59,6 +60,7 @@ pub mod unstable {
         ops::{is_zero, stretches},
         raw_names,
     };
+    pub use crate::target::Target;
     pub use crate::transaction::mirror::{
         Applied, Effects, Made, Mirror, OLD_COPIES_MAX, Site, Survey, Update, old_name,
     };

@@ -7,10 +7,9 @@
 use std::{io, time::Duration};
 
 use banyan_gossip::PeerId;
+use banyan_system::activity::Activity;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
-
-use super::activity::Activity;
 
 /// The timeout of each step before a circuit carries its connection.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(2);

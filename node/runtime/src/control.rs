@@ -14,19 +14,18 @@ use std::{
 };
 
 use banyan_gossip::{MeshName, PeerId};
+use banyan_proto::mesh::{Control, message::CONTROL_BYTES_MAX, unstable::Extension};
+use banyan_system::logging;
+use banyan_transport::host::{ConnectionId, Host, Stream};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, io::WriteHalf};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::mpsc, time::timeout};
 
-use super::{
-    host::{ConnectionId, Host, Stream},
-    meters::{Meters, Queued},
-};
-use crate::mesh::{Control, message::CONTROL_BYTES_MAX, unstable::Extension};
+use super::meters::{Meters, Queued};
 
 /// Version of the control and data protocols. Peers of another version are refused.
-pub(crate) const PROTOCOL_VERSION: u16 = 2;
+pub const PROTOCOL_VERSION: u16 = 2;
 /// Longest greeting, in bytes.
 const HELLO_BYTES_MAX: usize = 1024;
 /// The timeout for the exchange of greetings.
@@ -204,7 +203,7 @@ pub(crate) fn run(
     let outbox = Outbox { messages, meters, waiting: Arc::clone(&waiting) };
     let reader = tokio::spawn(async move {
         if let Err(error) = read_messages(reading, peer, connection, &inbox, &counted).await {
-            tracing::debug!(%peer, %error, "link broke while reading");
+            logging::debug!(%peer, %error, "link broke while reading");
         }
         let _ = inbox.send(FromLink { peer, connection, message: None }).await;
     });
@@ -212,7 +211,7 @@ pub(crate) fn run(
         match write_messages(writing, queue, &waiting).await {
             // Wait for the peer to close its side, so that no message is lost. The peer closes once it has read everything.
             Ok(()) => drop(timeout(CLOSE_TIMEOUT, reader).await),
-            Err(error) => tracing::debug!(%peer, %error, "link broke while writing"),
+            Err(error) => logging::debug!(%peer, %error, "link broke while writing"),
         }
         host.close_link(peer, connection);
     });
@@ -282,10 +281,10 @@ async fn read_messages(
 
 #[cfg(test)]
 mod tests {
+    use banyan_transport::host;
     use tokio_util::compat::TokioAsyncReadCompatExt;
 
     use super::*;
-    use crate::net::host;
 
     fn meters() -> Arc<Meters> {
         Arc::new(Meters::new(Arc::default()))

@@ -6,10 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_proto::views::{Event, EventView};
+use banyan_system::lock;
 use tokio::sync::broadcast;
-
-use super::system::lock;
-use crate::views::{Event, EventView};
 
 /// Maximum number of past events that are kept.
 const EVENTS_MAX: usize = 4_096;
@@ -134,7 +133,7 @@ impl Past {
 
 /// The length of an event as JSON, without writing it.
 fn json_bytes(view: &EventView) -> usize {
-    let mut count = crate::count::Count::default();
+    let mut count = banyan_proto::count::Count::default();
     // Cannot fail: all map keys of an event are strings.
     let _ = serde_json::to_writer(&mut count, view);
     count.0

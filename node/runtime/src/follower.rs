@@ -3,12 +3,12 @@
 use std::{sync::Arc, time::Instant};
 
 use banyan_proto::unstable::history::{self, Follow, Position};
+use banyan_system::now_ms;
 use bytes::Bytes;
 
 use super::{
     data::line::{Line, SharedTrack},
     delivery::ledger::{Account, Ledger},
-    system::now_ms,
     types::{NodeError, Start},
 };
 

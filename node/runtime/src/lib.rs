@@ -1,38 +1,44 @@
-//! Everything that touches sockets, files and clocks.
+//! The running node: the tasks that carry out the decisions of [`banyan_proto`], and the [`Node`] by which programs use them.
+//!
+//! This crate is a part of `banyan-node`, which programs depend on. What that crate does not re-export may change in any release.
 
-mod activity;
+#![allow(rustdoc::private_intra_doc_links, reason = "these pages are read with their private items")]
+
 mod circuit;
-pub(crate) mod control;
-pub(crate) mod core;
-mod crypto;
+pub mod control;
+pub mod core;
 mod data;
-pub(crate) mod delivery;
-pub(crate) mod event_log;
-pub(crate) mod follower;
-pub mod fs_store;
-#[cfg(feature = "net")]
-pub(crate) mod guessing;
-pub(crate) mod handle;
-pub mod host;
-pub mod library;
-pub(crate) mod meters;
-pub(crate) mod pace;
+pub mod delivery;
+pub mod ending;
+mod event_log;
+mod follower;
+pub mod handle;
+pub mod meters;
 pub mod publisher;
-pub(crate) mod repeats;
-pub(crate) mod resumable;
+pub mod resumable;
 mod seeds;
-mod side_by_side;
-pub(crate) mod state;
+mod state;
 pub mod streams;
-pub mod subscriber;
-pub(crate) mod system;
-#[cfg(any(feature = "mqtt", feature = "video"))]
-pub(crate) mod tls;
-pub(crate) mod topics;
+mod subscriber;
+pub mod topics;
 pub mod types;
+pub mod unstable;
 mod verified;
-#[cfg(feature = "video")]
-pub(crate) mod video;
-mod writing;
+pub mod video;
 
-pub use handle::{admission, builder, join, node, wait};
+pub use self::{
+    event_log::Since,
+    follower::{FollowFrom, Followed, Follower},
+    handle::{
+        admission::Admission,
+        builder::Builder,
+        join::join,
+        node::{EventStream, Node, Peer},
+        wait::Condition,
+    },
+    publisher::Publisher,
+    resumable::ResumablePublisher,
+    streams::StreamHandle,
+    subscriber::Subscriber,
+    types::{BuildError, End, From, Item, JoinError, NodeError, PublishOptions, Start, SubscribeOptions},
+};

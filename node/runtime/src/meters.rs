@@ -1,10 +1,11 @@
-//! The counters behind a node's [metrics](crate::api). All other metrics are computed when they are read.
+//! The counters behind a node's metrics. All other metrics are computed when they are read.
 
 use std::{
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
+use banyan_proto::views::Event;
 use prometheus_client::{
     metrics::{
         counter::Counter,
@@ -15,24 +16,22 @@ use prometheus_client::{
     registry::{Registry, Unit},
 };
 
-use crate::views::Event;
-
 /// The values of the `cause` label of repairs.
 const CAUSES: [&str; 4] = ["parent_lost", "parent_silent", "parent_gone", "other"];
 
 /// A metric's label set with a single name and value.
-pub(crate) type Label = [(&'static str, &'static str); 1];
+pub type Label = [(&'static str, &'static str); 1];
 type Message = [(&'static str, &'static str); 2];
 
 /// The counters of one node. All label values are constants of this program.
 #[derive(Debug)]
-pub(crate) struct Meters {
+pub struct Meters {
     /// When the node started.
-    pub(crate) started: SystemTime,
+    pub started: SystemTime,
     /// The registry of the counters below.
-    pub(crate) registry: Registry,
+    pub registry: Registry,
     /// The metrics of libp2p, named `libp2p_…`.
-    pub(crate) host: Arc<Registry>,
+    pub host: Arc<Registry>,
     turns: Histogram,
     gaps: Histogram,
     attaches: Histogram,
@@ -45,7 +44,7 @@ pub(crate) struct Meters {
     pub(crate) track_egress: Counter,
     pub(crate) package_egress: Counter,
     /// The missing objects of all tracks. A track's own counter comes and goes with the track, which may hide an increase.
-    pub(crate) missing: Counter,
+    pub missing: Counter,
 }
 
 impl Meters {
@@ -127,7 +126,7 @@ impl Meters {
     }
 
     /// Counts `bytes` as queued, until the result is dropped.
-    pub(crate) fn queued(&self, bytes: usize) -> Queued {
+    pub fn queued(&self, bytes: usize) -> Queued {
         let bytes = i64::try_from(bytes).expect("a message is far below 4 GiB");
         self.queue.inc_by(bytes);
         Queued { bytes, queue: self.queue.clone() }
@@ -142,7 +141,7 @@ impl Default for Meters {
 
 /// A guard that counts bytes in the control queue's gauge until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Queued {
+pub struct Queued {
     bytes: i64,
     queue: Gauge,
 }

@@ -6,6 +6,11 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
+use banyan_proto::{
+    mesh::unstable::{Goal, Tally},
+    relay::{Mark, OBJECT_BYTES_MAX, Track},
+    views::delivery::Delivery,
+};
 use bytes::Bytes;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -15,27 +20,22 @@ use super::{
     delivery::canvass::{Canvasser, RIVAL_PATIENCE, Wait, Watch},
     types::NodeError,
 };
-use crate::{
-    mesh::unstable::{Goal, Tally},
-    relay::{Mark, OBJECT_BYTES_MAX, Track},
-    views::delivery::Delivery,
-};
 
 /// The interval at which a blocked publisher checks again.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long [`Publisher::deliver`] waits while no receiver makes progress. Equals a reliable track's subscriber timeout.
-pub(crate) const DELIVERY_PATIENCE: Duration = Duration::from_secs(30);
+pub const DELIVERY_PATIENCE: Duration = Duration::from_secs(30);
 /// After this time, gossip would have reported any other node that publishes the same track.
 const RIVAL_GOSSIP_TIME: Duration = Duration::from_secs(2);
 
 /// Publishes objects on a track. Dropping it ends the track as [`Publisher::finish`] does, except after
 /// [`Publisher::interrupt_on_drop`] or during a panic.
 ///
-/// On a [reliable](crate::Mode::Reliable) track, [`Publisher::send`] waits while the slowest subscriber is a window behind. On a
-/// [live](crate::Mode::Live) track it never waits, and a slow subscriber skips objects.
+/// On a [reliable](banyan_proto::relay::Mode::Reliable) track, [`Publisher::send`] waits while the slowest subscriber is a window behind. On a
+/// [live](banyan_proto::relay::Mode::Live) track it never waits, and a slow subscriber skips objects.
 ///
 /// If readers cannot begin at every object, as with video, use [`Publisher::send_marked`]. A late subscriber then gets the header and the
-/// newest start point. [`media::Cutter`](crate::media::Cutter) finds both in video and sound.
+/// newest start point. [`media::Cutter`](banyan_media::Cutter) finds both in video and sound.
 ///
 /// To learn who has received everything, begin with [`Node::publish_to`](crate::Node::publish_to) and end with [`Publisher::deliver`].
 ///
@@ -139,7 +139,7 @@ impl Publisher {
 
     /// As [`Publisher::send`], with a `mark` for late readers. On a track with start points, a late reader gets the
     /// header, then begins at the newest start point. The header is one or more objects of up to
-    /// [`HEADER_BYTES_MAX`](crate::relay::marks::HEADER_BYTES_MAX) in total. Without start points, a reader can begin
+    /// [`HEADER_BYTES_MAX`](banyan_proto::relay::marks::HEADER_BYTES_MAX) in total. Without start points, a reader can begin
     /// at any object.
     ///
     /// # Errors

@@ -3,7 +3,11 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::history::{Keep, Replay};
+use banyan_proto::{
+    relay::{Integrity, Mark, Mode, OBJECT_BYTES_MAX, Terms, Track},
+    unstable::history::{Keep, Replay},
+    views::delivery::Delivery,
+};
 use bytes::Bytes;
 
 use super::{
@@ -11,19 +15,18 @@ use super::{
     publisher::{DELIVERY_PATIENCE, Publisher},
     types::NodeError,
 };
-use crate::{
-    relay::{Integrity, Mark, Mode, OBJECT_BYTES_MAX, Terms, Track},
-    views::delivery::Delivery,
-};
 
 /// What a node is asked to publish.
 #[derive(Debug, Default)]
-pub(crate) struct Publishing {
-    pub(crate) terms: Terms,
-    pub(crate) keep: Option<Keep>,
+pub struct Publishing {
+    /// The track's mode, and whether it is signed.
+    pub terms: Terms,
+    /// How much the members keep for followers that come back.
+    pub keep: Option<Keep>,
     /// Whether the publisher continues on the next node, so that this node's shutdown does not end the publication.
-    pub(crate) is_resumable: bool,
-    pub(crate) resumption: Option<Box<Resumption>>,
+    pub is_resumable: bool,
+    /// The publication to continue, if any.
+    pub resumption: Option<Box<Resumption>>,
 }
 
 impl Publishing {
@@ -36,11 +39,13 @@ impl Publishing {
 /// A publication that began on an earlier node. Its ring is filled before the mesh hears of it, so that a new subscriber
 /// cannot take the replayed objects for new ones.
 #[derive(Debug)]
-pub(crate) struct Resumption {
-    pub(crate) epoch: u64,
+pub struct Resumption {
+    /// The publication's epoch.
+    pub epoch: u64,
     /// The time since the publication began.
-    pub(crate) age: Duration,
-    pub(crate) track: Track,
+    pub age: Duration,
+    /// The ring with the replayed objects.
+    pub track: Track,
 }
 
 /// Publishes a track through any number of restarts of its node, as one publication. Subscribers get each object once.

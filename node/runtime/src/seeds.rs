@@ -13,16 +13,18 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_system::logging;
+use banyan_transport::{
+    host::{self, DialFailure, Host, Multiaddr, Protocol},
+    unstable::HostExt,
+};
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{sleep, timeout},
 };
 
-use super::{
-    core::{ControlRequest, Members, Request},
-    host::{self, DialFailure, Host, Multiaddr, Protocol},
-};
+use super::core::{ControlRequest, Members, Request};
 
 /// Maximum number of addresses resolved from one name, and of seeds remembered.
 const SEEDS_MAX: usize = 1024;
@@ -153,7 +155,7 @@ async fn round(
             Ok(peer) if !members.peers.contains(&peer) => {
                 // Check again: gossip may have made the peer a member meanwhile.
                 if !ask(core, ControlRequest::Members).await?.peers.contains(&peer) {
-                    tracing::debug!(%peer, %seed, "a bootstrap address leads to another part of the mesh");
+                    logging::debug!(%peer, %seed, "a bootstrap address leads to another part of the mesh");
                     // If the join fails, the next round finds this node again.
                     let _ = ask(core, |reply| ControlRequest::Join(seed, reply)).await?;
                 }

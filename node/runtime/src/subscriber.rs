@@ -7,6 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_proto::relay::{
+    Frame, Mode,
+    epochs::PlaceId,
+    track::{Assembler, Read, ReaderId},
+};
 use futures::{Stream, stream};
 use tokio::{runtime::Handle, time::sleep_until};
 
@@ -14,11 +19,6 @@ use super::{
     data::line::{Line, SharedTrack},
     delivery::ledger::{Account, Ledger},
     types::{End, Item},
-};
-use crate::relay::{
-    Frame, Mode,
-    epochs::PlaceId,
-    track::{Assembler, Read, ReaderId},
 };
 
 /// Prefetch limits for a reliable track, in objects and in bytes. A run (a batch of small objects) is never split, so it
@@ -149,13 +149,11 @@ impl Subscriber {
     }
 
     /// The epoch of the current publication.
-    #[cfg(feature = "video")]
     pub(crate) fn epoch(&self) -> Option<u64> {
         self.current.as_ref().map(|(line, _)| line.epoch)
     }
 
     /// Whether the current publication has lost its publisher. [`Item::OriginLost`] says so only after the stored objects.
-    #[cfg(feature = "video")]
     pub(crate) fn lacks_publisher(&self) -> bool {
         self.is_paused() || self.is_interrupted() || self.place.shared.lock().origin_lost
     }
@@ -405,13 +403,11 @@ impl Drop for Place {
 #[cfg(test)]
 mod tests {
     use banyan_gossip::TrackName;
+    use banyan_proto::relay::{Track, TrackConfig};
     use tokio::time::timeout;
 
     use super::*;
-    use crate::{
-        From,
-        relay::{Track, TrackConfig},
-    };
+    use crate::From;
 
     #[tokio::test]
     async fn an_object_of_many_chunks_is_handed_out_without_another_ring_of_the_bell() {

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use banyan_gossip::{PeerId, TrackName, op::UserEventError};
+use banyan_proto::relay::{self, Integrity, Mode, Terms};
+use banyan_transport::keys::KeyFileError;
 use banyan_tree::Right;
 use bytes::Bytes;
-
-use crate::relay::{self, Integrity, Mode, Terms};
 
 /// The first object of a subscription. A publication that begins after the subscription is always delivered whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -161,22 +161,6 @@ pub enum BuildError {
     Site(String),
 }
 
-/// Why keys, invitations or addresses cannot be read or stored.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}: {reason}", .path.display())]
-pub struct KeyFileError {
-    /// The file.
-    pub path: PathBuf,
-    /// The fault, in words.
-    pub reason: String,
-}
-
-impl KeyFileError {
-    pub(crate) fn new(path: &std::path::Path, reason: impl Into<String>) -> Self {
-        Self { path: path.to_owned(), reason: reason.into() }
-    }
-}
-
 /// Why an invitation could not be redeemed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -193,18 +177,6 @@ pub enum JoinError {
     #[error("the invitation is used up, or has expired")]
     Refused,
     /// The received key cannot be stored.
-    #[error(transparent)]
-    File(#[from] KeyFileError),
-}
-
-/// Why the keys of a node were not changed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum KeyError {
-    /// The keyring rejects the change.
-    #[error(transparent)]
-    Keyring(#[from] crate::admission::KeyringError),
-    /// The change cannot be stored, and was not made.
     #[error(transparent)]
     File(#[from] KeyFileError),
 }
@@ -233,7 +205,7 @@ pub enum NodeError {
     /// The node has no room for another track.
     #[error("too many tracks on this node: it may have a part in 2,048")]
     TooManyTracks,
-    /// The object is larger than [`crate::relay::OBJECT_BYTES_MAX`].
+    /// The object is larger than [`banyan_proto::relay::OBJECT_BYTES_MAX`].
     #[error("object of {0} bytes is over the limit of 16 MiB")]
     ObjectTooLarge(usize),
     /// No peer publishes or follows the track.

@@ -10,8 +10,7 @@ use std::sync::{
 };
 
 use banyan_gossip::{Ed25519Keys, Keys, PeerId, Signed};
-
-use super::system::lock;
+use banyan_system::lock;
 
 /// The number of nodes in this process.
 static NODES: AtomicUsize = AtomicUsize::new(0);

@@ -8,13 +8,12 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use tokio_util::sync::CancellationToken;
-
-use super::system::lock;
-use crate::views::{
+use banyan_proto::views::{
     checkup::{Finding, Level},
     standing::Recorder,
 };
+use banyan_system::{lock, logging};
+use tokio_util::sync::CancellationToken;
 
 /// How long a recorder's warning is shown.
 const WARNING_LIFE: Duration = Duration::from_secs(24 * 3600);
@@ -25,7 +24,7 @@ const POLLERS_MAX: usize = 4096;
 
 /// A handle on the viewers and recorders of a node.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct VideoStatus {
+pub struct VideoStatus {
     state: Arc<Mutex<State>>,
     /// Cancelled when the first viewer or recorder comes.
     used: CancellationToken,
@@ -52,26 +51,27 @@ struct RecorderState {
 
 /// Counts a viewer until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Watching(VideoStatus, TrackName);
+pub struct Watching(VideoStatus, TrackName);
 
 /// The handle by which the recorder of a track reports. Whatever it reports is also logged, once.
 #[derive(Debug, Clone)]
-pub(crate) struct RecorderStatus(VideoStatus, TrackName);
+pub struct RecorderStatus(VideoStatus, TrackName);
 
 impl VideoStatus {
     /// Waits until the node has had a viewer or a recorder.
-    pub(crate) async fn used(&self) {
+    pub async fn used(&self) {
         self.used.cancelled().await;
     }
 
-    pub(crate) fn add_viewer(&self, track: TrackName) -> Watching {
+    /// Counts a viewer of `track`, until the result is dropped.
+    pub fn add_viewer(&self, track: TrackName) -> Watching {
         self.used.cancel();
         *lock(&self.state).streams.entry(track.clone()).or_default() += 1;
         Watching(self.clone(), track)
     }
 
     /// Notes a request for a playlist. HLS has no sessions, so each address counts as one viewer.
-    pub(crate) fn note_poller(&self, track: TrackName, client: IpAddr) {
+    pub fn note_poller(&self, track: TrackName, client: IpAddr) {
         self.used.cancel();
         let pollers = &mut lock(&self.state).pollers;
         pollers.retain(|_, asked| asked.elapsed() < POLLER_LIFE);
@@ -80,7 +80,8 @@ impl VideoStatus {
         }
     }
 
-    pub(crate) fn add_recorder(&self, track: TrackName) -> RecorderStatus {
+    /// Lists a recorder of `track`, and returns its handle.
+    pub fn add_recorder(&self, track: TrackName) -> RecorderStatus {
         self.used.cancel();
         let recorder = Recorder { track: track.to_string(), ..Recorder::default() };
         lock(&self.state).recorders.insert(
@@ -91,7 +92,7 @@ impl VideoStatus {
     }
 
     /// The number of viewers of each track that has any.
-    pub(crate) fn viewers(&self) -> BTreeMap<String, usize> {
+    pub fn viewers(&self) -> BTreeMap<String, usize> {
         let state = lock(&self.state);
         let mut viewers: BTreeMap<_, _> =
             state.streams.iter().map(|(track, count)| (track.to_string(), *count)).collect();
@@ -103,7 +104,8 @@ impl VideoStatus {
         viewers
     }
 
-    pub(crate) fn recorders(&self) -> Vec<Recorder> {
+    /// The state of each recorder.
+    pub fn recorders(&self) -> Vec<Recorder> {
         let mut recorders = Vec::new();
         for RecorderState { recorder, warned, .. } in lock(&self.state).recorders.values_mut() {
             if warned.elapsed() >= WARNING_LIFE {
@@ -115,13 +117,13 @@ impl VideoStatus {
     }
 
     /// The seconds that are missing in or just before the present run of the source.
-    pub(crate) fn missing_s(&self, track: &str) -> u64 {
+    pub fn missing_s(&self, track: &str) -> u64 {
         let state = lock(&self.state);
         state.recorders.values().find(|state| state.recorder.track == track).map_or(0, |state| state.run_missing_s)
     }
 
     /// A finding for each recorder.
-    pub(crate) fn findings(&self) -> Vec<Finding> {
+    pub fn findings(&self) -> Vec<Finding> {
         self.recorders().iter().map(finding).collect()
     }
 }
@@ -150,58 +152,59 @@ impl Drop for Watching {
 }
 
 impl RecorderStatus {
-    pub(crate) fn change(&self, change: impl FnOnce(&mut Recorder)) {
+    /// Changes what is shown of the recorder.
+    pub fn change(&self, change: impl FnOnce(&mut Recorder)) {
         if let Some(RecorderState { recorder, .. }) = lock(&self.0.state).recorders.get_mut(&self.1) {
             change(recorder);
         }
     }
 
     /// Reports why the track is not being recorded.
-    pub(crate) fn fail(&self, trouble: String) {
+    pub fn fail(&self, trouble: String) {
         self.change(|recorder| {
             if recorder.trouble.is_none() {
-                tracing::warn!(track = %self.1, "the track is not being recorded: {trouble}");
+                logging::warn!(track = %self.1, "the track is not being recorded: {trouble}");
             }
             recorder.trouble = Some(trouble);
         });
     }
 
     /// Reports that the source has paused or ended. Its gaps are then no longer shown to a teacher.
-    pub(crate) fn end_run(&self) {
+    pub fn end_run(&self) {
         if let Some(state) = lock(&self.0.state).recorders.get_mut(&self.1) {
             state.run_missing_s = 0;
         }
     }
 
     /// Reports whether new objects are being dropped.
-    pub(crate) fn set_dropping(&self, is_dropping: bool) {
+    pub fn set_dropping(&self, is_dropping: bool) {
         if let Some(state) = lock(&self.0.state).recorders.get_mut(&self.1) {
             state.is_dropping = is_dropping;
         }
     }
 
     /// Reports that the disk takes data. That ends the trouble, unless newer objects are being dropped meanwhile.
-    pub(crate) fn recover(&self) {
+    pub fn recover(&self) {
         if let Some(state) = lock(&self.0.state).recorders.get_mut(&self.1)
             && !state.is_dropping
             && state.recorder.trouble.take().is_some()
         {
-            tracing::info!(track = %self.1, "the track is being recorded again");
+            logging::info!(track = %self.1, "the track is being recorded again");
         }
     }
 
     /// Reports the streams that the newest recording lacks.
-    pub(crate) fn leave_out(&self, names: &[String]) {
+    pub fn leave_out(&self, names: &[String]) {
         self.change(|recorder| {
             for name in names.iter().filter(|name| !recorder.left_out.contains(name)) {
-                tracing::warn!(track = %self.1, "left out of the recording: {name}");
+                logging::warn!(track = %self.1, "left out of the recording: {name}");
             }
             names.clone_into(&mut recorder.left_out);
         });
     }
 
     /// Reports a stretch of the track that is in no recording.
-    pub(crate) fn miss(&self, missing_s: u64, warning: String) {
+    pub fn miss(&self, missing_s: u64, warning: String) {
         if let Some(RecorderState { recorder, run_missing_s, .. }) = lock(&self.0.state).recorders.get_mut(&self.1) {
             recorder.gaps += 1;
             recorder.missing_s += missing_s;
@@ -212,10 +215,11 @@ impl RecorderStatus {
         self.warn(warning);
     }
 
-    pub(crate) fn warn(&self, warning: String) {
+    /// Reports a warning, which is shown for a day.
+    pub fn warn(&self, warning: String) {
         if let Some(RecorderState { recorder, warned, .. }) = lock(&self.0.state).recorders.get_mut(&self.1) {
             if recorder.warning.as_ref() != Some(&warning) {
-                tracing::warn!(track = %self.1, "{warning}");
+                logging::warn!(track = %self.1, "{warning}");
             }
             recorder.warning = Some(warning);
             *warned = Instant::now();

@@ -2,13 +2,13 @@
 
 use std::{convert::Infallible, env, ffi::OsString, fmt, path::PathBuf};
 
+use banyan_api::socket;
 use banyan_gossip::MeshName;
+use banyan_system::platform::folders;
 use clap::{
     Args, ValueEnum,
     builder::{OsStringValueParser, TypedValueParser},
 };
-
-use crate::{api::socket, platform::folders};
 
 /// Which node to talk to.
 #[derive(Debug, Clone, Args)]

@@ -2,6 +2,13 @@
 
 use std::{io, path::PathBuf, time::Duration};
 
+use banyan_api::{
+    publish::EPOCH_HEADER,
+    receivers::{PREFER, PREFER_RECEIVERS},
+    records, socket,
+    subscribe::{END_TRAILER, INTERRUPTED},
+};
+use banyan_system::platform::local;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http_body_util::{BodyExt, Empty, Full, LengthLimitError, Limited, StreamBody, combinators::UnsyncBoxBody};
@@ -21,16 +28,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::exit::{Exit, Failure, Outcome};
-use crate::{
-    api::{
-        publish::EPOCH_HEADER,
-        receivers::{PREFER, PREFER_RECEIVERS},
-        records, socket,
-        subscribe::{END_TRAILER, INTERRUPTED},
-    },
-    platform::local,
-    views::{Envelope, ErrorView, Published, Status, View, delivery::Delivered},
-};
+use crate::views::{Envelope, ErrorView, Published, Status, View, delivery::Delivered};
 
 /// The maximum size of a JSON response, in bytes: enough to list 4,096 peers with rows of the maximum size.
 const VIEW_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -129,6 +129,7 @@ const TRACKS_EXAMPLES: &str = "EXAMPLES:
 
 #[cfg(test)]
 mod tests {
+    use banyan_api::framing::Framing;
     use clap::CommandFactory;
 
     use std::{env, time::Duration};
@@ -136,7 +137,6 @@ mod tests {
     use super::*;
     use crate::{
         From,
-        api::framing::Framing,
         cli::run::args::{Relay, parse_http},
         relay::Mode,
     };

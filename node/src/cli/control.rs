@@ -175,7 +175,7 @@ async fn send<T: View + DeserializeOwned>(
 pub(crate) fn parse_tag(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("a tag is KEY=VALUE, as in site=berlin")?;
     let tags = BTreeMap::from([(key.to_owned(), value.to_owned())]);
-    crate::net::core::check_tags(&tags).map_err(|error| error.to_string())?;
+    banyan_runtime::core::check_tags(&tags).map_err(|error| error.to_string())?;
     Ok((key.to_owned(), value.to_owned()))
 }
 

@@ -6,6 +6,7 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use banyan_system::platform::{files, process};
 use clap::{Args, Subcommand};
 use flate2::{Compression, write::GzEncoder};
 use serde_json::{Value, json};
@@ -22,7 +23,6 @@ use super::{
 };
 use crate::{
     Since,
-    platform::{files, process},
     views::{Tracks, View, log::LogLines},
 };
 

@@ -1,9 +1,9 @@
 //! Mapping the end of a subscription to an exit code.
 
+use banyan_api::subscribe::{END_TRAILER, MISSING_TRAILER, SKIPPED_TRAILER};
 use hyper::{HeaderMap, header::HeaderName};
 
 use super::exit::{Exit, Failure, Outcome};
-use crate::api::subscribe::{END_TRAILER, MISSING_TRAILER, SKIPPED_TRAILER};
 
 /// How many objects were missing, as the trailers say.
 pub(super) fn missing_objects(trailers: &HeaderMap) -> u64 {

@@ -5,11 +5,11 @@ use std::{
     process::ExitCode,
 };
 
+use banyan_api::{http::HttpError, logs, socket::SocketError};
+use banyan_system::text::{is_unprintable, printable_json};
+
 use crate::{
     BuildError,
-    api::{http::HttpError, socket::SocketError},
-    logs,
-    text::{is_unprintable, printable_json},
     views::{ErrorView, View},
 };
 
@@ -126,15 +126,15 @@ impl From<HttpError> for Failure {
 }
 
 #[cfg(feature = "video")]
-impl From<crate::rtmp::RtmpListenError> for Failure {
-    fn from(error: crate::rtmp::RtmpListenError) -> Self {
+impl From<banyan_video::rtmp::RtmpListenError> for Failure {
+    fn from(error: banyan_video::rtmp::RtmpListenError) -> Self {
         Self::new(io_exit(&error.source), error.to_string(), "choose another --rtmp address")
     }
 }
 
 #[cfg(feature = "mqtt")]
-impl From<crate::mqtt::MqttListenError> for Failure {
-    fn from(error: crate::mqtt::MqttListenError) -> Self {
+impl From<banyan_broker::MqttListenError> for Failure {
+    fn from(error: banyan_broker::MqttListenError) -> Self {
         Self::new(io_exit(&error.source), error.to_string(), "does a broker run there? choose another --mqtt address")
     }
 }
@@ -142,6 +142,7 @@ impl From<crate::mqtt::MqttListenError> for Failure {
 impl From<SocketError> for Failure {
     fn from(error: SocketError) -> Self {
         let message = error.to_string();
+        #[deny(clippy::wildcard_enum_match_arm)]
         match error {
             SocketError::Live(_) => {
                 Self::new(Exit::Conflict, message, "stop it first, or choose another --socket or --mesh")
@@ -150,6 +151,7 @@ impl From<SocketError> for Failure {
             SocketError::TooLong(_) => Self::usage(message, "choose a shorter --socket"),
             SocketError::ForeignFolder(_) => Self::new(Exit::Denied, message, "choose another --socket"),
             SocketError::Io { source, .. } => Self::new(io_exit(&source), message, "choose another --socket"),
+            _ => unreachable!("the lint keeps this match complete"),
         }
     }
 }
@@ -157,11 +159,13 @@ impl From<SocketError> for Failure {
 impl From<BuildError> for Failure {
     fn from(error: BuildError) -> Self {
         let message = error.to_string();
+        #[deny(clippy::wildcard_enum_match_arm)]
         match error {
             BuildError::DataDirBusy(_) => {
                 Self::new(Exit::Conflict, message, "stop that node first, or choose another --data-dir")
             }
             BuildError::DataDir { source, .. } => {
+                #[expect(clippy::wildcard_enum_match_arm, reason = "the system has many kinds of error")]
                 let hint = match source.kind() {
                     io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "make room on its disk",
                     io::ErrorKind::PermissionDenied => "it must be yours to write; choose another --data-dir",
@@ -201,6 +205,7 @@ impl From<BuildError> for Failure {
                     Self::usage(message, "listen on an address of this machine, for example /ip4/0.0.0.0/tcp/4001")
                 }
             }
+            _ => unreachable!("the lint keeps this match complete"),
         }
     }
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use banyan_api::records::{Notice, NoticeKind, Record, RecordReader};
+use banyan_runtime::ending::sleep_until_deadline;
 use http_body_util::BodyExt;
 use tokio::{
     sync::mpsc,
@@ -21,13 +23,7 @@ use super::{
     subscribe::{Subscribe, from_name},
     waiting,
 };
-use crate::{
-    From, Position,
-    api::{
-        records::{Notice, NoticeKind, Record, RecordReader},
-        subscribe::sleep_until_deadline,
-    },
-};
+use crate::{From, Position};
 
 /// After a signal, the reader of the output has this long to take what is queued. The position file covers the rest.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);

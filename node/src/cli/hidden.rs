@@ -5,7 +5,7 @@
 
 use std::{env, ffi::OsString, process};
 
-use crate::{platform::process::reexec, text::without_logins};
+use banyan_system::{platform::process::reexec, text::without_logins};
 
 /// The prefix of the environment variables that hold hidden arguments. Each name ends with the argument's position.
 const VARIABLE_PREFIX: &str = "_BANYAN_WORD_";

@@ -6,6 +6,9 @@ use std::{
     time::Duration,
 };
 
+use banyan_runtime::{handle::admission::INVITE_MAX, types::JoinError};
+use banyan_system::{random, text};
+use banyan_transport::keys;
 use clap::{Args, Subcommand};
 use hyper::Method;
 
@@ -18,8 +21,6 @@ use super::{
 };
 use crate::{
     admission::{Fingerprint, Keyring, MeshKey, Token},
-    net::{self, handle::admission::INVITE_MAX, state::keys, system::random, types::JoinError},
-    text,
     views::{
         View,
         keys::{InstallRequest, InviteRequest, InviteView, KeysView},
@@ -114,17 +115,19 @@ pub(crate) async fn invite(Invite { expires, uses, show }: Invite) -> Outcome {
 
 /// Redeems an invitation before the node starts.
 pub(crate) async fn join(token: &Token, data_dir: &Path) -> Outcome {
-    match net::join::join(token, data_dir).await {
+    match crate::join(token, data_dir).await {
         Ok(true) => tracing::info!(inviter = %token.inviter, "the invitation was taken up"),
         Ok(false) => tracing::info!("this node has joined before: the invitation was not needed"),
         Err(error) => {
             let message = error.to_string();
+            #[deny(clippy::wildcard_enum_match_arm)]
             return Err(match error {
                 JoinError::Refused => Failure::new(Exit::Denied, message, "ask for another one: `banyan invite`"),
                 JoinError::Unreachable { .. } => {
                     Failure::new(Exit::Unreachable, message, "does that node run, and can this machine reach it?")
                 }
                 JoinError::File(_) => Failure::new(Exit::Denied, message, "choose another --data-dir"),
+                _ => unreachable!("the lint keeps this match complete"),
             });
         }
     }

@@ -6,11 +6,12 @@ use std::{
     sync::Arc,
 };
 
+use banyan_api::{control::LogControl, logs};
+use banyan_system::text;
 use clap::ValueEnum;
 use tracing_subscriber::{EnvFilter, layer::SubscriberExt, reload, util::SubscriberInitExt};
 
 use super::exit::{Failure, Outcome};
-use crate::{api::control::LogControl, logs, text};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LogFormat {
@@ -57,7 +58,7 @@ pub(super) fn start(filter: Option<&str>, format: LogFormat) -> Outcome<LogContr
         .map_err(|message| Failure::usage(message, "write --log debug or --log warn,banyan_node=debug"))?;
     let (filter, handle) = reload::Layer::new(filter);
     let colours = io::stderr().is_terminal() && env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    let log = tracing_subscriber::fmt::layer().with_writer(logs::Log::new()).with_ansi(colours);
+    let log = tracing_subscriber::fmt::layer().with_writer(logs::Log::default()).with_ansi(colours);
     let registry = tracing_subscriber::registry().with(filter);
     let started = match format {
         LogFormat::Text => registry.with(log).try_init(),

@@ -1,4 +1,4 @@
-//! The command line. Except for `run`, `demo` and `bench fanout`, it is a thin client of the [local API](crate::api).
+//! The command line. Except for `run`, `demo` and `bench fanout`, it is a thin client of the [local API](banyan_api).
 
 mod args;
 mod bench;
@@ -55,6 +55,8 @@ mod why;
 
 use std::{ffi::OsString, process::ExitCode};
 
+use banyan_api::logs;
+use banyan_system::platform::process;
 use clap::{CommandFactory, FromArgMatches};
 
 #[doc(hidden)]
@@ -64,7 +66,6 @@ use self::{
     config::Flags,
     exit::{Exit, Failure, Outcome},
 };
-use crate::{logs, platform::process};
 
 /// Runs the program and returns its exit code.
 #[must_use]

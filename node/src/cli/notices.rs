@@ -2,10 +2,9 @@
 
 use std::{future::pending, time::Duration};
 
+use banyan_api::records::NoticeKind;
 use banyan_gossip::TrackName;
 use tokio::time::{Instant, sleep_until};
-
-use crate::api::records::NoticeKind;
 
 /// The least time between two warnings of missing objects. A slow reader may skip at every read.
 const GAP_INTERVAL: Duration = Duration::from_secs(1);

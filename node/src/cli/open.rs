@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use banyan_system::platform::{process::opener, users};
 use clap::Args;
 use hyper::Method;
 use tokio::{process::Command, time::timeout};
@@ -17,10 +18,7 @@ use super::{
     exit::{Exit, Failure, Outcome},
     show::print,
 };
-use crate::{
-    platform::{process::opener, users},
-    views::open::{OpenRequest, Opened},
-};
+use crate::views::open::{OpenRequest, Opened};
 
 /// How long to wait for the browser launcher to exit. If it runs longer, assume success: it may be the browser itself.
 const FAILS_WITHIN: Duration = Duration::from_secs(3);

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use banyan_api::framing::{self, Framing};
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot;
 
@@ -10,10 +11,7 @@ use super::{
     pipe::{Stdout, Valve},
     position::PositionFile,
 };
-use crate::{
-    Position,
-    api::framing::{self, Framing},
-};
+use crate::Position;
 
 /// Objects are gathered into writes of up to this size, in bytes. A larger payload is not copied.
 const WRITE_BYTES: usize = 64 * 1024;

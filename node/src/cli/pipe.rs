@@ -9,14 +9,13 @@ use std::{
     time::Duration,
 };
 
+use banyan_system::platform::console;
 use bytes::Bytes;
 use tokio::{
     sync::{Mutex, mpsc, oneshot},
     task::{JoinHandle, spawn_blocking},
     time::timeout,
 };
-
-use crate::platform::console;
 
 /// The capacity of each queue, in chunks.
 pub(super) const CHUNKS: usize = 8;

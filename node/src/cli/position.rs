@@ -7,9 +7,10 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
+use banyan_system::platform::files::identity;
 
 use super::exit::{Exit, Failure, Outcome};
-use crate::{Position, platform::files::identity};
+use crate::Position;
 
 /// A longer file is no position file.
 const BYTES_MAX: u64 = 1024;

@@ -2,6 +2,7 @@
 
 use std::{fs, io, path::PathBuf};
 
+use banyan_runtime::control::PROTOCOL_VERSION;
 use clap::{Args, Command};
 use clap_complete::Shell;
 use clap_mangen::Man;
@@ -11,10 +12,7 @@ use super::{
     exit::{Failure, Outcome},
     show::{document, items, print},
 };
-use crate::{
-    net::control::PROTOCOL_VERSION,
-    views::{View, control::Version},
-};
+use crate::views::{View, control::Version};
 
 /// Version of the local HTTP API: the `v1` of its paths and schemas.
 const API_VERSION: u16 = 1;

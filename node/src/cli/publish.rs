@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use banyan_api::{cutter::Cutter, framing::Framing, logs, query};
 use banyan_gossip::TrackName;
 use bytes::Bytes;
 use clap::{Args, builder::ArgPredicate};
@@ -27,8 +28,6 @@ use super::{
 };
 use crate::{
     Keep,
-    api::{cutter::Cutter, framing::Framing, query},
-    logs,
     relay::{Integrity, Mode, memory::RINGS_BYTES_MAX},
     views::{Published, delivery::Delivered},
 };

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use banyan_api::{query, receivers::shortfall};
 use banyan_gossip::TrackName;
 use clap::Args;
 use tokio::time::Instant;
@@ -13,7 +14,6 @@ use super::{
     render::{style::Style, table::table},
 };
 use crate::{
-    api::{query, receivers::shortfall},
     mesh::unstable::RECEIVERS_MAX,
     views::{
         checkup::Waited,

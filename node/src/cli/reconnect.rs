@@ -5,6 +5,10 @@
 
 use std::{fmt::Write as _, io, time::Duration};
 
+use banyan_api::{
+    cutter::Cutter,
+    framing::{self, FramingError},
+};
 use banyan_proto::unstable::history::Replay;
 use bytes::{BufMut, Bytes, BytesMut};
 use hyper::body::Frame;
@@ -18,15 +22,7 @@ use super::{
     client::{Client, Ends, Publication, failed_trailer},
     exit::{Exit, Failure, Outcome, one_line},
 };
-use crate::{
-    Keep,
-    api::{
-        cutter::Cutter,
-        framing::{self, FramingError},
-    },
-    relay::Mark,
-    views::delivery::Delivered,
-};
+use crate::{Keep, relay::Mark, views::delivery::Delivered};
 
 /// The pause between attempts to reach a node.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -260,5 +256,5 @@ async fn send_replay(replay: &Replay, body: &BodySender) -> std::convert::Infall
 }
 
 fn cannot_cut(error: FramingError) -> Failure {
-    crate::api::framing_failure(error).into()
+    banyan_api::framing_failure(error).into()
 }

@@ -2,7 +2,9 @@
 
 use std::io::{self, Write};
 
+use banyan_api::query;
 use banyan_gossip::TrackName;
+use banyan_system::text::printable_json;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
@@ -16,8 +18,6 @@ use super::{
 };
 use crate::{
     Since,
-    api::query,
-    text::printable_json,
     views::{
         Envelope, Event, OffloadView, Peers, Status, Tracks, TreeView, View, lag::Lag, sites::Sites,
         standing::StatusReport,

@@ -1,7 +1,8 @@
 //! Signals that ask the program to end.
 
+use banyan_system::platform::{self, Signal};
+
 use super::exit::{Failure, Outcome};
-use crate::platform::{self, Signal};
 
 /// Ctrl-C and similar signals. While this value exists, they no longer end the process.
 #[derive(Debug)]

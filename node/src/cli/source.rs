@@ -12,6 +12,7 @@ use std::{
 
 use banyan_gossip::unstable::Backoff;
 use banyan_media::unstable::rtsp::without_rtp;
+use banyan_system::platform::network::bound_for_group;
 use bytes::{Bytes, BytesMut};
 use tokio::{
     io::AsyncReadExt,
@@ -25,9 +26,8 @@ use super::{
     pipe::{self, CHUNKS, READ_BYTES},
     play::{self, Film},
 };
-use crate::platform::network::bound_for_group;
 #[cfg(feature = "video")]
-use crate::rtsp::{Camera, RtspAddress, RtspError};
+use banyan_video::rtsp::{Camera, RtspAddress, RtspError};
 
 /// Largest datagram, in bytes.
 const DATAGRAM_BYTES: usize = 64 * 1024;

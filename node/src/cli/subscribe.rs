@@ -2,6 +2,11 @@
 
 use std::{fmt::Write as _, path::PathBuf, time::Duration};
 
+use banyan_api::{
+    framing::Framing,
+    query,
+    records::{Record, RecordReader},
+};
 use banyan_gossip::TrackName;
 use clap::Args;
 use http_body_util::BodyExt;
@@ -18,14 +23,7 @@ use super::{
     output::Output,
     waiting,
 };
-use crate::{
-    From,
-    api::{
-        framing::Framing,
-        query,
-        records::{Record, RecordReader},
-    },
-};
+use crate::From;
 
 #[derive(Debug, Args)]
 #[command(after_help = SUBSCRIBE_EXAMPLES)]

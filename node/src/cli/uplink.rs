@@ -81,7 +81,7 @@ async fn shed_children(client: &Client) -> Outcome<BTreeSet<(String, String)>> {
 
 fn names(mut all: Vec<&str>) -> String {
     all.sort_unstable();
-    if all.is_empty() { "-".to_owned() } else { one_line(&crate::text::some_of(&all, NAMES_MAX, " ")) }
+    if all.is_empty() { "-".to_owned() } else { one_line(&banyan_system::text::some_of(&all, NAMES_MAX, " ")) }
 }
 
 /// Warns on standard error of what the publication of `published` cannot notice itself: a node that has stopped to answer, and

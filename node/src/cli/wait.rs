@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use banyan_api::{
+    query,
+    wait::{LAST_LOOK_TIMEOUT, parse_condition},
+};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -10,13 +14,7 @@ use super::{
     exit::{Exit, Failure, Outcome},
     library::percent_encode,
 };
-use crate::{
-    api::{
-        query,
-        wait::{LAST_LOOK_TIMEOUT, parse_condition},
-    },
-    views::checkup::Waited,
-};
+use crate::views::checkup::Waited;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

@@ -7,7 +7,7 @@ use std::{
 
 /// Records when bytes arrive from one peer, which shows that the peer is alive.
 #[derive(Debug)]
-pub(crate) struct Activity {
+pub struct Activity {
     base: Instant,
     /// The time of the last arrival, in microseconds since `base`.
     last: AtomicU64,
@@ -23,19 +23,19 @@ impl Default for Activity {
 
 impl Activity {
     /// Records that bytes have arrived.
-    pub(crate) fn note(&self) {
+    pub fn note(&self) {
         let micros = u64::try_from(self.base.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.last.store(micros, Ordering::Relaxed);
         self.times.fetch_add(1, Ordering::Release);
     }
 
     /// The time at which bytes last arrived, or the creation time if none has.
-    pub(crate) fn last(&self) -> Instant {
+    pub fn last(&self) -> Instant {
         self.base + Duration::from_micros(self.last.load(Ordering::Relaxed))
     }
 
     /// The time of the last arrival, and the number of arrivals since the previous call. `None` if there were none.
-    pub(crate) fn take(&self) -> Option<(Instant, u32)> {
+    pub fn take(&self) -> Option<(Instant, u32)> {
         let times = self.times.swap(0, Ordering::Acquire);
         let last = Duration::from_micros(self.last.load(Ordering::Relaxed));
         (times > 0).then(|| (self.base + last, times))
@@ -44,7 +44,7 @@ impl Activity {
 
 /// A stopwatch for the current wait and for the total of all waits.
 #[derive(Debug)]
-pub(crate) struct Stopwatch {
+pub struct Stopwatch {
     base: Instant,
     /// The start of the current run, in microseconds since `base`, plus one. 0 while the stopwatch is stopped.
     started: AtomicU64,
@@ -64,24 +64,25 @@ impl Stopwatch {
     }
 
     /// Starts the stopwatch at `at`, unless it is running.
-    pub(crate) fn start(&self, at: Instant) {
+    pub fn start(&self, at: Instant) {
         let _ = self.started.compare_exchange(0, self.micros(at) + 1, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     /// Stops the stopwatch at `at`.
-    pub(crate) fn stop(&self, at: Instant) {
+    pub fn stop(&self, at: Instant) {
         let started = self.started.swap(0, Ordering::Relaxed);
         if started > 0 {
             self.total.fetch_add(self.micros(at).saturating_sub(started - 1), Ordering::Relaxed);
         }
     }
 
-    pub(crate) fn is_running(&self) -> bool {
+    /// Whether it has been started, and not stopped since.
+    pub fn is_running(&self) -> bool {
         self.started.load(Ordering::Relaxed) > 0
     }
 
     /// The duration of the current run.
-    pub(crate) fn current_run(&self, now: Instant) -> Duration {
+    pub fn current_run(&self, now: Instant) -> Duration {
         match self.started.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
             started => Duration::from_micros(self.micros(now).saturating_sub(started - 1)),
@@ -89,7 +90,7 @@ impl Stopwatch {
     }
 
     /// The total duration of all runs.
-    pub(crate) fn total(&self, now: Instant) -> Duration {
+    pub fn total(&self, now: Instant) -> Duration {
         Duration::from_micros(self.total.load(Ordering::Relaxed)) + self.current_run(now)
     }
 }

@@ -3,4 +3,4 @@
 use std::time::Duration;
 
 /// The delay before a wrong password or key is rejected.
-pub(crate) const WRONG_SECRET_DELAY: Duration = Duration::from_secs(1);
+pub const WRONG_SECRET_DELAY: Duration = Duration::from_secs(1);

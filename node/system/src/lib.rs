@@ -1,4 +1,17 @@
-//! Random bytes, the time of day, and locks.
+//! What all parts of a node need of their machine: the platform, random bytes, the time of day, locks, and the log.
+//!
+//! This crate is a part of `banyan-node`, which programs depend on. What that crate does not re-export may change in any release.
+
+#![allow(rustdoc::private_intra_doc_links, reason = "these pages are read with their private items")]
+
+pub mod activity;
+pub mod guessing;
+pub mod logging;
+pub mod pace;
+pub mod platform;
+pub mod repeats;
+pub mod text;
+pub mod writing;
 
 use std::{
     io,
@@ -7,19 +20,19 @@ use std::{
 };
 
 /// 256 random bits.
-pub(crate) fn random() -> io::Result<[u8; 32]> {
+pub fn random() -> io::Result<[u8; 32]> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes)?;
     Ok(bytes)
 }
 
 /// Milliseconds since 1970.
-pub(crate) fn now_ms() -> u64 {
+pub fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Locks a mutex, ignoring poisoning: the guarded data is valid between any two statements.
-pub(crate) fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,14 +8,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_library::pace::Pace;
 use tokio::time::sleep;
 
-use super::{system::lock, writing::BATCH_BYTES};
-use crate::library::pace::Pace;
+use super::writing::BATCH_BYTES;
+use crate::lock;
 
 /// A node's rate limiters for packages and for reliable tracks. Clones share them.
 #[derive(Debug, Clone)]
-pub(crate) struct SharedPace(Arc<Shared>);
+pub struct SharedPace(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
@@ -26,36 +27,37 @@ struct Shared {
 }
 
 impl SharedPace {
-    pub(crate) fn new(now: Instant) -> Self {
+    /// A limit that has seen no traffic yet.
+    pub fn new(now: Instant) -> Self {
         let (of_packages, of_tracks) = (Mutex::new(Pace::new(now)), Mutex::new(Pace::of_tracks(now)));
         Self(Arc::new(Shared { of_packages, of_tracks, packages: AtomicU64::new(0) }))
     }
 
     /// Reports a batch of a live track to the rate limiters. `waited` is how long the batch took to write, and `behind`
     /// is how long its child has had a backlog.
-    pub(crate) fn note_live(&self, now: Instant, waited: Duration, behind: Duration) {
+    pub fn note_live(&self, now: Instant, waited: Duration, behind: Duration) {
         lock(&self.0.of_packages).handle_live(now, waited);
         lock(&self.0.of_tracks).handle_live(now, behind);
     }
 
     /// Counts `bytes` of a package as sent, and waits until the rate limit allows them.
-    pub(in crate::net) async fn wait(&self, bytes: u64) {
+    pub async fn wait(&self, bytes: u64) {
         self.0.packages.fetch_add(bytes, Ordering::Relaxed);
         wait_for(&self.0.of_packages, bytes).await;
     }
 
     /// Waits until `bytes` of a reliable track may be sent without delaying live tracks.
-    pub(in crate::net) async fn wait_for_live(&self, bytes: u64) {
+    pub async fn wait_for_live(&self, bytes: u64) {
         wait_for(&self.0.of_tracks, bytes).await;
     }
 
     /// Maximum size of one batch of a reliable track, in bytes.
-    pub(in crate::net) fn batch_bytes(&self) -> usize {
+    pub fn batch_bytes(&self) -> usize {
         lock(&self.0.of_tracks).burst_bytes().map_or(BATCH_BYTES, |bytes| bytes.min(BATCH_BYTES))
     }
 
     /// The package bytes sent since the last call.
-    pub(crate) fn take_sent(&self) -> u64 {
+    pub fn take_sent(&self) -> u64 {
         self.0.packages.swap(0, Ordering::Relaxed)
     }
 }

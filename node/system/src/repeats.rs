@@ -2,19 +2,21 @@
 
 use std::time::{Duration, Instant};
 
+use crate::logging;
+
 /// The minimum interval between two log lines of one warning.
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// The occurrences of one warning.
 #[derive(Debug, Default)]
-pub(crate) struct Repeats {
+pub struct Repeats {
     logged: Option<Instant>,
     times: u64,
 }
 
 impl Repeats {
     /// Counts an occurrence. If a log line is due, returns the number of occurrences since the last line.
-    pub(crate) fn count(&mut self, now: Instant) -> Option<u64> {
+    pub fn count(&mut self, now: Instant) -> Option<u64> {
         self.times += 1;
         if self.logged.is_some_and(|at| now < at + INTERVAL) {
             return None;
@@ -24,9 +26,9 @@ impl Repeats {
     }
 
     /// Counts a failure to accept `what`, and logs the failure if a line is due.
-    pub(crate) fn warn_of_accept(&mut self, what: &str, error: &std::io::Error) {
+    pub fn warn_of_accept(&mut self, what: &str, error: &std::io::Error) {
         if let Some(times) = self.count(Instant::now()) {
-            tracing::warn!(%error, times, "cannot accept {what}");
+            logging::warn!(%error, times, "cannot accept {what}");
         }
     }
 }

@@ -7,7 +7,7 @@ const TYPOS_MAX: usize = 3;
 
 /// Decodes a text file in UTF-8 or UTF-16. A byte-order mark is optional for UTF-8, and required for UTF-16; editors and
 /// shells on Windows write one. Returns `None` for any other encoding.
-pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
+pub fn decode(bytes: &[u8]) -> Option<String> {
     let wide = |unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes[2..].as_chunks::<2>();
         let text = String::from_utf16(&pairs.iter().copied().map(unit).collect::<Vec<_>>()).ok();
@@ -24,7 +24,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<String> {
 }
 
 /// Joins `items` for a message: the first `most` of them, then the number of the others.
-pub(crate) fn some_of(items: &[impl AsRef<str>], most: usize, separator: &str) -> String {
+pub fn some_of(items: &[impl AsRef<str>], most: usize, separator: &str) -> String {
     let shown = items.iter().take(most).map(AsRef::as_ref).collect::<Vec<_>>().join(separator);
     match items.len().saturating_sub(most) {
         0 => shown,
@@ -34,7 +34,7 @@ pub(crate) fn some_of(items: &[impl AsRef<str>], most: usize, separator: &str) -
 
 /// The `known` word closest to the misspelt `word`, if any is close enough. Up to a third of the known word's letters may
 /// differ. Two swapped letters count as one difference.
-pub(crate) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let near = |known: &&str| {
         let distance = strsim::osa_distance(word, known);
         (distance <= (known.chars().count() / 3).clamp(1, TYPOS_MAX)).then_some(distance)
@@ -43,7 +43,7 @@ pub(crate) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) 
 }
 
 /// Parses a duration such as `10` or `0.5` (seconds), `10s`, `500ms`, `2m`, `1h30m`, `2 min`. Returns `None` if invalid.
-pub(crate) fn duration(text: &str) -> Option<Duration> {
+pub fn duration(text: &str) -> Option<Duration> {
     let mut rest = text.trim();
     if let Some(seconds) = number(rest) {
         return Duration::try_from_secs_f64(seconds).ok();
@@ -75,7 +75,7 @@ pub(crate) fn duration(text: &str) -> Option<Duration> {
 
 /// Parses a size such as `4096`, `64KiB`, `64K`, `1.5 MiB`. Returns `None` if invalid, and for the ambiguous units `kB`
 /// and `MB` (1000 or 1024).
-pub(crate) fn bytes(text: &str) -> Option<u64> {
+pub fn bytes(text: &str) -> Option<u64> {
     let text = text.trim();
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let unit = match text[end..].trim_start() {
@@ -98,7 +98,7 @@ fn number(text: &str) -> Option<f64> {
 
 /// Whether `c` is a terminal control, a direction override or an invisible character. Joiners are allowed, since scripts
 /// and emoji need them.
-pub(crate) const fn is_unprintable(c: char) -> bool {
+pub const fn is_unprintable(c: char) -> bool {
     matches!(
         c,
         '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}' // C0 and C1 controls
@@ -110,7 +110,7 @@ pub(crate) const fn is_unprintable(c: char) -> bool {
 
 /// Escapes the [unprintable](is_unprintable) characters in `json` without changing its meaning. A serialiser escapes only
 /// those below U+0020.
-pub(crate) fn printable_json(json: &str) -> String {
+pub fn printable_json(json: &str) -> String {
     let mut printable = String::with_capacity(json.len());
     for c in json.chars() {
         if c > ' ' && is_unprintable(c) {
@@ -123,7 +123,7 @@ pub(crate) fn printable_json(json: &str) -> String {
 }
 
 /// Decodes percent-encoding. Returns `None` if the encoding is invalid or the result is not UTF-8.
-pub(crate) fn percent_decode(text: &str) -> Option<String> {
+pub fn percent_decode(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {
@@ -139,7 +139,7 @@ pub(crate) fn percent_decode(text: &str) -> Option<String> {
 }
 
 /// Reduces each `rtsp://` URL in `text` to host and port. The path is removed too, since some cameras take credentials there.
-pub(crate) fn without_logins(text: &str) -> Cow<'_, str> {
+pub fn without_logins(text: &str) -> Cow<'_, str> {
     const SCHEME: &str = "rtsp://";
     let Some((mut shown, mut rest)) = text.split_once(SCHEME).map(|(before, rest)| (before.to_owned(), rest)) else {
         return text.into();

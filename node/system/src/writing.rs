@@ -9,15 +9,14 @@ use std::{
     time::Duration,
 };
 
+use banyan_proto::streams::Batch;
 use bytes::{Buf, Bytes};
 use futures::{AsyncWrite, AsyncWriteExt, TryFutureExt};
 use tokio::time::timeout;
 
-use crate::streams::Batch;
-
 /// Size of a batch: the bytes written between two flushes. Measured on one core, objects of 16 KiB reached 205 MiB/s
 /// with one write each, and ten times that in batches.
-pub(super) const BATCH_BYTES: usize = 256 * 1024;
+pub const BATCH_BYTES: usize = 256 * 1024;
 /// Maximum number of slices in one vectored write.
 const SLICES_MAX: usize = 256;
 /// A stream that accepts no byte for this long is broken, even if the link is alive: a healthy peer always reads.
@@ -25,28 +24,32 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a batch could not be written.
 #[derive(Debug)]
-pub(crate) enum WriteError {
+pub enum WriteError {
+    /// The stream has failed.
     Io(io::Error),
+    /// The peer has taken nothing for too long.
     TimedOut,
+    /// The stream takes no more bytes.
     Closed,
 }
 
 /// The unwritten rest of a batch.
 #[derive(Debug, Default)]
-pub(super) struct Parts(VecDeque<Bytes>);
+pub struct Parts(VecDeque<Bytes>);
 
 impl Parts {
-    pub(super) fn is_empty(&self) -> bool {
+    /// Whether all is written.
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Moves the contents of `batch` here.
-    pub(super) fn add(&mut self, batch: &mut Batch) {
+    pub fn add(&mut self, batch: &mut Batch) {
         self.0.extend(batch.take());
     }
 
     /// Writes as much as `stream` accepts in one call, up to `bytes_max`. Returns the number of bytes written.
-    pub(super) fn poll_write(
+    pub fn poll_write(
         &mut self,
         stream: &mut (impl AsyncWrite + Unpin),
         cx: &mut Context<'_>,
@@ -82,7 +85,7 @@ impl Parts {
 }
 
 /// Writes and flushes the whole `batch`.
-pub(super) async fn write_batch(stream: &mut (impl AsyncWrite + Unpin), batch: &mut Batch) -> Result<(), WriteError> {
+pub async fn write_batch(stream: &mut (impl AsyncWrite + Unpin), batch: &mut Batch) -> Result<(), WriteError> {
     let mut parts = Parts::default();
     parts.add(batch);
     while !parts.is_empty() {
@@ -92,6 +95,6 @@ pub(super) async fn write_batch(stream: &mut (impl AsyncWrite + Unpin), batch: &
 }
 
 /// Runs a write `step`, and fails if it stalls for [`STALL_TIMEOUT`].
-pub(super) async fn unless_stalled<T>(step: impl Future<Output = Result<T, WriteError>>) -> Result<T, WriteError> {
+pub async fn unless_stalled<T>(step: impl Future<Output = Result<T, WriteError>>) -> Result<T, WriteError> {
     timeout(STALL_TIMEOUT, step).await.map_err(|_| WriteError::TimedOut)?
 }

@@ -6,6 +6,7 @@ mod faults;
 mod fetching;
 mod folders;
 mod keeping;
+mod liars;
 mod nodes;
 mod pushing;
 mod random;

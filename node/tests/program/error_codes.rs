@@ -60,7 +60,7 @@ fn source(path: &str) -> PathBuf {
 /// The words in quotes that follow a status, and those of the library.
 fn codes_in_the_source() -> BTreeSet<String> {
     let mut codes = BTreeSet::new();
-    for file in fs::read_dir(source("src/api")).expect("it is there") {
+    for file in fs::read_dir(source("api/src")).expect("it is there") {
         let path = file.expect("it is listed").path();
         let Ok(text) = fs::read_to_string(&path) else { continue };
         let text = text.split("#[cfg(test)]").next().expect("there is a first part");
@@ -70,7 +70,7 @@ fn codes_in_the_source() -> BTreeSet<String> {
             codes.extend(quoted.and_then(|rest| rest.split('"').next()).map(str::to_owned));
         }
     }
-    let library = fs::read_to_string(source("src/net/library/error.rs")).expect("it is there");
+    let library = fs::read_to_string(source("files/src/library/error.rs")).expect("it is there");
     let arms = library.split("fn code").nth(1).and_then(|rest| rest.split("fn hint").next()).expect("it has both");
     codes.extend(arms.split("=> \"").skip(1).filter_map(|rest| rest.split('"').next()).map(str::to_owned));
     assert!(codes.len() > 40, "the source is read as it is written: {codes:?}");

@@ -8,9 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{
-    admission::{InvalidKeys, Invite, InviteId, Keyring},
-    net::types::KeyFileError,
+use banyan_proto::admission::{InvalidKeys, Invite, InviteId, Keyring};
+use banyan_system::{
     platform::files::{can_replace, open_secret, write_private},
     text,
 };
@@ -18,21 +17,49 @@ use crate::{
 /// Maximum size of a file that is read, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;
 
+/// Why keys, invitations or addresses cannot be read or stored.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {reason}", .path.display())]
+pub struct KeyFileError {
+    /// The file.
+    pub path: PathBuf,
+    /// The fault, in words.
+    pub reason: String,
+}
+
+impl KeyFileError {
+    pub(crate) fn new(path: &Path, reason: impl Into<String>) -> Self {
+        Self { path: path.to_owned(), reason: reason.into() }
+    }
+}
+
+/// Why the keys of a node were not changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeyError {
+    /// The keyring rejects the change.
+    #[error(transparent)]
+    Keyring(#[from] banyan_proto::admission::KeyringError),
+    /// The change cannot be stored, and was not made.
+    #[error(transparent)]
+    File(#[from] KeyFileError),
+}
+
 /// The files of a node's keyring.
 #[derive(Debug, Clone, Default)]
 pub struct KeyStore {
     /// The key file. Without one, the keys are kept in memory only.
-    pub(crate) keys: Option<PathBuf>,
+    pub keys: Option<PathBuf>,
     /// The key file, if it is read-only.
-    pub(crate) read_only_keys: Option<PathBuf>,
+    pub read_only_keys: Option<PathBuf>,
     /// The file of pending invitations.
-    pub(crate) invites: Option<PathBuf>,
+    pub invites: Option<PathBuf>,
 }
 
 impl KeyStore {
     /// Loads the keyring. `own` means that the key file is the node's default file: if it is missing, the mesh is open.
     /// Otherwise the user named the file, and a missing file is an error.
-    pub(crate) fn load(&self, own: bool) -> Result<Keyring, KeyFileError> {
+    pub fn load(&self, own: bool) -> Result<Keyring, KeyFileError> {
         let mut keyring = match &self.keys {
             Some(path) => match read(path, own)? {
                 Some(text) => text.parse().map_err(|error: InvalidKeys| KeyFileError::new(path, error.to_string()))?,
@@ -54,7 +81,7 @@ impl KeyStore {
 
     /// Marks the key file as read-only if it cannot be replaced, as in secret volumes and systemd credentials. Changes
     /// of keys then last only until the node stops.
-    pub(crate) fn writable(mut self) -> Self {
+    pub fn writable(mut self) -> Self {
         self.read_only_keys = self.keys.take_if(|path| !can_replace(path));
         self
     }
@@ -66,7 +93,7 @@ impl KeyStore {
     }
 
     /// Saves `keyring` durably.
-    pub(crate) fn save(&self, keyring: &Keyring) -> Result<(), KeyFileError> {
+    pub fn save(&self, keyring: &Keyring) -> Result<(), KeyFileError> {
         if let Some(path) = &self.keys
             && !keyring.keys().is_empty()
         {
@@ -82,28 +109,28 @@ impl KeyStore {
 }
 
 /// Writes a key file, with the active key first.
-pub(crate) fn save_keys(path: &Path, keys: &Keyring) -> Result<(), KeyFileError> {
+pub fn save_keys(path: &Path, keys: &Keyring) -> Result<(), KeyFileError> {
     write_private(path, keys.to_text().as_bytes()).map_err(|error| file_error(path, &error))
 }
 
 /// The file with the addresses from an invitation.
-pub(crate) fn bootstrap_file(data_dir: &Path) -> PathBuf {
+pub fn bootstrap_file(data_dir: &Path) -> PathBuf {
     data_dir.join("bootstrap")
 }
 
 /// The path of the key file in `data_dir`.
-pub(crate) fn key_file(data_dir: &Path) -> PathBuf {
+pub fn key_file(data_dir: &Path) -> PathBuf {
     data_dir.join("mesh.key")
 }
 
 /// Loads the bootstrap addresses that were saved from an invitation.
-pub(crate) fn load_bootstraps(data_dir: &Path) -> Result<Vec<String>, KeyFileError> {
+pub fn load_bootstraps(data_dir: &Path) -> Result<Vec<String>, KeyFileError> {
     let text = read(&bootstrap_file(data_dir), true)?.unwrap_or_default();
     Ok(text.lines().map(str::to_owned).collect())
 }
 
 /// Adds `path` to an I/O error.
-pub(crate) fn file_error(path: &Path, error: &io::Error) -> KeyFileError {
+pub fn file_error(path: &Path, error: &io::Error) -> KeyFileError {
     KeyFileError::new(path, error.to_string())
 }
 
@@ -115,7 +142,7 @@ fn read(path: &Path, own: bool) -> Result<Option<String>, KeyFileError> {
 }
 
 /// Reads the text of keys from a file or standard input. Fails above [`FILE_BYTES_MAX`].
-pub(crate) fn read_text(file: impl Read) -> Result<String, String> {
+pub fn read_text(file: impl Read) -> Result<String, String> {
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
@@ -126,8 +153,11 @@ pub(crate) fn read_text(file: impl Read) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
+    use banyan_proto::admission::MeshKey;
+    use banyan_system::platform::files::testing::is_private;
+
     use super::*;
-    use crate::{admission::MeshKey, net::host::Door, platform::files::tests::is_private};
+    use crate::host::Door;
 
     fn key(byte: u8) -> MeshKey {
         MeshKey::from_bytes([byte; 32])

@@ -7,6 +7,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use banyan_system::lock;
 use futures_rustls::TlsAcceptor;
 use rustls::{
     ServerConfig,
@@ -14,8 +15,6 @@ use rustls::{
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
-
-use super::system::lock;
 
 /// Largest file of certificates or of a key, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -25,14 +24,14 @@ const CHAIN_MAX: usize = 8;
 /// The error for a file that holds no usable certificate or key. The certificate in use, if any, stays.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cannot use {} for TLS: {reason}", path.display())]
-pub(crate) struct CertificateError {
+pub struct CertificateError {
     path: PathBuf,
     reason: String,
 }
 
 /// A chain of certificates and its private key, as two PEM files. Both may be the same file.
 #[derive(Debug)]
-pub(crate) struct Certificate {
+pub struct Certificate {
     chain: PathBuf,
     key: PathBuf,
     /// A file of authorities, from which the issuers that `chain` lacks are added.
@@ -48,13 +47,13 @@ struct Loaded {
 
 impl Certificate {
     /// Reads the files. Blocks.
-    pub(crate) fn load(chain: &Path, key: &Path, authorities: Option<&Path>) -> Result<Self, CertificateError> {
+    pub fn load(chain: &Path, key: &Path, authorities: Option<&Path>) -> Result<Self, CertificateError> {
         let current = Mutex::new(configure(chain, key, authorities)?);
         Ok(Self { chain: chain.to_owned(), key: key.to_owned(), authorities: authorities.map(Path::to_owned), current })
     }
 
     /// Reads the files again, and returns whether the chain has changed. Open connections are not affected. Blocks.
-    pub(crate) fn reload(&self) -> Result<bool, CertificateError> {
+    pub fn reload(&self) -> Result<bool, CertificateError> {
         let new = configure(&self.chain, &self.key, self.authorities.as_deref())?;
         let mut current = lock(&self.current);
         let has_changed = current.chain != new.chain;
@@ -65,13 +64,12 @@ impl Certificate {
     }
 
     /// The server side of a handshake with the current certificate.
-    pub(crate) fn acceptor(&self) -> TlsAcceptor {
+    pub fn acceptor(&self) -> TlsAcceptor {
         Arc::clone(&lock(&self.current).config).into()
     }
 
     /// Like [`Certificate::acceptor`], for a client that may take only records of `bytes_max`, which counts the header.
-    #[cfg(feature = "mqtt")]
-    pub(crate) fn acceptor_with_records(&self, bytes_max: Option<usize>) -> TlsAcceptor {
+    pub fn acceptor_with_records(&self, bytes_max: Option<usize>) -> TlsAcceptor {
         if bytes_max.is_none() {
             return self.acceptor();
         }
@@ -81,8 +79,7 @@ impl Certificate {
     }
 
     /// The name of the certificate's issuer, if that is another party, and neither in the chain nor among the authorities.
-    #[cfg(feature = "mqtt")]
-    pub(crate) fn missing_issuer(&self) -> Option<String> {
+    pub fn missing_issuer(&self) -> Option<String> {
         let current = lock(&self.current);
         let [only] = &current.chain[..] else { return None };
         let (_, only) = X509Certificate::from_der(only).ok()?;

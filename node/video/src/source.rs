@@ -7,24 +7,23 @@ use std::time::Duration;
 
 use banyan_gossip::TrackName;
 use banyan_media::unstable::{Follower, Unplayable, is_share};
+use banyan_runtime::{
+    Item, Node, NodeError, Start, SubscribeOptions, Subscriber,
+    ending::{end_name, end_without_publisher, republish_deadline, sleep_until_deadline},
+    unstable::SubscriberExt,
+};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::super::{
-    error::ApiError,
-    subscribe::{end_name, end_without_publisher, republish_deadline, sleep_until_deadline},
-};
-use crate::{Item, Node, NodeError, Start, SubscribeOptions, Subscriber};
-
 /// The timeout for the first picture, after which the player gets an error.
-pub(crate) const FIRST_PICTURE_TIMEOUT: Duration = Duration::from_secs(10);
+pub const FIRST_PICTURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Once the publisher is gone, a track counts as paused after this long without an object. The delay is needed because the
 /// track's last objects may arrive after the notice that the publisher is gone.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The objects of a track, with notices of gaps, pauses and new publications.
 #[derive(Debug)]
-pub(crate) struct Source {
+pub struct Source {
     subscriber: Subscriber,
     /// When the publisher was lost; reset by each later object or gap. `None` while the track has a publisher.
     publisher_lost_at: Option<Instant>,
@@ -34,7 +33,7 @@ pub(crate) struct Source {
     /// Whether no object has been passed on since the last [`SourceEvent::Clear`].
     is_cleared: bool,
     /// The reason why the subscription ended, as in the `banyan-end` trailer.
-    pub(crate) end: &'static str,
+    pub end: &'static str,
 }
 
 /// What a subscription passes on.
@@ -51,8 +50,10 @@ enum Showing {
     TakenBack,
 }
 
+/// An object of a track, or a notice.
 #[derive(Debug)]
-pub(crate) enum SourceEvent {
+pub enum SourceEvent {
+    /// The payload of the next object.
     Object(Bytes),
     /// Objects were lost before the next object.
     Gap,
@@ -62,12 +63,13 @@ pub(crate) enum SourceEvent {
     Restart,
     /// The source has taken back all that it has shown: the publication begins with an empty object, or a share has lost its publisher.
     Clear,
+    /// The subscription has ended, for the reason in [`Source::end`].
     End,
 }
 
 impl SourceEvent {
     /// Passes the event on to a demuxer.
-    pub(crate) fn feed(&self, follower: &mut Follower) -> Result<(), Unplayable> {
+    pub fn feed(&self, follower: &mut Follower) -> Result<(), Unplayable> {
         match self {
             Self::Object(payload) => return follower.push(payload),
             Self::Pause | Self::End => return follower.flush(),
@@ -80,7 +82,8 @@ impl SourceEvent {
 }
 
 impl Source {
-    pub(crate) async fn open(node: &Node, track: TrackName, from: Start) -> Result<Self, NodeError> {
+    /// Subscribes to `track`.
+    pub async fn open(node: &Node, track: TrackName, from: Start) -> Result<Self, NodeError> {
         let subscriber = node.subscribe(track, SubscribeOptions { from }).await?;
         Ok(Self {
             subscriber,
@@ -99,22 +102,22 @@ impl Source {
     }
 
     /// Whether the newest object is of a share.
-    pub(crate) fn is_share(&self) -> bool {
+    pub fn is_share(&self) -> bool {
         self.showing == Showing::Share
     }
 
     /// The epoch of the newest object.
-    pub(crate) fn epoch(&self) -> u64 {
+    pub fn epoch(&self) -> u64 {
         self.subscriber.epoch().unwrap_or(0)
     }
 
     /// The number of publications whose end had not arrived when the next one began.
-    pub(crate) fn cut_short(&self) -> u64 {
+    pub fn cut_short(&self) -> u64 {
         self.subscriber.cut_short()
     }
 
     /// Whether the newest object may not be the last one of its publication.
-    pub(crate) fn lacks_end(&self) -> bool {
+    pub fn lacks_end(&self) -> bool {
         self.subscriber.lacks_end()
     }
 
@@ -129,7 +132,7 @@ impl Source {
     }
 
     /// The next object or notice. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> SourceEvent {
+    pub async fn next(&mut self) -> SourceEvent {
         if self.showing == Showing::TakingBack {
             self.showing = Showing::TakenBack;
             return self.clear();
@@ -150,6 +153,7 @@ impl Source {
                     return SourceEvent::End;
                 }
             };
+            #[deny(clippy::wildcard_enum_match_arm)]
             match item {
                 Item::Object { id: 0, payload } if payload.is_empty() => {
                     if !self.is_cleared {
@@ -192,6 +196,7 @@ impl Source {
                     self.end = end_name(end);
                     return SourceEvent::End;
                 }
+                _ => unreachable!("the lint keeps this match complete"),
             }
         }
     }
@@ -207,9 +212,4 @@ impl Source {
         self.has_new_objects = false;
         SourceEvent::Clear
     }
-}
-
-/// The error for a track that cannot be played.
-pub(super) fn unplayable(track: &TrackName, error: &Unplayable) -> ApiError {
-    ApiError::unplayable(format!("track {track} cannot be played so: {error}"))
 }

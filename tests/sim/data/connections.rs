@@ -1,4 +1,4 @@
-//! Data connections, in a world where computing costs time. As in `net/host/data.rs` and `net/core/spares.rs`, the streams
+//! Data connections, in a world where computing costs time. As in `host/data.rs` and `core/spares.rs`, the streams
 //! to a peer share one connection that is dialled for the first of them, and a node keeps one to each of its backups.
 //! A light track in a crowd uses the connection of the link instead; here it stays there if it becomes heavy.
 

@@ -1,4 +1,4 @@
-//! Local followers: subscribers with a position, which read at their own pace. As `net/follower.rs`.
+//! Local followers: subscribers with a position, which read at their own pace. As `runtime/src/follower.rs`.
 
 use banyan_gossip::TrackName;
 use banyan_node::{

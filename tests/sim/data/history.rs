@@ -1,4 +1,4 @@
-//! The history of a track at a host: its replica, and the streams that fetch kept objects. As `net/core/tracks/history.rs`.
+//! The history of a track at a host: its replica, and the streams that fetch kept objects. As `core/tracks/history.rs`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Publications that are kept, resumed and ended. As `Core::publish` and `net/resumable.rs`.
+//! Publications that are kept, resumed and ended. As `Core::publish` and `runtime/src/resumable.rs`.
 
 use std::time::Duration;
 

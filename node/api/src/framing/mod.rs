@@ -7,15 +7,14 @@
 //! | `length` | `[length: u32 BE][payload]` | `[object id: u64 BE][length: u32 BE][payload]` |
 //!
 //! When a client publishes with `length` framing, the two highest bits of the length mark the object: [`START_BIT`],
-//! [`HEADER_BIT`]. Streams of video and sound in `bytes` framing are cut by [`crate::media`] instead.
+//! [`HEADER_BIT`]. Streams of video and sound in `bytes` framing are cut by [`banyan_media`] instead.
 //!
 //! `lines` and `length` give the same objects however the stream is cut into chunks.
 
 use std::{fmt, str::FromStr};
 
+use banyan_proto::relay::{Mark, OBJECT_BYTES_MAX};
 use bytes::{Buf, Bytes, BytesMut};
-
-use crate::relay::{Mark, OBJECT_BYTES_MAX};
 
 /// The default maximum size of an object in `bytes` framing.
 pub const OBJECT_BYTES_DEFAULT: usize = 64 * 1024;
@@ -237,7 +236,7 @@ pub fn head(object_id: u64, length: usize) -> [u8; HEAD_BYTES] {
 }
 
 /// The length field of an object that is published in `length` framing.
-pub(crate) fn marked_length(length: usize, mark: Mark) -> u32 {
+pub fn marked_length(length: usize, mark: Mark) -> u32 {
     let length = u32::try_from(length).expect("objects are at most 16 MiB");
     match mark {
         Mark::Plain => length,

@@ -12,19 +12,14 @@ use std::{
 
 use axum::http::Uri;
 use banyan_gossip::TrackName;
+use banyan_runtime::{Node, video::Watching};
+use banyan_system::{lock, random};
 use serde::{Deserialize, Serialize};
 
 use super::{invitation::Invitations, query_value, reach, split_live_path, usher::Usher};
-use crate::{
-    Node,
-    net::{
-        system::{lock, random},
-        video::Watching,
-    },
-};
 
 /// The tag of nodes with seats. Its value is their number.
-pub(crate) const TAG: &str = "http-seats";
+pub const TAG: &str = "http-seats";
 pub(super) const QUESTION: &str = "banyan/seats";
 /// Maximum number of addresses in an offer.
 pub(super) const ADDRESSES_MAX: usize = 8;
@@ -35,7 +30,7 @@ const PASS_CONTEXT: &str = "banyan 2026 pass of a viewer";
 
 /// A handle on the viewers of a port. The default is that of a node without an HTTP port.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Audience(Arc<Inner>);
+pub struct Audience(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -69,7 +64,8 @@ pub(super) struct Seated {
 }
 
 impl Audience {
-    pub(crate) fn new(address: SocketAddr, seats: u16, password: &str) -> Self {
+    /// The audience of the HTTP port at `address`, with `seats` for viewers whom other nodes send.
+    pub fn new(address: SocketAddr, seats: u16, password: &str) -> Self {
         // Without a secret nonce no pass can be trusted.
         let (seats, nonce) = random().map_or((0, String::new()), |nonce| (seats, bs58::encode(nonce).into_string()));
         let key = blake3::derive_key(PASS_CONTEXT, password.as_bytes());
@@ -81,7 +77,7 @@ impl Audience {
     }
 
     /// Makes the port admit `invitations`.
-    pub(crate) fn set_invitations(&self, invitations: Invitations) {
+    pub fn set_invitations(&self, invitations: Invitations) {
         let _ = self.0.invitations.set(invitations);
     }
 
@@ -112,7 +108,7 @@ impl Audience {
     }
 
     /// Whether `uri` names a track below `/live/`, and has a pass for it.
-    pub(crate) fn admits(&self, uri: &Uri) -> bool {
+    pub fn admits(&self, uri: &Uri) -> bool {
         let pass =
             query_value(uri, "pass").and_then(|pass| blake3::Hash::from_hex(pass).ok()).filter(|_| self.has_seats());
         pass.is_some_and(|pass| split_live_path(uri).is_ok_and(|(track, _)| pass == self.pass(&self.0.nonce, &track)))
@@ -133,7 +129,7 @@ impl Audience {
     }
 
     /// Answers the ushers of other nodes until the node has left. Returns at once if the port has no seats.
-    pub(crate) async fn answer_ushers(self, node: Node) {
+    pub async fn answer_ushers(self, node: Node) {
         let Some(Ok(mut responder)) = self.has_seats().then(|| node.answer(QUESTION)) else { return };
         while let Some(question) = responder.next().await {
             let offer = serde_json::to_vec(&self.offer(&node).await).expect("an offer has no maps");

@@ -9,6 +9,8 @@ use std::{
 use axum::response::Response;
 use banyan_gossip::TrackName;
 use banyan_media::unstable::{Follower, Segments, Unplayable};
+use banyan_runtime::Start;
+use banyan_video::source::{Source, SourceEvent};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
@@ -17,10 +19,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     super::{Shared, error::ApiError},
-    follow::{Source, SourceEvent, unplayable},
-    media_response, with_left_out_header,
+    media_response, unplayable, with_left_out_header,
 };
-use crate::Start;
 
 /// Maximum number of tracks segmented at once. Each holds at most about 130 MiB.
 const PLAYLISTS_MAX: usize = 8;

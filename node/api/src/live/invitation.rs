@@ -8,6 +8,7 @@ use std::{fs, io, path::Path};
 
 use axum::http::{HeaderValue, Request, Uri};
 use banyan_gossip::TrackName;
+use banyan_system::{platform::files::write_private, random};
 
 use super::{
     super::{
@@ -16,7 +17,6 @@ use super::{
     },
     parse_track, query_value, split_live_path, split_segment_path,
 };
-use crate::{net::system::random, platform::files::write_private};
 
 /// The lifetime of an invitation: a school day.
 const LIFETIME_S: u64 = 12 * 3600;
@@ -27,7 +27,7 @@ const HASH_BYTES: usize = 16;
 
 /// Makes and checks the invitations of a port.
 #[derive(Debug)]
-pub(crate) struct Invitations {
+pub struct Invitations {
     key: [u8; 32],
 }
 
@@ -41,7 +41,7 @@ pub(in super::super) enum Invited {
 
 impl Invitations {
     /// Reads the secret in `data_dir`, or makes it.
-    pub(crate) fn load(data_dir: &Path, password: &str) -> io::Result<Self> {
+    pub fn load(data_dir: &Path, password: &str) -> io::Result<Self> {
         let path = data_dir.join("viewers.secret");
         if !path.exists() {
             write_private(&path, &random()?)?;

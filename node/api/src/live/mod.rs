@@ -14,14 +14,13 @@
 //! key frame (HLS a few seconds earlier) and continues when the source restarts. Other query parameters are ignored, since
 //! players and portals add their own. URLs in playlists and pages are relative, so that a proxy can add a path prefix.
 
-pub(crate) mod audience;
-pub(crate) mod follow;
+pub mod audience;
 mod hls;
-pub(crate) mod invitation;
+pub mod invitation;
 mod pages;
 mod pour;
 mod reach;
-pub(crate) mod turnout;
+pub mod turnout;
 mod usher;
 
 use std::{
@@ -38,6 +37,9 @@ use axum::{
     routing::get,
 };
 use banyan_gossip::TrackName;
+use banyan_media::unstable::Unplayable;
+use banyan_runtime::unstable::NodeExt;
+use banyan_system::text::percent_decode;
 use bytes::Bytes;
 use futures::stream;
 use http_body_util::StreamBody;
@@ -45,9 +47,8 @@ use hyper::body::Frame;
 
 use self::pour::{Form, Progressive};
 use super::{Shared, error::ApiError, password::Key, subscribe::TRAILERS};
-use crate::text::percent_decode;
 
-pub(crate) use audience::Audience;
+pub use audience::Audience;
 pub(super) use hls::Playlists;
 pub(super) use usher::public_origins;
 
@@ -72,7 +73,7 @@ async fn live(
         "m3u8" => {
             let query = extensions.get().map(|Key(key)| format!("?{key}")).unwrap_or_default();
             let playlist = hls::playlist(&shared, track.clone(), &path_to_root(&uri), &query).await?;
-            shared.node.video.note_poller(track, client);
+            shared.node.video().note_poller(track, client);
             return Ok(playlist);
         }
         "seats" => return usher::seats(&shared.node, &audience, &track, &uri, client).await,
@@ -90,7 +91,7 @@ async fn live(
     }
     let viewer = query_value(&uri, "viewer");
     let seated =
-        audience.seat(viewer.as_ref().and_then(|id| id.parse().ok()), shared.node.video.add_viewer(track.clone()));
+        audience.seat(viewer.as_ref().and_then(|id| id.parse().ok()), shared.node.video().add_viewer(track.clone()));
     let pour = Progressive::begin(&shared, track, form, seated, viewer.is_some()).await?;
     let left_out = pour.left_out();
     let mut response = with_left_out_header(media_response(pour.content_type(), pour.into_body()), &left_out);
@@ -150,4 +151,9 @@ fn media_response(content_type: &'static str, body: Body) -> Response {
         (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no")),
     ];
     (headers, body).into_response()
+}
+
+/// The error for a track that cannot be played.
+fn unplayable(track: &TrackName, error: &Unplayable) -> ApiError {
+    ApiError::unplayable(format!("track {track} cannot be played so: {error}"))
 }

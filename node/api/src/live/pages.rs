@@ -8,6 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
+use banyan_system::text::percent_decode;
 use qrcodegen::{QrCode, QrCodeEcc};
 
 use super::{
@@ -18,7 +19,6 @@ use super::{
     },
     Audience, path_to_root,
 };
-use crate::text::percent_decode;
 
 const PAGE: &str = include_str!("../page/viewer.html");
 /// Maximum length of the text of a QR code, in bytes.

@@ -4,7 +4,12 @@ use std::{convert::Infallible, time::Duration};
 
 use axum::body::Body;
 use banyan_gossip::TrackName;
-use banyan_media::unstable::{Converter, Unplayable};
+use banyan_media::{
+    Container,
+    unstable::{Converter, Unplayable},
+};
+use banyan_runtime::Start;
+use banyan_video::source::{FIRST_PICTURE_TIMEOUT, Source, SourceEvent};
 use bytes::Bytes;
 use futures::{Stream, stream};
 use http_body_util::StreamBody;
@@ -15,9 +20,8 @@ use tokio_util::sync::CancellationToken;
 use super::{
     super::{Shared, error::ApiError, subscribe::END_TRAILER},
     audience::Seated,
-    follow::{FIRST_PICTURE_TIMEOUT, Source, SourceEvent, unplayable},
+    unplayable,
 };
-use crate::{Start, media::Container};
 
 /// A page gets the newest picture after the source has been silent for this long.
 const STILL_TIMEOUT: Duration = Duration::from_millis(700);

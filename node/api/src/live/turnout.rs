@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use banyan_gossip::TrackName;
-use banyan_topics::Outcome;
-use serde::{Deserialize, Serialize};
-
-use crate::{
+use banyan_runtime::{
     Node,
     topics::{AskOptions, Target},
+    unstable::NodeExt,
 };
+use banyan_topics::Outcome;
+use serde::{Deserialize, Serialize};
 
 const QUESTION: &str = "banyan/turnout";
 /// Maximum number of members that are asked.
@@ -34,11 +34,11 @@ pub(in super::super) struct Turnout {
 
 impl Turnout {
     fn here(node: &Node, track: &str) -> Self {
-        let mut turnout = Self { viewers: node.video.viewers().remove(track).unwrap_or(0), ..Self::default() };
-        if let Some(recorder) = node.video.recorders().iter().find(|recorder| recorder.track == track) {
+        let mut turnout = Self { viewers: node.video().viewers().remove(track).unwrap_or(0), ..Self::default() };
+        if let Some(recorder) = node.video().recorders().iter().find(|recorder| recorder.track == track) {
             turnout.recording = recorder.is_recording().into();
             turnout.failing = recorder.trouble.is_some().into();
-            turnout.missing_s = node.video.missing_s(track);
+            turnout.missing_s = node.video().missing_s(track);
         }
         turnout
     }
@@ -52,8 +52,8 @@ impl Turnout {
 }
 
 /// Answers other nodes, from this node's first viewer or recorder until it has left.
-pub(crate) async fn answer(node: Node) {
-    node.video.used().await;
+pub async fn answer(node: Node) {
+    node.video().used().await;
     let Ok(mut responder) = node.answer(QUESTION) else { return };
     while let Some(question) = responder.next().await {
         let turnout = Turnout::here(&node, str::from_utf8(&question.payload).unwrap_or_default());

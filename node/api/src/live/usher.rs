@@ -12,6 +12,12 @@ use std::{
 
 use axum::{http::Uri, response::Response};
 use banyan_gossip::{PeerId, TrackName};
+use banyan_proto::views::View;
+use banyan_runtime::{
+    Node,
+    topics::{AskOptions, Target},
+    unstable::NodeExt,
+};
 use banyan_topics::Outcome;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -20,11 +26,6 @@ use super::{
     super::{error::ApiError, json_view},
     audience::{ADDRESSES_MAX, Audience, Offer, QUESTION, TAG, ips_of},
     query_value, reach,
-};
-use crate::{
-    Node,
-    topics::{AskOptions, Target},
-    views::View,
 };
 
 /// Maximum number of nodes asked for one viewer: the nearest ones.

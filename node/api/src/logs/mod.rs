@@ -8,16 +8,16 @@ use std::{
     sync::{Arc, Mutex, OnceLock},
 };
 
+use banyan_proto::admission;
+use banyan_system::{
+    lock,
+    platform::supervisor::is_journal,
+    text::{is_unprintable, without_logins},
+};
 use tracing::Level;
 use tracing_subscriber::fmt::MakeWriter;
 
 use self::spool::Spool;
-use crate::{
-    admission,
-    net::system::lock,
-    platform::supervisor::is_journal,
-    text::{is_unprintable, without_logins},
-};
 
 /// Maximum number of lines kept in memory.
 const LINES_MAX: usize = 2_000;
@@ -56,12 +56,12 @@ impl RecentLines {
 
 /// The log writer: sends lines to standard error and keeps the last ones. Secrets are masked in both.
 #[derive(Debug)]
-pub(crate) struct Log {
+pub struct Log {
     journal: bool,
 }
 
-impl Log {
-    pub(crate) fn new() -> Self {
+impl Default for Log {
+    fn default() -> Self {
         Self { journal: is_journal() }
     }
 }
@@ -86,7 +86,7 @@ impl<'a> MakeWriter<'a> for Log {
 
 /// A writer for one log event.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub struct Line {
     /// The event's syslog(3) priority. `None` unless standard error is the journal.
     priority: Option<u8>,
 }
@@ -114,12 +114,12 @@ impl Write for Line {
 }
 
 /// Waits until all queued log lines are written. Returns `false` if the reader of standard error has stalled.
-pub(crate) fn drain() -> bool {
+pub fn drain() -> bool {
     SPOOL.get().and_then(Option::as_ref).is_none_or(|spool| spool.drain())
 }
 
 /// Formats an error message that is printed directly to standard error, not through the log.
-pub(crate) fn error_text(message: &str) -> String {
+pub fn error_text(message: &str) -> String {
     let message = without_secrets(message);
     if is_journal() { with_priority(ERROR, &message) } else { message }
 }

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use crate::net::system::lock;
+use banyan_system::{lock, logging};
 
 /// Maximum number of queued bytes, not counting the batch that is being written. Further lines are dropped and counted.
 const QUEUED_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -72,7 +72,7 @@ impl Spool {
             let (text, dropped) = (std::mem::take(&mut state.queued), std::mem::take(&mut state.dropped));
             drop(state);
             if dropped > 0 {
-                tracing::warn!(dropped, "log lines were dropped, because standard error was not read in time");
+                logging::warn!(dropped, "log lines were dropped, because standard error was not read in time");
             }
             // One write for each line, so that the lines of processes that share a pipe do not mix.
             for line in text.split_inclusive('\n') {

@@ -2,13 +2,13 @@
 
 use std::sync::atomic::AtomicU64;
 
+use banyan_runtime::core::figures::LagFigures;
 use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::Unit,
 };
 
 use super::{TrackLabel, Tracks, label};
-use crate::net::core::figures::LagFigures;
 
 impl Tracks<'_> {
     pub(super) fn lag(&mut self) {

@@ -14,6 +14,14 @@ use axum::{
     http::{Uri, header},
     response::{IntoResponse, Response},
 };
+use banyan_proto::views::TrackHere;
+use banyan_runtime::{
+    Node,
+    core::figures::{Figures, TrackFigures},
+    meters::Label,
+    unstable::NodeExt,
+};
+use banyan_system::platform;
 use prometheus_client::{
     encoding::text::encode_registry,
     metrics::{
@@ -26,15 +34,6 @@ use prometheus_client::{
 };
 
 use super::{Shared, error::ApiError, query};
-use crate::{
-    Node,
-    net::{
-        core::figures::{Figures, TrackFigures},
-        meters::Label,
-    },
-    platform,
-    views::TrackHere,
-};
 
 /// The content type that scrapers expect.
 pub(super) const MEDIA_TYPE: &str = "application/openmetrics-text";
@@ -54,7 +53,7 @@ async fn text(node: &Node) -> Result<String, ApiError> {
     register_library(&mut now, node).await;
     register_topics(&mut now, node);
     #[cfg(feature = "video")]
-    video::register(&mut now, &node.video);
+    video::register(&mut now, node.video());
     let mut process = Registry::with_prefix("process");
     register_process(&mut process, meters.started);
     let own: String = [&now, &meters.registry, &process].into_iter().map(encoded).collect();
@@ -198,7 +197,7 @@ async fn register_library(registry: &mut Registry, node: &Node) {
 
 /// Registers the metrics of topics and questions. Topic names are not used as metric labels: there may be 100,000 topics.
 fn register_topics(registry: &mut Registry, node: &Node) {
-    let (stats, view) = (node.topics.with(|topics, _| topics.stats()), super::topics::view(node));
+    let (stats, view) = (node.hub().with(|topics, _| topics.stats()), super::topics::view(node));
     for (name, help, count) in [
         ("topic_written_messages", "Messages written on this node", stats.written),
         ("topic_written_bytes", "Their payload bytes", stats.written_bytes),

@@ -1,12 +1,12 @@
 //! The metrics of viewers and recordings.
 
+use banyan_runtime::video::VideoStatus;
 use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::Registry,
 };
 
 use super::{TrackLabel, integer};
-use crate::net::video::VideoStatus;
 
 /// Maximum number of watched tracks with a label. Viewers choose the names.
 const LABELS_MAX: usize = 64;

@@ -12,12 +12,12 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
+use banyan_system::lock;
 
 use super::{
     super::{error::ApiError, http::single_header},
     Page,
 };
-use crate::net::system::lock;
 
 /// Middleware that passes on only requests that satisfy all checks.
 pub(super) async fn guard_request(page: Arc<Page>, request: Request<Body>, next: Next) -> Response {

@@ -36,6 +36,15 @@ use axum::{
     response::Response,
     routing::{get, post},
 };
+use banyan_proto::views::{
+    View,
+    open::{OpenRequest, Opened},
+};
+use banyan_system::{
+    lock, logging,
+    platform::{files::write_private, users},
+    random,
+};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -52,14 +61,6 @@ use super::{
     page::{SCRIPT, file},
     query,
     server::accept_all,
-};
-use crate::{
-    net::system::{lock, random},
-    platform::{files::write_private, users},
-    views::{
-        View,
-        open::{OpenRequest, Opened},
-    },
 };
 
 const FILES: [(&str, &str, &str); 8] = [
@@ -170,7 +171,7 @@ pub(super) async fn resume_sharing(shared: Shared, sharing: Sharing) {
     }
     match start(&shared, purpose, port, Gate::resume(admitted, Instant::now())).await {
         Ok(page) => drop(opened.insert(name, page)),
-        Err(error) => tracing::warn!(%error, "the page {name} cannot be opened again: run `banyan share`"),
+        Err(error) => logging::warn!(%error, "the page {name} cannot be opened again: run `banyan share`"),
     }
 }
 
@@ -209,10 +210,10 @@ async fn start(shared: &Shared, purpose: Purpose, port: u16, gate: Gate) -> io::
         purpose,
     };
     let idle = Arc::clone(&page);
-    tracing::info!(address = %page.address, "the page {name} is open for this machine's user");
+    logging::info!(address = %page.address, "the page {name} is open for this machine's user");
     tokio::spawn(async move {
         accept_all(node, port, Controls::default(), until_idle(&idle, &stopping)).await;
-        tracing::info!(address = %idle.address, "the page {name} is closed");
+        logging::info!(address = %idle.address, "the page {name} is closed");
     });
     Ok(page)
 }
@@ -237,7 +238,7 @@ struct Port {
     listener: TcpListener,
     page: Arc<Page>,
     #[cfg(feature = "video")]
-    node: crate::Node,
+    node: banyan_runtime::Node,
     purpose: Purpose,
 }
 
@@ -315,7 +316,7 @@ async fn create_session(page: Arc<Page>, body: Body) -> Result<Response, ApiErro
         let kept = Kept { port: page.address.port(), admitted: lock(&page.gate).admitted() };
         let written = tokio::task::spawn_blocking(move || write_private(&file, &serde_json::to_vec(&kept)?)).await;
         if let Ok(Err(error)) = written {
-            tracing::warn!(%error, "the page will not outlive a restart of the node");
+            logging::warn!(%error, "the page will not outlive a restart of the node");
         }
     }
     let home = env::home_dir().filter(|home| home.is_absolute()).map(|home| home.display().to_string());

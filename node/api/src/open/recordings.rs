@@ -19,16 +19,14 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
+use banyan_proto::views::View;
+use banyan_runtime::Node;
+use banyan_system::platform::files::open_plain;
+use banyan_video::record::{SENTINEL, index::Index};
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 
 use super::super::{error::ApiError, json_view, live::query_value};
-use crate::{
-    Node,
-    platform::files::open_plain,
-    record::{SENTINEL, index::Index},
-    views::View,
-};
 
 /// The largest part of a file in one response, in bytes.
 const PART_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -44,10 +42,6 @@ struct About {
 
 impl View for About {
     const SCHEMA: &'static str = "banyan.recording/v1";
-}
-
-impl View for Index {
-    const SCHEMA: &'static str = "banyan.recording_index/v1";
 }
 
 type Package = extract::Path<String>;

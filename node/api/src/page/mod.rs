@@ -56,7 +56,7 @@ pub(super) fn file(kind: &'static str, text: impl IntoResponse) -> impl IntoResp
 mod tests {
     #[test]
     fn page_follows_every_kind_of_event() {
-        let schema = schemars::schema_for!(crate::views::Event).to_value();
+        let schema = schemars::schema_for!(banyan_proto::views::Event).to_value();
         let variants = schema["oneOf"].as_array().expect("an enum has variants");
         let kinds: Vec<&str> =
             variants.iter().map(|variant| variant["properties"]["event"]["const"].as_str().expect("a tag")).collect();

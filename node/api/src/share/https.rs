@@ -1,7 +1,7 @@
 //! The HTTPS port on which browsers of other machines share. It is off by default, and always needs a key.
 
 use std::{
-    io,
+    fmt, io,
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
@@ -9,6 +9,12 @@ use std::{
 };
 
 use axum::Router;
+use banyan_runtime::Node;
+use banyan_system::{
+    logging,
+    platform::{files::write_private, network::host_name},
+};
+use banyan_transport::tls::Certificate;
 use futures_rustls::server::TlsStream;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -22,11 +28,6 @@ use tokio_util::{
 };
 
 use super::super::{control::Controls, listener::Listener, live::Audience, server::accept_all};
-use crate::{
-    Node,
-    net::tls::Certificate,
-    platform::{files::write_private, network::host_name},
-};
 
 /// Maximum number of handshakes in progress, and the time for each. Further connections are closed.
 const HANDSHAKES_MAX: usize = 64;
@@ -37,11 +38,13 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 type Stream = Compat<TlsStream<Compat<TcpStream>>>;
 
 /// The listener of the port.
-pub(crate) struct Https {
-    pub(crate) listener: TcpListener,
-    pub(crate) certificate: Arc<Certificate>,
+pub struct Https {
+    /// The port.
+    pub listener: TcpListener,
+    /// The certificate that browsers are shown.
+    pub certificate: Arc<Certificate>,
     /// The hash of the key that browsers must give.
-    pub(crate) key: blake3::Hash,
+    pub key: blake3::Hash,
 }
 
 struct Port {
@@ -52,7 +55,7 @@ struct Port {
 }
 
 /// The file in `data_dir` with a self-signed certificate and its key. It is made once, so that a browser warns only once.
-pub(crate) fn self_signed(data_dir: &Path, address: SocketAddr) -> io::Result<PathBuf> {
+pub fn self_signed(data_dir: &Path, address: SocketAddr) -> io::Result<PathBuf> {
     let path = data_dir.join("share.pem");
     if !path.exists() {
         let ip = Some(address.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
@@ -63,16 +66,22 @@ pub(crate) fn self_signed(data_dir: &Path, address: SocketAddr) -> io::Result<Pa
     Ok(path)
 }
 
+impl fmt::Debug for Https {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Https").finish_non_exhaustive()
+    }
+}
+
 impl Https {
     /// Serves the page until `stop` is cancelled.
-    pub(crate) async fn serve(self, node: Node, audience: Audience, stop: CancellationToken) {
+    pub async fn serve(self, node: Node, audience: Audience, stop: CancellationToken) {
         let certificate = Arc::clone(&self.certificate);
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             loop {
                 sleep(RELOAD_INTERVAL).await;
                 let certificate = Arc::clone(&certificate);
                 if let Ok(Err(error)) = spawn_blocking(move || certificate.reload()).await {
-                    tracing::warn!("the certificate stays as it is: {error}");
+                    logging::warn!("the certificate stays as it is: {error}");
                 }
             }
         }));

@@ -16,7 +16,7 @@
 //! The routes of `/sharing` need a secret in the header `Authorization`. No browser adds that header by itself, so other
 //! sites can do nothing here, whatever host name they use.
 
-pub(crate) mod https;
+pub mod https;
 mod sessions;
 
 use std::sync::Arc;
@@ -31,6 +31,9 @@ use axum::{
     routing::get,
 };
 use banyan_gossip::TrackName;
+use banyan_proto::views::View;
+use banyan_runtime::{Node, unstable::NodeExt};
+use banyan_system::{guessing::WRONG_SECRET_DELAY, now_ms, text::percent_decode};
 use serde::Serialize;
 
 use self::sessions::Sessions;
@@ -45,12 +48,6 @@ use super::{
     },
     not_allowed,
     page::{SCRIPT, file},
-};
-use crate::{
-    Node,
-    net::{guessing::WRONG_SECRET_DELAY, system::now_ms},
-    text::percent_decode,
-    views::View,
 };
 
 const FILES: [(&str, &str, &str); 11] = [

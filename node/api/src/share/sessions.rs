@@ -11,6 +11,10 @@ use std::{
 
 use axum::http::StatusCode;
 use banyan_gossip::TrackName;
+use banyan_media::remux::Kind;
+use banyan_runtime::Node;
+use banyan_system::{lock, logging};
+use banyan_video::rtmp::publication::Publication;
 use bytes::{Buf, Bytes};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -19,7 +23,6 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::super::error::ApiError;
-use crate::{Node, media::remux::Kind, net::system::lock, rtmp::publication::Publication};
 
 /// Maximum number of concurrent shares on a port. Each holds at most about 40 MiB.
 const SESSIONS_MAX: usize = 16;
@@ -130,7 +133,7 @@ async fn publish(
             published.send_replace(publication.key_frame());
         }
         if next == 0 && !has_failed {
-            tracing::info!(%track, "a browser shares");
+            logging::info!(%track, "a browser shares");
         }
         next = next.max(number.saturating_add(1));
         let _ = reply.send(result);
@@ -142,7 +145,7 @@ async fn publish(
     if let Ok(publication) = begun
         && let Err(error) = publication.end_and_clear(&node).await
     {
-        tracing::info!(%track, %error, "a share has ended, and its viewers' screens are not cleared");
+        logging::info!(%track, %error, "a share has ended, and its viewers' screens are not cleared");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The [`Store`](crate::library::store::Store) on a real disk.
+//! The [`Store`](banyan_library::store::Store) on a real disk.
 //!
 //! Each path is resolved component by component from the open root, and symbolic links are refused. So someone who can
 //! write into the library cannot redirect an operation out of it.
@@ -21,7 +21,8 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use crate::library::store::{Kind, StoreError};
+use banyan_library::store::{Kind, StoreError};
+use banyan_system::logging;
 
 #[cfg(unix)]
 pub(crate) use unix::keeps_inodes;
@@ -40,7 +41,7 @@ fn set_modified(file: &File, modified_ns: i64) {
     let distance = Duration::from_nanos(modified_ns.unsigned_abs());
     let time = if modified_ns < 0 { UNIX_EPOCH.checked_sub(distance) } else { UNIX_EPOCH.checked_add(distance) };
     if let Some(Err(error)) = time.map(|time| file.set_modified(time)) {
-        tracing::debug!(%error, "cannot set the date of a file");
+        logging::debug!(%error, "cannot set the date of a file");
     }
 }
 

@@ -1,17 +1,16 @@
 use std::{fs, io, path::Path, sync::Arc, time::Instant};
 
-use super::*;
-use crate::{
-    library::{
-        manifest::Manifest,
-        piece::Piece,
-        scan::{self, Index},
-        store::{Access, Kind, Store, StoreError, remove_tree},
-        transaction::{Cancel, Library, LibraryId, Recovery},
-        unpack::{Archives, Limits},
-    },
-    platform::files::tests::{has_mode, set_mode, space, symlink},
+use banyan_library::{
+    manifest::Manifest,
+    piece::Piece,
+    scan::{self, Index},
+    store::{Access, Kind, Store, StoreError, remove_tree},
+    transaction::{Cancel, Library, LibraryId, Recovery},
+    unpack::{Archives, Limits},
 };
+use banyan_system::platform::files::testing::{has_mode, set_mode, space, symlink};
+
+use super::*;
 
 fn store(dir: &tempfile::TempDir) -> FsStore {
     FsStore::open(dir.path()).expect("opens")
@@ -82,7 +81,7 @@ fn links_within_a_package_are_taken_for_what_they_lead_to() {
     for to in ["run", "../bin/./run", "../../p/bin/run", absolute.to_str().expect("is text")] {
         link(to);
         assert_eq!(scan().expect(to).id(), copied.id(), "{to}");
-        let path = crate::library::path::PackagePath::new("bin/link").expect("valid");
+        let path = banyan_library::path::PackagePath::new("bin/link").expect("valid");
         assert_eq!(scan::place(&store, "p", &path).expect(to), "p/bin/run");
     }
     fs::create_dir_all(root.join("p/more/empty")).expect("makes");
@@ -208,7 +207,7 @@ fn package_is_fetched_resumed_installed_updated_and_removed() {
         let (library, recovered) = Library::open(store(&dir), "version.ini", LibraryId([2; 16])).expect("opens");
         assert_eq!(recovered.done, [("p".to_owned(), Recovery::Download(manifest.id()))]);
         let download = library.download("p", Arc::clone(&manifest)).expect("goes on");
-        let install: Option<(&dyn crate::library::unpack::Unpacker, Limits)> =
+        let install: Option<(&dyn banyan_library::unpack::Unpacker, Limits)> =
             Some((&Archives::ALL, Limits::default()));
         download.commit(install, &Cancel::default()).expect("commits");
         assert_eq!(library.owned("p").expect("looks"), Some(manifest.id()));

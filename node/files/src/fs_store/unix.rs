@@ -13,10 +13,14 @@ use std::{
     sync::OnceLock,
 };
 
-use banyan_library::unstable::{
-    Status, checked_path as checked,
-    raw_names::{escape, unescape},
+use banyan_library::{
+    store::{Access, DIR_ENTRIES_MAX, DirEntry, Kind, Metadata, Store, StoreError, path_of},
+    unstable::{
+        Status, checked_path as checked,
+        raw_names::{escape, unescape},
+    },
 };
+use banyan_system::{logging, platform::files::is_hole};
 use rustix::{
     fs::{self, AtFlags, Dir, FileType, FlockOperation, Mode, OFlags, RawMode, Timespec, Timestamps, UTIME_OMIT},
     io::Errno,
@@ -24,11 +28,7 @@ use rustix::{
 };
 
 use super::{disk_sync::DiskSync, sync_together};
-use crate::{
-    library::store::{Access, DIR_ENTRIES_MAX, DirEntry, Kind, Metadata, Store, StoreError, path_of},
-    net::side_by_side::in_parts,
-    platform::files::is_hole,
-};
+use crate::side_by_side::in_parts;
 
 /// A store in a folder on disk. A writable folder is locked exclusively by this process.
 #[derive(Debug)]
@@ -493,7 +493,7 @@ impl Store for FsStore {
             fs::utimensat(&dir, name, &times, AtFlags::SYMLINK_NOFOLLOW).map_err(to_store_error(path))
         });
         if let Err(error) = set {
-            tracing::debug!(%error, "cannot set the date of a folder or link");
+            logging::debug!(%error, "cannot set the date of a folder or link");
         }
     }
 

@@ -11,14 +11,13 @@ use std::{
     sync::OnceLock,
 };
 
-use super::sync_together;
-use crate::{
-    library::{
-        path::PackagePath,
-        store::{Access, DIR_ENTRIES_MAX, DirEntry, Kind, Metadata, Store, StoreError, parts},
-    },
-    platform::files::retry_while_in_use,
+use banyan_library::{
+    path::PackagePath,
+    store::{Access, DIR_ENTRIES_MAX, DirEntry, Kind, Metadata, Store, StoreError, parts},
 };
+use banyan_system::platform::files::retry_while_in_use;
+
+use super::sync_together;
 
 /// A folder on a disk, which cannot be moved or removed while the store is open.
 #[derive(Debug)]

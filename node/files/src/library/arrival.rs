@@ -18,6 +18,14 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_library::{
+    manifest::PackageId,
+    store::{read_all, replace_file},
+};
+use banyan_system::{
+    logging,
+    platform::files::{make_private_dir, open_locked},
+};
 use serde::{Deserialize, Serialize};
 use tokio::{
     process::Command,
@@ -26,13 +34,6 @@ use tokio::{
 };
 
 use super::{Job, LibraryError, Root, Shared, lock};
-use crate::{
-    library::{
-        manifest::PackageId,
-        store::{read_all, replace_file},
-    },
-    platform::files::{make_private_dir, open_locked},
-};
 
 /// A program that has not ended after this time is killed.
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -208,7 +209,7 @@ impl Shared {
                 // A failure is logged.
                 Ok(Some(file)) => drop(self.pay(Arc::clone(&root), folder, file).await),
                 Ok(None) => {}
-                Err(error) => tracing::warn!(folder, %error, "cannot run the program for arrivals"),
+                Err(error) => logging::warn!(folder, %error, "cannot run the program for arrivals"),
             }
         }
     }
@@ -252,11 +253,11 @@ impl Shared {
             None => Err("was stopped with the node".to_owned()),
         };
         if let Err(reason) = ran {
-            tracing::warn!(name = debt.name, program = %program.display(), reason, "the program for arrivals has failed");
+            logging::warn!(name = debt.name, program = %program.display(), reason, "the program for arrivals has failed");
             return Err(reason);
         }
         if let Err(error) = self.blocking(move || root.strike_debt(&debt.folder, debt.package)).await {
-            tracing::warn!(%error, "the program for arrivals will run once more");
+            logging::warn!(%error, "the program for arrivals will run once more");
         }
         Ok(())
     }

@@ -4,14 +4,14 @@
 use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
-use tokio::time::timeout;
-
-use super::{Job, LibraryError, Shared, held::Held, lock, root::Content, source::BlobKind};
-use crate::library::{
+use banyan_library::{
     attributes::{Attributes, exact_request_id, request_id},
     author::Author,
     manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
 };
+use tokio::time::timeout;
+
+use super::{Job, LibraryError, Shared, held::Held, lock, root::Content, source::BlobKind};
 
 /// Timeout for one peer to send the attributes. The author has to read them from its disk first.
 const TIMEOUT: Duration = Duration::from_secs(30);

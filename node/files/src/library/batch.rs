@@ -1,7 +1,8 @@
 //! The buffer for one write to a peer.
 
+use banyan_library::piece::PIECE_BYTES;
+
 use super::buffers::Buffers;
-use crate::library::piece::PIECE_BYTES;
 
 /// The bytes of one write to a peer. The buffer is reused without being cleared, so only `filled` bytes are valid.
 pub(super) struct Batch {

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use banyan_library::unstable::Mirror;
+use banyan_library::{
+    manifest::Manifest,
+    transaction::{Audit, Depth, Report},
+    unpack::{Archives, Installer, Limits, Unpacker},
+    unstable::Mirror,
+};
 
 use super::{
     Job, LibraryError, Root, Shared,
     root::{Content, Local, differences, list_paths, now_ns},
-};
-use crate::library::{
-    manifest::Manifest,
-    transaction::{Audit, Depth, Report},
-    unpack::{Archives, Installer, Limits, Unpacker},
 };
 
 /// The unpacker and the limits with which packages are installed.

@@ -6,17 +6,16 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_library::{
+    download::Input,
+    piece::Piece,
+    transaction::{self, TransactionError},
+};
+use banyan_system::logging;
 use tokio::{sync::mpsc, task::JoinHandle};
 
 use super::{LibraryError, Shared, held::Partial, lock};
-use crate::{
-    library::{
-        download::Input,
-        piece::Piece,
-        transaction::{self, TransactionError},
-    },
-    net::fs_store::FsStore,
-};
+use crate::fs_store::FsStore;
 
 /// Capacity of the queue of write results for the job. The disk thread blocks when the queue is full.
 const WRITTEN_MAX: usize = 256;
@@ -94,7 +93,7 @@ fn run(
                     Input::Stored { source, piece }
                 }
                 Err(TransactionError::Piece(error)) => {
-                    tracing::warn!(%source, %error, "a source sent a wrong piece");
+                    logging::warn!(%source, %error, "a source sent a wrong piece");
                     Input::Corrupt { source, piece }
                 }
                 Err(error) => return fail(error.into(), written),

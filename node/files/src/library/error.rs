@@ -1,9 +1,7 @@
 //! The errors of the library.
 
-use crate::{
-    library::{store::StoreError, transaction::TransactionError},
-    views::ErrorView,
-};
+use banyan_library::{store::StoreError, transaction::TransactionError};
+use banyan_proto::views::ErrorView;
 
 /// A request about the library was refused, or a job failed. [`code`](Self::code) is stable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -8,7 +8,17 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Sender;
+use banyan_library::{
+    attributes::Attributes,
+    author::Author,
+    catalog::Holding,
+    manifest::Manifest,
+    sentinel::Title,
+    store::{StoreError, path_of},
+    transaction::{INSTALLED_DIR, Report, TransactionError},
+    unstable::Sender,
+};
+use banyan_system::logging;
 use tokio::time::sleep;
 
 use super::{
@@ -24,15 +34,6 @@ use super::{
     room,
     root::{Local, Purpose, Root},
     transfer::TICK_INTERVAL,
-};
-use crate::library::{
-    attributes::Attributes,
-    author::Author,
-    catalog::Holding,
-    manifest::Manifest,
-    sentinel::Title,
-    store::{StoreError, path_of},
-    transaction::{INSTALLED_DIR, Report, TransactionError},
 };
 
 /// A pushed job that waits for permission to install fails if the pushing peer is disconnected for this long.
@@ -265,7 +266,7 @@ impl Shared {
             };
             root.save_purpose(&folder, None)?;
             if let Err(error) = root.save_sources(&folder, job.package, sources) {
-                tracing::warn!(name = job.name, %error, "will not know later where a package has come from");
+                logging::warn!(name = job.name, %error, "will not know later where a package has come from");
             }
             job.note_outcome(before.and_then(|before| replacement_note(&job, &before)), &report);
             root.record_arrival(&folder, job.package)?;

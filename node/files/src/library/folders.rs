@@ -9,17 +9,18 @@ use std::{
     time::Duration,
 };
 
+use banyan_library::transaction::{LibraryId, Recovery};
+use banyan_proto::views::library::RootView;
+use banyan_system::{
+    logging,
+    platform::files::{canonical, write_private},
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::{
     LibraryError, Root, Shared, State, lock,
     root::{OUTBOX_MARKER, Presence, new_id},
-};
-use crate::{
-    library::transaction::{LibraryId, Recovery},
-    platform::files::{canonical, write_private},
-    views::library::RootView,
 };
 
 /// The interval between checks of whether each folder exists.
@@ -87,7 +88,7 @@ impl State {
 /// The lists of folders that are saved in the data directory. The lock around them is held while a folder is opened or
 /// closed.
 #[derive(Debug, Default)]
-pub(in crate::net) struct Memory {
+pub struct Memory {
     /// `None`: the node has no data directory.
     file: Option<PathBuf>,
     lists: Lists,
@@ -104,13 +105,13 @@ struct Lists {
 
 impl Memory {
     /// Loads the lists from `data_dir`. An unreadable file gives empty lists.
-    pub(in crate::net) fn load(data_dir: Option<&Path>) -> Self {
+    pub fn load(data_dir: Option<&Path>) -> Self {
         let Some(file) = data_dir.map(|dir| dir.join(LISTS_FILE)) else { return Self::default() };
         let mut bytes = Vec::new();
         let read = fs::File::open(&file).and_then(|file| file.take(LISTS_BYTES_MAX).read_to_end(&mut bytes));
         let lists = read.and_then(|_| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error: io::Error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(%error, path = %file.display(), "cannot read which folders were shared");
+                logging::warn!(%error, path = %file.display(), "cannot read which folders were shared");
             }
             Lists::default()
         });
@@ -118,7 +119,7 @@ impl Memory {
     }
 
     /// Whether the configured folder `path` is missing but has existed before. The node then starts without it.
-    pub(in crate::net) fn expects(&self, path: &Path) -> bool {
+    pub fn expects(&self, path: &Path) -> bool {
         self.lists.seen.contains(&absolute(path)) && matches!(path.try_exists(), Ok(false))
     }
 }
@@ -143,7 +144,7 @@ impl Shared {
             self.add(path, true).await.map_err(|error| (path.clone(), error))?;
         }
         if let Err(error) = self.save_lists(&mut memory, lists).await {
-            tracing::warn!(%error, "cannot note which folders are shared");
+            logging::warn!(%error, "cannot note which folders are shared");
         }
         Ok(())
     }
@@ -162,7 +163,7 @@ impl Shared {
         }
         self.add(&path, false).await?;
         if let Err(error) = self.save_lists(&mut memory, lists).await {
-            tracing::warn!(%error, path = %path.display(), "the folder is shared only until the node stops");
+            logging::warn!(%error, path = %path.display(), "the folder is shared only until the node stops");
         }
         Ok(())
     }
@@ -213,7 +214,7 @@ impl Shared {
         }
         match self.open(path, known.map_or_else(new_id, |(_, id)| id), may_wait).await {
             Err(error) if !may_wait => return Err(error),
-            Err(error) => tracing::warn!(%error, "a library folder is shared as soon as it can be opened"),
+            Err(error) => logging::warn!(%error, "a library folder is shared as soon as it can be opened"),
             Ok(()) => {}
         }
         self.activate();
@@ -279,13 +280,13 @@ impl Shared {
                 root.wait_until_released().await;
             }
             if self.open(&path, id, true).await.is_ok() {
-                tracing::info!(path = %path.display(), "opened a library folder");
+                logging::info!(path = %path.display(), "opened a library folder");
             }
         }
     }
 
     fn close(&self, path: &Path, root: &Root) {
-        tracing::warn!(path = %path.display(), "a library folder was removed, replaced or emptied");
+        logging::warn!(path = %path.display(), "a library folder was removed, replaced or emptied");
         if let Some(folder) = lock(&self.state).folders.iter_mut().find(|folder| folder.path == path) {
             folder.root = Err(format!("{}: it is gone", path.display()));
         }

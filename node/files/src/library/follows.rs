@@ -7,18 +7,18 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_library::{
+    bitfield::PieceSet,
+    manifest::PackageId,
+    piece::Piece,
+    wire::{Answer, CHUNK_BYTES, RANGES_MAX, put_chunk},
+};
 use tokio::{
     sync::mpsc,
     time::{MissedTickBehavior, interval},
 };
 
 use super::{Shared, lock, pushed::IncomingPush};
-use crate::library::{
-    bitfield::PieceSet,
-    manifest::PackageId,
-    piece::Piece,
-    wire::{Answer, CHUNK_BYTES, RANGES_MAX, put_chunk},
-};
 
 /// Maximum number of packages that one peer may follow or push at a time.
 const FOLLOWS_MAX: usize = 256;

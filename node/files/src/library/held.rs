@@ -7,25 +7,24 @@ use std::{
     time::Duration,
 };
 
+use banyan_library::{
+    attributes::Attributes,
+    author::Author,
+    bitfield::PieceSet,
+    manifest::{Manifest, PackageId},
+    piece::Piece,
+    scan,
+    sentinel::Title,
+    store::{Access, Store, path_of},
+    transaction::modified_ns,
+};
+
 use super::{
     Shared, lock,
     root::{Content, Local, Root},
     send::{Parcel, ParcelFile},
 };
-use crate::{
-    library::{
-        attributes::Attributes,
-        author::Author,
-        bitfield::PieceSet,
-        manifest::{Manifest, PackageId},
-        piece::Piece,
-        scan,
-        sentinel::Title,
-        store::{Access, Store, path_of},
-        transaction::modified_ns,
-    },
-    net::fs_store::FsFile,
-};
+use crate::fs_store::FsFile;
 
 /// (interval, number) of the checks whether a commit has put a download's files in place.
 const MOVE_CHECKS: (Duration, u32) = (Duration::from_millis(10), 100);

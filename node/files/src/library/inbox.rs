@@ -10,20 +10,18 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use banyan_library::unstable::{Mirror, OLD_COPIES_MAX, old_name, stretches};
+use banyan_library::{
+    attributes::Attributes,
+    manifest::FileEntry,
+    path::{PART_BYTES_MAX, PackagePath},
+    piece::{Hash, PIECE_BYTES},
+    store::{Access, Store, StoreError, read_all, replace_file},
+    unstable::{Mirror, OLD_COPIES_MAX, old_name, stretches},
+};
+use banyan_system::platform::files::{identity, open_plain, private};
 use serde::{Deserialize, Serialize};
 
 use super::{Job, LibraryError, Root, Shared, held::Opened, lock};
-use crate::{
-    library::{
-        attributes::Attributes,
-        manifest::FileEntry,
-        path::{PART_BYTES_MAX, PackagePath},
-        piece::{Hash, PIECE_BYTES},
-        store::{Access, Store, StoreError, read_all, replace_file},
-    },
-    platform::files::{identity, open_plain, private},
-};
 
 /// The file in a library that lists what it has put into an inbox.
 const RECORD_FILE: &str = ".banyan/delivered";

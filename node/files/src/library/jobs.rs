@@ -10,22 +10,21 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Sender;
+use banyan_library::{
+    download::{Progress, SourceState, Why},
+    manifest::PackageId,
+    transaction::Cancel,
+    unstable::Sender,
+};
+use banyan_proto::views::{
+    Event,
+    library::{ExplainView, JobView, SourceView},
+    sending::{ReceiverView, SkippedView},
+};
+use banyan_system::logging;
 use tokio_util::sync::CancellationToken;
 
 use super::{LibraryError, lock, port::Port, receiving::Outcome};
-use crate::{
-    library::{
-        download::{Progress, SourceState, Why},
-        manifest::PackageId,
-        transaction::Cancel,
-    },
-    views::{
-        Event,
-        library::{ExplainView, JobView, SourceView},
-        sending::{ReceiverView, SkippedView},
-    },
-};
 
 /// Maximum number of running or waiting jobs, apart from the sendings of this node.
 const RUNNING_MAX: usize = 64;
@@ -41,13 +40,20 @@ pub(super) const HOLDING: &str = "holding";
 
 /// The operation that a job performs on a package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
+    /// Fetches a package.
     Get,
+    /// Installs a package.
     Install,
+    /// Updates a package.
     Update,
+    /// Undoes an installation.
     Uninstall,
+    /// Removes a package from this node.
     Remove,
+    /// Checks a package's files against their hashes.
     Verify,
+    /// Brings a package to other nodes.
     Push,
 }
 
@@ -296,7 +302,7 @@ impl Job {
         let note = clauses.into_iter().collect::<Vec<_>>().join("; ");
         if self.pushed.is_some() {
             // No local user waits for a pushed job, so log the note.
-            tracing::info!(job = self.id, "{note}");
+            logging::info!(job = self.id, "{note}");
         }
         lock(&self.status).note = Some(note);
     }
@@ -307,7 +313,7 @@ impl Job {
 
     /// Updates the progress of a download.
     pub(super) fn set_fetch_progress(&self, progress: Progress, why: Why, label: impl Fn(&str) -> Option<String>) {
-        let source = |source: crate::library::download::SourceProgress| {
+        let source = |source: banyan_library::download::SourceProgress| {
             let peer_id = source.peer.to_string();
             SourceView {
                 label: label(&peer_id),

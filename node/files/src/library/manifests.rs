@@ -3,21 +3,22 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
+use banyan_library::{
+    catalog::Holding,
+    manifest::{Manifest, PackageId},
+};
+use banyan_system::logging;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{sleep, timeout};
 
 use super::{LibraryError, Shared, jobs::Job, lock, source::BlobKind};
-use crate::library::{
-    catalog::Holding,
-    manifest::{Manifest, PackageId},
-};
 
 /// Timeout for fetching a manifest from one peer.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// If no manifest has arrived after this time, one more peer is asked in parallel.
 const NEXT_PEER_DELAY: Duration = Duration::from_secs(2);
 /// Maximum number of concurrent requests; each response takes up to
-/// [`MANIFEST_BYTES_MAX`](crate::library::manifest::MANIFEST_BYTES_MAX) of memory.
+/// [`MANIFEST_BYTES_MAX`](banyan_library::manifest::MANIFEST_BYTES_MAX) of memory.
 const PARALLEL_REQUESTS_MAX: usize = 4;
 /// Delay before a retry, after no peer has supplied the manifest.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -97,8 +98,8 @@ impl Shared {
                 (_, Ok(Some(manifest))) => return Some(manifest),
                 (_, Ok(None)) => {}
                 (peer, Err(reason)) => {
-                    tracing::warn!(%peer, reason, "a source lied about a manifest");
-                    #[cfg(test)]
+                    logging::warn!(%peer, reason, "a source lied about a manifest");
+                    #[cfg(feature = "liars")]
                     self.liar.has_caught_another();
                     liars.insert(peer);
                 }

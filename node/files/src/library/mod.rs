@@ -1,4 +1,4 @@
-//! The library's I/O layer: carries out the decisions of [`crate::library`] with real links, disks and clocks.
+//! The library's I/O layer: carries out the decisions of [`banyan_library`] with real links, disks and clocks.
 //!
 //! All tasks of a node's library share one `Shared`. One task fetches the peers' catalogs (`service`), and one checks
 //! which shared folders exist (`folders`). There is also a task for each watched folder (`watching`), each peer that
@@ -17,12 +17,12 @@ mod follows;
 mod held;
 mod inbox;
 mod jobs;
-#[cfg(test)]
-mod liars;
+#[cfg(feature = "liars")]
+pub mod liars;
 mod manifests;
 mod operations;
 mod placing;
-pub(crate) mod port;
+pub mod port;
 mod push;
 mod pushed;
 mod receiving;
@@ -53,7 +53,17 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Sender;
+use banyan_library::{
+    catalog::{AllowList, Catalog, merged::MergedCatalog},
+    manifest::PackageId,
+    push::{Accept, Offers, Targets},
+    unstable::Sender,
+};
+use banyan_proto::views::{
+    library::{ExplainView, JobView, JobsView, LibraryView, PackageView},
+    sending::JobReport,
+};
+use banyan_system::{lock, pace::SharedPace};
 use tokio::{
     runtime::Handle,
     sync::{Notify, Semaphore, mpsc, watch},
@@ -63,28 +73,15 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub use error::LibraryError;
 pub use selector::{ID_DIGITS_MIN, Selector};
-#[cfg(feature = "net")]
-pub(crate) use send::{Errand, Links, Listing, Order, Unread};
+pub use send::{Errand, Links, Listing, Order, Unread};
 
-use super::{pace::SharedPace, system::lock, types::BuildError};
-use crate::{
-    library::{
-        catalog::{AllowList, Catalog, merged::MergedCatalog},
-        manifest::PackageId,
-        push::{Accept, Offers, Targets},
-    },
-    views::{
-        library::{ExplainView, JobView, JobsView, LibraryView, PackageView},
-        sending::JobReport,
-    },
-};
 use arrival::Turns;
 use buffers::Buffers;
 use folders::Folder;
-pub(super) use folders::Memory;
+pub use folders::Memory;
 use held::{Held, Partial};
 use inbox::Inbox;
-pub(crate) use jobs::Kind;
+pub use jobs::Kind;
 use jobs::{Job, Jobs};
 use port::{LibraryHandle, Port};
 use root::Root;
@@ -126,7 +123,7 @@ struct Shared {
     buffers: Buffers,
     pace: SharedPace,
     /// In tests: tampers with the responses to peers.
-    #[cfg(test)]
+    #[cfg(feature = "liars")]
     liar: liars::Liar,
     /// Notified when this node's catalog has changed.
     catalog_changed: Notify,
@@ -207,14 +204,14 @@ pub struct Library {
 }
 
 impl Library {
-    /// Opens the folders, starts the tasks, and resumes interrupted downloads.
+    /// Opens the folders, starts the tasks, and resumes interrupted downloads. The error names the folder at fault.
     pub(crate) async fn start(
         me: PeerId,
         port: Port,
         (folders, data_dir): (&[PathBuf], Option<&Path>),
         allow: AllowList,
         (accept, on_arrival, inbox): (Accept, Option<PathBuf>, Option<PathBuf>),
-    ) -> Result<(Self, LibraryHandle), BuildError> {
+    ) -> Result<(Self, LibraryHandle), (PathBuf, LibraryError)> {
         let empty = Catalog::new(0, Vec::new()).expect("no packages are not too many");
         let state = State {
             folders: Vec::new(),
@@ -262,15 +259,15 @@ impl Library {
             serving: Serving::default(),
             buffers: Buffers::default(),
             pace,
-            #[cfg(test)]
+            #[cfg(feature = "liars")]
             liar: liars::Liar::default(),
             catalog_changed: Notify::new(),
             news: watch::Sender::new(()),
             used: AtomicBool::new(false),
         });
-        if let Err((path, error)) = shared.share_at_start(folders).await {
+        if let Err(failure) = shared.share_at_start(folders).await {
             handle.stop().await;
-            return Err(BuildError::Library { path, reason: error.to_string() });
+            return Err(failure);
         }
         shared.resume_sendings();
         let serving = Arc::clone(&shared);

@@ -2,6 +2,12 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
+use banyan_library::{
+    catalog::{Holding, merged::ListedVersion},
+    manifest::PackageId,
+};
+use banyan_proto::views::library::{JobView, LibraryView, PackageView, TitleView, VersionView};
+use banyan_system::{logging, platform::files::canonical};
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{
@@ -12,14 +18,6 @@ use super::{
     lock,
     root::{Local, ScanReason},
     selector::compare_versions,
-};
-use crate::{
-    library::{
-        catalog::{Holding, merged::ListedVersion},
-        manifest::PackageId,
-    },
-    platform::files::canonical,
-    views::library::{JobView, LibraryView, PackageView, TitleView, VersionView},
 };
 
 /// Maximum wait for the scan of a newly made package; shorter than the clients' request timeout.
@@ -89,7 +87,7 @@ impl Shared {
         self.spawn(async move {
             let result = shared.fetch_or_repair(&running, install).await;
             if let Err(error) = &result {
-                tracing::debug!(job = running.id, %error, "a job has failed");
+                logging::debug!(job = running.id, %error, "a job has failed");
             }
             running.end(result);
             shared.news.send_replace(());

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use banyan_library::unstable::Sender;
+use banyan_library::{manifest::Manifest, unstable::Sender};
 
 use super::{Job, LibraryError, Root, Shared, lock};
-use crate::library::manifest::Manifest;
 
 /// An unfinished download on the disk.
 pub(super) struct Paused {

@@ -8,20 +8,14 @@ use std::{
 
 use banyan_gossip::{LibraryDigest, PeerId};
 use banyan_library::unstable::Position;
+use banyan_proto::views::{Event, Peer};
+use banyan_system::{activity::Activity, logging, pace::SharedPace};
+use banyan_transport::host::{Host, Multiaddr, OpenError, Stream};
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-
-use crate::{
-    net::{
-        activity::Activity,
-        host::{Host, Multiaddr, OpenError, Stream},
-        pace::SharedPace,
-    },
-    views::{Event, Peer},
-};
 
 /// Capacity of the queue of requests from the library to the core task.
 const REQUESTS_MAX: usize = 64;
@@ -32,45 +26,62 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A link that is up.
 #[derive(Debug)]
-pub(crate) struct LinkInfo {
-    pub(crate) addresses: Vec<Multiaddr>,
-    pub(crate) activity: Arc<Activity>,
+pub struct LinkInfo {
+    /// The addresses in the peer's row.
+    pub addresses: Vec<Multiaddr>,
+    /// When the peer was last heard on the link.
+    pub activity: Arc<Activity>,
     /// Set once a new stream to the peer would use a better network path.
-    pub(crate) moved: Arc<AtomicBool>,
+    pub moved: Arc<AtomicBool>,
 }
 
 /// The reply channel of a link request; it is dropped if the link cannot be established.
-pub(crate) type LinkReply = oneshot::Sender<LinkInfo>;
+pub type LinkReply = oneshot::Sender<LinkInfo>;
 
 /// The library's view of the peer table at one revision.
 #[derive(Debug)]
-pub(crate) struct Rows {
-    pub(crate) revision: u64,
+pub struct Rows {
+    /// The revision of the peer table.
+    pub revision: u64,
     /// The rows of all live peers, excluding this node.
-    pub(crate) rows: Vec<PeerRow>,
+    pub rows: Vec<PeerRow>,
 }
 
 /// The fields of a peer's row that the library needs.
 #[derive(Debug)]
-pub(crate) struct PeerRow {
-    pub(crate) peer: PeerId,
-    pub(crate) library: Option<LibraryDigest>,
-    pub(crate) label: Option<String>,
-    pub(crate) site: Option<String>,
+pub struct PeerRow {
+    /// The peer's id.
+    pub peer: PeerId,
+    /// The digest of its catalog, if it has a library.
+    pub library: Option<LibraryDigest>,
+    /// Its label.
+    pub label: Option<String>,
+    /// The name of its site.
+    pub site: Option<String>,
 }
 
 /// A request from the library to the core task.
 #[derive(Debug)]
-pub(crate) enum LibraryRequest {
+pub enum LibraryRequest {
     /// Requests the peers' rows. The reply is `None` if the peer table is still at revision `since`.
-    Rows { since: Option<u64>, reply: oneshot::Sender<Option<Rows>> },
+    Rows {
+        /// The revision that the library has seen.
+        since: Option<u64>,
+        /// The reply channel.
+        reply: oneshot::Sender<Option<Rows>>,
+    },
     /// Requests all known peers, including those that are dead or have left.
     Peers(oneshot::Sender<Vec<Peer>>),
     /// Requests the peers that were lately seen as two processes at once.
     Twins(oneshot::Sender<Vec<PeerId>>),
     /// Requests the peers' positions; the reply is `None` unless there are several sites. If `is_flowing` is set, also
     /// checks for saturated links. A check before data flows would find nothing, and would delay the next check.
-    Positions { is_flowing: bool, reply: oneshot::Sender<Option<BTreeMap<PeerId, Position>>> },
+    Positions {
+        /// Whether pieces are being transferred.
+        is_flowing: bool,
+        /// The reply channel.
+        reply: oneshot::Sender<Option<BTreeMap<PeerId, Position>>>,
+    },
     /// Includes these peers in the next check for saturated links. The reply lists those whose paths have a queue.
     WatchPaths(Vec<PeerId>, oneshot::Sender<Vec<PeerId>>),
     /// Reports the package bytes sent to each peer since the last report.
@@ -87,15 +98,18 @@ pub(crate) enum LibraryRequest {
 
 /// An incoming stream on which a peer sends library requests.
 #[derive(Debug)]
-pub(crate) struct Asking {
-    pub(crate) peer: PeerId,
-    pub(crate) stream: Stream,
-    pub(crate) activity: Arc<Activity>,
+pub struct Asking {
+    /// The peer that has opened the stream.
+    pub peer: PeerId,
+    /// The stream.
+    pub stream: Stream,
+    /// When the peer was last heard on the link.
+    pub activity: Arc<Activity>,
 }
 
 /// The core task's handle to the library.
 #[derive(Debug)]
-pub(crate) struct LibraryHandle {
+pub struct LibraryHandle {
     asking: mpsc::Sender<Asking>,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -113,21 +127,21 @@ impl LibraryHandle {
     }
 
     /// The rate limit that live tracks impose on the library.
-    pub(crate) fn pace(&self) -> SharedPace {
+    pub fn pace(&self) -> SharedPace {
         self.pace.clone()
     }
 
     /// Queues a stream that a peer has opened. If the queue is full, the stream is dropped and the peer retries.
-    pub(crate) fn enter(&self, asking: Asking) {
+    pub fn enter(&self, asking: Asking) {
         let _ = self.asking.try_send(asking);
     }
 
     /// Stops all tasks of the library. Partial downloads are kept, so that they can be resumed.
-    pub(crate) async fn stop(&self) {
+    pub async fn stop(&self) {
         self.stop.cancel();
         self.tasks.close();
         if timeout(STOP_TIMEOUT, self.tasks.wait()).await.is_err() {
-            tracing::warn!("the library is slow to stop");
+            logging::warn!("the library is slow to stop");
         }
     }
 }
@@ -140,14 +154,14 @@ impl Drop for LibraryHandle {
 
 /// The library's handle to the core task.
 #[derive(Debug, Clone)]
-pub(crate) struct Port {
+pub struct Port {
     requests: mpsc::Sender<LibraryRequest>,
     host: Host,
 }
 
 impl Port {
     /// Returns the port, and the receiver from which the core task reads the port's requests.
-    pub(crate) fn new(host: Host) -> (Self, mpsc::Receiver<LibraryRequest>) {
+    pub fn new(host: Host) -> (Self, mpsc::Receiver<LibraryRequest>) {
         let (requests, received) = mpsc::channel(REQUESTS_MAX);
         (Self { requests, host }, received)
     }

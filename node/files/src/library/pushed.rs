@@ -3,17 +3,18 @@
 use std::{sync::Arc, time::Instant};
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Sender;
-
-use super::{Job, Kind, LibraryError, Selector, Shared, follows::put_new_pieces, held::Held, jobs::Pushed, lock};
-use crate::library::{
+use banyan_library::{
     attributes::request_id,
     bitfield::PieceSet,
     catalog::Holding,
     manifest::PackageId,
     sentinel::Title,
+    unstable::Sender,
     wire::{Answer, Offer, PushState},
 };
+use banyan_system::logging;
+
+use super::{Job, Kind, LibraryError, Selector, Shared, follows::put_new_pieces, held::Held, jobs::Pushed, lock};
 
 /// The first character of a path in an answer, if that is a file in the inbox and not the package's folder.
 pub(super) const IN_INBOX: char = '\0';
@@ -56,7 +57,7 @@ impl Shared {
     pub(super) fn accept_push(self: &Arc<Self>, peer: PeerId, offer: Offer) -> IncomingPush {
         let job = self.begin_pushed(peer, &offer);
         if let Err(reason) = &job {
-            tracing::info!(%peer, name = offer.name, reason, "did not take a package that was pushed");
+            logging::info!(%peer, name = offer.name, reason, "did not take a package that was pushed");
         }
         IncomingPush { offer, job, state: None, announced: PieceSet::empty(0) }
     }

@@ -3,18 +3,16 @@
 
 use std::{collections::HashMap, sync::Arc, time::Instant};
 
-use banyan_library::unstable::Site;
+use banyan_library::{
+    manifest::{FileEntry, Manifest},
+    piece::{Hash, PIECE_BYTES, Piece},
+    store::{Access, Store, path_of},
+    transaction::TransactionError,
+    unstable::Site,
+};
 
 use super::{Job, LibraryError, Root, Shared, disk::DiskDownload, lock, root::Content};
-use crate::{
-    library::{
-        manifest::{FileEntry, Manifest},
-        piece::{Hash, PIECE_BYTES, Piece},
-        store::{Access, Store, path_of},
-        transaction::TransactionError,
-    },
-    net::fs_store::FsFile,
-};
+use crate::fs_store::FsFile;
 
 /// Where the files of a manifest lie in a root, or may lie.
 #[derive(Debug, Clone)]

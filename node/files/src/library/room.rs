@@ -1,14 +1,13 @@
 //! Checks that a package fits on the disk before it is fetched.
 
-use super::{LibraryError, Root, lock};
-use crate::{
-    library::{
-        attributes::Attributes,
-        manifest::{Manifest, PackageId},
-        piece::{self, PIECE_BYTES, Piece},
-    },
-    platform::files::free_bytes,
+use banyan_library::{
+    attributes::Attributes,
+    manifest::{Manifest, PackageId},
+    piece::{self, PIECE_BYTES, Piece},
 };
+use banyan_system::platform::files::free_bytes;
+
+use super::{LibraryError, Root, lock};
 
 /// Fails if the disk seems too small for the package, apart from its files with the indices `unchanged`, and from
 /// the holes that its `attributes` tell of. A disk that compresses may need less, so a user who `may_insist` can override the
@@ -47,11 +46,12 @@ fn needed_bytes(manifest: &Manifest, unchanged: &[usize]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::library::{
+    use banyan_library::{
         manifest::{FileEntry, MODE_FILE},
         piece::FileHasher,
     };
+
+    use super::*;
 
     #[test]
     fn only_who_may_insist_gets_past_the_check_by_a_repeat() {

@@ -7,7 +7,13 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Sender;
+use banyan_library::{
+    catalog::{Catalog, ENTRIES_MAX, Entry, Holding},
+    manifest::PackageId,
+    unstable::Sender,
+};
+use banyan_proto::views::Event;
+use banyan_system::logging;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     sync::mpsc,
@@ -23,13 +29,6 @@ use super::{
     root::{Content, Fault, Purpose, Root},
     send::LINKS_QUESTION,
     source::BlobKind,
-};
-use crate::{
-    library::{
-        catalog::{Catalog, ENTRIES_MAX, Entry, Holding},
-        manifest::PackageId,
-    },
-    views::Event,
 };
 
 /// The interval between checks of the catalogs that peers advertise.
@@ -180,7 +179,7 @@ impl Shared {
             (!self.allow.permits(entry), state.own.entry(entry.package).is_none(), entry.title.clone())
         });
         let catalog = Catalog::fitting(revision, entries);
-        tracing::warn!(
+        logging::warn!(
             packages = all,
             listed = catalog.entries().len(),
             "there are too many packages to list them all"
@@ -287,7 +286,7 @@ impl Shared {
             drop(state);
             match taken {
                 Ok(()) => return true,
-                Err(error) => tracing::debug!(%peer, %error, "refused a catalog"),
+                Err(error) => logging::debug!(%peer, %error, "refused a catalog"),
             }
         }
         false
@@ -325,7 +324,7 @@ impl Shared {
         let (reading, name) = (Arc::clone(root), folder.clone());
         let wanted = self.blocking(move || Ok::<_, LibraryError>(reading.saved_purpose(&name, package))).await;
         let Ok(Some(purpose)) = wanted else {
-            tracing::warn!(root = %root.path.display(), %package, "it is not known what a download was for");
+            logging::warn!(root = %root.path.display(), %package, "it is not known what a download was for");
             return;
         };
         let Purpose { name, version, install, held_by, withdrawn_s, .. } = purpose;
@@ -335,8 +334,8 @@ impl Shared {
         let kind = if install { Kind::Install } else { Kind::Get };
         let pushed = held_by.map(|by| Pushed::new(by, Vec::new(), true));
         match self.begin_fetch(kind, package, (&name, &version), install, pushed) {
-            Ok(job) => tracing::info!(job = job.id, name, "goes on with a download"),
-            Err(error) => tracing::warn!(name, %error, "cannot go on with a download"),
+            Ok(job) => logging::info!(job = job.id, name, "goes on with a download"),
+            Err(error) => logging::warn!(name, %error, "cannot go on with a download"),
         }
     }
 }

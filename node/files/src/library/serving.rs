@@ -12,7 +12,15 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::is_zero;
+use banyan_library::{
+    download::RequestId,
+    manifest::{Manifest, PackageId},
+    piece::Piece,
+    serve::{Output, Refused, Serve},
+    unstable::is_zero,
+    wire::{Answer, Ask, Block, HEAD_BYTES, Head, Kind, WireError},
+};
+use banyan_system::logging;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::{
     sync::{Notify, Semaphore, mpsc},
@@ -27,13 +35,6 @@ use super::{
     lock,
     port::Asking,
     send::Parcel,
-};
-use crate::library::{
-    download::RequestId,
-    manifest::{Manifest, PackageId},
-    piece::Piece,
-    serve::{Output, Refused, Serve},
-    wire::{Answer, Ask, Block, HEAD_BYTES, Head, Kind, WireError},
 };
 
 /// Maximum bytes read from disk and written to a peer in one batch. Serving one peer takes three times this much memory.
@@ -195,7 +196,7 @@ impl Shared {
                 else => None,
             };
             if let Some(error) = error {
-                tracing::debug!(%peer, %error, "serves a peer no more");
+                logging::debug!(%peer, %error, "serves a peer no more");
             }
             let (mut serve, mut sessions) = (lock(&shared.serving.serve), lock(&shared.serving.sessions));
             if sessions.get(&peer).is_some_and(|current| current.number == number) {
@@ -211,7 +212,7 @@ impl Shared {
         mut stream: impl AsyncRead + Unpin,
         answers: &mpsc::Sender<Vec<u8>>,
         follows: &Mutex<Follows>,
-        activity: &crate::net::activity::Activity,
+        activity: &banyan_system::activity::Activity,
     ) -> Result<(), SessionError> {
         let mut frame = Vec::new();
         loop {
@@ -453,7 +454,7 @@ impl Shared {
             if let Some(parcel) = parcel {
                 parcel.wait_for_rate(out.filled as u64).await;
             }
-            #[cfg(test)]
+            #[cfg(feature = "liars")]
             let out = self.liar.change(out, &mut stream).await?;
             let mut rest = &out.bytes[..out.filled];
             while !rest.is_empty() {

@@ -8,17 +8,17 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{ANCHOR_BYTES, Versions, anchor, search};
-use tokio::time::timeout;
-
-use super::{Job, LibraryError, Root, Shared, disk::DiskDownload, held::Opened, reuse::Places, source::BlobKind};
-use crate::library::{
+use banyan_library::{
     catalog::CATALOG_BYTES_MAX,
     manifest::{Manifest, PackageId},
     piece::{PIECE_BYTES, Piece},
     store::{Access, Metadata, Store},
     transaction::TransactionError,
+    unstable::{ANCHOR_BYTES, Versions, anchor, search},
 };
+use tokio::time::timeout;
+
+use super::{Job, LibraryError, Root, Shared, disk::DiskDownload, held::Opened, reuse::Places, source::BlobKind};
 
 /// A source reads anchors for this long, and answers with those that it has by then. Other requests of the peer wait.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);

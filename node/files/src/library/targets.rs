@@ -1,9 +1,10 @@
 //! Selects the targets of a push, and separates those that can receive it from those that cannot.
 
 use banyan_gossip::PeerId;
+use banyan_library::push::Targets;
+use banyan_proto::views::Peer;
 
 use super::port::PeerRow;
-use crate::{library::push::Targets, views::Peer};
 
 /// The reason why a selected node cannot receive a push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use banyan_library::unstable::Sender;
+use banyan_library::{
+    catalog::merged::{ListedTitle, ListedVersion},
+    unstable::Sender,
+};
 
 use super::State;
-use crate::library::catalog::merged::{ListedTitle, ListedVersion};
 
 impl State {
     /// All titles, sorted by name, each with its sender if it was sent. Of one name, the authors' package comes first.

@@ -7,7 +7,14 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{CongestedSeeders, Surroundings, Swarm};
+use banyan_library::{
+    catalog::Holding,
+    download::{Config, Download, End, Input, Output, RequestId, SOURCES_MAX, Why},
+    manifest::Manifest,
+    piece::Piece,
+    unstable::{CongestedSeeders, Surroundings, Swarm},
+};
+use banyan_system::logging;
 use tokio::{
     sync::mpsc,
     time::{MissedTickBehavior, interval, sleep_until},
@@ -20,12 +27,6 @@ use super::{
     jobs::Job,
     lock,
     source::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
-};
-use crate::library::{
-    catalog::Holding,
-    download::{Config, Download, End, Input, Output, RequestId, SOURCES_MAX, Why},
-    manifest::Manifest,
-    piece::Piece,
 };
 
 /// Maximum number of sources that a job uses at a time; each needs a link.
@@ -217,7 +218,7 @@ impl Transfer {
                     self.shared.buffers.give(bytes.unwrap_or_default());
                 }
                 Output::Quarantine { source, fault } => {
-                    tracing::warn!(job = self.job.id, peer = %source, %fault, "left out a source");
+                    logging::warn!(job = self.job.id, peer = %source, %fault, "left out a source");
                     self.left_out.insert(source);
                     self.detach(&source, Command::LeaveOut(self.job.id));
                 }
@@ -232,7 +233,7 @@ impl Transfer {
     fn send_command(&self, source: PeerId, command: Command) -> bool {
         let taken = self.sources.get(&source).is_some_and(|commands| commands.try_send(command).is_ok());
         if !taken {
-            tracing::debug!(peer = %source, "a source takes no more requests");
+            logging::debug!(peer = %source, "a source takes no more requests");
         }
         taken
     }
@@ -274,7 +275,7 @@ impl Transfer {
             // A fetch pushes nothing, so it ignores push states.
             SourceEvent::Push(_) => {}
             SourceEvent::Misbehaved(reason) => {
-                tracing::debug!(peer = %source, reason, "a source broke the protocol");
+                logging::debug!(peer = %source, reason, "a source broke the protocol");
                 self.planner.handle_input(now, Input::Misbehaved { source });
             }
         }
@@ -315,7 +316,7 @@ impl Transfer {
         let liars: Vec<PeerId> = lock(&self.shared.state).merged.misstating(&self.manifest).collect();
         for source in liars {
             if self.left_out.insert(source) {
-                tracing::warn!(job = self.job.id, peer = %source, "a source offers a package with a wrong size");
+                logging::warn!(job = self.job.id, peer = %source, "a source offers a package with a wrong size");
                 self.planner.handle_input(now, Input::Misbehaved { source });
             }
         }

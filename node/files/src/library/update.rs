@@ -4,6 +4,16 @@
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
+use banyan_library::{
+    author::{self, AUTHORS_MAX, Author, Current, Provenance},
+    catalog::{
+        Holding,
+        merged::{ListedTitle, ListedVersion},
+    },
+    manifest::PackageId,
+    transaction::LibraryId,
+};
+use banyan_proto::views::library::JobView;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::{Instant, timeout_at};
 
@@ -15,18 +25,6 @@ use super::{
     root::Content,
     selector::compare_versions,
     source::BlobKind,
-};
-use crate::{
-    library::{
-        author::{self, AUTHORS_MAX, Author, Current, Provenance},
-        catalog::{
-            Holding,
-            merged::{ListedTitle, ListedVersion},
-        },
-        manifest::PackageId,
-        transaction::LibraryId,
-    },
-    views::library::JobView,
 };
 
 /// Timeout for asking peers for the authors of a package.

@@ -5,6 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_library::transaction::{Cancel, OWN_DIR};
+use banyan_system::logging;
 use notify::{EventKind, RecursiveMode, Watcher, event::ModifyKind};
 use tokio::{
     sync::Notify,
@@ -15,7 +17,6 @@ use super::{
     Shared,
     root::{Fault, Root},
 };
-use crate::library::transaction::{Cancel, OWN_DIR};
 
 /// All folders are scanned this often, even if no change was seen.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(300);
@@ -31,7 +32,7 @@ impl Shared {
         let watched = Arc::clone(&root);
         let Ok(watcher) = self.spawn_blocking(move || watch_folder(&watched)).await else { return };
         if let Err(error) = &watcher {
-            tracing::warn!(root = %root.path.display(), %error, "changes are seen only every 5 minutes");
+            logging::warn!(root = %root.path.display(), %error, "changes are seen only every 5 minutes");
             root.set_fault(Fault::Unwatched, Some(format!("changes are seen only every 5 minutes: {error}")));
         }
         let has_scanned = Arc::new(Notify::new());
@@ -110,8 +111,9 @@ fn watch_folder(root: &Arc<Root>) -> notify::Result<notify::RecommendedWatcher> 
 mod tests {
     use std::{fs, path::Path};
 
+    use banyan_system::platform::files::{identity, testing::symlink};
+
     use super::*;
-    use crate::platform::files::{identity, tests::symlink};
 
     #[test]
     fn downloads_and_folders_that_links_lead_to_are_not_watched() {

@@ -2,13 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use banyan_library::manifest::PackageId;
+use banyan_system::logging;
 use tokio::time::sleep;
 
 use super::{
     LibraryError, Root, Shared, lock,
     root::{Purpose, now_s},
 };
-use crate::library::manifest::PackageId;
 
 /// The pieces of a withdrawn sending are deleted after this time.
 const KEPT_S: u64 = 24 * 3600;
@@ -48,7 +49,7 @@ impl Shared {
                 Ok::<_, LibraryError>(())
             };
             if let Err(error) = root.operate(&shared, delete).await {
-                tracing::warn!(%error, "cannot delete the pieces of something that was sent and withdrawn");
+                logging::warn!(%error, "cannot delete the pieces of something that was sent and withdrawn");
             }
         });
     }

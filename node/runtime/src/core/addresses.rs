@@ -16,8 +16,7 @@ use banyan_gossip::{
     row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX},
     unstable::backoff,
 };
-
-use crate::net::host::{Multiaddr, Protocol};
+use banyan_transport::host::{Multiaddr, Protocol};
 
 /// Maximum number of entries in the set of this node's IP addresses that peers have dialled.
 const DIALLED_IPS_MAX: usize = 16;

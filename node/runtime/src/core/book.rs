@@ -5,10 +5,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_proto::mesh::AddressBook;
+use banyan_system::{logging, platform::files::write_private};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::Core;
-use crate::{mesh::AddressBook, platform::files::write_private};
 
 /// `(minimum, maximum)` of the interval between saves. Within these bounds, the interval equals the node's uptime. So the
 /// addresses of a new mesh survive a power cut, and a long-running node writes rarely.
@@ -60,7 +61,7 @@ impl Core {
         keeper.writing = Some(spawn_blocking(move || {
             for (what, path, text) in files {
                 if let Err(error) = write_private(&path, text.as_bytes()) {
-                    tracing::warn!(%error, path = %path.display(), "cannot store {what}; is the disk full?");
+                    logging::warn!(%error, path = %path.display(), "cannot store {what}; is the disk full?");
                 }
             }
         }));

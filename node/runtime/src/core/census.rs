@@ -3,10 +3,10 @@
 
 use std::time::Instant;
 
+use banyan_proto::mesh::{select, unstable::Question};
 use tokio::sync::oneshot;
 
 use super::Core;
-use crate::mesh::{select, unstable::Question};
 
 /// The subject of a status query, which the census collects information about.
 #[derive(Debug)]

@@ -12,11 +12,12 @@ use banyan_gossip::{
     row::{TAG_KEY_BYTES_MAX, TAG_VALUE_BYTES_MAX, TAGS_MAX},
     table::Status,
 };
+use banyan_transport::host::Multiaddr;
 use banyan_tree::Rules;
 use tokio::sync::oneshot;
 
 use super::{Core, events::event_id, links::DialFor};
-use crate::net::{host::Multiaddr, types::NodeError};
+use crate::types::NodeError;
 
 /// A change that a user of the node asks for.
 #[derive(Debug)]
@@ -128,7 +129,7 @@ impl Core {
 }
 
 /// Checks `tags` against the limits that other nodes enforce on a row.
-pub(crate) fn check_tags(tags: &BTreeMap<String, String>) -> Result<(), NodeError> {
+pub fn check_tags(tags: &BTreeMap<String, String>) -> Result<(), NodeError> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'/' | b'-');
     for (key, value) in tags {
         if key.is_empty() || key.len() > TAG_KEY_BYTES_MAX || !key.bytes().all(plain) {

@@ -3,13 +3,14 @@
 use std::time::Instant;
 
 use banyan_gossip::{Label, TrackName, op::OpId};
-use banyan_tree::MoveReason;
-
-use super::{Core, tracks::Repair};
-use crate::{
+use banyan_proto::{
     mesh::{self, why::event_view},
     views::Event,
 };
+use banyan_system::logging;
+use banyan_tree::MoveReason;
+
+use super::{Core, tracks::Repair};
 
 impl Core {
     pub(super) fn on_mesh_event(&mut self, event: mesh::Event) {
@@ -58,7 +59,7 @@ impl Core {
     pub(super) fn on_duplicate_identity(&mut self) {
         if self.mismatches.doubled(Instant::now()) {
             let identity = self.data_dir.as_ref().map(|dir| dir.identity_path().display().to_string());
-            tracing::error!(
+            logging::error!(
                 identity,
                 "another node has this node's identity: its data directory was copied, and neither of the two works. Stop the \
                  copy, remove its identity file and start it again"
@@ -112,7 +113,7 @@ impl Core {
             && !self.links.is_empty()
         {
             // A node that has its mesh does not need the bootstrap nodes.
-            return tracing::debug!(address, reason, "cannot reach the bootstrap address; trying again");
+            return logging::debug!(address, reason, "cannot reach the bootstrap address; trying again");
         }
         let peer = subject(event).and_then(|peer| peer.parse().ok());
         let row = peer.and_then(|peer| self.mesh.table().row(&peer));
@@ -153,24 +154,24 @@ fn subject(event: &Event) -> Option<&str> {
 /// Logs `event` at the level that fits its kind. `label` and `address` are those of its [`subject`].
 fn log(event: &Event, label: Option<&str>, address: Option<&str>) {
     match event {
-        Event::PeerJoined { peer_id, .. } => tracing::info!(peer = peer_id, label, address, "peer joined"),
-        Event::PeerSuspected { peer_id } => tracing::debug!(peer = peer_id, label, address, "peer suspected"),
-        Event::PeerRefuted { peer_id } => tracing::debug!(peer = peer_id, label, address, "suspicion refuted"),
-        Event::PeerLost { peer_id } => tracing::info!(peer = peer_id, label, address, "peer lost"),
-        Event::PeerLeft { peer_id } => tracing::info!(peer = peer_id, label, address, "peer left"),
+        Event::PeerJoined { peer_id, .. } => logging::info!(peer = peer_id, label, address, "peer joined"),
+        Event::PeerSuspected { peer_id } => logging::debug!(peer = peer_id, label, address, "peer suspected"),
+        Event::PeerRefuted { peer_id } => logging::debug!(peer = peer_id, label, address, "suspicion refuted"),
+        Event::PeerLost { peer_id } => logging::info!(peer = peer_id, label, address, "peer lost"),
+        Event::PeerLeft { peer_id } => logging::info!(peer = peer_id, label, address, "peer left"),
         Event::Misbehaved { peer_id, reason } => {
-            tracing::warn!(peer = peer_id, label, address, reason, "peer misbehaves")
+            logging::warn!(peer = peer_id, label, address, reason, "peer misbehaves")
         }
-        Event::LinkUp { peer_id } => tracing::debug!(peer = peer_id, label, address, "link up"),
-        Event::LinkDown { peer_id, reason } => tracing::debug!(peer = peer_id, label, address, reason, "link down"),
+        Event::LinkUp { peer_id } => logging::debug!(peer = peer_id, label, address, "link up"),
+        Event::LinkDown { peer_id, reason } => logging::debug!(peer = peer_id, label, address, reason, "link down"),
         Event::ParentChanged { track, to, depth, reason, took_ms, .. } => {
-            tracing::info!(track, parent = to, label, address, depth, reason, took_ms, "attached");
+            logging::info!(track, parent = to, label, address, depth, reason, took_ms, "attached");
         }
         Event::ParentLost { track, peer_id, reason } => {
-            tracing::info!(track, parent = peer_id, label, address, reason, "parent lost")
+            logging::info!(track, parent = peer_id, label, address, reason, "parent lost")
         }
         Event::PeerLied { track, peer_id } => {
-            tracing::warn!(
+            logging::warn!(
                 track,
                 peer = peer_id,
                 label,
@@ -179,17 +180,17 @@ fn log(event: &Event, label: Option<&str>, address: Option<&str>) {
             );
         }
         Event::Repaired { track, reason, gap_ms, attach_ms } => {
-            tracing::info!(track, reason, gap_ms, attach_ms, "repaired");
+            logging::info!(track, reason, gap_ms, attach_ms, "repaired");
         }
-        Event::Stuck { track, reason } => tracing::warn!(track, reason, "no parent yet; trying on"),
+        Event::Stuck { track, reason } => logging::warn!(track, reason, "no parent yet; trying on"),
         Event::ChildShed { track, peer_id, to, reason } => {
-            tracing::debug!(track, child = peer_id, label, address, ?to, reason, "the child is sent elsewhere");
+            logging::debug!(track, child = peer_id, label, address, ?to, reason, "the child is sent elsewhere");
         }
         Event::UplinkFull { bytes_per_s, moved } => {
-            tracing::info!(bytes_per_s, moved, "the uplink is full; children were sent to others");
+            logging::info!(bytes_per_s, moved, "the uplink is full; children were sent to others");
         }
         Event::SlowChild { track, peer_id } => {
-            tracing::info!(
+            logging::info!(
                 track,
                 child = peer_id,
                 label,
@@ -198,7 +199,7 @@ fn log(event: &Event, label: Option<&str>, address: Option<&str>) {
             );
         }
         Event::TooMuch { track, bytes_per_s, fits_bytes_per_s } => {
-            tracing::warn!(
+            logging::warn!(
                 track,
                 bytes_per_s,
                 fits_bytes_per_s,
@@ -206,23 +207,23 @@ fn log(event: &Event, label: Option<&str>, address: Option<&str>) {
             );
         }
         Event::ChildJoined { track, peer_id } => {
-            tracing::debug!(track, child = peer_id, label, address, "child joined")
+            logging::debug!(track, child = peer_id, label, address, "child joined")
         }
         Event::ChildLeft { track, peer_id, reason } => {
-            tracing::debug!(track, child = peer_id, label, address, reason, "child left")
+            logging::debug!(track, child = peer_id, label, address, reason, "child left")
         }
         Event::OriginChanged { track, origin, epoch } => {
-            tracing::info!(track, origin, label, address, epoch, "origin changed")
+            logging::info!(track, origin, label, address, epoch, "origin changed")
         }
-        Event::Gap { track, from, to } => tracing::warn!(track, from, to, "objects are missing"),
+        Event::Gap { track, from, to } => logging::warn!(track, from, to, "objects are missing"),
         Event::BootstrapFailed { address, reason } => {
-            tracing::warn!(address, reason, "cannot reach the bootstrap address; trying again");
+            logging::warn!(address, reason, "cannot reach the bootstrap address; trying again");
         }
         Event::LibraryJob { id, kind, name, state, phase, .. } => {
-            tracing::debug!(id, kind, name, state, phase, "library job");
+            logging::debug!(id, kind, name, state, phase, "library job");
         }
-        Event::LibraryChanged { packages } => tracing::debug!(packages, "library changed"),
-        Event::User { from, name, payload, .. } => tracing::info!(from, label, address, name, payload, "user event"),
+        Event::LibraryChanged { packages } => logging::debug!(packages, "library changed"),
+        Event::User { from, name, payload, .. } => logging::info!(from, label, address, name, payload, "user event"),
         Event::Missed { .. } => {}
     }
 }

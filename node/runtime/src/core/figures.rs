@@ -1,35 +1,37 @@
 //! The current values of the gauges in the metrics.
 
 use banyan_gossip::table::Status as PeerStatus;
-
-use super::Core;
-pub(crate) use super::tracks::lag::LagFigures;
-use crate::{
+use banyan_proto::{
     mesh::inspect,
     views::{Status, Track},
 };
+
+use super::Core;
+pub use super::tracks::lag::LagFigures;
 
 /// Maximum number of tracks with metrics of their own.
 const TRACKS_MAX: usize = 64;
 
 /// A snapshot of the node's state for the metrics.
 #[derive(Debug)]
-pub(crate) struct Figures {
-    pub(crate) status: Status,
+pub struct Figures {
+    /// The node's status.
+    pub status: Status,
     /// The number of other peers in each state.
-    pub(crate) peers: [(&'static str, usize); 4],
+    pub peers: [(&'static str, usize); 4],
     /// The tracks that this node publishes, follows or relays; at most 64.
-    pub(crate) tracks: Vec<TrackFigures>,
+    pub tracks: Vec<TrackFigures>,
 }
 
 /// A snapshot of one track's state at this node.
 #[derive(Debug)]
-pub(crate) struct TrackFigures {
-    pub(crate) track: Track,
+pub struct TrackFigures {
+    /// The track, as the API lists it.
+    pub track: Track,
     /// `[intended, measured]`: the share of the traffic that relays forward, from 0 to 1. Known only at the origin.
-    pub(crate) offload: [Option<f64>; 2],
+    pub offload: [Option<f64>; 2],
     /// `None` until the node receives or publishes the track.
-    pub(crate) lag: Option<LagFigures>,
+    pub lag: Option<LagFigures>,
 }
 
 impl Core {

@@ -6,16 +6,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_proto::mesh::unstable::{Goal, Handed};
+use banyan_system::{logging, text::some_of};
 use tokio::time::sleep;
 
 use super::{Core, FromTask};
 use crate::{
-    mesh::unstable::{Goal, Handed},
-    net::{
-        delivery::canvass::{Wait, Watch},
-        types::NodeError,
-    },
-    text::some_of,
+    delivery::canvass::{Wait, Watch},
+    types::NodeError,
 };
 
 /// The handover waits until the receivers hold all objects. It gives up after 3 s without progress, or after 20 s in total.
@@ -43,7 +41,7 @@ impl Core {
             // The wait fails only if the core task has ended, so its result is ignored.
             let _ = tokio::join!(canvasser.wait(watches.clone(), HANDOVER), topics.hand_over());
             if let Some(error) = undelivered_error(&watches) {
-                tracing::warn!("{error}");
+                logging::warn!("{error}");
                 outcome.get_or_init(|| error);
             }
             while ledger.is_wanted(Instant::now()) && begun.elapsed() < HANDOVER.patience {
@@ -67,12 +65,12 @@ impl Core {
         let unwanted = self.tracks_handed(Handed::ToNobody);
         if !unwanted.is_empty() {
             let tracks = some_of(&unwanted, NAMES_MAX, ", ");
-            tracing::warn!(tracks, "no peer takes the kept objects; they are gone unless another member has them");
+            logging::warn!(tracks, "no peer takes the kept objects; they are gone unless another member has them");
         }
         let failed = self.tracks_handed(Handed::Failed);
         if !failed.is_empty() {
             let error = NodeError::NotHandedOver(format!("the kept objects of {}", some_of(&failed, NAMES_MAX, ", ")));
-            tracing::warn!("{error}");
+            logging::warn!("{error}");
             self.undelivered.get_or_init(|| error);
         }
         self.close_tracks();

@@ -6,13 +6,14 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_proto::unstable::age_ms;
+use banyan_proto::{
+    mesh::unstable::{Answers, Extension, Inquiry, Statement, Subject},
+    unstable::age_ms,
+};
+use banyan_system::logging;
 
 use super::Core;
-use crate::{
-    mesh::unstable::{Answers, Extension, Inquiry, Statement, Subject},
-    net::delivery::canvass::Round,
-};
+use crate::delivery::canvass::Round;
 
 /// Sets the longest pause between two rounds of collecting receipts: this duration times the number of live peers. The
 /// result is clamped to [`PAUSE`], which is `(minimum, maximum)`.
@@ -130,8 +131,8 @@ impl Core {
         let Some((id, answers)) = self.mesh.poll_statements() else { return false };
         let now = Instant::now();
         let statements = &answers.statements;
-        if statements.len() >= crate::mesh::unstable::RECEIVERS_MAX {
-            tracing::warn!(answers = statements.len(), "an inquiry has reached its limit: further nodes are not heard");
+        if statements.len() >= banyan_proto::mesh::unstable::RECEIVERS_MAX {
+            logging::warn!(answers = statements.len(), "an inquiry has reached its limit: further nodes are not heard");
         }
         match self.inquiries.remove(&id) {
             // Ignore a round whose caller has gone: its answers may be older than those already recorded.

@@ -3,21 +3,21 @@
 use std::{path::PathBuf, time::Instant};
 
 use banyan_gossip::PeerId;
-
-use super::{Core, standing::Standing, unreached::FailedDials};
-use crate::{
+use banyan_proto::{
     mesh::{
         inspect,
         select::{self, NotOne},
         why,
     },
-    net::types::NodeError,
     views::{
         Peers, Unreachable,
         peers::PeerName,
         why::{PeerDetail, Why},
     },
 };
+
+use super::{Core, standing::Standing, unreached::FailedDials};
+use crate::types::NodeError;
 
 /// Number of recent events shown in the details of a peer.
 const EVENTS_SHOWN: usize = 16;

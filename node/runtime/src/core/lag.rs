@@ -6,18 +6,18 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::judge_lag;
-use tokio::sync::oneshot;
-
-use super::{Core, inquiries::Purpose};
-use crate::{
+use banyan_proto::{
     mesh::{
         inspect,
         unstable::{Answers, Inquiry, Question},
     },
-    net::types::NodeError,
+    unstable::judge_lag,
     views::lag::Lag,
 };
+use tokio::sync::oneshot;
+
+use super::{Core, inquiries::Purpose};
+use crate::types::NodeError;
 
 /// How long a result answers further requests, per live peer, so that open pages do not flood a large mesh.
 const REUSE_PER_PEER: Duration = Duration::from_millis(10);

@@ -9,14 +9,12 @@ use std::{
     time::Instant,
 };
 
+use banyan_files::library::port::{Asking, LibraryHandle, LibraryRequest, LinkInfo, LinkReply, PeerRow, Rows};
 use banyan_gossip::PeerId;
+use banyan_system::{logging, pace::SharedPace};
+use banyan_transport::host::Stream;
 
 use super::Core;
-use crate::net::{
-    host::Stream,
-    library::port::{Asking, LibraryHandle, LibraryRequest, LinkInfo, LinkReply, PeerRow, Rows},
-    pace::SharedPace,
-};
 
 /// The links that are kept open for the library.
 #[derive(Debug)]
@@ -110,7 +108,7 @@ impl Core {
 
     pub(super) fn on_library_stream(&self, peer: PeerId, stream: Stream) {
         let (Some(link), Some(inbox)) = (self.links.get(&peer), &self.library.inbox) else {
-            tracing::debug!(%peer, "refused a stream of the library");
+            logging::debug!(%peer, "refused a stream of the library");
             return;
         };
         inbox.enter(Asking { peer, stream, activity: Arc::clone(&link.activity) });

@@ -6,17 +6,17 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_proto::{
+    mesh::{self, Control, Session, supersedes},
+    views::Event,
+};
+use banyan_system::{activity::Activity, logging};
+use banyan_transport::host::{self, ConnectionId, DialFailure, HostEvent, Multiaddr, Stream};
 
 use super::{Core, FromTask, circuits::Forwarding, spares::SPARES_SERVED_MAX};
 use crate::{
-    mesh::{self, Control, Session, supersedes},
-    net::{
-        activity::Activity,
-        control::{self, FromLink, Hello, LinkMessage, Outbox},
-        data,
-        host::{self, ConnectionId, DialFailure, HostEvent, Multiaddr, Stream},
-    },
-    views::Event,
+    control::{self, FromLink, Hello, LinkMessage, Outbox},
+    data,
 };
 
 /// A link that breaks within this time of coming up counts as dropped by the peer.
@@ -87,6 +87,7 @@ pub(crate) enum DialFor {
 impl Core {
     pub(super) fn on_host_event(&mut self, event: HostEvent) {
         let now = Instant::now();
+        #[deny(clippy::wildcard_enum_match_arm)]
         match event {
             HostEvent::Listening { address } => {
                 self.own_addresses.listen(address);
@@ -128,6 +129,7 @@ impl Core {
             HostEvent::InterfacesChanged => self.advertise_addresses(now),
             HostEvent::Moved { peer, library } => self.on_moved(peer, library),
             HostEvent::Found { peer, addresses, .. } => self.on_discovered(peer, &addresses),
+            _ => unreachable!("the lint keeps this match complete"),
         }
     }
 
@@ -150,7 +152,7 @@ impl Core {
     fn warn_of_unreached(&mut self, now: Instant, peer: &PeerId) {
         let is_live = self.mesh.table().live(peer).is_some();
         if let Some(failing) = self.unreached.take_due_warning(now, peer, is_live) {
-            tracing::warn!(
+            logging::warn!(
                 %peer,
                 label = mesh::inspect::name(&self.mesh, peer).label,
                 addresses = failing.addresses.join(" "),
@@ -211,15 +213,15 @@ impl Core {
         let now = Instant::now();
         match self.dials.remove(&dial) {
             Some(DialFor::Peer(peer)) => {
-                tracing::debug!(%peer, %reason, "dial failed");
+                logging::debug!(%peer, %reason, "dial failed");
                 if !self.links.contains_key(&peer) && !self.seek_circuit(peer, reason) {
                     self.fail_link_requests(peer);
                 }
                 self.mesh.handle_input(now, mesh::Input::DialFailed { peer, unreachable: is_no_response(reason) });
             }
-            Some(DialFor::Trial(peer)) => tracing::debug!(%peer, %reason, "no direct link"),
+            Some(DialFor::Trial(peer)) => logging::debug!(%peer, %reason, "no direct link"),
             Some(DialFor::Circuit(peer)) => {
-                tracing::debug!(%peer, %reason, "no link over the circuit");
+                logging::debug!(%peer, %reason, "no link over the circuit");
                 self.on_round_failed(peer);
             }
             Some(DialFor::Bootstrap(index)) => {
@@ -392,7 +394,7 @@ impl Core {
             return;
         };
         if !link.outbox.try_send(message) && !message.is_expendable() {
-            tracing::debug!(peer = %to, "the peer does not keep up with control messages; closing its link");
+            logging::debug!(peer = %to, "the peer does not keep up with control messages; closing its link");
             self.close_link(&to, "too slow for control messages");
             self.mesh.handle_input(Instant::now(), mesh::Input::LinkDown { peer: to });
         }
@@ -402,7 +404,7 @@ impl Core {
     pub(super) fn close_link(&mut self, peer: &PeerId, reason: &str) {
         self.note_silence(peer);
         if self.links.remove(peer).is_some() {
-            tracing::debug!(%peer, reason, "closing link");
+            logging::debug!(%peer, reason, "closing link");
             self.on_streams_link_down(peer);
             self.topics.on_link_down(peer);
             self.let_go(peer);
@@ -442,7 +444,7 @@ impl Core {
             drop(pending_openings);
             match opening {
                 Ok(opening) => drop(tasks.send(FromTask::ChildOpening { peer, stream, opening }).await),
-                Err(error) => tracing::debug!(%peer, %error, "refused a data stream"),
+                Err(error) => logging::debug!(%peer, %error, "refused a data stream"),
             }
         });
     }

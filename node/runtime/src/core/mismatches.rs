@@ -7,7 +7,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-use crate::net::control::GreetError;
+use crate::control::GreetError;
 
 /// Maximum number of distinct refusal reasons that are remembered.
 const REASONS_MAX: usize = 16;

@@ -10,7 +10,7 @@ mod census;
 mod change;
 mod circuits;
 mod events;
-pub(crate) mod figures;
+pub mod figures;
 mod handover;
 mod heartbeat;
 mod inquiries;
@@ -24,7 +24,7 @@ mod repairs;
 mod roster;
 mod sites;
 mod spares;
-pub(crate) mod standing;
+pub mod standing;
 mod streams;
 mod successors;
 mod topics;
@@ -39,8 +39,26 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_files::library::port::{LibraryHandle, LibraryRequest};
 use banyan_gossip::{Keys, PeerId, TrackName};
-use banyan_proto::unstable::history::Fetch;
+use banyan_proto::{
+    mesh::{self, Mesh, inspect, message::Probed, repairs::RepairLog, unstable::Question},
+    relay::{
+        Opening, TrackConfig,
+        memory::{RINGS_BYTES_MAX, Shares},
+        pull::Begin,
+    },
+    unstable::history::Fetch,
+    views::{
+        Event, OffloadView, Peers, Status, Tracks, TreeView,
+        repairs::Repairs,
+        sites::Sites,
+        standing::PeerList,
+        why::{PeerDetail, Why},
+    },
+};
+use banyan_system::logging;
+use banyan_transport::host::{Host, HostEvent, Multiaddr, Stream};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task,
@@ -55,8 +73,6 @@ use super::{
     },
     event_log::EventLog,
     follower::{FollowFrom, Follower},
-    host::{Host, HostEvent, Multiaddr, Stream},
-    library::port::{LibraryHandle, LibraryRequest},
     meters::Meters,
     publisher::Publisher,
     resumable::Publishing,
@@ -66,25 +82,11 @@ use super::{
     topics::{Hub, TopicsRequest},
     types::{From, NodeError},
 };
-use crate::{
-    mesh::{self, Mesh, inspect, message::Probed, repairs::RepairLog, unstable::Question},
-    relay::{
-        Opening, TrackConfig,
-        memory::{RINGS_BYTES_MAX, Shares},
-        pull::Begin,
-    },
-    views::{
-        Event, OffloadView, Peers, Status, Tracks, TreeView,
-        repairs::Repairs,
-        sites::Sites,
-        standing::PeerList,
-        why::{PeerDetail, Why},
-    },
-};
 use addresses::OwnAddresses;
 pub(crate) use book::BookKeeper;
 pub(crate) use census::Subject;
-pub(crate) use change::{ControlRequest, Members, check_tags};
+pub use change::check_tags;
+pub(crate) use change::{ControlRequest, Members};
 use circuits::{CircuitEvent, Circuits};
 use figures::Figures;
 pub(crate) use heartbeat::Heartbeat;
@@ -97,7 +99,7 @@ pub(crate) use probes::Answer;
 use probes::{Probes, Reply};
 use roster::Roster;
 use sites::OwnSite;
-pub(crate) use sites::check_site;
+pub use sites::check_site;
 use spares::Spares;
 use standing::{Standing, TrackStanding};
 use streams::{SessionReply, Sessions};
@@ -666,7 +668,7 @@ impl Core {
             && let Err(error) = dir.store_incarnation(incarnation)
         {
             // Not fatal: the next start uses the greater of the stored incarnation and the clock.
-            tracing::warn!(%error, "cannot store the incarnation; is the disk full?");
+            logging::warn!(%error, "cannot store the incarnation; is the disk full?");
         }
     }
 

@@ -10,6 +10,18 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_proto::{
+    mesh::{
+        Control, inspect,
+        message::{Probe, Probed, REACHED_MAX},
+        select,
+    },
+    views::peers::PeerName,
+};
+use banyan_transport::{
+    host::{Multiaddr, Protocol},
+    unstable::HostExt,
+};
 use tokio::{
     sync::oneshot,
     time::{sleep_until, timeout},
@@ -17,19 +29,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{Core, insight::peer_lookup_error};
-use crate::{
-    mesh::{
-        Control, inspect,
-        message::{Probe, Probed, REACHED_MAX},
-        select,
-    },
-    net::control::LinkMessage,
-    net::{
-        host::{Multiaddr, Protocol},
-        types::NodeError,
-    },
-    views::peers::PeerName,
-};
+use crate::{control::LinkMessage, types::NodeError};
 
 /// Maximum number of pending probes.
 const WAITING_MAX: usize = 256;

@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_tree::{DetachReason, MoveReason};
-
-use super::Core;
-use crate::{
+use banyan_proto::{
     mesh::{inspect, repairs::Found},
     views::repairs::Repairs,
 };
+use banyan_tree::{DetachReason, MoveReason};
+
+use super::Core;
 
 impl Core {
     pub(super) fn repair_views(&self) -> Repairs {

@@ -10,8 +10,7 @@ use banyan_gossip::{
     Event, PeerId, Row,
     table::{PeerTable, Status},
 };
-
-use crate::views::Peer;
+use banyan_proto::views::Peer;
 
 /// Maximum number of dead or departed peers that are remembered, at up to 4 KiB each.
 const GONE_MAX: usize = 256;

@@ -7,16 +7,17 @@ use std::{
 
 use banyan_gossip::{PeerId, TrackName};
 use banyan_library::unstable::Position;
-
-use super::Core;
-use crate::{
+use banyan_proto::{
     mesh::{inspect, unstable::Notice},
-    net::types::NodeError,
     views::{
         Event,
         sites::{NarrowLink, Sites},
     },
 };
+use banyan_system::logging;
+
+use super::Core;
+use crate::types::NodeError;
 
 /// Longest name of a site, in bytes. A row's site field is longer, to fit the suffix of a site that was learned from
 /// round-trip times.
@@ -62,10 +63,10 @@ impl Core {
 
     pub(super) fn on_notice(&mut self, notice: Notice) {
         match notice {
-            Notice::SiteLearned(site) => tracing::info!(site, "learned this node's site from round-trip times"),
+            Notice::SiteLearned(site) => logging::info!(site, "learned this node's site from round-trip times"),
             Notice::NarrowLink { track, from, to, carries, needs } => {
                 let track = track.to_string();
-                tracing::warn!(
+                logging::warn!(
                     track,
                     from,
                     to,
@@ -109,7 +110,7 @@ impl Core {
 
 /// Checks the name of a site. It must not contain `/`, which marks a subnet, or `~`, which marks a site that was learned
 /// from round-trip times.
-pub(crate) fn check_site(name: &str) -> Result<(), NodeError> {
+pub fn check_site(name: &str) -> Result<(), NodeError> {
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
         Err(NodeError::InvalidSite("the name of a site has 1 to 48 bytes"))
     } else if name.contains(['/', '~']) || name.contains(char::is_control) || name.trim() != name {

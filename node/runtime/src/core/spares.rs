@@ -10,10 +10,10 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_transport::host::Stream;
 use futures::{AsyncReadExt, FutureExt};
 
 use super::{Core, FromTask};
-use crate::net::host::Stream;
 
 /// Maximum number of spare streams over all tracks: each is a separate connection, about 100 KiB at either end.
 const SPARES_MAX: usize = 8;

@@ -3,9 +3,7 @@
 use std::{fmt, time::Instant};
 
 use banyan_gossip::{PeerId, TrackName, table::Status as PeerStatus};
-
-use super::{Core, links::DialFor};
-use crate::{
+use banyan_proto::{
     mesh::inspect,
     views::{
         Event, Peer, Status, Track,
@@ -14,28 +12,31 @@ use crate::{
     },
 };
 
+use super::{Core, links::DialFor};
+
 /// The node's place in its mesh.
 #[derive(Debug, Clone)]
-pub(crate) struct Standing {
-    pub(crate) status: Status,
+pub struct Standing {
+    /// The node's status.
+    pub status: Status,
     /// Whether the shutdown has begun.
     pub(crate) is_leaving: bool,
     /// How many of the live peers are suspected of being gone.
     pub(crate) suspect: usize,
     /// The peers that were declared dead, and have not come back.
-    pub(crate) lost: Vec<PeerName>,
+    pub lost: Vec<PeerName>,
     /// Why the node is cut off. `None` if it has a link, or has no reason to expect other nodes.
     pub(crate) isolation: Option<String>,
 }
 
 impl Standing {
     /// The number of peers that are known to be alive. Without a link, the node's table may be outdated, and none counts.
-    pub(crate) const fn alive(&self) -> usize {
+    pub const fn alive(&self) -> usize {
         if self.status.links == 0 { 0 } else { self.status.peers.saturating_sub(self.suspect) }
     }
 
     /// Why the node is not ready to serve, if it is not.
-    pub(crate) fn unready(&self) -> Option<&'static str> {
+    pub fn unready(&self) -> Option<&'static str> {
         if self.is_leaving {
             Some("the node is leaving the mesh")
         } else if self.status.addresses.is_empty() {

@@ -10,18 +10,15 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_proto::streams::OpenError;
+use banyan_system::logging;
+use banyan_transport::host::Stream;
 use tokio::{sync::oneshot, task::AbortHandle, time::timeout};
 
 use super::{Core, FromTask};
-use crate::{
-    net::{
-        host::Stream,
-        streams::{
-            session::{Incoming, OPEN_TIMEOUT, Session},
-            task::{self, SessionId},
-        },
-    },
-    streams::OpenError,
+use crate::streams::{
+    session::{Incoming, OPEN_TIMEOUT, Session},
+    task::{self, SessionId},
 };
 
 /// The reply channel of a request for a session.
@@ -159,7 +156,7 @@ impl Core {
         match stream {
             Ok(stream) => self.run_session(peer, id, stream),
             Err(reason) => {
-                tracing::debug!(%peer, reason, "cannot open streams");
+                logging::debug!(%peer, reason, "cannot open streams");
                 streams.fail_requests();
             }
         }
@@ -176,14 +173,14 @@ impl Core {
     /// Reads the session id from `stream`, which `peer` has opened to carry its typed streams.
     pub(super) fn on_incoming_session(&self, peer: PeerId, mut stream: Stream) {
         if self.mesh.me() < peer {
-            tracing::debug!(%peer, "refused streams: it is this end that opens them");
+            logging::debug!(%peer, "refused streams: it is this end that opens them");
             return;
         }
         let tasks = self.tasks.clone();
         tokio::spawn(async move {
             match task::read_opening(&mut stream).await {
                 Ok(id) => drop(tasks.send(FromTask::SessionAccepted { peer, id, stream }).await),
-                Err(error) => tracing::debug!(%peer, %error, "refused streams"),
+                Err(error) => logging::debug!(%peer, %error, "refused streams"),
             }
         });
     }
@@ -228,7 +225,7 @@ impl Core {
     pub(super) fn on_session_ended(&mut self, peer: PeerId, id: SessionId, reason: &str) {
         let Some(streams) = self.sessions.peers.get_mut(&peer) else { return };
         if streams.live.take_if(|live| live.id == id).is_some() {
-            tracing::debug!(%peer, reason, "streams ended");
+            logging::debug!(%peer, reason, "streams ended");
             if streams.peer_requested || !streams.waiting.is_empty() {
                 self.start_session(peer);
             }

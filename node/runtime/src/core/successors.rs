@@ -1,15 +1,16 @@
 //! Addresses at which another node has answered in place of the peer that was dialled.
 //!
 //! A node that this mesh has never seen may belong to another mesh of the same name, and is not joined. It may also be
-//! the new identity of a bootstrap node. So its address is no longer that of a member for [`crate::net::seeds`], which
+//! the new identity of a bootstrap node. So its address is no longer that of a member for [`crate::seeds`], which
 //! joins whatever answers at a bootstrap address.
 
 use std::{collections::BTreeMap, time::Instant};
 
 use banyan_gossip::PeerId;
+use banyan_system::logging;
+use banyan_transport::host::Multiaddr;
 
 use super::Core;
-use crate::net::host::Multiaddr;
 
 /// Maximum number of peers whose successors are remembered, at 64 bytes each.
 const PEERS_MAX: usize = 1024;
@@ -50,7 +51,7 @@ impl Core {
         if self.mesh.handle_wrong_peer(Instant::now(), found, addresses) || !self.successors.record(peer, found) {
             return;
         }
-        tracing::info!(
+        logging::info!(
             %peer,
             %found,
             addresses = listed,

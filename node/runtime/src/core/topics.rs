@@ -7,13 +7,12 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_system::logging;
 use banyan_topics::Handle;
+use banyan_transport::host::Stream;
 
 use super::Core;
-use crate::net::{
-    host::Stream,
-    topics::{Hub, LinkReply, TopicsRequest},
-};
+use crate::topics::{Hub, LinkReply, TopicsRequest};
 
 /// The minimum interval between two scans of the peer table is this duration times the number of rows.
 const SCAN_INTERVAL_PER_ROW: Duration = Duration::from_micros(100);
@@ -93,7 +92,7 @@ impl Core {
     pub(super) fn on_topics_stream(&self, peer: PeerId, stream: Stream) {
         match self.links.get(&peer).zip(self.mesh.table().row(&peer)) {
             Some((link, row)) => self.topics.hub.accept(peer, Some(&row.tags), stream, Arc::clone(&link.activity)),
-            None => tracing::debug!(%peer, "refused a topics stream"),
+            None => logging::debug!(%peer, "refused a topics stream"),
         }
     }
 

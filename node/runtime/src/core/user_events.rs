@@ -7,18 +7,18 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, op::UserEvent};
+use banyan_proto::{
+    mesh::unstable::{Ages, Extension, History},
+    views::Event,
+};
+use banyan_system::{logging, now_ms, platform::files::write_private};
 use tokio::{
     sync::watch,
     task::{JoinHandle, spawn_blocking},
 };
 
 use super::{Core, events::event_id};
-use crate::{
-    mesh::unstable::{Ages, Extension, History},
-    net::{control::LinkMessage, state::data_dir::DataDir, system::now_ms},
-    platform::files::write_private,
-    views::Event,
-};
+use crate::{control::LinkMessage, state::data_dir::DataDir};
 
 /// A peer that joins or comes back is sent the history of user events, provided that its link comes up within this time.
 const HISTORY_WINDOW: Duration = Duration::from_secs(10);
@@ -75,7 +75,7 @@ async fn write(path: PathBuf, mut latest: watch::Receiver<String>) {
     while latest.changed().await.is_ok() {
         let (path, text) = (path.clone(), latest.borrow_and_update().clone());
         if let Ok(Err(error)) = spawn_blocking(move || write_private(&path, text.as_bytes())).await {
-            tracing::warn!(%error, "cannot store which events were shown; is the disk full?");
+            logging::warn!(%error, "cannot store which events were shown; is the disk full?");
         }
     }
 }
@@ -125,7 +125,7 @@ impl Core {
         self.user_events.update_deadline();
         if !missed.is_empty() {
             self.user_events.store();
-            tracing::warn!(events = missed.len(), "user events were sent while this node was away");
+            logging::warn!(events = missed.len(), "user events were sent while this node was away");
             self.emit(Event::Missed { events: missed.len() as u64 });
             for peer in self.links.keys().copied().collect::<Vec<_>>() {
                 self.send_history(peer, missed.clone());

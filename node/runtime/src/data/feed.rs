@@ -2,6 +2,15 @@
 
 use std::{future::poll_fn, pin::pin, sync::Arc, time::Instant};
 
+use banyan_proto::relay::{
+    Decoder, Feed, Frame, Mode, Opening, feed,
+    track::{Owner, ReaderId},
+};
+use banyan_system::{
+    activity::Activity,
+    pace::SharedPace,
+    writing::{BATCH_BYTES, unless_stalled},
+};
 use bytes::BytesMut;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::{task::yield_now, time::timeout};
@@ -10,17 +19,6 @@ use super::{
     DataError, LEAVE_TIMEOUT,
     feeder::{Feeder, Fill, Sent},
     line::Line,
-};
-use crate::{
-    net::{
-        activity::Activity,
-        pace::SharedPace,
-        writing::{BATCH_BYTES, unless_stalled},
-    },
-    relay::{
-        Decoder, Feed, Frame, Mode, Opening, feed,
-        track::{Owner, ReaderId},
-    },
 };
 
 /// A child to be fed, registered as a reader of the line.

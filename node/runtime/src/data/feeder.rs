@@ -16,27 +16,27 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_proto::unstable::{Allowance, COPY_BELOW_BYTES};
+use banyan_proto::{
+    mesh::offload::Volume,
+    relay::{Feed, Frame, feed::Filled},
+    streams::Batch,
+    unstable::{Allowance, COPY_BELOW_BYTES},
+};
+use banyan_system::{
+    activity::Stopwatch,
+    lock,
+    pace::SharedPace,
+    writing::{BATCH_BYTES, Parts, WriteError},
+};
 use futures::AsyncWrite;
 
 use super::{
     bell::Bell,
     line::{Line, Offer},
 };
-use crate::{
-    mesh::offload::Volume,
-    net::{
-        activity::Stopwatch,
-        pace::SharedPace,
-        system::lock,
-        writing::{BATCH_BYTES, Parts, WriteError},
-    },
-    relay::{Feed, Frame, feed::Filled},
-    streams::Batch,
-};
 
 /// The result of [`Feeder::fill`].
-pub(in crate::net) enum Fill {
+pub(crate) enum Fill {
     /// This many bytes are ready to send.
     Some(usize),
     /// There is nothing to send now.
@@ -94,10 +94,10 @@ const FULL_WAIT_BYTES: usize = 128 * 1024;
 const PREALLOCATE_ABOVE_BYTES: usize = BATCH_BYTES / 4;
 
 /// The writer of a track's frames to one child, shared by the child's task and the tasks that write directly.
-pub(in crate::net) struct Feeder<S> {
+pub(crate) struct Feeder<S> {
     sending: Mutex<Sending<S>>,
     /// Wakes the child's task when there is something to send.
-    pub(in crate::net) bell: Bell,
+    pub(crate) bell: Bell,
 }
 
 struct Sending<S> {
@@ -132,13 +132,7 @@ impl<S> fmt::Debug for Feeder<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Feeder<S> {
-    pub(in crate::net) fn new(
-        feed: Feed,
-        stream: S,
-        sent: Arc<Sent>,
-        pace: Option<SharedPace>,
-        is_remote: bool,
-    ) -> Self {
+    pub(crate) fn new(feed: Feed, stream: S, sent: Arc<Sent>, pace: Option<SharedPace>, is_remote: bool) -> Self {
         let (batch, parts, allowance) = (Batch::default(), Parts::default(), Allowance::new(BATCH_BYTES));
         let sending = Sending {
             feed,
@@ -163,7 +157,7 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
     }
 
     /// Takes the next batch from the line, unless the previous one is still unsent.
-    pub(in crate::net) fn fill(&self, line: &Line, budget_bytes: usize) -> Fill {
+    pub(crate) fn fill(&self, line: &Line, budget_bytes: usize) -> Fill {
         let mut sending = self.lock();
         if !sending.is_idle() {
             return Fill::Some(0);
@@ -177,7 +171,7 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
     }
 
     /// Writes some of the batch. Returns whether all of it is written and flushed.
-    pub(in crate::net) fn poll_send(&self, cx: &mut Context<'_>) -> Poll<Result<bool, WriteError>> {
+    pub(crate) fn poll_send(&self, cx: &mut Context<'_>) -> Poll<Result<bool, WriteError>> {
         let mut sending = self.lock();
         let sent = sending.poll_send(cx);
         if sent.is_pending() {
@@ -190,7 +184,7 @@ impl<S: AsyncWrite + Unpin> Feeder<S> {
 
     /// Records that the batch waits because live tracks have priority. The child counts as blocked until
     /// [`Feeder::poll_send`] is called.
-    pub(in crate::net) fn note_yielding(&self) {
+    pub(crate) fn note_yielding(&self) {
         self.lock().sent.blocked.start(Instant::now());
     }
 }

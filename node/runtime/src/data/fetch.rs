@@ -3,16 +3,16 @@
 use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::history::{Fetch, Lending};
+use banyan_proto::{
+    relay::{Decoder, Opening},
+    unstable::history::{Fetch, Lending},
+};
+use banyan_system::pace::SharedPace;
 use bytes::BytesMut;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::timeout;
 
 use super::{DataError, frames::Frames, line::Line, write_flushed, write_opening};
-use crate::{
-    net::pace::SharedPace,
-    relay::{Decoder, Opening},
-};
 
 /// How long a fetch waits for the holder's next frame, and a holder for the asker to close the stream.
 const SILENCE_MAX: Duration = Duration::from_secs(10);

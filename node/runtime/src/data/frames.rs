@@ -7,14 +7,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_proto::relay::{Decoder, Frame, FrameError};
+use banyan_system::activity::Activity;
 use bytes::BytesMut;
 use futures::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
-
-use crate::{
-    net::activity::Activity,
-    relay::{Decoder, Frame, FrameError},
-};
 
 /// The smallest and the largest size of a memory block for a parent's frames. Measured with 16 receivers at full rate,
 /// against blocks of 256 KiB: 1 MiB costs 6 % less processor time, and 64 KiB costs 8 % more.
@@ -33,7 +30,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 100 } else 
 
 /// Why reading a frame failed.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::net) enum ReadError {
+pub(crate) enum ReadError {
     #[error("the stream broke: {0}")]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -47,7 +44,7 @@ pub(in crate::net) enum ReadError {
 /// Frames are split off large memory blocks. Each block is filled completely, so a ring holds little more memory than its
 /// frames need. Data is read into a small buffer that stays in the CPU cache, and then copied into the block. Reading
 /// directly into a block would require zeroing it first, which costs more.
-pub(in crate::net) struct Frames<S> {
+pub(crate) struct Frames<S> {
     stream: S,
     activity: Arc<Activity>,
     decoder: Decoder,
@@ -64,13 +61,13 @@ pub(in crate::net) struct Frames<S> {
 }
 
 impl<S: AsyncRead + Unpin> Frames<S> {
-    pub(in crate::net) fn new(stream: S, activity: Arc<Activity>, decoder: Decoder) -> Self {
+    pub(crate) fn new(stream: S, activity: Arc<Activity>, decoder: Decoder) -> Self {
         let (read, buffer) = (vec![0; BLOCK_BYTES_MIN].into(), BytesMut::new());
         let (block, begun) = (BLOCK_BYTES_MIN, Instant::now());
         Self { stream, activity, decoder, read, buffer, block, begun, is_largest: false, full: FullBlocks::default() }
     }
 
-    pub(in crate::net) async fn next(&mut self) -> Result<Frame, ReadError> {
+    pub(crate) async fn next(&mut self) -> Result<Frame, ReadError> {
         loop {
             if let Some(frame) = self.ready()? {
                 return Ok(frame);
@@ -80,7 +77,7 @@ impl<S: AsyncRead + Unpin> Frames<S> {
     }
 
     /// The next frame, if it is completely buffered.
-    pub(in crate::net) fn ready(&mut self) -> Result<Option<Frame>, FrameError> {
+    pub(crate) fn ready(&mut self) -> Result<Option<Frame>, FrameError> {
         self.decoder.decode(&mut self.buffer)
     }
 
@@ -172,12 +169,12 @@ impl FullBlocks {
 
 #[cfg(test)]
 mod tests {
+    use banyan_proto::relay::frame;
     use bytes::Bytes;
     use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
     use tokio_util::compat::TokioAsyncReadCompatExt;
 
     use super::*;
-    use crate::relay::frame;
 
     fn fill(mut block: BytesMut) -> (BytesMut, Bytes) {
         block.resize(BLOCK_BYTES_MAX, 7);

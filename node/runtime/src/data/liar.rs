@@ -3,15 +3,15 @@
 use std::sync::atomic::Ordering;
 
 use banyan_gossip::TrackName;
+use banyan_proto::{
+    relay::{Frame, Integrity, Mode, frame::HEADER_BYTES},
+    views::Event,
+};
 use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::{line::Line, *};
-use crate::{
-    From, Integrity, Item, Mode, Node, PublishOptions, SubscribeOptions, Subscriber,
-    relay::{Frame, frame::HEADER_BYTES},
-    views::Event,
-};
+use crate::{From, Item, Node, PublishOptions, SubscribeOptions, Subscriber};
 
 /// The frame that the lying node sends instead of `frame`.
 pub(crate) fn change(line: &Line, frame: Frame) -> Frame {

@@ -14,21 +14,18 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::{SharedLine, history::Losses};
-
-use super::bell::Bell;
-use crate::{
-    net::{
-        activity::Stopwatch,
-        system::lock,
-        types::{End, From},
-    },
+use banyan_proto::{
     relay::{
         Epochs, Start, Track,
         epochs::{Late, PlaceId, Publication},
         track::{ReaderId, ReaderKind},
     },
+    unstable::{SharedLine, history::Losses},
 };
+use banyan_system::{activity::Stopwatch, lock};
+
+use super::bell::Bell;
+use crate::types::{End, From};
 
 /// A child that can be notified of new objects.
 pub(crate) trait Offer: fmt::Debug + Send + Sync {

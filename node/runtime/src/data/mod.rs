@@ -1,7 +1,7 @@
 //! Data streams: a child pulls a track ([`pull`]), its parent feeds it ([`feed`]).
 //!
 //! The child opens the stream and sends the *opening*: a message with the track, its ticket and the start position. The
-//! parent responds with frames (see [`crate::relay::frame`]), which the child acknowledges.
+//! parent responds with frames (see [`banyan_proto::relay::frame`]), which the child acknowledges.
 
 pub(super) mod bell;
 pub(super) mod feed;
@@ -14,16 +14,16 @@ pub(super) mod sealer;
 
 use std::{io, time::Duration};
 
-use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::timeout;
-
-use super::writing::{WriteError, unless_stalled};
-use crate::relay::{
+use banyan_proto::relay::{
     FrameError, Opening,
     feed::NotAnAck,
     opening::{OPENING_BYTES_MAX, OpeningError},
     pull::PullError,
 };
+use banyan_system::writing::{WriteError, unless_stalled};
+use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+
 use frames::ReadError;
 
 /// Timeout for reading the opening message of a data stream.

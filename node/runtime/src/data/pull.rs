@@ -10,7 +10,15 @@ use std::{
 };
 
 use banyan_gossip::Keys;
-use banyan_proto::unstable::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL};
+use banyan_proto::{
+    relay::{
+        Decoder, Frame, Integrity, Mode, Opening, Pull, Terms, Track, TrackConfig,
+        pull::{AckStep, Acks, Begin, PullError},
+        seal::Scope,
+    },
+    unstable::{LIVE_ACK_BYTES, LIVE_ACK_INTERVAL},
+};
+use banyan_system::activity::Activity;
 use banyan_tree::unstable::notice_delay;
 use bytes::BytesMut;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -24,14 +32,6 @@ use super::{
     frames::Frames,
     line::{Line, SharedTrack},
     write_flushed, write_opening,
-};
-use crate::{
-    net::activity::Activity,
-    relay::{
-        Decoder, Frame, Integrity, Mode, Opening, Pull, Terms, Track, TrackConfig,
-        pull::{AckStep, Acks, Begin, PullError},
-        seal::Scope,
-    },
 };
 
 /// How long to wait for a missing seal while the parent sends nothing. A dishonest node or repeated packet loss can delay

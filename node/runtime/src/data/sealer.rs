@@ -6,10 +6,10 @@ use std::{
 };
 
 use banyan_gossip::Keys;
+use banyan_proto::relay::seal::{Pace, Scope};
 use tokio::time::sleep_until;
 
 use super::{bell::Bell, line::Line};
-use crate::relay::seal::{Pace, Scope};
 
 /// Signs the objects of one publication, one seal for each group of objects.
 pub(crate) struct Sealer {
@@ -119,13 +119,12 @@ mod tests {
     use std::{sync::Weak, time::Duration};
 
     use banyan_gossip::{PeerId, Signed};
+    use banyan_proto::relay::{Mode, Track, TrackConfig};
+    use banyan_system::lock;
     use tokio::time::sleep;
 
     use super::*;
-    use crate::{
-        net::{data::line::Offer, system::lock},
-        relay::{Mode, Track, TrackConfig},
-    };
+    use crate::data::line::Offer;
 
     /// A publisher on another thread. It ends the track while the sealer's task signs or notifies a child.
     #[derive(Debug, Default)]

@@ -6,6 +6,15 @@ use std::{
 };
 
 use banyan_gossip::{Ed25519Keys, MeshName, TrackName};
+use banyan_proto::relay::{
+    Frame, Integrity, Mode, Opening, OpeningFrom, Terms, Track, TrackConfig,
+    epochs::Publication,
+    frame,
+    pull::Begin,
+    ring::{Position, Push},
+    seal::Scope,
+};
+use banyan_system::{activity::Activity, pace::SharedPace};
 use bytes::BytesMut;
 use tokio::sync::oneshot;
 use tokio_util::compat::TokioAsyncReadCompatExt;
@@ -15,17 +24,6 @@ use super::{
     line::{Line, SharedTrack},
     pull::{PullEvents, Wanted, pull},
     *,
-};
-use crate::{
-    net::{activity::Activity, pace::SharedPace},
-    relay::{
-        Frame, Integrity, Mode, Opening, OpeningFrom, Terms, Track, TrackConfig,
-        epochs::Publication,
-        frame,
-        pull::Begin,
-        ring::{Position, Push},
-        seal::Scope,
-    },
 };
 
 const EPOCH: u64 = 9;

@@ -7,18 +7,19 @@ use std::{
 };
 
 use banyan_gossip::{TrackName, unstable::Backoff};
-use banyan_proto::unstable::age_ms;
+use banyan_proto::{
+    mesh::unstable::{Goal, SUBJECTS_MAX, Subject, Tally},
+    relay::Mode,
+    unstable::age_ms,
+};
+use banyan_system::lock;
 use futures::future::try_join_all;
 use tokio::{
     sync::{mpsc, oneshot},
     time::sleep,
 };
 
-use crate::{
-    mesh::unstable::{Goal, SUBJECTS_MAX, Subject, Tally},
-    net::{data::line::Line, system::lock, types::NodeError},
-    relay::Mode,
-};
+use crate::{data::line::Line, types::NodeError};
 
 /// The pause before the second inquiry about a running publication. The pause doubles after each inquiry.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);

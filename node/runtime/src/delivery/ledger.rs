@@ -11,15 +11,13 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-
-use crate::{
+use banyan_proto::{
     mesh::unstable::{Receipt, Subject},
-    net::{
-        data::line::{Line, SharedTrack},
-        system::lock,
-    },
     relay::epochs::PlaceId,
 };
+use banyan_system::lock;
+
+use crate::data::line::{Line, SharedTrack};
 
 /// Maximum number of records of finished subscriptions, about 100 bytes each. Beyond it, the oldest is evicted.
 const RECORDS_MAX: usize = 4_096;
@@ -189,7 +187,7 @@ impl Reading {
 
 /// One subscriber's entry in the [`Ledger`].
 #[derive(Debug)]
-pub(crate) struct Account {
+pub struct Account {
     ledger: Arc<Ledger>,
     id: u64,
     counts: Arc<Counts>,
@@ -200,17 +198,17 @@ pub(crate) struct Account {
 impl Account {
     /// Makes the subscriber's last publication count as undelivered unless [`Account::confirm`] is called. Meant for
     /// subscribers that forward the objects elsewhere.
-    pub(crate) const fn need_confirmation(&mut self) {
+    pub const fn need_confirmation(&mut self) {
         self.needs_confirmation = true;
     }
 
     /// Confirms that all delivered objects have reached their final destination.
-    pub(crate) fn confirm(mut self) {
+    pub fn confirm(mut self) {
         self.needs_confirmation = false;
     }
 
     /// Records that the subscriber begins to read the publication `epoch`.
-    pub(crate) fn begin(&self, epoch: u64) {
+    pub fn begin(&self, epoch: u64) {
         if let Some(reading) = lock(&self.ledger.0).open.get_mut(&self.id) {
             reading.epoch = Some(epoch);
             self.counts.consumed.store(0, Relaxed);
@@ -238,7 +236,7 @@ impl Account {
     }
 
     /// Records that object `id` is delivered to the subscriber.
-    pub(crate) fn take(&mut self, id: u64) {
+    pub fn take(&mut self, id: u64) {
         if self.counts.consumed.load(Relaxed) == id {
             self.counts.consumed.store(id + 1, Relaxed);
         }
@@ -247,19 +245,19 @@ impl Account {
 
     /// Records that the objects `from..to` were delivered or reported as a gap. Any objects between the previous
     /// position and `from` count as skipped.
-    pub(crate) fn pass(&mut self, from: u64, to: u64) {
+    pub fn pass(&mut self, from: u64, to: u64) {
         let next = self.counts.next.load(Relaxed);
         self.skipped = self.skipped.saturating_add(from.saturating_sub(next));
         self.counts.next.store(next.max(to), Relaxed);
     }
 
     /// The number of objects that the subscriber missed because it started after them. They were not reported as a gap.
-    pub(crate) const fn skipped(&self) -> u64 {
+    pub const fn skipped(&self) -> u64 {
         self.skipped
     }
 
     /// Records that the subscriber has finished its current publication. The subscriber may continue with the next one.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.record(&mut lock(&self.ledger.0), true);
     }
 
@@ -271,7 +269,7 @@ impl Account {
     }
 
     /// Records that the subscription has ended.
-    pub(crate) fn end(&self) {
+    pub fn end(&self) {
         self.close_unless_unconfirmed();
         lock(&self.ledger.0).open.entry(self.id).and_modify(|reading| reading.is_ending = true);
     }

@@ -2,4 +2,4 @@
 //! receipts by repeated inquiries ([`canvass`]).
 
 pub(crate) mod canvass;
-pub(crate) mod ledger;
+pub mod ledger;

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use banyan_gossip::{MeshName, PeerId};
-
-use crate::{
+use banyan_proto::{
     admission::{Fingerprint, Invite, MeshKey, Token},
-    net::{
-        host::{Door, Stranger},
-        system::{now_ms, random},
-        types::KeyError,
-    },
     views::keys::{KeyView, KeysView},
+};
+use banyan_system::{now_ms, random};
+use banyan_transport::{
+    host::{Door, Stranger},
+    keys::KeyError,
+    unstable::DoorExt,
 };
 
 /// Maximum lifetime of an invitation.
@@ -70,7 +70,7 @@ impl Admission {
     }
 
     /// The nodes that were refused recently.
-    pub(in crate::net) fn strangers(&self) -> Vec<Stranger> {
+    pub(crate) fn strangers(&self) -> Vec<Stranger> {
         self.door.strangers()
     }
 
@@ -93,5 +93,5 @@ impl Admission {
 }
 
 fn no_random(error: std::io::Error) -> KeyError {
-    crate::net::state::keys::file_error("/dev/urandom".as_ref(), &error).into()
+    banyan_transport::keys::file_error("/dev/urandom".as_ref(), &error).into()
 }

@@ -8,36 +8,41 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_files::{
+    library::{Library, port::Port},
+    unstable::LibraryExt,
+};
 use banyan_gossip::{
     Ed25519Keys, Label, LocalPeer, MeshName, RelayPolicy,
     row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX},
 };
+use banyan_library::{catalog::AllowList, push::Accept};
+use banyan_proto::{
+    admission::{Keyring, MeshKey},
+    mesh::{self, Mesh},
+    relay::TrackConfig,
+};
+use banyan_transport::{
+    host::{self, Door, HostConfig, HostError, Limits, Multiaddr},
+    keys::{self, KeyFileError, KeyStore},
+    unstable::HostExt,
+};
 use banyan_tree::Rules;
+use futures::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 
 use super::{admission::Admission, node::Node};
 use crate::{
-    admission::{Keyring, MeshKey},
-    library::{catalog::AllowList, push::Accept},
-    mesh::{self, Mesh},
-    net::{
-        control::{Hello, PROTOCOL_VERSION},
-        core::{self, BookKeeper, Heartbeat, Parts, check_site, check_tags},
-        event_log::EventLog,
-        host::{self, Door, HostConfig, HostError, Limits, Multiaddr},
-        library::{Library, port::Port},
-        meters::Meters,
-        seeds,
-        state::{
-            data_dir::{DataDir, Identity},
-            keys::{self, KeyStore},
-        },
-        streams::session::Incoming,
-        topics::{self, Hub, Stored},
-        types::{BuildError, KeyFileError},
-        verified::SharedKeys,
-    },
-    relay::TrackConfig,
+    control::{Hello, PROTOCOL_VERSION},
+    core::{self, BookKeeper, Heartbeat, Parts, check_site, check_tags},
+    event_log::EventLog,
+    meters::Meters,
+    seeds,
+    state::data_dir::{DataDir, Identity},
+    streams::session::Incoming,
+    topics::{self, Hub, Stored},
+    types::BuildError,
+    verified::SharedKeys,
 };
 
 /// The capacity of the queue of user requests.
@@ -311,6 +316,16 @@ impl Builder {
     /// # Errors
     /// [`BuildError`]: nothing is left running.
     pub async fn start(self) -> Result<Node, BuildError> {
+        self.start_boxed().await
+    }
+
+    // A future is compiled in the crate that awaits it, with all that it spawns. The box keeps the node's tasks in this one.
+    #[inline(never)]
+    fn start_boxed(self) -> BoxFuture<'static, Result<Node, BuildError>> {
+        Box::pin(self.start_tasks())
+    }
+
+    async fn start_tasks(self) -> Result<Node, BuildError> {
         let Addresses { mut bootstraps, listen, advertise } = self.addresses()?;
         let next_ports = if self.listen.is_empty() { NEXT_PORTS } else { 0 };
         let (data_dir, identity) = match &self.data_dir {
@@ -346,7 +361,7 @@ impl Builder {
             door: door.clone(),
         };
         let admission = Admission::new(self.mesh.clone(), door);
-        let (host, host_events) = host::start_near(host_config, next_ports).await.map_err(|error| match error {
+        let (host, host_events) = host::start_near(host_config, next_ports).map_err(|error| match error {
             HostError::Listen { address, reason } => BuildError::Listen { address: address.to_string(), reason },
             other => BuildError::Listen { address: "any address".to_owned(), reason: other.to_string() },
         })?;
@@ -379,7 +394,8 @@ impl Builder {
             self.library_allow,
             (self.library_accept, self.library_on_arrival, self.library_inbox),
         )
-        .await?;
+        .await
+        .map_err(|(path, error)| BuildError::Library { path, reason: error.to_string() })?;
         if let Some(digest) = library.first_digest() {
             mesh.set_library(Instant::now(), Some(digest));
         }
@@ -432,7 +448,7 @@ impl Builder {
         if self.key_file.is_some() {
             self.door()?;
         }
-        let memory = crate::net::library::Memory::load(self.data_dir.as_deref());
+        let memory = banyan_files::library::Memory::load(self.data_dir.as_deref());
         let folder = |path: &PathBuf| match path.read_dir() {
             Err(_) if memory.expects(path) => Ok(()),
             Ok(_) => Ok(()),

@@ -3,13 +3,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use banyan_gossip::PeerId;
+use banyan_transport::host;
 use banyan_tree::Rules;
 use tokio::time::timeout;
 
 use super::node::Node;
-use crate::net::{
+use crate::{
     core::{ControlRequest, Request, check_site},
-    host,
     types::NodeError,
 };
 
@@ -66,7 +66,7 @@ impl Node {
         self.ask(|reply| Request::Control(ControlRequest::Rules(rules, reply))).await
     }
 
-    /// Broadcasts a user event: every node, this one included, reports one [`Event::User`](crate::views::Event::User).
+    /// Broadcasts a user event: every node, this one included, reports one [`Event::User`](banyan_proto::views::Event::User).
     /// Returns the event's id. A name has 1 to 64 bytes, a payload at most 512.
     ///
     /// # Errors

@@ -1,18 +1,18 @@
 //! The part of a node's handle for feeds: tracks that are kept, resumed and followed.
 
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::history::Keep;
+use banyan_proto::{
+    relay::{Mode, Track},
+    unstable::history::Keep,
+};
 
 use super::node::Node;
 use crate::{
-    net::{
-        core::Request,
-        follower::{FollowFrom, Follower},
-        publisher::Publisher,
-        resumable::Publishing,
-        types::{NodeError, PublishOptions},
-    },
-    relay::{Mode, Track},
+    core::Request,
+    follower::{FollowFrom, Follower},
+    publisher::Publisher,
+    resumable::Publishing,
+    types::{NodeError, PublishOptions},
 };
 
 impl Node {
@@ -29,7 +29,7 @@ impl Node {
         self.publish_as(track, Publishing { terms: options.terms(), keep: Some(keep), ..Publishing::default() }).await
     }
 
-    /// Follows a track through all its publications, from a [`Start`](crate::Start) or a [`Position`](crate::Position) on.
+    /// Follows a track through all its publications, from a [`Start`](crate::Start) or a [`Position`](banyan_proto::unstable::history::Position) on.
     /// Objects that this node lacks are fetched from the members that hold them.
     ///
     /// # Errors
@@ -39,7 +39,7 @@ impl Node {
         self.ask(|reply| Request::Follow(track, from, reply)).await?
     }
 
-    /// An empty ring for a [`Resumption`](crate::net::resumable::Resumption) whose first object is `first`.
+    /// An empty ring for a [`Resumption`](crate::resumable::Resumption) whose first object is `first`.
     pub(crate) async fn resumed_track(&self, mode: Mode, keep: Option<Keep>, first: u64) -> Result<Track, NodeError> {
         let mut track = Track::new_resumed_origin(self.ask(Request::TrackConfig).await?, mode, first);
         track.set_keep(keep);

@@ -3,16 +3,14 @@
 use std::{fs, io, path::Path};
 
 use banyan_gossip::PeerId;
-
-use crate::{
-    admission::{Keyring, Token},
-    net::{
-        host::{self, Multiaddr, Protocol, RedeemError},
-        state::keys::{self, KeyStore},
-        types::{JoinError, KeyFileError},
-    },
-    platform::files::{make_private_dir, write_private},
+use banyan_proto::admission::{Keyring, Token};
+use banyan_system::platform::files::{make_private_dir, write_private};
+use banyan_transport::{
+    host::{self, Multiaddr, Protocol, RedeemError},
+    keys::{self, KeyFileError, KeyStore},
 };
+
+use crate::types::JoinError;
 
 /// Redeems an invitation: asks the inviting node for the mesh key, and stores the key and the addresses in `data_dir`.
 /// Returns `false`, and does nothing, if a key is already there.

@@ -1,19 +1,19 @@
 //! The lag of a track's members, and what `banyan doctor` says of it.
 
 use banyan_gossip::TrackName;
-use futures::future::join_all;
-
-use super::node::Node;
-use crate::{
+use banyan_proto::{
     mesh::unstable::Question,
-    net::{
-        core::{LagRequest, Request, Subject},
-        types::NodeError,
-    },
     views::{
         checkup::{Finding, Level},
         lag::{Lag, LagState, MemberLag},
     },
+};
+use futures::future::join_all;
+
+use super::node::Node;
+use crate::{
+    core::{LagRequest, Request, Subject},
+    types::NodeError,
 };
 
 /// Maximum number of tracks that a checkup asks the mesh about, and of its findings about lag.

@@ -7,8 +7,22 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_files::{
+    library::{Library, LibraryError},
+    unstable::LibraryExt,
+};
 use banyan_gossip::{PeerId, TrackName};
-use banyan_proto::unstable::ms;
+use banyan_proto::{
+    mesh::unstable::Question,
+    streams::{OpenError, StreamConfig, StreamId},
+    unstable::ms,
+    views::{
+        self, Event, EventView, OffloadView, Peers, Status, Tracks, TreeView,
+        checkup::Ping,
+        repairs::Repairs,
+        why::{PeerDetail, Why},
+    },
+};
 use futures::{Stream, stream};
 use tokio::{
     sync::{broadcast, mpsc, oneshot},
@@ -17,32 +31,22 @@ use tokio::{
 
 use super::admission::Admission;
 use crate::{
-    mesh::unstable::Question,
-    net::{
-        core::{Answer, REPUBLISH_WAIT_MAX, Request, Subject, figures::Figures, insight::Facts},
-        event_log::{EventLog, Since},
-        library::{Library, LibraryError},
-        meters::Meters,
-        resumable::Publishing,
-        streams::{
-            StreamHandle,
-            session::{Incoming, OPEN_TIMEOUT, Session},
-        },
-        subscriber::Subscriber,
-        topics::Hub,
-        types::{NodeError, PublishOptions, SubscribeOptions},
+    core::{Answer, REPUBLISH_WAIT_MAX, Request, Subject, figures::Figures, insight::Facts},
+    event_log::{EventLog, Since},
+    meters::Meters,
+    resumable::Publishing,
+    streams::{
+        StreamHandle,
+        session::{Incoming, OPEN_TIMEOUT, Session},
     },
-    streams::{OpenError, StreamConfig, StreamId},
-    views::{
-        self, Event, EventView, OffloadView, Peers, Status, Tracks, TreeView,
-        checkup::Ping,
-        repairs::Repairs,
-        why::{PeerDetail, Why},
-    },
+    subscriber::Subscriber,
+    topics::Hub,
+    types::{NodeError, PublishOptions, SubscribeOptions},
+    video::VideoStatus,
 };
 
 // Re-exported because programs also import it from this module.
-pub use crate::net::publisher::Publisher;
+pub use crate::publisher::Publisher;
 
 /// The timeout for a peer's response to a user's ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,10 +88,9 @@ pub struct Node {
     admission: Admission,
     meters: Arc<Meters>,
     pub(crate) topics: Arc<Hub>,
-    #[cfg(feature = "video")]
-    pub(crate) video: crate::net::video::VideoStatus,
+    pub(crate) video: VideoStatus,
     /// Holds the error if the node could not deliver its remaining objects at shutdown.
-    pub(in crate::net) undelivered: Arc<OnceLock<NodeError>>,
+    pub(crate) undelivered: Arc<OnceLock<NodeError>>,
 }
 
 impl Node {
@@ -109,10 +112,19 @@ impl Node {
             admission,
             meters,
             topics,
-            #[cfg(feature = "video")]
             video: Default::default(),
             undelivered: Arc::default(),
         }
+    }
+
+    /// The node's topics.
+    pub(crate) const fn hub(&self) -> &Arc<Hub> {
+        &self.topics
+    }
+
+    /// Who watches at this node, and what it records.
+    pub(crate) const fn video(&self) -> &VideoStatus {
+        &self.video
     }
 
     /// This node's id.
@@ -122,10 +134,7 @@ impl Node {
     }
 
     /// Sends a request to the core task, and waits for the response.
-    pub(in crate::net) async fn ask<T>(
-        &self,
-        request: impl FnOnce(oneshot::Sender<T>) -> Request,
-    ) -> Result<T, NodeError> {
+    pub(crate) async fn ask<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> Result<T, NodeError> {
         let (reply, answer) = oneshot::channel();
         self.requests.send(request(reply)).await.map_err(|_| NodeError::Shutdown)?;
         answer.await.map_err(|_| NodeError::Shutdown)
@@ -197,8 +206,10 @@ impl Node {
     }
 
     /// The sites and the links between them: of the whole mesh, or of one track.
-    #[cfg(feature = "net")]
-    pub(crate) async fn sites(&self, track: Option<&TrackName>) -> Result<crate::views::sites::Sites, NodeError> {
+    pub(crate) async fn sites(
+        &self,
+        track: Option<&TrackName>,
+    ) -> Result<banyan_proto::views::sites::Sites, NodeError> {
         if let Some(track) = track {
             self.census(Subject::Question(Question::Track(track.clone()))).await?;
         }
@@ -266,12 +277,12 @@ impl Node {
         })
     }
 
-    pub(in crate::net) async fn probe(&self, peer: &str, reach: bool) -> Result<Answer, NodeError> {
+    pub(crate) async fn probe(&self, peer: &str, reach: bool) -> Result<Answer, NodeError> {
         let asked = self.ask(|reply| Request::Ping(peer.to_owned(), reach, reply));
         timeout(PING_TIMEOUT, asked).await.unwrap_or_else(|_| Ok(Err(NodeError::NoAnswer(peer.to_owned()))))?
     }
 
-    pub(in crate::net) async fn facts(&self) -> Result<Facts, NodeError> {
+    pub(crate) async fn facts(&self) -> Result<Facts, NodeError> {
         self.ask(Request::Facts).await
     }
 
@@ -294,6 +305,7 @@ impl Node {
         self.publish_as(track, Publishing { terms: options.terms(), ..Publishing::default() }).await
     }
 
+    /// Publishes a track in any of the ways that [`Publishing`] describes.
     pub(crate) async fn publish_as(&self, track: TrackName, publishing: Publishing) -> Result<Publisher, NodeError> {
         let deadline = Instant::now() + REPUBLISH_WAIT_MAX;
         while !self.ask(|reply| Request::MayPublish(track.clone(), reply)).await? && Instant::now() < deadline {

@@ -18,7 +18,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The result of probing the path to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::net) enum Path {
+pub(crate) enum Path {
     /// Packets of all sizes arrive.
     Wide,
     /// Only small packets arrive. Packets of this many bytes are lost.
@@ -28,7 +28,7 @@ pub(in crate::net) enum Path {
 }
 
 /// Probes the path to the QUIC endpoint at `to`. `jumbo` means that this machine sends packets of 9,000 bytes.
-pub(in crate::net) async fn probe(to: SocketAddr, jumbo: bool) -> Path {
+pub(crate) async fn probe(to: SocketAddr, jumbo: bool) -> Path {
     if !answers(to, SMALL).await {
         return Path::Unknown;
     }
@@ -71,7 +71,7 @@ fn hello(size: usize) -> Vec<u8> {
 }
 
 /// The address of a peer's QUIC endpoint.
-pub(in crate::net) fn endpoint(address: &str) -> Option<SocketAddr> {
+pub(crate) fn endpoint(address: &str) -> Option<SocketAddr> {
     let mut parts = address.split('/').skip(1);
     let ip = match (parts.next()?, parts.next()?) {
         ("ip4" | "ip6", ip) => ip.parse().ok()?,

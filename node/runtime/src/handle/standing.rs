@@ -1,22 +1,24 @@
 //! The node's status and peers as the API shows them: with the peers that are lost, and with the node's problems.
 
+use banyan_proto::{
+    mesh::unstable::Question,
+    views::standing::{PeerList, Recorder, StatusReport},
+};
+
 use super::node::Node;
 use crate::{
-    mesh::unstable::Question,
-    net::{
-        core::{
-            Request, Subject,
-            standing::{Standing, TrackStanding},
-        },
-        types::NodeError,
+    core::{
+        Request, Subject,
+        standing::{Standing, TrackStanding},
     },
-    views::standing::{PeerList, Recorder, StatusReport},
+    types::NodeError,
 };
 
 /// Maximum number of tracks whose faults a status or a checkup names.
 pub(super) const TRACK_FAULTS_MAX: usize = 8;
 
 impl Node {
+    /// How the node and its tracks are doing.
     pub(crate) async fn standing(&self) -> Result<Standing, NodeError> {
         self.ask(Request::Standing).await
     }
@@ -36,10 +38,7 @@ impl Node {
         if let more @ 1.. = faults.count() {
             problems.push(format!("{more} more tracks do not come in"));
         }
-        #[cfg(feature = "video")]
         let (viewers, recorders) = (self.video.viewers(), self.video.recorders());
-        #[cfg(not(feature = "video"))]
-        let (viewers, recorders) = (Default::default(), Vec::<Recorder>::new());
         problems.extend(recorders.iter().filter(|recorder| recorder.trouble.is_some()).map(Recorder::summary));
         Ok(StatusReport {
             status: standing.status,

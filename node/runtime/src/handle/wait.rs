@@ -3,16 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::TrackName;
+use banyan_proto::mesh::unstable::Tally;
 use tokio::time::sleep;
 
 use super::node::Node;
 use crate::{
-    mesh::unstable::Tally,
-    net::{
-        core::{Request, standing::TrackFault},
-        delivery::canvass::{Round, Watch},
-        types::NodeError,
-    },
+    core::{Request, standing::TrackFault},
+    delivery::canvass::{Round, Watch},
+    types::NodeError,
 };
 
 /// The interval between checks of the condition.

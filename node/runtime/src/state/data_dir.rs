@@ -7,15 +7,14 @@ use std::{
 };
 
 use banyan_gossip::MeshName;
-
-use crate::{
-    mesh::AddressBook,
-    net::{
-        system::{now_ms, random},
-        types::BuildError,
-    },
+use banyan_proto::mesh::AddressBook;
+use banyan_system::{
+    logging, now_ms,
     platform::files::{make_private_dir, private, write_private},
+    random,
 };
+
+use crate::types::BuildError;
 
 /// Read limit for the address book, in bytes. The largest valid one has 45 KiB.
 const BOOK_BYTES_MAX: u64 = 64 * 1024;
@@ -143,7 +142,7 @@ impl DataDir {
             Ok(bytes) => {
                 let stored = std::str::from_utf8(&bytes).ok().and_then(|text| text.trim().parse().ok());
                 if stored.is_none() {
-                    tracing::warn!(path = %path.display(), "the incarnation file is damaged; going on by the clock");
+                    logging::warn!(path = %path.display(), "the incarnation file is damaged; going on by the clock");
                 }
                 Ok(stored)
             }
@@ -183,15 +182,16 @@ pub(super) fn read_dispensable(path: &Path, bytes_max: u64, what: &str) -> Strin
     if let Err(error) = File::open(path).and_then(|file| file.take(bytes_max).read_to_end(&mut bytes))
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(%error, path = %path.display(), "cannot read {what}; going on without");
+        logging::warn!(%error, path = %path.display(), "cannot read {what}; going on without");
     }
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[cfg(test)]
 mod tests {
+    use banyan_system::platform::files::testing::is_private;
+
     use super::*;
-    use crate::platform::files::tests::is_private;
 
     #[test]
     fn identity_lasts_and_incarnation_grows() {

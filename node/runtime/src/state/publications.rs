@@ -8,15 +8,13 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_proto::unstable::history::{REGISTERED_MAX, Register};
-
-use super::data_dir::{DataDir, read_dispensable};
-use crate::{
-    net::{
-        data::line::{Line, SharedTrack},
-        system::now_ms,
-    },
+use banyan_system::{
+    logging, now_ms,
     platform::files::{private, write_private},
 };
+
+use super::data_dir::{DataDir, read_dispensable};
+use crate::data::line::{Line, SharedTrack};
 
 /// A file with this many lines is written anew, without the lines that later ones have replaced.
 const LINES_MAX: usize = 2 * REGISTERED_MAX;
@@ -68,7 +66,7 @@ impl Publications {
         match self.write(text) {
             Err(error) if !self.has_failed => {
                 self.has_failed = true;
-                tracing::warn!(%error, "cannot store the list of publications; is the disk full?");
+                logging::warn!(%error, "cannot store the list of publications; is the disk full?");
             }
             Err(_) => {}
             Ok(()) => self.has_failed = false,

@@ -3,10 +3,10 @@
 use std::{collections::VecDeque, sync::Arc, time::Instant};
 
 use banyan_gossip::PeerId;
+use banyan_proto::streams::{CloseBehavior, Key, Message, Read, StreamId, StreamStats, TrySendError};
 use bytes::Bytes;
 
 use super::session::{Notifiers, Session};
-use crate::streams::{CloseBehavior, Key, Message, Read, StreamId, StreamStats, TrySendError};
 
 /// A handle of a stream. Clones share the stream, and so do handles from opening the same id again. Dropping a handle
 /// does not close the stream.

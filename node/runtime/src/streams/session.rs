@@ -10,14 +10,12 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_proto::streams::{CloseBehavior, Event, Key, Link, OpenError, StreamConfig, StreamId, TrySendError};
+use banyan_system::{lock, logging};
 use tokio::{sync::Notify, time::timeout};
 
 use super::StreamHandle;
-use crate::{
-    net::system::lock,
-    net::types::NodeError,
-    streams::{CloseBehavior, Event, Key, Link, OpenError, StreamConfig, StreamId, TrySendError},
-};
+use crate::types::NodeError;
 
 /// Timeout for opening a stream, connecting included.
 pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -98,11 +96,7 @@ impl Session {
         StreamHandle { session: Arc::clone(self), key, id, notifiers }
     }
 
-    pub(in crate::net) async fn open(
-        self: &Arc<Self>,
-        id: StreamId,
-        config: StreamConfig,
-    ) -> Result<StreamHandle, OpenError> {
+    pub(crate) async fn open(self: &Arc<Self>, id: StreamId, config: StreamConfig) -> Result<StreamHandle, OpenError> {
         let open = async {
             loop {
                 let mut gone = std::pin::pin!(self.gone.notified());
@@ -115,7 +109,7 @@ impl Session {
         };
         let opened = timeout(OPEN_TIMEOUT, open).await.unwrap_or(Err(OpenError::Closing))?;
         if opened.config_ignored {
-            tracing::warn!(peer = %self.peer, stream = %id, "the stream is open with another configuration, which stays");
+            logging::warn!(peer = %self.peer, stream = %id, "the stream is open with another configuration, which stays");
         }
         Ok(self.handle(opened.key, id))
     }

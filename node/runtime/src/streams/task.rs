@@ -6,16 +6,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_proto::streams::{Batch, LinkError};
+use banyan_system::{
+    activity::Activity,
+    writing::{BATCH_BYTES, WriteError, write_batch},
+};
 use bytes::BytesMut;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{sleep_until, timeout};
 
 use super::session::Session;
-use crate::net::{
-    activity::Activity,
-    writing::{BATCH_BYTES, WriteError, write_batch},
-};
-use crate::streams::{Batch, LinkError};
 
 /// Minimum and maximum size of one read, in bytes.
 const READ_BYTES_MIN: usize = 4 * 1024;

@@ -6,6 +6,7 @@
 
 use std::{fs, path::Path, time::Duration};
 
+use banyan_system::logging;
 use banyan_topics::{Now, Packer, Topics, Unpacker};
 
 use super::sealed::Sealed;
@@ -33,13 +34,13 @@ pub(super) fn pack(topics: &Topics, now: Now) -> Option<Vec<u8>> {
 
 pub(super) fn save(data_dir: &Path, body: &[u8]) {
     if let Err(error) = FILE.save(data_dir, body) {
-        tracing::warn!(%error, "the last messages of topics are not saved; a reader that lacks them gets a gap");
+        logging::warn!(%error, "the last messages of topics are not saved; a reader that lacks them gets a gap");
     }
 }
 
 pub(super) fn read(data_dir: &Path) -> Option<Vec<u8>> {
     FILE.read(data_dir).unwrap_or_else(|error| {
-        tracing::warn!(%error, "the saved messages of topics cannot be read; a reader that lacks them gets a gap");
+        logging::warn!(%error, "the saved messages of topics cannot be read; a reader that lacks them gets a gap");
         None
     })
 }
@@ -47,7 +48,7 @@ pub(super) fn read(data_dir: &Path) -> Option<Vec<u8>> {
 /// Gives `topics` the logs in `body`, unless they are older than `age_max`, or those of another node. Removes the file.
 pub(super) fn restore(topics: &mut Topics, now: Now, age_max: Duration, data_dir: &Path, body: &[u8]) {
     if unpack(topics, now, age_max, body).is_none() {
-        tracing::warn!("the saved messages of topics are damaged; a reader that lacks them gets a gap");
+        logging::warn!("the saved messages of topics are damaged; a reader that lacks them gets a gap");
     }
     // If the file stays, the next start restores the same logs again.
     let _ = fs::remove_file(FILE.path(data_dir));

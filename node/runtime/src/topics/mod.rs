@@ -1,7 +1,7 @@
 //! Topics and questions on a real network and disk.
 //!
 //! The state machine is behind one lock. Programs and stream tasks take that lock directly, so no message passes through the
-//! core task. The core only supplies rows and links (`net/core/topics.rs`).
+//! core task. The core only supplies rows and links (`core/topics.rs`).
 
 mod handles;
 mod logs;
@@ -14,9 +14,10 @@ mod streams;
 mod writers;
 
 use std::{
+    any::Any,
     collections::BTreeMap,
     path::Path,
-    sync::{Arc, Mutex, OnceLock, atomic::AtomicUsize},
+    sync::{Arc, Mutex, OnceLock, Weak, atomic::AtomicUsize},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -24,7 +25,10 @@ use banyan_gossip::{
     LocalPeer, PeerId,
     table::{PeerTable, Status},
 };
+use banyan_proto::mesh;
+use banyan_system::{activity::Activity, lock, logging};
 use banyan_topics::{Config, Handle, Now, Output, PeerRow, Presence, StreamId, Tags, Topics};
+use banyan_transport::host::Host;
 use tokio::{
     sync::{Notify, mpsc, oneshot, watch},
     task::spawn_blocking,
@@ -32,17 +36,18 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub(crate) use self::pulse::Pulse;
+pub use banyan_library::unstable::Target;
+
+pub use self::pulse::Pulse;
 pub use self::{
     handles::{ListenOptions, Listener, PutOptions, Receipts},
-    questions::{Answers, AskOptions, Responder, Target},
+    questions::{Answers, AskOptions, Responder},
 };
 use self::{
     names::{Directory, Names},
     store::{Saved, Store},
 };
-use super::{activity::Activity, host::Host, system::lock, types::BuildError};
-use crate::mesh;
+use super::types::BuildError;
 
 /// Capacity of the queue of requests to the core task.
 const REQUESTS_MAX: usize = 64;
@@ -69,7 +74,7 @@ pub(crate) enum TopicsRequest {
 
 /// A node's topics state machine and its tasks, shared by all users of topics.
 #[derive(Debug)]
-pub(crate) struct Hub {
+pub struct Hub {
     state: Mutex<State>,
     host: Host,
     requests: mpsc::Sender<TopicsRequest>,
@@ -88,14 +93,15 @@ pub(crate) struct Hub {
     /// Cancelled when the node has left.
     pub(crate) stopped: CancellationToken,
     /// What could not be written when the node stopped, for people.
-    pub(crate) lost_at_stop: OnceLock<String>,
-    pub(crate) mqtt_clients: AtomicUsize,
-    #[cfg(feature = "mqtt")]
-    pub(crate) mqtt_ports: Mutex<Vec<std::sync::Weak<crate::mqtt::port::Port>>>,
-    pub(crate) data_dir: Option<std::path::PathBuf>,
+    pub lost_at_stop: OnceLock<String>,
+    /// The number of connected MQTT clients.
+    pub mqtt_clients: AtomicUsize,
+    /// The servers that work on these topics. Each kind of server finds its own by their type.
+    pub servers: Mutex<Vec<Weak<dyn Any + Send + Sync>>>,
+    /// The node's data directory.
+    pub data_dir: Option<std::path::PathBuf>,
     /// Whether the node remembers peers from an earlier run.
-    #[cfg(feature = "mqtt")]
-    pub(crate) has_had_peers: bool,
+    pub has_had_peers: bool,
 }
 
 #[derive(Debug)]
@@ -117,10 +123,11 @@ fn now() -> Now {
 
 /// The settings of a node's topics.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Settings {
-    pub(crate) config: Config,
+pub struct Settings {
+    /// The configuration of the state machine.
+    pub config: Config,
     /// How often last values are written; `None` for each before it is acknowledged.
-    pub(crate) save_interval: Option<Duration>,
+    pub save_interval: Option<Duration>,
 }
 
 /// The files of topics, read before the node starts.
@@ -177,7 +184,7 @@ impl Hub {
             pulse: Pulse::new(now()),
         };
         if has_lost_values {
-            tracing::warn!("last values may be missing from the file `values`; their listeners are told so for a day");
+            logging::warn!("last values may be missing from the file `values`; their listeners are told so for a day");
         }
         // A rewrite of `values` ends the evidence of a loss, and changes the length that the notes have.
         if let Some(data_dir) = &data_dir
@@ -200,10 +207,8 @@ impl Hub {
             stopped: CancellationToken::new(),
             lost_at_stop: OnceLock::new(),
             mqtt_clients: AtomicUsize::new(0),
-            #[cfg(feature = "mqtt")]
-            mqtt_ports: Mutex::default(),
+            servers: Mutex::default(),
             data_dir,
-            #[cfg(feature = "mqtt")]
             has_had_peers,
         });
         hub.spawn(Arc::clone(&hub).run_timer());
@@ -221,7 +226,7 @@ impl Hub {
     }
 
     /// Runs `call` on the locked state machine, then carries out the machine's outputs.
-    pub(crate) fn with<T>(self: &Arc<Self>, call: impl FnOnce(&mut Topics, Now) -> T) -> T {
+    pub fn with<T>(self: &Arc<Self>, call: impl FnOnce(&mut Topics, Now) -> T) -> T {
         self.with_state(|state, now| call(&mut state.topics, now))
     }
 
@@ -290,12 +295,12 @@ impl Hub {
     }
 
     /// The last label and tags of a writer or responder, also if its row has gone.
-    pub(crate) fn names(&self, peer: &PeerId) -> Names {
+    pub fn names(&self, peer: &PeerId) -> Names {
         lock(&self.state).names.get(peer)
     }
 
     /// Registers `waker` to be notified when `handle` is woken; `None` unregisters it. The caller must poll afterwards.
-    pub(crate) fn set_waker(&self, handle: Handle, waker: Option<&Arc<Notify>>) {
+    pub fn set_waker(&self, handle: Handle, waker: Option<&Arc<Notify>>) {
         let wakers = &mut lock(&self.state).wakers;
         match waker {
             Some(waker) => drop(wakers.insert(handle, Arc::clone(waker))),
@@ -304,8 +309,7 @@ impl Hub {
     }
 
     /// Unregisters `waker` from `handle`, unless another waker has replaced it.
-    #[cfg(feature = "mqtt")]
-    pub(crate) fn unset_waker(&self, handle: Handle, waker: &Arc<Notify>) {
+    pub fn unset_waker(&self, handle: Handle, waker: &Arc<Notify>) {
         let wakers = &mut lock(&self.state).wakers;
         if wakers.get(&handle).is_some_and(|set| Arc::ptr_eq(set, waker)) {
             wakers.remove(&handle);
@@ -331,7 +335,7 @@ impl Hub {
     }
 
     /// Stops accepting messages. Returns whether [`Hub::hand_over`] has anything to wait for.
-    pub(crate) fn leave(self: &Arc<Self>) -> bool {
+    pub fn leave(self: &Arc<Self>) -> bool {
         self.with(|topics, now| {
             topics.leave(now);
             !topics.is_handed_over()
@@ -346,14 +350,14 @@ impl Hub {
             }
         };
         if timeout(HANDOVER, confirmed).await.is_err() {
-            tracing::warn!(
+            logging::warn!(
                 "a reader of topics has not confirmed the last messages; it gets them from other readers, or a gap"
             );
         }
     }
 
     /// Ends all tasks; the last values and the log are on disk afterwards.
-    pub(crate) async fn stop(&self) {
+    pub async fn stop(&self) {
         self.stopped.cancel();
         self.tasks.close();
         self.tasks.wait().await;

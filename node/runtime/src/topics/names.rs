@@ -10,9 +10,9 @@ use banyan_topics::{Packer, Tags, Topics, Unpacker};
 
 /// What a peer's last row has called it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Names {
-    pub(crate) label: Option<String>,
-    pub(crate) tags: Tags,
+pub struct Names {
+    pub label: Option<String>,
+    pub tags: Tags,
     /// Whether another node has had the label at the same time, as clones of one machine do.
     pub(crate) is_shared: bool,
 }

@@ -6,15 +6,16 @@ use banyan_topics::Now;
 
 /// The time of the last call.
 #[derive(Debug)]
-pub(crate) struct Pulse(Now);
+pub struct Pulse(Now);
 
 impl Pulse {
-    pub(crate) const fn new(now: Now) -> Self {
+    /// A pulse whose last call was at `now`.
+    pub const fn new(now: Now) -> Self {
         Self(now)
     }
 
     /// Notes a call. If the pause since the last one is longer than `limit`, returns when that pause has begun.
-    pub(crate) fn stall_start(&mut self, now: Now, limit: Duration) -> Option<Instant> {
+    pub fn stall_start(&mut self, now: Now, limit: Duration) -> Option<Instant> {
         let last = std::mem::replace(&mut self.0, now);
         // The monotonic clock stands still while a machine is suspended.
         let pause = (now.at - last.at).max(Duration::from_micros(now.unix_us.saturating_sub(last.unix_us)));

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::platform::files::private;
+use banyan_system::platform::files::private;
 
 /// One kind of file in the data directory.
 #[derive(Debug)]

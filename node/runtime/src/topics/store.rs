@@ -12,6 +12,10 @@ use std::{
     time::Duration,
 };
 
+use banyan_system::{
+    logging,
+    platform::files::{private, write_private},
+};
 use banyan_topics::{
     Message, TopicError,
     journal::{self, Record},
@@ -23,10 +27,7 @@ use tokio::{
 };
 
 use super::Hub;
-use crate::{
-    net::types::BuildError,
-    platform::files::{private, write_private},
-};
+use crate::types::BuildError;
 
 const NAME: &str = "values";
 /// The file is rewritten when its size exceeds twice the size after the last rewrite, plus this many bytes.
@@ -38,10 +39,10 @@ const SYNC_DELAY: Duration = Duration::from_secs(1);
 
 /// The outcome of the last save.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Saved {
+pub struct Saved {
     /// The number of changes of last values that need not be waited for; see [`banyan_topics::Topics::value_mark`].
-    pub(crate) mark: u64,
-    pub(crate) error: Option<String>,
+    pub mark: u64,
+    pub error: Option<String>,
 }
 
 /// The state in which a start has found the file. Until it is whole, a save interval does not apply.
@@ -90,10 +91,10 @@ impl Store {
             let _ = fs::remove_file(&copy);
             let kept = fs::hard_link(path, &copy).or_else(|_| fs::write(&copy, &bytes));
             let copy = kept.map_or_else(|error| format!("none: {error}"), |()| copy.display().to_string());
-            tracing::warn!(%copy, values, "the file of last values is damaged; its readable values are used");
+            logging::warn!(%copy, values, "the file of last values is damaged; its readable values are used");
         } else if is_truncated {
             let values = loaded.values.len();
-            tracing::warn!(values, "the file of last values is cut short, as by a power cut; the newest may be lost");
+            logging::warn!(values, "the file of last values is cut short, as by a power cut; the newest may be lost");
         } else {
             return Ok((loaded.values, Found::Whole));
         }
@@ -105,7 +106,7 @@ impl Store {
     pub(super) fn may_lack_values(&mut self, noted_bytes: Option<u64>, interval: Option<Duration>) -> bool {
         // A file that is cut between two records looks whole.
         if self.found == Found::Whole && fs::metadata(&self.path).is_ok_and(|file| Some(file.len()) < noted_bytes) {
-            tracing::warn!("the file of last values is shorter than at the last stop");
+            logging::warn!("the file of last values is shorter than at the last stop");
             self.found = Found::Damaged;
         }
         match self.found {
@@ -190,7 +191,7 @@ impl Store {
             match &error {
                 Some(error) if is_last => drop(hub.lost_at_stop.set(format!("last values are not stored: {error}"))),
                 Some(error) if !has_failed => {
-                    tracing::warn!(error, "cannot store last values; they are kept in memory, and it is tried again");
+                    logging::warn!(error, "cannot store last values; they are kept in memory, and it is tried again");
                 }
                 _ => {}
             }
@@ -211,7 +212,7 @@ impl Store {
 
 impl Hub {
     /// The outcomes of saves; `None` without a data directory.
-    pub(crate) fn saves(&self) -> Option<watch::Receiver<Saved>> {
+    pub fn saves(&self) -> Option<watch::Receiver<Saved>> {
         self.saved.clone()
     }
 
@@ -226,7 +227,7 @@ impl Hub {
     }
 
     /// Asks for an outcome that covers all changes so far.
-    pub(crate) fn request_save(&self) {
+    pub fn request_save(&self) {
         self.unsaved.notify_one();
     }
 

@@ -3,7 +3,9 @@
 use std::{io, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
+use banyan_system::{activity::Activity, logging};
 use banyan_topics::{StreamId, Tags};
+use banyan_transport::{host::Stream, unstable::HostExt};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::{
     sync::{Notify, oneshot},
@@ -13,7 +15,6 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{Hub, TopicsRequest};
-use crate::net::{activity::Activity, host::Stream};
 
 /// Timeout for establishing the link and opening the stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -33,7 +34,7 @@ pub(super) struct End {
 
 impl Hub {
     /// Starts the task for a stream that the linked `peer` has opened.
-    pub(crate) fn accept(self: &Arc<Self>, peer: PeerId, tags: Option<&Tags>, stream: Stream, activity: Arc<Activity>) {
+    pub fn accept(self: &Arc<Self>, peer: PeerId, tags: Option<&Tags>, stream: Stream, activity: Arc<Activity>) {
         let (id, end) = self.with_state(|state, now| {
             let id = state.topics.accept(now, peer, tags);
             (id, state.add_stream(id))
@@ -74,7 +75,7 @@ pub(super) async fn open(hub: Arc<Hub>, id: StreamId, end: End) {
 
 fn finish(hub: &Arc<Hub>, id: StreamId, ended: Option<io::Result<()>>) {
     if let Some(Err(error)) = ended {
-        tracing::debug!(peer = %id.peer, serving = id.serving, %error, "a topics stream has failed");
+        logging::debug!(peer = %id.peer, serving = id.serving, %error, "a topics stream has failed");
     }
     hub.with(|topics, now| topics.handle_closed(now, id));
 }

@@ -10,6 +10,7 @@ use std::{
 };
 
 use banyan_gossip::MeshName;
+use banyan_system::logging;
 use banyan_topics::{Now, Packer, Topics, Unpacker};
 use tokio::{
     task::{JoinSet, spawn_blocking},
@@ -31,7 +32,7 @@ const RETRY: Duration = Duration::from_secs(5);
 
 pub(super) fn read(data_dir: &Path) -> Option<Vec<u8>> {
     FILE.read(data_dir).unwrap_or_else(|error| {
-        tracing::warn!(%error, "the former writers of topics cannot be read; listeners are not told if one is absent");
+        logging::warn!(%error, "the former writers of topics cannot be read; listeners are not told if one is absent");
         None
     })
 }
@@ -85,7 +86,7 @@ pub(super) async fn keep_saved(hub: Arc<Hub>, data_dir: PathBuf, mesh: MeshName,
                 syncs.join_next().await;
             }
             if let (Err(error), false) = (&saved, has_failed) {
-                tracing::warn!(%error, "cannot store the writers of topics; it is tried again");
+                logging::warn!(%error, "cannot store the writers of topics; it is tried again");
             }
             has_failed = saved.is_err();
             match saved {

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use banyan_api::query;
 use banyan_gossip::TrackName;
+use banyan_system::text;
 use clap::{Args, Subcommand, ValueEnum, value_parser};
 
 use super::feed::STAMP_BYTES;
 use crate::{
-    api::query,
     cli::{
         args::NodeSelector,
         exit::{Failure, Outcome},
     },
     relay::{Integrity, Mode, OBJECT_BYTES_MAX},
-    text,
 };
 
 /// Maximum number of nodes, limited because one process holds all their sockets.

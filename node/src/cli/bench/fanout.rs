@@ -7,6 +7,7 @@ use std::{
 };
 
 use banyan_gossip::{MeshName, TrackName};
+use banyan_system::platform::process;
 use bytes::BytesMut;
 use tokio::{
     task::JoinSet,
@@ -27,7 +28,6 @@ use crate::{
         exit::{Exit, Failure, Outcome},
         signals::Signals,
     },
-    platform::process,
     views::reports::{BenchResults, Fanout},
 };
 

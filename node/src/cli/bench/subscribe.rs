@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use banyan_api::framing::ObjectReader;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::HeaderMap;
@@ -9,7 +10,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{args, check_delivery, feed::Clock, report::delivery_of, show, tally::Tally};
 use crate::{
-    api::framing::ObjectReader,
     cli::{
         client::{Client, Streamed},
         ending,

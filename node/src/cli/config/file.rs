@@ -8,17 +8,14 @@ use std::{
 };
 
 use banyan_gossip::MeshName;
+use banyan_system::{platform::folders, text};
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
 };
 
 use super::settings::{Kind, Layer, Setting, settings};
-use crate::{
-    cli::exit::{Exit, Failure, Outcome, one_line},
-    platform::folders,
-    text,
-};
+use crate::cli::exit::{Exit, Failure, Outcome, one_line};
 
 /// Largest configuration file, in bytes.
 const FILE_BYTES_MAX: u64 = 64 * 1024;

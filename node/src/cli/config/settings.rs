@@ -7,6 +7,7 @@ use std::{
     ffi::{OsStr, OsString},
 };
 
+use banyan_system::text;
 use clap::{
     Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches,
     builder::{OsStringValueParser, Resettable},
@@ -19,7 +20,6 @@ use crate::{
         run::Run,
         usage,
     },
-    text,
     views::control::{self, Config},
 };
 

@@ -2,12 +2,10 @@
 
 use std::path::PathBuf;
 
+use banyan_system::text;
 use clap::ValueEnum;
 
-use crate::{
-    cli::exit::{Failure, Outcome},
-    text,
-};
+use crate::cli::exit::{Failure, Outcome};
 
 /// Maximum number of nodes, limited because each is a process with its own sockets and threads.
 const NODES_MAX: i64 = 64;

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use banyan_system::platform::process::{freeze, shield};
 use tempfile::TempDir;
 use tokio::{
     process::{Child, Command},
@@ -22,7 +23,6 @@ use crate::{
         client::Client,
         exit::{Exit, Failure, Outcome, one_line},
     },
-    platform::process::{freeze, shield},
     views::Status,
 };
 

@@ -5,17 +5,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_api::framing::ObjectReader;
+use banyan_system::lock;
 use http_body_util::BodyExt;
 use sha2::{Digest, Sha256};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{
-    api::framing::ObjectReader,
-    cli::{
-        client::{Client, Streamed},
-        exit::Outcome,
-    },
-    net::system::lock,
+use crate::cli::{
+    client::{Client, Streamed},
+    exit::Outcome,
 };
 
 /// The objects that a node delivered, counted by their ids.

@@ -1,12 +1,10 @@
 //! Checks of this machine that need no node.
 
+use banyan_system::platform::{network, process};
 use tokio::task::spawn_blocking;
 
 use super::multicast;
-use crate::{
-    platform::{network, process},
-    views::checkup::{Finding, Level},
-};
+use crate::views::checkup::{Finding, Level};
 
 /// The recommended UDP buffer size, in bytes. QUIC fills it in about 20 ms at 1 Gbit/s.
 const UDP_BUFFER_BYTES: u64 = 2_500_000;

@@ -3,16 +3,15 @@
 mod local;
 mod multicast;
 
+use banyan_system::text::is_unprintable;
+
 use super::{
     args::{Format, Show},
     exit::{Exit, Failure, Outcome},
     render::style::{Paint, Style},
     show::{client, document, items, print},
 };
-use crate::{
-    text::is_unprintable,
-    views::checkup::{Checkup, Finding, Level},
-};
+use crate::views::checkup::{Checkup, Finding, Level};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

@@ -11,13 +11,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_system::platform::network::{bound_for_mdns, share_port};
 use if_addrs::{IfAddr, Ifv4Addr};
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::{
-    platform::network::{bound_for_mdns, share_port},
-    views::checkup::{Finding, Level},
-};
+use crate::views::checkup::{Finding, Level};
 
 /// The multicast group of mDNS.
 const GROUP: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);

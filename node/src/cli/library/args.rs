@@ -2,13 +2,11 @@
 
 use std::path::PathBuf;
 
+use banyan_api::library::{parse_selector, parse_targets};
+use banyan_files::library::Selector;
 use clap::{Args, Subcommand};
 
-use crate::{
-    api::library::{parse_selector, parse_targets},
-    cli::{args::Show, watch::Read},
-    net::library::Selector,
-};
+use crate::cli::{args::Show, watch::Read};
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, after_help = EXAMPLES)]

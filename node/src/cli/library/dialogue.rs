@@ -1,19 +1,19 @@
-//! The command's side of its [dialogue](crate::api::send) with the node: it hands over the order, and reads the files
+//! The command's side of its [dialogue](banyan_api::send) with the node: it hands over the order, and reads the files
 //! that the node cannot open.
 
 use std::{fs::File, sync::Arc};
 
+use banyan_api::send::{DATA, FRAME_BYTES_MAX, Frames, Retire, Said, UNREAD, decode, encode, frame};
+use banyan_files::library::{Listing, Order, Unread};
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    api::send::{DATA, FRAME_BYTES_MAX, Frames, Retire, Said, UNREAD, decode, encode, frame},
     cli::{
         client::{Client, Streamed},
         exit::{Exit, Failure, Outcome},
     },
-    net::library::{Listing, Order, Unread},
     views::library::JobView,
 };
 

@@ -9,7 +9,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_api::query::parse_timeout;
+use banyan_files::library::{LibraryError, Links, Listing, Order};
 use banyan_library::unstable::{Excludes, NameRules, Removal, Sender, Wishes};
+use banyan_system::{
+    platform::{Signal, files::canonical},
+    text::{self, some_of},
+};
 use clap::Args;
 use hyper::Method;
 
@@ -19,7 +25,6 @@ use super::{
     targets, wait,
 };
 use crate::{
-    api::query::parse_timeout,
     cli::{
         args::{Format, Show},
         client::Client,
@@ -32,9 +37,6 @@ use crate::{
         sentinel::{SENTINEL, Title},
         transaction::{HOME, PACKAGE_MARKER},
     },
-    net::library::{LibraryError, Links, Listing, Order},
-    platform::{Signal, files::canonical},
-    text::{self, some_of},
     views::{
         library::JobView,
         sending::{JobReport, JobReports},

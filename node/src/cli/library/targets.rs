@@ -4,13 +4,12 @@
 
 use std::{collections::BTreeSet, net::IpAddr, path::Path};
 
+use banyan_api::send::CHOICES_MAX;
+
 use super::lists::Lists;
-use crate::{
-    api::send::CHOICES_MAX,
-    cli::{
-        control::parse_tag,
-        exit::{Failure, Outcome, one_line},
-    },
+use crate::cli::{
+    control::parse_tag,
+    exit::{Failure, Outcome, one_line},
 };
 
 /// Maximum number of different choices, and the length of a word in bytes.

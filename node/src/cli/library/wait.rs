@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use banyan_system::platform::console::can_draw;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use terminal_size::{Width, terminal_size_of};
 use tokio::time::{Instant, sleep};
@@ -19,7 +20,6 @@ use crate::{
         show::{document, items, print},
         signals::Signals,
     },
-    platform::console::can_draw,
     views::{View, library::JobView},
 };
 

@@ -2,11 +2,10 @@
 
 use std::{collections::BTreeMap, fmt::Write};
 
+use banyan_system::text::is_unprintable;
+
 use super::short;
-use crate::{
-    text::is_unprintable,
-    views::{TreeNode, TreeView},
-};
+use crate::views::{TreeNode, TreeView};
 
 /// Renders the tree in Graphviz's DOT language.
 pub(crate) fn dot(view: &TreeView) -> String {

@@ -1,14 +1,13 @@
 //! The lag of a track's members as text.
 
+use banyan_system::text::is_unprintable;
+
 use super::{
     milliseconds, short,
     style::{Paint, Style},
     table::{pairs, table},
 };
-use crate::{
-    text::is_unprintable,
-    views::lag::{Lag, LagState, MemberLag},
-};
+use crate::views::lag::{Lag, LagState, MemberLag};
 
 /// Maximum number of other members that an explanation lists.
 const LISTED_MAX: usize = 8;

@@ -1,12 +1,11 @@
 //! The table of peers.
 
+use banyan_system::text::is_unprintable;
+
 use super::{milliseconds, seconds, short, style::Style, table::table};
-use crate::{
-    text::is_unprintable,
-    views::{
-        Unreachable,
-        standing::{ListedPeer, PeerList},
-    },
+use crate::views::{
+    Unreachable,
+    standing::{ListedPeer, PeerList},
 };
 
 const HEADINGS: [&str; 10] = ["LABEL", "PEER", "STATE", "LINKED", "RTT", "FREE", "ADDRESS", "SINCE", "VERSION", "TAGS"];

@@ -1,10 +1,9 @@
 //! Sites and the links between them. With a single site nothing is shown.
 
+use banyan_system::text::is_unprintable;
+
 use super::{mbit, short, style::Style, table::table};
-use crate::{
-    text::is_unprintable,
-    views::sites::{NarrowLink, Site, SiteLink, Sites},
-};
+use crate::views::sites::{NarrowLink, Site, SiteLink, Sites};
 
 /// Maximum number of members named for each site, and of links listed.
 const NAMES_MAX: usize = 6;

@@ -5,9 +5,8 @@ use std::{
     io::{self, IsTerminal},
 };
 
+use banyan_system::platform::console::has_colours;
 use terminal_size::{Width, terminal_size_of};
-
-use crate::platform::console::has_colours;
 
 /// The capabilities of standard output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,7 +1,8 @@
 //! Columns of text.
 
+use banyan_system::text::is_unprintable;
+
 use super::style::{Paint, Style};
-use crate::text::is_unprintable;
 
 /// Renders `rows` under `headings`, with each column as wide as its content. Control characters, which peers may put into
 /// their labels or tags, are replaced.

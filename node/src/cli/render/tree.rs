@@ -2,16 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use banyan_system::text::is_unprintable;
+
 use super::{
     lag::note,
     mbit, names,
     sites::entered_site,
     style::{Line, Paint, Style},
 };
-use crate::{
-    text::is_unprintable,
-    views::{TreeNode, TreeView, lag::Lag, sites::Sites},
-};
+use crate::views::{TreeNode, TreeView, lag::Lag, sites::Sites};
 
 /// The minimum terminal width for the normal indentation, in columns. Narrower terminals get one column per level.
 const NARROW: usize = 60;

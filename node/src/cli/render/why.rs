@@ -1,5 +1,7 @@
 //! Rendering the explanations of `banyan why`.
 
+use banyan_system::text::is_unprintable;
+
 use super::{
     Labels,
     events::{sentence, sentence_with},
@@ -10,7 +12,6 @@ use super::{
     style::{Paint, Style},
     table::{pairs, table},
 };
-use crate::text::is_unprintable;
 use crate::views::{
     Event,
     checkup::Ping,

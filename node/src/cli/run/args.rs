@@ -2,19 +2,19 @@
 
 use std::{net::SocketAddr, num::NonZeroU64, path::PathBuf, time::Duration};
 
+use banyan_api::query;
 use banyan_gossip::{Label, name::InvalidName};
+use banyan_system::platform::folders;
 use banyan_tree::Rule;
 use clap::{Args, ValueEnum};
 
 use crate::{
-    api::query,
     cli::{
         args::{NodeSelector, Secret, path, secret},
         control,
         log::{self, LogFormat},
     },
     library::push::Accept,
-    platform::folders,
 };
 
 #[derive(Debug, Args)]
@@ -113,7 +113,7 @@ pub(crate) struct Run {
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) http_host: Vec<String>,
     /// Another site whose pages may play tracks from that address, as `https://intranet.example`, or * for all; may be repeated
-    #[arg(long, value_name = "SITE", value_delimiter = ',', value_parser = crate::api::sites::parse_origin)]
+    #[arg(long, value_name = "SITE", value_delimiter = ',', value_parser = banyan_api::sites::parse_origin)]
     pub(crate) http_origin: Vec<String>,
     /// The password of those who ask at that address: by HTTP Basic with any user, or as ?key=PASSWORD in the address; best from
     /// the environment or a file, since others can read a command line [default: none]
@@ -195,7 +195,7 @@ fn parse_uplink(text: &str) -> Result<NonZeroU64, &'static str> {
 }
 
 fn parse_site(text: &str) -> Result<String, String> {
-    crate::net::core::check_site(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
+    banyan_runtime::core::check_site(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
 }
 
 #[cfg(feature = "mqtt")]

@@ -7,10 +7,11 @@ use std::{
     time::Duration,
 };
 
+use banyan_api::socket;
 use tokio::time::{Instant, sleep};
 
 use super::args::Run;
-use crate::{Node, api::socket, views::Status};
+use crate::{Node, views::Status};
 
 /// How long the banner waits for the first listener address.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);

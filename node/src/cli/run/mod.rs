@@ -14,6 +14,9 @@ use std::{
     sync::{Arc, RwLock},
 };
 
+use banyan_api::{control::Controls, http::Http, monitoring::Monitoring, socket::Socket};
+use banyan_runtime::unstable::NodeExt;
+use banyan_system::platform::{Signal, process::raise_open_files_max, supervisor::Supervisor};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::args::Run;
@@ -31,15 +34,13 @@ use super::{
     key, log,
     signals::Signals,
 };
-#[cfg(feature = "mqtt")]
-use crate::mqtt::Mqtt;
+use crate::admission::Token;
 #[cfg(feature = "video")]
-use crate::rtmp::Rtmp;
-use crate::{
-    admission::Token,
-    api::{self, control::Controls, http::Http, monitoring::Monitoring, socket::Socket},
-    platform::{Signal, process::raise_open_files_max, supervisor::Supervisor},
-};
+use banyan_api::unstable::HttpExt;
+#[cfg(feature = "mqtt")]
+use banyan_broker::Mqtt;
+#[cfg(feature = "video")]
+use banyan_video::rtmp::Rtmp;
 
 /// Runs a node until a signal or a request to leave arrives. A second signal ends the program at once.
 pub(crate) async fn run(flags: Flags) -> Outcome {
@@ -84,7 +85,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     #[cfg(feature = "video")]
     let audience = page.map_or_else(Default::default, |address| {
         let password = args.http_password.as_ref().map_or("", |password| &password.0);
-        api::live::Audience::new(address, args.video.http_seats.unwrap_or(0), password)
+        banyan_api::live::Audience::new(address, args.video.http_seats.unwrap_or(0), password)
     });
     #[cfg(feature = "video")]
     let http = http.map(|http| http.audience(audience.clone()));
@@ -119,7 +120,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let config = Arc::new(RwLock::new(config));
     let controls = Controls { log: Some(Arc::clone(&log)), config: Some(Arc::clone(&config)) };
     #[cfg(feature = "video")]
-    let server = tokio::spawn(api::serve_beside(
+    let server = tokio::spawn(banyan_api::serve_beside(
         node.clone(),
         socket,
         audience,
@@ -128,8 +129,9 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
         stop.clone().cancelled_owned(),
     ));
     #[cfg(not(feature = "video"))]
-    let server = tokio::spawn(api::serve_with(node.clone(), socket, controls, stop.clone().cancelled_owned()));
-    let http = http.map(|http| tokio::spawn(api::serve_http(node.clone(), http, stop.clone().cancelled_owned())));
+    let server = tokio::spawn(banyan_api::serve_with(node.clone(), socket, controls, stop.clone().cancelled_owned()));
+    let http =
+        http.map(|http| tokio::spawn(banyan_api::serve_http(node.clone(), http, stop.clone().cancelled_owned())));
     let monitoring = monitoring.map(|port| tokio::spawn(port.serve(node.clone(), stop.clone().cancelled_owned())));
     #[cfg(feature = "video")]
     let rtmp = rtmp.map(|rtmp| tokio::spawn(rtmp.serve(node.clone(), stop.clone().cancelled_owned())));
@@ -184,7 +186,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
             }
             left
         } => left.map_err(|error| Failure::new(Exit::Partial, error.to_string(), "publish it again")).and_then(|()| {
-            let lost = node.topics.lost_at_stop.get();
+            let lost = node.hub().lost_at_stop.get();
             lost.map_or(Ok(()), |lost| Err(Failure::new(Exit::Partial, lost.clone(), "make room in the data directory")))
         }),
         // Exit at once on a second signal. This leaves the socket file behind, and the next node replaces it.

@@ -6,13 +6,15 @@ use std::{
     sync::{Arc, RwLock},
 };
 
+use banyan_api::control::LogControl;
+use banyan_runtime::unstable::AdmissionExt;
+
 use super::{
     args::Run,
     settings::{check, rules},
 };
 use crate::{
     Node,
-    api::control::LogControl,
     cli::{
         args::Secret,
         config::{self, Flags, Loaded},

@@ -2,7 +2,10 @@
 
 use std::{env, path::PathBuf};
 
+use banyan_api::socket;
 use banyan_gossip::{Label, RelayPolicy};
+use banyan_runtime::unstable::BuilderExt;
+use banyan_system::platform::{folders, network::host_name};
 use banyan_tree::Rules;
 
 use super::args::{Relay, Run};
@@ -11,13 +14,11 @@ use crate::cli::cameras;
 use crate::{
     Builder, Node,
     admission::Keyring,
-    api::socket,
     cli::{
         args::Secret,
         exit::{Failure, Outcome},
     },
     library::{catalog::AllowList, push::Accept},
-    platform::{folders, network::host_name},
 };
 
 /// Validates the settings as far as possible without starting a node.
@@ -39,7 +40,9 @@ fn check_program(program: &std::path::Path) -> Outcome {
         places = std::env::split_paths(&folders).map(|folder| folder.join(program)).collect();
     }
     let can_run = |place: &std::path::PathBuf| match place.metadata() {
-        Ok(found) => found.is_file() && (cfg!(windows) || crate::platform::files::identity(&found).mode & 0o111 != 0),
+        Ok(found) => {
+            found.is_file() && (cfg!(windows) || banyan_system::platform::files::identity(&found).mode & 0o111 != 0)
+        }
         Err(_) => cfg!(windows) && place.with_extension("exe").is_file(),
     };
     if places.iter().any(can_run) {
@@ -51,7 +54,7 @@ fn check_program(program: &std::path::Path) -> Outcome {
 
 /// The absolute path of the inbox `folder`. It must lie in no library, where a file `version.ini` would share it.
 fn inbox(folder: &std::path::Path, libraries: &[std::path::PathBuf]) -> Outcome<std::path::PathBuf> {
-    use crate::platform::files::canonical;
+    use banyan_system::platform::files::canonical;
     let bad = |reason: &dyn std::fmt::Display| {
         Failure::usage(format!("library-inbox {}: {reason}", folder.display()), "make a folder of its own for it")
     };
@@ -67,7 +70,7 @@ pub(super) fn holder_of<'a>(
     home: &std::path::Path,
     mut folders: impl Iterator<Item = &'a std::path::PathBuf>,
 ) -> Option<&'a std::path::PathBuf> {
-    use crate::platform::files::canonical;
+    use banyan_system::platform::files::canonical;
     let home = canonical(home).ok()?;
     folders.find(|folder| canonical(folder).is_ok_and(|folder| home.starts_with(folder)))
 }
@@ -86,8 +89,9 @@ pub(super) fn builder(args: &Run) -> Outcome<Builder> {
     if let Some(label) = args.label.clone().or_else(|| label_of_host(&host_name()?)) {
         builder = builder.label(label);
     }
-    builder.library_on_arrival.clone_from(&args.library_on_arrival);
-    builder.library_inbox = args.library_inbox.as_deref().map(|folder| inbox(folder, &args.library)).transpose()?;
+    builder = builder.library_on_arrival(args.library_on_arrival.clone());
+    builder =
+        builder.library_inbox(args.library_inbox.as_deref().map(|folder| inbox(folder, &args.library)).transpose()?);
     builder = args.site.iter().fold(builder, |builder, name| builder.site(name));
     builder = args.uplink.into_iter().fold(builder.learn_sites(!args.no_site_learning), Builder::uplink);
     builder = args.listen.iter().fold(builder, |builder, address| builder.listen(address));
@@ -95,7 +99,7 @@ pub(super) fn builder(args: &Run) -> Outcome<Builder> {
     builder = args.library.iter().fold(builder, |builder, path| builder.library(path));
     builder = builder.library_allow(allow_list(&args.library_allow));
     builder = builder.library_accept(args.library_accept.iter().cloned().fold(Accept::None, Accept::and));
-    builder.topics = args.topics.settings();
+    builder = builder.topics(args.topics.settings());
     builder = args.bootstrap.iter().fold(builder, |builder, address| builder.bootstrap(address));
     if let Some(secret) = &args.key {
         builder = builder.keys(keys(secret)?);
@@ -136,7 +140,7 @@ pub(super) fn tags(args: &Run) -> std::collections::BTreeMap<String, String> {
     let tags = args.tag.iter().cloned();
     #[cfg(feature = "video")]
     let tags =
-        tags.chain(args.video.http_seats.map(|seats| (crate::api::live::audience::TAG.to_owned(), seats.to_string())));
+        tags.chain(args.video.http_seats.map(|seats| (banyan_api::live::audience::TAG.to_owned(), seats.to_string())));
     tags.collect()
 }
 

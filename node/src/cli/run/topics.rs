@@ -9,21 +9,22 @@ use banyan_mqtt::{
     Limits,
     unstable::{Access, Policy},
 };
+use banyan_runtime::topics::Settings as TopicSettings;
+use banyan_system::text;
 use banyan_topics::Config;
 use clap::Args;
 
 #[cfg(feature = "mqtt")]
 use super::args::{Run, parse_mqtt};
 #[cfg(feature = "mqtt")]
-use crate::{
-    cli::{
-        args::path,
-        exit::{Failure, Outcome},
-    },
-    mqtt::{Mqtt, Settings, files::Files, listen::Listen},
-    net::tls::Certificate,
+use crate::cli::{
+    args::path,
+    exit::{Failure, Outcome},
 };
-use crate::{net::topics::Settings as TopicSettings, text};
+#[cfg(feature = "mqtt")]
+use banyan_broker::{Mqtt, Settings, files::Files, listen::Listen, unstable::MqttExt};
+#[cfg(feature = "mqtt")]
+use banyan_transport::tls::Certificate;
 
 /// The memory that is allowed for each of `--topics-max-values`, in bytes.
 const VALUE_BYTES: usize = 670;

@@ -2,7 +2,17 @@
 
 use std::{collections::BTreeSet, fmt::Display, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
+use banyan_api::{
+    live::{Audience, invitation::Invitations, turnout},
+    share::https::{Https, self_signed},
+};
 use banyan_gossip::TrackName;
+use banyan_system::text;
+use banyan_transport::tls::Certificate;
+use banyan_video::{
+    record::{Shelf, record},
+    rtsp::server::Server,
+};
 use clap::Args;
 use tokio::net::TcpListener;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -10,18 +20,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{Run, args::parse_http, settings::data_dir};
 use crate::{
     Node,
-    api::{
-        live::{Audience, invitation::Invitations, turnout},
-        share::https::{Https, self_signed},
-    },
     cli::{
         args::{Secret, path, secret},
         exit::{Exit, Failure, Outcome},
     },
-    net::tls::Certificate,
-    record::{Shelf, record},
-    rtsp::server::Server,
-    text,
 };
 
 /// Maximum number of recorded tracks.

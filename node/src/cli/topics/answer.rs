@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, io, process::Stdio, time::Duration};
 
-use banyan_topics::PAYLOAD_BYTES_MAX;
+use banyan_topics::{PAYLOAD_BYTES_MAX, Topic};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
@@ -19,7 +19,6 @@ use crate::{
         library::percent_encode,
         signals::Signals,
     },
-    topics::Topic,
     views::topics::{QuestionView, Replied},
 };
 

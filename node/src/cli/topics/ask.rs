@@ -2,9 +2,11 @@
 
 use std::{ffi::OsString, time::Duration};
 
+use banyan_api::query::parse_timeout;
+use banyan_topics::Topic;
+
 use super::{Lines, bytes_of, escaped, finish, name, payload};
 use crate::{
-    api::query::parse_timeout,
     cli::{
         args::{Format, Show},
         exit::{Exit, Failure, Outcome},
@@ -12,7 +14,6 @@ use crate::{
         pipe::Stdout,
         show::{client, items},
     },
-    topics::Topic,
     views::{View, topics::AnswerView},
 };
 

@@ -1,10 +1,10 @@
 //! `banyan clients`.
 
+use banyan_api::clients::{ClientView, ClientsView};
 use clap::Args;
 use hyper::Method;
 
 use crate::{
-    api::clients::{ClientView, ClientsView},
     cli::{
         exit::Outcome,
         library::percent_encode,

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use banyan_api::query::parse_timeout;
 use banyan_topics::Filter;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{Lines, bytes_of, escaped, finish, name, warn};
 use crate::{
-    api::query::parse_timeout,
     cli::{
         args::{Format, Show},
         client::Client,

@@ -11,6 +11,8 @@ use std::{
     io::{self, Write},
 };
 
+use banyan_api::logs;
+use banyan_system::text::is_unprintable;
 use banyan_topics::PAYLOAD_BYTES_MAX;
 use bytes::{Bytes, BytesMut};
 use data_encoding::BASE64;
@@ -25,14 +27,10 @@ use super::{
     show::items,
     watch::{Read, read},
 };
-use crate::{
-    logs,
-    text::is_unprintable,
-    views::{
-        Envelope, View,
-        peers::PeerName,
-        topics::{Payload, TopicsView},
-    },
+use crate::views::{
+    Envelope, View,
+    peers::PeerName,
+    topics::{Payload, TopicsView},
 };
 
 /// The maximum length of a JSON line, in bytes. JSON escapes a control character as six bytes.

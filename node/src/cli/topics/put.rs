@@ -6,12 +6,12 @@ use std::{
     time::Duration,
 };
 
-use banyan_topics::PAYLOAD_BYTES_MAX;
+use banyan_api::query::parse_timeout;
+use banyan_topics::{PAYLOAD_BYTES_MAX, Topic};
 use bytes::{Bytes, BytesMut};
 
 use super::{name, payload, too_large, unreadable};
 use crate::{
-    api::query::parse_timeout,
     cli::{
         args::Show,
         client::Client,
@@ -20,7 +20,6 @@ use crate::{
         pipe,
         show::{client, print_view},
     },
-    topics::Topic,
     views::topics::Written,
 };
 

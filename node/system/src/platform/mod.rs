@@ -24,9 +24,9 @@ use std::{
 };
 
 #[cfg(unix)]
-pub(crate) use unix::*;
+pub use unix::*;
 #[cfg(windows)]
-pub(crate) use windows::*;
+pub use windows::*;
 
 /// Why the socket of the local API could not be opened. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -65,24 +65,31 @@ pub fn check_length(path: &Path) -> Result<(), SocketError> {
     Ok(())
 }
 
+/// Waits for the next connection to `socket`.
+pub async fn accept(socket: &local::Socket) -> io::Result<local::Stream> {
+    socket.accept().await
+}
+
 /// The parts of a file's metadata that not every system has. Each is 0 on the others.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Identity {
+pub struct Identity {
     /// The permission bits, with the sticky bit.
-    pub(crate) mode: u32,
-    pub(crate) device: u64,
-    pub(crate) inode: u64,
+    pub mode: u32,
+    /// The device that holds the file.
+    pub device: u64,
+    /// The file's number on its device.
+    pub inode: u64,
     /// The number of names that the file has.
-    pub(crate) names: u64,
+    pub names: u64,
     /// The last change of the content or the metadata, in nanoseconds since 1970.
-    pub(crate) changed_ns: i64,
+    pub changed_ns: i64,
     /// The bytes by which the file takes less room than its size, as its holes do.
-    pub(crate) hole_bytes: u64,
+    pub hole_bytes: u64,
 }
 
 /// A signal to the program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Signal {
+pub enum Signal {
     /// A request to end, from Ctrl-C, or on Windows also from a supervisor.
     End,
     /// SIGTERM: a request to end from `kill` or a supervisor.
@@ -94,8 +101,10 @@ pub(crate) enum Signal {
 
 /// The link type of a network interface, ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Medium {
+pub enum Medium {
+    /// A cable.
     Wired,
+    /// Wi-Fi or the like.
     Wireless,
     /// A VPN or the like, over some other interface.
     Tunnel,

@@ -120,7 +120,7 @@ fn field(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
 
 /// Verifies an ECDSA P-256 signature with SHA-256, the scheme of `libp2p-tls` certificates.
 fn verify_ecdsa(key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), Refused> {
-    let known = crate::net::crypto::provider().signature_verification_algorithms.mapping;
+    let known = crate::crypto::provider().signature_verification_algorithms.mapping;
     let ours = known.iter().find(|(scheme, _)| *scheme == SignatureScheme::ECDSA_NISTP256_SHA256);
     let algorithm = ours.and_then(|(_, algorithms)| algorithms.first()).ok_or(Refused::Signature)?;
     algorithm.verify_signature(key, message, signature).map_err(|_| Refused::Signature)

@@ -1,7 +1,7 @@
 //! The transport of circuits: streams that a third node forwards, each used in place of a socket.
 //!
 //! A circuit gets the same TLS, admission and Yamux as a TCP connection, so its forwarder can neither read nor change
-//! what it carries. The core task sets circuits up (see [`crate::net::circuit`]), and hands them to the host.
+//! what it carries. The core task sets circuits up (see [`banyan_runtime::circuit`]), and hands them to the host.
 
 use std::{
     collections::VecDeque,
@@ -12,6 +12,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_system::{activity::Activity, lock};
 use futures::{
     future::{Ready, ok},
     io::{AsyncRead, AsyncWrite},
@@ -29,16 +30,16 @@ use super::{
     ids,
     swarm::Driver,
 };
-use crate::net::{activity::Activity, system::lock};
 
 /// One end of a circuit.
 #[derive(Debug)]
-pub(crate) struct Circuit {
-    pub(crate) forwarder: PeerId,
+pub struct Circuit {
+    /// The node that passes the bytes on.
+    pub forwarder: PeerId,
     /// The stream to the forwarder.
-    pub(crate) stream: Stream,
+    pub stream: Stream,
     /// The signs of life of the forwarder, whose pings may wait behind the circuit's data.
-    pub(crate) activity: Arc<Activity>,
+    pub activity: Arc<Activity>,
 }
 
 impl Circuit {
@@ -49,7 +50,7 @@ impl Circuit {
 }
 
 /// The forwarder of a connection with this remote address; `None` for a direct connection.
-pub(crate) fn forwarder_of(address: &Multiaddr) -> Option<PeerId> {
+pub fn forwarder_of(address: &Multiaddr) -> Option<PeerId> {
     let mut parts = address.iter();
     match (parts.next()?, parts.next()?) {
         (Protocol::P2p(forwarder), Protocol::P2pCircuit) => ids::from_libp2p(&forwarder),

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use banyan_gossip::PeerId;
+use banyan_system::logging;
 use libp2p::{
     Multiaddr,
     swarm::{
@@ -135,13 +136,13 @@ impl Driver {
         let reason = dial.failure.unwrap_or_else(|| DialFailure::BadAddress("no address is known".into()));
         match dial.purpose {
             Purpose::Link { dial, peer, addresses } => {
-                tracing::debug!(?peer, ?addresses, "no link: {reason}");
+                logging::debug!(?peer, ?addresses, "no link: {reason}");
                 if let Some(peer) = &peer {
                     self.discovery.on_dial_failed(Instant::now(), &ids::to_libp2p(peer), &reason);
                 }
                 self.outbox.push_back(HostEvent::DialFailed { dial, peer, addresses, reason });
             }
-            Purpose::Move(successor) => tracing::debug!(peer = %successor.peer, "a better way does not work: {reason}"),
+            Purpose::Move(successor) => logging::debug!(peer = %successor.peer, "a better way does not work: {reason}"),
             Purpose::Identify(reply) => drop(reply.send(Err(reason))),
             Purpose::Data { peer, carrier } => {
                 let link = self.link_of(&peer);

@@ -15,6 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_system::logging;
 use libp2p::{
     Multiaddr, StreamProtocol, Swarm,
     core::Endpoint,
@@ -204,7 +205,7 @@ impl Discovery {
     pub(super) fn provide(&mut self, now: Instant, swarm: &mut Swarm<Behaviour>, key: [u8; 32]) {
         self.insert_queued(now, swarm);
         if let Err(error) = swarm.behaviour_mut().kad.start_providing(key.to_vec().into()) {
-            tracing::warn!("the key is not provided: {error}");
+            logging::warn!("the key is not provided: {error}");
         }
     }
 
@@ -225,7 +226,7 @@ impl Discovery {
                 if record.key.as_ref().len() == 32
                     && let Err(error) = swarm.behaviour_mut().kad.store_mut().add_provider(record)
                 {
-                    tracing::debug!("a provider record is not kept: {error}");
+                    logging::debug!("a provider record is not kept: {error}");
                 }
                 Vec::new()
             }

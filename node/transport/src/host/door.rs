@@ -1,5 +1,5 @@
 //! Admission control (the *door*). It runs the handshake on the first stream of each connection, and rate-limits hosts
-//! that fail the handshake. The rules are in [`crate::admission`].
+//! that fail the handshake. The rules are in [`banyan_proto::admission`].
 
 use std::{
     future::{Future, poll_fn},
@@ -15,26 +15,23 @@ use std::{
 };
 
 use banyan_gossip::{MeshName, PeerId};
-use banyan_proto::unstable::hinting_nonce;
+use banyan_proto::{
+    admission::{
+        ANSWER_BYTES, Admitted, Binding, Dialing, GRANT_BYTES, Gate, HELLO_BYTES, InviteId, Keyring, Listening,
+        MeshKey, NotAdmitted, PROOF_BYTES, grant, read_grant,
+    },
+    unstable::hinting_nonce,
+};
+use banyan_system::{lock, logging, now_ms, random};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use libp2p::core::muxing::{StreamMuxerBox, StreamMuxerExt};
 use tokio::time::timeout;
 
 use super::{
-    super::{
-        system::{now_ms, random},
-        types::KeyError,
-    },
     strangers::{Stranger, Strangers},
     transport::Refused,
 };
-use crate::{
-    admission::{
-        ANSWER_BYTES, Admitted, Binding, Dialing, GRANT_BYTES, Gate, HELLO_BYTES, InviteId, Keyring, Listening,
-        MeshKey, NotAdmitted, PROOF_BYTES, grant, read_grant,
-    },
-    net::{state::keys::KeyStore, system::lock},
-};
+use crate::keys::{KeyError, KeyStore};
 
 /// How long a dialer waits for the listener to read its refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -227,7 +224,7 @@ impl Door {
             *is_keyless = false;
             if let Admitted::Invited(id) = admitted {
                 self.change(|keyring| keyring.redeem(id, now_ms())).map_err(|error| {
-                    tracing::warn!("an invited node was turned away: {error}");
+                    logging::warn!("an invited node was turned away: {error}");
                     io::Error::other(NotAdmitted)
                 })?;
                 let grant = grant(&self.keyring());

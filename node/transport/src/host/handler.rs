@@ -8,6 +8,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use banyan_system::logging;
 use libp2p::{
     StreamProtocol,
     core::upgrade::{InboundUpgrade, ReadyUpgrade, UpgradeInfo},
@@ -172,8 +173,8 @@ impl Handler {
                 let stream = Stream::new(stream, Arc::clone(&self.inbound), self.same_machine, self.has_control);
                 self.notify_behaviour(Event::Bulk(bulk, stream));
             }
-            Kind::Control => tracing::debug!("a second control stream, or one from the listener, is reset"),
-            Kind::Bulk(_) => tracing::debug!("too many data streams: one is reset"),
+            Kind::Control => logging::debug!("a second control stream, or one from the listener, is reset"),
+            Kind::Bulk(_) => logging::debug!("too many data streams: one is reset"),
         }
     }
 

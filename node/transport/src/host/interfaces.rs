@@ -5,13 +5,13 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
 };
 
+use banyan_system::platform::network::is_bridge_member;
 use if_addrs::{IfAddr, IfOperStatus, get_if_addrs};
 
 use super::{
     Multiaddr,
     resolve::{Name, Shape},
 };
-use crate::platform::network::is_bridge_member;
 
 /// Maximum number of interfaces considered; a machine with many containers has hundreds.
 pub(super) const INTERFACES_MAX: usize = 64;
@@ -118,7 +118,7 @@ pub(super) fn default_sources() -> Vec<IpAddr> {
 }
 
 /// Whether an address leads to this machine.
-pub(crate) fn is_this_machine(address: &Multiaddr) -> bool {
+pub fn is_this_machine(address: &Multiaddr) -> bool {
     let Ok(Shape { host: Name::Ip(ip), .. }) = Shape::of(address) else { return false };
     let ip = ip.to_canonical();
     let is_listed = || get_if_addrs().unwrap_or_default().iter().any(|interface| interface.ip() == ip);

@@ -5,6 +5,7 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use banyan_system::{logging, platform::network::reuse_closed_port};
 use libp2p::{Multiaddr, Swarm, core::transport::ListenerId, multiaddr::Protocol};
 use socket2::{Domain, Socket, Type};
 
@@ -13,7 +14,6 @@ use super::{
     behaviour::Behaviour,
     resolve::{Name, Shape},
 };
-use crate::platform::network::reuse_closed_port;
 
 /// Opens the listeners. If a port is taken, all addresses try the next port, up to `next_ports` times, and then any free
 /// port. If `next_ports` is 0, an address that cannot be listened on is skipped.
@@ -48,7 +48,7 @@ fn listen_on_all(swarm: &mut Swarm<Behaviour>, addresses: &[Multiaddr]) -> Optio
         match test_bind(address) {
             Ok(()) => usable.push(address),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => return None,
-            Err(error) => tracing::debug!(%address, %error, "not listened on"),
+            Err(error) => logging::debug!(%address, %error, "not listened on"),
         }
     }
     // Nodes that start simultaneously all find the port free. Bind UDP first to break the tie: only one node can bind a
@@ -80,9 +80,9 @@ fn listen_where_possible(
             Ok(listener) => listeners.push(listener),
             Err(reason) => {
                 if is_wildcard_without_ipv6(&address) {
-                    tracing::info!("not listening on {address}: this system has no IPv6");
+                    logging::info!("not listening on {address}: this system has no IPv6");
                 } else {
-                    tracing::warn!("cannot listen on {address}: {reason}");
+                    logging::warn!("cannot listen on {address}: {reason}");
                 }
                 failure = failure.or(Some(HostError::Listen { address, reason }));
             }

@@ -21,7 +21,7 @@ mod mdns;
 mod moving;
 mod neighbours;
 mod outflow;
-mod redeem;
+pub mod redeem;
 mod resolve;
 mod shortlist;
 mod strangers;
@@ -50,16 +50,16 @@ use tokio::{
 
 use libp2p::metrics::Registry;
 
-pub(crate) use circuit::{Circuit, forwarder_of};
+pub use circuit::{Circuit, forwarder_of};
 pub use door::{Door, Refusals};
-pub(crate) use interfaces::is_this_machine;
+pub use interfaces::is_this_machine;
 pub use libp2p::{Multiaddr, multiaddr::Protocol, swarm::ConnectionId};
-pub(crate) use redeem::{RedeemError, redeem};
-pub(crate) use resolve::resolve_all;
+pub use redeem::{RedeemError, redeem};
+pub use resolve::resolve_all;
 pub use resolve::{AddressError, DEFAULT_PORT, parse_address, parse_listen_address};
-pub(crate) use strangers::Stranger;
+pub use strangers::Stranger;
 pub use stream::Stream;
-pub(crate) use ways::Ways;
+pub use ways::Ways;
 
 use handler::{Bulk, Reply};
 
@@ -110,7 +110,7 @@ pub struct Limits {
 
 /// Default limit on a connection's data streams: one for each track that a node may follow, and some more for trials
 /// and typed streams.
-const DATA_STREAMS: usize = crate::mesh::TRACKS_MAX + 32;
+const DATA_STREAMS: usize = banyan_proto::mesh::TRACKS_MAX + 32;
 
 impl Default for Limits {
     fn default() -> Self {
@@ -350,15 +350,12 @@ pub struct Host {
 /// # Errors
 /// [`HostError::Listen`] if addresses were given and none can be listened on.
 pub async fn start(config: HostConfig) -> Result<(Host, mpsc::Receiver<HostEvent>), HostError> {
-    start_near(config, 0).await
+    start_near(config, 0)
 }
 
 /// Like [`start`], but if a port is taken, all addresses try the next port. After `next_ports` such retries, any free
 /// port is used.
-pub(crate) async fn start_near(
-    config: HostConfig,
-    next_ports: u16,
-) -> Result<(Host, mpsc::Receiver<HostEvent>), HostError> {
+pub fn start_near(config: HostConfig, next_ports: u16) -> Result<(Host, mpsc::Receiver<HostEvent>), HostError> {
     let (commands, commands_in) = mpsc::channel(COMMANDS_MAX);
     let (stop, stop_in) = mpsc::channel(1);
     let (events, events_out) = mpsc::channel(EVENTS_MAX);
@@ -376,7 +373,7 @@ impl Host {
     }
 
     /// The swarm's metrics, named `libp2p_…`.
-    pub(super) fn metrics(&self) -> Arc<Registry> {
+    pub(crate) fn metrics(&self) -> Arc<Registry> {
         Arc::clone(&self.metrics)
     }
 

@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::{PeerId, unstable::Backoff};
+use banyan_system::logging;
 use libp2p::{Multiaddr, swarm::ConnectionId};
 
 use super::{HostEvent, dial::Purpose, handler::Bulk, swarm::Driver, ways::Ways};
@@ -80,7 +81,7 @@ impl Driver {
             return;
         }
         let address = |connection| self.remotes.get(&connection).map(ToString::to_string);
-        tracing::info!(%peer, from = address(from), to = address(to), "data moves to a better way");
+        logging::info!(%peer, from = address(from), to = address(to), "data moves to a better way");
         self.data[carrier].connected(Instant::now(), peer, to);
         self.outbox.push_back(HostEvent::Moved { peer, library: carrier == Bulk::Library.carrier() });
     }

@@ -9,10 +9,9 @@ use std::{
 };
 
 use banyan_proto::unstable::Allowance;
+use banyan_system::{logging, platform::network::limit_unsent};
 use futures::io::{AsyncRead, AsyncWrite};
 use libp2p::tcp::tokio::TcpStream;
-
-use crate::platform::network::limit_unsent;
 
 /// The limit on a fast connection's unsent bytes in the kernel.
 const UNSENT_BYTES_MAX: usize = 128 * 1024;
@@ -39,7 +38,7 @@ impl Outflow {
 
     fn set_limit(&self) {
         if let Some(Err(error)) = self.allowance.map(|allowed| limit_unsent(&self.socket.0, allowed.bytes() as u32)) {
-            tracing::debug!(%error, "more bytes than usual may wait in the system");
+            logging::debug!(%error, "more bytes than usual may wait in the system");
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::{io, time::Duration};
 
+use banyan_proto::admission::{MeshKey, NotAdmitted, Token};
 use libp2p::{
     Multiaddr, Transport,
     core::{
@@ -13,22 +14,23 @@ use libp2p::{
 use tokio::time::timeout;
 
 use super::{door, ids, resolve, transport};
-use crate::admission::{MeshKey, NotAdmitted, Token};
 
 /// The timeout for each address.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why an invitation could not be redeemed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum RedeemError {
+pub enum RedeemError {
+    /// The inviting node answers, and refuses.
     #[error("the invitation is not good")]
     Refused,
+    /// The inviting node does not answer, for this reason.
     #[error("{0}")]
     Unreachable(String),
 }
 
 /// Requests the mesh key from the inviting node. Returns `None` in an open mesh. Addresses are tried in turn.
-pub(crate) async fn redeem(token: &Token, addresses: &[Multiaddr]) -> Result<Option<MeshKey>, RedeemError> {
+pub async fn redeem(token: &Token, addresses: &[Multiaddr]) -> Result<Option<MeshKey>, RedeemError> {
     let guest = Keypair::generate_ed25519();
     let unreachable = |error: &dyn std::fmt::Display| RedeemError::Unreachable(error.to_string());
     let mut transport = transport::authenticated(&guest).map_err(|error| unreachable(&error))?;

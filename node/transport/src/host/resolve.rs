@@ -226,7 +226,7 @@ pub(super) async fn resolve(addresses: Vec<Multiaddr>) -> (Vec<Multiaddr>, Optio
 }
 
 /// Resolves `address` to at most `ips_max` addresses. An IP address resolves to itself.
-pub(crate) async fn resolve_all(address: Multiaddr, ips_max: usize) -> Vec<Multiaddr> {
+pub async fn resolve_all(address: Multiaddr, ips_max: usize) -> Vec<Multiaddr> {
     resolve_at_most(vec![address], ips_max).await.0
 }
 

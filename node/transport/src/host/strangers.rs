@@ -14,14 +14,15 @@ const LIFETIME: Duration = Duration::from_secs(90);
 
 /// A node that has failed admission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Stranger {
-    pub(crate) peer: PeerId,
+pub struct Stranger {
+    /// Its id.
+    pub peer: PeerId,
     /// The time of the last refusal.
-    pub(crate) refused: Instant,
+    pub refused: Instant,
     /// Whether this host has dialled the node.
-    pub(crate) was_dialled: bool,
+    pub was_dialled: bool,
     /// Whether multicast DNS has found the node. Nodes dial all such neighbours, also those of other meshes.
-    pub(crate) is_neighbour: bool,
+    pub is_neighbour: bool,
 }
 
 /// The recent refusals, by node.

@@ -11,6 +11,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_system::{logging, repeats::Repeats};
 use futures::StreamExt;
 use libp2p::{
     Multiaddr, Swarm,
@@ -42,7 +43,6 @@ use super::{
     resolve, transport,
     ways::Ways,
 };
-use crate::net::repeats::Repeats;
 
 /// Maximum number of queued events, in addition to those in the channel.
 const OUTBOX_MAX: usize = 256;
@@ -220,11 +220,11 @@ impl Driver {
         let refused = refusals.refused - before.refused;
         let ignored = refusals.ignored - before.ignored;
         if refused == 0 {
-            tracing::warn!(ignored, "connections were dropped, because too many handshakes of their host have failed");
+            logging::warn!(ignored, "connections were dropped, because too many handshakes of their host have failed");
         } else if !self.links.is_empty() && self.door.strangers().iter().all(|stranger| stranger.is_neighbour) {
-            tracing::info!(refused, ignored, "nodes of another mesh, or without this mesh's key, share the network");
+            logging::info!(refused, ignored, "nodes of another mesh, or without this mesh's key, share the network");
         } else {
-            tracing::warn!(refused, ignored, "connections with nodes of another mesh, or without this mesh's key");
+            logging::warn!(refused, ignored, "connections with nodes of another mesh, or without this mesh's key");
         }
     }
 
@@ -314,7 +314,7 @@ impl Driver {
             SwarmEvent::ExpiredListenAddr { address, .. } => self.on_listen_closed(address),
             SwarmEvent::ListenerClosed { addresses, reason, .. } => {
                 if let Err(error) = reason {
-                    tracing::warn!("a listener failed: {error}");
+                    logging::warn!("a listener failed: {error}");
                 }
                 for address in addresses {
                     self.on_listen_closed(address);
@@ -338,7 +338,7 @@ impl Driver {
             SwarmEvent::IncomingConnectionError { send_back_addr, error, .. } => {
                 self.failed_incoming += 1;
                 let count = self.failed_incoming;
-                tracing::debug!(count, from = %send_back_addr, "an incoming connection failed: {error}");
+                logging::debug!(count, from = %send_back_addr, "an incoming connection failed: {error}");
             }
             _ => {}
         }

@@ -80,7 +80,7 @@ pub(super) enum SetupError {
 
 impl Tls {
     pub(super) fn new(identity: &Keypair) -> Result<Self, SetupError> {
-        let provider = Arc::new(CryptoProvider { cipher_suites: cipher_suites(), ..crate::net::crypto::provider() });
+        let provider = Arc::new(CryptoProvider { cipher_suites: cipher_suites(), ..crate::crypto::provider() });
         let (certificate, key) = certificate::generate(identity)?;
         let key = provider.key_provider.load_private_key(key)?;
         let identity = Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![certificate], key)));

@@ -1,7 +1,7 @@
 //! The transport: our TLS and our Yamux over TCP or over a circuit, and QUIC.
 //!
 //! [`Checked`] wraps all. It refuses an unexpected peer, this host itself, a peer without an Ed25519 key, and a peer
-//! that is not [admitted](crate::admission). The checks are part of each address's handshake, so after a refusal a dial
+//! that is not [admitted](banyan_proto::admission). The checks are part of each address's handshake, so after a refusal a dial
 //! continues with its other addresses. The handshake and the checks together take at most [`HANDSHAKE_TIMEOUT`].
 
 use std::{

@@ -10,17 +10,16 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
+use banyan_proto::mesh::uplink::Card;
+use banyan_system::platform::{
+    Medium,
+    network::{is_card, medium, speed_mbit},
+};
+
 use super::{
     Multiaddr,
     interfaces::{Interface, default_sources, indexes_down, interfaces, source_for},
     resolve::{Shape, ip_of},
-};
-use crate::{
-    mesh::uplink::Card,
-    platform::{
-        Medium,
-        network::{is_card, medium, speed_mbit},
-    },
 };
 
 /// The quality of an interface. Smaller values are better.
@@ -34,7 +33,7 @@ struct Quality {
 
 /// The interfaces of this machine at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Ways {
+pub struct Ways {
     /// The interfaces, best first.
     interfaces: Vec<(Quality, Interface)>,
     /// The indexes of the interfaces that other machines are likely to reach: those of the default route, and physical cards.
@@ -45,7 +44,7 @@ pub(crate) struct Ways {
 
 impl Ways {
     /// Reads the interfaces from the system.
-    pub(crate) fn read() -> Self {
+    pub fn read() -> Self {
         let defaults = default_sources();
         let judge = |interface: Interface| {
             let quality = Quality {
@@ -81,7 +80,7 @@ impl Ways {
 
     /// The addresses of this machine that others are likeliest to reach, best first. Bridges to containers and the like
     /// are not among them.
-    pub(crate) fn likeliest(&self) -> Vec<IpAddr> {
+    pub fn likeliest(&self) -> Vec<IpAddr> {
         let defaults = default_sources();
         let likely = self.interfaces.iter().filter(|(_, interface)| self.likely.contains(&interface.index));
         likely.flat_map(|(_, interface)| ranked_ips(interface, &defaults)).collect()
@@ -97,7 +96,7 @@ impl Ways {
 
     /// The addresses of virtual interfaces that are down, such as a bridge without containers. A card or the interface of
     /// a default route is not among them: its carrier may be back before a new row could spread.
-    pub(crate) fn dormant(&self) -> BTreeSet<IpAddr> {
+    pub fn dormant(&self) -> BTreeSet<IpAddr> {
         let interfaces = self.interfaces.iter().map(|(_, interface)| interface);
         let dormant = interfaces.filter(|it| self.down.contains(&it.index) && !self.likely.contains(&it.index));
         dormant.flat_map(Interface::ips).collect()
@@ -106,7 +105,7 @@ impl Ways {
     /// The subnet used as the site of a node whose first advertised address is `address`, such as `10.1.2.0/24`.
     ///
     /// `None` unless the interface is wired: a wireless node should not relay for its neighbours over the air.
-    pub(crate) fn subnet_of(&self, address: &Multiaddr) -> Option<String> {
+    pub fn subnet_of(&self, address: &Multiaddr) -> Option<String> {
         let ip = ip_of(address)?;
         let (_, interface) = self.interface_with(ip).filter(|(quality, _)| quality.medium == Medium::Wired)?;
         main_subnet(interface, ip)
@@ -114,14 +113,14 @@ impl Ways {
 
     /// A name for the network in which this node has `address`, such as `10.1.2.0/24 eth0`. A cable and Wi-Fi into one subnet
     /// count as two networks.
-    pub(crate) fn network_of(&self, address: &Multiaddr) -> Option<String> {
+    pub fn network_of(&self, address: &Multiaddr) -> Option<String> {
         let ip = ip_of(address)?;
         let (_, interface) = self.interface_with(ip)?;
         Some(format!("{} {}", main_subnet(interface, ip).unwrap_or_else(|| ip.to_string()), interface.name))
     }
 
     /// The medium and the speed of the interface that has `address`.
-    pub(crate) fn card_of(&self, address: &Multiaddr) -> Option<Card> {
+    pub fn card_of(&self, address: &Multiaddr) -> Option<Card> {
         let (quality, _) = self.interface_with(ip_of(address)?)?;
         let is_unwired = quality.medium != Medium::Wired;
         let speed = quality.speed_mbit.0.filter(|_| !is_unwired).map(|mbit| mbit.saturating_mul(125_000));

@@ -14,7 +14,8 @@ use super::index::Index;
 
 /// Maximum length of the track's part of a recording's name, in bytes.
 const TRACK_BYTES_MAX: usize = 36;
-pub(crate) const SENTINEL: &str = "version.ini";
+/// The name of the file that makes a recording's folder a package.
+pub const SENTINEL: &str = "version.ini";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Entry {

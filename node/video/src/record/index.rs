@@ -2,6 +2,7 @@
 
 use std::io::{self, Read, Seek, SeekFrom};
 
+use banyan_proto::views::View;
 use serde::Serialize;
 
 /// The largest `moov` or `moof` box that is read, in bytes.
@@ -13,12 +14,16 @@ const NON_SYNC: u64 = 0x1_0000;
 
 /// What is known of a file of fragmented MP4. Times are those of its first track.
 #[derive(Debug, Default, PartialEq, Serialize)]
-pub(crate) struct Index {
+pub struct Index {
     /// The length of the file up to the end of its last whole fragment.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     pub(crate) length_s: f64,
     /// The time in seconds and the offset of fragments that begin with a key frame. The header lies before the first.
     pub(crate) starts: Vec<(f64, u64)>,
+}
+
+impl View for Index {
+    const SCHEMA: &'static str = "banyan.recording_index/v1";
 }
 
 /// The samples of one track in a fragment. Times are in the track's time scale.
@@ -30,7 +35,7 @@ struct Run {
 
 impl Index {
     /// Walks the boxes of `file`. The error is of the kind `InvalidData` if the file has samples outside fragments.
-    pub(crate) fn read(file: &mut (impl Read + Seek)) -> io::Result<Self> {
+    pub fn read(file: &mut (impl Read + Seek)) -> io::Result<Self> {
         let length = file.seek(SeekFrom::End(0))?;
         let mut index = Self::default();
         let mut track = None;

@@ -9,7 +9,7 @@
 
 mod backlog;
 mod entry;
-pub(crate) mod index;
+pub mod index;
 mod shelf;
 mod writer;
 
@@ -20,6 +20,8 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_media::unstable::Reel;
+use banyan_runtime::{Node, Start, unstable::NodeExt, video::RecorderStatus};
+use banyan_system::now_ms;
 use tokio::{sync::Semaphore, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -27,31 +29,21 @@ use self::{
     backlog::{BUFFER_BYTES, Backlog, Notice},
     writer::Writer,
 };
-pub(crate) use self::{entry::SENTINEL, shelf::Shelf};
-use crate::{
-    Node, Start,
-    api::live::follow::{Source, SourceEvent},
-    net::{system::now_ms, video::RecorderStatus},
-};
+pub use self::{entry::SENTINEL, shelf::Shelf};
+use crate::source::{Source, SourceEvent};
 
 /// The pause before a track that cannot be followed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Records `tracks` into files of `length` until `stop` is cancelled, and then writes what is buffered.
-pub(crate) async fn record(
-    node: Node,
-    tracks: Vec<TrackName>,
-    length: Duration,
-    mut shelf: Shelf,
-    stop: CancellationToken,
-) {
+pub async fn record(node: Node, tracks: Vec<TrackName>, length: Duration, mut shelf: Shelf, stop: CancellationToken) {
     shelf.plan(tracks.len(), length);
     let bytes_max = shelf.file_bytes_max();
     let shelf = Arc::new(Mutex::new(shelf));
     let room = Arc::new(Semaphore::new(BUFFER_BYTES));
     let tasks = TaskTracker::new();
     for track in tracks {
-        let status = node.video.add_recorder(track.clone());
+        let status = node.video().add_recorder(track.clone());
         let (backlog, queue) = Backlog::new(Arc::clone(&room), BUFFER_BYTES);
         let reel = Reel::new(length, bytes_max);
         tasks.spawn(Writer::new(track.clone(), Arc::clone(&shelf), reel, status.clone(), stop.clone()).run(queue));

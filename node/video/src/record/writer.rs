@@ -9,6 +9,8 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_media::unstable::{Cut, Follower, Reel};
+use banyan_runtime::video::RecorderStatus;
+use banyan_system::lock;
 use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -17,7 +19,6 @@ use super::{
     backlog::{Item, Notice, Timed},
     shelf::LeftOff,
 };
-use crate::net::{system::lock, video::RecorderStatus};
 
 /// The pause before a file that could not be created is tried again. The backlog holds the track meanwhile.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -340,13 +341,11 @@ impl Writer {
 mod tests {
     use std::{fs, path::Path};
 
+    use banyan_media::remux::{Event, Kind, Reader};
+    use banyan_runtime::video::VideoStatus;
     use tokio::sync::Semaphore;
 
     use super::{super::backlog::Backlog, *};
-    use crate::{
-        media::remux::{Event, Kind, Reader},
-        net::video::VideoStatus,
-    };
 
     /// Thirty pictures, of which every tenth is a key frame.
     const FILM: &[u8] = include_bytes!("../../tests/media/h264-aac.ts");
@@ -415,7 +414,7 @@ mod tests {
             for (epoch, away_s, is_gap) in [(2, 10, true), (2, 600, false), (1, 600, true)] {
                 let folder = tempfile::tempdir().expect("a temporary folder");
                 let video = VideoStatus::default();
-                let now_ms = crate::net::system::now_ms();
+                let now_ms = banyan_system::now_ms();
                 let (mut backlog, writing) = start(folder.path(), &video);
                 let mut writing = tokio::spawn(writing);
                 backlog.push(FILM, 1, now_ms);

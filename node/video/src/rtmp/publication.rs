@@ -1,22 +1,22 @@
 //! The track of a stream that is pushed as FLV tags, by an encoder or a browser. It is published as MPEG-TS.
 
-use banyan_gossip::TrackName;
-use banyan_media::unstable::Pushed;
-use bytes::Bytes;
+use std::fmt;
 
-use crate::{
-    Node, NodeError, PublishOptions, Publisher,
-    media::{
-        Cutter,
-        remux::{FlvError, Kind},
-    },
+use banyan_gossip::TrackName;
+use banyan_media::{
+    Cutter,
+    remux::{FlvError, Kind},
+    unstable::Pushed,
 };
+use banyan_runtime::{Node, NodeError, PublishOptions, Publisher};
+use banyan_system::logging;
+use bytes::Bytes;
 
 /// Largest object of a pushed track, in bytes.
 const OBJECT_BYTES: usize = 64 * 1024;
 
 /// A pushed stream and its track.
-pub(crate) struct Publication {
+pub struct Publication {
     pub(super) track: TrackName,
     publisher: Publisher,
     pushed: Pushed,
@@ -25,32 +25,39 @@ pub(crate) struct Publication {
     cutter: Cutter,
 }
 
+impl fmt::Debug for Publication {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Publication").field("track", &self.track).finish_non_exhaustive()
+    }
+}
+
 impl Publication {
-    pub(crate) async fn begin(node: &Node, track: TrackName) -> Result<Self, NodeError> {
+    /// Publishes `track`. Dropping the result interrupts the publication.
+    pub async fn begin(node: &Node, track: TrackName) -> Result<Self, NodeError> {
         let publisher = node.publish(track.clone(), PublishOptions::default()).await?.interrupt_on_drop();
         Ok(Self { track, publisher, pushed: Pushed::default(), left_out_logged: 0, cutter: Cutter::new(OBJECT_BYTES) })
     }
 
     /// Marks the stream as a share, whose pictures no node shows once it has lost its publisher.
-    pub(crate) fn into_share(mut self) -> Self {
+    pub fn into_share(mut self) -> Self {
         self.pushed.mark_as_share();
         self
     }
 
     /// Adds the body of a tag.
-    pub(crate) fn take(&mut self, kind: Kind, time_ms: u32, body: &Bytes) -> Result<(), FlvError> {
+    pub fn take(&mut self, kind: Kind, time_ms: u32, body: &Bytes) -> Result<(), FlvError> {
         self.pushed.take(kind, time_ms, body)
     }
 
     /// The decoder configuration and the newest key frame that were published.
-    pub(crate) fn key_frame(&self) -> Option<(Bytes, Bytes)> {
+    pub fn key_frame(&self) -> Option<(Bytes, Bytes)> {
         self.pushed.key_frame()
     }
 
     /// Publishes the pending output.
-    pub(crate) async fn forward(&mut self) -> Result<(), NodeError> {
+    pub async fn forward(&mut self) -> Result<(), NodeError> {
         for name in &self.pushed.left_out()[self.left_out_logged..] {
-            tracing::warn!(track = %self.track, "left out of a pushed stream: {name}");
+            logging::warn!(track = %self.track, "left out of a pushed stream: {name}");
             self.left_out_logged += 1;
         }
         let out = self.pushed.output();
@@ -64,18 +71,18 @@ impl Publication {
     }
 
     /// Publishes the rest, and pauses the track rather than finishing it: the source may restart or reconnect.
-    pub(crate) async fn end(mut self) {
+    pub async fn end(mut self) {
         // The last frames may have arrived together with the end of the stream.
         let _ = self.finish().await;
         let _ = self.publisher.pause().await;
     }
 
     /// Like [`Self::end`], and takes back what was shown: another publication follows, of one empty object. It replaces the stored
-    /// objects on every node, and players [clear their screens](crate::api::live::follow::SourceEvent::Clear) at it.
+    /// objects on every node, and players [clear their screens](crate::source::SourceEvent::Clear) at it.
     ///
     /// # Errors
     /// [`NodeError`], above all if another source has the track by now.
-    pub(crate) async fn end_and_clear(mut self, node: &Node) -> Result<(), NodeError> {
+    pub async fn end_and_clear(mut self, node: &Node) -> Result<(), NodeError> {
         // Recorders want the last frames.
         self.finish().await?;
         self.publisher.pause().await?;

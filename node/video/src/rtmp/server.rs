@@ -8,6 +8,12 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
+use banyan_media::{
+    remux::{FlvError, Kind},
+    rtmp::{Ask, Refusal, RtmpError, Session},
+};
+use banyan_runtime::{Node, NodeError};
+use banyan_system::{guessing::WRONG_SECRET_DELAY, logging, repeats::Repeats};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -16,12 +22,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Ask, Refusal, RtmpError, Session, publication::Publication};
-use crate::{
-    Node, NodeError,
-    media::remux::{FlvError, Kind},
-    net::{guessing::WRONG_SECRET_DELAY, repeats::Repeats},
-};
+use super::publication::Publication;
 
 /// Maximum number of concurrent encoders; each holds at most about 40 MiB.
 const SESSIONS_MAX: usize = 16;
@@ -90,7 +91,7 @@ impl Rtmp {
         let listener = TcpListener::bind(address).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         if !address.ip().is_loopback() && key.is_none() {
-            tracing::warn!(%address, "without --rtmp-key only this machine may push here");
+            logging::warn!(%address, "without --rtmp-key only this machine may push here");
         }
         Ok(Self { listener, address, key: key.map(|key| blake3::hash(key.as_bytes())) })
     }
@@ -169,7 +170,7 @@ impl Encoder {
         if self.has_ended_stream && track.is_none() && !matches!(error, SessionError::Refused(..)) {
             return;
         }
-        tracing::warn!(from = %self.from, track, "a pushed stream ended: {error}");
+        logging::warn!(from = %self.from, track, "a pushed stream ended: {error}");
         if let SessionError::Refused(refusal, why) = error {
             if refusal == Refusal::Denied {
                 // Slow down key guessing.
@@ -253,7 +254,7 @@ impl Encoder {
             SessionError::Refused(Refusal::BadName, format!("the stream key {:?} is no name of a track", error.name))
         })?;
         self.publication = Some(Publication::begin(&self.node, track.clone()).await?);
-        tracing::info!(from = %self.from, %track, "an encoder publishes");
+        logging::info!(from = %self.from, %track, "an encoder publishes");
         self.session.accept();
         Ok(())
     }

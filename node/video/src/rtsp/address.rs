@@ -2,9 +2,8 @@
 
 use std::fmt;
 
+use banyan_system::text::percent_decode;
 use url::Url;
-
-use crate::text::percent_decode;
 
 /// The default RTSP port.
 const PORT: u16 = 554;

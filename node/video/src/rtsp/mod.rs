@@ -7,7 +7,7 @@ mod address;
 mod connection;
 mod digest;
 mod ports;
-pub(crate) mod server;
+pub mod server;
 
 use std::{io, time::Duration};
 

@@ -8,10 +8,9 @@ use std::{
 };
 
 use banyan_media::unstable::rtsp::{parameter, receiver_report};
+use banyan_system::platform::network::{bound_for_group, share_port};
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::{io::ReadBuf, net::UdpSocket};
-
-use crate::platform::network::{bound_for_group, share_port};
 
 /// Maximum number of attempts to find two consecutive free ports.
 const ATTEMPTS: usize = 32;

@@ -14,6 +14,8 @@ use banyan_media::unstable::{
     Follower,
     rtsp::{Message, Messages, Request, Sender, parameter},
 };
+use banyan_runtime::{Node, NodeError, Start, unstable::NodeExt, video::Watching};
+use banyan_system::{guessing::WRONG_SECRET_DELAY, logging, random, repeats::Repeats, text::percent_decode};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -25,12 +27,7 @@ use tokio_util::sync::CancellationToken;
 use url::Url;
 
 use super::digest::Challenge;
-use crate::{
-    Node, NodeError, Start,
-    api::live::follow::{FIRST_PICTURE_TIMEOUT, Source, SourceEvent},
-    net::{guessing::WRONG_SECRET_DELAY, repeats::Repeats, system::random, video::Watching},
-    text::percent_decode,
-};
+use crate::source::{FIRST_PICTURE_TIMEOUT, Source, SourceEvent};
 
 /// Maximum number of concurrent clients. Each holds what a viewer of `.ts` does.
 const CLIENTS_MAX: usize = 64;
@@ -44,24 +41,24 @@ const METHODS: &str = "Public: OPTIONS, DESCRIBE, SETUP, PLAY, GET_PARAMETER, SE
 
 /// A TCP port from which players fetch tracks.
 #[derive(Debug)]
-pub(crate) struct Server {
+pub struct Server {
     listener: TcpListener,
     password: Option<Arc<str>>,
 }
 
 impl Server {
     /// Listens on `address`. With a `password`, clients must log in by Digest, with any user name.
-    pub(crate) async fn bind(address: SocketAddr, password: Option<&str>) -> io::Result<Self> {
+    pub async fn bind(address: SocketAddr, password: Option<&str>) -> io::Result<Self> {
         let (listener, password) = (TcpListener::bind(address).await?, password.filter(|text| !text.is_empty()));
         if !address.ip().is_loopback() && password.is_none() {
-            tracing::warn!(%address, "everyone who reaches this address can play this node's tracks");
+            logging::warn!(%address, "everyone who reaches this address can play this node's tracks");
         }
-        tracing::info!("players can fetch tracks from rtsp://{}", listener.local_addr()?);
+        logging::info!("players can fetch tracks from rtsp://{}", listener.local_addr()?);
         Ok(Self { listener, password: password.map(Arc::from) })
     }
 
     /// Serves clients until `stop` is cancelled.
-    pub(crate) async fn serve(self, node: Node, stop: CancellationToken) {
+    pub async fn serve(self, node: Node, stop: CancellationToken) {
         let clients = Arc::new(Semaphore::new(CLIENTS_MAX));
         let mut failures = Repeats::default();
         while let Some(accepted) = stop.run_until_cancelled(self.listener.accept()).await {
@@ -74,7 +71,7 @@ impl Server {
             let (node, password) = (node.clone(), self.password.clone());
             tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
                 if let Err(error) = serve_client(stream, node, password).await {
-                    tracing::debug!(%from, "an RTSP session ended: {error}");
+                    logging::debug!(%from, "an RTSP session ended: {error}");
                 }
                 drop(permit);
             }));
@@ -232,7 +229,7 @@ impl Client {
                 if streams.is_empty() {
                     return Err(refusal("455 Method Not Valid in This State"));
                 }
-                self.watching = Some(self.node.video.add_viewer(name.clone()));
+                self.watching = Some(self.node.video().add_viewer(name.clone()));
                 self.began = Some(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
                 Ok((format!("{session}Range: npt=0.000-\r\nRTP-Info: {}\r\n", streams.join(",")), String::new()))
             }

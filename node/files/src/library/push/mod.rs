@@ -10,7 +10,17 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Surroundings;
+use banyan_library::{
+    bitfield::PieceSet,
+    catalog::Holding,
+    manifest::Manifest,
+    path::PATH_BYTES_MAX,
+    push::{Offers, Targets, ahead_bytes},
+    unstable::Surroundings,
+    wire::{OFFER_PEERS_MAX, Offer, PushState},
+};
+use banyan_proto::views::library::{JobView, SourceView};
+use banyan_system::text::some_of;
 use futures::{
     StreamExt,
     future::{join, join_all},
@@ -28,18 +38,6 @@ use super::{
     send::Sending,
     source::{Attachment, BlobKind, Command, EVENT_QUEUE_MAX, SourceEvent},
     targets::{self, Absence, Absent},
-};
-use crate::{
-    library::{
-        bitfield::PieceSet,
-        catalog::Holding,
-        manifest::Manifest,
-        path::PATH_BYTES_MAX,
-        push::{Offers, Targets, ahead_bytes},
-        wire::{OFFER_PEERS_MAX, Offer, PushState},
-    },
-    text::some_of,
-    views::library::{JobView, SourceView},
 };
 
 /// Maximum number of targets of one push; each needs a link.

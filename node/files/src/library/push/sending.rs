@@ -7,7 +7,14 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{Change, raw_names::shown};
+use banyan_library::{
+    unstable::{Change, raw_names::shown},
+    wire::PushState,
+};
+use banyan_proto::views::{
+    library::SourceView,
+    sending::{ChangeView, FileCounts, ReceiverView, SkippedView},
+};
 use futures::future::join_all;
 use tokio::{sync::mpsc, time::sleep};
 
@@ -15,16 +22,11 @@ use super::{
     Push, TARGETS_MAX,
     target::{State, Target},
 };
-use crate::library::wire::PushState;
-use crate::net::library::{
+use crate::library::{
     Job, LibraryError, Shared, lock,
     receiving::Outcome,
     send::{Clearance, Known, Sending, Standing},
     source::SourceEvent,
-};
-use crate::views::{
-    library::SourceView,
-    sending::{ChangeView, FileCounts, ReceiverView, SkippedView},
 };
 
 /// The interval between checks for nodes that have come on.
@@ -41,7 +43,7 @@ const TWINS: &str = "two machines have its identity, and at most one was reached
 
 impl Shared {
     /// Carries out the job of a sending, and ends it.
-    pub(in crate::net::library) async fn run_sending(self: Arc<Self>, job: Arc<Job>, mut sending: Arc<Sending>) {
+    pub(in crate::library) async fn run_sending(self: Arc<Self>, job: Arc<Job>, mut sending: Arc<Sending>) {
         let had_it = |peer| (peer, Target::new(State::Reported(PushState::Done), None));
         let mut push = Push {
             shared: Arc::clone(&self),

@@ -2,17 +2,14 @@
 
 use std::time::Instant;
 
-use banyan_library::unstable::REFUSAL_PREFIX;
+use banyan_library::{unstable::REFUSAL_PREFIX, wire::PushState};
 use tokio::sync::mpsc;
 
-use crate::{
-    library::wire::PushState,
-    net::library::{
-        pushed::IN_INBOX,
-        receiving::Outcome,
-        source::Command,
-        targets::{Absence, Absent},
-    },
+use crate::library::{
+    pushed::IN_INBOX,
+    receiving::Outcome,
+    source::Command,
+    targets::{Absence, Absent},
 };
 
 #[derive(Debug)]

@@ -3,18 +3,19 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{Change, Changes, Wishes};
+use banyan_library::{
+    attributes::Attributes,
+    manifest::PackageId,
+    unstable::{Change, Changes, Wishes},
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::{sleep, timeout};
 
-use crate::{
-    library::{attributes::Attributes, manifest::PackageId},
-    net::library::{Job, LibraryError, Shared, lock, placing::Paused, source::BlobKind},
-};
+use crate::library::{Job, LibraryError, Shared, lock, placing::Paused, source::BlobKind};
 
 /// The digest in a catalog request that asks whether a node updates mirrors, and so keeps to a sending's terms and
 /// wishes. If so, it answers with an empty blob.
-pub(in crate::net::library) const MIRRORS_QUESTION: [u8; 32] = *b"banyan: are mirrors in place? 1.";
+pub(in crate::library) const MIRRORS_QUESTION: [u8; 32] = *b"banyan: are mirrors in place? 1.";
 /// Delay before peers are asked again for the attributes of a resumed sending.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Timeout for the wishes and for an outcome.
@@ -23,18 +24,18 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// What a sending has done at one receiver.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::net::library) struct Outcome {
+pub(in crate::library) struct Outcome {
     /// The serial of the sending.
-    pub(in crate::net::library) serial: u32,
-    pub(in crate::net::library) changes: Changes,
+    pub(in crate::library) serial: u32,
+    pub(in crate::library) changes: Changes,
     /// The absolute path of the file or folder.
-    pub(in crate::net::library) path: String,
+    pub(in crate::library) path: String,
     /// The absolute path of the mirror's top.
-    pub(in crate::net::library) top: String,
+    pub(in crate::library) top: String,
     /// How the program for arrivals has failed, while it is still owed.
-    pub(in crate::net::library) program_failure: Option<String>,
+    pub(in crate::library) program_failure: Option<String>,
     /// Of a dry run: the first of the paths that would change.
-    pub(in crate::net::library) listed: Vec<(Change, String)>,
+    pub(in crate::library) listed: Vec<(Change, String)>,
 }
 
 impl Shared {
@@ -69,7 +70,7 @@ impl Shared {
 
     /// Adds to the `attributes` of the sending `package` the wishes of `sender`, if that has any. `None` if it does not
     /// tell them, or has begun another sending meanwhile.
-    pub(in crate::net::library) async fn with_wishes(
+    pub(in crate::library) async fn with_wishes(
         self: &Arc<Self>,
         sender: PeerId,
         package: PackageId,
@@ -83,7 +84,7 @@ impl Shared {
     }
 
     /// Asks `receiver` what the sending `package` has done there.
-    pub(in crate::net::library) async fn outcome_at(
+    pub(in crate::library) async fn outcome_at(
         self: &Arc<Self>,
         receiver: PeerId,
         package: PackageId,
@@ -98,7 +99,7 @@ impl Shared {
 
     /// The response to a manifest request of `peer` for wishes or for an outcome. `None` if `request` is neither, or
     /// asks for an outcome and `peer` may not push.
-    pub(in crate::net::library) fn sending_blob(&self, peer: &PeerId, request: PackageId) -> Option<Vec<u8>> {
+    pub(in crate::library) fn sending_blob(&self, peer: &PeerId, request: PackageId) -> Option<Vec<u8>> {
         let (sending, job) = {
             let state = lock(&self.state);
             (state.sendings.get(&wishes_id(request)).cloned(), state.jobs.last_on_package(outcome_id(request)).cloned())

@@ -2,19 +2,19 @@
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
-use banyan_library::unstable::{Applied, Changes, Effects, Made, Refusal, Removal, Survey, Update, Wishes};
+use banyan_library::{
+    transaction::{Listing, TransactionError},
+    unstable::{Applied, Changes, Effects, Made, Refusal, Removal, Survey, Update, Wishes},
+};
+use banyan_system::{logging, text::some_of};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{Attempt, Coming, Destination, Fetched, Outcome};
-use crate::{
-    library::transaction::{Listing, TransactionError},
-    net::library::{
-        Job, LibraryError, Root, Shared,
-        arrival::Debt,
-        inbox::{has_other_names, note_link_in_inbox},
-        lock,
-    },
-    text::some_of,
+use crate::library::{
+    Job, LibraryError, Root, Shared,
+    arrival::Debt,
+    inbox::{has_other_names, note_link_in_inbox},
+    lock,
 };
 
 /// Maximum number of inner mirrors that a message names.
@@ -174,7 +174,7 @@ impl Shared {
             take_over(&running, &to, &update)?;
             let committed = record(root, download.commit_update(update)?);
             if let Err(error) = root.save_purpose(&work, None) {
-                tracing::warn!(name = running.name, %error, "cannot note that a download has ended");
+                logging::warn!(name = running.name, %error, "cannot note that a download has ended");
             }
             Ok(Some((to, committed)))
         };

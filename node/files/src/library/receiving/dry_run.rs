@@ -6,7 +6,7 @@ use super::{
     Coming, Destination, Outcome,
     commit::{failure, plan, remark_on},
 };
-use crate::net::library::{Job, LibraryError, Shared, room};
+use crate::library::{Job, LibraryError, Shared, room};
 
 /// Maximum number of paths that a dry run lists. With the longest paths, the answer fits into that for a manifest.
 const LISTED_MAX: usize = 10_000;

@@ -12,7 +12,14 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{LINK_LIST, Made, Sender, Survey, Wishes};
+use banyan_library::{
+    attributes::Attributes,
+    piece::{PIECE_BYTES, Piece},
+    sentinel::{SENTINEL, Title},
+    store::StoreError,
+    transaction::{Receipt, TransactionError},
+    unstable::{LINK_LIST, Made, Sender, Survey, Wishes},
+};
 
 pub(super) use self::answers::{MIRRORS_QUESTION, Outcome};
 use self::site::Destination;
@@ -25,13 +32,6 @@ use super::{
     reuse::{self, Places},
     room,
     root::Purpose,
-};
-use crate::library::{
-    attributes::Attributes,
-    piece::{PIECE_BYTES, Piece},
-    sentinel::{SENTINEL, Title},
-    store::StoreError,
-    transaction::{Receipt, TransactionError},
 };
 
 /// Maximum number of downloads for one sending. A further one is needed if a file that was in place changes meanwhile.

@@ -2,18 +2,16 @@
 
 use std::{path::Path, sync::Arc};
 
-use banyan_library::unstable::{Mirror, Sender, Site, fold};
+use banyan_library::{
+    path::{OWN_PREFIX, PART_BYTES_MAX, PackagePath},
+    sentinel::{SENTINEL, is_called},
+    store::{Kind, Store, parts, path_of},
+    unstable::{Mirror, Sender, Site, fold},
+};
+use banyan_system::platform::files::canonical;
 
 use super::Coming;
-use crate::{
-    library::{
-        path::{OWN_PREFIX, PART_BYTES_MAX, PackagePath},
-        sentinel::{SENTINEL, is_called},
-        store::{Kind, Store, parts, path_of},
-    },
-    net::library::{LibraryError, Root, root::folder_for},
-    platform::files::canonical,
-};
+use crate::library::{LibraryError, Root, root::folder_for};
 
 /// Deepest nesting of the folder that a sender names. The store walks 256 levels, and a source has up to 240.
 const INTO_DEPTH_MAX: usize = 12;

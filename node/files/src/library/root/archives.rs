@@ -5,19 +5,18 @@
 
 use std::collections::BTreeMap;
 
+use banyan_library::{
+    manifest::Manifest,
+    sentinel::SENTINEL,
+    store::{Store, read_all, replace_file},
+    transaction::{Cancel, TransactionError},
+    unpack::{Installer, UnpackError},
+};
+use banyan_system::logging;
 use serde::{Deserialize, Serialize};
 
 use super::{Content, Root, lock};
-use crate::{
-    library::{
-        manifest::Manifest,
-        sentinel::SENTINEL,
-        store::{Store, read_all, replace_file},
-        transaction::{Cancel, TransactionError},
-        unpack::{Installer, UnpackError},
-    },
-    net::library::checking::unpacker,
-};
+use crate::library::checking::unpacker;
 
 /// The file with the results.
 const CHECKS_FILE: &str = ".banyan/archives";
@@ -68,7 +67,7 @@ impl Root {
     }
 
     /// Runs test installs of the packages scanned since the last call, except those with an unchanged fingerprint. Blocks.
-    pub(in crate::net::library) fn check_archives(&self, cancel: &Cancel) {
+    pub(in crate::library) fn check_archives(&self, cancel: &Cancel) {
         let mut has_changed = false;
         for folder in std::mem::take(&mut *lock(&self.unchecked)) {
             let manifest = match self.packages().get(&folder).map(|local| &local.content) {
@@ -90,7 +89,7 @@ impl Root {
                 // The folder has changed meanwhile, the disk fails, or the node stops.
                 Err(_) => continue,
             };
-            problems.iter().for_each(|problem| tracing::warn!(folder, "{problem}"));
+            problems.iter().for_each(|problem| logging::warn!(folder, "{problem}"));
             lock(&self.checks).0.insert(folder, Check { fingerprint, problems });
         }
         let mut checks = lock(&self.checks);
@@ -101,7 +100,7 @@ impl Root {
             ciborium::into_writer(&*checks, &mut bytes).expect("writing to memory does not fail");
             drop(checks);
             if let Err(error) = replace_file(self.library.store(), CHECKS_FILE, &bytes) {
-                tracing::debug!(%error, "archives will be tried again at the next start");
+                logging::debug!(%error, "archives will be tried again at the next start");
             }
         }
     }

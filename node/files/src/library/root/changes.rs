@@ -17,7 +17,7 @@ const FOLDERS_MAX: usize = 16_384;
 
 /// Whether a file change is likely to complete a package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::net::library) enum Change {
+pub(in crate::library) enum Change {
     /// This may be the last change.
     Final,
     /// More changes are likely to follow.
@@ -26,7 +26,7 @@ pub(in crate::net::library) enum Change {
 
 /// Why a folder is scanned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::net::library) enum ScanReason {
+pub(in crate::library) enum ScanReason {
     /// No change has been seen for a while.
     Quiet,
     /// The folder keeps changing.

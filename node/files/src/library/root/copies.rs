@@ -2,18 +2,20 @@
 
 use std::time::SystemTime;
 
+use banyan_library::{
+    manifest::PackageId,
+    transaction::{TransactionError, Whereabouts},
+};
+use banyan_system::logging;
+
 use super::{
     Local, Root,
     downloads::{folder_for, is_named_after},
 };
-use crate::library::{
-    manifest::PackageId,
-    transaction::{TransactionError, Whereabouts},
-};
 
 /// The order among folders that hold the same package. Commands act on the least, which is taken for the original.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::net::library) struct Rank {
+pub(in crate::library) struct Rank {
     is_users: bool,
     has_another_name: bool,
     /// When the folder was created, if the disk tells.
@@ -22,7 +24,7 @@ pub(in crate::net::library) struct Rank {
 
 impl Local {
     /// The rank of this package, which lies in `folder`.
-    pub(in crate::net::library) fn rank(&self, folder: &str) -> Rank {
+    pub(in crate::library) fn rank(&self, folder: &str) -> Rank {
         Rank { is_users: !self.fetched, has_another_name: folder != self.title.name, created: self.created }
     }
 }
@@ -61,7 +63,7 @@ impl Root {
         if matches!(self.library.whereabouts(folder), Ok(Some(Whereabouts::Unrecorded)))
             && let Err(error) = self.library.record_home(folder)
         {
-            tracing::debug!(folder, %error, "cannot record the name of a fetched folder");
+            logging::debug!(folder, %error, "cannot record the name of a fetched folder");
         }
     }
 }

@@ -5,32 +5,31 @@ use std::{
     time::SystemTime,
 };
 
-use banyan_library::unstable::{Mirror, Sender};
-
-use crate::library::{
+use banyan_library::{
     author::Author,
     catalog::{Entry, Holding},
     manifest::{Manifest, PackageId},
     sentinel::Title,
     transaction::{Audit, Listing, Receipt},
+    unstable::{Mirror, Sender},
 };
 
 /// A package in a folder.
 #[derive(Debug, Clone)]
-pub(in crate::net::library) struct Local {
-    pub(in crate::net::library) title: Title,
-    pub(in crate::net::library) content: Content,
-    pub(in crate::net::library) installed: bool,
+pub(in crate::library) struct Local {
+    pub(in crate::library) title: Title,
+    pub(in crate::library) content: Content,
+    pub(in crate::library) installed: bool,
     /// Whether this library fetched the package. The library never replaces or removes a folder that the user created
     /// or copied.
-    pub(in crate::net::library) fetched: bool,
+    pub(in crate::library) fetched: bool,
     /// When the folder was created, if the disk tells.
     pub(super) created: Option<SystemTime>,
 }
 
 /// What a package's folder holds.
 #[derive(Debug, Clone)]
-pub(in crate::net::library) enum Content {
+pub(in crate::library) enum Content {
     /// Created by the user: the folder's files define the package. Holds the manifest and a cache of the encoded
     /// attributes, which is filled when a peer first requests them.
     Made(Arc<Manifest>, Arc<OnceLock<Option<Vec<u8>>>>),
@@ -44,7 +43,7 @@ pub(in crate::net::library) enum Content {
 }
 
 impl Local {
-    pub(in crate::net::library) fn package(&self) -> PackageId {
+    pub(in crate::library) fn package(&self) -> PackageId {
         match &self.content {
             Content::Made(manifest, _) => manifest.id(),
             Content::Copy(receipt, _) => receipt.manifest.id(),
@@ -53,7 +52,7 @@ impl Local {
         }
     }
 
-    pub(in crate::net::library) fn manifest(&self) -> Option<&Arc<Manifest>> {
+    pub(in crate::library) fn manifest(&self) -> Option<&Arc<Manifest>> {
         match &self.content {
             Content::Made(manifest, _) => Some(manifest),
             Content::Copy(receipt, _) => Some(&receipt.manifest),
@@ -63,14 +62,14 @@ impl Local {
     }
 
     /// The manifest, if all files that it lists are intact.
-    pub(in crate::net::library) fn intact_manifest(&self) -> Option<&Arc<Manifest>> {
+    pub(in crate::library) fn intact_manifest(&self) -> Option<&Arc<Manifest>> {
         match &self.content {
             Content::Copy(_, audit) | Content::Sent(_, audit) if !audit.is_intact() => None,
             _ => self.manifest(),
         }
     }
 
-    pub(in crate::net::library) fn receipt(&self) -> Option<&Receipt> {
+    pub(in crate::library) fn receipt(&self) -> Option<&Receipt> {
         match &self.content {
             Content::Copy(receipt, _) => Some(receipt),
             Content::Sent(mirror, _) => Some(&mirror.receipt),
@@ -79,19 +78,19 @@ impl Local {
     }
 
     /// The known authors of a fetched package; empty for other packages.
-    pub(in crate::net::library) fn authors(&self) -> &[Author] {
+    pub(in crate::library) fn authors(&self) -> &[Author] {
         self.receipt().map_or(&[], |receipt| &receipt.authors)
     }
 
     /// The node that has sent this package; `None` if it is no sending.
-    pub(in crate::net::library) fn sender(&self) -> Option<Sender> {
+    pub(in crate::library) fn sender(&self) -> Option<Sender> {
         match self.receipt() {
             Some(receipt) => Sender::of_package(&self.title, &receipt.manifest, &receipt.authors),
             None => Sender::of_version(&self.title.version),
         }
     }
 
-    pub(in crate::net::library) fn entry(&self) -> Entry {
+    pub(in crate::library) fn entry(&self) -> Entry {
         let holding = if self.installed { Holding::Installed } else { Holding::Complete };
         let (bytes, files) =
             self.manifest().map_or((0, 0), |manifest| (manifest.bytes(), manifest.files().len() as u32));
@@ -99,7 +98,7 @@ impl Local {
     }
 
     /// Describes how the folder differs from the package; `None` if it is intact.
-    pub(in crate::net::library) fn damage(&self) -> Option<String> {
+    pub(in crate::library) fn damage(&self) -> Option<String> {
         match &self.content {
             Content::Made(..) => None,
             Content::Copy(_, audit) | Content::Sent(_, audit) => {
@@ -111,7 +110,7 @@ impl Local {
 }
 
 /// Lists the `missing` and `changed` paths for a message, each with `prefix`; `None` if there are none.
-pub(in crate::net::library) fn differences<'a>(
+pub(in crate::library) fn differences<'a>(
     missing: impl IntoIterator<Item = &'a String>,
     changed: impl IntoIterator<Item = &'a String>,
     prefix: &str,
@@ -124,7 +123,7 @@ pub(in crate::net::library) fn differences<'a>(
 }
 
 /// Lists `paths` after the label `what`, each with `prefix`; `None` if there are no paths.
-pub(in crate::net::library) fn list_paths<'a>(
+pub(in crate::library) fn list_paths<'a>(
     what: &str,
     paths: impl IntoIterator<Item = &'a String>,
     prefix: &str,

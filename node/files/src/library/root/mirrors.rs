@@ -5,20 +5,21 @@ use std::{
     sync::Arc,
 };
 
-use banyan_library::unstable::{Mirror, Sender};
-
-use super::{Content, Local, Root, changes::Change, lock};
-use crate::library::{
+use banyan_library::{
     manifest::PackageId,
     scan::find_sentinel,
     sentinel::{SENTINEL, Title},
     store::{Store, StoreError},
     transaction::{Audit, TransactionError},
+    unstable::{Mirror, Sender},
 };
+use banyan_system::logging;
+
+use super::{Content, Local, Root, changes::Change, lock};
 
 impl Root {
     /// Reads the records of all mirrors, and lets them be scanned. Blocks.
-    pub(in crate::net::library) fn load_mirrors(&self) {
+    pub(in crate::library) fn load_mirrors(&self) {
         match self.library.mirrors() {
             Ok(mirrors) => {
                 for mirror in mirrors {
@@ -28,12 +29,12 @@ impl Root {
                     }
                 }
             }
-            Err(error) => tracing::warn!(root = %self.path.display(), %error, "cannot read what was sent here"),
+            Err(error) => logging::warn!(root = %self.path.display(), %error, "cannot read what was sent here"),
         }
     }
 
     /// The record of the mirror at `top`, unless that is gone or a package has taken its place. Blocks.
-    pub(in crate::net::library) fn mirror(&self, top: &str) -> Option<Arc<Mirror>> {
+    pub(in crate::library) fn mirror(&self, top: &str) -> Option<Arc<Mirror>> {
         let mirror = lock(&self.mirrors).get(top).cloned()?;
         self.library.store().metadata(top).ok()??;
         if self.library.owned(top).is_ok_and(|owned| owned.is_some()) {
@@ -52,13 +53,13 @@ impl Root {
     }
 
     /// The records of the mirrors that are there. Blocks.
-    pub(in crate::net::library) fn all_mirrors(&self) -> Vec<Arc<Mirror>> {
+    pub(in crate::library) fn all_mirrors(&self) -> Vec<Arc<Mirror>> {
         let tops: Vec<String> = lock(&self.mirrors).keys().cloned().collect();
         tops.iter().filter_map(|top| self.mirror(top)).collect()
     }
 
     /// The tops of the mirrors that lie within the folder `top`, as paths from there. Blocks.
-    pub(in crate::net::library) fn mirrors_within(&self, top: &str) -> BTreeSet<String> {
+    pub(in crate::library) fn mirrors_within(&self, top: &str) -> BTreeSet<String> {
         let below = format!("{top}/");
         let mut tops = tops_below(&lock(&self.mirrors), &below);
         tops.retain(|inner| self.mirror(inner).is_some());
@@ -67,11 +68,7 @@ impl Root {
 
     /// Deletes the records of the mirrors within `outer` that it `overlaps`. Also those of mirrors that are gone, if `outer`
     /// brings their tops back. Blocks.
-    pub(in crate::net::library) fn forget_mirrors_in(
-        &self,
-        outer: &Mirror,
-        overlaps: &[String],
-    ) -> Result<(), StoreError> {
+    pub(in crate::library) fn forget_mirrors_in(&self, outer: &Mirror, overlaps: &[String]) -> Result<(), StoreError> {
         let below = format!("{}/", outer.site.top);
         let tops = tops_below(&lock(&self.mirrors), &below);
         for top in tops {
@@ -85,14 +82,14 @@ impl Root {
     }
 
     /// The nearest mirror above `place`, if it has sent something to that place. Blocks.
-    pub(in crate::net::library) fn mirror_around(&self, place: &str) -> Option<Arc<Mirror>> {
+    pub(in crate::library) fn mirror_around(&self, place: &str) -> Option<Arc<Mirror>> {
         let (mirror, path) =
             place.rmatch_indices('/').find_map(|(at, _)| Some((self.mirror(&place[..at])?, &place[at + 1..])))?;
         mirror.has(path).then_some(mirror)
     }
 
     /// The record for `folder`, if an older version has put a sending there as a package. Blocks.
-    pub(in crate::net::library) fn former_mirror(&self, folder: &str) -> Option<Arc<Mirror>> {
+    pub(in crate::library) fn former_mirror(&self, folder: &str) -> Option<Arc<Mirror>> {
         let package = self.library.owned(folder).ok()??;
         let receipt = self.known_receipt(folder, package).ok()??;
         let sender = Sender::of_package(receipt.title.as_ref()?, &receipt.manifest, &receipt.authors);
@@ -103,13 +100,13 @@ impl Root {
     }
 
     /// Whether `folder` is a package, or a user's copy of one. Blocks.
-    pub(in crate::net::library) fn is_package(&self, folder: &str) -> bool {
+    pub(in crate::library) fn is_package(&self, folder: &str) -> bool {
         self.library.place(folder).is_ok_and(|place| place.is_some())
             || self.library.fetched(folder).is_ok_and(|package| package.is_some())
     }
 
     /// The sending or fetched package that is at `folder`, also before the first scan. Blocks.
-    pub(in crate::net::library) fn package_in(&self, folder: &str) -> Option<PackageId> {
+    pub(in crate::library) fn package_in(&self, folder: &str) -> Option<PackageId> {
         match self.mirror(folder) {
             Some(mirror) => Some(mirror.receipt.manifest.id()),
             None => self.library.owned(folder).ok()?,
@@ -117,7 +114,7 @@ impl Root {
     }
 
     /// Lists `mirror`. It is compared with the disk unless it `is_whole`. Blocks.
-    pub(in crate::net::library) fn set_mirror(&self, mirror: Arc<Mirror>, is_whole: bool) -> Option<Local> {
+    pub(in crate::library) fn set_mirror(&self, mirror: Arc<Mirror>, is_whole: bool) -> Option<Local> {
         let top = mirror.site.top.clone();
         lock(&self.mirrors).insert(top.clone(), Arc::clone(&mirror));
         let local = if is_whole { self.listed(mirror, Audit::default()) } else { self.read_mirror(mirror) };
@@ -129,7 +126,7 @@ impl Root {
     }
 
     /// Forgets the mirror at `top`, which was removed.
-    pub(in crate::net::library) fn forget_mirror(&self, top: &str) {
+    pub(in crate::library) fn forget_mirror(&self, top: &str) {
         lock(&self.mirrors).remove(top);
         self.packages().remove(top);
         lock(&self.remarks).remove(top);

@@ -21,7 +21,15 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use banyan_library::unstable::Mirror;
+use banyan_library::{
+    manifest::{Manifest, PackageId},
+    scan::{self, Index, ScanError},
+    sentinel::{SENTINEL, Title},
+    store::{Store, path_of, write_new},
+    transaction::{self, Depth, LibraryId, OWNER, Recovered},
+    unstable::Mirror,
+};
+use banyan_system::{logging, platform::files::canonical};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -37,17 +45,7 @@ pub(super) use self::{
     local::{Content, Local, differences, list_paths},
 };
 use super::{LibraryError, Shared, lock};
-use crate::{
-    library::{
-        manifest::{Manifest, PackageId},
-        scan::{self, Index, ScanError},
-        sentinel::{SENTINEL, Title},
-        store::{Store, path_of, write_new},
-        transaction::{self, Depth, LibraryId, OWNER, Recovered},
-    },
-    net::fs_store::FsStore,
-    platform::files::canonical,
-};
+use crate::fs_store::FsStore;
 
 /// The file that marks a library folder as an *outbox*, which the `banyan send` of version 0.1.1 shares for a single
 /// push. Nothing is fetched into an outbox, and it is not shared again after a restart.
@@ -145,7 +143,7 @@ impl Root {
         let index = Index::load(library.store(), INDEX_FILE).unwrap_or_default();
         let sources = load_sources(library.store());
         for (folder, error) in &recovered.failed {
-            tracing::warn!(root = %path.display(), folder, %error, "cannot finish what was interrupted");
+            logging::warn!(root = %path.display(), folder, %error, "cannot finish what was interrupted");
         }
         let checks = Checks::load(library.store());
         let root = Self {

@@ -7,19 +7,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{
-    INDEX_FILE, Interrupted, Root,
-    changes::{Change, QUIET_UNMARKED, ScanReason},
-    local::{Content, Local},
-    lock, now_ns,
-};
-use crate::library::{
+use banyan_library::{
     manifest::{Manifest, PackageId},
     path::OWN_PREFIX,
     scan::{self, Contents, Index, ScanError},
     sentinel::{SENTINEL, SENTINEL_BYTES_MAX, Title, TitleError, is_called},
     store::{Kind, Store, StoreError, path_of, read_all},
     transaction::{Depth, INSTALLED_DIR, INSTALLED_MARKER, OWN_DIR, PACKAGE_MARKER, Receipt, TransactionError},
+};
+use banyan_system::logging;
+
+use super::{
+    INDEX_FILE, Interrupted, Root,
+    changes::{Change, QUIET_UNMARKED, ScanReason},
+    local::{Content, Local},
+    lock, now_ns,
 };
 
 /// Minimum interval between saves of the hash index, which covers all packages and is large. A full scan ignores the
@@ -81,7 +83,7 @@ pub(super) enum ReadError {
 
 impl Root {
     /// Scans every folder, but stops early if an operation is waiting. Blocks for as long as the disk needs.
-    pub(in crate::net::library) fn scan(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
+    pub(in crate::library) fn scan(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
         let Ok(_turn) = self.operation_lock.try_lock() else { return Err(Interrupted) };
         let entries = self.library.store().list("");
         self.set_fault(super::Fault::Unreadable, entries.as_ref().err().map(ToString::to_string));
@@ -108,7 +110,7 @@ impl Root {
     }
 
     /// Scans the changed folders that are due, but stops early if an operation is waiting. Blocks.
-    pub(in crate::net::library) fn scan_changed(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
+    pub(in crate::library) fn scan_changed(&self, stop: &dyn Fn() -> bool) -> Result<(), Interrupted> {
         let Ok(_turn) = self.operation_lock.try_lock() else { return Err(Interrupted) };
         let due = lock(&self.changes).poll_due(Instant::now());
         self.read_folders(&due, stop).map_err(|done| {
@@ -139,7 +141,7 @@ impl Root {
     }
 
     /// Scans one folder and records the result. The caller must hold the root's `operation_lock`. Blocks.
-    pub(in crate::net::library) fn read_folder(
+    pub(in crate::library) fn read_folder(
         &self,
         folder: &str,
         due: ScanReason,
@@ -349,7 +351,7 @@ impl Root {
         let title = text.and_then(|text| Title::read(&text, folder).ok());
         let receipt = Receipt { manifest, title, authors: Vec::new(), attributes: None };
         if let Err(error) = self.library.add_receipt(folder, &receipt) {
-            tracing::debug!(folder, %error, "cannot write a receipt");
+            logging::debug!(folder, %error, "cannot write a receipt");
         }
         Arc::new(receipt)
     }
@@ -389,7 +391,7 @@ impl Root {
     }
 
     /// Handles a file system event at `path`. `is_in_place` means a modification, not a creation, removal or rename.
-    pub(in crate::net::library) fn on_change(&self, path: &Path, is_in_place: bool) {
+    pub(in crate::library) fn on_change(&self, path: &Path, is_in_place: bool) {
         let Ok(path) = path.strip_prefix(&self.path) else { return self.on_overflow() };
         let parts: Vec<_> = path.iter().map(|part| part.to_string_lossy()).collect();
         let parts: Vec<&str> = parts.iter().map(AsRef::as_ref).collect();
@@ -416,7 +418,7 @@ impl Root {
     }
 
     /// Handles the loss of file system events by requesting a full scan.
-    pub(in crate::net::library) fn on_overflow(&self) {
+    pub(in crate::library) fn on_overflow(&self) {
         lock(&self.changes).handle_overflow();
         self.change_signal.notify_one();
     }
@@ -427,7 +429,7 @@ impl Root {
     }
 
     /// Returns whether a full scan is needed, and when the next changed folder is due.
-    pub(in crate::net::library) fn poll_changes(&self) -> (bool, Option<Instant>) {
+    pub(in crate::library) fn poll_changes(&self) -> (bool, Option<Instant>) {
         let mut changes = lock(&self.changes);
         (changes.poll_overflow(), changes.poll_timeout())
     }

@@ -1,7 +1,8 @@
 use std::fs;
 
+use banyan_system::platform::files::testing::symlink;
+
 use super::*;
-use crate::platform::files::tests::symlink;
 
 #[test]
 fn package_that_cannot_be_read_for_a_while_keeps_its_hashes() {
@@ -73,7 +74,7 @@ fn own_folder_that_is_called_local_is_named() {
 fn users_file_whose_name_is_no_text_is_kept() {
     use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
-    use crate::library::{
+    use banyan_library::{
         transaction::Cancel,
         unpack::{Archives, Limits},
     };

@@ -3,31 +3,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use banyan_gossip::PeerId;
+use banyan_library::unstable::Target;
 use serde::{Deserialize, Serialize};
-
-use crate::net::topics::Target;
 
 /// The names that select a node, apart from its id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::net::library) struct Names {
-    pub(in crate::net::library) label: Option<String>,
-    pub(in crate::net::library) tags: BTreeMap<String, String>,
-    pub(in crate::net::library) site: Option<String>,
+pub(in crate::library) struct Names {
+    pub(in crate::library) label: Option<String>,
+    pub(in crate::library) tags: BTreeMap<String, String>,
+    pub(in crate::library) site: Option<String>,
     /// Whether another node has had the same label at the same time, as cloned machines do.
-    pub(in crate::net::library) has_twin: bool,
+    pub(in crate::library) has_twin: bool,
 }
 
 /// Whether a node can be sent something now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::net::library) enum Standing {
+pub(in crate::library) enum Standing {
     Able,
     NoLibrary,
     Gone,
 }
 
 /// The nodes that this one knows or remembers.
-pub(in crate::net::library) type Known = BTreeMap<PeerId, (Names, Standing)>;
+pub(in crate::library) type Known = BTreeMap<PeerId, (Names, Standing)>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Choice {
@@ -37,7 +36,7 @@ enum Choice {
 
 /// The nodes that any of several choices selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::net::library) struct Audience(Vec<Choice>);
+pub(in crate::library) struct Audience(Vec<Choice>);
 
 impl Choice {
     fn matches(&self, peer: &PeerId, names: &Names) -> bool {
@@ -93,13 +92,13 @@ impl Audience {
     }
 
     /// Whether each choice names a single node.
-    pub(in crate::net::library) fn is_closed(&self) -> bool {
+    pub(in crate::library) fn is_closed(&self) -> bool {
         self.0.iter().all(Choice::is_one_node)
     }
 
     /// The `known` nodes that are meant. A node that is gone is not meant by its label if a live one has that label:
     /// the machine was set up anew. That does not hold for twins.
-    pub(in crate::net::library) fn select<'a>(
+    pub(in crate::library) fn select<'a>(
         &'a self,
         known: &'a Known,
     ) -> impl Iterator<Item = (PeerId, &'a Names, Standing)> {
@@ -118,7 +117,7 @@ impl Audience {
     }
 
     /// The choices that select none of the `known` nodes, as the user would write them.
-    pub(in crate::net::library) fn unmatched(&self, known: &Known) -> Vec<String> {
+    pub(in crate::library) fn unmatched(&self, known: &Known) -> Vec<String> {
         let is_unmatched = |choice: &&Choice| choice.selects(known).is_empty();
         let text = |choice: &Choice| match choice {
             Choice::Nodes(Target::Label(label)) => label.clone(),

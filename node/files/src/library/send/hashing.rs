@@ -13,7 +13,11 @@ use std::{
     thread,
 };
 
-use banyan_library::unstable::{hash_piece, hashes_of_pieces};
+use banyan_library::{
+    piece::{self, FileHashes, Hash, PIECE_BYTES},
+    unstable::{hash_piece, hashes_of_pieces},
+};
+use banyan_system::logging;
 
 use super::{
     listing::{Listing, Unread},
@@ -21,17 +25,14 @@ use super::{
     remembered::{self, SourceHashes},
 };
 use crate::{
-    library::piece::{self, FileHashes, Hash, PIECE_BYTES},
-    net::{
-        library::{LibraryError, lock, root::now_ns},
-        side_by_side,
-    },
+    library::{LibraryError, lock, root::now_ns},
+    side_by_side,
 };
 
 /// Number of sources whose hashes are remembered. Each file takes about 200 bytes, plus 32 bytes per MiB of its size.
 const REMEMBERED_MAX: usize = 4;
 /// Maximum number of pieces; a manifest has no room for the hashes of more.
-const PIECES_MAX: u64 = crate::library::manifest::MANIFEST_BYTES_MAX as u64 / 32;
+const PIECES_MAX: u64 = banyan_library::manifest::MANIFEST_BYTES_MAX as u64 / 32;
 /// Age in nanoseconds by which the system has written a changed page back. Linux does after 35 s.
 const DIRTY_NS_MAX: i128 = 60_000_000_000;
 /// Maximum number of files that one sending syncs. Each sync may cost a flush of the disk's cache.
@@ -42,7 +43,7 @@ pub(super) type KeepGoing<'a> = &'a (dyn Fn() -> bool + Sync);
 
 /// The hashes of the files that were sent last.
 #[derive(Debug, Default)]
-pub(in crate::net::library) struct Hashes {
+pub(in crate::library) struct Hashes {
     /// By source; the newest source is last.
     recent: Mutex<VecDeque<(PathBuf, Arc<SourceHashes>)>>,
     data_dir: Option<PathBuf>,
@@ -52,7 +53,7 @@ pub(in crate::net::library) struct Hashes {
 type Hashed = Result<FileHashes, Unread>;
 
 impl Hashes {
-    pub(in crate::net::library) fn new(data_dir: Option<&Path>) -> Self {
+    pub(in crate::library) fn new(data_dir: Option<&Path>) -> Self {
         Self { recent: Mutex::default(), data_dir: data_dir.map(Path::to_owned) }
     }
 
@@ -97,7 +98,7 @@ impl Hashes {
                     settled.filter_map(|(file, it)| Some((file.path.clone(), (file.stamp, it.clone().ok()?))));
                 let settled = settled.collect();
                 if let Some(Err(error)) = saved.map(|file| remembered::save(&file, &settled)) {
-                    tracing::warn!(%error, "what is sent will be read again after a restart");
+                    logging::warn!(%error, "what is sent will be read again after a restart");
                 }
                 Arc::new(settled)
             }
@@ -192,8 +193,9 @@ fn hash(files: &Files, which: &[usize], keep_going: KeepGoing<'_>) -> Result<Vec
 
 #[cfg(test)]
 mod tests {
+    use banyan_library::piece::FileHasher;
+
     use super::{super::walk::Links, *};
-    use crate::library::piece::FileHasher;
 
     #[test]
     fn threads_find_the_hashes_that_one_pass_does() {

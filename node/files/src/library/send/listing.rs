@@ -10,22 +10,21 @@ use std::{
 };
 
 use banyan_library::unstable::LinkList;
-use serde::{Deserialize, Serialize};
-
-use crate::platform::{
+use banyan_system::platform::{
     Identity,
     files::{identity, is_hole, name_of, open_plain, read_exact_at},
 };
+use serde::{Deserialize, Serialize};
 
 /// A file or folder, with all that it holds.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Listing {
+pub struct Listing {
     /// The absolute path of the file or folder.
-    pub(crate) source: PathBuf,
+    pub source: PathBuf,
     /// The name under which it is sent.
-    pub(crate) name: String,
+    pub name: String,
     /// Its path within the package. Empty if it is the package's folder.
-    pub(crate) place: String,
+    pub place: String,
     pub(super) files: Vec<ListedFile>,
     pub(super) folders: Vec<ListedFolder>,
     /// The links, and the names that no package may have.
@@ -35,13 +34,13 @@ pub(crate) struct Listing {
     /// The total size of the files' holes.
     pub(super) hole_bytes: u64,
     /// The symbolic links that are listed as copies of their targets.
-    pub(crate) copied_links: Vec<String>,
+    pub copied_links: Vec<String>,
     /// The symbolic links that are kept, and lead out of the source by a relative path.
     #[serde(default)]
-    pub(crate) stray_links: Vec<String>,
+    pub stray_links: Vec<String>,
     /// The paths from the source that cannot be sent, each with the reason.
     #[serde(default)]
-    pub(crate) skipped: Vec<(String, String)>,
+    pub skipped: Vec<(String, String)>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -94,7 +93,7 @@ impl From<Stamp> for StampFields {
 
 /// Why a listed file was not read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Unread {
+pub enum Unread {
     /// The file is not as it was listed.
     Changed,
     /// The system's error.
@@ -150,7 +149,7 @@ impl From<io::Error> for Unread {
 
 impl Listing {
     /// Whether only receivers that carry out link lists can hold what is listed.
-    pub(crate) const fn has_links(&self) -> bool {
+    pub const fn has_links(&self) -> bool {
         !self.links.0.is_empty()
     }
 
@@ -177,7 +176,7 @@ impl Listing {
     }
 
     /// Opens the file with the index `file`, if it still is as it was listed. Blocks.
-    pub(crate) fn open(&self, file: usize) -> Result<File, Unread> {
+    pub fn open(&self, file: usize) -> Result<File, Unread> {
         let stamp = self.files.get(file).ok_or(Unread::Changed)?.stamp;
         let opened = match open_plain(&self.path_of(file)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(Unread::Changed),
@@ -187,7 +186,7 @@ impl Listing {
     }
 
     /// Fills `buffer` from `offset` of the `opened` file with the index `file`. Bytes of a changed file do not count. Blocks.
-    pub(crate) fn read(&self, (file, opened): (usize, &File), offset: u64, buffer: &mut [u8]) -> Result<(), Unread> {
+    pub fn read(&self, (file, opened): (usize, &File), offset: u64, buffer: &mut [u8]) -> Result<(), Unread> {
         let mut read = Ok(());
         if is_hole(opened, offset, buffer.len()) {
             buffer.fill(0);

@@ -18,7 +18,12 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{Removal, Sender, Terms, Wishes};
+use banyan_library::{
+    catalog::{Entry, Holding},
+    unstable::{Removal, Sender, Terms, Wishes},
+};
+use banyan_proto::views::library::JobView;
+use banyan_system::logging;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -34,18 +39,13 @@ pub(super) use self::{
     roster::Roster,
     unguarded::{Clearance, Ledger},
 };
-pub(crate) use self::{listing::Listing, parcel::Errand};
-#[cfg(feature = "net")]
-pub(crate) use self::{listing::Unread, walk::Links};
+pub use self::{listing::Listing, parcel::Errand};
+pub use self::{listing::Unread, walk::Links};
 use self::{
     parcel::{Files, Manner},
     saved::{Saved, SavedOrder},
 };
 use super::{Job, Kind, Library, LibraryError, Shared, lock, root::now_s, source::BlobKind};
-use crate::{
-    library::catalog::{Entry, Holding},
-    views::library::JobView,
-};
 
 /// A node that has just started gets this long to learn of a node that is meant.
 const MEETING_TIME: Duration = Duration::from_secs(2);
@@ -60,33 +60,34 @@ const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 /// An order to send something: what, to whom, and how.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Order {
-    pub(crate) listing: Listing,
+pub struct Order {
+    /// What is sent.
+    pub listing: Listing,
     /// The choices of an [`Audience`]. A node of version 0.2.0 misses `to` and refuses the order, instead of ignoring the rest.
     #[serde(rename = "audience", alias = "choices", alias = "to")]
-    pub(crate) to: Vec<String>,
+    pub to: Vec<String>,
     /// The sending fails if it has not ended after this time.
-    pub(crate) timeout: Option<Duration>,
+    pub timeout: Option<Duration>,
     /// For this long, nodes that come on later are sent to as well.
-    pub(crate) keep_offering: Option<Duration>,
+    pub keep_offering: Option<Duration>,
     /// The limit of what leaves this node, in bytes a second.
-    pub(crate) rate: Option<u64>,
+    pub rate: Option<u64>,
     /// Whether the command ends once the job has begun, and so cannot read for the node.
-    pub(crate) detach: bool,
+    pub detach: bool,
     /// Whether the command can list the links as copies instead, if a receiver cannot hold them.
-    pub(crate) can_copy_links: bool,
+    pub can_copy_links: bool,
     /// What receivers may remove.
     #[serde(default)]
-    pub(crate) removal: Removal,
+    pub removal: Removal,
     /// A random number that tells this order from a repeat.
     #[serde(default)]
-    pub(crate) serial: u32,
+    pub serial: u32,
     /// The wishes that the user has named.
     #[serde(default)]
-    pub(crate) wishes: Wishes,
+    pub wishes: Wishes,
     /// Whether the receivers only tell what would change.
     #[serde(default)]
-    pub(crate) dry_run: bool,
+    pub dry_run: bool,
 }
 
 /// A running sending.
@@ -139,7 +140,7 @@ impl Library {
             if let Some((saved, order)) = saved.zip(copy)
                 && let Err(error) = saved.write(&SavedOrder { order, begun_s: now_s(), awaited: able })
             {
-                tracing::warn!(%error, "a sending will not go on after a restart");
+                logging::warn!(%error, "a sending will not go on after a restart");
             }
             starting.launch(running, sending);
             Ok(())
@@ -391,7 +392,7 @@ impl Shared {
             let mut roster = lock(&shared.roster);
             receivers.into_iter().for_each(|(peer, names)| roster.note(now_s(), peer, names));
             if let Err(error) = roster.save() {
-                tracing::warn!(%error, "cannot note who has taken what was sent");
+                logging::warn!(%error, "cannot note who has taken what was sent");
             }
         };
         // A panic shows in the log.

@@ -7,7 +7,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_library::unstable::{LINK_LIST, LINKS_DIR, Link, LinkList, Sender, Terms, Wishes};
+use banyan_library::{
+    attributes::Attributes,
+    manifest::{FileEntry, MODE_FILE, MODE_PROGRAM, Manifest},
+    path::PackagePath,
+    piece::FileHasher,
+    sentinel::{SENTINEL, Title},
+    unstable::{LINK_LIST, LINKS_DIR, Link, LinkList, Sender, Terms, Wishes},
+};
 use bytes::Bytes;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -18,25 +25,19 @@ use super::{
     hashing::{Hashes, KeepGoing},
     listing::{Listing, Unread},
 };
-use crate::{
-    library::{
-        attributes::Attributes,
-        manifest::{FileEntry, MODE_FILE, MODE_PROGRAM, Manifest},
-        path::PackagePath,
-        piece::FileHasher,
-        sentinel::{SENTINEL, Title},
-    },
-    net::library::{LibraryError, lock},
-};
+use crate::library::{LibraryError, lock};
 
 /// A request to the command, to read for the node.
 #[derive(Debug)]
-pub(crate) struct Errand {
+pub struct Errand {
     /// The file's index in the listing.
-    pub(crate) file: usize,
-    pub(crate) offset: u64,
-    pub(crate) bytes: usize,
-    pub(crate) answer: oneshot::Sender<Result<Vec<u8>, Unread>>,
+    pub file: usize,
+    /// Where to begin in the file.
+    pub offset: u64,
+    /// How many bytes to read.
+    pub bytes: usize,
+    /// The reply channel.
+    pub answer: oneshot::Sender<Result<Vec<u8>, Unread>>,
 }
 
 /// The files of a listing. Those that the node cannot open are read by the command.
@@ -71,7 +72,7 @@ pub(super) struct Manner {
 
 /// An open file of a parcel.
 #[derive(Debug)]
-pub(in crate::net::library) enum ParcelFile {
+pub(in crate::library) enum ParcelFile {
     /// The content of the sentinel or of the link list.
     Made(Bytes),
     /// A file's index in the listing, and the file if the node could open it.
@@ -80,14 +81,14 @@ pub(in crate::net::library) enum ParcelFile {
 
 /// Something that this node is sending.
 #[derive(Debug)]
-pub(in crate::net::library) struct Parcel {
-    pub(in crate::net::library) title: Title,
-    pub(in crate::net::library) manifest: Arc<Manifest>,
-    pub(in crate::net::library) attributes: Attributes,
-    pub(in crate::net::library) terms: Terms,
-    pub(in crate::net::library) wishes: Wishes,
+pub(in crate::library) struct Parcel {
+    pub(in crate::library) title: Title,
+    pub(in crate::library) manifest: Arc<Manifest>,
+    pub(in crate::library) attributes: Attributes,
+    pub(in crate::library) terms: Terms,
+    pub(in crate::library) wishes: Wishes,
     /// The paths from the source that are not sent, each with the reason.
-    pub(in crate::net::library) skipped: Vec<(String, String)>,
+    pub(in crate::library) skipped: Vec<(String, String)>,
     manner: Manner,
     /// The paths and contents of the files that lie on no disk: the sentinel, and the link list.
     made: Vec<(&'static str, Bytes)>,
@@ -234,7 +235,7 @@ impl Parcel {
     }
 
     /// Whether a file has failed since it was hashed, and the others can be sent without it.
-    pub(in crate::net::library) fn can_go_on(&self) -> bool {
+    pub(in crate::library) fn can_go_on(&self) -> bool {
         matches!(self.fault.get(), Some((_, ReadFault::OfFile(_))))
     }
 
@@ -255,17 +256,17 @@ impl Parcel {
         (files, self.manner.clone())
     }
 
-    pub(in crate::net::library) const fn listing(&self) -> &Listing {
+    pub(in crate::library) const fn listing(&self) -> &Listing {
         &self.files.listing
     }
 
     /// Whether only receivers that carry out link lists can hold the parcel.
-    pub(in crate::net::library) const fn has_links(&self) -> bool {
+    pub(in crate::library) const fn has_links(&self) -> bool {
         self.files.listing.has_links()
     }
 
     /// Opens the manifest's file with the index `file`. Blocks.
-    pub(in crate::net::library) fn open(&self, file: usize) -> Option<ParcelFile> {
+    pub(in crate::library) fn open(&self, file: usize) -> Option<ParcelFile> {
         let Some(index) = *self.listed.get(file)? else {
             let path = self.manifest.files().get(file)?.path.as_str();
             return self.made.iter().find(|(made, _)| *made == path).map(|(_, bytes)| ParcelFile::Made(bytes.clone()));
@@ -274,7 +275,7 @@ impl Parcel {
     }
 
     /// Fills `buffer` from `offset` of `file`. `None` if that fails. Blocks.
-    pub(in crate::net::library) fn read(&self, file: &ParcelFile, offset: u64, buffer: &mut [u8]) -> Option<()> {
+    pub(in crate::library) fn read(&self, file: &ParcelFile, offset: u64, buffer: &mut [u8]) -> Option<()> {
         match file {
             ParcelFile::Made(bytes) => {
                 buffer.copy_from_slice(bytes.get(usize::try_from(offset).ok()?..)?.get(..buffer.len())?);
@@ -291,7 +292,7 @@ impl Parcel {
     }
 
     /// Fails if a file could not be read as it was hashed.
-    pub(in crate::net::library) fn check(&self) -> Result<(), LibraryError> {
+    pub(in crate::library) fn check(&self) -> Result<(), LibraryError> {
         match self.fault.get().cloned() {
             Some((file, ReadFault::OfFile(unread))) => Err(self.files.error(file, unread)),
             Some((_, ReadFault::OfSending(error))) => Err(error),
@@ -300,7 +301,7 @@ impl Parcel {
     }
 
     /// Waits until the rate limit lets `bytes` more leave this node.
-    pub(in crate::net::library) async fn wait_for_rate(&self, bytes: u64) {
+    pub(in crate::library) async fn wait_for_rate(&self, bytes: u64) {
         let Some((rate, used_until)) = &self.pace else { return };
         let due = {
             let mut used_until = lock(used_until);

@@ -9,9 +9,9 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-use banyan_library::unstable::Excludes;
+use banyan_library::{manifest::FILES_MAX, unstable::Excludes};
 
-use crate::{library::manifest::FILES_MAX, net::side_by_side::in_parts};
+use crate::side_by_side::in_parts;
 
 /// Fewer folders than this get no thread of their own.
 const FOLDERS_MIN: usize = 8;

@@ -7,11 +7,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use banyan_library::piece::{FileHashes, Hash};
+use banyan_system::platform::files::{make_private_dir, write_private};
+
 use super::listing::Stamp;
-use crate::{
-    library::piece::{FileHashes, Hash},
-    platform::files::{make_private_dir, write_private},
-};
 
 const FOLDER: &str = "sent-hashes";
 /// Smaller files are read again, which takes about as long as saving and loading their hashes.

@@ -11,9 +11,9 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_system::platform::files::write_private;
 
 use super::audience::Names;
-use crate::platform::files::write_private;
 
 const FILE: &str = "receivers";
 /// Size limit for reading the file; enough for a full roster of rows of the largest size.
@@ -25,7 +25,7 @@ const REMEMBERED_S: u64 = 14 * 24 * 3600;
 
 /// The nodes that have lately taken something. Times are in seconds since 1970.
 #[derive(Debug, Clone, Default)]
-pub(in crate::net::library) struct Roster {
+pub(in crate::library) struct Roster {
     /// `None`: the node has no data directory.
     file: Option<PathBuf>,
     /// The names of each node and when it last took something, by its id.
@@ -36,7 +36,7 @@ pub(in crate::net::library) struct Roster {
 
 impl Roster {
     /// Loads the roster from `data_dir`. An unreadable file gives an empty one.
-    pub(in crate::net::library) fn load(data_dir: Option<&Path>) -> Self {
+    pub(in crate::library) fn load(data_dir: Option<&Path>) -> Self {
         let file = data_dir.map(|dir| dir.join(FILE));
         let read = |file: &PathBuf| {
             let opened = fs::File::open(file).ok()?.take(FILE_BYTES_MAX);

@@ -12,14 +12,15 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_system::{
+    logging,
+    platform::files::{make_private_dir, write_private},
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::sleep;
 
 use super::{Order, POLL_INTERVAL, Sending, Standing};
-use crate::{
-    net::library::{LibraryError, Shared, jobs::SENDINGS_MAX, lock, root::now_s},
-    platform::files::{make_private_dir, write_private},
-};
+use crate::library::{LibraryError, Shared, jobs::SENDINGS_MAX, lock, root::now_s};
 
 const FOLDER: &str = "sendings";
 /// The ending of the file with the nodes that have a sending.
@@ -43,7 +44,7 @@ pub(super) struct SavedOrder {
 
 /// The files of one sending.
 #[derive(Debug)]
-pub(in crate::net::library) struct Saved {
+pub(in crate::library) struct Saved {
     file: PathBuf,
     /// The nodes in the second file.
     done: Mutex<BTreeSet<PeerId>>,
@@ -90,7 +91,7 @@ impl Saved {
     pub(super) fn remove(&self) {
         for file in [self.file.clone(), self.file.with_extension(DONE)] {
             if let Some(error) = fs::remove_file(&file).err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
-                tracing::warn!(file = %file.display(), %error, "cannot forget a sending");
+                logging::warn!(file = %file.display(), %error, "cannot forget a sending");
             }
         }
     }
@@ -98,24 +99,24 @@ impl Saved {
 
 impl Sending {
     /// The nodes that are saved as having the sending. They are not asked again, which would undo their users' changes.
-    pub(in crate::net::library) fn done(&self) -> BTreeSet<PeerId> {
+    pub(in crate::library) fn done(&self) -> BTreeSet<PeerId> {
         self.saved.as_ref().map(|saved| lock(&saved.done).clone()).unwrap_or_default()
     }
 }
 
 impl Shared {
     /// Saves which nodes have `sending`, if it is saved and that is news.
-    pub(in crate::net::library) async fn save_done(&self, sending: &Sending, done: BTreeSet<PeerId>) {
+    pub(in crate::library) async fn save_done(&self, sending: &Sending, done: BTreeSet<PeerId>) {
         let Some(saved) = sending.saved.as_ref().filter(|saved| *lock(&saved.done) != done) else { return };
         lock(&saved.done).clone_from(&done);
         let file = saved.file.with_extension(DONE);
         if let Ok(Err(error)) = self.spawn_blocking(move || write(&file, &done)).await {
-            tracing::warn!(%error, "cannot note who has what is being sent");
+            logging::warn!(%error, "cannot note who has what is being sent");
         }
     }
 
     /// Removes the files of a sending that has ended.
-    pub(in crate::net::library) async fn forget(&self, saved: Option<Arc<Saved>>) {
+    pub(in crate::library) async fn forget(&self, saved: Option<Arc<Saved>>) {
         if let Some(saved) = saved {
             // A panic shows in the log.
             let _ = self.spawn_blocking(move || saved.remove()).await;
@@ -123,7 +124,7 @@ impl Shared {
     }
 
     /// Lets the saved sendings go on. Blocks briefly.
-    pub(in crate::net::library) fn resume_sendings(self: &Arc<Self>) {
+    pub(in crate::library) fn resume_sendings(self: &Arc<Self>) {
         let entries = self.data_dir.iter().filter_map(|dir| fs::read_dir(dir.join(FOLDER)).ok()).flatten();
         let files = entries.flatten().map(|entry| entry.path()).filter(|file| file.extension().is_none());
         for file in files.take(SENDINGS_MAX) {
@@ -133,7 +134,7 @@ impl Shared {
                 let saved = Arc::new(Saved { file, done: Mutex::default() });
                 let resumed = shared.stop.run_until_cancelled(shared.resume_sending(Arc::clone(&saved))).await;
                 if let Some(Err(error)) = resumed.filter(|_| !shared.stop.is_cancelled()) {
-                    tracing::warn!(%error, "cannot go on with a sending");
+                    logging::warn!(%error, "cannot go on with a sending");
                     // A newer sending of that name may have taken over the files.
                     let is_ours = lock(&shared.state).resumable.remove(&saved.file);
                     shared.forget(is_ours.then_some(saved)).await;
@@ -160,7 +161,7 @@ impl Shared {
         let late = LibraryError::TimedOut(format!("the time for {} is up", order.order.listing.name));
         let sending = Arc::new(self.prepare(order.remainder(now_s()).ok_or(late)?, None, Some(saved)).await?);
         let job = self.begin_sending(&sending, true).await?;
-        tracing::info!(job = job.id, name = job.name, "goes on with a sending");
+        logging::info!(job = job.id, name = job.name, "goes on with a sending");
         self.launch(job, sending);
         Ok(())
     }

@@ -12,16 +12,17 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::{Doubt, Estimate, REFUSAL_PREFIX, Refusal, Removal, Sender, Wishes};
+use banyan_library::{
+    catalog::Holding,
+    manifest::PackageId,
+    unstable::{Doubt, Estimate, REFUSAL_PREFIX, Refusal, Removal, Sender, Wishes},
+};
+use banyan_system::{logging, platform::files::write_private};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::{POLL_INTERVAL, Sending};
-use crate::{
-    library::{catalog::Holding, manifest::PackageId},
-    net::library::{Shared, lock, receiving::MIRRORS_QUESTION},
-    platform::files::write_private,
-};
+use crate::library::{Shared, lock, receiving::MIRRORS_QUESTION};
 
 const FILE: &str = "sent-to-older";
 /// Maximum number of entries in the ledger. Beyond it the oldest is forgotten.
@@ -31,7 +32,7 @@ const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// Whether a sending may be offered to a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::net::library) enum Clearance {
+pub(in crate::library) enum Clearance {
     /// The node guards its files itself.
     Guarded,
     /// The node is unguarded, and the sender has no objection. The text tells the user how far that was checked.
@@ -42,7 +43,7 @@ pub(in crate::net::library) enum Clearance {
 
 /// The last sending of each name to each unguarded receiver, oldest first.
 #[derive(Debug, Default)]
-pub(in crate::net::library) struct Ledger {
+pub(in crate::library) struct Ledger {
     /// `None`: the node has no data directory.
     file: Option<PathBuf>,
     entries: Vec<Entry>,
@@ -66,7 +67,7 @@ struct Outline {
 
 impl Ledger {
     /// Loads the ledger from `data_dir`. An unreadable file gives an empty one.
-    pub(in crate::net::library) fn load(data_dir: Option<&Path>) -> Self {
+    pub(in crate::library) fn load(data_dir: Option<&Path>) -> Self {
         let file = data_dir.map(|dir| dir.join(FILE));
         let opened = file.as_ref().and_then(|file| File::open(file).ok());
         let entries = opened.and_then(|it| ciborium::from_reader(BufReader::new(it.take(FILE_BYTES_MAX))).ok());
@@ -100,7 +101,7 @@ impl Sending {
 
 impl Shared {
     /// Decides whether `sending` may be offered to `peer`. Waits for as long as the peer does not answer.
-    pub(in crate::net::library) async fn clear(self: Arc<Self>, peer: PeerId, sending: Arc<Sending>) -> Clearance {
+    pub(in crate::library) async fn clear(self: Arc<Self>, peer: PeerId, sending: Arc<Sending>) -> Clearance {
         loop {
             match self.knows(peer, MIRRORS_QUESTION).await {
                 Some(true) => return Clearance::Guarded,
@@ -147,7 +148,7 @@ impl Shared {
     }
 
     /// Notes in the ledger that the unguarded `receivers` have `sending`.
-    pub(in crate::net::library) async fn note_unguarded(self: &Arc<Self>, sending: &Sending, receivers: Vec<PeerId>) {
+    pub(in crate::library) async fn note_unguarded(self: &Arc<Self>, sending: &Sending, receivers: Vec<PeerId>) {
         if receivers.is_empty() {
             return;
         }
@@ -161,7 +162,7 @@ impl Shared {
                 ledger.note(Entry { peer, name: name.clone(), package, outline });
             }
             if let Err(error) = ledger.save() {
-                tracing::warn!(%error, "cannot note what older nodes were sent");
+                logging::warn!(%error, "cannot note what older nodes were sent");
             }
         };
         // A panic shows in the log.
@@ -212,11 +213,12 @@ fn decide(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::library::{
+    use banyan_library::{
         manifest::{FileEntry, MODE_FILE, Manifest},
         piece::FileHasher,
     };
+
+    use super::*;
 
     /// A manifest with a file for each letter of `names`.
     fn manifest(names: &str) -> Manifest {

@@ -7,23 +7,23 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use banyan_library::unstable::{Excludes, Link, LinkList, fold, is_taken, nested_path, raw_names::shown, substitute};
+use banyan_library::{
+    attributes::NO_RIGHTS,
+    manifest::FILES_MAX,
+    path::{PATH_BYTES_MAX, PackagePath},
+    store::path_of,
+    unstable::{Excludes, Link, LinkList, fold, is_taken, nested_path, raw_names::shown, substitute},
+};
+use banyan_system::{
+    platform::files::{canonical, identity, mapped_for_writing, text_of},
+    text::some_of,
+};
 
 use super::{
     listing::{ListedFile, ListedFolder, Listing, Stamp},
     read_ahead::{Entries, ReadAhead},
 };
-use crate::{
-    library::{
-        attributes::NO_RIGHTS,
-        manifest::FILES_MAX,
-        path::{PATH_BYTES_MAX, PackagePath},
-        store::path_of,
-    },
-    net::{fs_store::keeps_inodes, library::root::now_ns},
-    platform::files::{canonical, identity, mapped_for_writing, text_of},
-    text::some_of,
-};
+use crate::{fs_store::keeps_inodes, library::root::now_ns};
 
 /// The reason for which something without content is skipped.
 pub(super) const SPECIAL: &str = "a socket, a named pipe or a device";
@@ -34,7 +34,7 @@ const DEPTH_MAX: usize = 240;
 
 /// The treatment of links, and of names that no package may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Links {
+pub enum Links {
     /// They arrive as they are, by a link list.
     Kept,
     /// Links within the folder arrive as copies. Other links and such names are refused.
@@ -65,7 +65,7 @@ impl Listing {
     ///
     /// # Errors
     /// A message that names everything that the user has to change first. What only cannot be read is skipped.
-    pub(crate) fn of(source: PathBuf, name: String, (links, excludes): (Links, &Excludes)) -> Result<Self, String> {
+    pub fn of(source: PathBuf, name: String, (links, excludes): (Links, &Excludes)) -> Result<Self, String> {
         let holds_taken =
             |entries: fs::ReadDir| entries.flatten().any(|it| is_taken(&it.file_name().to_string_lossy()));
         let place = match fs::read_dir(&source).map_or(true, holds_taken) {

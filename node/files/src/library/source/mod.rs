@@ -14,6 +14,17 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, unstable::Backoff};
+use banyan_library::{
+    bitfield::PieceSet,
+    download::{End, RequestId},
+    manifest::{Manifest, PackageId},
+    piece::Piece,
+    wire::{
+        Answer, Ask, BLOCK_HEAD_BYTES, Block, CHUNK_HEAD_BYTES, HEAD_BYTES, Head, Kind as Frame, Offer, PushState,
+        WireError,
+    },
+};
+use banyan_system::{activity::Activity, logging};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::{
     sync::{mpsc, oneshot},
@@ -21,19 +32,6 @@ use tokio::{
 };
 
 use super::{Shared, buffers::Buffers, lock};
-use crate::{
-    library::{
-        bitfield::PieceSet,
-        download::{End, RequestId},
-        manifest::{Manifest, PackageId},
-        piece::Piece,
-        wire::{
-            Answer, Ask, BLOCK_HEAD_BYTES, Block, CHUNK_HEAD_BYTES, HEAD_BYTES, Head, Kind as Frame, Offer, PushState,
-            WireError,
-        },
-    },
-    net::activity::Activity,
-};
 use table::Table;
 
 /// Capacity of the command queue for one peer.
@@ -221,7 +219,7 @@ impl PeerClient {
                 }
             };
             self.shared.port.release_link(self.peer).await;
-            tracing::debug!(peer = %self.peer, error, "asked for packages");
+            logging::debug!(peer = %self.peer, error, "asked for packages");
             // Dropping the pending blob requests makes their callers try another peer.
             self.questions.clear();
             self.pause(backoff.wait()).await;

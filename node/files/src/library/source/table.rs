@@ -2,11 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
-use super::{
-    super::{pushed::remark_id, shifted::anchors_id},
-    Attachment, BlobKind, Question, SourceEvent,
-};
-use crate::library::{
+use banyan_library::{
     attributes::request_id,
     bitfield::PieceSet,
     catalog::CATALOG_BYTES_MAX,
@@ -14,6 +10,11 @@ use crate::library::{
     manifest::MANIFEST_BYTES_MAX,
     piece::Piece,
     wire::{Answer, Ask, Blob, Offer, WireError},
+};
+
+use super::{
+    super::{pushed::remark_id, shifted::anchors_id},
+    Attachment, BlobKind, Question, SourceEvent,
 };
 
 /// The pending requests on one stream, by request id.

@@ -3,6 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
+use banyan_system::logging;
+use banyan_transport::{
+    host::{Circuit, Stream},
+    unstable::HostExt,
+};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -10,7 +15,6 @@ use super::{
     super::{Core, links::DialFor},
     CircuitEvent,
 };
-use crate::net::host::{Circuit, Stream};
 
 /// Maximum number of pending trial dials.
 const TRIAL_DIALS_MAX: usize = 8;
@@ -21,8 +25,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The state of a link that is a circuit.
 #[derive(Debug)]
-pub(in crate::net::core) struct Forwarding {
-    pub(in crate::net::core) forwarder: PeerId,
+pub(in crate::core) struct Forwarding {
+    pub(in crate::core) forwarder: PeerId,
     /// The timer of the attempts at a direct link.
     _retries: AbortOnDropHandle<()>,
 }
@@ -30,7 +34,7 @@ pub(in crate::net::core) struct Forwarding {
 impl Core {
     /// Dials `peer` unless it has a direct link or is being dialled. A failure has no effect: if it raised a suspicion,
     /// two nodes would dial each other back for ever.
-    pub(in crate::net::core) fn dial_on_trial(&mut self, peer: PeerId) {
+    pub(in crate::core) fn dial_on_trial(&mut self, peer: PeerId) {
         let is_direct = self.links.get(&peer).is_some_and(|link| link.forwarding.is_none());
         let trials = self.dials.values().filter(|purpose| matches!(purpose, DialFor::Trial(_))).count();
         if is_direct || self.is_dialling(peer) || trials >= TRIAL_DIALS_MAX || self.stopping {
@@ -71,8 +75,8 @@ impl Core {
     }
 
     /// Reports that the new link to `peer` passes through `forwarder`, and starts the attempts at a direct link.
-    pub(in crate::net::core) fn begin_forwarding(&self, peer: PeerId, forwarder: PeerId) -> Forwarding {
-        tracing::info!(
+    pub(in crate::core) fn begin_forwarding(&self, peer: PeerId, forwarder: PeerId) -> Forwarding {
+        logging::info!(
             peer = self.label_or_id(&peer),
             through = self.label_or_id(&forwarder),
             "no direct connection to the peer succeeds; its link passes through another peer"

@@ -1,19 +1,19 @@
 //! Circuits in the explanations of `banyan why`.
 
 use banyan_gossip::PeerId;
-
-use super::super::Core;
-use crate::{
+use banyan_proto::{
     mesh::inspect,
     views::why::{PeerDetail, WhyTrack},
 };
+
+use super::super::Core;
 
 /// The remark on a peer for which a search has found no forwarder.
 const NO_FORWARDER: &str = "; no linked peer forwards to it";
 
 impl Core {
     /// Adds to the details of a peer who forwards its link, or that nobody does, and what this node forwards for it.
-    pub(in crate::net::core) fn explain_circuits_of_peer(&self, detail: &mut PeerDetail) {
+    pub(in crate::core) fn explain_circuits_of_peer(&self, detail: &mut PeerDetail) {
         let Ok(peer) = detail.peer_id.parse() else { return };
         if let Some(link) = &mut detail.link {
             link.uses.extend(self.forwarder_name(&peer).map(|name| format!("through {name}")));
@@ -28,7 +28,7 @@ impl Core {
     }
 
     /// Adds to each candidate parent who forwards its link, or that nobody does.
-    pub(in crate::net::core) fn explain_circuits_of_track(&self, why: &mut WhyTrack) {
+    pub(in crate::core) fn explain_circuits_of_track(&self, why: &mut WhyTrack) {
         for candidate in &mut why.candidates {
             let Ok(peer) = candidate.peer.peer_id.parse() else { continue };
             if let Some(name) = self.forwarder_name(&peer) {

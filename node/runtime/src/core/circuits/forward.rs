@@ -3,13 +3,12 @@
 use std::{collections::BTreeSet, io, sync::Arc, time::Instant};
 
 use banyan_gossip::{PeerId, RelayPolicy};
+use banyan_system::logging;
+use banyan_transport::{host::Stream, unstable::HostExt};
 use tokio::time::timeout;
 
 use super::{super::Core, CircuitEvent};
-use crate::net::{
-    circuit::{self, Opening, STEP_TIMEOUT},
-    host::Stream,
-};
+use crate::circuit::{self, Opening, STEP_TIMEOUT};
 
 /// Maximum number of circuits that a node forwards. Each has 64 KiB of buffers, and two streams.
 const CIRCUITS_MAX: usize = 512;
@@ -81,7 +80,7 @@ impl Core {
                 circuit::splice((stream, &of_asker), (onward, &of_target)).await
             };
             if let Err(error) = forward.await {
-                tracing::debug!(%asker, %target, %error, "a circuit has ended");
+                logging::debug!(%asker, %target, %error, "a circuit has ended");
             }
             let _ = tasks.send(CircuitEvent::Ended { asker, target }.into()).await;
         });

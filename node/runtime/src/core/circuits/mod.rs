@@ -13,12 +13,11 @@ mod forward;
 mod search;
 
 use banyan_gossip::PeerId;
+use banyan_system::logging;
+use banyan_transport::host::{Circuit, Stream};
 
 use super::{Core, FromTask};
-use crate::net::{
-    circuit::Opening,
-    host::{Circuit, Stream},
-};
+use crate::circuit::Opening;
 pub(super) use direct::Forwarding;
 use forward::Forwarded;
 use search::Searches;
@@ -64,7 +63,7 @@ impl Core {
         tokio::spawn(async move {
             match Opening::read(&mut stream).await {
                 Ok(opening) => drop(tasks.send(CircuitEvent::Opened { from, opening, stream }.into()).await),
-                Err(error) => tracing::debug!(peer = %from, %error, "refused a circuit"),
+                Err(error) => logging::debug!(peer = %from, %error, "refused a circuit"),
             }
         });
     }

@@ -12,6 +12,11 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, RelayPolicy, table::Status};
+use banyan_system::activity::Activity;
+use banyan_transport::{
+    host::{Circuit, DialFailure, Host},
+    unstable::HostExt,
+};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -20,11 +25,7 @@ use super::{
     super::{Core, links::DialFor},
     CircuitEvent,
 };
-use crate::net::{
-    activity::Activity,
-    circuit::{self, Opening, STEP_TIMEOUT},
-    host::{Circuit, DialFailure, Host},
-};
+use crate::circuit::{self, Opening, STEP_TIMEOUT};
 
 /// Maximum number of searches at a time.
 const SEARCHES_MAX: usize = 32;
@@ -94,7 +95,7 @@ impl Searches {
 impl Core {
     /// Starts a search for a circuit to `peer`, if its link is needed and its dial has failed with `reason`. Returns
     /// whether the users of the link should wait for the first round. To be called before the mesh hears of the failure.
-    pub(in crate::net::core) fn seek_circuit(&mut self, peer: PeerId, reason: &DialFailure) -> bool {
+    pub(in crate::core) fn seek_circuit(&mut self, peer: PeerId, reason: &DialFailure) -> bool {
         if let Some(search) = self.circuits.searches.running.get(&peer) {
             return search.failed == 0;
         }
@@ -110,7 +111,7 @@ impl Core {
     }
 
     /// Ends the search for `peer`, whose link is up. `hub` is its forwarder, or the peer itself if it is a bootstrap node.
-    pub(in crate::net::core) fn end_search(&mut self, peer: &PeerId, hub: Option<PeerId>) {
+    pub(in crate::core) fn end_search(&mut self, peer: &PeerId, hub: Option<PeerId>) {
         let searches = &mut self.circuits.searches;
         searches.running.remove(peer);
         searches.resting.remove(peer);
@@ -185,7 +186,7 @@ impl Core {
     }
 
     /// Schedules the next round. After the first, tells the users of the link to `target` that there is none for now.
-    pub(in crate::net::core) fn on_round_failed(&mut self, target: PeerId) {
+    pub(in crate::core) fn on_round_failed(&mut self, target: PeerId) {
         if self.circuits.searches.running.get(&target).is_some_and(|search| search.failed == 0) {
             self.fail_link_requests(target);
         }

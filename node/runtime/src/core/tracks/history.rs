@@ -6,21 +6,21 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackName};
-use banyan_proto::unstable::history::{Fetch, HistoryMessage};
+use banyan_proto::{
+    mesh::unstable::{Handed, Replica},
+    relay::{Epochs, Opening},
+    unstable::history::{Fetch, HistoryMessage},
+    views::Event,
+};
+use banyan_system::{logging, now_ms};
+use banyan_transport::{host::Stream, unstable::StreamExt};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::routes::OPEN_TIMEOUT;
 use crate::{
-    mesh::unstable::{Handed, Replica},
-    net::{
-        core::{Core, FromTask},
-        data::{DataError, fetch, line::Line},
-        host::Stream,
-        system::now_ms,
-    },
-    relay::{Epochs, Opening},
-    views::Event,
+    core::{Core, FromTask},
+    data::{DataError, fetch, line::Line},
 };
 
 /// Maximum number of fetches that this node serves on a track: in total, and to one peer. A refused peer tries again.
@@ -78,16 +78,11 @@ impl Core {
             self.emit(Event::Gap { track: track.to_string(), from, to });
         }
         if further > 0 {
-            tracing::warn!(%track, objects = further, "further objects are missing");
+            logging::warn!(%track, objects = further, "further objects are missing");
         }
     }
 
-    pub(in crate::net::core) fn on_history_message(
-        &mut self,
-        from: PeerId,
-        track: &TrackName,
-        message: HistoryMessage,
-    ) {
+    pub(in crate::core) fn on_history_message(&mut self, from: PeerId, track: &TrackName, message: HistoryMessage) {
         let now = Instant::now();
         if message == HistoryMessage::Take && self.mesh.may_inherit(track, &from) {
             // If this node cannot be a member, its replica refuses.
@@ -108,7 +103,7 @@ impl Core {
     }
 
     /// Begins to look for an heir of each track's kept objects, because the node stops.
-    pub(in crate::net::core) fn begin_history_handovers(&mut self) {
+    pub(in crate::core) fn begin_history_handovers(&mut self) {
         let now = Instant::now();
         for (track, local) in &mut self.tracks {
             local.history.replica.begin_handover(now, &mut self.mesh, track, &local.shared.lock().epochs);
@@ -117,7 +112,7 @@ impl Core {
     }
 
     /// The tracks whose handover is in this state.
-    pub(in crate::net::core) fn tracks_handed(&self, state: Handed) -> Vec<String> {
+    pub(in crate::core) fn tracks_handed(&self, state: Handed) -> Vec<String> {
         let tracks = self.tracks.iter().filter(|(_, local)| local.history.replica.handed() == Some(state));
         tracks.map(|(track, _)| track.to_string()).collect()
     }
@@ -138,14 +133,14 @@ impl Core {
                 Err(_) => Err(DataError::TimedOut.to_string()),
             };
             if let Err(reason) = fetched {
-                tracing::debug!(%track, %holder, reason, "a fetch of kept objects broke off");
+                logging::debug!(%track, %holder, reason, "a fetch of kept objects broke off");
             }
             let _ = tasks.send(FromTask::Fetched { track, fetch }).await;
         });
         local.history.fetching = Some(AbortOnDropHandle::new(task));
     }
 
-    pub(in crate::net::core) fn on_fetched(&mut self, track: &TrackName, fetch: Fetch) {
+    pub(in crate::core) fn on_fetched(&mut self, track: &TrackName, fetch: Fetch) {
         let now = Instant::now();
         let Some(local) = self.tracks.get_mut(track) else { return };
         let new_line = |epoch, track| Arc::new(Line::new(epoch, track));
@@ -171,7 +166,7 @@ impl Core {
         let yields = (!stream.is_same_machine()).then(|| self.library.pace());
         let task = tokio::spawn(async move {
             if let Err(error) = fetch::lend_kept(&line, &opening, stream, yields).await {
-                tracing::debug!(track = %opening.track, asker = %peer, %error, "sending kept objects broke off");
+                logging::debug!(track = %opening.track, asker = %peer, %error, "sending kept objects broke off");
             }
         });
         lendings.push((peer, AbortOnDropHandle::new(task)));

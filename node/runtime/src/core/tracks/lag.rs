@@ -6,10 +6,14 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::unstable::{Gauge, HoldupWatch, LagMeter, Reminders};
+use banyan_proto::{
+    unstable::{Gauge, HoldupWatch, LagMeter, Reminders},
+    views::lag::Lag,
+};
+use banyan_system::logging;
 
 use super::LocalTrack;
-use crate::{net::core::Core, views::lag::Lag};
+use crate::core::Core;
 
 /// The measurements of one track.
 #[derive(Debug, Default)]
@@ -25,14 +29,15 @@ pub(super) struct TrackLag {
 
 /// What the metrics show of a track's lag. Collecting it sends nothing.
 #[derive(Debug)]
-pub(crate) struct LagFigures {
-    pub(crate) gauge: Gauge,
+pub struct LagFigures {
+    /// The lag at this node.
+    pub gauge: Gauge,
     /// See [`Gauge::unacknowledged`].
-    pub(crate) unacknowledged: Option<(u64, Duration)>,
+    pub unacknowledged: Option<(u64, Duration)>,
     /// The total time for which the publisher has been blocked. Zero except at the origin.
-    pub(crate) blocked: Duration,
+    pub blocked: Duration,
     /// The names of the members that hold up the publisher.
-    pub(crate) holders: Vec<String>,
+    pub holders: Vec<String>,
 }
 
 impl LocalTrack {
@@ -68,7 +73,7 @@ impl Core {
         drop(state);
         if lag.is_logged && !lag.watch.publisher_waits() {
             lag.is_logged = false;
-            tracing::info!(%track, "the publisher waits no more");
+            logging::info!(%track, "the publisher waits no more");
         }
         if lag.watch.poll_inquiry(now, self.mesh.table().live_len()) {
             self.lag.enqueue(track);
@@ -77,7 +82,7 @@ impl Core {
     }
 
     /// Takes the result of an inquiry, and logs the members that hold up this node's publication.
-    pub(in crate::net::core) fn report_holders(&mut self, now: Instant, track: &TrackName, found: &Lag) {
+    pub(in crate::core) fn report_holders(&mut self, now: Instant, track: &TrackName, found: &Lag) {
         let Some(LocalTrack { lag, .. }) = self.tracks.get_mut(track) else { return };
         if lag.epoch != found.epoch {
             return;
@@ -86,7 +91,7 @@ impl Core {
         for holder in lag.watch.holders() {
             if lag.reminders.is_due(now, holder) {
                 lag.is_logged = true;
-                tracing::warn!(
+                logging::warn!(
                     %track,
                     peer = holder.peer_id,
                     label = holder.label,
@@ -100,7 +105,7 @@ impl Core {
     }
 
     /// This node's progress in a publication, if it has that publication.
-    pub(in crate::net::core) fn gauge(&self, now: Instant, track: &TrackName, epoch: u64) -> Option<Gauge> {
+    pub(in crate::core) fn gauge(&self, now: Instant, track: &TrackName, epoch: u64) -> Option<Gauge> {
         let local = self.tracks.get(track)?;
         if local.shared.line()?.epoch != epoch {
             return None;
@@ -108,12 +113,12 @@ impl Core {
         local.lag_figures(now).map(|figures| figures.gauge)
     }
 
-    pub(in crate::net::core) fn lag_figures(&self, track: &str) -> Option<LagFigures> {
+    pub(in crate::core) fn lag_figures(&self, track: &str) -> Option<LagFigures> {
         self.tracks.get(&track.parse::<TrackName>().ok()?)?.lag_figures(Instant::now())
     }
 
     /// A view with only the members that were last found to hold up this node's publication.
-    pub(in crate::net::core) fn known_holders(&self, track: &TrackName) -> Option<Lag> {
+    pub(in crate::core) fn known_holders(&self, track: &TrackName) -> Option<Lag> {
         let local = self.tracks.get(track)?;
         let mut known = Lag::default();
         known.track = track.to_string();
@@ -125,7 +130,7 @@ impl Core {
     }
 
     /// This node's tracks: first those with the oldest unread objects, then those that have been silent the longest.
-    pub(in crate::net::core) fn tracks_by_suspicion(&self, now: Instant) -> Vec<TrackName> {
+    pub(in crate::core) fn tracks_by_suspicion(&self, now: Instant) -> Vec<TrackName> {
         let mut ranked = Vec::new();
         for (track, local) in &self.tracks {
             let Some(LagFigures { gauge, unacknowledged, .. }) = local.lag_figures(now) else { continue };

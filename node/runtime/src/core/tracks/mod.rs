@@ -16,6 +16,12 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
+use banyan_proto::{
+    mesh::{Mesh, RequestError, Whereabouts, inspect, offload::Volume},
+    relay::{Integrity, Mode, Opening, Track, epochs::YOUNG, pull::Begin, seal::Scope, track::Switch},
+    views::Tracks,
+};
+use banyan_transport::host::Stream;
 
 use self::{
     history::History,
@@ -25,30 +31,24 @@ use self::{
 pub(super) use self::{retained::Retained, routes::Publication, trial::ParentChecked};
 use super::{Core, TRACK_TICK};
 use crate::{
-    mesh::{Mesh, RequestError, Whereabouts, inspect, offload::Volume},
-    net::{
-        data::{
-            feeder::Sent,
-            line::{Line, SharedTrack},
-            sealer::Sealer,
-        },
-        delivery::canvass::Watch,
-        follower::{FollowFrom, Follower},
-        host::Stream,
-        publisher::Publisher,
-        resumable::Publishing,
-        subscriber::Subscriber,
-        types::{End, From, NodeError},
+    data::{
+        feeder::Sent,
+        line::{Line, SharedTrack},
+        sealer::Sealer,
     },
-    relay::{Integrity, Mode, Opening, Track, epochs::YOUNG, pull::Begin, seal::Scope, track::Switch},
-    views::Tracks,
+    delivery::canvass::Watch,
+    follower::{FollowFrom, Follower},
+    publisher::Publisher,
+    resumable::Publishing,
+    subscriber::Subscriber,
+    types::{End, From, NodeError},
 };
 
 /// Time allowed for gossip to tell every node who subscribes to a track.
 const GOSSIP_DELAY: Duration = Duration::from_millis(500);
 
 /// Maximum time for which an ended publication may delay the next publication of the track.
-pub(in crate::net) const REPUBLISH_WAIT_MAX: Duration = Duration::from_secs(2);
+pub(crate) const REPUBLISH_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// How long an ended track is still served to late subscribers.
 const ENDED_LINGER: Duration = Duration::from_secs(60);
@@ -162,7 +162,7 @@ impl LocalTrack {
         }
     }
 
-    /// See [`Replica::is_needed`](crate::mesh::unstable::Replica::is_needed).
+    /// See [`Replica::is_needed`](banyan_proto::mesh::unstable::Replica::is_needed).
     fn is_needed(&mut self, now: Instant, mesh: &Mesh) -> bool {
         self.history.replica.is_needed(now, mesh, &self.shared.name, &self.shared.lock().epochs)
     }

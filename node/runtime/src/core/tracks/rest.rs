@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::net::data::line::{Line, SharedTrack};
+use crate::data::line::{Line, SharedTrack};
 
 /// `(minimum, maximum)` of the interval between visits to an idle track. Within these bounds, the interval equals the
 /// track's idle time. A *visit* is the periodic work that evicts old objects and detects the track's end.

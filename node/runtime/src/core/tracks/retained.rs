@@ -11,17 +11,17 @@ use std::{
 };
 
 use banyan_gossip::{TrackName, unstable::Backoff};
-
-use crate::{
+use banyan_proto::{
     mesh::{
         inspect,
         unstable::{Inquiry, SUBJECTS_MAX, Statements},
     },
-    net::{
-        core::{Core, inquiries::Purpose},
-        data::line::Line,
-    },
     relay::{Terms, track::ReaderKind},
+};
+
+use crate::{
+    core::{Core, inquiries::Purpose},
+    data::line::Line,
 };
 
 /// Maximum numbers of retained tracks and bytes. Beyond them, the oldest publication is evicted.
@@ -36,7 +36,7 @@ pub(super) const SEARCH_PAUSE: Backoff = Backoff::new((Duration::from_millis(500
 
 /// This node's publications that are no longer served, but whose newest object is kept.
 #[derive(Debug, Default)]
-pub(in crate::net::core) struct Retained(BTreeMap<TrackName, RetainedPublication>);
+pub(in crate::core) struct Retained(BTreeMap<TrackName, RetainedPublication>);
 
 #[derive(Debug)]
 struct RetainedPublication {
@@ -89,7 +89,7 @@ impl Core {
     }
 
     /// The time since this node's retained publication of `track` ended; 0 if a publication is still being served.
-    pub(in crate::net::core) fn newest_age_ms(&self, now: Instant, track: &TrackName) -> Option<u64> {
+    pub(in crate::core) fn newest_age_ms(&self, now: Instant, track: &TrackName) -> Option<u64> {
         let age = |kept: &RetainedPublication| banyan_proto::unstable::age_ms(now, kept.ended);
         self.published(track).map(|_| 0).or_else(|| self.retained.0.get(track).map(age))
     }
@@ -115,12 +115,7 @@ impl Core {
         }
     }
 
-    pub(in crate::net::core) fn on_newest_found(
-        &mut self,
-        now: Instant,
-        tracks: Vec<TrackName>,
-        statements: &Statements,
-    ) {
+    pub(in crate::core) fn on_newest_found(&mut self, now: Instant, tracks: Vec<TrackName>, statements: &Statements) {
         let holder = |(index, track)| {
             let ages = statements.iter().filter_map(|(peer, of)| Some((*of.newest_ages_ms.get(&index)?, *peer)));
             ages.min().filter(|(age_ms, _)| *age_ms > 0).map(|(_, peer)| (track, peer))
@@ -131,7 +126,7 @@ impl Core {
         }
     }
 
-    pub(in crate::net::core) fn serve_retained(&mut self, now: Instant, track: &TrackName) {
+    pub(in crate::core) fn serve_retained(&mut self, now: Instant, track: &TrackName) {
         let Some(kept) = self.retained.0.get(track).filter(|_| !self.stopping) else { return };
         let (line, age) = (Arc::clone(&kept.line), kept.lasted + now.saturating_duration_since(kept.ended));
         let terms = {
@@ -150,8 +145,9 @@ impl Core {
 
 #[cfg(test)]
 mod tests {
+    use banyan_proto::relay::{Mode, Track, TrackConfig};
+
     use super::*;
-    use crate::relay::{Mode, Track, TrackConfig};
 
     fn ended(now: Instant, mode: Mode, lengths: impl Iterator<Item = usize>) -> Arc<Line> {
         let mut track = Track::new_origin(TrackConfig::default(), mode);

@@ -6,6 +6,15 @@ use std::{
 };
 
 use banyan_gossip::{PeerId, Role, TrackName};
+use banyan_proto::{
+    mesh,
+    relay::{Integrity, Opening, Terms, epochs, pull::Begin, track::ReaderId},
+};
+use banyan_system::logging;
+use banyan_transport::{
+    host::{Multiaddr, Stream},
+    unstable::StreamExt,
+};
 use banyan_tree::Tree;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -17,17 +26,10 @@ use super::{
     super::{Core, FromTask},
     StreamKey,
 };
-use crate::{
-    mesh,
-    net::{
-        data::{
-            feed::{self, Child},
-            line::{Line, SharedTrack},
-            pull::{self, PullEvents, Wanted},
-        },
-        host::{Multiaddr, Stream},
-    },
-    relay::{Integrity, Opening, Terms, epochs, pull::Begin, track::ReaderId},
+use crate::data::{
+    feed::{self, Child},
+    line::{Line, SharedTrack},
+    pull::{self, PullEvents, Wanted},
 };
 
 /// The timeout for opening the data stream to a new parent.
@@ -35,11 +37,11 @@ pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The publication to request from a parent.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::net::core) struct Publication {
-    pub(in crate::net::core) epoch: u64,
-    pub(in crate::net::core) origin: PeerId,
-    pub(in crate::net::core) terms: Terms,
-    pub(in crate::net::core) depth: u8,
+pub(in crate::core) struct Publication {
+    pub(in crate::core) epoch: u64,
+    pub(in crate::core) origin: PeerId,
+    pub(in crate::core) terms: Terms,
+    pub(in crate::core) depth: u8,
 }
 
 /// A stream to a child.
@@ -101,7 +103,7 @@ impl Core {
     // --- Pulling from parents ----------------------------------------------------------------
 
     /// Opens the stream from a parent. `age` is the publication's age, if the parent has told it.
-    pub(in crate::net::core) fn open_pull(
+    pub(in crate::core) fn open_pull(
         &mut self,
         track: TrackName,
         parent: PeerId,
@@ -135,19 +137,19 @@ impl Core {
     }
 
     /// The peers that this node pulls tracks from over data connections.
-    pub(in crate::net::core) fn parents(&self) -> impl Iterator<Item = PeerId> {
+    pub(in crate::core) fn parents(&self) -> impl Iterator<Item = PeerId> {
         let pulls = self.tracks.values().flat_map(|local| &local.pulls);
         pulls.filter(|(_, pulling)| !pulling.on_link).map(|((parent, _), _)| *parent)
     }
 
     /// Marks the streams from `parent` as outdated, so that [`Self::move_pulls`] reopens them on a better network path.
-    pub(in crate::net::core) fn outdate_pulls(&mut self, parent: &PeerId) {
+    pub(in crate::core) fn outdate_pulls(&mut self, parent: &PeerId) {
         let pulls = self.tracks.values_mut().flat_map(|local| &mut local.pulls);
         pulls.filter(|((peer, _), _)| peer == parent).for_each(|(_, pulling)| pulling.outdated = !pulling.on_link);
     }
 
     /// Reopens the outdated streams from parents on a better network path. Skips streams that are still opening.
-    pub(in crate::net::core) fn move_pulls(&mut self) {
+    pub(in crate::core) fn move_pulls(&mut self) {
         let pulls = self.tracks.iter().flat_map(|(track, local)| local.pulls.iter().map(move |pull| (track, pull)));
         let due =
             pulls.filter(|(_, (_, pulling))| pulling.outdated && pulling.begin.is_some() && pulling.replaced.is_none());
@@ -200,13 +202,13 @@ impl Core {
         local.pulls.insert((parent, ticket), pulling);
     }
 
-    pub(in crate::net::core) fn addresses_of(&self, peer: &PeerId) -> Vec<Multiaddr> {
+    pub(in crate::core) fn addresses_of(&self, peer: &PeerId) -> Vec<Multiaddr> {
         let row = self.mesh.table().row(peer);
         row.into_iter().flat_map(|row| &row.addresses).filter_map(|address| address.parse().ok()).collect()
     }
 
     /// Ends the stream from `parent`. If `owed`, the parent keeps this node's claim; otherwise the claim is released.
-    pub(in crate::net::core) fn close_pull(&mut self, track: &TrackName, parent: PeerId, ticket: u64, owed: bool) {
+    pub(in crate::core) fn close_pull(&mut self, track: &TrackName, parent: PeerId, ticket: u64, owed: bool) {
         let Some(local) = self.tracks.get_mut(track) else { return };
         match local.pulls.remove(&(parent, ticket)) {
             Some(pulling) if owed => pulling.abort(),
@@ -221,18 +223,12 @@ impl Core {
         }
     }
 
-    pub(in crate::net::core) fn on_pull_ended(
-        &mut self,
-        track: TrackName,
-        key: StreamKey,
-        task: task::Id,
-        reason: String,
-    ) {
+    pub(in crate::core) fn on_pull_ended(&mut self, track: TrackName, key: StreamKey, task: task::Id, reason: String) {
         let Some(local) = self.tracks.get_mut(&track) else { return };
         if local.pulls.get(&key).is_some_and(|pulling| pulling.task.id() == task) {
             local.pulls.remove(&key);
             let (peer, ticket) = key;
-            tracing::debug!(%track, parent = %peer, reason, "the stream from the parent ended");
+            logging::debug!(%track, parent = %peer, reason, "the stream from the parent ended");
             let input = mesh::Input::ParentClosed { track, peer, ticket, reason };
             self.mesh.handle_input(Instant::now(), input);
         }
@@ -240,7 +236,7 @@ impl Core {
 
     // --- Feeding children --------------------------------------------------------------------
 
-    pub(in crate::net::core) fn on_child_opening(&mut self, peer: PeerId, stream: Stream, opening: Opening) {
+    pub(in crate::core) fn on_child_opening(&mut self, peer: PeerId, stream: Stream, opening: Opening) {
         if opening.is_fetch() {
             return self.on_fetch_opening(peer, stream, opening);
         }
@@ -260,7 +256,7 @@ impl Core {
     }
 
     /// Starts feeding `child` on the stream that it has opened with `ticket`.
-    pub(in crate::net::core) fn serve(&mut self, track: TrackName, child: PeerId, ticket: u64) {
+    pub(in crate::core) fn serve(&mut self, track: TrackName, child: PeerId, ticket: u64) {
         let link = self.links.get(&child);
         let activity = link.map(|link| Arc::clone(&link.activity)).unwrap_or_default();
         let owner = link.map(|link| (child, link.instance()));
@@ -275,7 +271,7 @@ impl Core {
             return;
         };
         if opening.epoch != line.epoch {
-            tracing::debug!(%track, %child, opening.epoch, ours = line.epoch, "the child follows another epoch");
+            logging::debug!(%track, %child, opening.epoch, ours = line.epoch, "the child follows another epoch");
             self.mesh.handle_input(Instant::now(), mesh::Input::ChildClosed { track, peer: child, ticket });
             return;
         }
@@ -300,7 +296,7 @@ impl Core {
     }
 
     /// Sets whether a child is deferred. On a live track, a deferred child is sent nothing while another child is behind.
-    pub(in crate::net::core) fn defer_child(&mut self, track: &TrackName, child: PeerId, ticket: u64, deferred: bool) {
+    pub(in crate::core) fn defer_child(&mut self, track: &TrackName, child: PeerId, ticket: u64, deferred: bool) {
         let feeding = self.tracks.get_mut(track).and_then(|local| local.feeds.get_mut(&(child, ticket)));
         if let Some(feeding) = feeding {
             feeding.deferred = deferred;
@@ -309,7 +305,7 @@ impl Core {
         }
     }
 
-    pub(in crate::net::core) fn drop_child(&mut self, track: &TrackName, child: PeerId, ticket: u64) {
+    pub(in crate::core) fn drop_child(&mut self, track: &TrackName, child: PeerId, ticket: u64) {
         if let Some(local) = self.tracks.get_mut(track) {
             local.waiting.remove(&(child, ticket));
             if let Some(feeding) = local.feeds.remove(&(child, ticket)) {
@@ -318,18 +314,12 @@ impl Core {
         }
     }
 
-    pub(in crate::net::core) fn on_feed_ended(
-        &mut self,
-        track: TrackName,
-        key: StreamKey,
-        task: task::Id,
-        reason: &str,
-    ) {
+    pub(in crate::core) fn on_feed_ended(&mut self, track: TrackName, key: StreamKey, task: task::Id, reason: &str) {
         let Some(local) = self.tracks.get_mut(&track) else { return };
         if local.feeds.get(&key).is_some_and(|feeding| feeding.task.id() == task) {
             local.feeds.remove(&key);
             let (peer, ticket) = key;
-            tracing::debug!(%track, child = %peer, reason, "the stream to the child ended");
+            logging::debug!(%track, child = %peer, reason, "the stream to the child ended");
             self.mesh.handle_input(Instant::now(), mesh::Input::ChildClosed { track, peer, ticket });
         }
     }

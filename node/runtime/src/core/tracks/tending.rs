@@ -6,23 +6,24 @@ use std::{
 };
 
 use banyan_gossip::{TrackName, unstable::backoff};
-use banyan_proto::unstable::{history::history_share, ms};
-use banyan_tree::{Tree, unstable::LIGHT_BYTES_PER_S};
-
-use super::{GOSSIP_DELAY, IdleState, LocalTrack, Memory, REPUBLISH_WAIT_MAX, Repair};
-use crate::{
+use banyan_proto::{
     mesh::{self, inspect},
-    net::{
-        core::{Core, QUIET_TICK, TRACK_TICK},
-        data::line::Line,
-        types::End,
-    },
     relay::{
         Mode,
         epochs::YOUNG,
         memory::{Holding, RINGS_BYTES_MAX, Shares},
     },
+    unstable::{history::history_share, ms},
     views::Event,
+};
+use banyan_system::logging;
+use banyan_tree::{Tree, unstable::LIGHT_BYTES_PER_S};
+
+use super::{GOSSIP_DELAY, IdleState, LocalTrack, Memory, REPUBLISH_WAIT_MAX, Repair};
+use crate::{
+    core::{Core, QUIET_TICK, TRACK_TICK},
+    data::line::Line,
+    types::End,
 };
 
 /// How long a node keeps feeding its children an ended track after its own subscribers have left.
@@ -41,7 +42,7 @@ const BURST_BYTES: u64 = 128 * 1024;
 
 /// How soon a track needs its next visit (its periodic work).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::net::core) enum Urgency {
+pub(in crate::core) enum Urgency {
     /// No data has moved, and nothing is pending.
     Quiet,
     /// A few bytes have arrived on a low-rate track in a large mesh.
@@ -53,7 +54,7 @@ pub(in crate::net::core) enum Urgency {
 impl Core {
     /// Visits every track that is not idle: reports the rings' bounds to the trees, evicts old objects, and detects
     /// dropped publishers and subscribers.
-    pub(in crate::net::core) fn tend_tracks(&mut self, now: Instant) {
+    pub(in crate::core) fn tend_tracks(&mut self, now: Instant) {
         let revision = self.mesh.table().revision();
         let rests = |local: &LocalTrack| {
             local.rest.as_ref().is_some_and(|rest| rest.is_still_idle(now, &local.shared, revision))
@@ -135,7 +136,7 @@ impl Core {
     }
 
     /// Does the periodic work for `track`. Returns how soon the track needs the next visit.
-    pub(in crate::net::core) fn tend_track(&mut self, now: Instant, track: &TrackName) -> Urgency {
+    pub(in crate::core) fn tend_track(&mut self, now: Instant, track: &TrackName) -> Urgency {
         let Some(local) = self.tracks.get_mut(track) else {
             return Urgency::Quiet;
         };
@@ -240,7 +241,7 @@ impl Core {
         let is_full = local.memory.is_kept && local.memory.bytes >= (share + self.history_share) / 16 * 15;
         if is_full && !std::mem::replace(&mut local.memory.was_full, true) {
             let bytes = local.memory.bytes;
-            tracing::warn!(%track, bytes, "the track's history fills its share of the memory; older objects are not kept");
+            logging::warn!(%track, bytes, "the track's history fills its share of the memory; older objects are not kept");
         }
     }
 
@@ -307,7 +308,7 @@ impl Core {
     }
 
     /// Tells the mesh and the register, once, that this node's publication of `track` has ended.
-    pub(in crate::net::core) fn note_end(&mut self, now: Instant, track: &TrackName) {
+    pub(in crate::core) fn note_end(&mut self, now: Instant, track: &TrackName) {
         if let Some(line) = self.tracks.get_mut(track).and_then(|local| local.take_end(now)) {
             self.publications.end(track, line);
             self.mesh.end_publish(now, track);
@@ -353,7 +354,7 @@ impl Core {
     }
 
     /// Handles the closing of a track's tree: resubscribes if the node is still needed, and otherwise removes the track.
-    pub(in crate::net::core) fn on_track_closed(&mut self, track: &TrackName) {
+    pub(in crate::core) fn on_track_closed(&mut self, track: &TrackName) {
         // The mesh may have evicted an ended publication to make room for another track.
         let is_evicted = self.mesh.tree(track).is_none() && self.published(track).is_some();
         if is_evicted {

@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::TrackName;
-use banyan_tree::Tree;
-
-use super::{Core, LocalTrack};
-use crate::mesh::{
+use banyan_proto::mesh::{
     self,
     unstable::behind_if_blocked,
     uplink::{Carried, Flow, SAMPLE_EVERY, Traffic},
 };
+use banyan_tree::Tree;
+
+use super::{Core, LocalTrack};
 
 /// A light track is omitted from the samples once it has been idle for this long.
 const IDLE_SAMPLE_TIME: Duration = Duration::from_millis(2_500);
@@ -30,7 +30,7 @@ impl Core {
     }
 
     /// Before a peer's request for `track` is judged: samples the objects that the mesh has not been told of.
-    pub(in crate::net::core) fn weigh(&mut self, track: &TrackName) {
+    pub(in crate::core) fn weigh(&mut self, track: &TrackName) {
         let Some(local) = self.tracks.get_mut(track).filter(|_| self.mesh.weighs_before_join(track)) else { return };
         if local.published.as_ref().is_some_and(|line| line.lock().weighed_bytes() != local.sampled.1) {
             local.rest = None;

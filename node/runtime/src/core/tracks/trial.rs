@@ -7,10 +7,11 @@
 use std::time::{Duration, Instant};
 
 use banyan_gossip::{PeerId, TrackName};
+use banyan_proto::mesh;
+use banyan_system::logging;
 use tokio::time::timeout;
 
 use super::super::{Core, FromTask};
-use crate::mesh;
 
 /// The timeout of the round trip. It equals the time that a trial allows the parent for an object.
 const ROUND_TRIP_TIMEOUT: Duration = Duration::from_millis(300);
@@ -43,7 +44,7 @@ impl Core {
         });
     }
 
-    pub(in crate::net::core) fn on_parent_checked(&mut self, checked: ParentChecked) {
+    pub(in crate::core) fn on_parent_checked(&mut self, checked: ParentChecked) {
         let ParentChecked { track, parent, rivals, has_answered } = checked;
         let now = Instant::now();
         if self.parent_on_trial(&track) != Some(parent) {
@@ -52,7 +53,7 @@ impl Core {
         if has_answered {
             return self.report_brought(now, &track, rivals);
         }
-        tracing::debug!(%track, %parent, "the data connection to the parent does not answer");
+        logging::debug!(%track, %parent, "the data connection to the parent does not answer");
         for ticket in self.tickets_of(&track, parent) {
             let reason = "its connection does not answer".to_owned();
             let input = mesh::Input::ParentClosed { track: track.clone(), peer: parent, ticket, reason };

@@ -1,18 +1,15 @@
 //! The checks `node`, `peers` and `mesh`: whether the node runs, has its peers, and is admitted.
 
-use super::display_name;
-use crate::{
-    net::{
-        core::{insight::Facts, standing::Standing},
-        host::Stranger,
-    },
-    views::{
-        Unreachable,
-        checkup::{Finding, Level},
-        peers::PeerName,
-        standing::ListedPeer,
-    },
+use banyan_proto::views::{
+    Unreachable,
+    checkup::{Finding, Level},
+    peers::PeerName,
+    standing::ListedPeer,
 };
+use banyan_transport::host::Stranger;
+
+use super::display_name;
+use crate::core::{insight::Facts, standing::Standing};
 
 /// Maximum number of peers that a finding names.
 const NAMES_MAX: usize = 5;

@@ -6,6 +6,12 @@ mod tracks;
 
 use std::{net::UdpSocket, path::PathBuf};
 
+use banyan_proto::views::{
+    checkup::{Checkup, Finding, Level},
+    peers::PeerName,
+    standing::ListedPeer,
+};
+use banyan_system::platform::{files, network, process};
 use futures::future::{join, join_all};
 
 use super::{
@@ -13,16 +19,8 @@ use super::{
     path::{self, Path},
 };
 use crate::{
-    net::{
-        core::{Answer, Request, insight::Facts},
-        types::NodeError,
-    },
-    platform::{files, network, process},
-    views::{
-        checkup::{Checkup, Finding, Level},
-        peers::PeerName,
-        standing::ListedPeer,
-    },
+    core::{Answer, Request, insight::Facts},
+    types::NodeError,
 };
 
 /// Maximum number of linked peers that are probed for their clock and version.
@@ -81,7 +79,6 @@ impl Node {
         ];
         findings.extend(tracks::findings(&self.track_standings().await?));
         self.check_lag(&mut findings).await?;
-        #[cfg(feature = "video")]
         findings.extend(self.video.findings());
         findings.push(open_files());
         let roots = match self.library() {

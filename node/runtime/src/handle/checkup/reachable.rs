@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use banyan_proto::views::checkup::{Finding, Level};
+use banyan_transport::host::is_this_machine;
+
 use super::display_name;
-use crate::{
-    net::{core::Answer, host::is_this_machine},
-    views::checkup::{Finding, Level},
-};
+use crate::core::Answer;
 
 const ADVICE: &str = "open the port in the firewall, or listen on a fixed one: --listen /ip4/0.0.0.0/tcp/4001; behind a \
                       port mapping name the outer address: --advertise HOST:PORT";

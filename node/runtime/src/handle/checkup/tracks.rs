@@ -2,12 +2,11 @@
 
 use std::cmp::Reverse;
 
+use banyan_proto::views::checkup::{Finding, Level};
+
 use crate::{
-    net::{
-        core::standing::{TrackFault, TrackStanding},
-        handle::standing::TRACK_FAULTS_MAX,
-    },
-    views::checkup::{Finding, Level},
+    core::standing::{TrackFault, TrackStanding},
+    handle::standing::TRACK_FAULTS_MAX,
 };
 
 /// One finding for each track with a fault, the worst first, or one for all if none has a fault.

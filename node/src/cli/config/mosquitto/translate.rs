@@ -2,13 +2,13 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use banyan_broker::listen::{Host, Listen};
 use banyan_topics::LARGE_PAYLOAD_BYTES_MAX;
 
 use super::{
     conf::{Conf, Line, Section},
     options::Fate,
 };
-use crate::mqtt::listen::{Host, Listen};
 
 const DEFAULT_PORT: u16 = 1883;
 /// The longest `mqtt-session-expiry`.

@@ -10,26 +10,26 @@ use std::{
 use rustix::event::{PollFd, PollFlags, poll};
 
 /// Standard input.
-pub(crate) fn input() -> io::Result<impl Read + Send + 'static> {
+pub fn input() -> io::Result<impl Read + Send + 'static> {
     Ok(File::from(io::stdin().as_fd().try_clone_to_owned()?))
 }
 
 /// Standard output.
-pub(crate) fn output() -> io::Result<impl Write + Send + 'static> {
+pub fn output() -> io::Result<impl Write + Send + 'static> {
     Ok(File::from(io::stdout().as_fd().try_clone_to_owned()?))
 }
 
 /// Blocks until standard output takes a small write at once. An error shows in that write.
-pub(crate) fn wait_for_room() {
+pub fn wait_for_room() {
     let _ = poll(&mut [PollFd::new(&io::stdout(), PollFlags::OUT)], None);
 }
 
 /// Whether terminals show colours here.
-pub(crate) fn has_colours() -> bool {
+pub fn has_colours() -> bool {
     env::var_os("TERM").is_none_or(|term| term != "dumb")
 }
 
 /// Whether the terminal supports escape sequences for redrawing the screen.
-pub(crate) fn can_draw() -> bool {
+pub fn can_draw() -> bool {
     env::var_os("TERM").is_some_and(|term| term != "dumb")
 }

@@ -18,22 +18,22 @@ use rustix::{
     process::geteuid,
 };
 
-use crate::platform::Identity;
+use crate::{logging, platform::Identity};
 
 /// Creates a folder and its missing parents, accessible only to the owner.
-pub(crate) fn make_private_dir(path: &Path) -> io::Result<()> {
+pub fn make_private_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 
 /// Options for opening a file for writing. A newly created file is readable only by its owner.
-pub(crate) fn private() -> OpenOptions {
+pub fn private() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true).mode(0o600);
     options
 }
 
 /// Atomically replaces the file at `path` with an owner-only file. After a crash, it has either the old or the new content.
-pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
+pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let mut file = private().create(true).truncate(true).open(&temporary)?;
     file.write_all(content)?;
@@ -44,14 +44,14 @@ pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
 
 /// Opens a file for reading, with a lock that lasts while any process has this handle or has inherited it. Fails with
 /// [`io::ErrorKind::WouldBlock`] if another handle has the lock.
-pub(crate) fn open_locked(path: &Path) -> io::Result<File> {
+pub fn open_locked(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     file.try_lock()?;
     Ok(file)
 }
 
 /// Whether files can be created and replaced in the folder that contains `path`.
-pub(crate) fn can_replace(path: &Path) -> bool {
+pub fn can_replace(path: &Path) -> bool {
     access(folder(path), Access::WRITE_OK).is_ok()
 }
 
@@ -61,7 +61,7 @@ fn folder(path: &Path) -> &Path {
 
 /// Opens a secret file, and checks that other users cannot read it. Set `own` for a file that the node writes itself; a
 /// missing file then gives `None`. The error is a message for the user.
-pub(crate) fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String> {
+pub fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound && own => return Ok(None),
@@ -74,7 +74,7 @@ pub(crate) fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String
     let (mode, owner, user) = (about.mode(), about.uid(), geteuid().as_raw());
     // Remove group access from the node's own file: Kubernetes grants it to the pod's group at each start.
     let mode = if own && owner == user && mode & 0o077 != 0 && mode & 0o007 == 0 {
-        tracing::warn!(path = %path.display(), "the group of this file could read it; now only its owner can");
+        logging::warn!(path = %path.display(), "the group of this file could read it; now only its owner can");
         file.set_permissions(fs::Permissions::from_mode(0o600)).map_err(|error| error.to_string())?;
         0o600
     } else {
@@ -101,18 +101,18 @@ fn check_private(path: &Path, mode: u32, owner: u32, user: u32) -> Result<(), St
 }
 
 /// The bytes available to this user on the disk that holds `path`.
-pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
+pub fn free_bytes(path: &Path) -> io::Result<u64> {
     let disk = statvfs(path)?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// The absolute form of `path`, with symbolic links resolved.
-pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
+pub fn canonical(path: &Path) -> io::Result<PathBuf> {
     path.canonicalize()
 }
 
 /// The parts of `metadata` that not every system has.
-pub(crate) fn identity(metadata: &fs::Metadata) -> Identity {
+pub fn identity(metadata: &fs::Metadata) -> Identity {
     let changed_ns = metadata.ctime().saturating_mul(1_000_000_000).saturating_add(metadata.ctime_nsec());
     Identity {
         mode: metadata.mode() & 0o1777,
@@ -125,28 +125,28 @@ pub(crate) fn identity(metadata: &fs::Metadata) -> Identity {
 }
 
 /// The text for a name or a link's target, with escapes for bytes that are not UTF-8. Never `None` on Unix.
-pub(crate) fn text_of(name: &OsStr) -> Option<String> {
+pub fn text_of(name: &OsStr) -> Option<String> {
     Some(escape(name.as_bytes()))
 }
 
 /// The name that [`text_of`] has written as `text`.
-pub(crate) fn name_of(text: &str) -> OsString {
+pub fn name_of(text: &str) -> OsString {
     OsString::from_vec(unescape(text).into_owned())
 }
 
 /// Opens a file for reading, without waiting if it turns out to be a named pipe.
-pub(crate) fn open_plain(path: &Path) -> io::Result<File> {
+pub fn open_plain(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(path)
 }
 
 /// Fills `buffer` from `offset` of `file`, which no other thread reads.
-pub(crate) fn read_exact_at(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+pub fn read_exact_at(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
     file.read_exact_at(buffer, offset)
 }
 
 /// Whether the `bytes` bytes from `offset` lie in a hole of `file`, and so need not be read. Short ranges are not looked up.
 #[cfg(any(target_os = "linux", target_os = "macos", target_os = "freebsd"))]
-pub(crate) fn is_hole(file: &File, offset: u64, bytes: usize) -> bool {
+pub fn is_hole(file: &File, offset: u64, bytes: usize) -> bool {
     /// Reading less costs no more than asking.
     const BYTES_MIN: usize = 64 * 1024;
     if bytes < BYTES_MIN {
@@ -163,13 +163,13 @@ pub(crate) fn is_hole(file: &File, offset: u64, bytes: usize) -> bool {
 
 /// Always `false`: this system does not tell where a file's holes are.
 #[cfg(not(any(target_os = "linux", target_os = "macos", target_os = "freebsd")))]
-pub(crate) const fn is_hole(_: &File, _offset: u64, _bytes: usize) -> bool {
+pub const fn is_hole(_: &File, _offset: u64, _bytes: usize) -> bool {
     false
 }
 
 /// The inode numbers of the files that a process has mapped so that it can write to them, as far as `/proc` shows this
 /// user. Such writes need not give a file a new date.
-pub(crate) fn mapped_for_writing() -> BTreeSet<u64> {
+pub fn mapped_for_writing() -> BTreeSet<u64> {
     let mut inodes = BTreeSet::new();
     for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let maps = fs::read(process.path().join("maps")).unwrap_or_default();
@@ -184,31 +184,36 @@ pub(crate) fn mapped_for_writing() -> BTreeSet<u64> {
     inodes
 }
 
-#[cfg(test)]
-pub(crate) mod tests {
+/// What the tests of all crates do with files.
+pub mod testing {
     use super::*;
 
-    pub(crate) use std::os::unix::fs::symlink;
+    pub use std::os::unix::fs::symlink;
 
     /// Sets a file's permission bits.
-    pub(crate) fn set_mode(path: &Path, mode: u32) {
+    pub fn set_mode(path: &Path, mode: u32) {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("changed");
     }
 
     /// Whether a file has the permission bits `mode`.
-    pub(crate) fn has_mode(path: &Path, mode: u32) -> bool {
+    pub fn has_mode(path: &Path, mode: u32) -> bool {
         fs::symlink_metadata(path).expect("is there").mode() & 0o777 == mode
     }
 
     /// Whether only its owner can read a file.
-    pub(crate) fn is_private(path: &Path) -> bool {
+    pub fn is_private(path: &Path) -> bool {
         has_mode(path, 0o600)
     }
 
     /// The disk space that a file uses, in bytes.
-    pub(crate) fn space(path: &Path) -> u64 {
+    pub fn space(path: &Path) -> u64 {
         fs::metadata(path).expect("is there").blocks() * 512
     }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{testing::*, *};
 
     #[test]
     fn a_key_file_is_read_by_its_owner_by_root_and_by_the_group_that_root_gave_it_to() {

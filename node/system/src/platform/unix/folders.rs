@@ -8,30 +8,30 @@ use std::{
 use banyan_gossip::MeshName;
 
 /// The search path for a mesh's settings file, as text for messages.
-pub(crate) const SETTINGS: &str = "~/.config/banyan/MESH.toml, else /etc/banyan/MESH.toml";
+pub const SETTINGS: &str = "~/.config/banyan/MESH.toml, else /etc/banyan/MESH.toml";
 
 /// The user's state folder: `$XDG_STATE_HOME`, else `~/.local/state`.
-pub(crate) fn state() -> Option<PathBuf> {
+pub fn state() -> Option<PathBuf> {
     given_or_home(env::var_os("XDG_STATE_HOME").map(PathBuf::from), env::home_dir(), ".local/state")
 }
 
 /// The user's settings folder: `$XDG_CONFIG_HOME`, else `~/.config`.
-pub(crate) fn settings() -> Option<PathBuf> {
+pub fn settings() -> Option<PathBuf> {
     given_or_home(env::var_os("XDG_CONFIG_HOME").map(PathBuf::from), env::home_dir(), ".config")
 }
 
 /// The system-wide settings folder.
-pub(crate) fn settings_of_all() -> Option<PathBuf> {
+pub fn settings_of_all() -> Option<PathBuf> {
     Some("/etc".into())
 }
 
 /// Whether another ordinary user may have created a file below [`settings_of_all`]. Never on Unix: only root writes to `/etc`.
-pub(crate) const fn is_planted(_: &Path) -> bool {
+pub const fn is_planted(_: &Path) -> bool {
     false
 }
 
 /// The socket path of the system-wide service for `mesh`.
-pub(crate) fn service_socket(mesh: &MeshName) -> Option<PathBuf> {
+pub fn service_socket(mesh: &MeshName) -> Option<PathBuf> {
     Some(format!("/run/banyan/{mesh}.sock").into())
 }
 

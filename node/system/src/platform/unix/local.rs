@@ -27,7 +27,10 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use crate::platform::{SocketError, check_length};
+use crate::{
+    logging,
+    platform::{SocketError, check_length},
+};
 
 /// Longest path that a unix socket can have, in bytes.
 pub const PATH_BYTES_MAX: usize = if cfg!(any(target_os = "android", target_os = "linux")) { 107 } else { 103 };
@@ -60,10 +63,10 @@ fn default_folder(given: Option<PathBuf>, usual: &Path, uid: u32) -> PathBuf {
 }
 
 /// A connection.
-pub(crate) type Stream = tokio::net::UnixStream;
+pub type Stream = tokio::net::UnixStream;
 
 /// Connects to the node that listens at this path.
-pub(crate) async fn connect(path: &Path) -> io::Result<Stream> {
+pub async fn connect(path: &Path) -> io::Result<Stream> {
     Stream::connect(path).await
 }
 
@@ -122,7 +125,7 @@ impl Drop for OwnFile {
         if file_id(&self.path).is_ok_and(|found| found == self.id)
             && let Err(error) = fs::remove_file(&self.path)
         {
-            tracing::warn!(path = %self.path.display(), %error, "the socket file is left behind");
+            logging::warn!(path = %self.path.display(), %error, "the socket file is left behind");
         }
     }
 }
@@ -194,7 +197,7 @@ impl Place {
         }
         self.seen = found;
         if self.bound.take().is_some() {
-            tracing::info!(path = %self.path.display(), "the socket file is gone; it is made again when that is possible");
+            logging::info!(path = %self.path.display(), "the socket file is gone; it is made again when that is possible");
         }
         // The folder above the node's own is the system's or the user's to make.
         let folder = folder_of(&self.path);
@@ -204,11 +207,11 @@ impl Place {
         }
         match Bound::new(&self.path, 1) {
             Ok(bound) => {
-                tracing::info!(path = %self.path.display(), "listening for commands");
+                logging::info!(path = %self.path.display(), "listening for commands");
                 self.seen = Some(bound.file.id);
                 self.bound = Some(bound);
             }
-            Err(error) => tracing::debug!(%error, "the socket is not bound again"),
+            Err(error) => logging::debug!(%error, "the socket is not bound again"),
         }
     }
 }
@@ -283,7 +286,7 @@ fn clear(path: &Path) -> Result<(), SocketError> {
     }
     match UnixStream::connect(path) {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            tracing::info!(path = %path.display(), "replacing the socket of a node that is gone");
+            logging::info!(path = %path.display(), "replacing the socket of a node that is gone");
             fs::remove_file(path).map_err(failed)
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

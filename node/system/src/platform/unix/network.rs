@@ -11,33 +11,33 @@ use socket2::Socket;
 use crate::platform::Medium;
 
 /// The name of this machine.
-pub(crate) fn host_name() -> Option<String> {
+pub fn host_name() -> Option<String> {
     fs::read_to_string("/proc/sys/kernel/hostname").or_else(|_| fs::read_to_string("/etc/hostname")).ok()
 }
 
 /// The path of the hosts file.
-pub(crate) fn hosts_file() -> PathBuf {
+pub fn hosts_file() -> PathBuf {
     "/etc/hosts".into()
 }
 
 /// The path of the resolver's configuration, which lists the search domains.
-pub(crate) fn resolver_file() -> PathBuf {
+pub fn resolver_file() -> PathBuf {
     "/etc/resolv.conf".into()
 }
 
 /// Lets a UDP socket share its port with other sockets that set the same options.
-pub(crate) fn share_port(socket: &Socket) -> io::Result<()> {
+pub fn share_port(socket: &Socket) -> io::Result<()> {
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(true)
 }
 
 /// Sets `SO_REUSEADDR`, so that a TCP listener can bind a port that only closed connections still hold.
-pub(crate) fn reuse_closed_port(socket: &Socket) -> io::Result<()> {
+pub fn reuse_closed_port(socket: &Socket) -> io::Result<()> {
     socket.set_reuse_address(true)
 }
 
 /// The bind address for a socket that receives from a multicast `group`.
-pub(crate) const fn bound_for_group(group: IpAddr) -> IpAddr {
+pub const fn bound_for_group(group: IpAddr) -> IpAddr {
     group
 }
 
@@ -46,7 +46,7 @@ pub(crate) const fn bound_for_group(group: IpAddr) -> IpAddr {
 /// On Linux this is the group's address. Unicast packets then still reach the system's own responder (RFC 6762, 15.1), and
 /// an IPv6 socket receives only on its own interface. Other systems get the wildcard address, because the BSDs would use
 /// the group's address as the source address.
-pub(crate) fn bound_for_mdns(group: SocketAddr) -> SocketAddr {
+pub fn bound_for_mdns(group: SocketAddr) -> SocketAddr {
     match group {
         _ if cfg!(any(target_os = "android", target_os = "linux")) => group,
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, group.port()).into(),
@@ -55,7 +55,7 @@ pub(crate) fn bound_for_mdns(group: SocketAddr) -> SocketAddr {
 }
 
 /// Restricts an IPv4 socket to the multicast groups that it has joined itself, on the interfaces where it joined them.
-pub(crate) fn hear_joined_groups_only(socket: &Socket) -> io::Result<()> {
+pub fn hear_joined_groups_only(socket: &Socket) -> io::Result<()> {
     #[cfg(any(target_os = "android", target_os = "linux"))]
     socket.set_multicast_all_v4(false)?;
     let _ = socket;
@@ -63,7 +63,7 @@ pub(crate) fn hear_joined_groups_only(socket: &Socket) -> io::Result<()> {
 }
 
 /// Limits the socket's unsent bytes in the kernel, on systems that support it.
-pub(crate) fn limit_unsent(socket: &tokio::net::TcpStream, bytes: u32) -> io::Result<()> {
+pub fn limit_unsent(socket: &tokio::net::TcpStream, bytes: u32) -> io::Result<()> {
     #[cfg(any(target_os = "android", target_os = "linux"))]
     socket2::SockRef::from(socket).set_tcp_notsent_lowat(bytes)?;
     let _ = (socket, bytes);
@@ -71,17 +71,17 @@ pub(crate) fn limit_unsent(socket: &tokio::net::TcpStream, bytes: u32) -> io::Re
 }
 
 /// Whether an interface is a member of a bridge or a bond.
-pub(crate) fn is_bridge_member(interface: &str) -> bool {
+pub fn is_bridge_member(interface: &str) -> bool {
     has(interface, "master")
 }
 
 /// Whether an interface is a network card.
-pub(crate) fn is_card(interface: &str) -> bool {
+pub fn is_card(interface: &str) -> bool {
     has(interface, "device")
 }
 
 /// Whether an interface is wired, wireless or a tunnel, judging by sysfs and by common interface names.
-pub(crate) fn medium(interface: &str) -> Medium {
+pub fn medium(interface: &str) -> Medium {
     /// The sysfs interface types of Ethernet and `InfiniBand`.
     const WIRED: [u64; 2] = [1, 32];
     let is_named = |prefixes: &[&str]| prefixes.iter().any(|prefix| interface.starts_with(prefix));
@@ -96,8 +96,7 @@ pub(crate) fn medium(interface: &str) -> Medium {
 }
 
 /// The interfaces with a default route for IPv4. Empty on other systems than Linux.
-#[cfg(feature = "video")]
-pub(crate) fn default_interfaces() -> Vec<String> {
+pub fn default_interfaces() -> Vec<String> {
     let table = fs::read_to_string("/proc/net/route").unwrap_or_default();
     let routes = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     // Column 7 is the mask of the destination.
@@ -105,7 +104,7 @@ pub(crate) fn default_interfaces() -> Vec<String> {
 }
 
 /// The speed of a network card or a bond in Mbit/s, if it reports one.
-pub(crate) fn speed_mbit(interface: &str) -> Option<u64> {
+pub fn speed_mbit(interface: &str) -> Option<u64> {
     let is_real = is_card(interface) || has(interface, "bonding");
     is_real.then(|| read_number(&Path::new("/sys/class/net").join(interface).join("speed")))?
 }
@@ -116,7 +115,7 @@ fn has(interface: &str, what: &str) -> bool {
 }
 
 /// The name and MTU of each interface that is up, except loopback. `None` if the system does not report them.
-pub(crate) fn mtus() -> Option<Vec<(String, u64)>> {
+pub fn mtus() -> Option<Vec<(String, u64)>> {
     let is_up = |interface: &Path| {
         let state = fs::read_to_string(interface.join("operstate")).unwrap_or_default();
         matches!(state.trim(), "up" | "unknown")
@@ -133,7 +132,7 @@ pub(crate) fn mtus() -> Option<Vec<(String, u64)>> {
 }
 
 /// The maximum receive and send buffer sizes of a UDP socket, in bytes. `None` if the system does not report them.
-pub(crate) fn udp_buffers_max() -> Option<(u64, u64)> {
+pub fn udp_buffers_max() -> Option<(u64, u64)> {
     let read = |name: &str| read_number(&Path::new("/proc/sys/net/core").join(name));
     Some((read("rmem_max")?, read("wmem_max")?))
 }

@@ -9,18 +9,18 @@ use rustix::{
 use tokio::process::{Child, Command};
 
 /// Seconds of processor time used so far, all threads together.
-pub(crate) fn cpu_seconds() -> f64 {
+pub fn cpu_seconds() -> f64 {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
 /// The resident memory, in bytes. `None` if the system does not report it.
-pub(crate) fn memory_bytes() -> Option<u64> {
+pub fn memory_bytes() -> Option<u64> {
     status("VmRSS:")
 }
 
 /// The peak resident memory, in bytes. `None` if the system does not report it.
-pub(crate) fn memory_peak_bytes() -> Option<u64> {
+pub fn memory_peak_bytes() -> Option<u64> {
     status("VmHWM:")
 }
 
@@ -32,17 +32,17 @@ fn status(name: &str) -> Option<u64> {
 }
 
 /// How many files this process has open; `None` where the system does not say.
-pub(crate) fn open_files() -> Option<usize> {
+pub fn open_files() -> Option<usize> {
     Some(fs::read_dir("/proc/self/fd").ok()?.count())
 }
 
 /// The limit on open files. `None` if there is none.
-pub(crate) fn open_files_max() -> Option<u64> {
+pub fn open_files_max() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
 /// Raises the limit on open files to the hard limit. Each connection needs one descriptor, or two in a benchmark.
-pub(crate) fn raise_open_files_max() {
+pub fn raise_open_files_max() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     // macOS reports no hard limit, but refuses a soft one above `OPEN_MAX`.
     let current = maximum.or(cfg!(target_os = "macos").then_some(10_240));
@@ -51,18 +51,18 @@ pub(crate) fn raise_open_files_max() {
 }
 
 /// All limits of this process, as text for people; empty where the system does not say.
-pub(crate) fn limits() -> String {
+pub fn limits() -> String {
     fs::read_to_string("/proc/self/limits").unwrap_or_default()
 }
 
 /// Keeps Ctrl-C in the terminal from reaching a process that is about to be started.
-pub(crate) fn shield(command: &mut Command) {
+pub fn shield(command: &mut Command) {
     command.process_group(0);
 }
 
 /// Replaces this process with the same program, with the arguments `words` and the added `variables`. Returns only on
 /// failure.
-pub(crate) fn reexec(words: &[OsString], variables: &[(String, String)]) {
+pub fn reexec(words: &[OsString], variables: &[(String, String)]) {
     if let (Ok(program), Some((name, words))) = (env::current_exe(), words.split_first()) {
         let _ = process::Command::new(program)
             .arg0(name)
@@ -73,7 +73,7 @@ pub(crate) fn reexec(words: &[OsString], variables: &[(String, String)]) {
 }
 
 /// The command that opens a URL in the user's browser. `None` without a graphical display.
-pub(crate) fn opener() -> Option<&'static str> {
+pub fn opener() -> Option<&'static str> {
     if cfg!(target_os = "macos") {
         return Some("open");
     }
@@ -82,12 +82,12 @@ pub(crate) fn opener() -> Option<&'static str> {
 }
 
 /// Whether the program was started by a double click. Always false on Unix.
-pub(crate) const fn is_clicked() -> bool {
+pub const fn is_clicked() -> bool {
     false
 }
 
 /// Suspends a child process with SIGSTOP, as if its host were cut off.
-pub(crate) fn freeze(process: &Child) -> io::Result<()> {
+pub fn freeze(process: &Child) -> io::Result<()> {
     let id = process.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).ok_or(io::ErrorKind::NotFound)?;
     Ok(kill_process(id, Signal::STOP)?)
 }

@@ -8,19 +8,20 @@ use crate::platform::Signal;
 
 /// Signal handlers. While they exist, the signals do not end the process.
 #[derive(Debug)]
-pub(crate) struct Signals {
+pub struct Signals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
     hangup: Option<unix::Signal>,
 }
 
 impl Signals {
-    pub(crate) fn listen() -> io::Result<Self> {
+    /// Begins to catch the signals.
+    pub fn listen() -> io::Result<Self> {
         Ok(Self { hangup: Some(signal(SignalKind::hangup())?), ..Self::listen_for_end()? })
     }
 
     /// As [`Signals::listen`], but SIGHUP keeps its effect: it ends the process, except under `nohup`.
-    pub(crate) fn listen_for_end() -> io::Result<Self> {
+    pub fn listen_for_end() -> io::Result<Self> {
         // With a handler, a write beyond `ulimit -f` fails as on a full disk. Tokio keeps the handler until the process ends.
         drop(signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?);
         Ok(Self {
@@ -31,7 +32,7 @@ impl Signals {
     }
 
     /// Waits for the next signal. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> Signal {
+    pub async fn next(&mut self) -> Signal {
         tokio::select! {
             _ = self.interrupt.recv() => Signal::End,
             _ = self.terminate.recv() => Signal::Terminate,

@@ -11,11 +11,11 @@ use rustix::fs::fstat;
 
 /// The socket of the supervisor, if there is one.
 #[derive(Debug)]
-pub(crate) struct Supervisor(Option<(UnixDatagram, SocketAddr)>);
+pub struct Supervisor(Option<(UnixDatagram, SocketAddr)>);
 
 impl Supervisor {
     /// The supervisor that `NOTIFY_SOCKET` names.
-    pub(crate) fn from_environment() -> Self {
+    pub fn from_environment() -> Self {
         let open = |name: String| -> io::Result<_> {
             let address = match name.strip_prefix('@') {
                 Some(name) => abstract_name(name)?,
@@ -29,7 +29,7 @@ impl Supervisor {
     }
 
     /// Sends a state: `READY=1`, `WATCHDOG=1`, `STOPPING=1`, …
-    pub(crate) fn tell(&self, state: &str) {
+    pub fn tell(&self, state: &str) {
         if let Some((socket, address)) = &self.0 {
             // Best effort: never block on a supervisor that is not reading.
             let _ = socket.send_to_addr(state.as_bytes(), address);
@@ -37,7 +37,7 @@ impl Supervisor {
     }
 
     /// The interval for watchdog messages: half of the supervisor's timeout.
-    pub(crate) fn watchdog(&self) -> Option<Duration> {
+    pub fn watchdog(&self) -> Option<Duration> {
         self.0.as_ref()?;
         let number = |name| env::var(name).ok()?.parse::<u64>().ok();
         let meant = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(process::id()));
@@ -58,7 +58,7 @@ fn abstract_name(_: &str) -> io::Result<SocketAddr> {
 }
 
 /// Whether standard error is the systemd journal, that is, whether `JOURNAL_STREAM` holds its device and inode.
-pub(crate) fn is_journal() -> bool {
+pub fn is_journal() -> bool {
     let named = env::var("JOURNAL_STREAM").unwrap_or_default();
     fstat(io::stderr()).is_ok_and(|stderr| named == format!("{}:{}", stderr.st_dev, stderr.st_ino))
 }

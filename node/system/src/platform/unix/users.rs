@@ -12,13 +12,13 @@ const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
 const TABLE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// The effective uid of this process.
-pub(crate) fn own() -> u32 {
+pub fn own() -> u32 {
     rustix::process::geteuid().as_raw()
 }
 
 /// The uid of the process that connected from `client` to `server`. `None` if the connection is gone or the system has
 /// no such tables.
-pub(crate) fn of_connection(client: SocketAddr, server: SocketAddr) -> Option<u32> {
+pub fn of_connection(client: SocketAddr, server: SocketAddr) -> Option<u32> {
     let (SocketAddr::V4(client), SocketAddr::V4(server)) = (client, server) else { return None };
     TABLES.iter().find_map(|path| {
         let mut table = String::new();

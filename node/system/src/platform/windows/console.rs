@@ -13,7 +13,7 @@ use ratatui::crossterm::ansi_support::supports_ansi;
 const PIPE_NOT_CONNECTED: i32 = 233;
 
 /// Standard input.
-pub(crate) fn input() -> io::Result<Box<dyn Read + Send>> {
+pub fn input() -> io::Result<Box<dyn Read + Send>> {
     let input = io::stdin();
     if input.is_terminal() {
         return Ok(Box::new(input));
@@ -22,7 +22,7 @@ pub(crate) fn input() -> io::Result<Box<dyn Read + Send>> {
 }
 
 /// Standard output.
-pub(crate) fn output() -> io::Result<Box<dyn Write + Send>> {
+pub fn output() -> io::Result<Box<dyn Write + Send>> {
     let output = io::stdout();
     if output.is_terminal() {
         return Ok(Box::new(output));
@@ -31,7 +31,7 @@ pub(crate) fn output() -> io::Result<Box<dyn Write + Send>> {
 }
 
 /// Does nothing: Windows cannot tell whether a pipe has room.
-pub(crate) const fn wait_for_room() {}
+pub const fn wait_for_room() {}
 
 /// A pipe that reports every kind of closing as `BrokenPipe`.
 #[derive(Debug)]
@@ -51,11 +51,11 @@ impl Write for Pipe {
 }
 
 /// Whether the console shows colours. Enables them on old consoles.
-pub(crate) fn has_colours() -> bool {
+pub fn has_colours() -> bool {
     supports_ansi()
 }
 
 /// Whether the terminal supports escape sequences for redrawing the screen.
-pub(crate) fn can_draw() -> bool {
+pub fn can_draw() -> bool {
     supports_ansi()
 }

@@ -19,7 +19,7 @@ use std::{
 use banyan_gossip::unstable::Backoff;
 
 use super::process::user_sid;
-use crate::platform::Identity;
+use crate::{logging, platform::Identity};
 
 /// How long to retry while another program, typically a virus scanner, has a file open.
 const IN_USE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,14 +29,14 @@ const IN_USE_BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration
 const IN_USE: [i32; 3] = [5, 32, 33];
 
 /// Creates a folder that only its owner may access, and its missing parents.
-pub(crate) fn make_private_dir(path: &Path) -> io::Result<()> {
+pub fn make_private_dir(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
     fs::create_dir_all(path)?;
     let is_private = env::var_os("LOCALAPPDATA").is_some_and(|profile| path.starts_with(profile));
     if !is_private && let Err(error) = restrict_to_user(path) {
-        tracing::warn!(path = %path.display(), %error, "other users of this machine may be able to read this folder");
+        logging::warn!(path = %path.display(), %error, "other users of this machine may be able to read this folder");
     }
     Ok(())
 }
@@ -56,14 +56,14 @@ fn restrict_to_user(path: &Path) -> io::Result<()> {
 }
 
 /// Options for opening a file for writing. The file is owner-only if its folder is.
-pub(crate) fn private() -> OpenOptions {
+pub fn private() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.write(true);
     options
 }
 
 /// Replaces a file, so that after a crash either the old or the new content is there.
-pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
+pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let mut file = retry_while_in_use(|| private().create(true).truncate(true).open(&temporary))?;
     file.write_all(content)?;
@@ -73,7 +73,7 @@ pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 /// Retries `operation` for some seconds while another process holds the file. Blocks.
-pub(crate) fn retry_while_in_use<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+pub fn retry_while_in_use<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let (start, mut backoff) = (Instant::now(), Backoff::new(IN_USE_BACKOFF));
     loop {
         match operation() {
@@ -90,14 +90,14 @@ pub(crate) fn retry_while_in_use<T>(mut operation: impl FnMut() -> io::Result<T>
 }
 
 /// Whether files can be created and replaced in the folder that contains `path`.
-pub(crate) fn can_replace(path: &Path) -> bool {
+pub fn can_replace(path: &Path) -> bool {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     tempfile::tempfile_in(folder).is_ok()
 }
 
 /// Opens a secret file. Set `own` for a file that the node writes itself; a missing file then gives `None`. The error is a
 /// message for the user.
-pub(crate) fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String> {
+pub fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String> {
     match retry_while_in_use(|| File::open(path)) {
         Ok(file) => Ok(Some(file)),
         Err(error) if error.kind() == io::ErrorKind::NotFound && own => Ok(None),
@@ -106,33 +106,33 @@ pub(crate) fn open_secret(path: &Path, own: bool) -> Result<Option<File>, String
 }
 
 /// The bytes available to this user on the disk that holds `path`.
-pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
+pub fn free_bytes(path: &Path) -> io::Result<u64> {
     fs4::available_space(path)
 }
 
 /// The text of a name or a link's target. `None` if it is not valid Unicode.
-pub(crate) fn text_of(name: &OsStr) -> Option<String> {
+pub fn text_of(name: &OsStr) -> Option<String> {
     name.to_str().map(str::to_owned)
 }
 
 /// The name that [`text_of`] has written as `text`.
-pub(crate) fn name_of(text: &str) -> OsString {
+pub fn name_of(text: &str) -> OsString {
     text.into()
 }
 
 /// A path with links resolved, and without the `\\?\` prefix where possible.
-pub(crate) fn canonical(path: &Path) -> io::Result<PathBuf> {
+pub fn canonical(path: &Path) -> io::Result<PathBuf> {
     dunce::canonicalize(path)
 }
 
 /// The parts of `metadata` that not every system has.
-pub(crate) fn identity(_: &fs::Metadata) -> Identity {
+pub fn identity(_: &fs::Metadata) -> Identity {
     Identity::default()
 }
 
 /// Opens a file for reading, with a lock that lasts while any process has this handle or has inherited it. Fails with
 /// [`io::ErrorKind::WouldBlock`] if another handle has the lock.
-pub(crate) fn open_locked(path: &Path) -> io::Result<File> {
+pub fn open_locked(path: &Path) -> io::Result<File> {
     const SHARE_DELETE: u32 = 4;
     const SHARING_VIOLATION: i32 = 32;
     // A lock of a range would end with this process, so the handle shares nothing but the right to delete.
@@ -143,54 +143,60 @@ pub(crate) fn open_locked(path: &Path) -> io::Result<File> {
 }
 
 /// Opens a file for reading, without waiting if it turns out to be a named pipe.
-pub(crate) fn open_plain(path: &Path) -> io::Result<File> {
+pub fn open_plain(path: &Path) -> io::Result<File> {
     File::open(path)
 }
 
 /// Fills `buffer` from `offset` of `file`, which no other thread reads.
-pub(crate) fn read_exact_at(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+pub fn read_exact_at(file: &File, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
     let mut file = file;
     file.seek(SeekFrom::Start(offset))?;
     file.read_exact(buffer)
 }
 
 /// Always `false`: holes are read like data here.
-pub(crate) const fn is_hole(_: &File, _offset: u64, _bytes: usize) -> bool {
+pub const fn is_hole(_: &File, _offset: u64, _bytes: usize) -> bool {
     false
 }
 
 /// Empty: Windows does not tell which files are mapped.
-pub(crate) const fn mapped_for_writing() -> BTreeSet<u64> {
+pub const fn mapped_for_writing() -> BTreeSet<u64> {
     BTreeSet::new()
 }
 
-#[cfg(test)]
-pub(crate) mod tests {
+/// What the tests of all crates do with files.
+pub mod testing {
     use std::os::windows::fs::symlink_file;
 
     use super::*;
 
     /// Makes a link, which needs the developer mode.
-    pub(crate) fn symlink(to: impl AsRef<Path>, at: impl AsRef<Path>) -> io::Result<()> {
+    pub fn symlink(to: impl AsRef<Path>, at: impl AsRef<Path>) -> io::Result<()> {
         symlink_file(to, at)
     }
 
     /// Does nothing: Windows has no modes.
-    pub(crate) const fn set_mode(_: &Path, _mode: u32) {}
+    pub const fn set_mode(_: &Path, _mode: u32) {}
 
-    pub(crate) const fn has_mode(_: &Path, _mode: u32) -> bool {
+    /// Always true: Windows has no modes.
+    pub const fn has_mode(_: &Path, _mode: u32) -> bool {
         true
     }
 
     /// The disk space that a file uses. Unknown on Windows.
-    pub(crate) const fn space(_: &Path) -> u64 {
+    pub const fn space(_: &Path) -> u64 {
         0
     }
 
     /// Whether only its owner can read a file: that is up to its folder.
-    pub(crate) const fn is_private(_: &Path) -> bool {
+    pub const fn is_private(_: &Path) -> bool {
         true
     }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
 
     #[test]
     fn a_file_is_replaced_whole() {

@@ -11,26 +11,26 @@ use banyan_gossip::MeshName;
 use super::process::user_sid;
 
 /// The search path for a mesh's settings file, as text for messages.
-pub(crate) const SETTINGS: &str = r"%APPDATA%\banyan\MESH.toml, else %PROGRAMDATA%\banyan\MESH.toml";
+pub const SETTINGS: &str = r"%APPDATA%\banyan\MESH.toml, else %PROGRAMDATA%\banyan\MESH.toml";
 
 /// The user's state folder.
-pub(crate) fn state() -> Option<PathBuf> {
+pub fn state() -> Option<PathBuf> {
     named("LOCALAPPDATA")
 }
 
 /// The user's settings folder.
-pub(crate) fn settings() -> Option<PathBuf> {
+pub fn settings() -> Option<PathBuf> {
     named("APPDATA")
 }
 
 /// The system-wide settings folder.
-pub(crate) fn settings_of_all() -> Option<PathBuf> {
+pub fn settings_of_all() -> Option<PathBuf> {
     named("PROGRAMDATA")
 }
 
 /// Whether a file below [`settings_of_all`] was put there by another ordinary user, as Windows allows by default. Files
 /// owned by the system, the administrators or this user are trusted. `false` if the owner cannot be determined.
-pub(crate) fn is_planted(path: &Path) -> bool {
+pub fn is_planted(path: &Path) -> bool {
     const TRUSTED: [&str; 2] = ["S-1-5-18", "S-1-5-32-544"];
     const SCRIPT: &str =
         "(Get-Acl -LiteralPath $env:BANYAN_FILE).GetOwner([Security.Principal.SecurityIdentifier]).Value";
@@ -45,7 +45,7 @@ pub(crate) fn is_planted(path: &Path) -> bool {
 }
 
 /// The socket of the system's service. Windows has none.
-pub(crate) const fn service_socket(_: &MeshName) -> Option<PathBuf> {
+pub const fn service_socket(_: &MeshName) -> Option<PathBuf> {
     None
 }
 

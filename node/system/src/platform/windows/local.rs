@@ -14,7 +14,10 @@ use std::{
 };
 
 use super::process::user_sid;
-use crate::platform::{SocketError, check_length};
+use crate::{
+    logging,
+    platform::{SocketError, check_length},
+};
 use banyan_gossip::MeshName;
 use interprocess::os::windows::{
     ToWtf16,
@@ -55,10 +58,10 @@ fn pipe(path: &Path) -> io::Result<String> {
 
 /// One end of a pipe. It reports a closed peer as the end of the stream, as sockets do, instead of as an error.
 #[derive(Debug)]
-pub(crate) struct Pipe<T>(T);
+pub struct Pipe<T>(T);
 
 /// The server end of a connection.
-pub(crate) type Stream = Pipe<NamedPipeServer>;
+pub type Stream = Pipe<NamedPipeServer>;
 
 impl<T: AsyncRead + Unpin> AsyncRead for Pipe<T> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
@@ -84,7 +87,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Pipe<T> {
 }
 
 /// Connects to the node that listens at this path.
-pub(crate) async fn connect(path: &Path) -> io::Result<Pipe<NamedPipeClient>> {
+pub async fn connect(path: &Path) -> io::Result<Pipe<NamedPipeClient>> {
     let (name, deadline) = (pipe(path)?, Instant::now() + PATIENCE);
     loop {
         match ClientOptions::new().open(&name) {
@@ -147,7 +150,7 @@ impl Socket {
             match connected {
                 Ok(()) => return Ok(Pipe(stream)),
                 // The client disconnected immediately.
-                Err(error) => tracing::debug!(%error, "a connection came to nothing"),
+                Err(error) => logging::debug!(%error, "a connection came to nothing"),
             }
         }
     }

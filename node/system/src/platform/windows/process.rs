@@ -9,23 +9,23 @@ use tokio::process::{Child, Command};
 const NEW_PROCESS_GROUP: u32 = 0x200;
 
 /// Seconds of processor time used so far, all threads together.
-pub(crate) fn cpu_seconds() -> f64 {
+pub fn cpu_seconds() -> f64 {
     let kind = ProcessRefreshKind::nothing().with_cpu();
     of_this(kind, |process| process.accumulated_cpu_time() as f64 / 1e3).unwrap_or_default()
 }
 
 /// The resident memory, in bytes. `None` if the system does not report it.
-pub(crate) fn memory_bytes() -> Option<u64> {
+pub fn memory_bytes() -> Option<u64> {
     of_this(ProcessRefreshKind::nothing().with_memory(), Process::memory)
 }
 
 /// The peak resident memory, in bytes. Always `None` on Windows.
-pub(crate) const fn memory_peak_bytes() -> Option<u64> {
+pub const fn memory_peak_bytes() -> Option<u64> {
     None
 }
 
 /// The security identifier (SID) of this process's user.
-pub(crate) fn user_sid() -> Option<String> {
+pub fn user_sid() -> Option<String> {
     let kind = ProcessRefreshKind::nothing().with_user(UpdateKind::Always);
     of_this(kind, |process| process.user_id().map(|id| id.to_string())).flatten()
 }
@@ -37,38 +37,38 @@ fn of_this<T>(what: ProcessRefreshKind, read: impl FnOnce(&Process) -> T) -> Opt
 }
 
 /// The number of files that this process has open. Always `None` on Windows.
-pub(crate) const fn open_files() -> Option<usize> {
+pub const fn open_files() -> Option<usize> {
     None
 }
 
 /// The limit on open files. Windows has none.
-pub(crate) const fn open_files_max() -> Option<u64> {
+pub const fn open_files_max() -> Option<u64> {
     None
 }
 
 /// Does nothing: Windows has no limit on open files.
-pub(crate) const fn raise_open_files_max() {}
+pub const fn raise_open_files_max() {}
 
 /// The resource limits of this process as text. Always empty on Windows.
-pub(crate) const fn limits() -> String {
+pub const fn limits() -> String {
     String::new()
 }
 
 /// Keeps Ctrl-C in the terminal from reaching a process that is about to be started.
-pub(crate) fn shield(command: &mut Command) {
+pub fn shield(command: &mut Command) {
     command.creation_flags(NEW_PROCESS_GROUP);
 }
 
 /// Does nothing: on Windows other users cannot read a command line.
-pub(crate) const fn reexec(_words: &[OsString], _variables: &[(String, String)]) {}
+pub const fn reexec(_words: &[OsString], _variables: &[(String, String)]) {}
 
 /// The command that opens an address in the user's browser.
-pub(crate) const fn opener() -> Option<&'static str> {
+pub const fn opener() -> Option<&'static str> {
     Some("rundll32 url.dll,FileProtocolHandler")
 }
 
 /// Whether the program was started from Explorer. Its console window then closes when the program exits.
-pub(crate) fn is_clicked() -> bool {
+pub fn is_clicked() -> bool {
     let parent = of_this(ProcessRefreshKind::nothing(), Process::parent).flatten();
     let mut system = System::new();
     parent.is_some_and(|parent| {
@@ -78,6 +78,6 @@ pub(crate) fn is_clicked() -> bool {
 }
 
 /// Always fails: suspending a child process is not supported on Windows.
-pub(crate) fn freeze(_: &Child) -> io::Result<()> {
+pub fn freeze(_: &Child) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "Windows cannot freeze a process"))
 }

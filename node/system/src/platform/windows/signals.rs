@@ -11,7 +11,7 @@ use crate::platform::Signal;
 /// Signal handlers. While they exist, the signals do not end the process, except that Windows ends it 5 s after its
 /// console closes.
 #[derive(Debug)]
-pub(crate) struct Signals {
+pub struct Signals {
     interrupt: CtrlC,
     r#break: CtrlBreak,
     close: CtrlClose,
@@ -19,17 +19,18 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    pub(crate) fn listen() -> io::Result<Self> {
+    /// Begins to catch the signals.
+    pub fn listen() -> io::Result<Self> {
         Ok(Self { interrupt: ctrl_c()?, r#break: ctrl_break()?, close: ctrl_close()?, shutdown: ctrl_shutdown()? })
     }
 
     /// The same as [`Signals::listen`]: Windows has no SIGHUP.
-    pub(crate) fn listen_for_end() -> io::Result<Self> {
+    pub fn listen_for_end() -> io::Result<Self> {
         Self::listen()
     }
 
     /// Waits for the next signal. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> Signal {
+    pub async fn next(&mut self) -> Signal {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.r#break.recv() => {}

@@ -4,21 +4,24 @@ use std::time::Duration;
 
 /// A supervisor that does nothing.
 #[derive(Debug)]
-pub(crate) struct Supervisor;
+pub struct Supervisor;
 
 impl Supervisor {
-    pub(crate) const fn from_environment() -> Self {
+    /// The supervisor, which is never there.
+    pub const fn from_environment() -> Self {
         Self
     }
 
-    pub(crate) const fn tell(&self, _state: &str) {}
+    /// Does nothing.
+    pub const fn tell(&self, _state: &str) {}
 
-    pub(crate) const fn watchdog(&self) -> Option<Duration> {
+    /// Always `None`.
+    pub const fn watchdog(&self) -> Option<Duration> {
         None
     }
 }
 
 /// Whether standard error is the systemd journal. Always `false` on Windows.
-pub(crate) const fn is_journal() -> bool {
+pub const fn is_journal() -> bool {
     false
 }

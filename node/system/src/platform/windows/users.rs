@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 /// The uid of this process. Always 0 on Windows.
-pub(crate) const fn own() -> u32 {
+pub const fn own() -> u32 {
     0
 }
 
 /// The uid of the process that connected from `client` to `server`. Always `None` on Windows.
-pub(crate) const fn of_connection(_client: SocketAddr, _server: SocketAddr) -> Option<u32> {
+pub const fn of_connection(_client: SocketAddr, _server: SocketAddr) -> Option<u32> {
     None
 }

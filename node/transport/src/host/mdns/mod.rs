@@ -13,6 +13,10 @@ use std::{
 };
 
 use banyan_proto::mdns::{self, Name, Offer, Output, PORT, READ_BYTES_MAX};
+use banyan_system::{
+    logging,
+    platform::network::{bound_for_mdns, hear_joined_groups_only, share_port},
+};
 use libp2p::Multiaddr;
 use socket2::{Domain, Socket, Type};
 use tokio::{
@@ -26,7 +30,6 @@ use super::{
     ids::Libp2pId,
     interfaces::{Interface, interfaces},
 };
-use crate::platform::network::{bound_for_mdns, hear_joined_groups_only, share_port};
 
 /// The multicast groups of mDNS.
 const GROUP_V4: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
@@ -143,7 +146,7 @@ impl Mdns {
                 }
                 Err(error) if self.failed.insert(key) => {
                     let family = if key.1 { "IPv6" } else { "IPv4" };
-                    tracing::warn!("no multicast DNS over {family} on {}, it is tried again: {error}", interface.name);
+                    logging::warn!("no multicast DNS over {family} on {}, it is tried again: {error}", interface.name);
                 }
                 Err(_) => {}
             }
@@ -205,7 +208,7 @@ impl Task {
                     // Windows reports here that the sender of a one-shot query has closed its port.
                     Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {}
                     Err(error) => {
-                        tracing::debug!(interface = self.interface.name, %error, "multicast DNS is not heard");
+                        logging::debug!(interface = self.interface.name, %error, "multicast DNS is not heard");
                         sleep(ERROR_PAUSE).await;
                     }
                 },
@@ -247,7 +250,7 @@ impl Task {
 
     async fn send(&self, packet: &[u8], to: SocketAddr) {
         if let Err(error) = self.socket.send_to(packet, to).await {
-            tracing::debug!(interface = self.interface.name, %error, "multicast DNS is not sent");
+            logging::debug!(interface = self.interface.name, %error, "multicast DNS is not sent");
         }
     }
 }

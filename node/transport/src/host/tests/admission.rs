@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
+use banyan_proto::admission::{Invite, Keyring, MeshKey, Token};
 use futures::StreamExt;
 use libp2p::{SwarmBuilder, identify, swarm::SwarmEvent};
 use tokio::net::TcpStream;
 
 use super::{super::RedeemError, *};
-use crate::{
-    admission::{Invite, Keyring, MeshKey, Token},
-    net::state::keys::KeyStore,
-};
+use crate::keys::KeyStore;
 
 fn door(keys: &[u8]) -> Door {
     let keyring = Keyring::new(keys.iter().map(|byte| MeshKey::from_bytes([*byte; 32]))).expect("few keys");
@@ -205,11 +203,11 @@ async fn leave_after_the_answer(keys: &[u8], listener: &Test) {
     let mut stream = poll_fn(|cx| muxer.poll_outbound_unpin(cx)).await.expect("a stream");
     let binding = super::super::door::binding(&"lab".parse().expect("a name"), listener.id(), listener.id());
     let nonce = banyan_proto::unstable::hinting_nonce([7; 32], &door(keys).keyring());
-    let (_, hello) = crate::admission::Dialing::new(binding, nonce, None);
+    let (_, hello) = banyan_proto::admission::Dialing::new(binding, nonce, None);
     let exchange = async {
         stream.write_all(&hello).await?;
         stream.flush().await?;
-        stream.read_exact(&mut [0; crate::admission::ANSWER_BYTES]).await
+        stream.read_exact(&mut [0; banyan_proto::admission::ANSWER_BYTES]).await
     };
     tokio::select! {
         answered = within(exchange) => answered.expect("it is answered"),

@@ -19,12 +19,11 @@ use std::{
     time::Instant,
 };
 
+use banyan_system::{lock, logging};
 use futures::{
     io::{AsyncRead, AsyncWrite},
     task::AtomicWaker,
 };
-
-use crate::net::system::lock;
 
 use super::{
     header::HEADER_BYTES,
@@ -220,7 +219,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
                 Step::Wait(until) => return Some(until),
                 Step::Ping => self.session.send_ping(now),
                 Step::Close => {
-                    tracing::debug!("a connection ends: a ping is not answered");
+                    logging::debug!("a connection ends: a ping is not answered");
                     self.fail(io::ErrorKind::TimedOut);
                     return None;
                 }
@@ -260,7 +259,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Connection<C> {
                 Poll::Ready(Ok(0)) => self.fail(io::ErrorKind::ConnectionAborted),
                 Poll::Ready(Ok(_)) => self.keepalive.hear(now),
                 Poll::Ready(Err(error)) => {
-                    tracing::debug!(%error, "a connection ends");
+                    logging::debug!(%error, "a connection ends");
                     self.fail(error.kind());
                 }
                 Poll::Pending => return count,

@@ -9,13 +9,14 @@ use std::{
     time::Instant,
 };
 
+use banyan_proto::relay::frame::CHUNK_BYTES_MAX;
+use banyan_system::writing::BATCH_BYTES;
 use futures::io::{AsyncRead, AsyncWrite};
 
 use super::{
     connection::{Direct, Shared, is_driving},
     session::StreamId,
 };
-use crate::{net::writing::BATCH_BYTES, relay::frame::CHUNK_BYTES_MAX};
 
 /// The size of the largest frame sent. It fits a batch, the batch's last chunk (which may exceed the batch limit), and
 /// their headers. Any excess would cost another frame and system call. Throughput with 128 KiB frames is 2 to 2.5 times

@@ -18,10 +18,13 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
+use banyan_system::{
+    logging,
+    platform::files::{canonical, free_bytes, identity, write_private},
+};
 
 use self::shares::{Choice, Limit};
 use super::entry::{self, Entry, State};
-use crate::platform::files::{canonical, free_bytes, identity, write_private};
 
 /// Maximum number of recordings. Beyond it one is deleted, as beyond the quota. A library lists at most 16,384 packages.
 /// As many absent ones are remembered besides.
@@ -50,7 +53,7 @@ pub(super) struct LeftOff {
 
 /// The recordings of a node.
 #[derive(Debug)]
-pub(crate) struct Shelf {
+pub struct Shelf {
     folder: PathBuf,
     /// The mount point of the folder's disk.
     mount: PathBuf,
@@ -93,7 +96,7 @@ impl OpenFile {
 impl Shelf {
     /// Opens the shelf, and completes the recordings that a crash has left open. A ledger that cannot be read is begun anew, so
     /// its recordings stay for good.
-    pub(crate) fn open(folder: &Path, data_dir: &Path, quota_bytes: u64) -> io::Result<Self> {
+    pub fn open(folder: &Path, data_dir: &Path, quota_bytes: u64) -> io::Result<Self> {
         fs::create_dir_all(folder)?;
         let ledger = data_dir.join("recordings.json");
         let entries = match fs::read(&ledger) {
@@ -101,7 +104,7 @@ impl Shelf {
             read => serde_json::from_slice(&read?),
         };
         let entries = entries
-            .inspect_err(|error| tracing::warn!(%error, "the earlier recordings no longer count as this node's"));
+            .inspect_err(|error| logging::warn!(%error, "the earlier recordings no longer count as this node's"));
         let mut shelf = Self {
             folder: std::path::absolute(folder)?,
             mount: mount_point(folder)?,
@@ -344,7 +347,7 @@ impl Shelf {
             State::Changed => 0,
             State::Untouched => {
                 entry.delete()?;
-                tracing::info!(recording = %entry.name(), "the oldest recording is deleted to make room");
+                logging::info!(recording = %entry.name(), "the oldest recording is deleted to make room");
                 if is_last {
                     self.warning = Some(format!("{cause}, {LAST_DELETED}: {}", entry.name()));
                 } else if entry.written.and_then(|written| written.elapsed().ok()).is_some_and(|age| age < self.length)

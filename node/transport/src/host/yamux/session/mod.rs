@@ -10,6 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_system::logging;
 use bytes::{Buf, BytesMut};
 
 use super::header::{ACK, BadHeader, FIN, HEADER_BYTES, Header, Kind, RST, SYN};
@@ -243,7 +244,7 @@ impl Session {
             return Err(Violation::TooManyStreams);
         }
         if self.backlog.len() >= BACKLOG_MAX {
-            tracing::debug!("too many streams wait to be accepted: one is reset");
+            logging::debug!("too many streams wait to be accepted: one is reset");
             self.send(Header { kind: Kind::Data, flags: RST, stream: id, length: 0 });
             return Ok(());
         }

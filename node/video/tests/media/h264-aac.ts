@@ -1,0 +1,1 @@
+../../../tests/media/h264-aac.ts

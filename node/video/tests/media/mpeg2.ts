@@ -1,0 +1,1 @@
+../../../tests/media/mpeg2.ts
