@@ -44,14 +44,21 @@ impl Browser {
         let profile = tempfile::tempdir().expect("a temporary folder");
         let mut browser = Self { driver, port, session: String::new(), _profile: profile };
         let folder = browser._profile.path().display().to_string();
-        let options = json!({ "args": [
-            "--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--hide-scrollbars",
+        let mut options = json!({ "args": [
+            "--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--hide-scrollbars",
             "--disable-background-networking", "--disable-component-update", "--disable-sync",
             "--disable-dev-shm-usage", format!("--user-data-dir={folder}"),
         ] });
+        // Chromium refuses to run its sandbox as root.
+        if rustix::process::geteuid().is_root() {
+            options["args"].as_array_mut().expect("a list").push("--no-sandbox".into());
+        }
         let wanted = json!({ "goog:chromeOptions": options, "goog:loggingPrefs": { "browser": "ALL" } });
         let session = browser.ask("POST", "/session", &json!({ "capabilities": { "alwaysMatch": wanted } }));
         browser.session = format!("/session/{}", session["sessionId"].as_str().expect("a session"));
+        // Chromium's own start page logs errors on a machine without a network. Leave it, and forget them.
+        browser.go("about:blank");
+        browser.errors();
         browser.size(width, height);
         browser
     }
