@@ -26,6 +26,7 @@ use tokio::net::{TcpListener, TcpStream};
 #[cfg(feature = "video")]
 use super::live::{Audience, invitation::Invited};
 use super::{
+    access,
     error::ApiError,
     listener::Listener,
     names,
@@ -139,9 +140,11 @@ impl Listener for Http {
         let address = self.address;
         let (hosts, sites) = (std::mem::take(&mut self.hosts), std::mem::take(&mut self.sites));
         let guard = Guard { bound: address.ip(), hosts, sites, password: self.password.take() };
-        if guard.is_public() {
+        let is_public = guard.is_public();
+        if is_public {
             logging::warn!(%address, "everyone who reaches this address can see this node and receive its tracks");
         }
+        let routes = routes.layer(middleware::from_fn(move |request, next| hide_unlisted(is_public, request, next)));
         let guard = Arc::new(guard);
         let routes =
             routes.layer(middleware::from_fn(move |request, next| guard_request(Arc::clone(&guard), request, next)));
@@ -249,20 +252,19 @@ fn check_request<T>(guard: &Guard, is_admitted: bool, request: &Request<T>) -> R
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Err(read_only());
     }
-    if is_open(request.uri().path(), guard.is_public()) { Ok(()) } else { Err(socket_only()) }
+    let path = request.uri().path();
+    if path.starts_with("/v1/") && !access::is_open_on_http_port(path, guard.is_public()) {
+        return Err(socket_only());
+    }
+    Ok(())
 }
 
-/// Whether a route is served over TCP. New API routes are closed until they are listed here.
-fn is_open(path: &str, is_public: bool) -> bool {
-    let Some(path) = path.strip_prefix("/v1/") else { return true };
-    match path.split_once('/') {
-        None => matches!(path, "status" | "peers" | "tracks" | "events" | "repairs" | "sites" | "library"),
-        // Allow a peer's details, but not `/ping`, which sends traffic to the peer.
-        Some(("peers", peer)) => !peer.contains('/'),
-        // A client id is all that another client needs to take over a session.
-        Some(("status", "clients")) => !is_public,
-        Some(("status", part)) => part == "topics",
-        Some((first, _)) => matches!(first, "tracks" | "why" | "library"),
+/// Middleware that answers for an unlisted path as if it had no route. It runs after the check of the password.
+async fn hide_unlisted(is_public: bool, request: Request<Body>, next: Next) -> Response {
+    if access::is_open_on_http_port(request.uri().path(), is_public) {
+        next.run(request).await
+    } else {
+        ApiError::unknown_route(request.uri().path()).into_response()
     }
 }
 
@@ -380,18 +382,6 @@ mod tests {
             assert_eq!(checked(LOOPBACK, method, &[("host", "localhost")]), Err("read_only".to_owned()));
         }
         assert_eq!(checked(LOOPBACK, Method::HEAD, &[("host", "localhost")]), Ok(()));
-    }
-
-    #[test]
-    fn log_keys_and_round_trips_stay_with_the_socket() {
-        for path in ["/", "/metrics", "/v1/peers/n1", "/v1/tracks/a/b/subscribe", "/v1/why/a/b", "/v1/library/jobs"] {
-            assert!(is_open(path, true), "{path}");
-        }
-        for path in
-            ["/v1/log/lines", "/v1/keys", "/v1/peers/n1/ping", "/v1/doctor", "/v1/config", "/v1/peers/n1/", "/v1/"]
-        {
-            assert!(!is_open(path, false), "{path}");
-        }
     }
 
     #[test]

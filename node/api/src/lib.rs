@@ -58,6 +58,7 @@
 
 #![allow(rustdoc::private_intra_doc_links, reason = "these pages are read with their private items")]
 
+mod access;
 mod body;
 pub mod clients;
 pub mod control;

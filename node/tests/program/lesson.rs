@@ -201,7 +201,7 @@ fn resized_lesson_is_one_recording_that_the_library_plays_from_any_place() {
         browser.run(&format!("film.pause(); film.currentTime = {place}"));
         holds(&mut browser, &format!("!film.seeking && film.readyState >= 2 && film.videoWidth === {width}"));
     }
-    assert_eq!(ask(&desk.address("http"), "GET /v1/library/recordings/t/index", "", b"").0, 404);
+    assert_eq!(ask(&desk.address("http"), "GET /v1/library/recordings/t/index", "", b"").0, 403);
 }
 
 /// The key frames of that width in the recordings of `library`.

@@ -15,7 +15,7 @@ use axum::{
 use banyan_system::lock;
 
 use super::{
-    super::{error::ApiError, http::single_header},
+    super::{access, error::ApiError, http::single_header},
     Page,
 };
 
@@ -49,24 +49,19 @@ fn check_request<T>(request: &Request<T>, allows: impl FnOnce(&str) -> bool) -> 
     if !is_read && kind.is_none_or(|kind| !kind.trim().eq_ignore_ascii_case("application/json")) {
         return Err(not_json());
     }
-    let Some(route) = path.strip_prefix("/v1/") else {
+    if !path.starts_with("/v1/") {
         // The static files and the ticket exchange (`/session`) need no token.
         return if is_page(path) { Ok(()) } else { Err(ApiError::unknown_route(path)) };
-    };
+    }
     let token = single_header(headers, &header::AUTHORIZATION).and_then(|text| text.strip_prefix("Bearer "));
     if !token.is_some_and(allows) {
         return Err(unauthorized());
     }
-    if is_open(route) { Ok(()) } else { Err(socket_only()) }
+    if access::is_open_to_library_page(path) { Ok(()) } else { Err(socket_only()) }
 }
 
 fn is_page(path: &str) -> bool {
     matches!(path, "/" | "/session") || path.starts_with("/library/") || path.starts_with("/page/")
-}
-
-/// Whether the page may use `route`. Other API routes are closed until they are listed here.
-fn is_open(route: &str) -> bool {
-    matches!(route, "status" | "peers" | "library") || route.starts_with("library/") && route != "library/push"
 }
 
 /// Whether `host` is the loopback address. The port is ignored, since a tunnel may change it.
