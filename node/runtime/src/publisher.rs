@@ -35,7 +35,7 @@ const RIVAL_GOSSIP_TIME: Duration = Duration::from_secs(2);
 /// [live](banyan_proto::relay::Mode::Live) track it never waits, and a slow subscriber skips objects.
 ///
 /// If readers cannot begin at every object, as with video, use [`Publisher::send_marked`]. A late subscriber then gets the header and the
-/// newest start point. [`media::Cutter`](banyan_media::Cutter) finds both in video and sound.
+/// newest start point. `media::Cutter` finds both in video and sound.
 ///
 /// To learn who has received everything, begin with [`Node::publish_to`](crate::Node::publish_to) and end with [`Publisher::deliver`].
 ///

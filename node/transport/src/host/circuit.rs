@@ -1,7 +1,7 @@
 //! The transport of circuits: streams that a third node forwards, each used in place of a socket.
 //!
 //! A circuit gets the same TLS, admission and Yamux as a TCP connection, so its forwarder can neither read nor change
-//! what it carries. The core task sets circuits up (see [`banyan_runtime::circuit`]), and hands them to the host.
+//! what it carries. The core task sets circuits up (see `banyan_runtime::circuit`), and hands them to the host.
 
 use std::{
     collections::VecDeque,
