@@ -99,6 +99,7 @@ pub mod subscribe;
 mod topics;
 mod track_path;
 #[cfg(feature = "video")]
+#[doc(hidden)]
 pub mod unstable;
 pub mod wait;
 

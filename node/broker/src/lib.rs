@@ -13,6 +13,7 @@ mod pieces;
 pub mod port;
 mod saved;
 mod transport;
+#[doc(hidden)]
 pub mod unstable;
 mod websocket;
 

@@ -22,6 +22,7 @@ pub mod streams;
 mod subscriber;
 pub mod topics;
 pub mod types;
+#[doc(hidden)]
 pub mod unstable;
 mod verified;
 pub mod video;

@@ -8,4 +8,5 @@ mod crypto;
 pub mod host;
 pub mod keys;
 pub mod tls;
+#[doc(hidden)]
 pub mod unstable;
