@@ -118,9 +118,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{control::Controls, error::ApiError, track_path::Action};
 
-#[cfg(feature = "video")]
-pub use server::serve_beside;
-pub use server::{serve, serve_http, serve_with};
+pub use server::{LocalApi, serve, serve_http, serve_with};
 
 /// The state that all routes share.
 #[derive(Debug, Clone)]

@@ -16,8 +16,10 @@ use axum::{
     middleware::{self, Next},
     response::IntoResponse,
 };
-use banyan_runtime::Node;
+use banyan_runtime::{Node, service::Service};
+use futures::future::BoxFuture;
 use tokio::net::TcpStream;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     control::Controls,
@@ -44,10 +46,11 @@ impl Monitoring {
     pub const fn address(&self) -> SocketAddr {
         self.port.address()
     }
+}
 
-    /// Serves the port until `stop` completes.
-    pub async fn serve(self, node: Node, stop: impl Future<Output = ()>) {
-        accept_all(node, self, Controls::default(), stop).await;
+impl Service for Monitoring {
+    fn run(self, node: Node, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(accept_all(node, self, Controls::default(), stop.cancelled_owned()))
     }
 }
 

@@ -8,12 +8,13 @@ use axum::{
     http::{StatusCode, header},
     response::{Html, IntoResponse, Response},
 };
-use banyan_runtime::Node;
+use banyan_runtime::{Node, service::Service};
 use banyan_system::{logging, repeats::Repeats};
+use futures::future::BoxFuture;
 use hyper::{
     body::Incoming,
     server::conn::http1,
-    service::{Service, service_fn},
+    service::{Service as _, service_fn},
 };
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -59,24 +60,42 @@ pub async fn serve_with(node: Node, socket: Socket, controls: Controls, stop: im
     accept_all(node, socket, controls, stop).await;
 }
 
-/// As [`serve_with`], for a node whose HTTP port has `audience`. The page for sharing names that port to viewers,
-/// and outlives a restart by a file in `data_dir`.
-#[cfg(feature = "video")]
-pub async fn serve_beside(
-    node: Node,
-    socket: Socket,
-    audience: super::live::Audience,
-    data_dir: std::path::PathBuf,
-    controls: Controls,
-    stop: impl Future<Output = ()>,
-) {
-    let sharing = super::open::Sharing { audience, file: Some(data_dir.join("sharing.json")) };
-    accept_all(node, super::listener::Beside(socket, sharing), controls, stop).await;
-}
-
 /// Serves the read-only API until `stop` completes. Open connections then have 2 s to end.
 pub async fn serve_http(node: Node, http: Http, stop: impl Future<Output = ()>) {
     accept_all(node, http, Controls::default(), stop).await;
+}
+
+/// The API on the socket of `banyan run`.
+#[derive(Debug)]
+pub struct LocalApi {
+    /// The socket.
+    pub socket: Socket,
+    /// The hooks into the program.
+    pub controls: Controls,
+    /// The audience of the node's HTTP port. The page for sharing names that port to viewers.
+    #[cfg(feature = "video")]
+    pub audience: super::live::Audience,
+    /// The node's data directory. The page for sharing outlives a restart by a file in it.
+    #[cfg(feature = "video")]
+    pub data_dir: std::path::PathBuf,
+}
+
+impl Service for LocalApi {
+    fn run(self, node: Node, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        let listener = self.socket;
+        #[cfg(feature = "video")]
+        let listener = {
+            let file = Some(self.data_dir.join("sharing.json"));
+            super::listener::Beside(listener, super::open::Sharing { audience: self.audience, file })
+        };
+        Box::pin(accept_all(node, listener, self.controls, stop.cancelled_owned()))
+    }
+}
+
+impl Service for Http {
+    fn run(self, node: Node, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(serve_http(node, self, stop.cancelled_owned()))
+    }
 }
 
 /// Serves the API on `listener` until `stop` completes.

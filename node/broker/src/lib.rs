@@ -29,13 +29,14 @@ use banyan_mqtt::{
     Limits, Server,
     unstable::{Access, Policy},
 };
-use banyan_runtime::{Node, unstable::NodeExt};
+use banyan_runtime::{Node, service::Service, unstable::NodeExt};
 use banyan_system::{logging, repeats::Repeats};
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{sleep, sleep_until},
 };
+use tokio_util::sync::CancellationToken;
 
 use self::{client::Client, files::Files, listen::Listen, port::Port};
 
@@ -197,6 +198,12 @@ impl Mqtt {
             saved::save(node.hub(), file, sessions, count).await;
         };
         tokio::join!(farewells, end);
+    }
+}
+
+impl Service for Mqtt {
+    fn run(self, node: Node, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(self.serve(node, stop.cancelled_owned()))
     }
 }
 

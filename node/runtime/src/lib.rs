@@ -17,6 +17,8 @@ pub mod meters;
 pub mod publisher;
 pub mod resumable;
 mod seeds;
+#[doc(hidden)]
+pub mod service;
 mod state;
 pub mod streams;
 mod subscriber;

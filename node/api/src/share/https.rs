@@ -9,12 +9,13 @@ use std::{
 };
 
 use axum::Router;
-use banyan_runtime::Node;
+use banyan_runtime::{Node, service::Service};
 use banyan_system::{
     logging,
     platform::{files::write_private, network::host_name},
 };
 use banyan_transport::tls::Certificate;
+use futures::future::BoxFuture;
 use futures_rustls::server::TlsStream;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -41,6 +42,8 @@ type Stream = Compat<TlsStream<Compat<TcpStream>>>;
 pub struct Https {
     /// The port.
     pub listener: TcpListener,
+    /// The audience of the node's HTTP port.
+    pub audience: Audience,
     /// The certificate that browsers are shown.
     pub certificate: Arc<Certificate>,
     /// The hash of the key that browsers must give.
@@ -74,7 +77,7 @@ impl fmt::Debug for Https {
 
 impl Https {
     /// Serves the page until `stop` is cancelled.
-    pub async fn serve(self, node: Node, audience: Audience, stop: CancellationToken) {
+    async fn serve(self, node: Node, stop: CancellationToken) {
         let certificate = Arc::clone(&self.certificate);
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             loop {
@@ -85,8 +88,15 @@ impl Https {
                 }
             }
         }));
+        let audience = self.audience.clone();
         let port = Port { https: self, handshakes: Mutex::default(), node: node.clone(), audience };
         accept_all(node, port, Controls::default(), stop.cancelled_owned()).await;
+    }
+}
+
+impl Service for Https {
+    fn run(self, node: Node, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(self.serve(node, stop))
     }
 }
 

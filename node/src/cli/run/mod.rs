@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod greeting;
 mod reload;
+mod services;
 pub(crate) mod settings;
 mod topics;
 #[cfg(feature = "video")]
@@ -14,7 +15,7 @@ use std::{
     sync::{Arc, RwLock},
 };
 
-use banyan_api::{control::Controls, http::Http, monitoring::Monitoring, socket::Socket};
+use banyan_api::{LocalApi, control::Controls, http::Http, monitoring::Monitoring, socket::Socket};
 use banyan_runtime::unstable::NodeExt;
 use banyan_system::platform::{Signal, process::raise_open_files_max, supervisor::Supervisor};
 use tokio_util::sync::CancellationToken;
@@ -23,6 +24,7 @@ pub(crate) use self::args::Run;
 use self::{
     greeting::greet,
     reload::{Reload, Secrets},
+    services::Services,
     settings::{builder, data_dir},
 };
 #[cfg(feature = "video")]
@@ -110,36 +112,41 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     raise_open_files_max();
     let node = builder.start().await?;
     #[cfg(feature = "video")]
-    let (video_tasks, video_stop) = (tokio_util::task::TaskTracker::new(), CancellationToken::new());
+    let video = Services::default();
     #[cfg(feature = "video")]
-    if let Err(failure) = video::start(&args, &node, &audience, &video_tasks, &video_stop).await {
+    if let Err(failure) = video::start(&args, &node, &audience, &video).await {
         node.shutdown().await;
         return Err(failure);
     }
-    let stop = CancellationToken::new();
     let config = Arc::new(RwLock::new(config));
     let controls = Controls { log: Some(Arc::clone(&log)), config: Some(Arc::clone(&config)) };
-    #[cfg(feature = "video")]
-    let server = tokio::spawn(banyan_api::serve_beside(
-        node.clone(),
+    // `feeding` stops before the node leaves, so that its last messages get out. `ports` answer until it has left.
+    let (feeding, ports) = (Services::default(), Services::default());
+    let api = LocalApi {
         socket,
-        audience,
-        data_dir,
         controls,
-        stop.clone().cancelled_owned(),
-    ));
-    #[cfg(not(feature = "video"))]
-    let server = tokio::spawn(banyan_api::serve_with(node.clone(), socket, controls, stop.clone().cancelled_owned()));
-    let http =
-        http.map(|http| tokio::spawn(banyan_api::serve_http(node.clone(), http, stop.clone().cancelled_owned())));
-    let monitoring = monitoring.map(|port| tokio::spawn(port.serve(node.clone(), stop.clone().cancelled_owned())));
+        #[cfg(feature = "video")]
+        audience,
+        #[cfg(feature = "video")]
+        data_dir,
+    };
+    ports.start(&node, api);
+    if let Some(http) = http {
+        ports.start(&node, http);
+    }
+    if let Some(monitoring) = monitoring {
+        ports.start(&node, monitoring);
+    }
     #[cfg(feature = "video")]
-    let rtmp = rtmp.map(|rtmp| tokio::spawn(rtmp.serve(node.clone(), stop.clone().cancelled_owned())));
-    let feeding = CancellationToken::new();
+    if let Some(rtmp) = rtmp {
+        ports.start(&node, rtmp);
+    }
     #[cfg(feature = "mqtt")]
-    let mqtt = mqtt.map(|mqtt| tokio::spawn(mqtt.serve(node.clone(), feeding.clone().cancelled_owned())));
+    if let Some(mqtt) = mqtt {
+        feeding.start(&node, mqtt);
+    }
     #[cfg(feature = "video")]
-    let feeds = tokio::spawn(cameras::publish(node.clone(), feeds, feeding.clone()));
+    let feeds = tokio::spawn(cameras::publish(node.clone(), feeds, feeding.stopping.clone()));
     let orphaned = CancellationToken::new();
     if args.exit_with_stdin {
         watch_stdin(orphaned.clone());
@@ -161,29 +168,15 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     tracing::info!("leaving the mesh; once more to leave at once");
     tokio::select! {
         left = async {
-            feeding.cancel();
-            #[cfg(feature = "video")]
-            let _ = feeds.await;
+            feeding.stopping.cancel();
             #[cfg(feature = "video")]
             {
-                video_stop.cancel();
-                video_tasks.close();
-                video_tasks.wait().await;
+                let _ = feeds.await;
+                video.stop().await;
             }
-            #[cfg(feature = "mqtt")]
-            if let Some(mqtt) = mqtt {
-                let _ = mqtt.await;
-            }
+            feeding.stop().await;
             let left = node.leave().await;
-            stop.cancel();
-            let _ = server.await;
-            for port in [http, monitoring].into_iter().flatten() {
-                let _ = port.await;
-            }
-            #[cfg(feature = "video")]
-            if let Some(rtmp) = rtmp {
-                let _ = rtmp.await;
-            }
+            ports.stop().await;
             left
         } => left.map_err(|error| Failure::new(Exit::Partial, error.to_string(), "publish it again")).and_then(|()| {
             let lost = node.hub().lost_at_stop.get();

@@ -10,14 +10,13 @@ use banyan_gossip::TrackName;
 use banyan_system::text;
 use banyan_transport::tls::Certificate;
 use banyan_video::{
-    record::{Shelf, record},
+    record::{Recorders, Shelf},
     rtsp::server::Server,
 };
 use clap::Args;
 use tokio::net::TcpListener;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Run, args::parse_http, settings::data_dir};
+use super::{Run, args::parse_http, services::Services, settings::data_dir};
 use crate::{
     Node,
     cli::{
@@ -92,17 +91,12 @@ pub(super) fn check(args: &Run) -> Outcome {
         .map_or(Ok(()), |(_, message, hint)| Err(Failure::usage(message, hint)))
 }
 
-/// Starts what the settings ask for, as `tasks` that end when `stop` is cancelled. The node must hold its data directory.
-pub(super) async fn start(
-    args: &Run,
-    node: &Node,
-    audience: &Audience,
-    tasks: &TaskTracker,
-    stop: &CancellationToken,
-) -> Outcome {
+/// Starts what the settings ask for, among `services`. The node must hold its data directory.
+pub(super) async fn start(args: &Run, node: &Node, audience: &Audience, services: &Services) -> Outcome {
     let (video, data_dir) = (&args.video, data_dir(args)?);
-    tasks.spawn(stop.clone().run_until_cancelled_owned(audience.clone().answer_ushers(node.clone())));
-    tasks.spawn(stop.clone().run_until_cancelled_owned(turnout::answer(node.clone())));
+    let Services { tasks, stopping } = services;
+    tasks.spawn(stopping.clone().run_until_cancelled_owned(audience.clone().answer_ushers(node.clone())));
+    tasks.spawn(stopping.clone().run_until_cancelled_owned(turnout::answer(node.clone())));
     if let (Some(_), Some(password)) = (args.http, &args.http_password)
         && !password.0.is_empty()
     {
@@ -114,7 +108,7 @@ pub(super) async fn start(
     if let Some(address) = video.rtsp {
         let password = args.http_password.as_ref().map(|password| password.0.as_str());
         let server = Server::bind(address, password).await.map_err(|error| cannot_listen("rtsp", address, &error))?;
-        tasks.spawn(server.serve(node.clone(), stop.clone()));
+        services.start(node, server);
     }
     if let (Some(address), Some(key)) = (video.share, &video.share_key) {
         let unusable =
@@ -125,15 +119,15 @@ pub(super) async fn start(
         let certificate = Arc::new(certificate.map_err(|error| unusable(&error))?);
         let listener = TcpListener::bind(address).await.map_err(|error| cannot_listen("https", address, &error))?;
         tracing::info!("browsers can share at https://{}/", listener.local_addr().unwrap_or(address));
-        let https = Https { listener, certificate, key: blake3::hash(key.0.as_bytes()) };
-        tasks.spawn(https.serve(node.clone(), audience.clone(), stop.clone()));
+        let https = Https { listener, audience: audience.clone(), certificate, key: blake3::hash(key.0.as_bytes()) };
+        services.start(node, https);
     }
     if let (Some(folder), Some(quota), false) = (record_dir(args), video.record_quota, video.record.is_empty()) {
         let shelf = Shelf::open(folder, &data_dir, quota).map_err(|error| {
             Failure::usage(format!("cannot record into {}: {error}", folder.display()), "name a writable --record-dir")
         })?;
         let tracks = BTreeSet::from_iter(video.record.clone()).into_iter().collect();
-        tasks.spawn(record(node.clone(), tracks, video.record_length.unwrap_or(RECORD_LENGTH), shelf, stop.clone()));
+        services.start(node, Recorders { tracks, length: video.record_length.unwrap_or(RECORD_LENGTH), shelf });
     }
     Ok(())
 }

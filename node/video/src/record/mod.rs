@@ -20,8 +20,9 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_media::unstable::Reel;
-use banyan_runtime::{Node, Start, unstable::NodeExt, video::RecorderStatus};
+use banyan_runtime::{Node, Start, service::Service, unstable::NodeExt, video::RecorderStatus};
 use banyan_system::now_ms;
+use futures::future::BoxFuture;
 use tokio::{sync::Semaphore, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -35,8 +36,25 @@ use crate::source::{Source, SourceEvent};
 /// The pause before a track that cannot be followed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
+/// The recorders of a node.
+#[derive(Debug)]
+pub struct Recorders {
+    /// The tracks to record.
+    pub tracks: Vec<TrackName>,
+    /// The length of a file.
+    pub length: Duration,
+    /// Where the files are kept.
+    pub shelf: Shelf,
+}
+
+impl Service for Recorders {
+    fn run(self, node: Node, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(record(node, self.tracks, self.length, self.shelf, stop))
+    }
+}
+
 /// Records `tracks` into files of `length` until `stop` is cancelled, and then writes what is buffered.
-pub async fn record(node: Node, tracks: Vec<TrackName>, length: Duration, mut shelf: Shelf, stop: CancellationToken) {
+async fn record(node: Node, tracks: Vec<TrackName>, length: Duration, mut shelf: Shelf, stop: CancellationToken) {
     shelf.plan(tracks.len(), length);
     let bytes_max = shelf.file_bytes_max();
     let shelf = Arc::new(Mutex::new(shelf));

@@ -12,8 +12,9 @@ use banyan_media::{
     remux::{FlvError, Kind},
     rtmp::{Ask, Refusal, RtmpError, Session},
 };
-use banyan_runtime::{Node, NodeError};
+use banyan_runtime::{Node, NodeError, service::Service};
 use banyan_system::{guessing::WRONG_SECRET_DELAY, logging, repeats::Repeats};
+use futures::future::BoxFuture;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -133,6 +134,12 @@ impl Rtmp {
         cut.cancel();
         tasks.close();
         tasks.wait().await;
+    }
+}
+
+impl Service for Rtmp {
+    fn run(self, node: Node, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(self.serve(node, stop.cancelled_owned()))
     }
 }
 

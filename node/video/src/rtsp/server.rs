@@ -14,8 +14,9 @@ use banyan_media::unstable::{
     Follower,
     rtsp::{Message, Messages, Request, Sender, parameter},
 };
-use banyan_runtime::{Node, NodeError, Start, unstable::NodeExt, video::Watching};
+use banyan_runtime::{Node, NodeError, Start, service::Service, unstable::NodeExt, video::Watching};
 use banyan_system::{guessing::WRONG_SECRET_DELAY, logging, random, repeats::Repeats, text::percent_decode};
+use futures::future::BoxFuture;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -58,7 +59,7 @@ impl Server {
     }
 
     /// Serves clients until `stop` is cancelled.
-    pub async fn serve(self, node: Node, stop: CancellationToken) {
+    async fn serve(self, node: Node, stop: CancellationToken) {
         let clients = Arc::new(Semaphore::new(CLIENTS_MAX));
         let mut failures = Repeats::default();
         while let Some(accepted) = stop.run_until_cancelled(self.listener.accept()).await {
@@ -76,6 +77,12 @@ impl Server {
                 drop(permit);
             }));
         }
+    }
+}
+
+impl Service for Server {
+    fn run(self, node: Node, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(self.serve(node, stop))
     }
 }
 
