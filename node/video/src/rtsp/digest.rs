@@ -2,7 +2,7 @@
 //!
 //! Challenges are read leniently, since cameras omit quotes, vary the case of names, and put any text into the realm.
 
-use data_encoding::HEXLOWER;
+use data_encoding::{BASE64, HEXLOWER};
 
 /// Maximum number of challenges of one response that are tried. Cameras lock out clients after a few wrong logins.
 const CHALLENGES_MAX: usize = 3;
@@ -69,7 +69,7 @@ impl Challenge {
         own_nonce: &str,
     ) -> String {
         let Some((hash, is_session)) = self.hash().filter(|_| self.scheme == "digest") else {
-            return http_auth::basic::encode_credentials(user, password);
+            return format!("Basic {}", BASE64.encode(format!("{user}:{password}").as_bytes()));
         };
         self.count = self.count.wrapping_add(1);
         let [realm, nonce, offered] = ["realm", "nonce", "qop"].map(|name| self.value(name).unwrap_or_default());
@@ -133,6 +133,13 @@ mod tests {
     fn answer(header: &str) -> Challenge {
         let mut challenge = Challenge::choose([header].into_iter()).remove(0);
         Challenge::read(&challenge.answer(("admin", "secret"), "PLAY", "rtsp://c/s", "own")).remove(0)
+    }
+
+    /// The example of RFC 7617.
+    #[test]
+    fn basic_is_answered() {
+        let answer = Challenge::read("Basic realm=r").remove(0).answer(("Aladdin", "open sesame"), "PLAY", "*", "own");
+        assert_eq!(answer, "Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==");
     }
 
     /// The expected responses were computed with Python's `hashlib`.
