@@ -13,6 +13,8 @@ use std::{
 use banyan_gossip::unstable::Backoff;
 use banyan_media::unstable::rtsp::without_rtp;
 use banyan_system::platform::network::bound_for_group;
+#[cfg(feature = "video")]
+use banyan_video::rtsp::{Camera, RtspAddress, RtspError};
 use bytes::{Bytes, BytesMut};
 use tokio::{
     io::AsyncReadExt,
@@ -26,8 +28,6 @@ use super::{
     pipe::{self, CHUNKS, READ_BYTES},
     play::{self, Film},
 };
-#[cfg(feature = "video")]
-use banyan_video::rtsp::{Camera, RtspAddress, RtspError};
 
 /// Largest datagram, in bytes.
 const DATAGRAM_BYTES: usize = 64 * 1024;

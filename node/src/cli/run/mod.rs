@@ -15,9 +15,15 @@ use std::{
     sync::{Arc, RwLock},
 };
 
+#[cfg(feature = "video")]
+use banyan_api::unstable::HttpExt;
 use banyan_api::{LocalApi, control::Controls, http::Http, monitoring::Monitoring, socket::Socket};
+#[cfg(feature = "mqtt")]
+use banyan_broker::Mqtt;
 use banyan_runtime::unstable::NodeExt;
 use banyan_system::platform::{Signal, process::raise_open_files_max, supervisor::Supervisor};
+#[cfg(feature = "video")]
+use banyan_video::rtmp::Rtmp;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::args::Run;
@@ -37,12 +43,6 @@ use super::{
     signals::Signals,
 };
 use crate::admission::Token;
-#[cfg(feature = "video")]
-use banyan_api::unstable::HttpExt;
-#[cfg(feature = "mqtt")]
-use banyan_broker::Mqtt;
-#[cfg(feature = "video")]
-use banyan_video::rtmp::Rtmp;
 
 /// Runs a node until a signal or a request to leave arrives. A second signal ends the program at once.
 pub(crate) async fn run(flags: Flags) -> Outcome {

@@ -5,6 +5,8 @@ use std::time::Duration;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 #[cfg(feature = "mqtt")]
+use banyan_broker::{Mqtt, Settings, files::Files, listen::Listen, unstable::MqttExt};
+#[cfg(feature = "mqtt")]
 use banyan_mqtt::{
     Limits,
     unstable::{Access, Policy},
@@ -12,6 +14,8 @@ use banyan_mqtt::{
 use banyan_runtime::topics::Settings as TopicSettings;
 use banyan_system::text;
 use banyan_topics::Config;
+#[cfg(feature = "mqtt")]
+use banyan_transport::tls::Certificate;
 use clap::Args;
 
 #[cfg(feature = "mqtt")]
@@ -21,10 +25,6 @@ use crate::cli::{
     args::path,
     exit::{Failure, Outcome},
 };
-#[cfg(feature = "mqtt")]
-use banyan_broker::{Mqtt, Settings, files::Files, listen::Listen, unstable::MqttExt};
-#[cfg(feature = "mqtt")]
-use banyan_transport::tls::Certificate;
 
 /// The memory that is allowed for each of `--topics-max-values`, in bytes.
 const VALUE_BYTES: usize = 670;

@@ -93,7 +93,6 @@ pub enum Signal {
     /// A request to end, from Ctrl-C, or on Windows also from a supervisor.
     End,
     /// SIGTERM: a request to end from `kill` or a supervisor.
-    #[cfg_attr(windows, expect(dead_code, reason = "Windows has no such signal"))]
     Terminate,
     /// SIGHUP: either the terminal was closed, or the settings should be reloaded.
     Hangup,
