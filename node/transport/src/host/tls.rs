@@ -32,7 +32,10 @@ use rustls::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::{CryptoProvider, ring::cipher_suite},
+    crypto::{
+        CryptoProvider,
+        ring::{cipher_suite, kx_group},
+    },
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::{
         NoServerSessionStorage,
@@ -85,7 +88,9 @@ impl Tls {
         let key = provider.key_provider.load_private_key(key)?;
         let identity = Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![certificate], key)));
 
-        let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        // A server of rustls asks for P-384 whenever the client lists it, and that takes most of a handshake's processor time.
+        let dialling = CryptoProvider { kx_groups: vec![kx_group::X25519], ..CryptoProvider::clone(&provider) };
+        let mut client = ClientConfig::builder_with_provider(Arc::new(dialling))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous() // "dangerous" because there is no authority: the certificate proves the peer id
             .with_custom_certificate_verifier(Arc::new(Verifier))
@@ -321,7 +326,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn each_end_learns_the_others_peer_id_over_aes_gcm() {
+    async fn each_end_learns_the_others_peer_id_in_one_round_of_x25519_and_over_aes_gcm() {
         let (alice, bob) = (Keypair::generate_ed25519(), Keypair::generate_ed25519());
         let (a, b) = tokio::io::duplex(4096);
         let (dialled, accepted) = futures::join!(
@@ -330,8 +335,12 @@ mod tests {
         );
         let ((found_bob, stream), (found_alice, _)) = (dialled.expect("dialled"), accepted.expect("accepted"));
         assert_eq!((found_bob, found_alice), (bob.public().to_peer_id(), alice.public().to_peer_id()));
+        let session = stream.get_ref().1;
+        assert_eq!(session.handshake_kind(), Some(rustls::HandshakeKind::Full));
+        let group = session.negotiated_key_exchange_group().expect("handshake is done");
+        assert_eq!(group.name(), rustls::NamedGroup::X25519);
         if has_aes_instructions() {
-            let suite = stream.get_ref().1.negotiated_cipher_suite().expect("handshake is done");
+            let suite = session.negotiated_cipher_suite().expect("handshake is done");
             assert_eq!(suite, cipher_suite::TLS13_AES_128_GCM_SHA256);
         }
     }
