@@ -340,8 +340,9 @@ impl Gossip {
         }
         // This node has enough feeds, so one deferred comparison covers all new links.
         // While many nodes join a tree, tables always differ, and comparing with every peer would overload the parents.
-        self.push.prune(now, &peer);
-        self.send(peer, Message::Prune);
+        let spare = self.push.take_spare_feed(peer);
+        self.push.prune(now, &spare);
+        self.send(spare, Message::Prune);
         if self.deferred_syncs.is_empty() {
             self.queue_comparison(now, peer);
         } else {

@@ -22,8 +22,7 @@ const PENDING_MAX: usize = 4096;
 /// Size of the cache that records which links delivered each op. An entry takes 16 bytes.
 const SEEN_OPS_MAX: usize = 4096;
 /// Maximum number of *prompt* links, which get new ops at once. Without a limit, a node with hundreds of links, such as a
-/// popular publisher, would fill its uplink. The other links get the ops after [`PUSH_DELAY`]. By then most of their
-/// peers have the ops from elsewhere, and prune this node.
+/// popular publisher, would fill its uplink. The other links get the ops after [`PUSH_DELAY`], and of each row only the newest.
 const PROMPT_MAX: usize = 16;
 /// Delay of pushes to the links beyond [`PROMPT_MAX`].
 const PUSH_DELAY: Duration = Duration::from_millis(500);
@@ -61,6 +60,8 @@ pub(super) struct Push {
     /// The bit mask of the links that are not pruned.
     feeding: u64,
     has_chosen_feeds: bool,
+    /// The peer of the first link, until another link has replaced it as a feed.
+    introducer: Option<PeerId>,
     /// Ops that have not been sent to any link yet.
     pending: VecDeque<News>,
     /// Ops that have not been sent to the delayed links yet.
@@ -79,6 +80,7 @@ impl Push {
             links: BTreeMap::new(),
             feeding: 0,
             has_chosen_feeds: false,
+            introducer: None,
             pending: VecDeque::new(),
             delayed: VecDeque::new(),
             delayed_until: None,
@@ -91,6 +93,9 @@ impl Push {
     /// Adds a link to `peer`. Both directions start unpruned.
     pub(super) fn add_link(&mut self, peer: PeerId) {
         self.remove_link(&peer);
+        if self.links.is_empty() {
+            self.introducer = Some(peer);
+        }
         let taken = self.links.values().fold(0, |taken, link| taken | link.seat);
         let seat = 1u64.checked_shl(taken.trailing_ones()).unwrap_or(0);
         let prompt = self.links.values().filter(|link| link.prompt).count() < PROMPT_MAX;
@@ -198,6 +203,15 @@ impl Push {
     /// The number of links that feed this node.
     pub(super) fn feeding(&self) -> usize {
         self.links.values().filter(|link| link.pruned.is_none()).count()
+    }
+
+    /// The link to prune when the link to `newcomer` makes one feed too many. The first link goes first: it usually leads to a
+    /// bootstrap node, which would otherwise feed the whole mesh.
+    pub(super) fn take_spare_feed(&mut self, newcomer: PeerId) -> PeerId {
+        match self.introducer.take() {
+            Some(first) if self.links.get(&first).is_some_and(|link| link.pruned.is_none() && !link.kept) => first,
+            _ => newcomer,
+        }
     }
 
     pub(super) fn is_pruned_both_ways(&self, peer: &PeerId) -> bool {

@@ -120,6 +120,28 @@ fn a_mesh_beyond_the_table_reaches_whoever_holds_a_row_and_keeps_quiet() {
 }
 
 #[test]
+fn the_node_through_which_all_have_joined_feeds_few_of_them() {
+    let (nodes, changes) = (40, 20);
+    for seed in 0..3 {
+        let (mut world, mut rng) = (World::new(nodes), fastrand::Rng::with_seed(seed));
+        (1..nodes).for_each(|index| world.link(0, index));
+        world.run(Duration::from_secs(2));
+        for index in (1..nodes).flat_map(|index| [index; 4]) {
+            world.link(index, rng.usize(1..nodes));
+        }
+        world.run(Duration::from_secs(2));
+        world.copies_from.clear();
+        for author in 1..=changes {
+            let free = change(&mut world, author);
+            world.run(Duration::from_millis(700));
+            assert_eq!(has_seen(&world, author, free).len(), nodes, "seed {seed}, author {author}");
+        }
+        let from_hub = world.copies_from.get(&0).copied().unwrap_or(0);
+        assert!(from_hub <= changes * nodes / 4, "seed {seed}: {from_hub} copies");
+    }
+}
+
+#[test]
 fn those_who_reach_nobody_but_a_hub_hear_of_everybody_soon() {
     let mut world = World::new(60);
     (1..60).for_each(|leaf| world.link(0, leaf));

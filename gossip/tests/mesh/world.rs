@@ -54,6 +54,8 @@ pub(crate) struct World {
     pub(crate) sent: usize,
     /// Ops that came in anywhere.
     pub(crate) copies: usize,
+    /// The same by their senders.
+    pub(crate) copies_from: BTreeMap<usize, usize>,
     /// The number of sites. A node's site is its index modulo that.
     pub(crate) sites: usize,
     /// Ops that came in from another site.
@@ -83,6 +85,7 @@ impl World {
             persisted: BTreeMap::new(),
             sent: 0,
             copies: 0,
+            copies_from: BTreeMap::new(),
             sites: 1,
             crossings: 0,
             timers: BTreeSet::new(),
@@ -222,6 +225,7 @@ impl World {
         if self.links.contains(&Self::key(from, to)) && self.nodes.contains_key(&to) {
             if let Message::Ops(ops) = &message {
                 self.copies += ops.len();
+                *self.copies_from.entry(from).or_default() += ops.len();
                 self.crossings += if from % self.sites == to % self.sites { 0 } else { ops.len() };
             }
             self.input(to, Input::Message { from: peer(from), message });
