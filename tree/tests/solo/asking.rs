@@ -114,6 +114,27 @@ fn unlinked_candidate_is_connected_first() {
 }
 
 #[test]
+fn after_a_slow_dial_and_a_refusal_only_linked_peers_are_asked_for_a_while() {
+    for (took, least, most) in [(2, 15, 50), (400, 499, 1_500)] {
+        let mut solo = Solo::new(50, 4, Config::default());
+        solo.row(ORIGIN, Some(0), None, 5);
+        solo.row(peer(10), None, None, 3);
+        solo.unlink(ORIGIN);
+        solo.unlink(peer(10));
+        solo.input(Input::Subscribe);
+        solo.pass(ms(took));
+        solo.link(ORIGIN);
+        solo.input(Input::LinkUp { peer: ORIGIN });
+        solo.refused_by(ORIGIN, RefuseReason::Full, &[peer(10)]);
+        let dial = Output::Connect { peer: peer(10) };
+        solo.pass(ms(least));
+        assert!(!solo.outputs.contains(&dial), "{took} ms");
+        solo.pass(ms(most - least));
+        assert!(solo.outputs.contains(&dial), "{took} ms");
+    }
+}
+
+#[test]
 fn a_link_that_comes_up_after_its_timeout_is_used() {
     let mut solo = Solo::new(50, 4, Config::default());
     solo.row(ORIGIN, Some(0), None, 0);

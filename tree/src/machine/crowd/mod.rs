@@ -4,7 +4,8 @@
 //! costs nothing, so a publication spreads over the existing links. The peers in the table are the same for all seekers,
 //! and each dial costs such a peer a handshake. So seekers wait for a random delay, as receivers do in multicast feedback
 //! suppression (RFC 5401, 3.2.2). At first, about as many seekers dial as there are free slots. That number doubles after
-//! each [`DOUBLING`]. Most seekers have a parent before their turn comes.
+//! each [`DOUBLING`]. Most seekers have a parent before their turn comes. In a mesh of any size, a newcomer whose dial was refused
+//! waits for a new turn.
 //!
 //! Two rules keep the tree flat and the connections few. First, a waiting seeker accepts a deep offer only after a while,
 //! so the tree grows level by level. Second, a node dials for one track at a time if its neighbours want the same tracks.
@@ -49,6 +50,8 @@ pub(crate) struct Crowd {
     fast_until: Option<Instant>,
     /// The earliest time at which the running search may dial; drawn at random.
     turn: Option<Instant>,
+    /// When the running search began its last dial, until it looks for the next candidate.
+    dialled_at: Option<Instant>,
 }
 
 impl Crowd {
@@ -69,6 +72,11 @@ impl Crowd {
     /// Called when a search begins, or gets another goal.
     pub(crate) const fn forget_turn(&mut self) {
         self.turn = None;
+        self.dialled_at = None;
+    }
+
+    pub(crate) const fn on_dial(&mut self, now: Instant) {
+        self.dialled_at = Some(now);
     }
 
     pub(crate) const fn deadline(&self) -> Option<Instant> {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::DOUBLING;
 use crate::{
-    Context,
+    Context, StuckReason,
     machine::{Tree, upstream::search::Scope},
 };
 
@@ -17,6 +17,10 @@ const LEVEL_WAIT: Duration = Duration::from_millis(80);
 const DENSE_DEMAND: f64 = 0.5;
 /// For a track in dense demand, the allowed dials per second double each time the search has waited this long.
 const DIALS_DOUBLING: Duration = Duration::from_millis(750);
+/// After a dial that has ended in a refusal, a newcomer waits about this many times as long as the dial took, but at most
+/// [`PAUSE_MAX`]. Dials take long where many handshakes share a link or a processor, and more of them only delay the tree's growth.
+const PAUSE_PER_DIAL: u32 = 16;
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long an orphan on a low-rate track waits for offers from linked peers before it dials another peer.
 const OFFERS_WAIT: Duration = Duration::from_millis(100);
 
@@ -27,14 +31,23 @@ impl Tree {
         let is_optional = !search.goal.must_move;
         let is_repair = self.upstream.is_repair(&search.goal);
         let is_urgent = search.goal.is_sent_away() || (is_repair || self.sites.is_merging()) && self.is_fast();
-        if self.source.is_none() || !self.is_in_crowd(cx) || is_urgent {
+        if self.source.is_none() || is_urgent {
             return;
+        }
+        let is_newcomer = !is_optional && !is_repair;
+        if let Some(dialled_at) = self.crowd.dialled_at.take()
+            && is_newcomer
+            && search.last_failure != Some(StuckReason::Unreachable)
+        {
+            let pause = (now.saturating_duration_since(dialled_at) * PAUSE_PER_DIAL).min(PAUSE_MAX);
+            self.crowd.turn = Some(now + pause.mul_f64(0.5 + self.rng.f64()));
         }
         let waited = now.saturating_duration_since(search.started);
         // For an optional move, assume full demand: all nodes may want the same better place, and no requests reveal that.
         let demand = if is_optional { 1.0 } else { self.crowd.demand };
         let mut turn = match self.crowd.turn {
             Some(turn) => turn,
+            None if !self.is_in_crowd(cx) => return,
             None if is_repair => now + self.draw_wait(cx, demand, is_optional) + OFFERS_WAIT,
             None => now + self.draw_wait(cx, demand, is_optional),
         };
@@ -48,7 +61,7 @@ impl Tree {
         }
         scope.linked_only = true;
         scope.widens_at = Some(turn.min(now + LEVEL_WAIT));
-        if !is_optional && !is_repair {
+        if is_newcomer {
             scope.deepest = (waited.div_duration_f64(LEVEL_WAIT) as u8).saturating_add(1);
         }
     }

@@ -106,6 +106,7 @@ impl Tree {
             return self.ask(now, cx, peer);
         }
         search.phase = Phase::Connecting { peer, until: now + timeout };
+        self.crowd.on_dial(now);
         self.push(Output::Connect { peer });
     }
 
