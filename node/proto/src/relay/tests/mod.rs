@@ -352,18 +352,23 @@ fn an_object_over_the_window_is_published_when_all_before_it_is_stable() {
 }
 
 #[test]
-fn a_lost_readers_claim_holds_for_its_time_and_no_longer() {
-    let now = Instant::now();
-    let config = small_config();
-    let mut track = Track::new_origin(config, Mode::Reliable);
-    let (reader, _) = track.open_reader(now, ReaderKind::Child, Start::Oldest);
-    track.publish(now, &object(0, 10));
-    track.close_reader(now, reader, true);
-    assert_eq!(track.stable(), 0);
-    track.handle_timeout(now + config.hold - Duration::from_millis(1));
-    assert_eq!(track.stable(), 0);
-    track.handle_timeout(now + config.hold);
-    assert_eq!(track.stable(), 1);
+fn a_lost_readers_claim_holds_for_its_time_and_longer_if_it_holds_up_no_other_reader() {
+    let (now, config) = (Instant::now(), small_config());
+    for (has_other, lasts) in [(true, config.hold), (false, crate::relay::epochs::FOLLOWER_WAIT_MAX)] {
+        let mut track = Track::new_origin(config, Mode::Reliable);
+        let (reader, _) = track.open_reader(now, ReaderKind::Child, Start::Oldest);
+        track.publish(now, &object(0, 10));
+        if has_other {
+            let (other, _) = track.open_reader(now, ReaderKind::Child, Start::Oldest);
+            while matches!(track.read(other), Read::Frame(_)) {}
+            track.ack(now, other, 1);
+        }
+        track.close_reader(now, reader, true);
+        track.handle_timeout(now + lasts - Duration::from_millis(1));
+        assert_eq!(track.stable(), 0);
+        track.handle_timeout(now + lasts);
+        assert_eq!(track.stable(), 1);
+    }
 }
 
 /// Its former stream may be found broken before or after the new one is there. A process that was started again knows nothing

@@ -42,7 +42,7 @@ pub struct TrackConfig {
     /// Upper limit on a reliable track's bytes that are published but not stable; the actual window adapts to the delay (see
     /// [`Window`]). A larger object is published once everything before it is stable.
     pub window_bytes: usize,
-    /// Time for which a lost reader keeps its claim on a reliable track.
+    /// Time for which a lost reader keeps its claim on a reliable track. An origin without other readers waits longer.
     pub hold: Duration,
     /// A reader of a reliable track is cut off if it consumes nothing for this long although objects are available.
     pub laggard: Duration,

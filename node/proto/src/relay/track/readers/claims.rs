@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use banyan_gossip::PeerId;
 
-use super::{LostClaim, Mode, Owner, ReaderId, ReaderKind, Track};
+use super::{LostClaim, Mode, Owner, Reader, ReaderId, ReaderKind, Track};
+use crate::relay::epochs::FOLLOWER_WAIT_MAX;
 
 /// Maximum number of claims kept for lost readers; the oldest is evicted.
 const LOST_CLAIMS_MAX: usize = 64;
@@ -39,9 +40,19 @@ impl Track {
             if self.lost_claims.len() == LOST_CLAIMS_MAX {
                 self.lost_claims.remove(0);
             }
-            self.lost_claims.push(LostClaim { owner: reader.owner, acked: reader.acked, since: now });
+            self.lost_claims.push(LostClaim { owner: reader.owner, acked: reader.acked, since: now, has_left: !hold });
         }
         self.follow_acks();
+    }
+
+    /// Ends the claims of readers that were lost too long ago. A claim ends so that other readers can go on. An origin without
+    /// readers would only overrun its ring, so it waits as long as for an orphan: its own link may be why it hears of none.
+    pub(super) fn expire_claims(&mut self, now: Instant) {
+        let is_deserted = self.origin && !self.readers.values().any(Reader::has_claim);
+        self.lost_claims.retain(|claim| {
+            let lasted = now.saturating_duration_since(claim.since);
+            lasted < self.config.hold || is_deserted && !claim.has_left && lasted < FOLLOWER_WAIT_MAX
+        });
     }
 
     /// Whether this node is the origin, and no connected child has a claim.

@@ -119,6 +119,8 @@ pub(super) struct LostClaim {
     /// The id below which the lost reader had consumed everything.
     acked: u64,
     since: Instant,
+    /// Whether the reader has left in order, and so is not about to come back.
+    has_left: bool,
 }
 
 impl Reader {
@@ -495,7 +497,7 @@ impl Track {
     /// claim. Returns whether readers or the parent must be notified.
     pub fn handle_timeout(&mut self, now: Instant) -> bool {
         let before = (self.lost_claims.len(), self.readers.values().filter(|reader| reader.cut_off).count());
-        self.lost_claims.retain(|hold| now < hold.since + self.config.hold);
+        self.expire_claims(now);
         self.ring.evict(now);
         self.pieces.note(now, self.counters.bytes);
         if self.mode == Mode::Live {
