@@ -95,8 +95,14 @@ impl Lag {
         // At the oldest end of a live ring the lag stops growing, because the child loses objects instead.
         let is_at_end = flow.reach.is_some_and(|reach| flow.behind >= reach.mul_f64(RING_END));
         let is_stuck = is_at_end && (need == 0 || self.rate() <= need);
-        let lags = flow.behind >= LATE && (is_stuck || self.trend.is_losing || flow.behind + CATCH_UP_MIN > before);
-        self.since = if lags { Some(self.since.unwrap_or(now)) } else { None };
+        let is_losing = is_stuck || self.trend.is_losing || flow.behind + CATCH_UP_MIN > before;
+        self.since = match self.blocked {
+            _ if flow.behind < LATE => None,
+            // A blocked connection takes its bytes in bursts, and after each the child seems to catch up.
+            Some((blocked_at, _)) if self.is_starved => Some(self.since.unwrap_or(now).min(blocked_at)),
+            _ if is_losing => Some(self.since.unwrap_or(now)),
+            _ => None,
+        };
         bytes
     }
 

@@ -46,7 +46,7 @@ use std::{
 
 use backlog::BacklogMeter;
 use banyan_gossip::{PeerId, TrackName, unstable::RowExtension};
-use banyan_tree::{Input, State, unstable::LIGHT_BYTES_PER_S};
+use banyan_tree::{Input, State, Tree, unstable::LIGHT_BYTES_PER_S};
 use bottleneck::Bottleneck;
 use context::{Action, Context};
 use echoes::Echoes;
@@ -192,7 +192,7 @@ impl Uplink {
         if self.resign_if_in_trouble(now, cx) {
             return;
         }
-        let is_catching_up = self.is_in_new_chain(now, cx);
+        self.note_places(now, cx);
         let verdict = match self.rate_if_queued(now, cx) {
             Some(rate) => Verdict::Full(rate),
             None => self.gauge.judge(now, self.prober.room(now)),
@@ -204,7 +204,8 @@ impl Uplink {
             Verdict::Full(rate) => self.update_estimate(now, rate, Source::Saturated),
             // A light track is not worth a probe.
             Verdict::Ambiguous(laggards) => {
-                if self.prober.is_idle() && !is_catching_up && cx.trees.values().any(|tree| !tree.load().is_light()) {
+                let is_heavy = cx.trees.values().any(|tree| !tree.load().is_light());
+                if is_heavy && self.prober.is_idle() && !self.is_in_new_chain(now) {
                     self.probe_headroom(now, cx, laggards);
                 }
             }
@@ -260,8 +261,7 @@ impl Uplink {
         let uplink = self.capacity.rate();
         let (fitting, is_cut) = self.shares.divide(now, &uses, uplink, self.gauge.lagged_at);
         // A parent's verdict of a slow link concerns all paced tracks, since they arrive through that link too.
-        let is_slow =
-            cx.trees.of(tracks).any(|(_, tree)| tree.parent().is_some() && tree.load().children_max == Some(0));
+        let is_slow = cx.trees.of(tracks).any(|(_, tree)| tree.parent().is_some() && is_barred(tree));
         for (((track, tree), of), fitting) in cx.trees.of(tracks).zip(&uses).zip(fitting) {
             let is_heavy_paced_relay =
                 tree.state() != State::Origin && !tree.load().is_light() && !tree.load().takes_all();
@@ -293,6 +293,11 @@ impl Uplink {
     fn uses(&self, now: Instant, cx: &Context<'_>, tracks: &[TrackName]) -> Vec<Use> {
         cx.trees.of(tracks).map(|(track, tree)| Use::of(now, cx, tree, self.gauge.rate_of(track))).collect()
     }
+}
+
+/// Whether the parent in `tree` has found this node's link too slow, and forbids it to relay.
+fn is_barred(tree: &Tree) -> bool {
+    tree.load().children_max == Some(0)
 }
 
 /// The rate that a child needs on `track`; `None` if the track is unpaced or unknown.

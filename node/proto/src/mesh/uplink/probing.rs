@@ -9,6 +9,7 @@ use super::{
     Action, Context, Uplink,
     estimate::Source,
     gauge::Laggards,
+    is_barred,
     load::is_limited_by,
     prober::{Outcome, Purpose},
     share::is_wanted,
@@ -35,10 +36,15 @@ pub(super) struct FinalProbe {
 }
 
 impl Uplink {
-    /// Whether this node is in a chain that has just formed, and must not probe yet.
-    pub(super) fn is_in_new_chain(&mut self, now: Instant, cx: &Context<'_>) -> bool {
+    /// Notes since when this node has been in a chain, and since when it has been barred.
+    pub(super) fn note_places(&mut self, now: Instant, cx: &Context<'_>) {
         let is_chained = cx.trees.values().any(|tree| tree.load().full);
         self.chained_since = if is_chained { self.chained_since.or(Some(now)) } else { None };
+        self.barred_since = if cx.trees.values().any(is_barred) { self.barred_since.or(Some(now)) } else { None };
+    }
+
+    /// Whether this node is in a chain that has just formed, and must not probe yet.
+    pub(super) fn is_in_new_chain(&self, now: Instant) -> bool {
         self.chained_since.is_some_and(|since| now < since + CATCHING_UP)
     }
 
@@ -46,8 +52,6 @@ impl Uplink {
     /// be slowing a full-speed track. All fixed-rate tracks then need the estimate.
     pub(super) fn probe_if_due(&mut self, now: Instant, cx: &mut Context<'_>, is_crowded: bool) {
         // A slow host measures its link once its children have left, so that its row says so when the next track begins.
-        let is_barred = cx.trees.values().any(|tree| tree.load().children_max == Some(0));
-        self.barred_since = if is_barred { self.barred_since.or(Some(now)) } else { None };
         let is_slow_host = self.barred_since.is_some_and(|since| now >= since + CATCHING_UP);
         let own = self.capacity.rate();
         let needy =
@@ -55,7 +59,7 @@ impl Uplink {
         let Some((rate, inherited)) = needy.map(|load| (load.rate, load.uplink)).max() else { return };
         let delay = *self.final_probe.delay.get_or_insert_with(|| FINAL_PROBE_DELAY.mul_f64(1.0 + cx.rng.f64()));
         self.final_probe.at = if own.is_some() && !self.capacity.is_confirmed() { Some(now + delay) } else { None };
-        if self.is_in_new_chain(now, cx) {
+        if self.is_in_new_chain(now) {
             return;
         }
         // Lagging children are about to measure the uplink. A probe would take a part of it, and lower their result.

@@ -133,6 +133,19 @@ fn an_uplink_that_starves_all_children_is_found_within_a_second_but_an_only_chil
 }
 
 #[test]
+fn a_starved_child_lags_without_a_break_although_its_connection_takes_bytes_in_bursts() {
+    let (mut lag, start) = (lag::Lag::default(), Instant::now());
+    // A burst in every third sample brings nine tenths of the track.
+    for sample in 0..20 {
+        let now = start + SAMPLE_EVERY * sample;
+        let bytes = if sample % 3 == 0 { 27 * MBIT / 100 } else { 0 };
+        let behind = Duration::from_millis(u64::from(300 + 100 * (sample % 3) + 10 * sample));
+        lag.note(now, &Flow { child: peer(0), bytes, behind, reach: None }, MBIT, now);
+        assert!(sample < 4 || lag.since == Some(start), "sample {sample}");
+    }
+}
+
+#[test]
 fn a_remembered_estimate_stands_only_until_the_first_measurement() {
     let (mut capacity, now) = (Capacity::default(), Instant::now());
     assert!(capacity.update(now, 100 * MBIT, Source::Remembered));
