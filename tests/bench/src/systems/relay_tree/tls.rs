@@ -1,4 +1,4 @@
-//! TLS 1.3 with AES-128-GCM, the fastest suite where processors know AES.
+//! TLS 1.3 with AES-128-GCM from `ring`, as Banyan has it where processors know AES.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -6,7 +6,7 @@ use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     crypto::{
         CryptoProvider,
-        aws_lc_rs::{cipher_suite::TLS13_AES_128_GCM_SHA256, default_provider},
+        ring::{cipher_suite::TLS13_AES_128_GCM_SHA256, default_provider},
     },
     pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName},
     version::TLS13,
@@ -16,6 +16,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
 
 use crate::{system::Failure, systems::certificate};
 
+#[allow(deprecated, reason = "only for its lack of post-quantum algorithms")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { cipher_suites: vec![TLS13_AES_128_GCM_SHA256], ..default_provider() })
 }
