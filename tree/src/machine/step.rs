@@ -253,7 +253,7 @@ impl Tree {
 
     /// Called at the end of every step: reports changes to the parent, the children and the driver.
     fn settle(&mut self, now: Instant, cx: &mut Context<'_>) {
-        self.update_idle_timer(now);
+        self.update_idle_timer(now, cx);
         self.finish_leaving_if_due(now, cx);
         if self.left {
             self.state = State::Idle;

@@ -6,11 +6,11 @@
 //! volunteers.
 //!
 //! The volunteer: it joins like any other member, and may replace a leaf without capacity. It leaves after it has been
-//! unused for [`Config::volunteer_patience`](crate::Config).
+//! unused for [`Config::volunteer_patience`](crate::Config), and sooner once the publication has ended.
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{PeerId, RelayPolicy, Row, unstable::backoff};
+use banyan_gossip::{PeerId, RelayPolicy, Role, Row, unstable::backoff};
 
 use super::{Part, Tree};
 use crate::{
@@ -20,6 +20,9 @@ use crate::{
 
 /// Free slots that a volunteer must have. It needs more than one, because it takes up a slot at its own parent.
 pub const VOLUNTEER_SLOTS_MIN: u16 = 2;
+
+/// Time for which an unused volunteer stays in a publication that has ended. Only the peer that has summoned it may still come.
+const ENDED_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The state of the search for a volunteer. It is reset when this node gets a parent.
 #[derive(Debug, Default)]
@@ -137,13 +140,20 @@ impl Tree {
     }
 
     /// Sets the time at which a volunteer without children, or without a parent, leaves.
-    pub(super) fn update_idle_timer(&mut self, now: Instant) {
+    pub(super) fn update_idle_timer(&mut self, now: Instant, cx: &Context<'_>) {
         let idle = self.children.is_empty() || !self.is_attached();
         let watched = self.volunteer && self.part == Part::Member && self.leaving.is_none() && idle;
-        if watched {
-            self.idle_until.get_or_insert(now + self.config.volunteer_patience);
-        } else {
+        if !watched {
             self.idle_until = None;
+            return;
         }
+        let patience = if self.has_origin_ended(cx) { ENDED_PATIENCE } else { self.config.volunteer_patience };
+        let until = self.idle_until.get_or_insert(now + patience);
+        *until = (*until).min(now + patience);
+    }
+
+    fn has_origin_ended(&self, cx: &Context<'_>) -> bool {
+        let Some(source) = self.source else { return false };
+        self.listed(cx, &source.origin).is_some_and(|entry| entry.role == Role::Ended)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use banyan_gossip::{PeerId, RelayPolicy};
+use banyan_gossip::{PeerId, Presence, RelayPolicy, Role, TrackEntry};
 use banyan_tree::{Config, Input, Message, Output, State, StuckReason, Unwilling};
 
 use crate::kit::{SOURCE, Solo, ms, peer};
@@ -142,6 +142,20 @@ fn a_volunteer_stays_while_it_feeds_somebody_and_a_while_longer() {
     solo.pass_attached(ms(29_000));
     solo.outputs.clear();
     solo.pass(ms(1_500));
+    assert!(solo.outputs.contains(&Output::Left));
+}
+
+#[test]
+fn an_unused_volunteer_goes_soon_after_the_publication_has_ended() {
+    let mut solo = volunteer();
+    solo.pass_attached(ms(5_000));
+    let own = solo.tree.entry().expect("it is in the track");
+    let ended = TrackEntry { role: Role::Ended, depth: Some(0), parent: None, volunteer: false, ..own };
+    solo.any_row(SOURCE.origin, Presence::Alive, 1, Some(ended));
+    solo.input(Input::TableChanged);
+    solo.pass_attached(ms(900));
+    assert!(!solo.outputs.contains(&Output::Left));
+    solo.pass(ms(100));
     assert!(solo.outputs.contains(&Output::Left));
 }
 
