@@ -115,7 +115,7 @@ fn unlinked_candidate_is_connected_first() {
 
 #[test]
 fn after_a_slow_dial_and_a_refusal_only_linked_peers_are_asked_for_a_while() {
-    for (took, least, most) in [(2, 15, 50), (400, 499, 1_500)] {
+    for (took, must_wait) in [(29, false), (30, true)] {
         let mut solo = Solo::new(50, 4, Config::default());
         solo.row(ORIGIN, Some(0), None, 5);
         solo.row(peer(10), None, None, 3);
@@ -127,9 +127,9 @@ fn after_a_slow_dial_and_a_refusal_only_linked_peers_are_asked_for_a_while() {
         solo.input(Input::LinkUp { peer: ORIGIN });
         solo.refused_by(ORIGIN, RefuseReason::Full, &[peer(10)]);
         let dial = Output::Connect { peer: peer(10) };
-        solo.pass(ms(least));
-        assert!(!solo.outputs.contains(&dial), "{took} ms");
-        solo.pass(ms(most - least));
+        solo.pass(ms(370));
+        assert_eq!(solo.outputs.contains(&dial), !must_wait, "{took} ms");
+        solo.pass(ms(800));
         assert!(solo.outputs.contains(&dial), "{took} ms");
     }
 }

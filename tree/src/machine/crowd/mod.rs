@@ -4,7 +4,7 @@
 //! costs nothing, so a publication spreads over the existing links. The peers in the table are the same for all seekers,
 //! and each dial costs such a peer a handshake. So seekers wait for a random delay, as receivers do in multicast feedback
 //! suppression (RFC 5401, 3.2.2). At first, about as many seekers dial as there are free slots. That number doubles after
-//! each [`DOUBLING`]. Most seekers have a parent before their turn comes. In a mesh of any size, a newcomer whose dial was refused
+//! each [`DOUBLING`]. Most seekers have a parent before their turn comes. In a mesh of any size, a newcomer whose slow dial was refused
 //! waits for a new turn.
 //!
 //! Two rules keep the tree flat and the connections few. First, a waiting seeker accepts a deep offer only after a while,

@@ -17,10 +17,10 @@ const LEVEL_WAIT: Duration = Duration::from_millis(80);
 const DENSE_DEMAND: f64 = 0.5;
 /// For a track in dense demand, the allowed dials per second double each time the search has waited this long.
 const DIALS_DOUBLING: Duration = Duration::from_millis(750);
-/// After a dial that has ended in a refusal, a newcomer waits about this many times as long as the dial took, but at most
-/// [`PAUSE_MAX`]. Dials take long where many handshakes share a link or a processor, and more of them only delay the tree's growth.
-const PAUSE_PER_DIAL: u32 = 16;
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A newcomer whose dial has taken this long, and ended in a refusal, waits about [`DIAL_PAUSE`] for its next turn. Dials are slow
+/// where many handshakes share a link or a processor, and more of them only delay the tree's growth.
+const SLOW_DIAL: Duration = Duration::from_millis(30);
+const DIAL_PAUSE: Duration = Duration::from_millis(750);
 /// How long an orphan on a low-rate track waits for offers from linked peers before it dials another peer.
 const OFFERS_WAIT: Duration = Duration::from_millis(100);
 
@@ -37,10 +37,10 @@ impl Tree {
         let is_newcomer = !is_optional && !is_repair;
         if let Some(dialled_at) = self.crowd.dialled_at.take()
             && is_newcomer
+            && now >= dialled_at + SLOW_DIAL
             && search.last_failure != Some(StuckReason::Unreachable)
         {
-            let pause = (now.saturating_duration_since(dialled_at) * PAUSE_PER_DIAL).min(PAUSE_MAX);
-            self.crowd.turn = Some(now + pause.mul_f64(0.5 + self.rng.f64()));
+            self.crowd.turn = Some(now + DIAL_PAUSE.mul_f64(0.5 + self.rng.f64()));
         }
         let waited = now.saturating_duration_since(search.started);
         // For an optional move, assume full demand: all nodes may want the same better place, and no requests reveal that.
