@@ -39,6 +39,15 @@ impl Gossip {
         }
     }
 
+    /// The link to prune when the link to `newcomer` makes one feed too many. The first link goes first: it usually leads to a
+    /// bootstrap node, which would otherwise feed the whole mesh. The node with the lowest id keeps that link, since the ops of
+    /// nodes that reach only the bootstrap node need a way out.
+    pub(super) fn spare_feed(&mut self, newcomer: PeerId) -> PeerId {
+        let Some(first) = self.push.take_introducer() else { return newcomer };
+        let is_lowest = self.table.iter_live().all(|row| row.peer >= self.me || row.peer == first);
+        if is_lowest { newcomer } else { first }
+    }
+
     /// Chooses the feeds anew if the row of `peer` may have changed which links are near.
     pub(super) fn on_row_changed(&mut self, peer: &PeerId) {
         let has_sites = self.table.has_sites();

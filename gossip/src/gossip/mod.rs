@@ -340,7 +340,7 @@ impl Gossip {
         }
         // This node has enough feeds, so one deferred comparison covers all new links.
         // While many nodes join a tree, tables always differ, and comparing with every peer would overload the parents.
-        let spare = self.push.take_spare_feed(peer);
+        let spare = self.spare_feed(peer);
         self.push.prune(now, &spare);
         self.send(spare, Message::Prune);
         if self.deferred_syncs.is_empty() {

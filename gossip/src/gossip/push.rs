@@ -205,13 +205,11 @@ impl Push {
         self.links.values().filter(|link| link.pruned.is_none()).count()
     }
 
-    /// The link to prune when the link to `newcomer` makes one feed too many. The first link goes first: it usually leads to a
-    /// bootstrap node, which would otherwise feed the whole mesh.
-    pub(super) fn take_spare_feed(&mut self, newcomer: PeerId) -> PeerId {
-        match self.introducer.take() {
-            Some(first) if self.links.get(&first).is_some_and(|link| link.pruned.is_none() && !link.kept) => first,
-            _ => newcomer,
-        }
+    /// The peer of the first link, if that is a feed which may be pruned. It is returned only once.
+    pub(super) fn take_introducer(&mut self) -> Option<PeerId> {
+        let first = self.introducer.take()?;
+        let link = self.links.get(&first)?;
+        if link.pruned.is_none() && !link.kept { Some(first) } else { None }
     }
 
     pub(super) fn is_pruned_both_ways(&self, peer: &PeerId) -> bool {

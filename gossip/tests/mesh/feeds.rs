@@ -120,14 +120,15 @@ fn a_mesh_beyond_the_table_reaches_whoever_holds_a_row_and_keeps_quiet() {
 }
 
 #[test]
-fn the_node_through_which_all_have_joined_feeds_few_of_them() {
+fn the_node_through_which_all_have_joined_feeds_few_of_them_but_passes_on_news() {
     let (nodes, changes) = (40, 20);
     for seed in 0..3 {
         let (mut world, mut rng) = (World::new(nodes), fastrand::Rng::with_seed(seed));
         (1..nodes).for_each(|index| world.link(0, index));
         world.run(Duration::from_secs(2));
-        for index in (1..nodes).flat_map(|index| [index; 4]) {
-            world.link(index, rng.usize(1..nodes));
+        // Node 1 reaches only the hub.
+        for index in (2..nodes).flat_map(|index| [index; 6]) {
+            world.link(index, rng.usize(2..nodes));
         }
         world.run(Duration::from_secs(2));
         world.copies_from.clear();
