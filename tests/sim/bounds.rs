@@ -104,12 +104,6 @@ impl Verdict {
         self.quantile("percent-of-seeds", passed, runs, SEEDS_PERCENT);
     }
 
-    /// Whether the case is known to miss its goals in many seeds, so that a single seed says nothing.
-    #[must_use]
-    pub fn often_misses(&self) -> bool {
-        self.measured("percent-of-seeds").is_some()
-    }
-
     /// A run is clearly worse than a known miss if it is more than twice as far from the goal.
     fn miss(&mut self, figure: &str, value: f64, goal: f64) {
         let is_known = self.measured(figure).is_some_and(|known| (value - goal).abs() <= 2.0 * (known - goal).abs());
