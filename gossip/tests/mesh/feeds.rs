@@ -119,26 +119,35 @@ fn a_mesh_beyond_the_table_reaches_whoever_holds_a_row_and_keeps_quiet() {
     assert!(world.nodes.values().all(|node| node.table().live(&peer(77)).is_none()));
 }
 
+/// One node reaches only the hub. If it has the lowest id, no other keeps the hub as a feed, until a comparison shows the need.
 #[test]
 fn the_node_through_which_all_have_joined_feeds_few_of_them_but_passes_on_news() {
-    let (nodes, changes) = (40, 20);
-    for seed in 0..3 {
+    let nodes = 24;
+    let mut by_id: Vec<usize> = (1..nodes).collect();
+    by_id.sort_by_key(|index| peer(*index));
+    for (seed, place, first_ms) in [(0, 1, 700), (1, 22, 700), (2, 0, 10_000)] {
         let (mut world, mut rng) = (World::new(nodes), fastrand::Rng::with_seed(seed));
         (1..nodes).for_each(|index| world.link(0, index));
         world.run(Duration::from_secs(2));
-        // Node 1 reaches only the hub.
-        for index in (2..nodes).flat_map(|index| [index; 6]) {
-            world.link(index, rng.usize(2..nodes));
+        let mut others = by_id.clone();
+        let alone = others.remove(place);
+        for index in others.iter().flat_map(|index| [*index; 6]) {
+            world.link(index, others[rng.usize(..others.len())]);
         }
         world.run(Duration::from_secs(2));
+        for millis in [first_ms, 700] {
+            let free = change(&mut world, alone);
+            world.run(Duration::from_millis(millis));
+            assert_eq!(has_seen(&world, alone, free).len(), nodes, "seed {seed}");
+        }
         world.copies_from.clear();
-        for author in 1..=changes {
-            let free = change(&mut world, author);
+        for author in &others {
+            let free = change(&mut world, *author);
             world.run(Duration::from_millis(700));
-            assert_eq!(has_seen(&world, author, free).len(), nodes, "seed {seed}, author {author}");
+            assert_eq!(has_seen(&world, *author, free).len(), nodes, "seed {seed}, author {author}");
         }
         let from_hub = world.copies_from.get(&0).copied().unwrap_or(0);
-        assert!(from_hub <= changes * nodes / 4, "seed {seed}: {from_hub} copies");
+        assert!(from_hub <= others.len() * nodes / 4, "seed {seed}: {from_hub} copies");
     }
 }
 
