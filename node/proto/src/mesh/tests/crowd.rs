@@ -208,7 +208,8 @@ fn members_list_their_places_for_a_node_of_the_former_version() {
     let entry = world.mesh(2).tree(&track()).and_then(banyan_tree::Tree::entry).expect("it follows");
     let body = RowBody { tracks: [(track(), TrackEntry { depth: None, ..entry })].into(), ..RowBody::default() };
     let message = former_row(&mut world, body);
-    let from = *world.mesh(0).links().iter().next().expect("a link").0;
+    // The sender is taken to have the row. So it must not be the lowest id, through which the bootstrap node passes news on.
+    let from = world.mesh(0).links().iter().map(|(peer, _)| *peer).max().expect("a link");
     world.input(world.order[0], Input::Message { from, message });
     world.run(SECOND);
     assert_eq!(listed(&mut world), nodes);
