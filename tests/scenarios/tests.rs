@@ -172,8 +172,8 @@ fn overestimated_uplinks_do_not_slow_a_chain() {
         let report = run("slow-publisher-chain", Params { quick_probes: true, bounds: false, ..Params::new(0, seed) });
         report.get("settled_share").expect("it is measured")
     };
-    let shares: Vec<f64> = (1..=20).map(share).collect();
-    assert!(shares.iter().sum::<f64>() / 20.0 >= 0.9, "{shares:?}");
+    let shares: Vec<f64> = (1..=60).map(share).collect();
+    assert!(shares.iter().sum::<f64>() / 60.0 >= 0.9, "{shares:?}");
 }
 
 fn run_drawn(name: &str) {
