@@ -57,41 +57,6 @@ impl ApiError {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", "the node's socket is fully used", hint)
     }
 
-    /// The error for a track that cannot be served in the requested format.
-    #[cfg(feature = "video")]
-    pub(super) fn unplayable(message: impl Into<String>) -> Self {
-        let hint = "publish H.264 or H.265 with AAC or Opus, in MPEG-TS, fragmented MP4 or FLV; \
-            a film with `banyan publish TRACK FILE --play`";
-        Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unplayable", message, hint)
-    }
-
-    /// The error for a track from which no playable data has arrived.
-    #[cfg(feature = "video")]
-    pub(super) fn nothing_to_play(track: &banyan_gossip::TrackName) -> Self {
-        let message = format!("nothing comes on track {track}");
-        Self::new(
-            StatusCode::NOT_FOUND,
-            "unknown_track",
-            message,
-            "see what there is with `banyan tracks`, or at /watch",
-        )
-    }
-
-    /// The error for reaching the limit of HLS playlists.
-    #[cfg(feature = "video")]
-    pub(super) fn too_many_playlists() -> Self {
-        let message = "this node cuts as many tracks for HLS as it may";
-        let hint = "ask another node, or for .mp4 or .ts instead of .m3u8";
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", message, hint)
-    }
-
-    /// The error for a segment that has expired.
-    #[cfg(feature = "video")]
-    pub(super) fn segment_gone(track: &banyan_gossip::TrackName) -> Self {
-        let message = format!("this part of track {track} is gone");
-        Self::new(StatusCode::NOT_FOUND, "not_found", message, "ask for the playlist again")
-    }
-
     /// Adds the number of `objects` that were published before the error.
     pub(super) fn with_objects(mut self, objects: u64) -> Self {
         self.view.details.insert("objects".to_owned(), objects.to_string());

@@ -24,7 +24,10 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 
 #[cfg(feature = "video")]
-use super::live::{Audience, invitation::Invited};
+use super::live::{
+    Audience,
+    guests::{self, Invited},
+};
 use super::{
     access,
     error::ApiError,
@@ -172,7 +175,8 @@ impl Guard {
 
 async fn guard_request(guard: Arc<Guard>, request: Request<Body>, next: Next) -> Response {
     #[cfg(feature = "video")]
-    let has_pass = request.extensions().get().is_some_and(|audience: &Audience| audience.admits(request.uri()));
+    let has_pass =
+        request.extensions().get().is_some_and(|audience: &Audience| guests::has_pass(audience, request.uri()));
     #[cfg(not(feature = "video"))]
     let has_pass = false;
     let site = if has_pass { Some(HeaderValue::from_static("*")) } else { guard.sites.admit(&request) };
@@ -230,7 +234,7 @@ async fn require_password(password: &Password, mut request: Request<Body>, next:
 
 #[cfg(feature = "video")]
 fn find_invitation(request: &Request<Body>) -> Option<Invited> {
-    request.extensions().get::<Audience>()?.invitations()?.admit(request, banyan_system::now_ms() / 1000)
+    guests::admit(request.extensions().get::<Audience>()?.invitations()?, request, banyan_system::now_ms() / 1000)
 }
 
 /// Checks a request's host and origin. `is_admitted` skips the origin check, for a web site that may play tracks.

@@ -75,7 +75,7 @@ mod keys;
 pub mod library;
 mod listener;
 #[cfg(feature = "video")]
-pub mod live;
+mod live;
 pub mod logs;
 mod metrics;
 pub mod monitoring;

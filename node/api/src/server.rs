@@ -109,12 +109,12 @@ pub(super) async fn accept_all<L: Listener>(
     let refusals = Arc::new(Semaphore::new(REFUSALS_MAX));
     let (stopping, cut) = (CancellationToken::new(), CancellationToken::new());
     let shared = Shared {
-        node,
+        node: node.clone(),
         stopping: stopping.clone(),
         controls,
         pages: Default::default(),
         #[cfg(feature = "video")]
-        playlists: Default::default(),
+        playlists: super::live::Playlists::new(node, stopping.clone()),
     };
     listener.on_start(&shared);
     let router = listener.routes(router(shared));

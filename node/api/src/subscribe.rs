@@ -50,9 +50,6 @@ pub const MISSING_TRAILER: HeaderName = HeaderName::from_static("banyan-missing"
 /// The trailer with the number of objects that a subscription from `latest` or `oldest` skipped at its start.
 /// It is sent only if the track may be a file.
 pub const SKIPPED_TRAILER: HeaderName = HeaderName::from_static("banyan-skipped");
-/// The value of the `Trailer` header that announces `END_TRAILER` and `MISSING_TRAILER`.
-#[cfg(feature = "video")]
-pub(super) const TRAILERS: &str = "banyan-end, banyan-missing";
 
 /// Available objects are batched into one chunk up to this size, in bytes.
 pub(super) const BATCH_BYTES: usize = 64 * 1024;

@@ -14,14 +14,8 @@
 //! key frame (HLS a few seconds earlier) and continues when the source restarts. Other query parameters are ignored, since
 //! players and portals add their own. URLs in playlists and pages are relative, so that a proxy can add a path prefix.
 
-pub mod audience;
-mod hls;
-pub mod invitation;
+pub(super) mod guests;
 mod pages;
-mod pour;
-mod reach;
-pub mod turnout;
-mod usher;
 
 use std::{
     convert::Infallible,
@@ -32,25 +26,30 @@ use axum::{
     Router,
     body::Body,
     extract::State,
-    http::{Extensions, HeaderName, HeaderValue, Method, Uri, header},
+    http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header},
     response::{IntoResponse, Response},
     routing::get,
 };
 use banyan_gossip::TrackName;
-use banyan_media::unstable::Unplayable;
 use banyan_runtime::unstable::NodeExt;
 use banyan_system::text::percent_decode;
+use banyan_video::live::{
+    PlayError, hls,
+    pour::{Form, Progressive},
+    usher::{self, Viewer},
+};
 use bytes::Bytes;
 use futures::stream;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
+use tokio_util::sync::CancellationToken;
 
-use self::pour::{Form, Progressive};
-use super::{Shared, error::ApiError, password::Key, subscribe::TRAILERS};
+use super::{Shared, error::ApiError, json_view, password::Key, subscribe::END_TRAILER};
 
-pub use audience::Audience;
-pub(super) use hls::Playlists;
-pub(super) use usher::public_origins;
+pub(super) use banyan_video::live::{Audience, hls::Playlists};
+
+/// The value of the `Trailer` header that announces `END_TRAILER` and `MISSING_TRAILER`.
+const TRAILERS: &str = "banyan-end, banyan-missing";
 
 pub(super) fn routes() -> Router<Shared> {
     pages::routes().route("/live/{*rest}", get(live)).route("/segments/{*rest}", get(segment))
@@ -72,11 +71,14 @@ async fn live(
         "webm" => Form::WebM,
         "m3u8" => {
             let query = extensions.get().map(|Key(key)| format!("?{key}")).unwrap_or_default();
-            let playlist = hls::playlist(&shared, track.clone(), &path_to_root(&uri), &query).await?;
+            let listing = hls::playlist(&shared.playlists, track.clone(), &path_to_root(&uri), &query).await?;
             shared.node.video().note_poller(track, client);
-            return Ok(playlist);
+            let response = media_response("application/vnd.apple.mpegurl", listing.text.into());
+            return Ok(with_left_out_header(response, &listing.left_out));
         }
-        "seats" => return usher::seats(&shared.node, &audience, &track, &uri, client).await,
+        "seats" => {
+            return Ok(json_view(usher::seats(&shared.node, &audience, &track, &viewer_of(&uri, client)).await?));
+        }
         _ => return Err(ApiError::unknown_route(uri.path())),
     };
     // Players probe the content type with HEAD. Leave the length unknown: length 0 would mean an empty stream.
@@ -92,16 +94,42 @@ async fn live(
     let viewer = query_value(&uri, "viewer");
     let seated =
         audience.seat(viewer.as_ref().and_then(|id| id.parse().ok()), shared.node.video().add_viewer(track.clone()));
-    let pour = Progressive::begin(&shared, track, form, seated, viewer.is_some()).await?;
+    let pour = Progressive::begin(&shared.node, track, form, seated, viewer.is_some()).await?;
     let left_out = pour.left_out();
-    let mut response = with_left_out_header(media_response(pour.content_type(), pour.into_body()), &left_out);
+    let mut response =
+        with_left_out_header(media_response(pour.content_type(), body(pour, shared.stopping)), &left_out);
     response.headers_mut().insert(header::TRAILER, HeaderValue::from_static(TRAILERS));
     Ok(response)
 }
 
 async fn segment(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let (track, name) = split_segment_path(&uri)?;
-    hls::segment(&shared, &track, name)
+    let (content_type, data) = hls::segment(&shared.playlists, &track, name)?;
+    Ok(media_response(content_type, data.into()))
+}
+
+/// The viewer at `ip` who asks for seats with `uri`.
+fn viewer_of(uri: &Uri, ip: IpAddr) -> Viewer {
+    let avoids = query_value(uri, "avoid").unwrap_or_default();
+    let avoids = avoids.split(',').filter_map(|peer| peer.parse().ok()).take(usher::NODES_MAX).collect();
+    Viewer { id: query_value(uri, "viewer").and_then(|id| id.parse().ok()), ip, avoids }
+}
+
+/// A response body that lasts until the stream ends or `stopping` is cancelled.
+fn body(pour: Progressive, stopping: CancellationToken) -> Body {
+    let frames = stream::unfold(Some((pour, stopping)), |state| async move {
+        let (mut pour, stopping) = state?;
+        let next = stopping.run_until_cancelled(pour.next()).await;
+        match next {
+            Some(Ok(Some(part))) => Some((Ok::<_, Infallible>(Frame::data(part)), Some((pour, stopping)))),
+            Some(Err(_)) => None,
+            Some(Ok(None)) | None => {
+                let trailers = HeaderMap::from_iter([(END_TRAILER, HeaderValue::from_static(pour.end()))]);
+                Some((Ok(Frame::trailers(trailers)), None))
+            }
+        }
+    });
+    Body::new(StreamBody::new(frames))
 }
 
 /// The track and the file name of a path below `/segments/`.
@@ -153,7 +181,30 @@ fn media_response(content_type: &'static str, body: Body) -> Response {
     (headers, body).into_response()
 }
 
-/// The error for a track that cannot be played.
-fn unplayable(track: &TrackName, error: &Unplayable) -> ApiError {
-    ApiError::unplayable(format!("track {track} cannot be played so: {error}"))
+impl From<PlayError> for ApiError {
+    fn from(error: PlayError) -> Self {
+        match error {
+            PlayError::Node(error) => error.into(),
+            PlayError::Unplayable(track, error) => {
+                let message = format!("track {track} cannot be played so: {error}");
+                let hint = "publish H.264 or H.265 with AAC or Opus, in MPEG-TS, fragmented MP4 or FLV; \
+                    a film with `banyan publish TRACK FILE --play`";
+                Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unplayable", message, hint)
+            }
+            PlayError::NothingToPlay(track) => {
+                let message = format!("nothing comes on track {track}");
+                let hint = "see what there is with `banyan tracks`, or at /watch";
+                Self::new(StatusCode::NOT_FOUND, "unknown_track", message, hint)
+            }
+            PlayError::TooManyPlaylists => {
+                let message = "this node cuts as many tracks for HLS as it may";
+                let hint = "ask another node, or for .mp4 or .ts instead of .m3u8";
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", message, hint)
+            }
+            PlayError::SegmentGone(track) => {
+                let message = format!("this part of track {track} is gone");
+                Self::new(StatusCode::NOT_FOUND, "not_found", message, "ask for the playlist again")
+            }
+        }
+    }
 }

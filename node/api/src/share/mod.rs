@@ -17,7 +17,6 @@
 //! sites can do nothing here, whatever host name they use.
 
 pub mod https;
-mod sessions;
 
 use std::sync::Arc;
 
@@ -34,18 +33,21 @@ use banyan_gossip::TrackName;
 use banyan_proto::views::View;
 use banyan_runtime::{Node, unstable::NodeExt};
 use banyan_system::{guessing::WRONG_SECRET_DELAY, now_ms, text::percent_decode};
+use banyan_video::{
+    live::{
+        turnout::{self, Turnout},
+        usher::public_origins,
+    },
+    share::{Sessions, ShareError},
+};
 use serde::Serialize;
 
-use self::sessions::Sessions;
 use super::{
     body::collect,
     error::ApiError,
     http::single_header,
     json_view,
-    live::{
-        Audience, parse_track, public_origins, query_value,
-        turnout::{self, Turnout},
-    },
+    live::{Audience, parse_track, query_value},
     not_allowed,
     page::{SCRIPT, file},
 };
@@ -191,4 +193,21 @@ async fn take(State(desk): State<Desk>, method: Method, uri: Uri, body: Body) ->
             .await?;
     }
     Ok(StatusCode::NO_CONTENT)
+}
+
+impl From<ShareError> for ApiError {
+    fn from(error: ShareError) -> Self {
+        match error {
+            ShareError::Node(error) => error.into(),
+            ShareError::TooManySessions => {
+                let message = "this node takes as many shares as it may";
+                let hint = "end one, or share at another node";
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", message, hint)
+            }
+            ShareError::Over => {
+                Self::new(StatusCode::NOT_FOUND, "not_found", "this session is over", "begin another with number=0")
+            }
+            ShareError::Tags(why) => Self::bad_argument(why, "send whole tags of FLV with H.264 and Opus"),
+        }
+    }
 }

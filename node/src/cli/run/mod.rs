@@ -87,7 +87,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     #[cfg(feature = "video")]
     let audience = page.map_or_else(Default::default, |address| {
         let password = args.http_password.as_ref().map_or("", |password| &password.0);
-        banyan_api::live::Audience::new(address, args.video.http_seats.unwrap_or(0), password)
+        banyan_video::live::Audience::new(address, args.video.http_seats.unwrap_or(0), password)
     });
     #[cfg(feature = "video")]
     let http = http.map(|http| http.audience(audience.clone()));

@@ -139,8 +139,8 @@ pub(super) fn rules(args: &Run) -> Outcome<Rules> {
 pub(super) fn tags(args: &Run) -> std::collections::BTreeMap<String, String> {
     let tags = args.tag.iter().cloned();
     #[cfg(feature = "video")]
-    let tags =
-        tags.chain(args.video.http_seats.map(|seats| (banyan_api::live::audience::TAG.to_owned(), seats.to_string())));
+    let tags = tags
+        .chain(args.video.http_seats.map(|seats| (banyan_video::live::audience::TAG.to_owned(), seats.to_string())));
     tags.collect()
 }
 

@@ -2,14 +2,12 @@
 
 use std::{collections::BTreeSet, fmt::Display, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use banyan_api::{
-    live::{Audience, invitation::Invitations, turnout},
-    share::https::{Https, self_signed},
-};
+use banyan_api::share::https::{Https, self_signed};
 use banyan_gossip::TrackName;
 use banyan_system::text;
 use banyan_transport::tls::Certificate;
 use banyan_video::{
+    live::{Audience, invitation::Invitations, turnout},
     record::{Recorders, Shelf},
     rtsp::server::Server,
 };

@@ -9,12 +9,10 @@ use std::{
     time::Duration,
 };
 
-use axum::http::StatusCode;
 use banyan_gossip::TrackName;
 use banyan_media::remux::Kind;
-use banyan_runtime::Node;
+use banyan_runtime::{Node, NodeError};
 use banyan_system::{lock, logging};
-use banyan_video::rtmp::publication::Publication;
 use bytes::{Buf, Bytes};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -22,7 +20,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::super::error::ApiError;
+use crate::rtmp::publication::Publication;
 
 /// Maximum number of concurrent shares on a port. Each holds at most about 40 MiB.
 const SESSIONS_MAX: usize = 16;
@@ -33,14 +31,27 @@ const TAG_HEAD_BYTES: usize = 11;
 const TAG_TAIL_BYTES: usize = 4;
 
 /// A request's number, its body, and where its result goes.
-type Delivery = (u64, Bytes, oneshot::Sender<Result<(), ApiError>>);
+type Delivery = (u64, Bytes, oneshot::Sender<Result<(), ShareError>>);
 
 /// A decoder configuration and a key frame.
-type KeyFrame = (Bytes, Bytes);
+pub type KeyFrame = (Bytes, Bytes);
+
+/// Why a page's request is refused.
+#[derive(Debug, Clone)]
+pub enum ShareError {
+    /// The node cannot publish the track.
+    Node(NodeError),
+    /// The limit of shares is reached.
+    TooManySessions,
+    /// The session has ended, or has never begun.
+    Over,
+    /// The body is not made of whole tags with H.264 and Opus. The text says why.
+    Tags(String),
+}
 
 /// The sessions of a port, by track and id.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Sessions(Arc<Mutex<BTreeMap<(TrackName, u64), Session>>>);
+pub struct Sessions(Arc<Mutex<BTreeMap<(TrackName, u64), Session>>>);
 
 /// The handle of a session's task.
 #[derive(Debug, Clone)]
@@ -54,21 +65,19 @@ struct Session {
 
 impl Sessions {
     /// Publishes `tags` as request `number` of `session`.
-    pub(super) async fn take(
+    pub async fn take(
         &self,
         node: &Node,
         track: TrackName,
         (session, number): (u64, u64),
         tags: Bytes,
-    ) -> Result<(), ApiError> {
+    ) -> Result<(), ShareError> {
         let inbox = {
             let (mut sessions, key) = (lock(&self.0), (track, session));
             sessions.retain(|_, session| !session.ended.is_cancelled());
             if number == 0 && !sessions.contains_key(&key) {
                 if sessions.len() >= SESSIONS_MAX {
-                    let (message, hint) =
-                        ("this node takes as many shares as it may", "end one, or share at another node");
-                    return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_connections", message, hint));
+                    return Err(ShareError::TooManySessions);
                 }
                 let (inbox, deliveries) = mpsc::channel(1);
                 let (published, key_frame) = watch::channel(None);
@@ -82,23 +91,23 @@ impl Sessions {
                 });
                 sessions.insert(key.clone(), session);
             }
-            sessions.get(&key).ok_or_else(over)?.inbox.clone()
+            sessions.get(&key).ok_or(ShareError::Over)?.inbox.clone()
         };
         let (reply, result) = oneshot::channel();
-        inbox.send((number, tags, reply)).await.map_err(|_| over())?;
-        result.await.map_err(|_| over())?
+        inbox.send((number, tags, reply)).await.map_err(|_| ShareError::Over)?;
+        result.await.map_err(|_| ShareError::Over)?
     }
 
     /// The newest key frame that a running session has published, if any.
-    pub(super) fn key_frame(&self, track: &TrackName, session: u64) -> Result<Option<KeyFrame>, ApiError> {
+    pub fn key_frame(&self, track: &TrackName, session: u64) -> Result<Option<KeyFrame>, ShareError> {
         match lock(&self.0).get(&(track.clone(), session)) {
             Some(session) if !session.inbox.is_closed() => Ok(session.key_frame.borrow().clone()),
-            _ => Err(over()),
+            _ => Err(ShareError::Over),
         }
     }
 
     /// Ends a session, and waits until its track is free. So if the page's next session is refused, somebody else has the track.
-    pub(super) async fn end(&self, track: &TrackName, session: u64) {
+    pub async fn end(&self, track: &TrackName, session: u64) {
         let Some(session) = lock(&self.0).get(&(track.clone(), session)).cloned() else { return };
         session.stop.cancel();
         session.ended.cancelled().await;
@@ -112,7 +121,8 @@ async fn publish(
     published: watch::Sender<Option<KeyFrame>>,
     stop: CancellationToken,
 ) {
-    let mut begun = Publication::begin(&node, track.clone()).await.map(Publication::into_share).map_err(ApiError::from);
+    let mut begun =
+        Publication::begin(&node, track.clone()).await.map(Publication::into_share).map_err(ShareError::Node);
     let mut next = 0;
     loop {
         let delivery = tokio::select! {
@@ -125,7 +135,7 @@ async fn publish(
         let result = match &mut begun {
             Err(error) => Err(error.clone()),
             Ok(_) if number < next => Ok(()),
-            Ok(_) if number > next => Err(over()),
+            Ok(_) if number > next => Err(ShareError::Over),
             Ok(publication) => forward(publication, tags).await,
         };
         let has_failed = result.is_err();
@@ -149,25 +159,20 @@ async fn publish(
     }
 }
 
-async fn forward(publication: &mut Publication, mut tags: Bytes) -> Result<(), ApiError> {
-    let refused = |why: String| ApiError::bad_argument(why, "send whole tags of FLV with H.264 and Opus");
+async fn forward(publication: &mut Publication, mut tags: Bytes) -> Result<(), ShareError> {
     while !tags.is_empty() {
         let head = tags.first_chunk::<TAG_HEAD_BYTES>().copied().unwrap_or_default();
         let end = TAG_HEAD_BYTES + u32::from_be_bytes([0, head[1], head[2], head[3]]) as usize;
         let kind = match head[0] {
             8 if tags.len() >= end + TAG_TAIL_BYTES => Kind::Sound,
             9 if tags.len() >= end + TAG_TAIL_BYTES => Kind::Video,
-            _ => return Err(refused("a tag is cut short, or neither video nor sound".to_owned())),
+            _ => return Err(ShareError::Tags("a tag is cut short, or neither video nor sound".to_owned())),
         };
         let time_ms = u32::from_be_bytes([head[7], head[4], head[5], head[6]]);
         publication
             .take(kind, time_ms, &tags.slice(TAG_HEAD_BYTES..end))
-            .map_err(|error| refused(error.to_string()))?;
+            .map_err(|error| ShareError::Tags(error.to_string()))?;
         tags.advance(end + TAG_TAIL_BYTES);
     }
-    Ok(publication.forward().await?)
-}
-
-fn over() -> ApiError {
-    ApiError::new(StatusCode::NOT_FOUND, "not_found", "this session is over", "begin another with number=0")
+    publication.forward().await.map_err(ShareError::Node)
 }

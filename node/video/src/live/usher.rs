@@ -10,11 +10,10 @@ use std::{
     time::Duration,
 };
 
-use axum::{http::Uri, response::Response};
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::views::View;
 use banyan_runtime::{
-    Node,
+    Node, NodeError,
     topics::{AskOptions, Target},
     unstable::NodeExt,
 };
@@ -23,13 +22,12 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::{
-    super::{error::ApiError, json_view},
     audience::{ADDRESSES_MAX, Audience, Offer, QUESTION, TAG, ips_of},
-    query_value, reach,
+    reach,
 };
 
 /// Maximum number of nodes asked for one viewer: the nearest ones.
-const NODES_MAX: usize = 16;
+pub const NODES_MAX: usize = 16;
 /// The time that nodes have to answer, and the time after which a node is asked again.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long an offer counts if its node does not answer, and how long a viewer counts at the node that it was sent to.
@@ -50,7 +48,7 @@ pub(super) struct Usher {
 
 /// The answer, which is meant for the page.
 #[derive(Debug, Serialize)]
-struct Seats {
+pub struct Seats {
     /// The id of the node that answers.
     node: String,
     /// The state of the track, if the node knows it.
@@ -73,30 +71,23 @@ impl View for Seats {
 
 /// A viewer who asks for a seat.
 #[derive(Debug)]
-struct Viewer {
+pub struct Viewer {
     /// `None` if the viewer only looks at the list.
-    id: Option<u32>,
-    ip: IpAddr,
+    pub id: Option<u32>,
+    /// The address from which the viewer asks.
+    pub ip: IpAddr,
     /// The nodes that have failed the viewer, the latest last.
-    avoids: Vec<PeerId>,
+    pub avoids: Vec<PeerId>,
 }
 
-pub(super) async fn seats(
-    node: &Node,
-    audience: &Audience,
-    track: &TrackName,
-    uri: &Uri,
-    ip: IpAddr,
-) -> Result<Response, ApiError> {
-    let avoids = query_value(uri, "avoid").unwrap_or_default();
-    let avoids = avoids.split(',').filter_map(|peer| peer.parse().ok()).take(NODES_MAX).collect();
-    let viewer = Viewer { id: query_value(uri, "viewer").and_then(|id| id.parse().ok()), ip, avoids };
+/// The nodes from which `viewer` can get `track`.
+pub async fn seats(node: &Node, audience: &Audience, track: &TrackName, viewer: &Viewer) -> Result<Seats, NodeError> {
     let mut seats = Vec::new();
     if audience.has_seats() {
         let mut usher = audience.usher().lock().await;
-        usher.ask(node, &viewer).await;
+        usher.ask(node, viewer).await;
         usher.offers.insert(node.peer_id(), (Instant::now(), audience.offer(node).await));
-        seats.extend(usher.rank(&viewer, node.peer_id(), Instant::now()).into_iter().map(|(peer, address)| Seat {
+        seats.extend(usher.rank(viewer, node.peer_id(), Instant::now()).into_iter().map(|(peer, address)| Seat {
             peer: peer.to_string(),
             origin: format!("http://{address}"),
             pass: audience.pass(&usher.offers[&peer].1.nonce, track).to_string(),
@@ -104,12 +95,12 @@ pub(super) async fn seats(
     }
     let known = node.known_tracks().await?.tracks.into_iter().find(|known| known.track == track.as_str());
     let state = known.map(|known| known.state);
-    let address = if ip.is_loopback() { public_origins(node, audience).await.into_iter().next() } else { None };
-    Ok(json_view(Seats { node: node.peer_id().to_string(), state, address, seats }))
+    let address = if viewer.ip.is_loopback() { public_origins(node, audience).await.into_iter().next() } else { None };
+    Ok(Seats { node: node.peer_id().to_string(), state, address, seats })
 }
 
 /// The origins at which other machines can open `/watch`, the likeliest first: those of this node, or else of nodes with seats.
-pub(in super::super) async fn public_origins(node: &Node, audience: &Audience) -> Vec<String> {
+pub async fn public_origins(node: &Node, audience: &Audience) -> Vec<String> {
     let mut found = audience.offer(node).await.addresses;
     found.retain(|address| !address.ip().is_loopback());
     if found.is_empty() {

@@ -10,13 +10,12 @@ use std::{
     sync::{Arc, Mutex, OnceLock},
 };
 
-use axum::http::Uri;
 use banyan_gossip::TrackName;
 use banyan_runtime::{Node, video::Watching};
 use banyan_system::{lock, random};
 use serde::{Deserialize, Serialize};
 
-use super::{invitation::Invitations, query_value, reach, split_live_path, usher::Usher};
+use super::{invitation::Invitations, reach, usher::Usher};
 
 /// The tag of nodes with seats. Its value is their number.
 pub const TAG: &str = "http-seats";
@@ -57,7 +56,7 @@ pub(super) struct Offer {
 
 /// Counts a viewer until it is dropped.
 #[derive(Debug)]
-pub(super) struct Seated {
+pub struct Seated {
     audience: Audience,
     viewer: Option<u32>,
     _watching: Watching,
@@ -72,7 +71,8 @@ impl Audience {
         Self(Arc::new(Inner { address: Some(address), seats, key, nonce, ..Inner::default() }))
     }
 
-    pub(in super::super) fn has_port(&self) -> bool {
+    /// Whether the node has an HTTP port.
+    pub fn has_port(&self) -> bool {
         self.0.address.is_some()
     }
 
@@ -81,16 +81,18 @@ impl Audience {
         let _ = self.0.invitations.set(invitations);
     }
 
-    pub(in super::super) fn invitations(&self) -> Option<&Invitations> {
+    /// The invitations that the port admits, if any.
+    pub fn invitations(&self) -> Option<&Invitations> {
         self.0.invitations.get()
     }
 
     /// Whether the port takes no more viewers.
-    pub(super) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         lock(&self.0.viewers).len() >= VIEWERS_MAX
     }
 
-    pub(super) fn has_seats(&self) -> bool {
+    /// Whether the node takes part in spreading viewers.
+    pub fn has_seats(&self) -> bool {
         self.0.seats > 0
     }
 
@@ -98,7 +100,8 @@ impl Audience {
         &self.0.usher
     }
 
-    pub(super) fn seat(&self, viewer: Option<u32>, watching: Watching) -> Seated {
+    /// Counts a viewer, with the id that its page has given, until the result is dropped.
+    pub fn seat(&self, viewer: Option<u32>, watching: Watching) -> Seated {
         lock(&self.0.viewers).push(viewer);
         Seated { audience: self.clone(), viewer, _watching: watching }
     }
@@ -107,11 +110,9 @@ impl Audience {
         blake3::keyed_hash(&self.0.key, format!("{nonce} {track}").as_bytes())
     }
 
-    /// Whether `uri` names a track below `/live/`, and has a pass for it.
-    pub fn admits(&self, uri: &Uri) -> bool {
-        let pass =
-            query_value(uri, "pass").and_then(|pass| blake3::Hash::from_hex(pass).ok()).filter(|_| self.has_seats());
-        pass.is_some_and(|pass| split_live_path(uri).is_ok_and(|(track, _)| pass == self.pass(&self.0.nonce, &track)))
+    /// Whether `pass` opens `track`.
+    pub fn admits(&self, track: &TrackName, pass: &str) -> bool {
+        self.has_seats() && blake3::Hash::from_hex(pass).is_ok_and(|pass| pass == self.pass(&self.0.nonce, track))
     }
 
     /// This node's offer. A port on all interfaces is offered at the addresses on which the node meets its peers.

@@ -20,7 +20,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The viewers and recorders of a track, at one node or at all.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(in super::super) struct Turnout {
+pub struct Turnout {
     viewers: usize,
     /// The number of nodes that record the track at the moment, and of those that should but cannot.
     recording: usize,
@@ -62,7 +62,8 @@ pub async fn answer(node: Node) {
     }
 }
 
-pub(in super::super) async fn survey(node: &Node, track: &TrackName) -> Turnout {
+/// Counts the viewers and recorders of `track` in the whole mesh.
+pub async fn survey(node: &Node, track: &TrackName) -> Turnout {
     let mut turnout = Turnout::here(node, track.as_str());
     let members = node.tree(track).await.map(|tree| tree.nodes).unwrap_or_default();
     let members =

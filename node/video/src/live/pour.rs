@@ -1,27 +1,18 @@
 //! A track as a progressive stream: one response body for as long as the track is published.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
-use axum::body::Body;
 use banyan_gossip::TrackName;
 use banyan_media::{
     Container,
     unstable::{Converter, Unplayable},
 };
-use banyan_runtime::Start;
-use banyan_video::source::{FIRST_PICTURE_TIMEOUT, Source, SourceEvent};
+use banyan_runtime::{Node, Start};
 use bytes::Bytes;
-use futures::{Stream, stream};
-use http_body_util::StreamBody;
-use hyper::{HeaderMap, body::Frame, header::HeaderValue};
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 
-use super::{
-    super::{Shared, error::ApiError, subscribe::END_TRAILER},
-    audience::Seated,
-    unplayable,
-};
+use super::{PlayError, audience::Seated};
+use crate::source::{FIRST_PICTURE_TIMEOUT, Source, SourceEvent};
 
 /// A page gets the newest picture after the source has been silent for this long.
 const STILL_TIMEOUT: Duration = Duration::from_millis(700);
@@ -32,17 +23,20 @@ const SHARE_MARK: &[u8] = b"\0\0\0\x08free\0\0\0\x08free";
 
 /// The container that a player asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub enum Form {
+    /// Fragmented MP4.
     Mp4,
     /// MP4 without the audio.
     MuteMp4,
+    /// MPEG-TS.
     Ts,
     /// WebM, or its superset Matroska.
     WebM,
 }
 
 impl Form {
-    pub(super) const fn content_type(self) -> &'static str {
+    /// The content type that a response in this form is expected to have.
+    pub const fn content_type(self) -> &'static str {
         match self {
             Self::Mp4 | Self::MuteMp4 => Container::Mp4.content_type(),
             Self::Ts => Container::MpegTs.content_type(),
@@ -53,12 +47,11 @@ impl Form {
 
 /// A subscription that fills a response body.
 #[derive(Debug)]
-pub(super) struct Progressive {
+pub struct Progressive {
     source: Source,
     writer: Writer,
     ready: Vec<u8>,
     has_ended: bool,
-    stopping: CancellationToken,
     /// Whether the viewer is a page of Banyan. It wants a still picture at once, and takes the second header that this may cost.
     is_page: bool,
     /// Whether objects have come since the newest picture was last released.
@@ -77,15 +70,15 @@ enum Writer {
 
 impl Progressive {
     /// Subscribes, and waits until there is something to play.
-    pub(super) async fn begin(
-        shared: &Shared,
+    pub async fn begin(
+        node: &Node,
         track: TrackName,
         form: Form,
         seated: Seated,
         is_page: bool,
-    ) -> Result<Self, ApiError> {
+    ) -> Result<Self, PlayError> {
         let mut pour = Self {
-            source: Source::open(&shared.node, track.clone(), Start::Newest).await?,
+            source: Source::open(node, track.clone(), Start::Newest).await?,
             writer: match form {
                 Form::Mp4 => Writer::Converted(form, Box::new(Converter::to_mp4())),
                 Form::MuteMp4 => Writer::Converted(form, Box::new(Converter::to_mute_mp4())),
@@ -94,7 +87,6 @@ impl Progressive {
             },
             ready: Vec::new(),
             has_ended: false,
-            stopping: shared.stopping.clone(),
             is_page,
             may_hold_picture: false,
             has_share_mark: false,
@@ -102,20 +94,21 @@ impl Progressive {
         };
         match timeout(FIRST_PICTURE_TIMEOUT, pour.wait_for_output()).await {
             Ok(Ok(true)) => Ok(pour),
-            Ok(Err(error)) => Err(unplayable(&track, &error)),
-            Ok(Ok(false)) | Err(_) => Err(ApiError::nothing_to_play(&track)),
+            Ok(Err(error)) => Err(PlayError::Unplayable(track, error)),
+            Ok(Ok(false)) | Err(_) => Err(PlayError::NothingToPlay(track)),
         }
     }
 
     /// The names of the track's streams that the response omits, as far as they are known yet.
-    pub(super) fn left_out(&self) -> Vec<String> {
+    pub fn left_out(&self) -> Vec<String> {
         match &self.writer {
             Writer::Converted(_, converter) => converter.left_out(),
             Writer::WebM(_) => Vec::new(),
         }
     }
 
-    pub(super) const fn content_type(&self) -> &'static str {
+    /// The content type of the response.
+    pub const fn content_type(&self) -> &'static str {
         match &self.writer {
             Writer::Converted(form, _) => form.content_type(),
             Writer::WebM(Some(container)) => container.content_type(),
@@ -123,23 +116,14 @@ impl Progressive {
         }
     }
 
-    pub(super) fn into_body(self) -> Body {
-        Body::new(StreamBody::new(self.into_stream()))
+    /// The next part of the response; `None` at its end.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Unplayable> {
+        if self.wait_for_output().await? { Ok(Some(std::mem::take(&mut self.ready).into())) } else { Ok(None) }
     }
 
-    fn into_stream(self) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> {
-        stream::unfold(Some(self), |pour| async move {
-            let mut pour = pour?;
-            let stopping = pour.stopping.clone();
-            match stopping.run_until_cancelled(pour.wait_for_output()).await {
-                Some(Ok(true)) => Some((Ok(Frame::data(std::mem::take(&mut pour.ready).into())), Some(pour))),
-                Some(Err(_)) => None,
-                Some(Ok(false)) | None => {
-                    let trailers = HeaderMap::from_iter([(END_TRAILER, HeaderValue::from_static(pour.source.end))]);
-                    Some((Ok(Frame::trailers(trailers)), None))
-                }
-            }
-        })
+    /// The reason why the stream has ended, as in the `banyan-end` trailer.
+    pub const fn end(&self) -> &'static str {
+        self.source.end
     }
 
     /// Waits until output is ready. Returns `false` at the end of the stream.

@@ -6,21 +6,18 @@ use std::{
     time::Duration,
 };
 
-use axum::response::Response;
 use banyan_gossip::TrackName;
 use banyan_media::unstable::{Follower, Segments, Unplayable};
-use banyan_runtime::Start;
-use banyan_video::source::{Source, SourceEvent};
+use banyan_runtime::{Node, Start};
+use bytes::Bytes;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    super::{Shared, error::ApiError},
-    media_response, unplayable, with_left_out_header,
-};
+use super::PlayError;
+use crate::source::{Source, SourceEvent};
 
 /// Maximum number of tracks segmented at once. Each holds at most about 130 MiB.
 const PLAYLISTS_MAX: usize = 8;
@@ -35,8 +32,22 @@ const CATCH_UP_DELAY: Duration = Duration::from_millis(200);
 const FIRST_SEGMENT_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The playlists of a server.
-#[derive(Debug, Clone, Default)]
-pub(in super::super) struct Playlists(Arc<Mutex<Inner>>);
+#[derive(Debug, Clone)]
+pub struct Playlists {
+    node: Node,
+    /// Cancelled when the server stops.
+    stopping: CancellationToken,
+    inner: Arc<Mutex<Inner>>,
+}
+
+/// A playlist as a player gets it.
+#[derive(Debug)]
+pub struct Listing {
+    /// The playlist in M3U8.
+    pub text: String,
+    /// The names of the track's streams that the segments omit.
+    pub left_out: Vec<String>,
+}
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -61,8 +72,13 @@ struct State {
 }
 
 impl Playlists {
+    /// Playlists of the tracks of `node`. Their segmenters end when `stopping` is cancelled.
+    pub fn new(node: Node, stopping: CancellationToken) -> Self {
+        Self { node, stopping, inner: Arc::default() }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn remove(&self, track: &TrackName, playlist: &Arc<Playlist>) {
@@ -126,8 +142,8 @@ impl Playlist {
 
 /// The playlist of a track. `root` is the relative path from the playlist to the server's root, and `query` is appended
 /// to each segment's URL.
-pub(super) async fn playlist(shared: &Shared, track: TrackName, root: &str, query: &str) -> Result<Response, ApiError> {
-    let playlist = open(shared, &track).await?;
+pub async fn playlist(playlists: &Playlists, track: TrackName, root: &str, query: &str) -> Result<Listing, PlayError> {
+    let playlist = open(playlists, &track).await?;
     let mut ready = playlist.ready.subscribe();
     if !*ready.borrow() {
         let _ = timeout(FIRST_SEGMENT_TIMEOUT, ready.wait_for(|ready| *ready)).await;
@@ -136,13 +152,13 @@ pub(super) async fn playlist(shared: &Shared, track: TrackName, root: &str, quer
     let mut state = playlist.lock();
     state.last_request = Instant::now();
     if let Some(error) = &state.failed {
-        return Err(unplayable(&track, error));
+        return Err(PlayError::Unplayable(track, error.clone()));
     }
     if !state.segments.is_ready() {
-        return Err(ApiError::nothing_to_play(&track));
+        return Err(PlayError::NothingToPlay(track));
     }
     let text = state.segments.playlist(&format!("{root}{}", segments_path(&track)), query);
-    Ok(with_left_out_header(media_response("application/vnd.apple.mpegurl", text.into()), &state.left_out))
+    Ok(Listing { text, left_out: state.left_out.clone() })
 }
 
 /// The URL path prefix of a track's segments. If the track name has a `.` component, the name's slashes are encoded.
@@ -153,32 +169,31 @@ fn segments_path(track: &TrackName) -> String {
     format!("segments/{}", track.as_str().replace('/', slash))
 }
 
-/// Serves the file `name` that the playlist of `track` refers to.
-pub(super) fn segment(shared: &Shared, track: &TrackName, name: &str) -> Result<Response, ApiError> {
-    let playlist = shared.playlists.lock().playlists.get(track).cloned();
+/// The content type and the bytes of the file `name` that the playlist of `track` refers to.
+pub fn segment(playlists: &Playlists, track: &TrackName, name: &str) -> Result<(&'static str, Bytes), PlayError> {
+    let playlist = playlists.lock().playlists.get(track).cloned();
     let file = playlist.and_then(|playlist| {
         let mut state = playlist.lock();
         state.last_request = Instant::now();
         state.segments.file(name)
     });
-    let (content_type, data) = file.ok_or_else(|| ApiError::segment_gone(track))?;
-    Ok(media_response(content_type, data.into()))
+    file.ok_or_else(|| PlayError::SegmentGone(track.clone()))
 }
 
 /// The playlist of a track. Starts its segmenter if none is running.
-async fn open(shared: &Shared, track: &TrackName) -> Result<Arc<Playlist>, ApiError> {
+async fn open(playlists: &Playlists, track: &TrackName) -> Result<Arc<Playlist>, PlayError> {
     let known = |inner: &Inner| inner.playlists.get(track).cloned();
-    if let Some(playlist) = known(&shared.playlists.lock()) {
+    if let Some(playlist) = known(&playlists.lock()) {
         playlist.lock().last_request = Instant::now();
         return Ok(playlist);
     }
-    let source = Source::open(&shared.node, track.clone(), Start::Oldest).await?;
-    let mut inner = shared.playlists.lock();
+    let source = Source::open(&playlists.node, track.clone(), Start::Oldest).await?;
+    let mut inner = playlists.lock();
     if let Some(playlist) = known(&inner) {
         return Ok(playlist);
     }
     if inner.playlists.len() >= PLAYLISTS_MAX {
-        return Err(ApiError::too_many_playlists());
+        return Err(PlayError::TooManyPlaylists);
     }
     let state = State {
         segments: Segments::new(inner.next_segment),
@@ -188,8 +203,8 @@ async fn open(shared: &Shared, track: &TrackName) -> Result<Arc<Playlist>, ApiEr
     };
     let playlist = Arc::new(Playlist { state: Mutex::new(state), ready: watch::Sender::new(false) });
     inner.playlists.insert(track.clone(), Arc::clone(&playlist));
-    let (playlists, task, track) = (shared.playlists.clone(), Arc::clone(&playlist), track.clone());
-    let stopping: CancellationToken = shared.stopping.clone();
+    let (playlists, task, track) = (playlists.clone(), Arc::clone(&playlist), track.clone());
+    let stopping: CancellationToken = playlists.stopping.clone();
     tokio::spawn(async move {
         stopping.run_until_cancelled(task.run(source)).await;
         playlists.remove(&track, &task);

@@ -1,0 +1,36 @@
+//! Tracks for the players and pages that ask by HTTP. The routes are in `banyan-api`.
+
+pub mod audience;
+pub mod hls;
+pub mod invitation;
+pub mod pour;
+mod reach;
+pub mod turnout;
+pub mod usher;
+
+use banyan_gossip::TrackName;
+use banyan_media::unstable::Unplayable;
+use banyan_runtime::NodeError;
+
+pub use audience::Audience;
+
+/// Why a player gets no track.
+#[derive(Debug)]
+pub enum PlayError {
+    /// The node refuses the subscription.
+    Node(NodeError),
+    /// The track cannot be served in the requested format.
+    Unplayable(TrackName, Unplayable),
+    /// No playable data has arrived.
+    NothingToPlay(TrackName),
+    /// The limit of HLS playlists is reached.
+    TooManyPlaylists,
+    /// The segment has expired.
+    SegmentGone(TrackName),
+}
+
+impl From<NodeError> for PlayError {
+    fn from(error: NodeError) -> Self {
+        Self::Node(error)
+    }
+}
