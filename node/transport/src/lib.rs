@@ -7,6 +7,7 @@
 mod crypto;
 pub mod host;
 pub mod keys;
+pub mod link;
 pub mod tls;
 #[doc(hidden)]
 pub mod unstable;

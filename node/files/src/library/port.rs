@@ -1,16 +1,15 @@
 //! The channel between the library and the core: rows, links, events, and the streams that peers open.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::AtomicBool},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use banyan_gossip::{LibraryDigest, PeerId};
 use banyan_library::unstable::Position;
 use banyan_proto::views::{Event, Peer};
 use banyan_system::{activity::Activity, logging, pace::SharedPace};
-use banyan_transport::host::{Host, Multiaddr, OpenError, Stream};
+use banyan_transport::{
+    host::{Host, Multiaddr, OpenError, Stream},
+    link::{LinkInfo, LinkReply},
+};
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
@@ -23,20 +22,6 @@ const REQUESTS_MAX: usize = 64;
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the library may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A link that is up.
-#[derive(Debug)]
-pub struct LinkInfo {
-    /// The addresses in the peer's row.
-    pub addresses: Vec<Multiaddr>,
-    /// When the peer was last heard on the link.
-    pub activity: Arc<Activity>,
-    /// Set once a new stream to the peer would use a better network path.
-    pub moved: Arc<AtomicBool>,
-}
-
-/// The reply channel of a link request; it is dropped if the link cannot be established.
-pub type LinkReply = oneshot::Sender<LinkInfo>;
 
 /// The library's view of the peer table at one revision.
 #[derive(Debug)]

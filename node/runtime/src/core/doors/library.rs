@@ -9,16 +9,19 @@ use std::{
     time::Instant,
 };
 
-use banyan_files::library::port::{Asking, LibraryHandle, LibraryRequest, LinkInfo, LinkReply, PeerRow, Rows};
+use banyan_files::library::port::{Asking, LibraryHandle, LibraryRequest, PeerRow, Rows};
 use banyan_gossip::PeerId;
 use banyan_system::{logging, pace::SharedPace};
-use banyan_transport::host::Stream;
+use banyan_transport::{
+    host::Stream,
+    link::{LinkInfo, LinkReply},
+};
 
-use super::Core;
+use crate::core::Core;
 
 /// The links that are kept open for the library.
 #[derive(Debug)]
-pub(super) struct LibraryLinks {
+pub(in crate::core) struct LibraryLinks {
     inbox: Option<LibraryHandle>,
     /// The peers whose links are kept open, each with its [`LinkInfo::moved`] flag.
     held: BTreeMap<PeerId, Arc<AtomicBool>>,
@@ -27,26 +30,26 @@ pub(super) struct LibraryLinks {
 }
 
 impl LibraryLinks {
-    pub(super) const fn new(inbox: Option<LibraryHandle>) -> Self {
+    pub(in crate::core) const fn new(inbox: Option<LibraryHandle>) -> Self {
         Self { inbox, held: BTreeMap::new(), waiting: BTreeMap::new() }
     }
 
     /// The rate limit that live tracks impose on the library.
-    pub(super) fn pace(&self) -> SharedPace {
+    pub(in crate::core) fn pace(&self) -> SharedPace {
         self.inbox.as_ref().map_or_else(|| SharedPace::new(Instant::now()), LibraryHandle::pace)
     }
 
     /// The peers whose links are kept open for the library.
-    pub(super) fn held(&self) -> impl Iterator<Item = PeerId> {
+    pub(in crate::core) fn held(&self) -> impl Iterator<Item = PeerId> {
         self.held.keys().copied()
     }
 
     /// Signals to the library that a new stream to `peer` would use a better network path.
-    pub(super) fn on_moved(&self, peer: &PeerId) {
+    pub(in crate::core) fn on_moved(&self, peer: &PeerId) {
         self.held.get(peer).into_iter().for_each(|moved| moved.store(true, Ordering::Relaxed));
     }
 
-    pub(super) async fn stop(&mut self) {
+    pub(in crate::core) async fn stop(&mut self) {
         self.waiting.clear();
         if let Some(inbox) = self.inbox.take() {
             inbox.stop().await;
@@ -55,7 +58,7 @@ impl LibraryLinks {
 }
 
 impl Core {
-    pub(super) fn on_library_request(&mut self, request: LibraryRequest) {
+    pub(in crate::core) fn on_library_request(&mut self, request: LibraryRequest) {
         let now = Instant::now();
         match request {
             LibraryRequest::Rows { since, reply } => drop(reply.send(self.library_rows(since))),
@@ -106,7 +109,7 @@ impl Core {
         })
     }
 
-    pub(super) fn on_library_stream(&self, peer: PeerId, stream: Stream) {
+    pub(in crate::core) fn on_library_stream(&self, peer: PeerId, stream: Stream) {
         let (Some(link), Some(inbox)) = (self.links.get(&peer), &self.library.inbox) else {
             logging::debug!(%peer, "refused a stream of the library");
             return;
@@ -114,7 +117,7 @@ impl Core {
         inbox.enter(Asking { peer, stream, activity: Arc::clone(&link.activity) });
     }
 
-    pub(super) fn on_library_link_up(&mut self, peer: PeerId) {
+    pub(in crate::core) fn on_library_link_up(&mut self, peer: PeerId) {
         let Some(link) = self.links.get(&peer) else { return };
         let row = self.mesh.table().row(&peer).map(|row| row.addresses.clone()).unwrap_or_default();
         let addresses: Vec<_> = row.iter().filter_map(|address| address.parse().ok()).collect();
@@ -125,7 +128,7 @@ impl Core {
     }
 
     /// Tells typed streams, topics and the library that the link to `peer` has closed or could not be established.
-    pub(super) fn on_bulk_link_down(&mut self, peer: &PeerId) {
+    pub(in crate::core) fn on_bulk_link_down(&mut self, peer: &PeerId) {
         self.on_streams_link_down(peer);
         self.topics.on_link_down(peer);
         self.library.waiting.remove(peer);
@@ -134,7 +137,7 @@ impl Core {
     }
 
     /// Releases the link to `peer`, unless the library, typed streams, topics or circuits still need it.
-    pub(super) fn let_go(&mut self, peer: &PeerId) {
+    pub(in crate::core) fn let_go(&mut self, peer: &PeerId) {
         let is_needed = self.library.held.contains_key(peer)
             || self.streams_need_link(peer)
             || self.topics.needs_link(peer)

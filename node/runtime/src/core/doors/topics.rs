@@ -11,7 +11,7 @@ use banyan_system::logging;
 use banyan_topics::Handle;
 use banyan_transport::host::Stream;
 
-use super::Core;
+use crate::core::Core;
 use crate::topics::{Hub, LinkReply, TopicsRequest};
 
 /// The minimum interval between two scans of the peer table is this duration times the number of rows.
@@ -19,8 +19,8 @@ const SCAN_INTERVAL_PER_ROW: Duration = Duration::from_micros(100);
 
 /// The core task's state for topics: the links that they use, and their view of the peer table.
 #[derive(Debug)]
-pub(super) struct TopicLinks {
-    pub(super) hub: Arc<Hub>,
+pub(in crate::core) struct TopicLinks {
+    pub(in crate::core) hub: Arc<Hub>,
     /// For each peer, the topic streams that keep its link open.
     held: BTreeMap<PeerId, BTreeSet<Handle>>,
     /// The reply channels of link requests, by peer. Each is answered when the link to its peer is up.
@@ -31,15 +31,15 @@ pub(super) struct TopicLinks {
 }
 
 impl TopicLinks {
-    pub(super) fn new(hub: Arc<Hub>) -> Self {
+    pub(in crate::core) fn new(hub: Arc<Hub>) -> Self {
         Self { hub, held: BTreeMap::new(), waiting: BTreeMap::new(), revision: None, next_scan: Instant::now() }
     }
 
-    pub(super) fn needs_link(&self, peer: &PeerId) -> bool {
+    pub(in crate::core) fn needs_link(&self, peer: &PeerId) -> bool {
         self.held.contains_key(peer)
     }
 
-    pub(super) fn on_link_down(&mut self, peer: &PeerId) {
+    pub(in crate::core) fn on_link_down(&mut self, peer: &PeerId) {
         self.held.remove(peer);
         self.waiting.remove(peer);
         self.hub.on_link_down(peer);
@@ -53,7 +53,7 @@ impl Drop for TopicLinks {
 }
 
 impl Core {
-    pub(super) fn on_topics_request(&mut self, request: TopicsRequest) {
+    pub(in crate::core) fn on_topics_request(&mut self, request: TopicsRequest) {
         match request {
             TopicsRequest::Advert(advert) => self.mesh.set_topics(Instant::now(), advert),
             TopicsRequest::Link(stream, reply) => {
@@ -80,7 +80,7 @@ impl Core {
         }
     }
 
-    pub(super) fn on_topics_link_up(&mut self, peer: PeerId) {
+    pub(in crate::core) fn on_topics_link_up(&mut self, peer: PeerId) {
         let Some(link) = self.links.get(&peer) else { return };
         for reply in self.topics.waiting.remove(&peer).unwrap_or_default() {
             let _ = reply.send(Arc::clone(&link.activity));
@@ -89,7 +89,7 @@ impl Core {
 
     /// Accepts a topics stream from `peer`. A peer without a row is refused, because the access rules need its tags. The
     /// peer retries later.
-    pub(super) fn on_topics_stream(&self, peer: PeerId, stream: Stream) {
+    pub(in crate::core) fn on_topics_stream(&self, peer: PeerId, stream: Stream) {
         match self.links.get(&peer).zip(self.mesh.table().row(&peer)) {
             Some((link, row)) => self.topics.hub.accept(peer, Some(&row.tags), stream, Arc::clone(&link.activity)),
             None => logging::debug!(%peer, "refused a topics stream"),
@@ -97,11 +97,11 @@ impl Core {
     }
 
     /// When to pass the changed peer table to the topics; `None` if it has not changed.
-    pub(super) fn topics_due(&self) -> Option<Instant> {
+    pub(in crate::core) fn topics_due(&self) -> Option<Instant> {
         (self.topics.revision != Some(self.mesh.table().revision())).then_some(self.topics.next_scan)
     }
 
-    pub(super) fn update_topics_peers(&mut self, now: Instant) {
+    pub(in crate::core) fn update_topics_peers(&mut self, now: Instant) {
         let table = self.mesh.table();
         self.topics.hub.set_peers(&self.mesh.config().tags, table);
         self.topics.revision = Some(table.revision());

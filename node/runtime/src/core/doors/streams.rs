@@ -15,7 +15,7 @@ use banyan_system::logging;
 use banyan_transport::host::Stream;
 use tokio::{sync::oneshot, task::AbortHandle, time::timeout};
 
-use super::{Core, FromTask};
+use crate::core::{Core, FromTask};
 use crate::streams::{
     session::{Incoming, OPEN_TIMEOUT, Session},
     task::{self, SessionId},
@@ -29,21 +29,21 @@ const TICK: Duration = Duration::from_secs(5);
 
 /// The sessions of the node.
 #[derive(Debug, Default)]
-pub(super) struct Sessions {
+pub(in crate::core) struct Sessions {
     peers: BTreeMap<PeerId, PeerStreams>,
     incoming: Arc<Incoming>,
     /// The number of the next session that this node opens.
     next_number: u64,
-    pub(super) next_tick: Option<Instant>,
+    pub(in crate::core) next_tick: Option<Instant>,
 }
 
 impl Sessions {
-    pub(super) fn new(incoming: Arc<Incoming>) -> Self {
+    pub(in crate::core) fn new(incoming: Arc<Incoming>) -> Self {
         Self { incoming, ..Self::default() }
     }
 
     /// Whether a session with `peer` exists or is pending, and so may need the link.
-    pub(super) fn has(&self, peer: &PeerId) -> bool {
+    pub(in crate::core) fn has(&self, peer: &PeerId) -> bool {
         self.peers.contains_key(peer)
     }
 }
@@ -100,7 +100,7 @@ impl PeerStreams {
 
 impl Core {
     /// Replies with the session to `peer`, establishing the link and the session first if needed.
-    pub(super) fn on_session_request(&mut self, peer: PeerId, reply: SessionReply) {
+    pub(in crate::core) fn on_session_request(&mut self, peer: PeerId, reply: SessionReply) {
         let now = Instant::now();
         if let Some(live) = self.sessions.peers.get(&peer).and_then(|streams| streams.live.as_ref()) {
             let _ = reply.send(Ok(Arc::clone(&live.session)));
@@ -150,7 +150,7 @@ impl Core {
         self.peer_streams(peer).opening = Some(opening.abort_handle());
     }
 
-    pub(super) fn on_session_opened(&mut self, peer: PeerId, id: SessionId, stream: Result<Stream, String>) {
+    pub(in crate::core) fn on_session_opened(&mut self, peer: PeerId, id: SessionId, stream: Result<Stream, String>) {
         let streams = self.peer_streams(peer);
         streams.opening = None;
         match stream {
@@ -163,7 +163,7 @@ impl Core {
     }
 
     /// Handles a request for a session from `peer`, which must have the greater id.
-    pub(super) fn on_streams_wanted(&mut self, peer: PeerId) {
+    pub(in crate::core) fn on_streams_wanted(&mut self, peer: PeerId) {
         if self.mesh.me() < peer {
             self.peer_streams(peer).peer_requested = true;
             self.start_session(peer);
@@ -171,7 +171,7 @@ impl Core {
     }
 
     /// Reads the session id from `stream`, which `peer` has opened to carry its typed streams.
-    pub(super) fn on_incoming_session(&self, peer: PeerId, mut stream: Stream) {
+    pub(in crate::core) fn on_incoming_session(&self, peer: PeerId, mut stream: Stream) {
         if self.mesh.me() < peer {
             logging::debug!(%peer, "refused streams: it is this end that opens them");
             return;
@@ -186,7 +186,7 @@ impl Core {
     }
 
     /// Runs the session that `peer` has opened, or stores it until the link is up. Ignores an outdated session.
-    pub(super) fn on_session_accepted(&mut self, peer: PeerId, id: SessionId, stream: Stream) {
+    pub(in crate::core) fn on_session_accepted(&mut self, peer: PeerId, id: SessionId, stream: Stream) {
         let linked = self.links.contains_key(&peer);
         let streams = self.peer_streams(peer);
         if id <= streams.last {
@@ -222,7 +222,7 @@ impl Core {
         streams.live = Some(RunningSession { id, session, task: task.abort_handle() });
     }
 
-    pub(super) fn on_session_ended(&mut self, peer: PeerId, id: SessionId, reason: &str) {
+    pub(in crate::core) fn on_session_ended(&mut self, peer: PeerId, id: SessionId, reason: &str) {
         let Some(streams) = self.sessions.peers.get_mut(&peer) else { return };
         if streams.live.take_if(|live| live.id == id).is_some() {
             logging::debug!(%peer, reason, "streams ended");
@@ -234,7 +234,7 @@ impl Core {
 
     // --- Links ---------------------------------------------------------------------------------
 
-    pub(super) fn on_streams_link_up(&mut self, peer: PeerId) {
+    pub(in crate::core) fn on_streams_link_up(&mut self, peer: PeerId) {
         let Some(streams) = self.sessions.peers.get_mut(&peer) else { return };
         let waits = !streams.waiting.is_empty();
         if let Some((id, stream)) = streams.parked.take() {
@@ -245,17 +245,17 @@ impl Core {
     }
 
     /// Ends the session with `peer`, whose link has closed or could not be established.
-    pub(super) fn on_streams_link_down(&mut self, peer: &PeerId) {
+    pub(in crate::core) fn on_streams_link_down(&mut self, peer: &PeerId) {
         self.sessions.peers.remove(peer);
     }
 
     /// Whether typed streams need the link.
-    pub(super) fn streams_need_link(&self, peer: &PeerId) -> bool {
+    pub(in crate::core) fn streams_need_link(&self, peer: &PeerId) -> bool {
         self.sessions.peers.get(peer).is_some_and(PeerStreams::is_needed)
     }
 
     /// Releases the links that sessions no longer need.
-    pub(super) fn tend_sessions(&mut self, now: Instant) {
+    pub(in crate::core) fn tend_sessions(&mut self, now: Instant) {
         for streams in self.sessions.peers.values_mut() {
             streams.waiting.retain(|reply| !reply.is_closed());
         }
@@ -273,7 +273,7 @@ impl Core {
         self.sessions.next_tick = (!self.sessions.peers.is_empty()).then(|| now + TICK);
     }
 
-    pub(super) fn close_sessions(&mut self) {
+    pub(in crate::core) fn close_sessions(&mut self) {
         self.sessions.peers.clear();
         self.sessions.incoming.close();
     }

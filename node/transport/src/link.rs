@@ -1,0 +1,22 @@
+//! What the users of a link know of it.
+
+use std::sync::{Arc, atomic::AtomicBool};
+
+use banyan_system::activity::Activity;
+use tokio::sync::oneshot;
+
+use crate::host::Multiaddr;
+
+/// A link that is up.
+#[derive(Debug)]
+pub struct LinkInfo {
+    /// The addresses in the peer's row.
+    pub addresses: Vec<Multiaddr>,
+    /// When the peer was last heard on the link.
+    pub activity: Arc<Activity>,
+    /// Set once a new stream to the peer would use a better network path.
+    pub moved: Arc<AtomicBool>,
+}
+
+/// The reply channel of a link request; it is dropped if the link cannot be established.
+pub type LinkReply = oneshot::Sender<LinkInfo>;
