@@ -78,7 +78,7 @@ impl Core {
             }
             ControlRequest::Rules(rules, reply) => {
                 let rules = Arc::new(rules);
-                self.topics.hub.with(|topics, _| topics.set_rules(Arc::clone(&rules)));
+                self.doors.set_rules(&rules);
                 self.mesh.set_rules(now, rules);
                 let _ = reply.send(());
             }
@@ -115,7 +115,7 @@ impl Core {
     fn set_tags(&mut self, now: Instant, tags: BTreeMap<String, String>) -> Result<(), NodeError> {
         check_tags(&tags)?;
         self.mesh.set_tags(now, tags);
-        self.update_topics_peers(now);
+        self.doors_tags_changed(now);
         Ok(())
     }
 

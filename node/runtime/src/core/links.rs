@@ -243,7 +243,7 @@ impl Core {
     /// Tells all that wait for a link to `peer` that there is none, unless one has come up.
     pub(super) fn fail_link_requests(&mut self, peer: PeerId) {
         if !self.links.contains_key(&peer) {
-            self.on_bulk_link_down(&peer);
+            self.on_link_lost(&peer);
             self.on_probe_dial_failed(peer);
         }
     }
@@ -338,7 +338,7 @@ impl Core {
             }
             self.links.remove(&peer);
             if reborn {
-                self.on_bulk_link_down(&peer);
+                self.on_link_lost(&peer);
                 self.mesh.handle_input(now, mesh::Input::LinkDown { peer });
             }
         }
@@ -359,9 +359,7 @@ impl Core {
         if !hello.asks {
             self.mesh.handle_input(now, mesh::Input::Mute { peer });
         }
-        self.on_streams_link_up(peer);
-        self.on_library_link_up(peer);
-        self.on_topics_link_up(peer);
+        self.doors_link_up(peer);
         self.on_probe_link_up(peer);
         if self.mesh.table().live_len() > self.mesh.config().gossip.table_rows_max / 2 {
             self.host.add_known(peer, self.addresses_of(&peer));
@@ -405,9 +403,8 @@ impl Core {
         self.note_silence(peer);
         if self.links.remove(peer).is_some() {
             logging::debug!(%peer, reason, "closing link");
-            self.on_streams_link_down(peer);
-            self.topics.on_link_down(peer);
-            self.let_go(peer);
+            self.doors.on_link_down(peer);
+            self.release_closed_link(peer);
             self.mesh.handle_input(Instant::now(), mesh::Input::LinkDown { peer: *peer });
         }
     }
@@ -420,9 +417,15 @@ impl Core {
                 self.on_duplicate_identity();
             }
             self.links.remove(&peer);
-            self.on_bulk_link_down(&peer);
+            self.on_link_lost(&peer);
             self.mesh.handle_input(Instant::now(), mesh::Input::LinkDown { peer });
         }
+    }
+
+    /// Tells the users of the link to `peer` that it has broken or could not be established.
+    fn on_link_lost(&mut self, peer: &PeerId) {
+        self.doors.on_link_down(peer);
+        self.release_lost_link(peer);
     }
 
     /// Tells the mesh which peers have sent data since the last call.

@@ -14,6 +14,7 @@ mod events;
 pub mod figures;
 mod handover;
 mod heartbeat;
+mod holds;
 mod inquiries;
 pub(crate) mod insight;
 mod lag;
@@ -37,7 +38,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_files::library::port::{LibraryHandle, LibraryRequest};
 use banyan_gossip::{Keys, PeerId, TrackName};
 use banyan_proto::{
     mesh::{self, Mesh, inspect, message::Probed, repairs::RepairLog, unstable::Question},
@@ -55,7 +55,7 @@ use banyan_proto::{
         why::{PeerDetail, Why},
     },
 };
-use banyan_system::logging;
+use banyan_system::{logging, pace::SharedPace};
 use banyan_transport::host::{Host, HostEvent, Multiaddr, Stream};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -75,9 +75,7 @@ use super::{
     publisher::Publisher,
     resumable::Publishing,
     state::{data_dir::DataDir, publications::Publications, uplinks::Uplinks},
-    streams::{session::Incoming, task::SessionId},
     subscriber::Subscriber,
-    topics::{Hub, TopicsRequest},
     types::{From, NodeError},
 };
 use addresses::OwnAddresses;
@@ -86,11 +84,10 @@ pub(crate) use census::Subject;
 pub use change::check_tags;
 pub(crate) use change::{ControlRequest, Members};
 use circuits::{CircuitEvent, Circuits};
-use doors::library::LibraryLinks;
-use doors::streams::{SessionReply, Sessions};
-use doors::topics::TopicLinks;
+pub(crate) use doors::{DoorInput, DoorQueues, Doors, SessionInput};
 use figures::Figures;
 pub(crate) use heartbeat::Heartbeat;
+use holds::Holds;
 use insight::Facts;
 pub(crate) use lag::LagRequest;
 use links::{LinkHandle, Setup};
@@ -146,8 +143,8 @@ pub(crate) enum Request {
     Figures(oneshot::Sender<Figures>),
     /// A change to the running node.
     Control(ControlRequest),
-    /// A request for the session that carries typed streams to a peer.
-    Session(PeerId, SessionReply),
+    /// A request for one of the doors.
+    Door(Box<DoorInput>),
     Shutdown(oneshot::Sender<()>),
 }
 
@@ -174,12 +171,8 @@ pub(crate) enum FromTask {
     ParentChecked(tracks::ParentChecked),
     /// A parent has forwarded objects that the origin did not sign.
     ParentLied { track: TrackName, peer: PeerId },
-    /// The result of this node's attempt to open a session for typed streams.
-    SessionOpened { peer: PeerId, id: SessionId, stream: Result<Stream, String> },
-    /// A peer has opened a session for typed streams.
-    SessionAccepted { peer: PeerId, id: SessionId, stream: Stream },
-    /// A session for typed streams has ended.
-    SessionEnded { peer: PeerId, id: SessionId, reason: String },
+    /// A report from a task of one of the doors.
+    Door(Box<DoorInput>),
     /// This node has finished dialling back a peer's addresses.
     DialledBack { peer: PeerId, probed: Probed },
     /// It is time to ask this peer for a dial-back. The peer has had time to receive the addresses in this node's row.
@@ -211,11 +204,10 @@ pub(crate) struct Parts {
     pub(crate) hello: Hello,
     pub(crate) track_config: TrackConfig,
     pub(crate) keys: Arc<dyn Keys>,
-    pub(crate) incoming: Arc<Incoming>,
-    pub(crate) library: Option<LibraryHandle>,
-    pub(crate) library_requests: mpsc::Receiver<LibraryRequest>,
-    pub(crate) topics: Arc<Hub>,
-    pub(crate) topics_requests: mpsc::Receiver<TopicsRequest>,
+    pub(crate) doors: Doors,
+    pub(crate) door_queues: DoorQueues,
+    /// The rate limit that live tracks impose on bulk transfers.
+    pub(crate) bulk_pace: SharedPace,
     pub(crate) meters: Arc<Meters>,
     pub(crate) heartbeat: Option<Heartbeat>,
     pub(crate) book_keeper: Option<BookKeeper>,
@@ -275,9 +267,10 @@ pub(crate) struct Core {
     spares: Spares,
     /// Counts the children's streams whose opening message is pending: each such stream holds one clone.
     pending_openings: Arc<()>,
-    sessions: Sessions,
-    library: LibraryLinks,
-    topics: TopicLinks,
+    doors: Doors,
+    holds: Holds,
+    /// The rate limit that live tracks impose on bulk transfers.
+    bulk_pace: SharedPace,
     events: Arc<EventLog>,
     repairs: RepairLog,
     /// How long each closing link had been silent.
@@ -331,11 +324,9 @@ pub(crate) async fn run(parts: Parts) {
         hello,
         track_config,
         keys,
-        incoming,
-        library,
-        mut library_requests,
-        topics,
-        mut topics_requests,
+        doors,
+        mut door_queues,
+        bulk_pace,
         meters,
         heartbeat,
         book_keeper,
@@ -375,9 +366,9 @@ pub(crate) async fn run(parts: Parts) {
         traffic_sampled: started,
         spares: Spares::default(),
         pending_openings: Arc::new(()),
-        sessions: Sessions::new(incoming),
-        library: LibraryLinks::new(library),
-        topics: TopicLinks::new(topics),
+        doors,
+        holds: Holds::default(),
+        bulk_pace,
         heartbeat,
         book_keeper,
         uplinks,
@@ -445,14 +436,7 @@ pub(crate) async fn run(parts: Parts) {
                     let Ok(request) = requests.try_recv() else { break };
                     core.on_request(request);
                 }
-                for _ in 0..REQUESTS_MAX {
-                    let Ok(request) = library_requests.try_recv() else { break };
-                    core.on_library_request(request);
-                }
-                for _ in 0..REQUESTS_MAX {
-                    let Ok(request) = topics_requests.try_recv() else { break };
-                    core.on_topics_request(request);
-                }
+                core.poll_door_queues(&mut door_queues);
             }
             Some(event) = host_events.recv() => {
                 core.turn_start = Instant::now();
@@ -477,19 +461,15 @@ pub(crate) async fn run(parts: Parts) {
                     }
                 }
             }
-            Some(request) = library_requests.recv() => {
+            Some(input) = door_queues.recv() => {
                 core.turn_start = Instant::now();
-                core.on_library_request(request);
-            }
-            Some(request) = topics_requests.recv() => {
-                core.turn_start = Instant::now();
-                core.on_topics_request(request);
+                core.on_door_input(input);
             }
             () = sleep_until(timer.into()) => core.turn_start = Instant::now(),
         }
         core.on_time();
     }
-    drop((library_requests, topics_requests));
+    drop(door_queues);
     core.finish().await;
 }
 
@@ -499,8 +479,8 @@ impl Core {
         let beat = self.heartbeat.as_ref().map(Heartbeat::next_beat);
         let book = self.book_keeper.as_ref().map(BookKeeper::next_save);
         let timers =
-            [self.mesh.poll_timeout(), self.next_tick, self.sessions.next_tick, beat, book, self.user_events.deadline];
-        timers.into_iter().flatten().chain(self.topics_due()).min().unwrap_or(far)
+            [self.mesh.poll_timeout(), self.next_tick, self.doors_due(), beat, book, self.user_events.deadline];
+        timers.into_iter().flatten().min().unwrap_or(far)
     }
 
     /// Handles all timers that are due.
@@ -520,14 +500,9 @@ impl Core {
         if let Some(heartbeat) = &mut self.heartbeat {
             heartbeat.beat_if_due(now);
         }
-        if self.sessions.next_tick.is_some_and(|at| at <= now) {
-            self.tend_sessions(now);
-        }
+        self.tend_doors(now);
         if self.book_keeper.as_ref().is_some_and(|keeper| keeper.next_save() <= now) {
             self.save_book(now);
-        }
-        if is_due(self.topics_due()) {
-            self.update_topics_peers(now);
         }
         if is_due(self.user_events.deadline) {
             self.report_missed_events();
@@ -573,7 +548,7 @@ impl Core {
             Request::Sites(track, reply) => drop(reply.send(self.site_views(track.as_ref()))),
             Request::Figures(reply) => drop(reply.send(self.figures())),
             Request::Control(request) => self.on_control_request(request),
-            Request::Session(peer, reply) => self.on_session_request(peer, reply),
+            Request::Door(input) => self.on_door_input(*input),
             Request::Shutdown(reply) => {
                 self.shutdown.push(reply);
                 self.stop();
@@ -607,9 +582,7 @@ impl Core {
             FromTask::ParentLied { track, peer } => {
                 self.mesh.handle_input(Instant::now(), mesh::Input::ParentLied { track, peer });
             }
-            FromTask::SessionOpened { peer, id, stream } => self.on_session_opened(peer, id, stream),
-            FromTask::SessionAccepted { peer, id, stream } => self.on_session_accepted(peer, id, stream),
-            FromTask::SessionEnded { peer, id, reason } => self.on_session_ended(peer, id, &reason),
+            FromTask::Door(input) => self.on_door_input(*input),
             FromTask::DialledBack { peer, probed } => self.on_dialled_back(peer, probed),
             FromTask::DialBackDue(peer) => self.on_dial_back_due(peer),
             FromTask::HandedOver => self.on_delivered(),
@@ -682,13 +655,14 @@ impl Core {
 
     async fn finish(mut self) {
         self.close_tracks();
-        self.library.stop().await;
-        self.topics.hub.stop().await;
+        // A task that waits for a link would delay the stop of its door.
+        self.holds.clear();
+        self.doors.stop().await;
         self.save_book_at_shutdown().await;
         self.user_events.close().await;
         self.links.clear();
         tokio::time::sleep(FLUSH_AT_SHUTDOWN).await;
-        self.close_sessions();
+        self.doors.close();
         self.host.shutdown().await;
         // Release the data directory before replying, since a restart may follow at once.
         self.data_dir = None;

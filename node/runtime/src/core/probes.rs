@@ -28,7 +28,7 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Core, insight::peer_lookup_error};
+use super::{Core, holds::Holder, insight::peer_lookup_error};
 use crate::{control::LinkMessage, types::NodeError};
 
 /// Maximum number of pending probes.
@@ -118,7 +118,7 @@ impl Core {
         self.remove_abandoned_probes(now);
         let is_possible = peer != self.mesh.me()
             && self.probes.waiting.len() < WAITING_MAX
-            && (self.links.contains_key(&peer) || self.mesh.hold_link(now, peer));
+            && (self.links.contains_key(&peer) || self.hold_link(peer, Holder::Probes));
         if !is_possible {
             self.release_link_if_unused(&peer);
         }
@@ -266,8 +266,8 @@ impl Core {
 
     fn release_link_if_unused(&mut self, peer: &PeerId) {
         let probing = self.probes.waiting.values().any(|waiting| waiting.peer == *peer);
-        if !probing && !self.sessions.has(peer) {
-            self.let_go(peer);
+        if !probing {
+            self.release_link(peer, Holder::Probes);
         }
     }
 }

@@ -21,7 +21,7 @@ impl Core {
         }
         self.paths_reviewed = now;
         self.move_pulls();
-        let peers: BTreeSet<PeerId> = self.parents().chain(self.library.held()).collect();
+        let peers: BTreeSet<PeerId> = self.parents().chain(self.holds.movable()).collect();
         for peer in peers {
             let row = self.mesh.table().live(&peer);
             if row.is_some_and(|row| row.addresses.iter().filter(|address| address.contains("/tcp/")).count() > 1) {
@@ -33,7 +33,7 @@ impl Core {
     /// Moves streams to a better path to `peer`: the library's streams if `library` is set, otherwise those of tracks.
     pub(super) fn on_moved(&mut self, peer: PeerId, library: bool) {
         if library {
-            return self.library.on_moved(&peer);
+            return self.holds.on_moved(&peer);
         }
         drop(self.spares.take(&peer));
         // A parent of version 0.1.0 cannot move a stream.

@@ -34,7 +34,7 @@ use tokio::sync::{mpsc, watch};
 use super::{admission::Admission, node::Node};
 use crate::{
     control::{Hello, PROTOCOL_VERSION},
-    core::{self, BookKeeper, Heartbeat, Parts, check_site, check_tags},
+    core::{self, BookKeeper, DoorQueues, Doors, Heartbeat, Parts, check_site, check_tags},
     event_log::EventLog,
     meters::Meters,
     seeds,
@@ -387,7 +387,7 @@ impl Builder {
         let events = Arc::new(EventLog::new(started));
         let incoming = Arc::<Incoming>::default();
         let (port, library_requests) = Port::new(host.clone());
-        let (library, door) = Library::start(
+        let (library, library_handle) = Library::start(
             mesh.me(),
             port,
             (&self.library, self.data_dir.as_deref()),
@@ -426,11 +426,9 @@ impl Builder {
             track_config: TrackConfig { behind_max: self.max_delay, ..TrackConfig::default() },
             // These keys bypass the shared verification cache: seals are numerous, and each node verifies them itself.
             keys: Arc::new(keys),
-            incoming,
-            library: Some(door),
-            library_requests,
-            topics,
-            topics_requests,
+            bulk_pace: library_handle.pace(),
+            doors: Doors::new(library_handle, topics, incoming),
+            door_queues: DoorQueues { library: library_requests, topics: topics_requests },
             meters,
             heartbeat: self.heartbeat,
             book_keeper,

@@ -31,7 +31,7 @@ use tokio::{
 
 use super::admission::Admission;
 use crate::{
-    core::{Answer, REPUBLISH_WAIT_MAX, Request, Subject, figures::Figures, insight::Facts},
+    core::{Answer, REPUBLISH_WAIT_MAX, Request, SessionInput, Subject, figures::Figures, insight::Facts},
     event_log::{EventLog, Since},
     meters::Meters,
     resumable::Publishing,
@@ -378,7 +378,7 @@ impl Node {
     }
 
     pub(crate) async fn session(&self, peer: PeerId) -> Result<Arc<Session>, OpenError> {
-        let asked = self.ask(|reply| Request::Session(peer, reply));
+        let asked = self.ask(|reply| SessionInput::Wanted(peer, reply).into());
         timeout(OPEN_TIMEOUT, asked).await.ok().and_then(Result::ok).unwrap_or(Err(OpenError::NotConnected))
     }
 

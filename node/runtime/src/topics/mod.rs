@@ -26,11 +26,11 @@ use banyan_gossip::{
     table::{PeerTable, Status},
 };
 use banyan_proto::mesh;
-use banyan_system::{activity::Activity, lock, logging};
+use banyan_system::{lock, logging};
 use banyan_topics::{Config, Handle, Now, Output, PeerRow, Presence, StreamId, Tags, Topics};
-use banyan_transport::host::Host;
+use banyan_transport::{host::Host, link::LinkReply};
 use tokio::{
-    sync::{Notify, mpsc, oneshot, watch},
+    sync::{Notify, mpsc, watch},
     task::spawn_blocking,
     time::{sleep, sleep_until, timeout},
 };
@@ -57,9 +57,6 @@ const HANDOVER: Duration = Duration::from_secs(3);
 const HANDOVER_POLL: Duration = Duration::from_millis(10);
 /// The timer task calls the state machine at least this often. A pause of twice this time is a stall.
 const PULSE: Duration = Duration::from_secs(1);
-
-/// The reply channel of a link request: receives the link's activity tracker, or is dropped if there is no link.
-pub(crate) type LinkReply = oneshot::Sender<Arc<Activity>>;
 
 /// A request from a topics task to the core task.
 #[derive(Debug)]

@@ -59,7 +59,7 @@ pub(super) async fn open(hub: Arc<Hub>, id: StreamId, end: End) {
     let connect = async {
         let (reply, link) = oneshot::channel();
         let _ = hub.requests.send(TopicsRequest::Link(id, reply)).await;
-        let activity = link.await.map_err(|_| io::Error::other("there is no link"))?;
+        let activity = link.await.map_err(|_| io::Error::other("there is no link"))?.activity;
         let mut stream = hub.host.open_topics(id.peer).await.map_err(io::Error::other)?;
         stream.write_all(&EMPTY_FRAME).await?;
         stream.flush().await?;

@@ -94,8 +94,7 @@ impl Core {
     }
 
     pub(super) fn on_direct_due(&mut self, peer: PeerId) {
-        // Tracks, topics and packages continue on a new link. Typed streams would end with the old one.
-        if !self.streams_need_link(&peer) {
+        if !self.doors.needs_same_link(&peer) {
             self.dial_on_trial(peer);
         }
     }

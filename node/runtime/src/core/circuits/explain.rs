@@ -17,7 +17,7 @@ impl Core {
         let Ok(peer) = detail.peer_id.parse() else { return };
         if let Some(link) = &mut detail.link {
             link.uses.extend(self.forwarder_name(&peer).map(|name| format!("through {name}")));
-            if self.circuits.needs_link(&peer) {
+            if self.circuits.forwarded.count_of(&peer) > 0 {
                 link.uses.push("circuits".to_owned());
             }
         } else if let Some(cause) = detail.no_link.as_mut().and_then(|no_link| no_link.cause.as_mut())

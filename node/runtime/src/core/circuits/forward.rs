@@ -1,13 +1,16 @@
 //! The forwarder's side of circuits.
 
-use std::{collections::BTreeSet, io, sync::Arc, time::Instant};
+use std::{collections::BTreeSet, io, sync::Arc};
 
 use banyan_gossip::{PeerId, RelayPolicy};
 use banyan_system::logging;
 use banyan_transport::{host::Stream, unstable::HostExt};
 use tokio::time::timeout;
 
-use super::{super::Core, CircuitEvent};
+use super::{
+    super::{Core, holds::Holder},
+    CircuitEvent,
+};
 use crate::circuit::{self, Opening, STEP_TIMEOUT};
 
 /// Maximum number of circuits that a node forwards. Each has 64 KiB of buffers, and two streams.
@@ -63,7 +66,7 @@ impl Core {
 
     fn forward(&mut self, asker: PeerId, target: PeerId, mut stream: Stream) {
         let [of_asker, of_target] = [asker, target].map(|peer| {
-            self.mesh.hold_link(Instant::now(), peer);
+            self.hold_link(peer, Holder::Circuit { asker, target });
             self.links.get(&peer).map(|link| Arc::clone(&link.activity)).unwrap_or_default()
         });
         let (host, tasks) = (self.host.clone(), self.tasks.clone());
@@ -88,8 +91,9 @@ impl Core {
 
     pub(super) fn on_circuit_ended(&mut self, asker: PeerId, target: PeerId) {
         self.circuits.forwarded.0.remove(&(asker, target));
-        self.let_go(&asker);
-        self.let_go(&target);
+        for peer in [asker, target] {
+            self.release_link(&peer, Holder::Circuit { asker, target });
+        }
     }
 }
 

@@ -29,13 +29,6 @@ pub(super) struct Circuits {
     forwarded: Forwarded,
 }
 
-impl Circuits {
-    /// Whether a circuit that this node forwards needs the link to `peer`.
-    pub(super) fn needs_link(&self, peer: &PeerId) -> bool {
-        self.forwarded.count_of(peer) > 0
-    }
-}
-
 /// A report from a task that works on a circuit.
 #[derive(Debug)]
 pub(crate) enum CircuitEvent {

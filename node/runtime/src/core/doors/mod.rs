@@ -1,5 +1,161 @@
-//! The doors: the parts of a node that have streams of their own to peers.
+//! The doors: the parts of a node that have streams of their own to peers. They are the library, topics and typed streams.
+//!
+//! The core task treats them as one. This file passes each of its calls on to the doors that care:
+//!
+//! | the core task | calls |
+//! |---|---|
+//! | has an input for a door | [`Core::on_door_input`] |
+//! | has gained or lost a link | [`Core::doors_link_up`], [`Doors::on_link_down`] |
+//! | has new settings | [`Doors::set_rules`], [`Core::doors_tags_changed`] |
+//! | runs its timers | [`Core::doors_due`], [`Core::tend_doors`] |
+//! | shuts down | [`Doors::leave`], [`Doors::hand_over`], [`Doors::stop`], [`Doors::close`], in this order |
+//!
+//! A door gets its links from the table of [holds](super::holds), and keeps no such table itself.
 
-pub(super) mod library;
-pub(super) mod streams;
-pub(super) mod topics;
+mod library;
+mod streams;
+mod topics;
+
+use std::{sync::Arc, time::Instant};
+
+use banyan_files::library::port::{LibraryHandle, LibraryRequest};
+use banyan_gossip::PeerId;
+use banyan_tree::Rules;
+use tokio::sync::mpsc;
+
+use super::{Core, REQUESTS_MAX};
+use crate::{
+    streams::session::Incoming,
+    topics::{Hub, TopicsRequest},
+};
+pub(crate) use streams::SessionInput;
+use streams::Sessions;
+use topics::TopicsDoor;
+
+/// The core task's state for the doors.
+#[derive(Debug)]
+pub(crate) struct Doors {
+    library: LibraryHandle,
+    topics: TopicsDoor,
+    sessions: Sessions,
+}
+
+/// A request or report for the core task's side of a door.
+#[derive(Debug)]
+pub(crate) enum DoorInput {
+    Library(LibraryRequest),
+    Topics(TopicsRequest),
+    Streams(SessionInput),
+}
+
+/// The queues of the doors that have their own, so that a busy door takes no room from the node's users.
+#[derive(Debug)]
+pub(crate) struct DoorQueues {
+    pub(crate) library: mpsc::Receiver<LibraryRequest>,
+    pub(crate) topics: mpsc::Receiver<TopicsRequest>,
+}
+
+impl DoorQueues {
+    /// The next input; `None` once all queues are closed. Cancelling loses none.
+    pub(super) async fn recv(&mut self) -> Option<DoorInput> {
+        tokio::select! {
+            biased;
+            Some(request) = self.library.recv() => Some(DoorInput::Library(request)),
+            Some(request) = self.topics.recv() => Some(DoorInput::Topics(request)),
+            else => None,
+        }
+    }
+}
+
+impl Doors {
+    pub(crate) fn new(library: LibraryHandle, topics: Arc<Hub>, streams: Arc<Incoming>) -> Self {
+        Self { library, topics: TopicsDoor::new(topics), sessions: Sessions::new(streams) }
+    }
+
+    /// Ends the streams that need the link to `peer`, which has closed or could not be established.
+    pub(super) fn on_link_down(&mut self, peer: &PeerId) {
+        self.sessions.on_link_down(peer);
+        self.topics.hub.on_link_down(peer);
+    }
+
+    /// Whether a user would lose something if a new connection replaced the link to `peer`.
+    pub(super) fn needs_same_link(&self, peer: &PeerId) -> bool {
+        // Tracks, topics and packages continue on a new link. Typed streams would end with the old one.
+        self.sessions.is_needed(peer)
+    }
+
+    /// Passes on the node's new access rules.
+    pub(super) fn set_rules(&self, rules: &Arc<Rules>) {
+        self.topics.hub.with(|topics, _| topics.set_rules(Arc::clone(rules)));
+    }
+
+    /// Stops accepting what users write. Returns whether [`Doors::hand_over`] has anything to wait for.
+    pub(super) fn leave(&self) -> bool {
+        self.topics.hub.leave()
+    }
+
+    /// Waits, for a limited time, until the peers have what was written here.
+    pub(super) fn hand_over(&self) -> impl Future<Output = ()> + use<> {
+        let hub = Arc::clone(&self.topics.hub);
+        async move { hub.hand_over().await }
+    }
+
+    /// Ends the doors' tasks after the node has left. What they keep is on disk afterwards.
+    pub(super) async fn stop(&mut self) {
+        self.library.stop().await;
+        self.topics.hub.stop().await;
+    }
+
+    /// Ends the streams that were left open while the links flushed their queues.
+    pub(super) fn close(&mut self) {
+        self.sessions.close();
+    }
+}
+
+impl Core {
+    pub(super) fn on_door_input(&mut self, input: DoorInput) {
+        match input {
+            DoorInput::Library(request) => self.on_library_request(request),
+            DoorInput::Topics(request) => self.on_topics_request(request),
+            DoorInput::Streams(input) => self.on_session_input(input),
+        }
+    }
+
+    /// Handles up to [`REQUESTS_MAX`] inputs from each queue, without waiting.
+    pub(super) fn poll_door_queues(&mut self, queues: &mut DoorQueues) {
+        for _ in 0..REQUESTS_MAX {
+            let Ok(request) = queues.library.try_recv() else { break };
+            self.on_library_request(request);
+        }
+        for _ in 0..REQUESTS_MAX {
+            let Ok(request) = queues.topics.try_recv() else { break };
+            self.on_topics_request(request);
+        }
+    }
+
+    /// Starts the streams that have waited for the link to `peer`.
+    pub(super) fn doors_link_up(&mut self, peer: PeerId) {
+        self.on_streams_link_up(peer);
+        self.answer_link_requests(peer);
+    }
+
+    /// Passes on the node's new tags.
+    pub(super) fn doors_tags_changed(&mut self, now: Instant) {
+        self.update_topics_peers(now);
+    }
+
+    /// When [`Core::tend_doors`] next has work.
+    pub(super) fn doors_due(&self) -> Option<Instant> {
+        [self.doors.sessions.next_tick, self.topics_due()].into_iter().flatten().min()
+    }
+
+    /// Handles the doors' timers that are due.
+    pub(super) fn tend_doors(&mut self, now: Instant) {
+        if self.doors.sessions.next_tick.is_some_and(|at| at <= now) {
+            self.tend_sessions(now);
+        }
+        if self.topics_due().is_some_and(|at| at <= now) {
+            self.update_topics_peers(now);
+        }
+    }
+}

@@ -15,36 +15,74 @@ use banyan_system::logging;
 use banyan_transport::host::Stream;
 use tokio::{sync::oneshot, task::AbortHandle, time::timeout};
 
-use crate::core::{Core, FromTask};
-use crate::streams::{
-    session::{Incoming, OPEN_TIMEOUT, Session},
-    task::{self, SessionId},
+use super::DoorInput;
+use crate::{
+    core::{Core, FromTask, Request, holds::Holder},
+    streams::{
+        session::{Incoming, OPEN_TIMEOUT, Session},
+        task::{self, SessionId},
+    },
 };
 
 /// The reply channel of a request for a session.
 pub(crate) type SessionReply = oneshot::Sender<Result<Arc<Session>, OpenError>>;
+
+/// A user's request for a session, or a report from a session's task.
+#[derive(Debug)]
+pub(crate) enum SessionInput {
+    /// A request for the session that carries typed streams to a peer.
+    Wanted(PeerId, SessionReply),
+    /// The result of this node's attempt to open a session.
+    Opened { peer: PeerId, id: SessionId, stream: Result<Stream, String> },
+    /// A peer has opened a session.
+    Accepted { peer: PeerId, id: SessionId, stream: Stream },
+    /// A session has ended.
+    Ended { peer: PeerId, id: SessionId, reason: String },
+}
+
+impl From<SessionInput> for Request {
+    fn from(input: SessionInput) -> Self {
+        Self::Door(Box::new(DoorInput::Streams(input)))
+    }
+}
+
+impl From<SessionInput> for FromTask {
+    fn from(input: SessionInput) -> Self {
+        Self::Door(Box::new(DoorInput::Streams(input)))
+    }
+}
 
 /// The interval between checks for links that no session needs any more.
 const TICK: Duration = Duration::from_secs(5);
 
 /// The sessions of the node.
 #[derive(Debug, Default)]
-pub(in crate::core) struct Sessions {
+pub(super) struct Sessions {
     peers: BTreeMap<PeerId, PeerStreams>,
     incoming: Arc<Incoming>,
     /// The number of the next session that this node opens.
     next_number: u64,
-    pub(in crate::core) next_tick: Option<Instant>,
+    pub(super) next_tick: Option<Instant>,
 }
 
 impl Sessions {
-    pub(in crate::core) fn new(incoming: Arc<Incoming>) -> Self {
+    pub(super) fn new(incoming: Arc<Incoming>) -> Self {
         Self { incoming, ..Self::default() }
     }
 
-    /// Whether a session with `peer` exists or is pending, and so may need the link.
-    pub(in crate::core) fn has(&self, peer: &PeerId) -> bool {
-        self.peers.contains_key(peer)
+    /// Whether the session with `peer` is in use, or waited for.
+    pub(super) fn is_needed(&self, peer: &PeerId) -> bool {
+        self.peers.get(peer).is_some_and(PeerStreams::is_needed)
+    }
+
+    /// Ends the session with `peer`, whose link has closed or could not be established.
+    pub(super) fn on_link_down(&mut self, peer: &PeerId) {
+        self.peers.remove(peer);
+    }
+
+    pub(super) fn close(&mut self) {
+        self.peers.clear();
+        self.incoming.close();
     }
 }
 
@@ -99,15 +137,22 @@ impl PeerStreams {
 }
 
 impl Core {
+    pub(super) fn on_session_input(&mut self, input: SessionInput) {
+        match input {
+            SessionInput::Wanted(peer, reply) => self.on_session_request(peer, reply),
+            SessionInput::Opened { peer, id, stream } => self.on_session_opened(peer, id, stream),
+            SessionInput::Accepted { peer, id, stream } => self.on_session_accepted(peer, id, stream),
+            SessionInput::Ended { peer, id, reason } => self.on_session_ended(peer, id, &reason),
+        }
+    }
+
     /// Replies with the session to `peer`, establishing the link and the session first if needed.
-    pub(in crate::core) fn on_session_request(&mut self, peer: PeerId, reply: SessionReply) {
-        let now = Instant::now();
-        if let Some(live) = self.sessions.peers.get(&peer).and_then(|streams| streams.live.as_ref()) {
+    fn on_session_request(&mut self, peer: PeerId, reply: SessionReply) {
+        if let Some(live) = self.doors.sessions.peers.get(&peer).and_then(|streams| streams.live.as_ref()) {
             let _ = reply.send(Ok(Arc::clone(&live.session)));
             return;
         }
-        if peer == self.mesh.me() || !self.mesh.hold_link(now, peer) {
-            self.let_go(&peer);
+        if !self.hold_link(peer, Holder::Streams) {
             let _ = reply.send(Err(OpenError::NotConnected));
             return;
         }
@@ -116,8 +161,8 @@ impl Core {
     }
 
     fn peer_streams(&mut self, peer: PeerId) -> &mut PeerStreams {
-        self.sessions.next_tick.get_or_insert(Instant::now() + TICK);
-        self.sessions.peers.entry(peer).or_default()
+        self.doors.sessions.next_tick.get_or_insert(Instant::now() + TICK);
+        self.doors.sessions.peers.entry(peer).or_default()
     }
 
     /// Opens a session if this node has the smaller id; otherwise asks `peer` to open it.
@@ -133,11 +178,10 @@ impl Core {
         if streams.live.is_some() || streams.opening.is_some() {
             return;
         }
-        let row = self.mesh.table().row(&peer).map(|row| row.addresses.clone()).unwrap_or_default();
-        let addresses = row.iter().filter_map(|address| address.parse().ok()).collect();
+        let addresses = self.addresses_of(&peer);
         let (host, tasks) = (self.host.clone(), self.tasks.clone());
-        let id = (self.mesh.incarnation(), self.sessions.next_number);
-        self.sessions.next_number += 1;
+        let id = (self.mesh.incarnation(), self.doors.sessions.next_number);
+        self.doors.sessions.next_number += 1;
         let opening = tokio::spawn(async move {
             let open = async {
                 let mut stream = host.open_streams(peer, addresses).await.map_err(|error| error.to_string())?;
@@ -145,12 +189,12 @@ impl Core {
                 Ok(stream)
             };
             let stream = timeout(OPEN_TIMEOUT, open).await.unwrap_or_else(|_| Err("timed out".to_owned()));
-            let _ = tasks.send(FromTask::SessionOpened { peer, id, stream }).await;
+            let _ = tasks.send(SessionInput::Opened { peer, id, stream }.into()).await;
         });
         self.peer_streams(peer).opening = Some(opening.abort_handle());
     }
 
-    pub(in crate::core) fn on_session_opened(&mut self, peer: PeerId, id: SessionId, stream: Result<Stream, String>) {
+    fn on_session_opened(&mut self, peer: PeerId, id: SessionId, stream: Result<Stream, String>) {
         let streams = self.peer_streams(peer);
         streams.opening = None;
         match stream {
@@ -179,14 +223,14 @@ impl Core {
         let tasks = self.tasks.clone();
         tokio::spawn(async move {
             match task::read_opening(&mut stream).await {
-                Ok(id) => drop(tasks.send(FromTask::SessionAccepted { peer, id, stream }).await),
+                Ok(id) => drop(tasks.send(SessionInput::Accepted { peer, id, stream }.into()).await),
                 Err(error) => logging::debug!(%peer, %error, "refused streams"),
             }
         });
     }
 
     /// Runs the session that `peer` has opened, or stores it until the link is up. Ignores an outdated session.
-    pub(in crate::core) fn on_session_accepted(&mut self, peer: PeerId, id: SessionId, stream: Stream) {
+    fn on_session_accepted(&mut self, peer: PeerId, id: SessionId, stream: Stream) {
         let linked = self.links.contains_key(&peer);
         let streams = self.peer_streams(peer);
         if id <= streams.last {
@@ -206,12 +250,12 @@ impl Core {
             return;
         };
         let (activity, tasks) = (Arc::clone(&link.activity), self.tasks.clone());
-        let session = Session::new(peer, Arc::clone(&self.sessions.incoming));
+        let session = Session::new(peer, Arc::clone(&self.doors.sessions.incoming));
         let carried = Arc::clone(&session);
         let task = tokio::spawn(async move {
             let reason = task::run(&carried, stream, &activity).await.to_string();
             carried.disconnect();
-            let _ = tasks.send(FromTask::SessionEnded { peer, id, reason }).await;
+            let _ = tasks.send(SessionInput::Ended { peer, id, reason }.into()).await;
         });
         let streams = self.peer_streams(peer);
         streams.end_session();
@@ -222,8 +266,8 @@ impl Core {
         streams.live = Some(RunningSession { id, session, task: task.abort_handle() });
     }
 
-    pub(in crate::core) fn on_session_ended(&mut self, peer: PeerId, id: SessionId, reason: &str) {
-        let Some(streams) = self.sessions.peers.get_mut(&peer) else { return };
+    fn on_session_ended(&mut self, peer: PeerId, id: SessionId, reason: &str) {
+        let Some(streams) = self.doors.sessions.peers.get_mut(&peer) else { return };
         if streams.live.take_if(|live| live.id == id).is_some() {
             logging::debug!(%peer, reason, "streams ended");
             if streams.peer_requested || !streams.waiting.is_empty() {
@@ -234,8 +278,8 @@ impl Core {
 
     // --- Links ---------------------------------------------------------------------------------
 
-    pub(in crate::core) fn on_streams_link_up(&mut self, peer: PeerId) {
-        let Some(streams) = self.sessions.peers.get_mut(&peer) else { return };
+    pub(super) fn on_streams_link_up(&mut self, peer: PeerId) {
+        let Some(streams) = self.doors.sessions.peers.get_mut(&peer) else { return };
         let waits = !streams.waiting.is_empty();
         if let Some((id, stream)) = streams.parked.take() {
             self.run_session(peer, id, stream);
@@ -244,37 +288,22 @@ impl Core {
         }
     }
 
-    /// Ends the session with `peer`, whose link has closed or could not be established.
-    pub(in crate::core) fn on_streams_link_down(&mut self, peer: &PeerId) {
-        self.sessions.peers.remove(peer);
-    }
-
-    /// Whether typed streams need the link.
-    pub(in crate::core) fn streams_need_link(&self, peer: &PeerId) -> bool {
-        self.sessions.peers.get(peer).is_some_and(PeerStreams::is_needed)
-    }
-
-    /// Releases the links that sessions no longer need.
-    pub(in crate::core) fn tend_sessions(&mut self, now: Instant) {
-        for streams in self.sessions.peers.values_mut() {
+    /// Holds the links of the sessions that are in use, and releases the others.
+    pub(super) fn tend_sessions(&mut self, now: Instant) {
+        for streams in self.doors.sessions.peers.values_mut() {
             streams.waiting.retain(|reply| !reply.is_closed());
         }
-        let needed = self.sessions.peers.iter().map(|(peer, streams)| (*peer, streams.is_needed()));
+        let needed = self.doors.sessions.peers.iter().map(|(peer, streams)| (*peer, streams.is_needed()));
         for (peer, needed) in needed.collect::<Vec<_>>() {
             if needed {
-                self.mesh.hold_link(now, peer);
+                self.hold_link(peer, Holder::Streams);
             } else {
-                self.let_go(&peer);
+                self.release_link(&peer, Holder::Streams);
             }
         }
         // Forget the peers that have no link and no remaining user.
         let links = &self.links;
-        self.sessions.peers.retain(|peer, streams| links.contains_key(peer) || streams.is_needed());
-        self.sessions.next_tick = (!self.sessions.peers.is_empty()).then(|| now + TICK);
-    }
-
-    pub(in crate::core) fn close_sessions(&mut self) {
-        self.sessions.peers.clear();
-        self.sessions.incoming.close();
+        self.doors.sessions.peers.retain(|peer, streams| links.contains_key(peer) || streams.is_needed());
+        self.doors.sessions.next_tick = (!self.doors.sessions.peers.is_empty()).then(|| now + TICK);
     }
 }

@@ -163,7 +163,7 @@ impl Core {
             return;
         }
         let Some(line) = local.shared.lock().epochs.stored(opening.epoch).cloned() else { return };
-        let yields = (!stream.is_same_machine()).then(|| self.library.pace());
+        let yields = (!stream.is_same_machine()).then(|| self.bulk_pace.clone());
         let task = tokio::spawn(async move {
             if let Err(error) = fetch::lend_kept(&line, &opening, stream, yields).await {
                 logging::debug!(track = %opening.track, asker = %peer, %error, "sending kept objects broke off");

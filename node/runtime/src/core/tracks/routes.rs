@@ -261,7 +261,7 @@ impl Core {
         let activity = link.map(|link| Arc::clone(&link.activity)).unwrap_or_default();
         let owner = link.map(|link| (child, link.instance()));
         let tasks = self.tasks.clone();
-        let pace = self.library.pace();
+        let pace = self.bulk_pace.clone();
         let levels = self.mesh.tree(&track).map_or(0, Tree::height);
         let local = self.local_track(&track);
         let waiting = local.waiting.remove(&(child, ticket));

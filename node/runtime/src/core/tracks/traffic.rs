@@ -46,7 +46,7 @@ impl Core {
         let tracks: Vec<Carried> =
             busy.map(|(track, local)| local.sample(now, period, track, mesh.tree(track))).collect();
         self.meters.track_egress.inc_by(tracks.iter().map(|carried| self.bytes_to_other_sites(carried)).sum());
-        let packages = self.library.pace().take_sent();
+        let packages = self.bulk_pace.take_sent();
         self.mesh.handle_input(now, mesh::Input::Traffic(Traffic { tracks, packages }));
     }
 
