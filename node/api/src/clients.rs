@@ -79,6 +79,17 @@ pub(super) async fn remove(State(shared): State<Shared>, uri: Uri) -> Result<Res
     Ok(json_view(ClientsView { clients: sessions(&shared.node) }))
 }
 
+/// The number of connected clients.
+#[cfg(feature = "mqtt")]
+pub(super) fn connected(node: &Node) -> usize {
+    Port::all(node.hub()).iter().map(|port| port.clients()).sum()
+}
+
+#[cfg(not(feature = "mqtt"))]
+pub(super) const fn connected(_: &Node) -> usize {
+    0
+}
+
 #[cfg(feature = "mqtt")]
 fn remove_session(node: &Node, id: &str) -> bool {
     Port::all(node.hub()).iter().any(|port| port.with(|server, topics, now| server.remove_session(topics, now, id)))

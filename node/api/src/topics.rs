@@ -1,6 +1,6 @@
 //! The routes of topics. Streams are JSON lines, and report gaps and other conditions in-band.
 
-use std::{collections::BTreeMap, convert::Infallible, sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
 use axum::{
     Router,
@@ -28,7 +28,7 @@ use data_encoding::BASE64;
 use futures::{Stream, StreamExt, stream};
 use tokio::time::timeout;
 
-use super::{Shared, body, error::ApiError, json_view, not_allowed, query};
+use super::{Shared, body, clients, error::ApiError, json_view, not_allowed, query};
 
 /// The default timeout for other nodes to acknowledge a written message.
 const RECEIPTS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -76,7 +76,7 @@ pub(super) fn view(node: &Node) -> TopicsView {
         asked: stats.asked,
         answered: stats.answered,
         responders: stats.responders,
-        mqtt_clients: node.hub().mqtt_clients.load(Ordering::Relaxed),
+        mqtt_clients: clients::connected(node),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     convert::Infallible,
-    sync::{Arc, Mutex, atomic::Ordering},
+    sync::{Arc, Mutex, Weak},
     time::{Duration, Instant},
 };
 
@@ -23,6 +23,12 @@ const LOG_INTERVAL: Duration = Duration::from_millis(500);
 /// The server is called at least this often. If twice that has passed beyond it, the server counts as stalled.
 const PULSE: Duration = Duration::from_millis(250);
 
+/// The servers of this process, each with the topics of its node.
+///
+/// A program starts a server and the API with nothing in common but their node, and the node knows no MQTT. So this is where
+/// the API finds a node's servers, and where they find each other.
+static PORTS: Mutex<Vec<(Weak<Hub>, Weak<Port>)>> = Mutex::new(Vec::new());
+
 /// The state shared by the connections of one server. Lock order: `state` first, then the topics in `hub`.
 #[derive(Debug)]
 pub struct Port {
@@ -38,8 +44,6 @@ pub struct Port {
 struct State {
     server: Server,
     wakers: BTreeMap<ConnectionId, Arc<Notify>>,
-    /// The number of this port's clients that are counted in [`Hub::mqtt_clients`].
-    clients: usize,
     /// For other lines and for warnings.
     budgets: [LogBudget; 2],
     pulse: Pulse,
@@ -59,23 +63,31 @@ impl Port {
         let called = hub.with(|_, now| now);
         let server = Server::with_settings(settings.access.clone(), settings.limits, settings.policy, called);
         let budgets = [LogBudget { full_at: Instant::now(), left_out: 0 }; 2];
-        let state =
-            Mutex::new(State { server, wakers: BTreeMap::new(), clients: 0, budgets, pulse: Pulse::new(called) });
+        let state = Mutex::new(State { server, wakers: BTreeMap::new(), budgets, pulse: Pulse::new(called) });
         let close_permits = Semaphore::new(CLOSING_MAX);
         let port = Arc::new(Self { hub: Arc::clone(hub), state, woken: Arc::default(), close_permits });
         port.read_disk();
-        let mut servers = lock(&hub.servers);
-        servers.retain(|other| other.strong_count() > 0);
-        servers.push(Arc::<Self>::downgrade(&port));
-        (port, servers.len() == 1)
+        let own = Arc::downgrade(hub);
+        let mut ports = lock(&PORTS);
+        ports.retain(|(_, other)| other.strong_count() > 0);
+        let is_first = !ports.iter().any(|(other, _)| other.ptr_eq(&own));
+        ports.push((own, Arc::downgrade(&port)));
+        (port, is_first)
     }
 
     /// The running servers of a node.
-    pub fn all(hub: &Hub) -> Vec<Arc<Self>> {
-        lock(&hub.servers).iter().filter_map(|server| server.upgrade()?.downcast().ok()).collect()
+    pub fn all(hub: &Arc<Hub>) -> Vec<Arc<Self>> {
+        let own = Arc::downgrade(hub);
+        let ports = lock(&PORTS);
+        ports.iter().filter(|(other, _)| other.ptr_eq(&own)).filter_map(|(_, port)| port.upgrade()).collect()
     }
 
-    /// Runs `call` on the server, then wakes the affected connections, logs notices and updates the timer and client count.
+    /// The number of connected clients.
+    pub fn clients(&self) -> usize {
+        lock(&self.state).server.clients()
+    }
+
+    /// Runs `call` on the server, then wakes the affected connections, logs notices and updates the timer.
     pub fn with<T>(&self, call: impl FnOnce(&mut Server, &mut Topics, Now) -> T) -> T {
         let state = &mut *lock(&self.state);
         let due = state.server.poll_timeout();
@@ -104,8 +116,6 @@ impl Port {
         if state.server.awaits_disk() {
             self.hub.request_save();
         }
-        let before = std::mem::replace(&mut state.clients, state.server.clients());
-        self.hub.mqtt_clients.fetch_add(state.clients.wrapping_sub(before), Ordering::Relaxed);
         result
     }
 

@@ -14,10 +14,9 @@ mod streams;
 mod writers;
 
 use std::{
-    any::Any,
     collections::BTreeMap,
     path::Path,
-    sync::{Arc, Mutex, OnceLock, Weak, atomic::AtomicUsize},
+    sync::{Arc, Mutex, OnceLock},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -91,10 +90,6 @@ pub struct Hub {
     pub(crate) stopped: CancellationToken,
     /// What could not be written when the node stopped, for people.
     pub lost_at_stop: OnceLock<String>,
-    /// The number of connected MQTT clients.
-    pub mqtt_clients: AtomicUsize,
-    /// The servers that work on these topics. Each kind of server finds its own by their type.
-    pub servers: Mutex<Vec<Weak<dyn Any + Send + Sync>>>,
     /// The node's data directory.
     pub data_dir: Option<std::path::PathBuf>,
     /// Whether the node remembers peers from an earlier run.
@@ -203,8 +198,6 @@ impl Hub {
             tasks: TaskTracker::new(),
             stopped: CancellationToken::new(),
             lost_at_stop: OnceLock::new(),
-            mqtt_clients: AtomicUsize::new(0),
-            servers: Mutex::default(),
             data_dir,
             has_had_peers,
         });
