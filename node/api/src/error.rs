@@ -143,7 +143,7 @@ impl From<NodeError> for ApiError {
             NodeError::Shutdown => {
                 (StatusCode::SERVICE_UNAVAILABLE, "shutting_down", "start it again with `banyan run`")
             }
-            _ => unreachable!("the lint keeps this match complete"),
+            _ => (StatusCode::INTERNAL_SERVER_ERROR, "internal", "see the node's log"),
         };
         Self::new(status, code, message, hint)
     }

@@ -104,7 +104,7 @@ fn write(batch: &mut BytesMut, followed: Followed, follower: &Follower) {
         Followed::Placed => NoticeKind::Start,
         Followed::OriginLost(true) => NoticeKind::OriginLost,
         Followed::OriginLost(_) => NoticeKind::OriginBack,
-        _ => unreachable!("the lint keeps this match complete"),
+        _ => return,
     };
     write_notice(batch, kind, follower);
 }

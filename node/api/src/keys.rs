@@ -104,7 +104,7 @@ impl From<KeyError> for ApiError {
                 "unkept",
                 "nothing was changed; is the disk full or the folder gone?",
             ),
-            _ => unreachable!("the lint keeps this match complete"),
+            _ => (StatusCode::INTERNAL_SERVER_ERROR, "internal", "see the node's log"),
         };
         Self::new(status, code, message, hint)
     }

@@ -267,7 +267,7 @@ impl Feed {
                 }
             }
             Item::End(end) => self.end = Some(end_name(end)),
-            _ => unreachable!("the lint keeps this match complete"),
+            _ => {}
         }
     }
 

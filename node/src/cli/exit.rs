@@ -151,7 +151,7 @@ impl From<SocketError> for Failure {
             SocketError::TooLong(_) => Self::usage(message, "choose a shorter --socket"),
             SocketError::ForeignFolder(_) => Self::new(Exit::Denied, message, "choose another --socket"),
             SocketError::Io { source, .. } => Self::new(io_exit(&source), message, "choose another --socket"),
-            _ => unreachable!("the lint keeps this match complete"),
+            _ => Self::internal(message, "see the log"),
         }
     }
 }
@@ -205,7 +205,7 @@ impl From<BuildError> for Failure {
                     Self::usage(message, "listen on an address of this machine, for example /ip4/0.0.0.0/tcp/4001")
                 }
             }
-            _ => unreachable!("the lint keeps this match complete"),
+            _ => Self::internal(message, "see the log"),
         }
     }
 }

@@ -127,7 +127,7 @@ pub(crate) async fn join(token: &Token, data_dir: &Path) -> Outcome {
                     Failure::new(Exit::Unreachable, message, "does that node run, and can this machine reach it?")
                 }
                 JoinError::File(_) => Failure::new(Exit::Denied, message, "choose another --data-dir"),
-                _ => unreachable!("the lint keeps this match complete"),
+                _ => Failure::internal(message, "see the log"),
             });
         }
     }

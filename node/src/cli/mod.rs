@@ -141,7 +141,8 @@ async fn execute(asked: Invocation) -> Outcome {
         Invocation::Other(command) => command,
     };
     match command {
-        Command::Run(_) => unreachable!("it is told apart above"),
+        // `Invocation::read` never gives this.
+        Command::Run(_) => Err(Failure::internal("the flags of `run` were not read", "see `banyan run --help`")),
         Command::Publish(args) => publish::publish(args).await,
         Command::Subscribe(args) => subscribe::subscribe(args).await,
         #[cfg(feature = "video")]

@@ -47,6 +47,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
 
 /// Codes that no test can provoke through a node that runs, and why.
 const NEVER: &[(&str, &str)] = &[
+    ("internal", "it stands for kinds of error that do not exist yet"),
     ("stuck", "nothing from outside holds up the main loop"),
     ("io", "a disk that fails in other ways than being full"),
     ("not_owned", "the transactions' own tests have folders that others made"),

@@ -196,7 +196,7 @@ impl Source {
                     self.end = end_name(end);
                     return SourceEvent::End;
                 }
-                _ => unreachable!("the lint keeps this match complete"),
+                _ => continue,
             }
         }
     }

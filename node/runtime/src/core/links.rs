@@ -129,7 +129,7 @@ impl Core {
             HostEvent::InterfacesChanged => self.advertise_addresses(now),
             HostEvent::Moved { peer, library } => self.on_moved(peer, library),
             HostEvent::Found { peer, addresses, .. } => self.on_discovered(peer, &addresses),
-            _ => unreachable!("the lint keeps this match complete"),
+            _ => {}
         }
     }
 
