@@ -89,6 +89,7 @@ pub mod query;
 mod questions;
 pub mod receivers;
 pub mod records;
+mod routes;
 pub mod send;
 mod server;
 #[cfg(feature = "video")]
