@@ -1,90 +1,34 @@
-//! Which routes answer beyond the socket. A route is closed unless it is listed here.
-//!
-//! In a pattern, `{name}` stands for one segment of a path, and `{*name}` for one or more.
+//! Which paths answer beyond the socket. A path is closed unless it fits a route in [`ROUTES`] that says otherwise.
 
-/// The routes of the HTTP port, which takes only `GET` and `HEAD`.
-const HTTP_PORT: &[&str] = &[
-    "/",
-    "/page/{file}",
-    "/watch",
-    "/watch/{*track}",
-    "/live/{*track}",
-    "/segments/{*track}",
-    "/metrics",
-    "/livez",
-    "/readyz",
-    "/v1/status",
-    "/v1/status/topics",
-    "/v1/peers",
-    // Not `/ping`, which sends traffic to the peer.
-    "/v1/peers/{peer}",
-    "/v1/events",
-    "/v1/repairs",
-    "/v1/sites",
-    "/v1/why/{*what}",
-    "/v1/tracks",
-    "/v1/tracks/{*track}/tree",
-    "/v1/tracks/{*track}/offload",
-    "/v1/tracks/{*track}/lag",
-    "/v1/tracks/{*track}/sites",
-    "/v1/tracks/{*track}/subscribe",
-    "/v1/tracks/{*track}/follow",
-    "/v1/library",
-    "/v1/library/packages/{*package}",
-    "/v1/library/jobs",
-    "/v1/library/jobs/{id}",
-    "/v1/library/jobs/{id}/explain",
-];
-
-/// The routes that the HTTP port adds if it is bound to a loopback address, or has a password.
-const GUARDED_HTTP_PORT: &[&str] = &[
-    // A client id is all that another client needs to take over a session.
-    "/v1/status/clients",
-];
-
-/// The routes that the page of `banyan open` may use with its token.
-const LIBRARY_PAGE: &[&str] = &[
-    "/v1/status",
-    "/v1/peers",
-    "/v1/library",
-    "/v1/library/packages/{*package}",
-    "/v1/library/jobs",
-    "/v1/library/jobs/{id}",
-    "/v1/library/jobs/{id}/explain",
-    "/v1/library/jobs/{id}/cancel",
-    "/v1/library/roots",
-    "/v1/library/make",
-    "/v1/library/get",
-    "/v1/library/install",
-    "/v1/library/update",
-    "/v1/library/uninstall",
-    "/v1/library/remove",
-    "/v1/library/verify",
-    "/v1/library/recordings/{package}",
-    "/v1/library/recordings/{package}/index",
-    "/v1/library/recordings/{package}/bytes",
-];
+use super::routes::{HttpPort, ROUTES};
 
 /// Whether the HTTP port serves `path`. `is_public` means that other machines can use the port without a password.
 pub(crate) fn is_open_on_http_port(path: &str, is_public: bool) -> bool {
-    is_listed(HTTP_PORT, path) || (!is_public && is_listed(GUARDED_HTTP_PORT, path))
+    ROUTES.iter().any(|route| {
+        let is_open = match route.http_port {
+            HttpPort::Closed => false,
+            HttpPort::Guarded => !is_public,
+            HttpPort::Open => true,
+        };
+        is_open && fits(route.path, path)
+    })
 }
 
 /// Whether the page of `banyan open` may use the route at `path`.
 pub(crate) fn is_open_to_library_page(path: &str) -> bool {
-    is_listed(LIBRARY_PAGE, path)
+    ROUTES.iter().any(|route| route.is_for_library_page && fits(route.path, path))
 }
 
-fn is_listed(patterns: &[&str], path: &str) -> bool {
-    patterns.iter().any(|pattern| fits(pattern, path))
-}
-
-/// Whether `path` fits `pattern`, which has at most one placeholder.
+/// Whether `path` fits the `pattern` of a route. Each placeholder follows a slash, and only the first may be a `{*name}`.
 fn fits(pattern: &str, path: &str) -> bool {
-    let Some((prefix, rest)) = pattern.split_once('{') else { return pattern == path };
-    let (name, suffix) = rest.split_once('}').expect("a placeholder is closed");
-    match path.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix)) {
-        Some(value) => name.starts_with('*') || !value.contains('/'),
+    let Some((before, placeholder)) = pattern.rsplit_once('{') else { return pattern == path };
+    let Some((name, suffix)) = placeholder.split_once('}') else { return false };
+    let Some(path) = path.strip_suffix(suffix) else { return false };
+    if name.starts_with('*') {
+        return path.starts_with(before);
+    }
+    match path.rfind('/') {
+        Some(slash) => fits(before, &path[..=slash]),
         None => false,
     }
 }
@@ -128,6 +72,18 @@ mod tests {
             /v1/library/roots /v1/library/make /v1/library/get /v1/library/install /v1/library/update
             /v1/library/uninstall /v1/library/remove /v1/library/verify");
         assert_eq!(open_routes(is_open_to_library_page), expected);
+    }
+
+    #[test]
+    fn routes_without_a_description_are_open_only_where_their_pages_are() {
+        for path in ["/", "/page/main.js", "/live/a/b.seats", "/segments/7.m4s", "/segments/a/b/7.m4s"] {
+            assert!(is_open_on_http_port(path, true) && !is_open_to_library_page(path), "{path}");
+        }
+        for end in ["", "/index", "/bytes"] {
+            let path = format!("/v1/library/recordings/a{end}");
+            assert!(is_open_to_library_page(&path) && !is_open_on_http_port(&path, false), "{path}");
+        }
+        assert_eq!(ROUTES.iter().filter(|route| route.summary.is_none()).count(), 7, "a new one needs a case here");
     }
 
     #[test]

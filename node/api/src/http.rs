@@ -143,11 +143,9 @@ impl Listener for Http {
         let address = self.address;
         let (hosts, sites) = (std::mem::take(&mut self.hosts), std::mem::take(&mut self.sites));
         let guard = Guard { bound: address.ip(), hosts, sites, password: self.password.take() };
-        let is_public = guard.is_public();
-        if is_public {
+        if guard.is_public() {
             logging::warn!(%address, "everyone who reaches this address can see this node and receive its tracks");
         }
-        let routes = routes.layer(middleware::from_fn(move |request, next| hide_unlisted(is_public, request, next)));
         let guard = Arc::new(guard);
         let routes =
             routes.layer(middleware::from_fn(move |request, next| guard_request(Arc::clone(&guard), request, next)));
@@ -173,6 +171,22 @@ impl Guard {
     }
 }
 
+/// What answers a request once its password is checked.
+enum Onward {
+    Route(Next),
+    /// The path is closed, and is answered as if it had no route.
+    Hidden,
+}
+
+impl Onward {
+    async fn run(self, request: Request<Body>) -> Response {
+        match self {
+            Self::Route(next) => next.run(request).await,
+            Self::Hidden => ApiError::unknown_route(request.uri().path()).into_response(),
+        }
+    }
+}
+
 async fn guard_request(guard: Arc<Guard>, request: Request<Body>, next: Next) -> Response {
     #[cfg(feature = "video")]
     let has_pass =
@@ -181,10 +195,13 @@ async fn guard_request(guard: Arc<Guard>, request: Request<Body>, next: Next) ->
     let has_pass = false;
     let site = if has_pass { Some(HeaderValue::from_static("*")) } else { guard.sites.admit(&request) };
     let mut response = match check_request(&guard, site.is_some(), &request) {
-        Ok(()) => match guard.password.as_ref().filter(|_| !has_pass) {
-            Some(password) => require_password(password, request, next).await,
-            None => next.run(request).await,
-        },
+        Ok(is_open) => {
+            let next = if is_open { Onward::Route(next) } else { Onward::Hidden };
+            match &guard.password {
+                Some(password) if !has_pass => require_password(password, request, next).await,
+                _ => next.run(request).await,
+            }
+        }
         Err(error) => error.into_response(),
     };
     let headers = response.headers_mut();
@@ -204,7 +221,7 @@ async fn guard_request(guard: Arc<Guard>, request: Request<Body>, next: Next) ->
 }
 
 /// Middleware that passes on only requests with the password.
-async fn require_password(password: &Password, mut request: Request<Body>, next: Next) -> Response {
+async fn require_password(password: &Password, mut request: Request<Body>, next: Onward) -> Response {
     match password.find_credentials(request.headers(), request.uri()) {
         Credentials::Header => next.run(request).await,
         Credentials::Url(key) => {
@@ -238,7 +255,9 @@ fn find_invitation(request: &Request<Body>) -> Option<Invited> {
 }
 
 /// Checks a request's host and origin. `is_admitted` skips the origin check, for a web site that may play tracks.
-fn check_request<T>(guard: &Guard, is_admitted: bool, request: &Request<T>) -> Result<(), ApiError> {
+///
+/// Returns whether the path is open on the port. A closed path below `/v1/` is an error, which points to the socket.
+fn check_request<T>(guard: &Guard, is_admitted: bool, request: &Request<T>) -> Result<bool, ApiError> {
     let headers = request.headers();
     let host = single_header(headers, &header::HOST)
         .filter(|host| is_own_host(guard.bound, &guard.hosts, host))
@@ -257,19 +276,11 @@ fn check_request<T>(guard: &Guard, is_admitted: bool, request: &Request<T>) -> R
         return Err(read_only());
     }
     let path = request.uri().path();
-    if path.starts_with("/v1/") && !access::is_open_on_http_port(path, guard.is_public()) {
+    let is_open = access::is_open_on_http_port(path, guard.is_public());
+    if !is_open && path.starts_with("/v1/") {
         return Err(socket_only());
     }
-    Ok(())
-}
-
-/// Middleware that answers for an unlisted path as if it had no route. It runs after the check of the password.
-async fn hide_unlisted(is_public: bool, request: Request<Body>, next: Next) -> Response {
-    if access::is_open_on_http_port(request.uri().path(), is_public) {
-        next.run(request).await
-    } else {
-        ApiError::unknown_route(request.uri().path()).into_response()
-    }
+    Ok(is_open)
 }
 
 /// The value of a header that occurs exactly once.
@@ -338,7 +349,9 @@ mod tests {
             request = request.header(*name, *value);
         }
         let request = request.body(()).expect("it is a request");
-        check_request(&guard(bound, None), false, &request).map_err(|error| error.view.code)
+        check_request(&guard(bound, None), false, &request)
+            .map(|is_open| assert!(is_open))
+            .map_err(|error| error.view.code)
     }
 
     fn host(bound: &str, host: &str) -> Result<(), String> {
@@ -392,7 +405,7 @@ mod tests {
     fn mqtt_clients_are_not_listed_on_a_port_that_is_open_to_everyone() {
         let get = |path, guard: Guard| {
             let request = Request::builder().uri(path).header("host", "localhost").body(()).expect("it is a request");
-            check_request(&guard, false, &request).map_err(|error| error.view.code)
+            check_request(&guard, false, &request).map(|is_open| assert!(is_open)).map_err(|error| error.view.code)
         };
         for bound in ["0.0.0.0", "10.0.0.1"] {
             assert_eq!(get("/v1/status/clients", guard(bound, None)), Err(socket_only().view.code), "{bound}");

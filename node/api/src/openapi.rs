@@ -16,8 +16,10 @@ pub fn document() -> Value {
     let mut generator = openapi_generator();
     let mut paths = json!({});
     for route in ROUTES {
-        let (method, path, ..) = route;
-        paths[path][method] = operation(route, &mut generator);
+        if route.summary.is_some() {
+            // OpenAPI has no mark for a parameter that may contain slashes.
+            paths[route.path.replace('*', "")][route.method] = operation(route, &mut generator);
+        }
     }
     let mut schemas = serde_json::Map::new();
     for named in ALL {
@@ -38,7 +40,9 @@ pub fn document() -> Value {
     })
 }
 
-fn operation((method, path, summary, query, body, answer): &Route, generator: &mut SchemaGenerator) -> Value {
+fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
+    let Route { method, summary, query, body, answer, .. } = route;
+    let path = route.path.replace('*', "");
     let in_path = path
         .split('{')
         .skip(1)
@@ -117,7 +121,7 @@ mod tests {
                 let path = route.split('"').next().expect("it ends");
                 let prefix = path.split('{').next().expect("there is a first part");
                 let described = |known: &str| if prefix == path { known == path } else { known.starts_with(prefix) };
-                assert!(ROUTES.iter().any(|(_, known, ..)| described(known)), "{path} is not in ROUTES");
+                assert!(ROUTES.iter().any(|known| described(known.path)), "{path} is not in ROUTES");
                 routes += usize::from(path.starts_with("/v1/"));
             }
         }
@@ -126,7 +130,7 @@ mod tests {
 
     #[test]
     fn every_answer_has_a_schema() {
-        for (_, path, .., answer) in ROUTES {
+        for Route { path, answer, .. } in ROUTES {
             if let View(name) | Events(name) | Lines(name) = answer {
                 assert!(ALL.iter().any(|named| named.name == *name), "{path}: {name} is not in views::schemas::ALL");
             }
