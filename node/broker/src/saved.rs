@@ -3,34 +3,37 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Read},
+    io,
     path::{Path, PathBuf},
 };
 
 use banyan_runtime::topics::Hub;
-use banyan_system::{logging, platform::files::write_private};
+use banyan_system::{logging, state_file::StateFile};
 use tokio::task::spawn_blocking;
 
 use super::port::Port;
 
-/// No more of the file is read than this many bytes; a longer one counts as damaged.
+/// Bound of the file, in bytes.
 const FILE_BYTES_MAX: u64 = 4 << 30;
 
 pub(super) fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("sessions")
 }
 
-/// Restores the sessions in `file`, if it exists. A file that cannot be read to its end is kept under another name.
+/// Restores the sessions in `file`, if it exists. A file that cannot be read to its end is set aside, even a merely
+/// unreadable one: a later start must not restore it.
 pub(super) async fn restore(port: &Port, file: &Path) {
-    let (from, aside) = (file.to_owned(), file.with_extension("damaged"));
+    let from = file.to_owned();
     let taken = file.with_extension("taken");
     let to = taken.clone();
     let take = spawn_blocking(move || {
         fs::rename(&from, &to)?;
         // Not all systems can sync a folder.
         let _ = from.parent().map(|folder| File::open(folder).and_then(|folder| folder.sync_all()));
-        let mut bytes = Vec::new();
-        File::open(&to)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map(|_| bytes)
+        match StateFile::new(to, FILE_BYTES_MAX).read_in_place()? {
+            Some(bytes) if !bytes.is_empty() => Ok(bytes),
+            _ => Err(io::Error::other("it is empty")),
+        }
     });
     let restored = take.await.map_err(io::Error::other).flatten().and_then(|bytes| {
         port.with(|server, topics, now| server.restore(topics, now, &bytes)).map_err(io::Error::other)
@@ -39,8 +42,10 @@ pub(super) async fn restore(port: &Port, file: &Path) {
         Ok(()) => drop(tokio::fs::remove_file(taken).await),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => {
-            let _ = tokio::fs::rename(taken, &aside).await;
-            logging::warn!(%error, copy = %aside.display(), "MQTT: saved sessions cannot be read, and are lost");
+            logging::warn!(%error, "MQTT: saved sessions cannot be read, and are lost");
+            let file = StateFile::new(file.to_owned(), FILE_BYTES_MAX);
+            // A panic shows in the log.
+            let _ = spawn_blocking(move || file.set_aside_from(&taken, &error)).await;
         }
     }
 }
@@ -56,8 +61,7 @@ pub(super) async fn save(hub: &Hub, file: Option<PathBuf>, sessions: Vec<u8>, co
         }
     };
     let write = spawn_blocking(move || {
-        write_private(&file, &sessions).map_err(|error| {
-            let _ = fs::remove_file(file.with_extension("tmp"));
+        StateFile::new(file.clone(), FILE_BYTES_MAX).write(&sessions).map_err(|error| {
             format!("{count} lasting MQTT sessions and their queues are lost: {}: {error}", file.display())
         })
     });

@@ -10,6 +10,7 @@ pub mod logging;
 pub mod pace;
 pub mod platform;
 pub mod repeats;
+pub mod state_file;
 pub mod text;
 pub mod writing;
 

@@ -6,6 +6,7 @@ mod bench;
 mod cli_errors;
 mod contract;
 mod control;
+mod damage;
 mod delivery;
 mod delivery_kills;
 mod doors;

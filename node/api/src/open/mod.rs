@@ -40,11 +40,7 @@ use banyan_proto::views::{
     View,
     open::{OpenRequest, Opened},
 };
-use banyan_system::{
-    lock, logging,
-    platform::{files::write_private, users},
-    random,
-};
+use banyan_system::{lock, logging, platform::users, random, state_file::StateFile};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
@@ -90,6 +86,9 @@ pub(super) struct Sharing {
     /// The file in which the page is [`Kept`].
     pub(super) file: Option<PathBuf>,
 }
+
+/// Bound of the file of a [`Kept`] page, in bytes.
+const KEPT_BYTES_MAX: u64 = 1024 * 1024;
 
 /// An open page, as its file holds it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -162,8 +161,9 @@ pub(super) async fn resume_sharing(shared: Shared, sharing: Sharing) {
     let mut opened = shared.pages.0.lock().await;
     let Some(file) = &sharing.file else { return };
     let Ok(modified) = tokio::fs::metadata(file).await.and_then(|about| about.modified()) else { return };
-    let text = tokio::fs::read(file).await.unwrap_or_default();
-    let Ok(Kept { port, admitted }) = serde_json::from_slice(&text) else { return };
+    let file = StateFile::new(file.clone(), KEPT_BYTES_MAX);
+    let read = tokio::task::spawn_blocking(move || file.read(|bytes| serde_json::from_slice(bytes))).await;
+    let Ok(Ok(Some(Kept { port, admitted }))) = read else { return };
     let purpose = Purpose::Sharing(sharing);
     let name = purpose.name();
     if modified.elapsed().unwrap_or_default() > RESUME_AGE_MAX || opened.contains_key(name) {
@@ -314,7 +314,8 @@ async fn create_session(page: Arc<Page>, body: Body) -> Result<Response, ApiErro
     }
     if let Some(file) = page.file.clone() {
         let kept = Kept { port: page.address.port(), admitted: lock(&page.gate).admitted() };
-        let written = tokio::task::spawn_blocking(move || write_private(&file, &serde_json::to_vec(&kept)?)).await;
+        let file = StateFile::new(file, KEPT_BYTES_MAX);
+        let written = tokio::task::spawn_blocking(move || file.write(&serde_json::to_vec(&kept)?)).await;
         if let Ok(Err(error)) = written {
             logging::warn!(%error, "the page will not outlive a restart of the node");
         }

@@ -18,10 +18,7 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_library::{
-    manifest::PackageId,
-    store::{read_all, replace_file},
-};
+use banyan_library::manifest::PackageId;
 use banyan_system::{
     logging,
     platform::files::{make_private_dir, open_locked},
@@ -33,7 +30,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Job, LibraryError, Root, Shared, lock};
+use super::{Job, LibraryError, Root, Shared, lock, record::Record};
 
 /// A program that has not ended after this time is killed.
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -42,10 +39,9 @@ const RUNS_DIR: &str = ".banyan/running";
 /// The interval between checks for the end of a run from before a restart.
 const RUN_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The file in a library that lists its debts.
-const DEBTS_FILE: &str = ".banyan/owed";
+const DEBTS: Record = Record { path: ".banyan/owed", bytes_max: 64 * 1024 * 1024 };
 /// Maximum number of debts of a library. Beyond it, nothing more arrives.
 const DEBTS_MAX: usize = 4096;
-const DEBTS_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// A run of the program that is owed. It counts only while its package is in its folder.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -89,15 +85,12 @@ impl Root {
 
     /// Blocks.
     fn debts(&self) -> Result<Vec<Debt>, LibraryError> {
-        let bytes = read_all(self.library.store(), DEBTS_FILE, DEBTS_BYTES_MAX)?.unwrap_or_default();
-        Ok(ciborium::from_reader(&bytes[..]).unwrap_or_default())
+        DEBTS.load(&self.library, &self.path)
     }
 
     /// Blocks.
     fn save_debts(&self, debts: &[Debt]) -> Result<(), LibraryError> {
-        let mut bytes = Vec::new();
-        ciborium::into_writer(debts, &mut bytes).expect("writing to memory does not fail");
-        Ok(replace_file(self.library.store(), DEBTS_FILE, &bytes)?)
+        DEBTS.save(&self.library, &debts)
     }
 
     /// Strikes the debt for `package` in `folder`, if there is one. Blocks.

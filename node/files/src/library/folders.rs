@@ -2,8 +2,7 @@
 //! another disk. Folders that were added at run time are remembered in the node's data directory.
 
 use std::{
-    fs,
-    io::{self, Read},
+    io,
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -11,10 +10,7 @@ use std::{
 
 use banyan_library::transaction::{LibraryId, Recovery};
 use banyan_proto::views::library::RootView;
-use banyan_system::{
-    logging,
-    platform::files::{canonical, write_private},
-};
+use banyan_system::{logging, platform::files::canonical, state_file::StateFile};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -29,7 +25,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const LISTS_FILE: &str = "libraries";
 /// Maximum number of remembered folders in each of the two lists.
 const REMEMBERED_MAX: usize = 256;
-/// Size limit for reading the file; enough for two full lists of 4 KiB paths.
+/// Bound of the file; enough for two full lists of 4 KiB paths.
 const LISTS_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// A folder that is to be shared.
@@ -90,7 +86,7 @@ impl State {
 #[derive(Debug, Default)]
 pub struct Memory {
     /// `None`: the node has no data directory.
-    file: Option<PathBuf>,
+    file: Option<StateFile>,
     lists: Lists,
 }
 
@@ -104,17 +100,11 @@ struct Lists {
 }
 
 impl Memory {
-    /// Loads the lists from `data_dir`. An unreadable file gives empty lists.
+    /// Loads the lists from `data_dir`. If they are lost, only the configured folders are shared.
     pub fn load(data_dir: Option<&Path>) -> Self {
-        let Some(file) = data_dir.map(|dir| dir.join(LISTS_FILE)) else { return Self::default() };
-        let mut bytes = Vec::new();
-        let read = fs::File::open(&file).and_then(|file| file.take(LISTS_BYTES_MAX).read_to_end(&mut bytes));
-        let lists = read.and_then(|_| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error: io::Error| {
-            if error.kind() != io::ErrorKind::NotFound {
-                logging::warn!(%error, path = %file.display(), "cannot read which folders were shared");
-            }
-            Lists::default()
-        });
+        let Some(data_dir) = data_dir else { return Self::default() };
+        let file = StateFile::new(data_dir.join(LISTS_FILE), LISTS_BYTES_MAX);
+        let lists = file.read(|bytes| serde_json::from_slice(bytes)).unwrap_or_default().unwrap_or_default();
         Self { file: Some(file), lists }
     }
 
@@ -194,8 +184,8 @@ impl Shared {
         if let Some(file) = memory.file.clone().filter(|_| lists != memory.lists) {
             let bytes = serde_json::to_vec_pretty(&lists).map_err(io::Error::from);
             let write = move || {
-                let written = bytes.and_then(|bytes| write_private(&file, &bytes));
-                written.map_err(|error| LibraryError::Io(format!("{}: {error}", file.display())))
+                let written = bytes.and_then(|bytes| file.write(&bytes));
+                written.map_err(|error| LibraryError::Io(format!("{}: {error}", file.path().display())))
             };
             self.blocking(write).await?;
         }

@@ -15,19 +15,18 @@ use banyan_library::{
     manifest::FileEntry,
     path::{PART_BYTES_MAX, PackagePath},
     piece::{Hash, PIECE_BYTES},
-    store::{Access, Store, StoreError, read_all, replace_file},
+    store::{Access, Store, StoreError},
     unstable::{Mirror, OLD_COPIES_MAX, old_name, stretches},
 };
 use banyan_system::platform::files::{identity, open_plain, private};
 use serde::{Deserialize, Serialize};
 
-use super::{Job, LibraryError, Root, Shared, held::Opened, lock};
+use super::{Job, LibraryError, Root, Shared, held::Opened, lock, record::Record};
 
 /// The file in a library that lists what it has put into an inbox.
-const RECORD_FILE: &str = ".banyan/delivered";
+const DELIVERIES: Record = Record { path: ".banyan/delivered", bytes_max: 32 * 1024 * 1024 };
 /// Maximum number of deliveries in it. The file of one that is forgotten counts as the user's.
 const DELIVERIES_MAX: usize = 4096;
-const RECORD_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// The name of a file in the inbox until it is complete.
 const UNFINISHED: &str = ".banyan-arriving";
 /// An ending of more bytes counts as a part of the name when a number is added.
@@ -174,8 +173,7 @@ impl Shared {
 
 /// Blocks.
 fn deliveries(root: &Root) -> Result<Vec<Delivery>, LibraryError> {
-    let bytes = read_all(root.library.store(), RECORD_FILE, RECORD_BYTES_MAX)?.unwrap_or_default();
-    Ok(ciborium::from_reader(&bytes[..]).unwrap_or_default())
+    DELIVERIES.load(&root.library, &root.path)
 }
 
 impl Inbox {
@@ -219,7 +217,7 @@ impl Inbox {
         let mut bytes = Vec::new();
         ciborium::into_writer(&deliveries[deliveries.len().saturating_sub(DELIVERIES_MAX)..], &mut bytes)
             .map_err(|_| LibraryError::BadRoot(format!("{}: its path is not UTF-8", inbox.display())))?;
-        replace_file(sent.root.library.store(), RECORD_FILE, &bytes)?;
+        DELIVERIES.replace(&sent.root.library, &bytes)?;
         Ok(delivered)
     }
 }

@@ -26,6 +26,7 @@ pub mod port;
 mod push;
 mod pushed;
 mod receiving;
+mod record;
 mod reuse;
 mod room;
 mod root;

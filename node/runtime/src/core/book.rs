@@ -1,12 +1,9 @@
 //! Saving the address book and the measured uplink: rarely, and without blocking the core task.
 
-use std::{
-    path::PathBuf,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use banyan_proto::mesh::AddressBook;
-use banyan_system::{logging, platform::files::write_private};
+use banyan_system::{logging, state_file::StateFile};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::Core;
@@ -19,14 +16,14 @@ const SAVE_INTERVAL: (Duration, Duration) = (Duration::from_secs(2), Duration::f
 #[derive(Debug)]
 pub(crate) struct BookKeeper {
     book: AddressBook,
-    path: PathBuf,
+    file: StateFile,
     next_save: Instant,
     writing: Option<JoinHandle<()>>,
 }
 
 impl BookKeeper {
-    pub(crate) fn new(book: AddressBook, path: PathBuf, now: Instant) -> Self {
-        Self { book, path, next_save: now + SAVE_INTERVAL.0, writing: None }
+    pub(crate) fn new(book: AddressBook, file: StateFile, now: Instant) -> Self {
+        Self { book, file, next_save: now + SAVE_INTERVAL.0, writing: None }
     }
 
     pub(super) const fn book(&self) -> &AddressBook {
@@ -50,18 +47,18 @@ impl Core {
         let reached = |peer: &_| links.get(peer)?.dialled.as_ref().map(ToString::to_string);
         let mut files = Vec::new();
         if self.mesh.refresh_book(&mut keeper.book, reached) {
-            files.push(("the addresses of peers", keeper.path.clone(), keeper.book.to_text(&self.mesh.config().mesh)));
+            files.push(("the addresses of peers", keeper.file.clone(), keeper.book.to_text(&self.mesh.config().mesh)));
         }
-        if let Some((path, text)) = self.mesh.lasting_uplink().and_then(|rate| self.uplinks.note(rate)) {
-            files.push(("the measured uplink", path, text));
+        if let Some((file, text)) = self.mesh.lasting_uplink().and_then(|rate| self.uplinks.note(rate)) {
+            files.push(("the measured uplink", file, text));
         }
         if files.is_empty() {
             return;
         }
         keeper.writing = Some(spawn_blocking(move || {
-            for (what, path, text) in files {
-                if let Err(error) = write_private(&path, text.as_bytes()) {
-                    logging::warn!(%error, path = %path.display(), "cannot store {what}; is the disk full?");
+            for (what, file, text) in files {
+                if let Err(error) = file.write(text.as_bytes()) {
+                    logging::warn!(%error, path = %file.path().display(), "cannot store {what}; is the disk full?");
                 }
             }
         }));

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    path::PathBuf,
     time::{Duration, Instant},
 };
 
@@ -11,7 +10,7 @@ use banyan_proto::{
     mesh::unstable::{Ages, Extension, History},
     views::Event,
 };
-use banyan_system::{logging, now_ms, platform::files::write_private};
+use banyan_system::{logging, now_ms, state_file::StateFile};
 use tokio::{
     sync::watch,
     task::{JoinHandle, spawn_blocking},
@@ -39,7 +38,7 @@ impl UserEvents {
         let text = data_dir.map(DataDir::event_history).unwrap_or_default();
         let writer = data_dir.map(|dir| {
             let (texts, latest) = watch::channel(text.clone());
-            (texts, tokio::spawn(write(dir.event_history_path(), latest)))
+            (texts, tokio::spawn(write(dir.event_history_file(), latest)))
         });
         let events =
             Self { history: History::parse(&text, now_ms()), deadline: None, returned: BTreeMap::new(), writer };
@@ -70,11 +69,11 @@ impl UserEvents {
     }
 }
 
-/// Writes each new text from `latest` to `path`, one write at a time. Skips texts that are replaced meanwhile.
-async fn write(path: PathBuf, mut latest: watch::Receiver<String>) {
+/// Writes each new text from `latest` to `file`, one write at a time. Skips texts that are replaced meanwhile.
+async fn write(file: StateFile, mut latest: watch::Receiver<String>) {
     while latest.changed().await.is_ok() {
-        let (path, text) = (path.clone(), latest.borrow_and_update().clone());
-        if let Ok(Err(error)) = spawn_blocking(move || write_private(&path, text.as_bytes())).await {
+        let (file, text) = (file.clone(), latest.borrow_and_update().clone());
+        if let Ok(Err(error)) = spawn_blocking(move || file.write(text.as_bytes())).await {
             logging::warn!(%error, "cannot store which events were shown; is the disk full?");
         }
     }

@@ -368,7 +368,7 @@ impl Builder {
         let mut config = self.mesh_config(bootstraps.len());
         let book_keeper = data_dir.as_ref().map(|dir| {
             config.address_book = dir.address_book(&self.mesh);
-            BookKeeper::new(config.address_book.clone(), dir.address_book_path(), Instant::now())
+            BookKeeper::new(config.address_book.clone(), dir.address_book_file(), Instant::now())
         });
         let shared = Arc::new(SharedKeys::new(Ed25519Keys::from_seed(&identity.seed)));
         let mut mesh = Mesh::new(me, config, shared, fastrand::Rng::new(), Instant::now());

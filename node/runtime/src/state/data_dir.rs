@@ -2,24 +2,27 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Read},
+    io,
     path::{Path, PathBuf},
 };
 
 use banyan_gossip::MeshName;
-use banyan_proto::mesh::AddressBook;
+use banyan_proto::mesh::{AddressBook, unstable::History};
 use banyan_system::{
-    logging, now_ms,
-    platform::files::{make_private_dir, private, write_private},
+    now_ms,
+    platform::files::{make_private_dir, private},
     random,
+    state_file::{Loss, StateFile},
 };
 
 use crate::types::BuildError;
 
-/// Read limit for the address book, in bytes. The largest valid one has 45 KiB.
+/// Bound of the address book, in bytes. The largest valid one has 45 KiB.
 const BOOK_BYTES_MAX: u64 = 64 * 1024;
-/// Read limit for the event history, in bytes. The largest valid one has 32 KiB.
+/// Bound of the event history, in bytes. The largest valid one has 32 KiB.
 const HISTORY_BYTES_MAX: u64 = 64 * 1024;
+/// Bound of the files that have one short line, in bytes.
+const LINE_BYTES_MAX: u64 = 4 * 1024;
 /// First word of an identity file; the hexadecimal seed follows.
 const IDENTITY_KIND: &str = "banyan-ed25519-v1";
 
@@ -65,7 +68,7 @@ impl DataDir {
         let seed = dir.identity()?;
         let stored = dir.stored_incarnation()?;
         let incarnation = stored.map_or(0, |stored| stored.saturating_add(1)).max(now_ms());
-        dir.store_incarnation(incarnation).map_err(failed(&dir.incarnation_path()))?;
+        dir.store_incarnation(incarnation).map_err(failed(dir.incarnation_file().path()))?;
         Ok((dir, Identity { seed, incarnation }))
     }
 
@@ -76,42 +79,46 @@ impl DataDir {
 
     /// Stores the incarnation durably.
     pub(crate) fn store_incarnation(&self, incarnation: u64) -> io::Result<()> {
-        let (path, text) = (self.incarnation_path(), format!("{incarnation}\n"));
-        write_private(&path, text.as_bytes()).or_else(|error| {
+        let (file, text) = (self.incarnation_file(), format!("{incarnation}\n"));
+        file.write(text.as_bytes()).or_else(|error| {
             if !matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
                 return Err(error);
             }
             // A full disk has no room for a second file, but the old one can be overwritten. The number never gets shorter.
-            let mut file = private().open(&path).map_err(|_| error)?;
+            let mut file = private().open(file.path()).map_err(|_| error)?;
             io::Write::write_all(&mut file, text.as_bytes()).and_then(|()| file.sync_all())
         })
     }
 
-    /// The path of the address book.
-    pub(crate) fn address_book_path(&self) -> PathBuf {
-        self.path.join("peers")
+    /// The file of the address book.
+    pub(crate) fn address_book_file(&self) -> StateFile {
+        StateFile::new(self.path.join("peers"), BOOK_BYTES_MAX)
     }
 
-    /// The address book of a mesh; empty if the file is missing or unreadable.
+    /// The address book of a mesh, as far as it can be read.
     pub(crate) fn address_book(&self, mesh: &MeshName) -> AddressBook {
-        AddressBook::parse(&read_dispensable(&self.address_book_path(), BOOK_BYTES_MAX, "the addresses of peers"), mesh)
+        let text = read_lines(&self.address_book_file(), |text| {
+            // The book of another mesh is not damaged.
+            let named = text.lines().next().and_then(|line| MeshName::new(line.split_once(' ')?.1).ok());
+            let mesh = named.as_ref().unwrap_or(mesh);
+            AddressBook::parse(text, mesh).to_text(mesh)
+        });
+        AddressBook::parse(&text, mesh)
     }
 
-    /// The path of the history of user events.
-    pub(crate) fn event_history_path(&self) -> PathBuf {
-        self.path.join("events")
+    /// The file of the history of user events.
+    pub(crate) fn event_history_file(&self) -> StateFile {
+        StateFile::new(self.path.join("events"), HISTORY_BYTES_MAX)
     }
 
-    /// Reads the history of user events. An error gives an empty text: at worst, a few events are shown twice.
+    /// The history of user events, as far as it can be read. Events that it lacks may be shown twice.
     pub(crate) fn event_history(&self) -> String {
-        let mut text = String::new();
-        let _ = File::open(self.event_history_path())
-            .and_then(|file| file.take(HISTORY_BYTES_MAX).read_to_string(&mut text));
-        text
+        // No time is in the future of this clock, so none is corrected: a clock that was set back is no damage.
+        read_lines(&self.event_history_file(), |text| History::parse(text, u64::MAX).to_text())
     }
 
-    fn incarnation_path(&self) -> PathBuf {
-        self.path.join("incarnation")
+    fn incarnation_file(&self) -> StateFile {
+        StateFile::new(self.path.join("incarnation"), LINE_BYTES_MAX)
     }
 
     /// The path of the identity file.
@@ -119,35 +126,31 @@ impl DataDir {
         self.path.join("identity")
     }
 
+    /// The seed. A damaged file stays and stops the start: with a new one this would be another node.
     fn identity(&self) -> Result<[u8; 32], BuildError> {
-        let path = self.identity_path();
-        let failed = |source| BuildError::DataDir { path: path.clone(), source };
-        match fs::read(&path) {
-            Ok(bytes) => {
-                parse_identity(&bytes).map_err(|reason| BuildError::Identity { path, reason: reason.to_owned() })
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+        let file = StateFile::new(self.identity_path(), LINE_BYTES_MAX);
+        let failed = |source| BuildError::DataDir { path: self.identity_path(), source };
+        let parsed = match file.read_in_place() {
+            Ok(Some(bytes)) => parse_identity(&bytes),
+            Ok(None) => {
                 let seed = random().map_err(failed)?;
-                write_private(&path, format!("{IDENTITY_KIND} {}\n", hex(&seed)).as_bytes()).map_err(failed)?;
+                file.write(format!("{IDENTITY_KIND} {}\n", hex(&seed)).as_bytes()).map_err(failed)?;
                 Ok(seed)
             }
-            Err(error) => Err(failed(error)),
-        }
+            Err(error) if error.kind() == io::ErrorKind::FileTooLarge => Err("it is too long"),
+            Err(error) => return Err(failed(error)),
+        };
+        parsed.map_err(|reason| BuildError::Identity { path: self.identity_path(), reason: reason.to_owned() })
     }
 
     /// The stored incarnation. `None` if the file is missing or damaged; the incarnation is then taken from the clock.
     fn stored_incarnation(&self) -> Result<Option<u64>, BuildError> {
-        let path = self.incarnation_path();
-        match fs::read(&path) {
-            Ok(bytes) => {
-                let stored = std::str::from_utf8(&bytes).ok().and_then(|text| text.trim().parse().ok());
-                if stored.is_none() {
-                    logging::warn!(path = %path.display(), "the incarnation file is damaged; going on by the clock");
-                }
-                Ok(stored)
+        match self.incarnation_file().read(|bytes| String::from_utf8_lossy(bytes).trim().parse::<u64>()) {
+            Ok(stored) => Ok(stored),
+            Err(Loss::Damaged { .. }) => Ok(None),
+            Err(Loss::Unreadable { path, reason }) => {
+                Err(BuildError::DataDir { path, source: io::Error::other(reason) })
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(source) => Err(BuildError::DataDir { path, source }),
         }
     }
 }
@@ -176,15 +179,24 @@ fn unhex(digits: &str) -> Option<[u8; 32]> {
     Some(bytes)
 }
 
-/// The text of a file that the node can do without, up to `bytes_max`. A missing file is empty, and other errors are logged.
-pub(super) fn read_dispensable(path: &Path, bytes_max: u64, what: &str) -> String {
-    let mut bytes = Vec::new();
-    if let Err(error) = File::open(path).and_then(|file| file.take(bytes_max).read_to_end(&mut bytes))
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        logging::warn!(%error, path = %path.display(), "cannot read {what}; going on without");
+/// The readable lines of a file that the node can do without. Those of a damaged file take its place.
+///
+/// `reprint` parses a text, skipping what it cannot read, and prints it again. The file is damaged if that loses a line, or has
+/// to make up the first.
+pub(super) fn read_lines(file: &StateFile, reprint: impl FnOnce(&str) -> String) -> String {
+    let mut readable = String::new();
+    let read = file.read(|bytes| {
+        let text = String::from_utf8_lossy(bytes);
+        readable = reprint(&text);
+        let is_same =
+            readable.lines().next() == text.lines().next() && readable.lines().count() == text.lines().count();
+        if is_same && text.ends_with('\n') { Ok(()) } else { Err("a line is malformed or cut short") }
+    });
+    if matches!(read, Err(Loss::Damaged { .. })) && !readable.is_empty() {
+        // The next change is written in any case, and reports a disk that fails.
+        let _ = file.write(readable.as_bytes());
     }
-    String::from_utf8_lossy(&bytes).into_owned()
+    readable
 }
 
 #[cfg(test)]
@@ -206,6 +218,21 @@ mod tests {
         assert_eq!(first.seed, second.seed);
         assert_eq!(second.incarnation, u64::MAX / 2 + 1);
         assert!(is_private(&path.join("identity")));
+    }
+
+    #[test]
+    fn readable_peers_outlive_the_damage_of_their_file_and_another_mesh_is_no_damage() {
+        let folder = tempfile::tempdir().expect("temporary directory");
+        let (dir, _) = DataDir::open(folder.path()).expect("opens");
+        let [lab, other] = ["lab", "other"].map(|name| MeshName::new(name).expect("a name"));
+        let (file, peer) = (dir.address_book_file(), banyan_gossip::PeerId::from_key_bytes([1; 32]));
+        let whole = format!("banyan-peers-v1 lab\n{peer} /ip4/10.0.0.1/tcp/1\n");
+        file.write(whole.as_bytes()).expect("writes");
+        assert_eq!((dir.address_book(&other), file.loss()), (AddressBook::default(), None));
+        file.write(format!("{whole}\0\0").as_bytes()).expect("writes");
+        assert_eq!(dir.address_book(&lab).contacts().count(), 1);
+        assert!(file.loss().is_some());
+        assert_eq!(fs::read_to_string(file.path()).expect("is there"), whole);
     }
 
     #[test]

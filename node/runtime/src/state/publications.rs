@@ -2,7 +2,6 @@
 
 use std::{
     io::{self, Write},
-    path::PathBuf,
     time::{Duration, Instant},
 };
 
@@ -10,36 +9,52 @@ use banyan_gossip::TrackName;
 use banyan_proto::unstable::history::{REGISTERED_MAX, Register};
 use banyan_system::{
     logging, now_ms,
-    platform::files::{private, write_private},
+    platform::files::private,
+    state_file::{Loss, StateFile},
 };
 
-use super::data_dir::{DataDir, read_dispensable};
+use super::data_dir::DataDir;
 use crate::data::line::{Line, SharedTrack};
 
 /// A file with this many lines is written anew, without the lines that later ones have replaced.
 const LINES_MAX: usize = 2 * REGISTERED_MAX;
-/// Read limit, in bytes. The largest valid file has less than 3 MiB.
+/// Bound of the file, in bytes. The largest valid file has less than 3 MiB.
 const BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// No line is longer, in bytes.
+const LINE_BYTES_MAX: usize = 1024;
 
 /// The register of a node, and its file. Lines are appended without a sync, so a power cut may cost the newest ones.
 #[derive(Debug, Default)]
 pub(crate) struct Publications {
     register: Register,
     /// `None` for a node without a data directory.
-    path: Option<PathBuf>,
+    file: Option<StateFile>,
     /// The number of lines in the file; `None` if its last line may be cut off, so that none can be appended.
     lines: Option<usize>,
     has_failed: bool,
 }
 
 impl Publications {
-    /// Reads the register of `dir`. A missing or unreadable file gives an empty one.
+    /// Reads the register of `dir`. The readable lines of a damaged file take its place.
     pub(crate) fn load(dir: Option<&DataDir>) -> Self {
         let Some(dir) = dir else { return Self::default() };
-        let path = dir.path().join("publications");
-        let text = read_dispensable(&path, BYTES_MAX, "the list of earlier publications");
-        let lines = if text.is_empty() || text.ends_with('\n') { Some(text.lines().count()) } else { None };
-        Self { register: Register::parse(&text), path: Some(path), lines, has_failed: false }
+        let file = StateFile::new(dir.path().join("publications"), BYTES_MAX);
+        let mut register = Register::default();
+        let read = file.read(|bytes| {
+            let text = String::from_utf8_lossy(bytes);
+            register = Register::parse(&text);
+            count_lines(&text)
+        });
+        let lines = match read {
+            Ok(Some(lines)) => lines,
+            Ok(None) => Some(0),
+            Err(_) => None,
+        };
+        let mut publications = Self { register, file: Some(file), lines, has_failed: false };
+        if matches!(read, Err(Loss::Damaged { .. })) {
+            publications.store("");
+        }
+        publications
     }
 
     pub(crate) const fn register(&self) -> &Register {
@@ -74,18 +89,46 @@ impl Publications {
     }
 
     fn write(&mut self, text: &str) -> io::Result<()> {
-        let Some(path) = &self.path else { return Ok(()) };
+        let Some(file) = &self.file else { return Ok(()) };
         match self.lines.take() {
             Some(lines) if lines < LINES_MAX => {
-                private().create(true).append(true).open(path)?.write_all(text.as_bytes())?;
+                private().create(true).append(true).open(file.path())?.write_all(text.as_bytes())?;
                 self.lines = Some(lines + 1);
             }
             _ => {
                 let whole = self.register.to_string();
-                write_private(path, whole.as_bytes())?;
+                file.write(whole.as_bytes())?;
                 self.lines = Some(whole.lines().count());
             }
         }
         Ok(())
+    }
+}
+
+/// The number of lines; `None` if the last is cut off. That is no damage: a power cut may leave a part of it, or zeros.
+fn count_lines(text: &str) -> Result<Option<usize>, &'static str> {
+    let mut count = 0;
+    for line in text.split_inclusive('\n') {
+        if !line.ends_with('\n') && line.trim_end_matches('\0').len() <= LINE_BYTES_MAX {
+            return Ok(None);
+        }
+        if Register::parse(line).to_string().is_empty() {
+            return Err("a line is malformed");
+        }
+        count += 1;
+    }
+    Ok(Some(count))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_malformed_line_is_damage_and_a_cut_one_is_not() {
+        assert_eq!(count_lines(""), Ok(Some(0)));
+        assert_eq!(count_lines("a 1 2\na 1 2 complete 3\n"), Ok(Some(2)));
+        assert_eq!(count_lines("a 1 2\na 1\0\0"), Ok(None));
+        assert!(count_lines("a 1\na 1 2\n").is_err());
     }
 }

@@ -2,20 +2,20 @@
 //!
 //! A line has bytes a second, a space, and the name of a network. The newest line comes last.
 
-use std::path::PathBuf;
+use banyan_system::state_file::StateFile;
 
-use super::data_dir::{DataDir, read_dispensable};
+use super::data_dir::{DataDir, read_lines};
 
 /// Most networks that are remembered. The one that was measured longest ago is forgotten first.
 const NETWORKS_MAX: usize = 16;
-/// Read limit, in bytes. The largest valid file has less than 2 KiB.
+/// Bound of the file, in bytes. The largest valid file has less than 2 KiB.
 const BYTES_MAX: u64 = 4 * 1024;
 
 /// The remembered uplinks, and the network that the node is in.
 #[derive(Debug, Default)]
 pub(crate) struct Uplinks {
     /// `None` for a node without a data directory.
-    path: Option<PathBuf>,
+    file: Option<StateFile>,
     known: Vec<(String, u64)>,
     network: Option<String>,
 }
@@ -24,9 +24,9 @@ impl Uplinks {
     /// Reads the file of `dir`. Damaged lines are skipped: a node measures such an uplink again.
     pub(crate) fn load(dir: Option<&DataDir>) -> Self {
         let Some(dir) = dir else { return Self::default() };
-        let path = dir.path().join("uplinks");
-        let known = parse(&read_dispensable(&path, BYTES_MAX, "the measured uplinks"));
-        Self { path: Some(path), known, network: None }
+        let file = StateFile::new(dir.path().join("uplinks"), BYTES_MAX);
+        let known = parse(&read_lines(&file, |text| to_text(&parse(text))));
+        Self { file: Some(file), known, network: None }
     }
 
     /// Notes that the node is in `network`. Returns whether it has just come there.
@@ -43,7 +43,7 @@ impl Uplinks {
     }
 
     /// Remembers `rate` for the present network. If that is news, returns the file and the text to store in it.
-    pub(crate) fn note(&mut self, rate: u64) -> Option<(PathBuf, String)> {
+    pub(crate) fn note(&mut self, rate: u64) -> Option<(StateFile, String)> {
         let network = self.network.clone()?;
         if self.here() == Some(rate) {
             return None;
@@ -51,9 +51,12 @@ impl Uplinks {
         self.known.retain(|(other, _)| *other != network);
         self.known.push((network, rate));
         self.known.drain(..self.known.len().saturating_sub(NETWORKS_MAX));
-        let lines: Vec<String> = self.known.iter().map(|(network, rate)| format!("{rate} {network}\n")).collect();
-        Some((self.path.clone()?, lines.concat()))
+        Some((self.file.clone()?, to_text(&self.known)))
     }
+}
+
+fn to_text(known: &[(String, u64)]) -> String {
+    known.iter().map(|(network, rate)| format!("{rate} {network}\n")).collect()
 }
 
 fn parse(text: &str) -> Vec<(String, u64)> {
@@ -79,8 +82,8 @@ mod tests {
         for number in 0..=NETWORKS_MAX as u64 {
             let mut uplinks = Uplinks::load(Some(&dir));
             assert!(uplinks.enter(format!("10.{number}.0.0/16 wired")) && uplinks.here().is_none());
-            let (path, text) = uplinks.note(100 + number).expect("it is news");
-            std::fs::write(path, text).expect("it is written");
+            let (file, text) = uplinks.note(100 + number).expect("it is news");
+            file.write(text.as_bytes()).expect("it is written");
             assert_eq!(uplinks.note(100 + number), None);
         }
         let mut uplinks = Uplinks::load(Some(&dir));

@@ -47,11 +47,13 @@ pub(super) fn read(data_dir: &Path) -> Option<Vec<u8>> {
 
 /// Gives `topics` the logs in `body`, unless they are older than `age_max`, or those of another node. Removes the file.
 pub(super) fn restore(topics: &mut Topics, now: Now, age_max: Duration, data_dir: &Path, body: &[u8]) {
+    let file = FILE.file(data_dir);
     if unpack(topics, now, age_max, body).is_none() {
-        logging::warn!("the saved messages of topics are damaged; a reader that lacks them gets a gap");
+        file.set_aside(&"its messages are malformed");
+        return;
     }
     // If the file stays, the next start restores the same logs again.
-    let _ = fs::remove_file(FILE.path(data_dir));
+    let _ = fs::remove_file(file.path());
 }
 
 fn unpack(topics: &mut Topics, now: Now, age_max: Duration, body: &[u8]) -> Option<()> {

@@ -12,10 +12,7 @@ use std::{
     time::Duration,
 };
 
-use banyan_system::{
-    logging,
-    platform::files::{private, write_private},
-};
+use banyan_system::{logging, platform::files::private, state_file::StateFile};
 use banyan_topics::{
     Message, TopicError,
     journal::{self, Record},
@@ -78,20 +75,21 @@ impl Store {
             file => file?,
         };
         let metadata = file.metadata()?;
-        if metadata.len() > FILE_BYTES_MAX || !metadata.is_file() {
-            return Err(io::Error::other("it has more than 8 GiB or is no file, so it is no file of last values"));
+        if !metadata.is_file() {
+            return Err(io::Error::other("it is no file"));
+        }
+        let state_file = StateFile::new(path.to_owned(), FILE_BYTES_MAX);
+        if metadata.len() > FILE_BYTES_MAX {
+            drop(file);
+            state_file.set_aside(&"it has more than 8 GiB");
+            return Ok((Vec::new(), Found::Damaged));
         }
         // A worn card may fail in the middle. What was read until then is used.
         let mut bytes = Vec::new();
         let is_whole = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).is_ok();
         let (loaded, is_truncated) = journal::load_with_end(&bytes).map_err(io::Error::other)?;
         if loaded.damaged || !is_whole {
-            let (copy, values) = (path.with_extension("damaged"), loaded.values.len());
-            // A link needs no room on a full disk. The file is never appended to before a new one has replaced it.
-            let _ = fs::remove_file(&copy);
-            let kept = fs::hard_link(path, &copy).or_else(|_| fs::write(&copy, &bytes));
-            let copy = kept.map_or_else(|error| format!("none: {error}"), |()| copy.display().to_string());
-            logging::warn!(%copy, values, "the file of last values is damaged; its readable values are used");
+            state_file.set_copy_aside(&format!("only {} last values can be read, and are used", loaded.values.len()));
         } else if is_truncated {
             let values = loaded.values.len();
             logging::warn!(values, "the file of last values is cut short, as by a power cut; the newest may be lost");
@@ -129,8 +127,7 @@ impl Store {
             (self.file, self.bytes) = (Some(file), self.bytes + bytes.len() as u64);
             return Ok(());
         }
-        // What a failed attempt leaves would take the last room on the disk.
-        write_private(&self.path, &bytes).inspect_err(|_| drop(fs::remove_file(self.path.with_extension("tmp"))))?;
+        StateFile::new(self.path.clone(), FILE_BYTES_MAX).write(&bytes)?;
         self.found = Found::Whole;
         self.file = Some(private().append(true).open(&self.path)?);
         (self.bytes, self.rewrite_at) = (bytes.len() as u64, 2 * bytes.len() as u64 + SLACK_BYTES);

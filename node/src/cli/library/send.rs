@@ -402,6 +402,10 @@ fn verdict(JobReport { job, receivers, skipped, dry_run, .. }: &JobReport, expec
         Some(error) if have == all && !skipped.is_empty() => {
             Failure::new(Exit::Partial, format!("{message}, but {}", error.message), SKIPPED_HINT)
         }
+        Some(error) if have == all && error.code == "io" => {
+            let hint = "see that no machine is missing above; `banyan doctor` says what to do with the file";
+            Failure::new(Exit::Partial, format!("{message}, but {}", error.message), hint)
+        }
         Some(error) => {
             let exit = if error.code == "timeout" { Exit::Timeout } else { Exit::Partial };
             Failure::new(exit, format!("{}: {message}", error.message), "send it again: what has arrived stays")

@@ -4,16 +4,21 @@
 //! and a cookie carries it to the page's other requests. The key comes from the password and from a secret in the data directory.
 //! So an invitation outlives a restart but not the password, and is of no use in guessing the password.
 
-use std::{fs, io, path::Path};
+use std::{io, path::Path};
 
 use banyan_gossip::TrackName;
-use banyan_system::{platform::files::write_private, random};
+use banyan_system::{
+    random,
+    state_file::{Loss, StateFile},
+};
 
 /// The lifetime of an invitation: a school day.
 pub const LIFETIME_S: u64 = 12 * 3600;
 const KEY_CONTEXT: &str = "banyan 2026 invitation of a viewer";
 /// The bytes of the hash that an invitation has. More would make its QR code hard to scan from the last row.
 const HASH_BYTES: usize = 16;
+/// The length of the secret, in bytes.
+const SECRET_BYTES: usize = 32;
 
 /// Makes and checks the invitations of a port.
 #[derive(Debug)]
@@ -22,13 +27,19 @@ pub struct Invitations {
 }
 
 impl Invitations {
-    /// Reads the secret in `data_dir`, or makes it.
+    /// Reads the secret in `data_dir`, or makes it. A damaged one is replaced, which revokes all invitations.
     pub fn load(data_dir: &Path, password: &str) -> io::Result<Self> {
-        let path = data_dir.join("viewers.secret");
-        if !path.exists() {
-            write_private(&path, &random()?)?;
-        }
-        Ok(Self { key: blake3::derive_key(KEY_CONTEXT, &[&fs::read(path)?, password.as_bytes()].concat()) })
+        let file = StateFile::new(data_dir.join("viewers.secret"), SECRET_BYTES as u64);
+        let secret = match file.read(|bytes| <[u8; SECRET_BYTES]>::try_from(bytes).map_err(|_| "it is too short")) {
+            Ok(Some(secret)) => secret,
+            Ok(None) | Err(Loss::Damaged { .. }) => {
+                let secret = random()?;
+                file.write(&secret)?;
+                secret
+            }
+            Err(loss) => return Err(io::Error::other(loss)),
+        };
+        Ok(Self { key: blake3::derive_key(KEY_CONTEXT, &[&secret, password.as_bytes()].concat()) })
     }
 
     /// An invitation to `track`.

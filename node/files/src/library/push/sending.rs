@@ -77,6 +77,9 @@ impl Shared {
             let files = if count == 1 { "1 path was".to_owned() } else { format!("{count} paths were") };
             result = Err(LibraryError::Changed(format!("{files} left out")));
         }
+        if result.is_ok() {
+            result = self.check_roster().await;
+        }
         if result != Err(LibraryError::Unavailable) {
             self.forget(sending.saved.clone()).await;
         }

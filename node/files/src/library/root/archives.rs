@@ -3,30 +3,28 @@
 //!
 //! A test reads the whole package, so its result is cached on disk until the archives or the sentinel change.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
 use banyan_library::{
     manifest::Manifest,
     sentinel::SENTINEL,
-    store::{Store, read_all, replace_file},
     transaction::{Cancel, TransactionError},
     unpack::{Installer, UnpackError},
 };
 use banyan_system::logging;
 use serde::{Deserialize, Serialize};
 
-use super::{Content, Root, lock};
-use crate::library::checking::unpacker;
+use super::{Content, DiskLibrary, Root, lock};
+use crate::library::{checking::unpacker, record::Record};
 
 /// The file with the results.
-const CHECKS_FILE: &str = ".banyan/archives";
-const CHECKS_BYTES_MAX: u64 = 16 * 1024 * 1024;
+const CHECKS: Record = Record { path: ".banyan/archives", bytes_max: 16 * 1024 * 1024 };
 
 /// The results, by folder.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Checks(BTreeMap<String, Check>);
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 struct Check {
     /// The [`fingerprint`] of the package that was tried.
     fingerprint: [u8; 32],
@@ -34,10 +32,9 @@ struct Check {
 }
 
 impl Checks {
-    /// Loads the saved results; a missing or invalid file gives none. Blocks.
-    pub(super) fn load(store: &impl Store) -> Self {
-        let bytes = read_all(store, CHECKS_FILE, CHECKS_BYTES_MAX).ok().flatten().unwrap_or_default();
-        ciborium::from_reader(&bytes[..]).unwrap_or_default()
+    /// Loads the saved results. What is lost is tried again. Blocks.
+    pub(super) fn load(library: &DiskLibrary, root: &Path) -> Self {
+        CHECKS.load(library, root).unwrap_or_default()
     }
 }
 
@@ -96,10 +93,9 @@ impl Root {
         let before = checks.0.len();
         checks.0.retain(|folder, _| self.is_folder(folder));
         if (has_changed || checks.0.len() < before) && !self.is_read_only() {
-            let mut bytes = Vec::new();
-            ciborium::into_writer(&*checks, &mut bytes).expect("writing to memory does not fail");
+            let results = checks.clone();
             drop(checks);
-            if let Err(error) = replace_file(self.library.store(), CHECKS_FILE, &bytes) {
+            if let Err(error) = CHECKS.save(&self.library, &results) {
                 logging::debug!(%error, "archives will be tried again at the next start");
             }
         }

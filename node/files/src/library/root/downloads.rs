@@ -1,25 +1,24 @@
 //! A root's records of its downloads: the folder, the parameters (`Purpose`), and the peers that had the package.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
 use banyan_gossip::PeerId;
 use banyan_library::{
     author::{self, Author},
     manifest::PackageId,
     sentinel::Title,
-    store::{Store, read_all, replace_file},
+    store::Store,
     unstable::Sender,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{LibraryError, Local, Root, lock};
+use super::{DiskLibrary, LibraryError, Local, Root, lock};
+use crate::library::record::Record;
 
 /// The file that stores the `Purpose` of each download.
-const PURPOSES_FILE: &str = ".banyan/wanted";
-const PURPOSES_BYTES_MAX: u64 = 1024 * 1024;
+const PURPOSES: Record = Record { path: ".banyan/wanted", bytes_max: 16 * 1024 * 1024 };
 /// The file that records which peers each package came from.
-const SOURCES_FILE: &str = ".banyan/sources";
-const SOURCES_BYTES_MAX: u64 = 16 * 1024 * 1024;
+const SOURCES: Record = Record { path: ".banyan/sources", bytes_max: 16 * 1024 * 1024 };
 /// Maximum number of source peers remembered for a package.
 const SOURCES_MAX: usize = 16;
 
@@ -58,9 +57,8 @@ pub(super) struct Sources {
 }
 
 /// Reads which peers had the packages of a root, by folder. Blocks.
-pub(super) fn load_sources(store: &impl Store) -> BTreeMap<String, Sources> {
-    let bytes = read_all(store, SOURCES_FILE, SOURCES_BYTES_MAX).ok().flatten().unwrap_or_default();
-    ciborium::from_reader(&bytes[..]).unwrap_or_default()
+pub(super) fn load_sources(library: &DiskLibrary, root: &Path) -> BTreeMap<String, Sources> {
+    SOURCES.load(library, root).unwrap_or_default()
 }
 
 impl Root {
@@ -151,9 +149,7 @@ impl Root {
 
     /// The saved purposes of all downloads, by folder.
     fn saved_purposes(&self) -> BTreeMap<String, Purpose> {
-        let bytes =
-            read_all(self.library.store(), PURPOSES_FILE, PURPOSES_BYTES_MAX).ok().flatten().unwrap_or_default();
-        ciborium::from_reader(&bytes[..]).unwrap_or_default()
+        PURPOSES.load(&self.library, &self.path).unwrap_or_default()
     }
 
     /// Saves the purpose of the download in `folder`; `None` removes the record. Blocks.
@@ -163,12 +159,10 @@ impl Root {
     }
 
     fn write_purpose(&self, folder: &str, purpose: Option<Purpose>) -> Result<(), LibraryError> {
-        let mut all = self.saved_purposes();
+        let mut all: BTreeMap<String, Purpose> = PURPOSES.load(&self.library, &self.path)?;
         all.remove(folder);
         all.extend(purpose.map(|purpose| (folder.to_owned(), purpose)));
-        let mut bytes = Vec::new();
-        ciborium::into_writer(&all, &mut bytes).expect("writing to memory does not fail");
-        Ok(replace_file(self.library.store(), PURPOSES_FILE, &bytes)?)
+        PURPOSES.save(&self.library, &all)
     }
 
     /// The peers that had `package` when it was fetched into `folder`.
@@ -191,12 +185,15 @@ impl Root {
         mut peers: Vec<PeerId>,
     ) -> Result<(), LibraryError> {
         let mut sources = lock(&self.sources);
-        sources.retain(|folder, _| self.library.place(folder).is_ok_and(|place| place.is_some()));
         peers.truncate(SOURCES_MAX);
         sources.insert(folder.to_owned(), Sources { package, peers });
-        let mut bytes = Vec::new();
-        ciborium::into_writer(&*sources, &mut bytes).expect("writing to memory does not fail");
-        Ok(replace_file(self.library.store(), SOURCES_FILE, &bytes)?)
+        // The file may have been unreadable when the root was opened.
+        let saved: BTreeMap<String, Sources> = SOURCES.load(&self.library, &self.path)?;
+        for (folder, earlier) in saved {
+            sources.entry(folder).or_insert(earlier);
+        }
+        sources.retain(|other, _| other == folder || self.library.place(other).is_ok_and(|place| place.is_some()));
+        SOURCES.save(&self.library, &*sources)
     }
 }
 

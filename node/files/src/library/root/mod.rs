@@ -141,11 +141,11 @@ impl Root {
         })?;
         let (library, recovered) = DiskLibrary::open(store, SENTINEL, id).map_err(|error| bad(error.to_string()))?;
         let index = Index::load(library.store(), INDEX_FILE).unwrap_or_default();
-        let sources = load_sources(library.store());
+        let sources = load_sources(&library, &path);
         for (folder, error) in &recovered.failed {
             logging::warn!(root = %path.display(), folder, %error, "cannot finish what was interrupted");
         }
-        let checks = Checks::load(library.store());
+        let checks = Checks::load(&library, &path);
         let root = Self {
             is_outbox: path.join(OUTBOX_MARKER).exists(),
             path,

@@ -385,6 +385,18 @@ impl Shared {
         self.question(peer, BlobKind::Catalog(LINKS_QUESTION)).await.is_some()
     }
 
+    /// Fails if the roster may lack nodes, so that a sending cannot tell whether all that are meant have it.
+    pub(super) async fn check_roster(self: &Arc<Self>) -> Result<(), LibraryError> {
+        let shared = Arc::clone(self);
+        self.blocking(move || match lock(&shared.roster).loss() {
+            Some(loss) => {
+                Err(LibraryError::Io(format!("receivers that are off may have been forgotten, since {loss}")))
+            }
+            None => Ok(()),
+        })
+        .await
+    }
+
     /// Adds nodes that have taken something to the roster.
     pub(super) async fn remember_receivers(self: &Arc<Self>, receivers: Vec<(PeerId, Names)>) {
         let shared = Arc::clone(self);

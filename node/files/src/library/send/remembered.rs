@@ -2,13 +2,12 @@
 
 use std::{
     collections::HashMap,
-    fs::{self, File},
-    io::{self, BufReader, Read},
+    fs, io,
     path::{Path, PathBuf},
 };
 
 use banyan_library::piece::{FileHashes, Hash};
-use banyan_system::platform::files::{make_private_dir, write_private};
+use banyan_system::{platform::files::make_private_dir, state_file::StateFile};
 
 use super::listing::Stamp;
 
@@ -17,7 +16,7 @@ const FOLDER: &str = "sent-hashes";
 const SIZE_MIN: u64 = 64 * 1024;
 /// Maximum number of sources. Beyond it, the one that was saved longest ago is forgotten.
 const SOURCES_MAX: usize = 256;
-/// Size limit for reading the file of one source; enough for the largest manifest.
+/// Bound of the file of one source; enough for the largest manifest.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// The hashes of a source's files, by path.
@@ -28,10 +27,13 @@ pub(super) fn file_of(data_dir: &Path, source: u64) -> PathBuf {
     data_dir.join(FOLDER).join(format!("{source:016x}"))
 }
 
-/// Blocks.
+/// `None` if they are missing or lost, so that the source is read again. Blocks.
 pub(super) fn load(file: &Path) -> Option<SourceHashes> {
-    let reader = BufReader::new(File::open(file).ok()?.take(FILE_BYTES_MAX));
-    let saved: Vec<(String, Stamp, ciborium::Value)> = ciborium::from_reader(reader).ok()?;
+    StateFile::new(file.to_owned(), FILE_BYTES_MAX).read(|bytes| decode(bytes).ok_or("it is malformed")).ok()?
+}
+
+fn decode(bytes: &[u8]) -> Option<SourceHashes> {
+    let saved: Vec<(String, Stamp, ciborium::Value)> = ciborium::from_reader(bytes).ok()?;
     let mut hashes = SourceHashes::new();
     for (path, stamp, bytes) in saved {
         let (root, pieces): (&Hash, &[Hash]) = bytes.as_bytes()?.as_chunks().0.split_first()?;
@@ -50,7 +52,7 @@ pub(super) fn save(file: &Path, hashes: &SourceHashes) -> io::Result<()> {
     make_private_dir(folder)?;
     let mut bytes = Vec::new();
     ciborium::into_writer(&saved, &mut bytes).map_err(io::Error::other)?;
-    write_private(file, &bytes)?;
+    StateFile::new(file.to_owned(), FILE_BYTES_MAX).write(&bytes)?;
     let mut files: Vec<fs::DirEntry> = fs::read_dir(folder)?.collect::<io::Result<_>>()?;
     files.sort_by_cached_key(|file| file.metadata().and_then(|found| found.modified()).ok());
     files.iter().rev().skip(SOURCES_MAX).try_for_each(|file| fs::remove_file(file.path()))

@@ -5,18 +5,17 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
-    io::{self, Read},
-    path::{Path, PathBuf},
+    io,
+    path::Path,
 };
 
 use banyan_gossip::PeerId;
-use banyan_system::platform::files::write_private;
+use banyan_system::state_file::{Loss, StateFile};
 
 use super::audience::Names;
 
 const FILE: &str = "receivers";
-/// Size limit for reading the file; enough for a full roster of rows of the largest size.
+/// Bound of the file; enough for a full roster of rows of the largest size.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Maximum number of nodes. Beyond it, the one that took something longest ago is forgotten.
 const NODES_MAX: usize = 1024;
@@ -27,7 +26,7 @@ const REMEMBERED_S: u64 = 14 * 24 * 3600;
 #[derive(Debug, Clone, Default)]
 pub(in crate::library) struct Roster {
     /// `None`: the node has no data directory.
-    file: Option<PathBuf>,
+    file: Option<StateFile>,
     /// The names of each node and when it last took something, by its id.
     nodes: BTreeMap<String, (Names, u64)>,
     /// The nodes that the user has retired. The peer table still has them for some minutes.
@@ -35,14 +34,17 @@ pub(in crate::library) struct Roster {
 }
 
 impl Roster {
-    /// Loads the roster from `data_dir`. An unreadable file gives an empty one.
+    /// Loads the roster from `data_dir`. If that fails it begins empty, and has a [loss](Self::loss).
     pub(in crate::library) fn load(data_dir: Option<&Path>) -> Self {
-        let file = data_dir.map(|dir| dir.join(FILE));
-        let read = |file: &PathBuf| {
-            let opened = fs::File::open(file).ok()?.take(FILE_BYTES_MAX);
-            serde_json::from_reader(io::BufReader::new(opened)).ok()
-        };
-        Self { nodes: file.as_ref().and_then(read).unwrap_or_default(), file, retired: BTreeSet::new() }
+        let Some(data_dir) = data_dir else { return Self::default() };
+        let file = StateFile::new(data_dir.join(FILE), FILE_BYTES_MAX);
+        let nodes = file.read(|bytes| serde_json::from_slice(bytes)).unwrap_or_default().unwrap_or_default();
+        Self { file: Some(file), nodes, retired: BTreeSet::new() }
+    }
+
+    /// Why the roster may lack nodes. It outlasts restarts, until the user removes the damaged file. Blocks briefly.
+    pub(in crate::library) fn loss(&self) -> Option<Loss> {
+        self.file.as_ref()?.loss()
     }
 
     pub(super) fn nodes(&self, now_s: u64) -> impl Iterator<Item = (PeerId, &Names)> {
@@ -77,7 +79,7 @@ impl Roster {
 
     /// Writes the roster to its file. Blocks.
     pub(super) fn save(&self) -> io::Result<()> {
-        self.file.as_ref().map_or(Ok(()), |file| write_private(file, &serde_json::to_vec(&self.nodes)?))
+        self.file.as_ref().map_or(Ok(()), |file| file.write(&serde_json::to_vec(&self.nodes)?))
     }
 }
 

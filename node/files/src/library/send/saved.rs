@@ -4,18 +4,14 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{self, File},
-    io::{self, BufReader, Read},
+    fs, io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
 use banyan_gossip::PeerId;
-use banyan_system::{
-    logging,
-    platform::files::{make_private_dir, write_private},
-};
+use banyan_system::{logging, platform::files::make_private_dir, state_file::StateFile};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::sleep;
 
@@ -60,14 +56,18 @@ impl SavedOrder {
     }
 }
 
-fn read<T: DeserializeOwned>(file: &Path) -> Option<T> {
-    ciborium::from_reader(BufReader::new(File::open(file).ok()?.take(FILE_BYTES_MAX))).ok()
+fn state_file(file: &Path) -> StateFile {
+    StateFile::new(file.to_owned(), FILE_BYTES_MAX)
+}
+
+fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, LibraryError> {
+    state_file(file).read(|bytes| ciborium::from_reader(bytes)).map_err(|loss| LibraryError::Io(loss.to_string()))
 }
 
 fn write(file: &Path, record: &impl Serialize) -> io::Result<()> {
     let mut bytes = Vec::new();
     ciborium::into_writer(record, &mut bytes).map_err(io::Error::other)?;
-    write_private(file, &bytes)
+    state_file(file).write(&bytes)
 }
 
 impl Saved {
@@ -85,6 +85,10 @@ impl Saved {
         self.file.parent().map_or(Ok(()), make_private_dir)?;
         self.remove();
         write(&self.file, order)
+    }
+
+    fn is_unreadable(&self) -> bool {
+        state_file(&self.file).is_unreadable() || state_file(&self.file.with_extension(DONE)).is_unreadable()
     }
 
     /// Blocks.
@@ -135,6 +139,10 @@ impl Shared {
                 let resumed = shared.stop.run_until_cancelled(shared.resume_sending(Arc::clone(&saved))).await;
                 if let Some(Err(error)) = resumed.filter(|_| !shared.stop.is_cancelled()) {
                     logging::warn!(%error, "cannot go on with a sending");
+                    if saved.is_unreadable() {
+                        // It waits for the next start, unless a newer sending replaces it.
+                        return;
+                    }
                     // A newer sending of that name may have taken over the files.
                     let is_ours = lock(&shared.state).resumable.remove(&saved.file);
                     shared.forget(is_ours.then_some(saved)).await;
@@ -146,8 +154,9 @@ impl Shared {
     async fn resume_sending(self: &Arc<Self>, saved: Arc<Saved>) -> Result<(), LibraryError> {
         let loading = Arc::clone(&saved);
         let load = move || {
-            *lock(&loading.done) = read(&loading.file.with_extension(DONE)).unwrap_or_default();
-            read(&loading.file).ok_or_else(|| LibraryError::BadSource(format!("{} is damaged", loading.file.display())))
+            // Without the second file the sending does not go on: it would undo changes at the nodes that have it.
+            *lock(&loading.done) = read(&loading.file.with_extension(DONE))?.unwrap_or_default();
+            read(&loading.file)?.ok_or_else(|| LibraryError::NotFound(format!("{} is gone", loading.file.display())))
         };
         let mut order: SavedOrder = self.blocking(load).await?;
         self.activate();

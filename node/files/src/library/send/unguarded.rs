@@ -3,13 +3,7 @@
 //! The sender decides in their place, and makes no offer if it refuses. It learns what such a node holds from the node's
 //! catalog, or else from its own *ledger* of what it has sent there.
 
-use std::{
-    collections::BTreeSet,
-    fs::File,
-    io::{self, BufReader, Read},
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, io, path::Path, sync::Arc};
 
 use banyan_gossip::PeerId;
 use banyan_library::{
@@ -17,7 +11,7 @@ use banyan_library::{
     manifest::PackageId,
     unstable::{Doubt, Estimate, REFUSAL_PREFIX, Refusal, Removal, Sender, Wishes},
 };
-use banyan_system::{logging, platform::files::write_private};
+use banyan_system::{logging, state_file::StateFile};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -27,7 +21,7 @@ use crate::library::{Shared, lock, receiving::MIRRORS_QUESTION};
 const FILE: &str = "sent-to-older";
 /// Maximum number of entries in the ledger. Beyond it the oldest is forgotten.
 const ENTRIES_MAX: usize = 4096;
-/// Size limit for reading the file; enough for a full ledger.
+/// Bound of the file; enough for a full ledger.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// Whether a sending may be offered to a node.
@@ -45,7 +39,7 @@ pub(in crate::library) enum Clearance {
 #[derive(Debug, Default)]
 pub(in crate::library) struct Ledger {
     /// `None`: the node has no data directory.
-    file: Option<PathBuf>,
+    file: Option<StateFile>,
     entries: Vec<Entry>,
 }
 
@@ -66,12 +60,12 @@ struct Outline {
 }
 
 impl Ledger {
-    /// Loads the ledger from `data_dir`. An unreadable file gives an empty one.
+    /// Loads the ledger from `data_dir`. If that fails it begins empty, and [`Shared::clear`] asks its file for the loss.
     pub(in crate::library) fn load(data_dir: Option<&Path>) -> Self {
-        let file = data_dir.map(|dir| dir.join(FILE));
-        let opened = file.as_ref().and_then(|file| File::open(file).ok());
-        let entries = opened.and_then(|it| ciborium::from_reader(BufReader::new(it.take(FILE_BYTES_MAX))).ok());
-        Self { file, entries: entries.unwrap_or_default() }
+        let Some(data_dir) = data_dir else { return Self::default() };
+        let file = StateFile::new(data_dir.join(FILE), FILE_BYTES_MAX);
+        let entries = file.read(|bytes| ciborium::from_reader(bytes)).unwrap_or_default().unwrap_or_default();
+        Self { file: Some(file), entries }
     }
 
     fn entry(&self, peer: PeerId, name: &str) -> Option<&Entry> {
@@ -89,7 +83,7 @@ impl Ledger {
         let Some(file) = &self.file else { return Ok(()) };
         let mut bytes = Vec::new();
         ciborium::into_writer(&self.entries, &mut bytes).map_err(io::Error::other)?;
-        write_private(file, &bytes)
+        file.write(&bytes)
     }
 }
 
@@ -120,6 +114,13 @@ impl Shared {
             return Clearance::Unguarded("its version does not count what it changes and removes");
         }
         let noted = lock(&self.ledger).entry(peer, &parcel.title.name).cloned();
+        // An entry that was lost may have told of another source, or of far more files.
+        let loss = if noted.is_none() { lock(&self.ledger).file.as_ref().and_then(StateFile::loss) } else { None };
+        if let Some(loss) = &loss
+            && removal == Removal::Guarded
+        {
+            return Clearance::Withheld(format!("{REFUSAL_PREFIX}what it has of that name unchecked, and {loss}"));
+        }
         let mut estimate = None;
         for package in self.listed_at(peer, &sending).into_iter().chain(noted.as_ref().map(|entry| entry.package)) {
             // A node serves no manifest of a copy in which its user has changed a file.
@@ -129,7 +130,7 @@ impl Shared {
                 break;
             }
         }
-        if may_remove_left_out(wishes, noted.is_some(), estimate.as_ref()) {
+        if may_remove_left_out(wishes, noted.is_some() || loss.is_some(), estimate.as_ref()) {
             return Clearance::Withheld("its version may remove the files that are left out: upgrade it".to_owned());
         }
         let is_file = parcel.attributes.is_single_file();

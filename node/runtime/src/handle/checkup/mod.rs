@@ -6,12 +6,16 @@ mod tracks;
 
 use std::{net::UdpSocket, path::PathBuf};
 
+use banyan_library::transaction::OWN_DIR;
 use banyan_proto::views::{
     checkup::{Checkup, Finding, Level},
     peers::PeerName,
     standing::ListedPeer,
 };
-use banyan_system::platform::{files, network, process};
+use banyan_system::{
+    platform::{files, network, process},
+    state_file,
+};
 use futures::future::{join, join_all};
 
 use super::{
@@ -31,6 +35,9 @@ const DIALLING_BACK_MAX: usize = 2;
 
 /// Maximum number of unreachable peers that are dialled again before they are reported.
 const REDIALLED_MAX: usize = 16;
+
+/// The folders of the data directory that have state files. Others may be the user's.
+const STATE_FOLDERS: [&str; 2] = ["sendings", "sent-hashes"];
 
 /// The error number of a process that is out of files, on all Unix systems.
 const EMFILE: i32 = 24;
@@ -85,7 +92,8 @@ impl Node {
             Some(library) => library.view().await.map(|view| view.roots).unwrap_or_default(),
             None => Vec::new(),
         };
-        let roots = roots.into_iter().map(|root| PathBuf::from(root.path));
+        let roots: Vec<PathBuf> = roots.into_iter().map(|root| PathBuf::from(root.path)).collect();
+        findings.extend(lost_state(&facts, &roots));
         findings.extend(facts.data_dir.into_iter().chain(roots).map(disk));
         Ok(Checkup::new(findings))
     }
@@ -216,6 +224,18 @@ fn open_files() -> Finding {
 
 fn is_out_of_files() -> bool {
     UdpSocket::bind(("127.0.0.1", 0)).is_err_and(|error| error.raw_os_error() == Some(EMFILE))
+}
+
+/// A warning for each file that was set aside or cannot be read, in the data directory and in the libraries at `roots`.
+fn lost_state(facts: &Facts, roots: &[PathBuf]) -> Vec<Finding> {
+    let mut folders = Vec::new();
+    if let Some(data_dir) = &facts.data_dir {
+        folders.push(data_dir.clone());
+        folders.extend(STATE_FOLDERS.map(|name| data_dir.join(name)));
+    }
+    folders.extend(roots.iter().map(|root| root.join(OWN_DIR)));
+    let losses = folders.iter().flat_map(|folder| state_file::losses(folder));
+    losses.map(|loss| Finding::new("disk", Level::Warn, loss.to_string(), loss.remedy())).collect()
 }
 
 fn disk(path: PathBuf) -> Finding {

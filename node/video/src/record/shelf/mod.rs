@@ -20,7 +20,8 @@ use std::{
 use banyan_gossip::TrackName;
 use banyan_system::{
     logging,
-    platform::files::{canonical, free_bytes, identity, write_private},
+    platform::files::{canonical, free_bytes, identity},
+    state_file::{Loss, StateFile},
 };
 
 use self::shares::{Choice, Limit};
@@ -29,6 +30,8 @@ use super::entry::{self, Entry, State};
 /// Maximum number of recordings. Beyond it one is deleted, as beyond the quota. A library lists at most 16,384 packages.
 /// As many absent ones are remembered besides.
 const RECORDINGS_MAX: usize = 10_000;
+/// Bound of the ledger, in bytes; enough for a full one with paths of 4 KiB.
+const LEDGER_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Maximum number of recordings with the same name and second.
 const NAMESAKES_MAX: usize = 100;
 /// The interval at which an open file is flushed to the disk, against power cuts.
@@ -57,7 +60,7 @@ pub struct Shelf {
     folder: PathBuf,
     /// The mount point of the folder's disk.
     mount: PathBuf,
-    ledger: PathBuf,
+    ledger: StateFile,
     quota_bytes: u64,
     /// The number of recorded tracks, and the greatest length of a file.
     tracks: u64,
@@ -94,17 +97,18 @@ impl OpenFile {
 }
 
 impl Shelf {
-    /// Opens the shelf, and completes the recordings that a crash has left open. A ledger that cannot be read is begun anew, so
+    /// Opens the shelf, and completes the recordings that a crash has left open. A damaged ledger is begun anew, so
     /// its recordings stay for good.
     pub fn open(folder: &Path, data_dir: &Path, quota_bytes: u64) -> io::Result<Self> {
         fs::create_dir_all(folder)?;
-        let ledger = data_dir.join("recordings.json");
-        let entries = match fs::read(&ledger) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(VecDeque::new()),
-            read => serde_json::from_slice(&read?),
+        let ledger = StateFile::new(data_dir.join("recordings.json"), LEDGER_BYTES_MAX);
+        let (entries, warning) = match ledger.read(|bytes| serde_json::from_slice(bytes)) {
+            Ok(entries) => (entries, None),
+            Err(loss @ Loss::Damaged { .. }) => {
+                (None, Some(format!("the earlier recordings no longer count as this node's, since {loss}")))
+            }
+            Err(loss) => return Err(io::Error::other(loss)),
         };
-        let entries = entries
-            .inspect_err(|error| logging::warn!(%error, "the earlier recordings no longer count as this node's"));
         let mut shelf = Self {
             folder: std::path::absolute(folder)?,
             mount: mount_point(folder)?,
@@ -115,7 +119,7 @@ impl Shelf {
             entries: entries.unwrap_or_default(),
             open: BTreeMap::new(),
             futile_bytes: 0,
-            warning: None,
+            warning,
         };
         let unfinished = shelf.entries.iter().rfind(|entry| entry.modified.is_none() && entry.file().exists());
         if let Some(entry) = unfinished {
@@ -365,8 +369,8 @@ impl Shelf {
     /// Writes the ledger. Recording goes on without it, and the next file tries again.
     fn save(&mut self) {
         let text = serde_json::to_vec(&self.entries).map_err(io::Error::from);
-        if let Err(error) = text.and_then(|text| write_private(&self.ledger, &text)) {
-            self.warning = Some(format!("{} cannot be written: {error}", self.ledger.display()));
+        if let Err(error) = text.and_then(|text| self.ledger.write(&text)) {
+            self.warning = Some(format!("{} cannot be written: {error}", self.ledger.path().display()));
         }
     }
 }
