@@ -23,7 +23,6 @@ use banyan_system::{guessing::WRONG_SECRET_DELAY, logging};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 
-#[cfg(feature = "video")]
 use super::live::{
     Audience,
     guests::{self, Invited},
@@ -59,7 +58,6 @@ pub struct Http {
     hosts: Vec<String>,
     sites: Sites,
     password: Option<Password>,
-    #[cfg(feature = "video")]
     audience: Audience,
 }
 
@@ -79,7 +77,6 @@ impl Http {
             hosts: Vec::new(),
             sites: Sites::default(),
             password: None,
-            #[cfg(feature = "video")]
             audience: Audience::new(address, 0, ""),
         })
     }
@@ -109,7 +106,6 @@ impl Http {
     }
 
     /// Counts the port's viewers in `audience`, and admits its passes.
-    #[cfg(feature = "video")]
     pub(crate) fn audience(self, audience: Audience) -> Self {
         Self { audience, ..self }
     }
@@ -149,9 +145,7 @@ impl Listener for Http {
         let guard = Arc::new(guard);
         let routes =
             routes.layer(middleware::from_fn(move |request, next| guard_request(Arc::clone(&guard), request, next)));
-        #[cfg(feature = "video")]
-        let routes = routes.layer(axum::Extension(self.audience.clone()));
-        routes
+        routes.layer(axum::Extension(self.audience.clone()))
     }
 }
 
@@ -188,11 +182,8 @@ impl Onward {
 }
 
 async fn guard_request(guard: Arc<Guard>, request: Request<Body>, next: Next) -> Response {
-    #[cfg(feature = "video")]
     let has_pass =
         request.extensions().get().is_some_and(|audience: &Audience| guests::has_pass(audience, request.uri()));
-    #[cfg(not(feature = "video"))]
-    let has_pass = false;
     let site = if has_pass { Some(HeaderValue::from_static("*")) } else { guard.sites.admit(&request) };
     let mut response = match check_request(&guard, site.is_some(), &request) {
         Ok(is_open) => {
@@ -232,7 +223,6 @@ async fn require_password(password: &Password, mut request: Request<Body>, next:
             response
         }
         refused => {
-            #[cfg(feature = "video")]
             if let Some(invited) = find_invitation(&request) {
                 let mut response = next.run(request).await;
                 if let Invited::Url(cookie) = invited {
@@ -249,7 +239,6 @@ async fn require_password(password: &Password, mut request: Request<Body>, next:
     }
 }
 
-#[cfg(feature = "video")]
 fn find_invitation(request: &Request<Body>) -> Option<Invited> {
     guests::admit(request.extensions().get::<Audience>()?.invitations()?, request, banyan_system::now_ms() / 1000)
 }

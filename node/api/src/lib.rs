@@ -74,7 +74,6 @@ mod insight;
 mod keys;
 pub mod library;
 mod listener;
-#[cfg(feature = "video")]
 mod live;
 pub mod logs;
 mod metrics;
@@ -92,14 +91,12 @@ pub mod records;
 mod routes;
 pub mod send;
 mod server;
-#[cfg(feature = "video")]
 pub mod share;
 pub mod sites;
 pub mod socket;
 pub mod subscribe;
 mod topics;
 mod track_path;
-#[cfg(feature = "video")]
 #[doc(hidden)]
 pub mod unstable;
 pub mod wait;
@@ -129,14 +126,14 @@ struct Shared {
     stopping: CancellationToken,
     controls: Controls,
     pages: open::Pages,
-    #[cfg(feature = "video")]
     playlists: live::Playlists,
 }
 
 fn router(shared: Shared) -> Router {
-    let routes = page::routes();
-    #[cfg(feature = "video")]
-    let routes = routes.merge(live::routes());
+    let mut routes = page::routes();
+    if cfg!(feature = "video") {
+        routes = routes.merge(live::routes());
+    }
     routes
         .route("/metrics", get(metrics::metrics))
         .route("/livez", get(health::livez))

@@ -46,10 +46,8 @@ impl Listener for Socket {
 }
 
 /// The socket of a node, with what the page for sharing needs.
-#[cfg(feature = "video")]
 pub(super) struct Beside(pub(super) Socket, pub(super) super::open::Sharing);
 
-#[cfg(feature = "video")]
 impl Listener for Beside {
     type Stream = local::Stream;
     const CONNECTIONS_MAX: usize = Socket::CONNECTIONS_MAX;
@@ -59,7 +57,9 @@ impl Listener for Beside {
     }
 
     fn on_start(&self, shared: &Shared) {
-        tokio::spawn(super::open::resume_sharing(shared.clone(), self.1.clone()));
+        if cfg!(feature = "video") {
+            tokio::spawn(super::open::resume_sharing(shared.clone(), self.1.clone()));
+        }
     }
 
     fn routes(&mut self, routes: Router) -> Router {

@@ -73,21 +73,15 @@ pub struct LocalApi {
     /// The hooks into the program.
     pub controls: Controls,
     /// The audience of the node's HTTP port. The page for sharing names that port to viewers.
-    #[cfg(feature = "video")]
     pub audience: super::live::Audience,
     /// The node's data directory. The page for sharing outlives a restart by a file in it.
-    #[cfg(feature = "video")]
     pub data_dir: std::path::PathBuf,
 }
 
 impl Service for LocalApi {
     fn run(self, node: Node, stop: CancellationToken) -> BoxFuture<'static, ()> {
-        let listener = self.socket;
-        #[cfg(feature = "video")]
-        let listener = {
-            let file = Some(self.data_dir.join("sharing.json"));
-            super::listener::Beside(listener, super::open::Sharing { audience: self.audience, file })
-        };
+        let sharing = super::open::Sharing { audience: self.audience, file: Some(self.data_dir.join("sharing.json")) };
+        let listener = super::listener::Beside(self.socket, sharing);
         Box::pin(accept_all(node, listener, self.controls, stop.cancelled_owned()))
     }
 }
@@ -113,7 +107,6 @@ pub(super) async fn accept_all<L: Listener>(
         stopping: stopping.clone(),
         controls,
         pages: Default::default(),
-        #[cfg(feature = "video")]
         playlists: super::live::Playlists::new(node, stopping.clone()),
     };
     listener.on_start(&shared);

@@ -125,7 +125,6 @@ impl From<HttpError> for Failure {
     }
 }
 
-#[cfg(feature = "video")]
 impl From<banyan_video::rtmp::RtmpListenError> for Failure {
     fn from(error: banyan_video::rtmp::RtmpListenError) -> Self {
         Self::new(io_exit(&error.source), error.to_string(), "choose another --rtmp address")

@@ -2,7 +2,6 @@
 
 mod args;
 mod bench;
-#[cfg(feature = "video")]
 mod cameras;
 #[cfg(feature = "video")]
 mod cast;

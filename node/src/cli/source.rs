@@ -13,7 +13,6 @@ use std::{
 use banyan_gossip::unstable::Backoff;
 use banyan_media::unstable::rtsp::without_rtp;
 use banyan_system::platform::network::bound_for_group;
-#[cfg(feature = "video")]
 use banyan_video::rtsp::{Camera, RtspAddress, RtspError};
 use bytes::{Bytes, BytesMut};
 use tokio::{
@@ -48,7 +47,6 @@ pub(super) enum Source {
     Stdin,
     File(PathBuf),
     Udp(SocketAddr),
-    #[cfg(feature = "video")]
     Rtsp(RtspAddress),
     Program(Vec<OsString>),
     Play(Film),
@@ -78,8 +76,7 @@ impl Source {
                     )
                 })
             }
-            #[cfg(feature = "video")]
-            Some(("rtsp", _)) => {
+            Some(("rtsp", _)) if cfg!(feature = "video") => {
                 let address = RtspAddress::new(source.to_str().unwrap_or_default());
                 address.map(Self::Rtsp).map_err(|error| Failure::usage(error.to_string(), "put quotes around it"))
             }
@@ -97,7 +94,6 @@ impl Source {
         match self {
             Self::Stdin | Self::File(_) | Self::Udp(_) | Self::Play(_) => false,
             Self::Service(source, _) => source.is_restartable(),
-            #[cfg(feature = "video")]
             Self::Rtsp(_) => true,
             Self::Program(_) => true,
         }
@@ -140,7 +136,6 @@ impl Source {
                 Ok(pipe::read(move || Ok(file)))
             }
             Self::Udp(address) => udp(*address).await.map_err(|error| cannot_read(&format!("udp://{address}"), &error)),
-            #[cfg(feature = "video")]
             Self::Rtsp(address) => Ok(camera(address.clone(), say)),
             Self::Program(words) => program(words),
             Self::Play(film) => film.open(say),
@@ -208,7 +203,6 @@ async fn udp(address: SocketAddr) -> io::Result<Input> {
     Ok((queue, failure))
 }
 
-#[cfg(feature = "video")]
 fn camera(address: RtspAddress, say: fn(&str)) -> Input {
     let (chunks, queue) = mpsc::channel(CHUNKS);
     let (failed, failure) = oneshot::channel();

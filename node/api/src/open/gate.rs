@@ -50,7 +50,6 @@ impl Gate {
     }
 
     /// A gate for the browsers that an earlier one has admitted.
-    #[cfg(feature = "video")]
     pub(super) fn resume(admitted: Admitted, now: Instant) -> Self {
         let tokens = admitted.tokens.into_iter().take(TOKENS_MAX).map(Hash::from).collect();
         Self { tokens, users: admitted.users.into_iter().take(USERS_MAX).collect(), ..Self::new(now) }

@@ -15,7 +15,6 @@
 
 mod gate;
 mod guard;
-#[cfg(feature = "video")]
 mod recordings;
 
 use std::{
@@ -75,11 +74,9 @@ const REFUSAL: &[u8] =
     this page is for the user who ran `banyan open` alone";
 
 /// The page for sharing is not opened again if its last browser was admitted longer ago than this.
-#[cfg(feature = "video")]
 const RESUME_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(12 * 3600);
 
 /// What the page for sharing needs of the program around the node.
-#[cfg(feature = "video")]
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sharing {
     pub(super) audience: super::live::Audience,
@@ -105,7 +102,6 @@ pub(super) struct Pages(Arc<tokio::sync::Mutex<BTreeMap<&'static str, Arc<Page>>
 #[derive(Debug)]
 enum Purpose {
     Library,
-    #[cfg(feature = "video")]
     Sharing(Sharing),
 }
 
@@ -113,7 +109,6 @@ impl Purpose {
     const fn name(&self) -> &'static str {
         match self {
             Self::Library => "of the library",
-            #[cfg(feature = "video")]
             Self::Sharing(..) => "for sharing",
         }
     }
@@ -121,7 +116,6 @@ impl Purpose {
     fn file(&self) -> Option<PathBuf> {
         match self {
             Self::Library => None,
-            #[cfg(feature = "video")]
             Self::Sharing(sharing) => sharing.file.clone(),
         }
     }
@@ -139,12 +133,12 @@ pub(super) fn routes() -> Router<Shared> {
     let library =
         async |State(shared): State<Shared>, uri: Uri, body: Body| open(shared, Purpose::Library, uri, body).await;
     let routes = Router::new().route("/v1/open", post(library).fallback(async || not_allowed("POST")));
-    #[cfg(feature = "video")]
-    let routes = routes.route("/v1/share", post(open_sharing).fallback(async || not_allowed("POST")));
-    routes
+    if !cfg!(feature = "video") {
+        return routes;
+    }
+    routes.route("/v1/share", post(open_sharing).fallback(async || not_allowed("POST")))
 }
 
-#[cfg(feature = "video")]
 async fn open_sharing(
     State(shared): State<Shared>,
     uri: Uri,
@@ -156,7 +150,6 @@ async fn open_sharing(
 }
 
 /// Opens the page for sharing again, on the same port, if it was open when the node stopped.
-#[cfg(feature = "video")]
 pub(super) async fn resume_sharing(shared: Shared, sharing: Sharing) {
     let mut opened = shared.pages.0.lock().await;
     let Some(file) = &sharing.file else { return };
@@ -202,13 +195,7 @@ async fn start(shared: &Shared, purpose: Purpose, port: u16, gate: Gate) -> io::
     let page = Arc::new(Page { address: listener.local_addr()?, gate: Mutex::new(gate), file: purpose.file() });
     let (node, stopping) = (shared.node.clone(), shared.stopping.clone());
     let name = purpose.name();
-    let port = Port {
-        listener,
-        page: Arc::clone(&page),
-        #[cfg(feature = "video")]
-        node: node.clone(),
-        purpose,
-    };
+    let port = Port { listener, page: Arc::clone(&page), node: node.clone(), purpose };
     let idle = Arc::clone(&page);
     logging::info!(address = %page.address, "the page {name} is open for this machine's user");
     tokio::spawn(async move {
@@ -237,7 +224,6 @@ async fn until_idle(page: &Page, stopping: &CancellationToken) {
 struct Port {
     listener: TcpListener,
     page: Arc<Page>,
-    #[cfg(feature = "video")]
     node: banyan_runtime::Node,
     purpose: Purpose,
 }
@@ -266,17 +252,13 @@ impl Listener for Port {
         let session = post(move |body: Body| create_session(page, body));
         match &self.purpose {
             Purpose::Library => {}
-            #[cfg(feature = "video")]
             Purpose::Sharing(Sharing { audience, .. }) => {
                 let allows = Arc::new(move |token: &str| lock(&guarded.gate).allows(token, Instant::now()));
                 return super::share::routes(api, self.node.clone(), audience.clone(), allows)
                     .route("/session", session);
             }
         }
-        #[cfg(feature = "video")]
-        let routes = recordings::routes(self.node.clone());
-        #[cfg(not(feature = "video"))]
-        let routes = Router::new();
+        let routes = if cfg!(feature = "video") { recordings::routes(self.node.clone()) } else { Router::new() };
         FILES
             .into_iter()
             .fold(routes, |router, (path, kind, text)| router.route(path, get(async move || file(kind, text))))

@@ -1,7 +1,7 @@
 //! Sharing a screen or a camera from a browser.
 //!
 //! The page encodes H.264 and Opus, and posts them as FLV tags. Browsers allow capture only on loopback and over HTTPS, so the
-//! page has two ports: the loopback port that `banyan share` [opens](super::open), and the optional [HTTPS port](https).
+//! page has two ports: the loopback port that `banyan share` [opens](super::open), and the optional HTTPS port (`https`).
 //! Neither serves any other part of the API.
 //!
 //! | route | answer |
@@ -16,6 +16,7 @@
 //! The routes of `/sharing` need a secret in the header `Authorization`. No browser adds that header by itself, so other
 //! sites can do nothing here, whatever host name they use.
 
+#[cfg(feature = "video")]
 pub mod https;
 
 use std::sync::Arc;

@@ -136,22 +136,9 @@ pub(crate) struct Run {
     pub(crate) mqtt_more: super::topics::MqttArgs,
     #[command(flatten)]
     pub(crate) topics: super::topics::TopicArgs,
-    /// Take streams that OBS, ffmpeg and cameras push by RTMP on this address: 127.0.0.1:1935
-    #[cfg(feature = "video")]
-    #[arg(long, value_name = "IP:PORT", value_parser = parse_http)]
-    pub(crate) rtmp: Option<SocketAddr>,
-    /// The secret that other machines put into the stream key: cam/1?key=SECRET; best from the environment, since others can read
-    /// a command line
-    #[cfg(feature = "video")]
-    #[arg(long, value_name = "SECRET", value_parser = secret)]
-    pub(crate) rtmp_key: Option<Secret>,
-    /// Publish a camera or an MPEG-TS sender for as long as this node runs:
-    /// "cam/door = rtsp://USER:PASSWORD@HOST/PATH" or "cam/yard = udp://0.0.0.0:5000"; may be repeated
-    #[cfg(feature = "video")]
-    #[arg(long, value_name = "TRACK = URL", value_parser = secret)]
-    pub(crate) source: Vec<Secret>,
-    #[cfg(feature = "video")]
-    #[command(flatten)]
+    // Without the feature there are no such flags, so all of video stays off.
+    #[cfg_attr(feature = "video", command(flatten))]
+    #[cfg_attr(not(feature = "video"), arg(skip))]
     pub(crate) video: super::video::VideoArgs,
     /// What to log: error, warn, info, debug, trace, or target=level,… [default: info of banyan, else warn]
     #[arg(long, value_name = "FILTER", value_parser = log::normalise_filter)]

@@ -6,7 +6,6 @@ mod reload;
 mod services;
 pub(crate) mod settings;
 mod topics;
-#[cfg(feature = "video")]
 mod video;
 
 use std::{
@@ -15,15 +14,11 @@ use std::{
     sync::{Arc, RwLock},
 };
 
-#[cfg(feature = "video")]
-use banyan_api::unstable::HttpExt;
-use banyan_api::{LocalApi, control::Controls, http::Http, monitoring::Monitoring, socket::Socket};
+use banyan_api::{LocalApi, control::Controls, http::Http, monitoring::Monitoring, socket::Socket, unstable::HttpExt};
 #[cfg(feature = "mqtt")]
 use banyan_broker::Mqtt;
 use banyan_runtime::unstable::NodeExt;
 use banyan_system::platform::{Signal, process::raise_open_files_max, supervisor::Supervisor};
-#[cfg(feature = "video")]
-use banyan_video::rtmp::Rtmp;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::args::Run;
@@ -33,10 +28,9 @@ use self::{
     services::Services,
     settings::{builder, data_dir},
 };
-#[cfg(feature = "video")]
-use super::cameras;
 use super::{
     args::Secret,
+    cameras,
     config::{self, Flags, Loaded},
     exit::{Exit, Failure, Outcome},
     key, log,
@@ -50,8 +44,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let invitation = args.join.take().map(|secret| invitation(&secret)).transpose()?;
     // Validate the settings before the invitation is used up.
     builder(&args)?;
-    #[cfg(feature = "video")]
-    let feeds = cameras::parse_feeds(&args.source)?;
+    let feeds = cameras::parse_feeds(&args.video.source)?;
     let log = log::start(args.log.as_deref(), args.log_format)?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     if args.library.is_empty() && !(args.library_accept.is_empty() && args.library_allow.is_empty()) {
@@ -84,25 +77,15 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let page = http.as_ref().map(Http::address);
     let monitoring = bind_monitoring(&args).await?;
     let metrics = monitoring.as_ref().map(Monitoring::address);
-    #[cfg(feature = "video")]
-    let audience = page.map_or_else(Default::default, |address| {
-        let password = args.http_password.as_ref().map_or("", |password| &password.0);
-        banyan_video::live::Audience::new(address, args.video.http_seats.unwrap_or(0), password)
-    });
-    #[cfg(feature = "video")]
+    let audience = video::audience(&args, page);
     let http = http.map(|http| http.audience(audience.clone()));
-    #[cfg(feature = "video")]
-    let rtmp = match args.rtmp {
-        Some(address) => Some(Rtmp::bind(address, args.rtmp_key.as_ref().map(|key| key.0.as_str())).await?),
-        None => None,
-    };
+    let rtmp = video::bind_rtmp(&args.video).await?;
     #[cfg(feature = "mqtt")]
     let mqtt = topics::bind_mqtt(&args).await?;
     #[cfg(feature = "mqtt")]
     let broker = mqtt.as_ref().map(Mqtt::address);
     #[cfg(not(feature = "mqtt"))]
     let broker = None;
-    #[cfg(feature = "video")]
     let data_dir = data_dir(&args)?;
     let mut builder = builder(&args)?;
     if let Some(interval) = supervisor.watchdog() {
@@ -111,9 +94,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     }
     raise_open_files_max();
     let node = builder.start().await?;
-    #[cfg(feature = "video")]
     let video = Services::default();
-    #[cfg(feature = "video")]
     if let Err(failure) = video::start(&args, &node, &audience, &video).await {
         node.shutdown().await;
         return Err(failure);
@@ -122,14 +103,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let controls = Controls { log: Some(Arc::clone(&log)), config: Some(Arc::clone(&config)) };
     // `feeding` stops before the node leaves, so that its last messages get out. `ports` answer until it has left.
     let (feeding, ports) = (Services::default(), Services::default());
-    let api = LocalApi {
-        socket,
-        controls,
-        #[cfg(feature = "video")]
-        audience,
-        #[cfg(feature = "video")]
-        data_dir,
-    };
+    let api = LocalApi { socket, controls, audience, data_dir };
     ports.start(&node, api);
     if let Some(http) = http {
         ports.start(&node, http);
@@ -137,7 +111,6 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     if let Some(monitoring) = monitoring {
         ports.start(&node, monitoring);
     }
-    #[cfg(feature = "video")]
     if let Some(rtmp) = rtmp {
         ports.start(&node, rtmp);
     }
@@ -145,7 +118,6 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     if let Some(mqtt) = mqtt {
         feeding.start(&node, mqtt);
     }
-    #[cfg(feature = "video")]
     let feeds = tokio::spawn(cameras::publish(node.clone(), feeds, feeding.stopping.clone()));
     let orphaned = CancellationToken::new();
     if args.exit_with_stdin {
@@ -169,11 +141,8 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     tokio::select! {
         left = async {
             feeding.stopping.cancel();
-            #[cfg(feature = "video")]
-            {
-                let _ = feeds.await;
-                video.stop().await;
-            }
+            let _ = feeds.await;
+            video.stop().await;
             feeding.stop().await;
             let left = node.leave().await;
             ports.stop().await;

@@ -49,9 +49,7 @@ impl Secrets {
             ("http-password", hash(&mut run.http_password.iter())),
             #[cfg(feature = "mqtt")]
             ("mqtt-password", hash(&mut run.mqtt_password.iter())),
-            #[cfg(feature = "video")]
-            ("source", hash(&mut run.source.iter())),
-            #[cfg(feature = "video")]
+            ("source", hash(&mut run.video.source.iter())),
             ("share-key", hash(&mut run.video.share_key.iter())),
         ]))
     }

@@ -9,13 +9,12 @@ use banyan_system::platform::{folders, network::host_name};
 use banyan_tree::Rules;
 
 use super::args::{Relay, Run};
-#[cfg(feature = "video")]
-use crate::cli::cameras;
 use crate::{
     Builder, Node,
     admission::Keyring,
     cli::{
         args::Secret,
+        cameras,
         exit::{Failure, Outcome},
     },
     library::{catalog::AllowList, push::Accept},
@@ -24,8 +23,7 @@ use crate::{
 /// Validates the settings as far as possible without starting a node.
 pub(in crate::cli) fn check(args: &Run) -> Outcome {
     socket::check_length(&args.at.own_path())?;
-    #[cfg(feature = "video")]
-    cameras::parse_feeds(&args.source)?;
+    cameras::parse_feeds(&args.video.source)?;
     #[cfg(feature = "mqtt")]
     super::topics::mqtt_settings(args)?;
     args.library_on_arrival.as_deref().map_or(Ok(()), check_program)?;
@@ -76,7 +74,6 @@ pub(super) fn holder_of<'a>(
 }
 
 pub(super) fn builder(args: &Run) -> Outcome<Builder> {
-    #[cfg(feature = "video")]
     super::video::check(args)?;
     let relay = match args.relay {
         Relay::Never => RelayPolicy::Never,
@@ -138,7 +135,6 @@ pub(super) fn rules(args: &Run) -> Outcome<Rules> {
 /// The node's tags: the user's, and the one by which nodes with seats find each other.
 pub(super) fn tags(args: &Run) -> std::collections::BTreeMap<String, String> {
     let tags = args.tag.iter().cloned();
-    #[cfg(feature = "video")]
     let tags = tags
         .chain(args.video.http_seats.map(|seats| (banyan_video::live::audience::TAG.to_owned(), seats.to_string())));
     tags.collect()

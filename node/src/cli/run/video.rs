@@ -1,18 +1,16 @@
-//! The parts of `banyan run` that give video out and take it from browsers: RTSP, recording, and the HTTPS port for sharing.
+//! The parts of `banyan run` that take video in and give it out: RTMP, RTSP, recording, and the HTTPS port for sharing.
 
-use std::{collections::BTreeSet, fmt::Display, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration};
 
-use banyan_api::share::https::{Https, self_signed};
 use banyan_gossip::TrackName;
 use banyan_system::text;
-use banyan_transport::tls::Certificate;
 use banyan_video::{
     live::{Audience, invitation::Invitations, turnout},
     record::{Recorders, Shelf},
+    rtmp::Rtmp,
     rtsp::server::Server,
 };
 use clap::Args;
-use tokio::net::TcpListener;
 
 use super::{Run, args::parse_http, services::Services, settings::data_dir};
 use crate::{
@@ -28,8 +26,19 @@ const RECORDED_MAX: usize = 64;
 /// Longer than a double lesson or a lecture, so that each is one file.
 const RECORD_LENGTH: Duration = Duration::from_secs(3 * 3600);
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct VideoArgs {
+    /// Take streams that OBS, ffmpeg and cameras push by RTMP on this address: 127.0.0.1:1935
+    #[arg(long, value_name = "IP:PORT", value_parser = parse_http)]
+    rtmp: Option<SocketAddr>,
+    /// The secret that other machines put into the stream key: cam/1?key=SECRET; best from the environment, since others can read
+    /// a command line
+    #[arg(long, value_name = "SECRET", value_parser = secret)]
+    rtmp_key: Option<Secret>,
+    /// Publish a camera or an MPEG-TS sender for as long as this node runs:
+    /// "cam/door = rtsp://USER:PASSWORD@HOST/PATH" or "cam/yard = udp://0.0.0.0:5000"; may be repeated
+    #[arg(long, value_name = "TRACK = URL", value_parser = secret)]
+    pub(crate) source: Vec<Secret>,
     /// Spread the viewers of /watch over all nodes that set this, and take up to N of them before farther nodes do; these nodes
     /// need the same --http-password [default: every viewer stays at the node that it asks]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=200))]
@@ -89,13 +98,27 @@ pub(super) fn check(args: &Run) -> Outcome {
         .map_or(Ok(()), |(_, message, hint)| Err(Failure::usage(message, hint)))
 }
 
+/// The audience of the HTTP port at `page`, if there is one.
+pub(super) fn audience(args: &Run, page: Option<SocketAddr>) -> Audience {
+    let Some(address) = page else { return Audience::default() };
+    let password = args.http_password.as_ref().map_or("", |password| &password.0);
+    Audience::new(address, args.video.http_seats.unwrap_or(0), password)
+}
+
+/// Binds the port for RTMP, if the settings name one.
+pub(super) async fn bind_rtmp(video: &VideoArgs) -> Outcome<Option<Rtmp>> {
+    let Some(address) = video.rtmp else { return Ok(None) };
+    Ok(Some(Rtmp::bind(address, video.rtmp_key.as_ref().map(|key| key.0.as_str())).await?))
+}
+
 /// Starts what the settings ask for, among `services`. The node must hold its data directory.
 pub(super) async fn start(args: &Run, node: &Node, audience: &Audience, services: &Services) -> Outcome {
     let (video, data_dir) = (&args.video, data_dir(args)?);
     let Services { tasks, stopping } = services;
     tasks.spawn(stopping.clone().run_until_cancelled_owned(audience.clone().answer_ushers(node.clone())));
     tasks.spawn(stopping.clone().run_until_cancelled_owned(turnout::answer(node.clone())));
-    if let (Some(_), Some(password)) = (args.http, &args.http_password)
+    if cfg!(feature = "video")
+        && let (Some(_), Some(password)) = (args.http, &args.http_password)
         && !password.0.is_empty()
     {
         match Invitations::load(&data_dir, &password.0) {
@@ -108,18 +131,8 @@ pub(super) async fn start(args: &Run, node: &Node, audience: &Audience, services
         let server = Server::bind(address, password).await.map_err(|error| cannot_listen("rtsp", address, &error))?;
         services.start(node, server);
     }
-    if let (Some(address), Some(key)) = (video.share, &video.share_key) {
-        let unusable =
-            |error: &dyn Display| Failure::usage(error.to_string(), "share-certificate takes a readable PEM file");
-        let chain = video.share_certificate.clone().map_or_else(|| self_signed(&data_dir, address), Ok);
-        let chain = chain.map_err(|error| unusable(&format!("cannot make a certificate: {error}")))?;
-        let certificate = Certificate::load(&chain, video.share_certificate_key.as_ref().unwrap_or(&chain), None);
-        let certificate = Arc::new(certificate.map_err(|error| unusable(&error))?);
-        let listener = TcpListener::bind(address).await.map_err(|error| cannot_listen("https", address, &error))?;
-        tracing::info!("browsers can share at https://{}/", listener.local_addr().unwrap_or(address));
-        let https = Https { listener, audience: audience.clone(), certificate, key: blake3::hash(key.0.as_bytes()) };
-        services.start(node, https);
-    }
+    #[cfg(feature = "video")]
+    start_sharing(args, node, audience, services).await?;
     if let (Some(folder), Some(quota), false) = (record_dir(args), video.record_quota, video.record.is_empty()) {
         let shelf = Shelf::open(folder, &data_dir, quota).map_err(|error| {
             Failure::usage(format!("cannot record into {}: {error}", folder.display()), "name a writable --record-dir")
@@ -127,6 +140,30 @@ pub(super) async fn start(args: &Run, node: &Node, audience: &Audience, services
         let tracks = BTreeSet::from_iter(video.record.clone()).into_iter().collect();
         services.start(node, Recorders { tracks, length: video.record_length.unwrap_or(RECORD_LENGTH), shelf });
     }
+    Ok(())
+}
+
+/// Starts the HTTPS port for sharing, if the settings name one.
+#[cfg(feature = "video")]
+async fn start_sharing(args: &Run, node: &Node, audience: &Audience, services: &Services) -> Outcome {
+    use std::{fmt::Display, sync::Arc};
+
+    use banyan_api::share::https::{Https, self_signed};
+    use banyan_transport::tls::Certificate;
+    use tokio::net::TcpListener;
+
+    let (video, data_dir) = (&args.video, data_dir(args)?);
+    let (Some(address), Some(key)) = (video.share, &video.share_key) else { return Ok(()) };
+    let unusable =
+        |error: &dyn Display| Failure::usage(error.to_string(), "share-certificate takes a readable PEM file");
+    let chain = video.share_certificate.clone().map_or_else(|| self_signed(&data_dir, address), Ok);
+    let chain = chain.map_err(|error| unusable(&format!("cannot make a certificate: {error}")))?;
+    let certificate = Certificate::load(&chain, video.share_certificate_key.as_ref().unwrap_or(&chain), None);
+    let certificate = Arc::new(certificate.map_err(|error| unusable(&error))?);
+    let listener = TcpListener::bind(address).await.map_err(|error| cannot_listen("https", address, &error))?;
+    tracing::info!("browsers can share at https://{}/", listener.local_addr().unwrap_or(address));
+    let https = Https { listener, audience: audience.clone(), certificate, key: blake3::hash(key.0.as_bytes()) };
+    services.start(node, https);
     Ok(())
 }
 
