@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, io, time::Duration};
 
 use banyan_gossip::TrackName;
+use banyan_video::ingest::restart::is_permanent;
 use bytes::Bytes;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -13,7 +14,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     args::Secret,
     exit::{Failure, Outcome},
-    source::{Source, is_permanent},
+    source::Source,
 };
 use crate::{Node, NodeError, PublishOptions, Publisher, media::Cutter};
 

@@ -10,17 +10,13 @@ use std::{
 };
 
 use banyan_system::platform::console;
+use banyan_video::ingest::input::{CHUNKS, READ_BYTES};
 use bytes::Bytes;
 use tokio::{
     sync::{Mutex, mpsc, oneshot},
     task::{JoinHandle, spawn_blocking},
     time::timeout,
 };
-
-/// The capacity of each queue, in chunks.
-pub(super) const CHUNKS: usize = 8;
-/// Maximum number of bytes per read.
-pub(super) const READ_BYTES: usize = 256 * 1024;
 
 /// Starts reading standard input. Returns a queue of chunks that closes when the input ends, and a channel for a read error.
 pub(crate) fn stdin() -> (mpsc::Receiver<Bytes>, oneshot::Receiver<io::Error>) {

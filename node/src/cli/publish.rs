@@ -8,6 +8,7 @@ use std::{
 
 use banyan_api::{cutter::Cutter, framing::Framing, logs, query};
 use banyan_gossip::TrackName;
+use banyan_video::ingest::restart::is_permanent;
 use bytes::Bytes;
 use clap::{Args, builder::ArgPredicate};
 use tokio::{
@@ -23,7 +24,7 @@ use super::{
     receivers::Receivers,
     reconnect, render,
     signals::Signals,
-    source::{Source, is_permanent},
+    source::Source,
     uplink,
 };
 use crate::{

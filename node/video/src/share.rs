@@ -20,7 +20,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::rtmp::publication::Publication;
+use crate::ingest::flv::Publication;
 
 /// Maximum number of concurrent shares on a port. Each holds at most about 40 MiB.
 const SESSIONS_MAX: usize = 16;

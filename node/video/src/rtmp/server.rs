@@ -23,7 +23,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::publication::Publication;
+use crate::ingest::flv::Publication;
 
 /// Maximum number of concurrent encoders; each holds at most about 40 MiB.
 const SESSIONS_MAX: usize = 16;

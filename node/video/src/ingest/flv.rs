@@ -17,7 +17,7 @@ const OBJECT_BYTES: usize = 64 * 1024;
 
 /// A pushed stream and its track.
 pub struct Publication {
-    pub(super) track: TrackName,
+    pub(crate) track: TrackName,
     publisher: Publisher,
     pushed: Pushed,
     /// How many entries of `pushed.left_out()` have already been logged.

@@ -1,0 +1,185 @@
+//! Sources as queues of chunks: MPEG-TS over UDP, a camera, or a program's output.
+
+use std::{
+    ffi::{OsStr, OsString},
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    process::{ExitStatus, Stdio},
+};
+
+use banyan_media::unstable::{Inspector, Service, Shortfall, rtsp::without_rtp};
+use banyan_system::platform::network::bound_for_group;
+use bytes::{Bytes, BytesMut};
+use tokio::{
+    io::AsyncReadExt,
+    net::UdpSocket,
+    process::Command,
+    sync::{mpsc, oneshot},
+};
+
+use crate::rtsp::{Camera, RtspAddress, RtspError};
+
+/// The capacity of each queue, in chunks.
+pub const CHUNKS: usize = 8;
+/// Maximum number of bytes per read.
+pub const READ_BYTES: usize = 256 * 1024;
+/// Largest datagram, in bytes.
+const DATAGRAM_BYTES: usize = 64 * 1024;
+
+/// An open source: a queue of its chunks, and a channel for a read error. The queue closes when the source ends or fails.
+pub type Input = (mpsc::Receiver<Bytes>, oneshot::Receiver<io::Error>);
+
+/// Receives the datagrams that are sent to `address`, which may be a multicast group.
+pub async fn udp(address: SocketAddr) -> io::Result<Input> {
+    let bound = match address.ip() {
+        IpAddr::V4(ip) if ip.is_multicast() => {
+            let socket = UdpSocket::bind((bound_for_group(ip.into()), address.port())).await?;
+            socket.join_multicast_v4(ip, Ipv4Addr::UNSPECIFIED)?;
+            socket
+        }
+        IpAddr::V6(ip) if ip.is_multicast() => {
+            let socket = UdpSocket::bind((bound_for_group(ip.into()), address.port())).await?;
+            socket.join_multicast_v6(&ip, 0)?;
+            socket
+        }
+        _ => UdpSocket::bind(address).await?,
+    };
+    let (chunks, queue) = mpsc::channel(CHUNKS);
+    let (failed, failure) = oneshot::channel();
+    tokio::spawn(async move {
+        let mut buffer = BytesMut::new();
+        loop {
+            buffer.reserve(DATAGRAM_BYTES);
+            match bound.recv_buf(&mut buffer).await {
+                Ok(_) => {
+                    let datagram = buffer.split().freeze();
+                    if chunks.send(datagram.slice_ref(without_rtp(&datagram))).await.is_err() {
+                        return;
+                    }
+                }
+                Err(error) => {
+                    let _ = failed.send(error);
+                    return;
+                }
+            }
+        }
+    });
+    Ok((queue, failure))
+}
+
+/// Plays the camera at `address`. Notices for the user are passed to `say`.
+pub fn camera(address: RtspAddress, say: fn(&str)) -> Input {
+    let (chunks, queue) = mpsc::channel(CHUNKS);
+    let (failed, failure) = oneshot::channel();
+    tokio::spawn(async move {
+        let reading = async {
+            let mut camera = Camera::open(&address).await?;
+            let mut said = 0;
+            loop {
+                if let Some(names @ [_, ..]) = camera.left_out().get(said..) {
+                    say(&format!("{address} also has {}, which is left out", names.join(" and ")));
+                    said += names.len();
+                }
+                if chunks.send(camera.next().await?).await.is_err() {
+                    return Ok::<(), RtspError>(());
+                }
+            }
+        };
+        let result = tokio::select! {
+            result = reading => result,
+            () = chunks.closed() => Ok(()),
+        };
+        if let Err(error) = result {
+            let kind = match error {
+                RtspError::Denied(_) => io::ErrorKind::PermissionDenied,
+                RtspError::NotFound(_) => io::ErrorKind::NotFound,
+                RtspError::Codecs(..) => io::ErrorKind::Unsupported,
+                _ => io::ErrorKind::Other,
+            };
+            let _ = failed.send(io::Error::new(kind, error));
+        }
+    });
+    (queue, failure)
+}
+
+/// Starts a program, and reads its output.
+pub fn program(name: &OsStr, arguments: &[OsString]) -> io::Result<Input> {
+    let mut command = Command::new(name);
+    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
+    let mut child = command.spawn()?;
+    let mut output = child.stdout.take().expect("it is piped");
+    let (chunks, queue) = mpsc::channel(CHUNKS);
+    let (failed, failure) = oneshot::channel();
+    tokio::spawn(async move {
+        let reading = async {
+            let mut buffer = BytesMut::new();
+            loop {
+                buffer.reserve(READ_BYTES);
+                if output.read_buf(&mut buffer).await? == 0 {
+                    return child.wait().await.and_then(check_exit_status);
+                }
+                if chunks.send(buffer.split().freeze()).await.is_err() {
+                    return Ok(());
+                }
+            }
+        };
+        // If the receiver is dropped, stop reading, which kills the program.
+        let result = tokio::select! {
+            result = reading => result,
+            () = chunks.closed() => Ok(()),
+        };
+        if let Err(error) = result {
+            let _ = failed.send(error);
+        }
+    });
+    Ok((queue, failure))
+}
+
+fn check_exit_status(status: ExitStatus) -> io::Result<()> {
+    if status.success() { Ok(()) } else { Err(io::Error::other(format!("the program ended with {status}"))) }
+}
+
+/// Filters an MPEG-TS `input` down to the service (program) with `number`.
+pub fn service(input: Input, number: u16) -> Input {
+    let mut service = Service::new(number);
+    map_chunks(input, move |chunk| service.push(&chunk).map(Bytes::from).map_err(io::Error::other))
+}
+
+/// Passes `input` through, and warns once if viewers would not get all of its streams.
+pub fn with_playback_warnings(input: Input, say: fn(&str)) -> Input {
+    let mut inspector = Inspector::default();
+    map_chunks(input, move |chunk| {
+        match inspector.push(&chunk) {
+            Some(Shortfall::WholeMp4) => say(
+                "this MP4 is not in fragments and goes out as a file; to show it to viewers: banyan publish TRACK FILE --play",
+            ),
+            Some(Shortfall::LeftOut(names)) => say(&format!("left out for browsers and HLS: {}", names.join(", "))),
+            None => {}
+        }
+        Ok(chunk)
+    })
+}
+
+/// Applies `map` to each chunk of an input. Dropping the returned input closes the original one.
+fn map_chunks((mut input, failure): Input, mut map: impl FnMut(Bytes) -> io::Result<Bytes> + Send + 'static) -> Input {
+    let ((chunks, queue), (failed, mapped_failure)) = (mpsc::channel(1), oneshot::channel());
+    tokio::spawn(async move {
+        let mapping = async {
+            while let Some(chunk) = input.recv().await {
+                let chunk = map(chunk)?;
+                if !chunk.is_empty() && chunks.send(chunk).await.is_err() {
+                    return Ok(());
+                }
+            }
+            failure.await.map_or(Ok(()), Err)
+        };
+        let result = tokio::select! {
+            result = mapping => result,
+            () = chunks.closed() => Ok(()),
+        };
+        if let Err(error) = result {
+            let _ = failed.send(error);
+        }
+    });
+    (queue, mapped_failure)
+}

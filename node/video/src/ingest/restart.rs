@@ -1,0 +1,63 @@
+//! Starts a source again whenever it fails.
+
+use std::{io, time::Duration};
+
+use banyan_gossip::unstable::Backoff;
+
+/// The initial delay before a source is restarted.
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+/// The maximum delay before a program is restarted.
+const PROGRAM_BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// The maximum delay before reconnecting to a camera. It is short, so that the picture returns quickly.
+const CAMERA_BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// The pause after a permanent error. Cameras lock out clients that keep trying a wrong password.
+const PERMANENT_ERROR_PAUSE: Duration = Duration::from_secs(60);
+/// If a source has run for at least this long, the backoff is reset to its minimum.
+const BACKOFF_RESET: Duration = Duration::from_secs(10);
+
+/// Whether a retry would probably fail with `error` again: access is denied, or the stream is missing or unsupported.
+pub fn is_permanent(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::NotFound | io::ErrorKind::Unsupported)
+}
+
+/// The exponential backoff between restarts of a source.
+#[derive(Debug)]
+pub struct RestartPauses(Backoff);
+
+impl RestartPauses {
+    /// The pauses of a program.
+    pub fn of_program() -> Self {
+        Self(Backoff::new((BACKOFF_MIN, PROGRAM_BACKOFF_MAX)))
+    }
+
+    /// The pauses of a camera, and of any other source that is no program.
+    pub fn of_camera() -> Self {
+        Self(Backoff::new((BACKOFF_MIN, CAMERA_BACKOFF_MAX)))
+    }
+
+    /// The pause before restarting a source that ran for `ran` and ended with `error`.
+    pub fn after_run(&mut self, ran: Duration, error: &io::Error) -> Duration {
+        if ran >= BACKOFF_RESET {
+            self.0.reset();
+        }
+        let pause = self.0.wait();
+        self.0.fail();
+        // Retry "not found" soon: an RTSP server may offer a path only while a camera is feeding that path.
+        if is_permanent(error) && error.kind() != io::ErrorKind::NotFound { PERMANENT_ERROR_PAUSE } else { pause }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_grow_and_begin_anew_after_a_good_run() {
+        let mut backoff = RestartPauses::of_program();
+        let error = io::Error::other("it is gone");
+        let short: Vec<Duration> = (0..8).map(|_| backoff.after_run(Duration::ZERO, &error)).collect();
+        assert_eq!((short[0], short[1], short[7]), (BACKOFF_MIN, 2 * BACKOFF_MIN, PROGRAM_BACKOFF_MAX));
+        assert_eq!(backoff.after_run(BACKOFF_RESET, &error), BACKOFF_MIN);
+        assert_eq!(backoff.after_run(BACKOFF_RESET, &io::ErrorKind::PermissionDenied.into()), PERMANENT_ERROR_PAUSE);
+    }
+}
