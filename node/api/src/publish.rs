@@ -21,9 +21,13 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use banyan_gossip::TrackName;
+use banyan_media::Piece;
 use banyan_proto::{
     relay::{Mark, Mode, Terms},
-    views::{Published, View, delivery::Delivered},
+    views::{
+        Published, View,
+        delivery::{Delivered, Delivery},
+    },
 };
 use banyan_runtime::{
     Node, Publisher,
@@ -31,7 +35,7 @@ use banyan_runtime::{
     unstable::NodeExt,
 };
 use banyan_system::logging;
-use bytes::Bytes;
+use banyan_video::ingest::cutting::{Cut, Inlet};
 use futures::stream;
 use http_body_util::BodyExt;
 
@@ -111,7 +115,7 @@ async fn begin(
         let mut ring = node.resumed_track(arguments.mode, arguments.keep, resume.first()).await?;
         for &(first, count) in &resume.stretches {
             for id in first..first + count {
-                let Some((payload, mark)) = source.next_object().await? else {
+                let Some(Piece { payload, mark }) = source.next_object().await? else {
                     return Err(ApiError::bad_argument("the body ends within the replay", "send what `replay` names"));
                 };
                 ring.replay(Instant::now(), id, &payload, mark);
@@ -124,32 +128,42 @@ async fn begin(
 
 /// Publishes the rest of the body, and ends the publication.
 async fn deliver(
-    mut publisher: Publisher,
+    publisher: Publisher,
     report: Report,
     source: &mut Source,
     mut published: Published,
 ) -> Result<Delivered, ApiError> {
-    let sent = async {
-        while let Some((payload, mark)) = source.next_object().await? {
-            let length = payload.len();
-            publisher.send_marked(payload, mark).await?;
-            published.objects += 1;
-            published.bytes += length as u64;
+    let mut inlet = Inlet::new(publisher);
+    let sent = source.publish(&mut inlet).await;
+    published.objects += inlet.objects;
+    published.bytes += inlet.bytes;
+    let ended = match sent {
+        Ok(()) => {
+            let pauses = source.may_come_back();
+            end(inlet.publisher, report, source.failed, pauses).await
         }
-        let pauses = source.may_come_back();
-        if !source.failed {
-            return report.end(publisher, pauses).await;
-        }
-        if pauses {
-            publisher.pause().await?;
-        } else {
-            publisher.interrupt();
-        }
-        Ok(None)
+        Err(error) => Err(error),
     };
-    let sent = sent.await;
-    let delivery = sent.map_err(|error| error.with_objects(published.objects))?;
+    let delivery = ended.map_err(|error| error.with_objects(published.objects))?;
     Ok(Delivered::new(published, delivery))
+}
+
+/// Ends the publication as its source has ended. With `pauses` the source may come back.
+async fn end(
+    publisher: Publisher,
+    report: Report,
+    has_failed: bool,
+    pauses: bool,
+) -> Result<Option<Delivery>, ApiError> {
+    if !has_failed {
+        return report.end(publisher, pauses).await;
+    }
+    if pauses {
+        publisher.pause().await?;
+    } else {
+        publisher.interrupt();
+    }
+    Ok(None)
 }
 
 /// A body that is cut into objects.
@@ -192,16 +206,26 @@ impl Source {
         self.live && is_media && lasted >= LIVE_DURATION_MIN && 2 * self.waited >= lasted
     }
 
-    /// The next object; `None` after the last one.
-    async fn next_object(&mut self) -> Result<Option<(Bytes, Mark)>, ApiError> {
-        while !self.has_ended {
-            if let Some((payload, mark)) = self.cutter.next_object()? {
-                self.is_cut_video |= self.reconnects && mark == Mark::Start;
-                return Ok(Some((payload, mark)));
+    /// Publishes the rest of the body.
+    async fn publish(&mut self, inlet: &mut Inlet) -> Result<(), ApiError> {
+        loop {
+            inlet.publish(self).await?;
+            if self.has_ended {
+                return Ok(());
             }
             self.read().await?;
         }
-        Ok(self.cutter.finish()?)
+    }
+
+    /// The next object; `None` after the last one.
+    async fn next_object(&mut self) -> Result<Option<Piece>, ApiError> {
+        loop {
+            let piece = self.next_piece()?;
+            if piece.is_some() || self.has_ended {
+                return Ok(piece);
+            }
+            self.read().await?;
+        }
     }
 
     async fn read(&mut self) -> Result<(), ApiError> {
@@ -225,5 +249,16 @@ impl Source {
             }
         }
         Ok(())
+    }
+}
+
+impl Cut for Source {
+    type Error = ApiError;
+
+    fn next_piece(&mut self) -> Result<Option<Piece>, ApiError> {
+        let object = if self.has_ended { self.cutter.finish()? } else { self.cutter.next_object()? };
+        let Some((payload, mark)) = object else { return Ok(None) };
+        self.is_cut_video |= self.reconnects && mark == Mark::Start;
+        Ok(Some(Piece { payload, mark }))
     }
 }

@@ -3,12 +3,13 @@
 use std::{
     ffi::OsString,
     io::{self, IsTerminal},
+    ops::ControlFlow,
     time::Duration,
 };
 
 use banyan_api::{cutter::Cutter, framing::Framing, logs, query};
 use banyan_gossip::TrackName;
-use banyan_video::ingest::restart::is_permanent;
+use banyan_video::ingest::restart::{FailedRun, News, Restart, is_permanent, keep_running};
 use bytes::Bytes;
 use clap::{Args, builder::ArgPredicate};
 use tokio::{
@@ -104,11 +105,16 @@ enum Stop {
     Refused,
 }
 
-/// A failed run of a source that will be restarted.
-struct FailedRun {
-    error: io::Error,
-    /// Whether the source produced any data before it failed.
-    had_begun: bool,
+/// The runs of the command's source.
+struct Runs<'a> {
+    client: &'a Client,
+    args: &'a Publish,
+    source: &'a Source,
+    /// Unless this is set, a failure after the first data is final.
+    may_resume: bool,
+    signals: Signals,
+    /// Whether any run has produced data.
+    has_run: bool,
 }
 
 /// Publishes a source until it ends. After a signal or a read error, subscribers are told that the track is incomplete. A
@@ -173,29 +179,34 @@ fn begin(client: &Client, args: &Publish, chunks: mpsc::Receiver<Bytes>) -> Publ
 /// Publishes a source, restarting it after each failure if it is restartable. Unless `may_resume` is set, a failure
 /// after the first data is final.
 async fn run_until_ended(client: &Client, args: &Publish, source: &Source, may_resume: bool) -> Outcome<Delivered> {
-    let mut signals = if args.reconnect { Signals::listen_for_end()? } else { Signals::listen()? };
-    let mut backoff = source.backoff();
-    let (mut has_run, mut last_error) = (false, String::new());
-    loop {
-        let begun = Instant::now();
-        let FailedRun { error, had_begun } = match run(client, args, source, may_resume, &mut signals).await? {
-            Ok(delivered) => return Ok(delivered),
-            Err(broken) => broken,
+    let signals = if args.reconnect { Signals::listen_for_end()? } else { Signals::listen()? };
+    keep_running(Runs { client, args, source, may_resume, signals, has_run: false }, source.backoff()).await
+}
+
+impl Restart for Runs<'_> {
+    type Output = Outcome<Delivered>;
+
+    async fn run_once(&mut self) -> ControlFlow<Self::Output, FailedRun> {
+        let failed = match run(self.client, self.args, self.source, self.may_resume, &mut self.signals).await {
+            Ok(Err(failed)) => failed,
+            Ok(Ok(delivered)) => return ControlFlow::Break(Ok(delivered)),
+            Err(failure) => return ControlFlow::Break(Err(failure)),
         };
-        has_run |= had_begun;
-        if !has_run && is_permanent(&error) {
-            return Err(cannot_read(&error));
+        self.has_run |= failed.had_begun;
+        if !self.has_run && is_permanent(&failed.error) {
+            return ControlFlow::Break(Err(cannot_read(&failed.error)));
         }
-        let pause = backoff.after_run(begun.elapsed(), &error);
-        // Retries are frequent, so do not repeat the same error message.
-        let text = error.to_string();
-        if had_begun || text != last_error {
-            eprint!("{}", logs::error_text(&format!("{text}; it is started again in {} ms\n", pause.as_millis())));
-            last_error = text;
+        ControlFlow::Continue(failed)
+    }
+
+    async fn rest(&mut self, failed: FailedRun, news: News, pause: Duration) -> ControlFlow<Self::Output> {
+        if failed.had_begun || news != News::Repeated {
+            let text = format!("{}; it is started again in {} ms\n", failed.error, pause.as_millis());
+            eprint!("{}", logs::error_text(&text));
         }
         tokio::select! {
-            () = sleep(pause) => {}
-            () = signals.next() => return Err(interrupted()),
+            () = sleep(pause) => ControlFlow::Continue(()),
+            () = self.signals.next() => ControlFlow::Break(Err(interrupted())),
         }
     }
 }

@@ -12,7 +12,7 @@ pub use crate::{log_debug as debug, log_error as error, log_info as info, log_wa
 const TARGET_BYTES_MAX: usize = 80;
 
 /// The beginnings of module paths, each with what replaces it in a target. The first match counts.
-const PREFIXES: [(&str, &str); 11] = [
+const PREFIXES: [(&str, &str); 12] = [
     ("banyan_api::logs", "banyan_node::logs"),
     ("banyan_api", "banyan_node::api"),
     ("banyan_broker", "banyan_node::mqtt"),
@@ -22,6 +22,7 @@ const PREFIXES: [(&str, &str); 11] = [
     ("banyan_system", "banyan_node::net"),
     ("banyan_transport", "banyan_node::net"),
     ("banyan_video::ingest::flv", "banyan_node::rtmp::publication"),
+    ("banyan_video::ingest::permanent", "banyan_node::cli::cameras"),
     ("banyan_video::share", "banyan_node::api::share::sessions"),
     ("banyan_video", "banyan_node"),
 ];

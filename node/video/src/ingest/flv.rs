@@ -4,25 +4,22 @@ use std::fmt;
 
 use banyan_gossip::TrackName;
 use banyan_media::{
-    Cutter,
     remux::{FlvError, Kind},
     unstable::Pushed,
 };
-use banyan_runtime::{Node, NodeError, PublishOptions, Publisher};
+use banyan_runtime::{Node, NodeError, PublishOptions};
 use banyan_system::logging;
 use bytes::Bytes;
 
-/// Largest object of a pushed track, in bytes.
-const OBJECT_BYTES: usize = 64 * 1024;
+use super::cutting::LiveTrack;
 
 /// A pushed stream and its track.
 pub struct Publication {
     pub(crate) track: TrackName,
-    publisher: Publisher,
+    live: LiveTrack,
     pushed: Pushed,
     /// How many entries of `pushed.left_out()` have already been logged.
     left_out_logged: usize,
-    cutter: Cutter,
 }
 
 impl fmt::Debug for Publication {
@@ -34,8 +31,8 @@ impl fmt::Debug for Publication {
 impl Publication {
     /// Publishes `track`. Dropping the result interrupts the publication.
     pub async fn begin(node: &Node, track: TrackName) -> Result<Self, NodeError> {
-        let publisher = node.publish(track.clone(), PublishOptions::default()).await?.interrupt_on_drop();
-        Ok(Self { track, publisher, pushed: Pushed::default(), left_out_logged: 0, cutter: Cutter::new(OBJECT_BYTES) })
+        let live = LiveTrack::begin(node, track.clone()).await?;
+        Ok(Self { track, live, pushed: Pushed::default(), left_out_logged: 0 })
     }
 
     /// Marks the stream as a share, whose pictures no node shows once it has lost its publisher.
@@ -62,10 +59,7 @@ impl Publication {
         }
         let out = self.pushed.output();
         if !out.is_empty() {
-            self.cutter.push(out.into());
-            while let Some(piece) = self.cutter.next_piece() {
-                self.publisher.send_marked(piece.payload, piece.mark).await?;
-            }
+            self.live.push(out.into()).await?;
         }
         Ok(())
     }
@@ -73,8 +67,8 @@ impl Publication {
     /// Publishes the rest, and pauses the track rather than finishing it: the source may restart or reconnect.
     pub async fn end(mut self) {
         // The last frames may have arrived together with the end of the stream.
-        let _ = self.finish().await;
-        let _ = self.publisher.pause().await;
+        let _ = self.flush().await;
+        let _ = self.live.pause().await;
     }
 
     /// Like [`Self::end`], and takes back what was shown: another publication follows, of one empty object. It replaces the stored
@@ -84,20 +78,16 @@ impl Publication {
     /// [`NodeError`], above all if another source has the track by now.
     pub async fn end_and_clear(mut self, node: &Node) -> Result<(), NodeError> {
         // Recorders want the last frames.
-        self.finish().await?;
-        self.publisher.pause().await?;
+        self.flush().await?;
+        self.live.pause().await?;
         let mut clearing = node.publish(self.track, PublishOptions::default()).await?;
         clearing.send(Bytes::new()).await?;
         clearing.pause().await
     }
 
-    /// Flushes the remuxer and publishes the remaining output.
-    async fn finish(&mut self) -> Result<(), NodeError> {
+    /// Flushes the remuxer and forwards its output.
+    async fn flush(&mut self) -> Result<(), NodeError> {
         self.pushed.flush();
-        self.forward().await?;
-        while let Some(piece) = self.cutter.finish() {
-            self.publisher.send_marked(piece.payload, piece.mark).await?;
-        }
-        Ok(())
+        self.forward().await
     }
 }

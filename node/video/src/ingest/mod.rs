@@ -1,6 +1,8 @@
 //! From a source to a track: reading it, cutting it into objects, and restarting it.
 
+pub mod cutting;
 pub mod film;
 pub mod flv;
 pub mod input;
+pub mod permanent;
 pub mod restart;

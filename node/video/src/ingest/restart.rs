@@ -1,8 +1,9 @@
 //! Starts a source again whenever it fails.
 
-use std::{io, time::Duration};
+use std::{io, ops::ControlFlow, time::Duration};
 
 use banyan_gossip::unstable::Backoff;
+use tokio::time::Instant;
 
 /// The initial delay before a source is restarted.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
@@ -14,6 +15,66 @@ const CAMERA_BACKOFF_MAX: Duration = Duration::from_secs(1);
 const PERMANENT_ERROR_PAUSE: Duration = Duration::from_secs(60);
 /// If a source has run for at least this long, the backoff is reset to its minimum.
 const BACKOFF_RESET: Duration = Duration::from_secs(10);
+
+/// A source that [`keep_running`] starts again and again.
+pub trait Restart {
+    /// The result when the source is not to be started again.
+    type Output;
+
+    /// Starts the source, and publishes it until it ends or fails.
+    fn run_once(&mut self) -> impl Future<Output = ControlFlow<Self::Output, FailedRun>>;
+
+    /// Tells of a failed run, and waits for `pause`.
+    fn rest(
+        &mut self,
+        failed: FailedRun,
+        news: News,
+        pause: Duration,
+    ) -> impl Future<Output = ControlFlow<Self::Output>>;
+}
+
+/// A failed run of a source that will be restarted.
+#[derive(Debug)]
+pub struct FailedRun {
+    /// Why the run has ended.
+    pub error: io::Error,
+    /// Whether the source produced any data before it failed.
+    pub had_begun: bool,
+}
+
+/// How an error compares with that of the run before. Retries are frequent, so an error is not told twice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum News {
+    /// There was no run before.
+    First,
+    /// The error reads differently.
+    Changed,
+    /// The error reads the same.
+    Repeated,
+}
+
+/// Runs `source` until it breaks off, with `pauses` between the runs.
+pub async fn keep_running<R: Restart>(mut source: R, mut pauses: RestartPauses) -> R::Output {
+    let mut last_error: Option<String> = None;
+    loop {
+        let begun = Instant::now();
+        let failed = match source.run_once().await {
+            ControlFlow::Continue(failed) => failed,
+            ControlFlow::Break(output) => return output,
+        };
+        let pause = pauses.after_run(begun.elapsed(), &failed.error);
+        let text = failed.error.to_string();
+        let news = match last_error {
+            None => News::First,
+            Some(last) if last == text => News::Repeated,
+            Some(_) => News::Changed,
+        };
+        last_error = Some(text);
+        if let ControlFlow::Break(output) = source.rest(failed, news, pause).await {
+            return output;
+        }
+    }
+}
 
 /// Whether a retry would probably fail with `error` again: access is denied, or the stream is missing or unsupported.
 pub fn is_permanent(error: &io::Error) -> bool {
@@ -36,7 +97,7 @@ impl RestartPauses {
     }
 
     /// The pause before restarting a source that ran for `ran` and ended with `error`.
-    pub fn after_run(&mut self, ran: Duration, error: &io::Error) -> Duration {
+    fn after_run(&mut self, ran: Duration, error: &io::Error) -> Duration {
         if ran >= BACKOFF_RESET {
             self.0.reset();
         }

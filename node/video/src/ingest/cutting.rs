@@ -1,0 +1,89 @@
+//! The loop that publishes what a cutter has cut, and the publication of live media on top of it.
+
+use banyan_gossip::TrackName;
+use banyan_media::{Cutter, Piece};
+use banyan_runtime::{Node, NodeError, PublishOptions, Publisher};
+use bytes::Bytes;
+
+/// Largest object of live media, in bytes.
+const OBJECT_BYTES: usize = 64 * 1024;
+
+/// A byte stream that is being cut into objects.
+pub trait Cut {
+    /// Why the stream cannot be cut or published.
+    type Error: From<NodeError>;
+
+    /// The next whole object of what has arrived. Once the stream has ended, the next object of its rest.
+    fn next_piece(&mut self) -> Result<Option<Piece>, Self::Error>;
+}
+
+/// A publisher that takes its objects from a cutter.
+#[derive(Debug)]
+pub struct Inlet {
+    /// The publisher, by which the owner ends the publication.
+    pub publisher: Publisher,
+    /// The number of objects published.
+    pub objects: u64,
+    /// Their payload bytes.
+    pub bytes: u64,
+}
+
+impl Inlet {
+    /// An inlet that has published nothing yet.
+    pub const fn new(publisher: Publisher) -> Self {
+        Self { publisher, objects: 0, bytes: 0 }
+    }
+
+    /// Publishes all objects that `stream` has ready.
+    pub async fn publish<C: Cut>(&mut self, stream: &mut C) -> Result<(), C::Error> {
+        while let Some(Piece { payload, mark }) = stream.next_piece()? {
+            let length = payload.len() as u64;
+            self.publisher.send_marked(payload, mark).await?;
+            self.objects += 1;
+            self.bytes += length;
+        }
+        Ok(())
+    }
+}
+
+/// A live track of video or sound, cut at its start points. Dropping it interrupts the publication.
+#[derive(Debug)]
+pub(super) struct LiveTrack {
+    inlet: Inlet,
+    media: Media,
+}
+
+#[derive(Debug)]
+struct Media {
+    cutter: Cutter,
+    has_ended: bool,
+}
+
+impl Cut for Media {
+    type Error = NodeError;
+
+    fn next_piece(&mut self) -> Result<Option<Piece>, NodeError> {
+        Ok(if self.has_ended { self.cutter.finish() } else { self.cutter.next_piece() })
+    }
+}
+
+impl LiveTrack {
+    pub(super) async fn begin(node: &Node, track: TrackName) -> Result<Self, NodeError> {
+        let publisher = node.publish(track, PublishOptions::default()).await?.interrupt_on_drop();
+        Ok(Self { inlet: Inlet::new(publisher), media: Media { cutter: Cutter::new(OBJECT_BYTES), has_ended: false } })
+    }
+
+    /// Adds the next bytes of the stream, and publishes the objects that are whole.
+    pub(super) async fn push(&mut self, chunk: Bytes) -> Result<(), NodeError> {
+        self.media.cutter.push(chunk);
+        self.inlet.publish(&mut self.media).await
+    }
+
+    /// Publishes the rest, and pauses the track rather than finishing it: the source may restart or reconnect.
+    pub(super) async fn pause(mut self) -> Result<(), NodeError> {
+        self.media.has_ended = true;
+        let rest = self.inlet.publish(&mut self.media).await;
+        let paused = self.inlet.publisher.pause().await;
+        rest.and(paused)
+    }
+}
