@@ -54,7 +54,8 @@
 //! # Beyond tracks
 //! | for | begin at |
 //! |---|---|
-//! | a feed that outlives restarts | [`Node::publish_kept`], [`Node::follow`], [`ResumablePublisher`] |
+//! | a feed that outlives restarts | [`Node::publish_kept`], [`Node::follow`], [`ResumablePublisher`], [`RetryingPublisher`] |
+//! | a camera that is restarted whenever it fails | [`PermanentSource`] |
 //! | small messages from many nodes to many, and questions | [`topics`] |
 //! | files and folders | [`Library`] |
 //! | messages between two nodes | [`Peer`], [`StreamHandle`] |
@@ -79,7 +80,7 @@
 //! [`banyan_proto`] and [`banyan_library`]. `RUSTDOCFLAGS="--cfg doc_internals" cargo doc` shows all six.
 
 // The links above lead to items of the default features.
-#![cfg_attr(not(feature = "net"), allow(rustdoc::broken_intra_doc_links))]
+#![cfg_attr(not(feature = "video"), allow(rustdoc::broken_intra_doc_links))]
 
 #[doc(inline)]
 pub use banyan_proto::{admission, streams, views};
@@ -125,14 +126,17 @@ pub use banyan_library::push::{Accept, Targets};
 pub use banyan_proto::relay::{Integrity, Mark, Mode};
 pub use banyan_proto::unstable::history::{Keep, Position, PositionError};
 pub use banyan_tree::{Right, Rule, RuleError, Rules};
+#[cfg(feature = "video")]
+#[doc(inline)]
+pub use banyan_video::ingest::permanent::PermanentSource;
 #[cfg(feature = "embed")]
 #[doc(inline)]
 pub use {
     banyan_files::library::{Library, LibraryError, Selector},
     banyan_runtime::{
         Admission, BuildError, Builder, Condition, End, EventStream, FollowFrom, Followed, Follower, From, Item,
-        JoinError, Node, NodeError, Peer, PublishOptions, Publisher, ResumablePublisher, Since, Start, StreamHandle,
-        SubscribeOptions, Subscriber, join,
+        JoinError, Node, NodeError, Peer, PublishOptions, Publisher, ResumablePublisher, RetryingPublisher, Since,
+        Start, StreamHandle, SubscribeOptions, Subscriber, join,
     },
     banyan_transport::keys::{KeyError, KeyFileError},
 };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use banyan_node::{Followed, Follower, Keep, Mode, NodeError, ResumablePublisher, Start};
+use banyan_node::{Followed, Follower, Keep, Mode, NodeError, ResumablePublisher, RetryingPublisher, Start};
 use bytes::Bytes;
 
 use crate::kit::{address, builder, mesh, track, within};
@@ -63,4 +63,31 @@ async fn members_serve_more_than_a_ring_while_the_publisher_is_away_and_it_goes_
     };
     let (delivery, ()) = tokio::join!(publisher.deliver(), completed);
     assert!(delivery.expect("ends").is_complete());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retrying_publisher_waits_for_the_next_node_until_none_can_come() {
+    let nodes = mesh(2, |_, builder| builder).await;
+    let known = address(&nodes[1]).await;
+    let mut follower = nodes[1].follow(track("feed"), Start::Oldest).await.expect("follows");
+    let (restarts, next_nodes) = tokio::sync::watch::channel(nodes[0].clone());
+    let keep = Keep::for_time(Duration::from_secs(600));
+    let resumable = ResumablePublisher::new(track("feed"), Mode::Reliable, Some(keep));
+    let mut publisher = RetryingPublisher::new(resumable, next_nodes);
+    assert_eq!(within("the first node", publisher.send(payload(0))).await, Ok(0));
+    expect_objects(&mut follower, 0..1).await;
+
+    nodes[0].shutdown().await;
+    let restart = async {
+        let next = builder().bootstrap(known).start().await.expect("starts");
+        restarts.send(next.clone()).expect("the publisher listens");
+        next
+    };
+    let (sent, next) = tokio::join!(within("the next node", publisher.send(payload(1))), restart);
+    assert_eq!(sent, Ok(1));
+    expect_objects(&mut follower, 1..2).await;
+
+    next.shutdown().await;
+    drop(restarts);
+    assert_eq!(within("the refusal", publisher.send(payload(2))).await, Err(NodeError::Shutdown));
 }

@@ -16,6 +16,7 @@ pub mod handle;
 pub mod meters;
 pub mod publisher;
 pub mod resumable;
+pub mod retrying;
 mod seeds;
 #[doc(hidden)]
 pub mod service;
@@ -41,6 +42,7 @@ pub use self::{
     },
     publisher::Publisher,
     resumable::ResumablePublisher,
+    retrying::RetryingPublisher,
     streams::StreamHandle,
     subscriber::Subscriber,
     types::{BuildError, End, From, Item, JoinError, NodeError, PublishOptions, Start, SubscribeOptions},

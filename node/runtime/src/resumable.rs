@@ -92,6 +92,11 @@ impl ResumablePublisher {
         Ok(())
     }
 
+    /// Whether a node has accepted the publication.
+    pub(crate) const fn has_begun(&self) -> bool {
+        self.begun.is_some()
+    }
+
     /// Publishes an object, as [`Publisher::send`] does. Returns the object's id. Cancel-safe.
     ///
     /// # Errors

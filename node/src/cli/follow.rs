@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use banyan_api::records::{Notice, NoticeKind, Record, RecordReader};
-use banyan_runtime::ending::sleep_until_deadline;
+use banyan_runtime::{ending::sleep_until_deadline, retrying::RETRY_PAUSE};
 use http_body_util::BodyExt;
 use tokio::{
     sync::mpsc,
@@ -18,7 +18,7 @@ use super::{
     notices::Notices,
     output::Output,
     position::PositionFile,
-    reconnect::{Absence, RETRY_PAUSE},
+    reconnect::Absence,
     signals::Signals,
     subscribe::{Subscribe, from_name},
     waiting,

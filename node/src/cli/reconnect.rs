@@ -3,13 +3,14 @@
 //! The command cuts its source into objects itself, and holds the recent ones. A restarted node gets them again, with their
 //! ids, and continues the same epoch. Members drop the objects that they already have.
 
-use std::{fmt::Write as _, io, time::Duration};
+use std::{fmt::Write as _, io};
 
 use banyan_api::{
     cutter::Cutter,
     framing::{self, FramingError},
 };
 use banyan_proto::unstable::history::Replay;
+use banyan_runtime::retrying::{Conflict, RETRY_PAUSE};
 use bytes::{BufMut, Bytes, BytesMut};
 use hyper::body::Frame;
 use tokio::{
@@ -24,11 +25,6 @@ use super::{
 };
 use crate::{Keep, relay::Mark, views::delivery::Delivered};
 
-/// The pause between attempts to reach a node.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long a resumption is repeated while the track seems to have another publisher. That may be the killed node itself,
-/// if the new one has another identity.
-const CONFLICT_PATIENCE: Duration = Duration::from_secs(30);
 /// Objects are gathered into writes of this size, in bytes.
 const WRITE_BYTES: usize = 64 * 1024;
 
@@ -68,7 +64,16 @@ pub(super) fn publish(
 ) -> Publication<Delivered> {
     Publication::spawn(|ends| {
         let input = Input { chunks, cutter, ends: ends.clone(), replay: Replay::new(keep), bytes: 0, ended: None };
-        Publishing { client, path, input, ends, begun: None, absence: Absence::default(), conflict_since: None }.run()
+        Publishing {
+            client,
+            path,
+            input,
+            ends,
+            begun: None,
+            absence: Absence::default(),
+            conflict: Conflict::default(),
+        }
+        .run()
     })
 }
 
@@ -138,7 +143,7 @@ struct Publishing {
     /// The epoch and the start of the publication, once a node has accepted it.
     begun: Option<(u64, Instant)>,
     absence: Absence,
-    conflict_since: Option<Instant>,
+    conflict: Conflict,
 }
 
 impl Publishing {
@@ -181,7 +186,7 @@ impl Publishing {
             return false;
         }
         if failure.view.code == "conflict" && self.begun.is_some() {
-            return self.conflict_since.get_or_insert_with(Instant::now).elapsed() < CONFLICT_PATIENCE;
+            return self.conflict.may_retry();
         }
         failure.exit == Exit::Unreachable
     }
@@ -196,7 +201,7 @@ impl Publishing {
             never = send_replay(&self.input.replay, &body) => match never {},
         };
         self.begun.get_or_insert((epoch, Instant::now()));
-        self.conflict_since = None;
+        self.conflict = Conflict::default();
         self.absence.end();
         tokio::select! {
             answer = client.read_late_answer(stream) => answer,

@@ -29,6 +29,7 @@ mod mqtt;
 mod one_mesh;
 mod open;
 mod page;
+mod permanent;
 mod power_cut;
 mod recorders;
 mod rtmp;
