@@ -227,9 +227,13 @@ async fn a_cancelled_send_costs_nothing() {
     for _ in 0..10 {
         assert_eq!(read(&far).await, Some(vec![0; 989].into()));
     }
-    eventually("all credit is back", async || (near.stats()?.credit_left == 10_000).then_some(())).await;
-    assert_eq!(far.stats().expect("is open").rx_pending, 0, "nothing of the cancelled came");
-    assert_eq!(flood(&near, 989), 10);
+    assert_eq!(near.stats().expect("is open").tx_seq, 10, "nothing of the cancelled was sent");
+    // Credit comes back by half windows, and the rest only to a sender that waits for it.
+    for _ in 0..10 {
+        within("a whole window fits again", near.send(vec![1; 989].into())).await.expect("sends");
+    }
+    assert_eq!(flood(&near, 989), 0);
+    assert_eq!(read(&far).await, Some(vec![1; 989].into()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
