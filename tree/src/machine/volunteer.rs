@@ -154,6 +154,6 @@ impl Tree {
 
     fn has_origin_ended(&self, cx: &Context<'_>) -> bool {
         let Some(source) = self.source else { return false };
-        self.listed(cx, &source.origin).is_some_and(|entry| entry.role == Role::Ended)
+        self.listed(cx, &source.origin).is_some_and(|entry| entry.role == Role::Ended && entry.epoch >= source.epoch)
     }
 }
