@@ -48,10 +48,10 @@ impl Track {
     /// Ends the claims of readers that were lost too long ago. A claim ends so that other readers can go on. An origin without
     /// readers would only overrun its ring, so it waits as long as for an orphan: its own link may be why it hears of none.
     pub(super) fn expire_claims(&mut self, now: Instant) {
-        let is_deserted = self.origin && !self.readers.values().any(Reader::has_claim);
+        let has_no_reader = self.origin && !self.readers.values().any(Reader::has_claim);
         self.lost_claims.retain(|claim| {
             let lasted = now.saturating_duration_since(claim.since);
-            lasted < self.config.hold || is_deserted && !claim.has_left && lasted < FOLLOWER_WAIT_MAX
+            lasted < self.config.hold || has_no_reader && !claim.has_left && lasted < FOLLOWER_WAIT_MAX
         });
     }
 
