@@ -170,7 +170,7 @@ impl Shares {
     }
 
     /// The child limit of each track. A limit is below the current number of children only if `is_cut` asks for shedding, or if
-    /// the children need more than the whole uplink.
+    /// the children need more than [`SHARE_OF_TWO`] of the estimate, which may be too high.
     pub(super) fn fitting(&self, uses: &[Use], estimate: Option<u64>, is_cut: bool) -> Vec<u16> {
         let inherited = uses.iter().filter_map(|of| of.inherited).min();
         let Some(carries) = estimate.or(inherited).map(|carries| carries as f64) else {
@@ -183,7 +183,7 @@ impl Shares {
         }
         let mut uses = uses.to_vec();
         let fed = Demand::of(uses.iter().filter(|of| of.staying > 0), carries);
-        let is_overbooked = fed.total_rate > room * SHARE_ALONE / SHARE;
+        let is_overbooked = fed.total_rate > room * SHARE_OF_TWO / SHARE;
         if is_cut || is_overbooked && estimate.is_some() && self.extra_children == 0 {
             cut(&mut uses, carries, room);
         }

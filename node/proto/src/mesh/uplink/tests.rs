@@ -386,9 +386,12 @@ fn one_more_child_is_tried_when_a_peer_needs_a_place_and_less_often_after_failur
 }
 
 #[test]
-fn without_a_full_uplink_only_children_beyond_the_whole_estimate_are_shed() {
-    assert_eq!([30, 35].map(|mbit| fitting(&[uses(mbit, 3)], Some(100), false)[0]), [3, 2]);
-    assert_eq!(fitting(&[uses(30, 3)], Some(100), true), [2]);
+fn without_a_full_uplink_children_stay_unless_an_error_of_the_estimate_would_overload_it() {
+    assert_eq!([28, 30].map(|mbit| fitting(&[uses(mbit, 3)], Some(100), false)[0]), [3, 2]);
+    assert_eq!(fitting(&[uses(28, 3)], Some(100), true), [2]);
+    // Two children come before the rate is known. They would take 104 of a link of 100, which was measured as 115.
+    assert_eq!(fitting(&[uses(52, 2)], Some(115), false), [1]);
+    assert_eq!(fitting(&[uses(90, 1)], Some(100), false), [1], "an only child needs no such margin");
 }
 
 #[test]
