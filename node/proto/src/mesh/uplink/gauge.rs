@@ -43,8 +43,6 @@ pub(super) enum Verdict {
 pub(super) struct Laggards {
     /// Bytes a second sent to all children.
     pub(super) out: u64,
-    /// Average bytes a second sent to one late child.
-    pub(super) each: u64,
     pub(super) late: BTreeSet<PeerId>,
     pub(super) in_time: Vec<PeerId>,
 }
@@ -294,12 +292,11 @@ impl Gauge {
             return None;
         }
         let (late, others): (Vec<_>, Vec<_>) = self.lags.iter().partition(|(_, lag)| lag.is_late());
-        let each = late.iter().map(|(_, lag)| lag.rate()).sum::<u64>() / late.len().max(1) as u64;
         let late: BTreeSet<PeerId> = late.into_iter().map(|((_, child), _)| *child).collect();
         let in_time: BTreeSet<PeerId> = others.into_iter().map(|((_, child), _)| *child).collect();
         let in_time = in_time.difference(&late).copied().collect();
         let out = self.carried(now);
-        if out > 0 { Some(Laggards { out, each, late, in_time }) } else { None }
+        if out > 0 { Some(Laggards { out, late, in_time }) } else { None }
     }
 
     /// Records a *cut*: the uplink was found full, and children are shed. The remaining children need time to catch up, so

@@ -31,8 +31,9 @@ const LANES_MAX: usize = 4;
 /// the case `class` of `e2e links`.
 const ROOM_FRACTION: f64 = 0.2;
 const ROOM_CHILDREN: f64 = 3.0;
-/// To show spare bandwidth, a train must be this many times as fast as a late child. On a full uplink both are about equal.
-const LATE_CHILD_FACTOR: f64 = 1.5;
+/// To show spare bandwidth, a train must be this many times as fast as the mean child. On a full uplink it gets about a child's
+/// share. A late child is no measure: TCP may leave it next to nothing.
+const CHILD_FACTOR: f64 = 2.0;
 /// Initial and maximum backoff between probes that are repeated for the same reason.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(20));
 
@@ -68,9 +69,11 @@ impl Purpose {
     /// Whether a train has answered the question, so that no other peer need be tried.
     fn is_met_by(&self, train: &Train) -> bool {
         let Self::Headroom(laggards) = self else { return true };
-        let room = laggards.out as f64 * ROOM_FRACTION.min(ROOM_CHILDREN / laggards.in_time.len().max(1) as f64);
+        let room = ROOM_FRACTION.min(ROOM_CHILDREN / laggards.in_time.len().max(1) as f64);
+        let children = (laggards.late.len() + laggards.in_time.len()).max(1);
         // No train outruns all the traffic of a full uplink. A higher bar may exceed what the track leaves of the peer's link.
-        train.rate() > (room.max(LATE_CHILD_FACTOR * laggards.each as f64) as u64).min(laggards.out)
+        let part = room.max(CHILD_FACTOR / children as f64).min(1.0);
+        train.rate() as f64 > part * laggards.out as f64
     }
 }
 
@@ -204,13 +207,7 @@ mod tests {
     const QUEUE: Duration = Duration::from_millis(16);
 
     fn laggards(late: u8, in_time: u8) -> Laggards {
-        let each = OUT / u64::from(late + in_time) / if in_time == 0 { 1 } else { 2 };
-        Laggards {
-            out: OUT,
-            each,
-            late: (100..100 + late).map(peer).collect(),
-            in_time: (0..in_time).map(peer).collect(),
-        }
+        Laggards { out: OUT, late: (100..100 + late).map(peer).collect(), in_time: (0..in_time).map(peer).collect() }
     }
 
     /// Two minutes of lag, in which trains get these `parts` of [`OUT`] in turn. Returns the number of trains, and the rate if
@@ -261,6 +258,12 @@ mod tests {
     fn an_uplink_with_room_is_probed_less_and_less_often() {
         assert_eq!(check(&laggards(1, 20), QUEUE, &[0.17]), (8, None));
         assert_eq!(check(&laggards(1, 20), QUEUE, &[0.04, 3.0]), (16, None), "one peer has little room itself");
+    }
+
+    #[test]
+    fn a_train_that_only_displaces_one_of_two_children_shows_no_room() {
+        assert_eq!(check(&laggards(1, 1), Duration::ZERO, &[0.8]), (2, Some(OUT)));
+        assert_eq!(check(&laggards(1, 1), Duration::ZERO, &[1.5]), (8, None));
     }
 
     #[test]
