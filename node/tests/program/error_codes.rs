@@ -61,7 +61,8 @@ fn source(path: &str) -> PathBuf {
 /// The words in quotes that follow a status, and those of the library.
 fn codes_in_the_source() -> BTreeSet<String> {
     let mut codes = BTreeSet::new();
-    for file in fs::read_dir(source("api/src")).expect("it is there") {
+    let folders = ["api/src", "api/src/live"].map(|folder| fs::read_dir(source(folder)).expect("it is there"));
+    for file in folders.into_iter().flatten() {
         let path = file.expect("it is listed").path();
         let Ok(text) = fs::read_to_string(&path) else { continue };
         let text = text.split("#[cfg(test)]").next().expect("there is a first part");
