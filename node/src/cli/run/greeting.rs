@@ -13,19 +13,23 @@ use tokio::time::{Instant, sleep};
 use super::args::Run;
 use crate::{Node, views::Status};
 
-/// How long the banner waits for the first listener address.
+/// How long the banner waits for the listeners' addresses.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The listeners report their addresses one by one, and nothing marks the last. The list counts as whole after this much silence.
+const ADDRESS_SILENCE: Duration = Duration::from_millis(50);
 
 /// Prints a banner with the node's identity, its addresses and example commands. `ports` holds the addresses of the HTTP,
 /// metrics and MQTT listeners.
 pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, ports: [Option<SocketAddr>; 3]) {
     let deadline = Instant::now() + ADDRESS_TIMEOUT;
+    let mut before = Vec::new();
     let status = loop {
         let Ok(status) = node.status().await else { return };
-        if !status.addresses.is_empty() || Instant::now() >= deadline {
+        if !before.is_empty() && status.addresses == before || Instant::now() >= deadline {
             break status;
         }
-        sleep(Duration::from_millis(20)).await;
+        before = status.addresses;
+        sleep(ADDRESS_SILENCE).await;
     };
     let default = socket == socket::default_path(&args.at.mesh) && args.at.mesh.as_str() == "default";
     let banner = banner(&status, socket, ports, default);
