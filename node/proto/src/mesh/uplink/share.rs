@@ -157,6 +157,11 @@ impl Shares {
         estimate: Option<u64>,
         lagged_at: Instant,
     ) -> (Vec<u16>, bool) {
+        // A track without a rate refuses peers for lack of evidence, which says nothing against the estimate.
+        if uses.iter().any(|of| of.wanted && of.rate == 0) {
+            self.extra_children = 0;
+            self.extra_child_at = now;
+        }
         let calm = self.extra_child_backoff.wait();
         if uses.iter().any(|of| of.wanted) && now >= lagged_at.max(self.extra_child_at) + calm {
             if self.extra_children > 0 {

@@ -386,6 +386,18 @@ fn one_more_child_is_tried_when_a_peer_needs_a_place_and_less_often_after_failur
 }
 
 #[test]
+fn refusals_before_a_track_has_a_rate_do_not_keep_a_child_that_does_not_fit() {
+    let start = Instant::now();
+    let mut shares = Shares::new(start);
+    let mut fit = |second, mbit| {
+        let now = start + Duration::from_secs(second);
+        shares.divide(now, &[Use { wanted: true, ..uses(mbit, 2) }], Some(100 * MBIT), start).0[0]
+    };
+    fit(100, 0);
+    assert_eq!(fit(101, 52), 1);
+}
+
+#[test]
 fn without_a_full_uplink_children_stay_unless_an_error_of_the_estimate_would_overload_it() {
     assert_eq!([28, 30].map(|mbit| fitting(&[uses(mbit, 3)], Some(100), false)[0]), [3, 2]);
     assert_eq!(fitting(&[uses(28, 3)], Some(100), true), [2]);
