@@ -2,7 +2,8 @@
 """Checks that the manual holds together.
 
 Every link and picture leads to a file, and to a heading if it names one. Every path below docs/ that another file
-names exists. The index links to every page outside of the folders that have an index of their own.
+names exists. The index links to every page outside of the folders that have an index of their own. The table of
+problems has exactly the kinds that the code declares, each with its level.
 """
 
 import re
@@ -13,6 +14,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 INDEX = ROOT / "docs/README.md"
+PROBLEMS = ROOT / "docs/reference/problems.md"
 INDEXED = ["docs", "docs/guides", "docs/reference", "docs/internals"]
 
 
@@ -50,6 +52,19 @@ def links(page: Path) -> Iterator[tuple[int, Path, str]]:
                 yield number, (page.parent / file).resolve() if file else page, fragment
 
 
+def unlisted_problems() -> Iterator[str]:
+    declared = set()
+    for name in git("ls-files", "--cached", "--others", "--exclude-standard", "node/*/src/*.rs", "node/src/*.rs"):
+        if (ROOT / name).exists():
+            found = re.findall(r'Kind::(harm|doubt|loss)\("(?!test_)(\w+)"', (ROOT / name).read_text())
+            declared.update((kind, level) for level, kind in found)
+    listed = set(re.findall(r"^\| `(\w+)` \| (harm|doubt|loss) \|", PROBLEMS.read_text(), re.MULTILINE))
+    for kind, level in sorted(declared - listed):
+        yield f"{PROBLEMS.relative_to(ROOT)} needs a row: | `{kind}` | {level} | … |"
+    for kind, level in sorted(listed - declared):
+        yield f"{PROBLEMS.relative_to(ROOT)}: no code declares `{kind}` as {level}"
+
+
 def faults() -> Iterator[str]:
     for name in git("ls-files", "--cached", "--others", "--exclude-standard", "*.md"):
         for number, file, fragment in links(ROOT / name):
@@ -65,6 +80,7 @@ def faults() -> Iterator[str]:
     for folder in INDEXED:
         for page in sorted(set((ROOT / folder).glob("*.md")) - listed):
             yield f"{page.relative_to(ROOT)} is not in the index"
+    yield from unlisted_problems()
 
 
 if __name__ == "__main__":

@@ -17,6 +17,7 @@ use banyan_proto::{
         standing::{PeerList, StatusReport},
     },
 };
+use banyan_system::problems::Problems;
 use banyan_transport::keys::KeyError;
 
 use crate::{
@@ -47,6 +48,9 @@ pub trait NodeExt {
 
     /// The node's topics.
     fn hub(&self) -> &Arc<Hub>;
+
+    /// The node's list of problems.
+    fn problems(&self) -> &Problems;
 
     /// Who watches at this node, and what it records.
     fn video(&self) -> &VideoStatus;
@@ -119,6 +123,10 @@ impl NodeExt for Node {
 
     fn hub(&self) -> &Arc<Hub> {
         Self::hub(self)
+    }
+
+    fn problems(&self) -> &Problems {
+        Self::problems(self)
     }
 
     fn video(&self) -> &VideoStatus {

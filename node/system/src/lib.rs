@@ -1,4 +1,4 @@
-//! What all parts of a node need of their machine: the platform, random bytes, the time of day, locks, and the log.
+//! What all parts of a node need of their machine: the platform, random bytes, the time of day, locks, the log, and the list of problems.
 //!
 //! This crate is a part of `banyan-node`, which programs depend on. What that crate does not re-export may change in any release.
 
@@ -9,6 +9,7 @@ pub mod guessing;
 pub mod logging;
 pub mod pace;
 pub mod platform;
+pub mod problems;
 pub mod repeats;
 pub mod state_file;
 pub mod text;

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use banyan_gossip::{LibraryDigest, PeerId};
 use banyan_library::unstable::Position;
 use banyan_proto::views::{Event, Peer};
-use banyan_system::{activity::Activity, logging, pace::SharedPace};
+use banyan_system::{activity::Activity, logging, pace::SharedPace, problems::Problems};
 use banyan_transport::{
     host::{Host, Multiaddr, OpenError, Stream},
     link::{LinkInfo, LinkReply},
@@ -142,13 +142,19 @@ impl Drop for LibraryHandle {
 pub struct Port {
     requests: mpsc::Sender<LibraryRequest>,
     host: Host,
+    problems: Problems,
 }
 
 impl Port {
     /// Returns the port, and the receiver from which the core task reads the port's requests.
-    pub fn new(host: Host) -> (Self, mpsc::Receiver<LibraryRequest>) {
+    pub fn new(host: Host, problems: Problems) -> (Self, mpsc::Receiver<LibraryRequest>) {
         let (requests, received) = mpsc::channel(REQUESTS_MAX);
-        (Self { requests, host }, received)
+        (Self { requests, host, problems }, received)
+    }
+
+    /// The node's list of problems.
+    pub const fn problems(&self) -> &Problems {
+        &self.problems
     }
 
     /// Sends `request` to the core task. Does nothing once that task has stopped.

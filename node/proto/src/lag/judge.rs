@@ -158,6 +158,8 @@ impl Evidence<'_> {
             member.set_state(LagState::Slow, "a subscriber still reads or awaits earlier objects");
         } else if gauge.pace == Pace::CutOff {
             member.set_state(LagState::CutOff, &subscribers(gauge, "was cut off", "were cut off"));
+        } else if gauge.missed > 0 {
+            member.set_state(LagState::Losing, &format!("it has just missed {} of the objects", gauge.missed));
         } else {
             member.state = LagState::Current;
         }

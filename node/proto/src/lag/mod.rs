@@ -52,6 +52,8 @@ pub struct Gauge {
     pub backlog_age: Duration,
     /// The objects of earlier publications that the slowest follower has not consumed.
     pub earlier: u64,
+    /// The objects that the node and its subscribers have missed lately.
+    pub missed: u64,
     /// The stable mark; `None` on a live track.
     pub stable: Option<u64>,
     /// Whether the node's publisher keeps waiting for readers.

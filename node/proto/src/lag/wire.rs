@@ -28,7 +28,8 @@ const OLDEST: u8 = 10;
 const OLDEST_AGE_MS: u8 = 11;
 const EARLIER: u8 = 12;
 const CATCHES_UP: u8 = 13;
-const FIGURES: usize = 14;
+const MISSED: u8 = 14;
+const FIGURES: usize = 15;
 /// The first key of the timeline's steps.
 const TIMELINE: u8 = 16;
 /// The first key of the claims, which take two keys each.
@@ -79,6 +80,7 @@ impl Gauge {
             (CONSUMED, self.consumed),
             (BACKLOG_AGE_MS, millis(self.backlog_age)),
             (EARLIER, self.earlier),
+            (MISSED, self.missed),
             (PUBLISHER_WAITS, self.publisher_waits.into()),
             (SUBSCRIBERS, self.subscribers),
             (CATCHES_UP, self.catches_up.into()),
@@ -105,6 +107,7 @@ impl Gauge {
             consumed: figure(CONSUMED)?,
             backlog_age: Duration::from_millis(figure(BACKLOG_AGE_MS)?),
             earlier: figure(EARLIER)?,
+            missed: figure(MISSED).unwrap_or(0),
             stable: figure(STABLE),
             publisher_waits: figure(PUBLISHER_WAITS)? > 0,
             subscribers: figure(SUBSCRIBERS)?,

@@ -80,6 +80,8 @@ pub enum LagState {
     Late,
     /// Nothing has arrived at the node for 3 s, although objects were published.
     Starved,
+    /// The node or a subscriber there has missed objects within the last 20 s.
+    Losing,
     /// The node is considered alive, but does not respond.
     Silent,
     /// The node has not begun to receive the publication, or its version does not report lag.

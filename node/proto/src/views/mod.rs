@@ -14,6 +14,8 @@ pub mod library;
 pub mod log;
 pub mod open;
 pub mod peers;
+#[doc(hidden)]
+pub mod problems;
 pub mod repairs;
 pub mod reports;
 pub mod schemas;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Peer, Peers, Status, Unreachable, View};
+use super::{Peer, Peers, Status, Unreachable, View, problems::Problem};
 
 /// `GET /v1/status`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -20,10 +20,15 @@ pub struct StatusReport {
     /// The number of peers that were declared dead within the last day, and have not come back.
     #[serde(default)]
     pub peers_lost: usize,
-    /// What is wrong, in words: the node is leaving, is cut off from its mesh, gets nothing of a track that it follows, or
-    /// cannot record one.
+    /// The texts of the problems that are harm.
     #[serde(default)]
     pub problems: Vec<String>,
+    /// All problems, as `GET /v1/problems` lists them.
+    #[serde(default)]
+    pub problem_list: Vec<Problem>,
+    /// The tracks of the node's permanent sources, each with whether its source sends.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub cameras: BTreeMap<String, bool>,
     /// For each track that is watched at this node, the number of its pages and players.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub viewers: BTreeMap<String, usize>,

@@ -55,7 +55,7 @@ use banyan_proto::{
         why::{PeerDetail, Why},
     },
 };
-use banyan_system::{logging, pace::SharedPace};
+use banyan_system::{logging, pace::SharedPace, problems::Problems};
 use banyan_transport::host::{Host, HostEvent, Multiaddr, Stream};
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -209,6 +209,7 @@ pub(crate) struct Parts {
     /// The rate limit that live tracks impose on bulk transfers.
     pub(crate) bulk_pace: SharedPace,
     pub(crate) meters: Arc<Meters>,
+    pub(crate) problems: Problems,
     pub(crate) heartbeat: Option<Heartbeat>,
     pub(crate) book_keeper: Option<BookKeeper>,
     /// Receives the error if the node cannot deliver its remaining objects at shutdown.
@@ -244,6 +245,7 @@ pub(crate) struct Core {
     keys: Arc<dyn Keys>,
     started: Instant,
     meters: Arc<Meters>,
+    problems: Problems,
     /// The start time of the current turn of the loop.
     turn_start: Instant,
     links: BTreeMap<PeerId, LinkHandle>,
@@ -328,6 +330,7 @@ pub(crate) async fn run(parts: Parts) {
         mut door_queues,
         bulk_pace,
         meters,
+        problems,
         heartbeat,
         book_keeper,
         undelivered,
@@ -349,6 +352,7 @@ pub(crate) async fn run(parts: Parts) {
         keys,
         started,
         meters,
+        problems,
         turn_start: Instant::now(),
         links: BTreeMap::new(),
         dials: BTreeMap::new(),
@@ -497,6 +501,7 @@ impl Core {
             self.tend_tracks(now);
         }
         self.review_paths(now);
+        self.problems.tend();
         if let Some(heartbeat) = &mut self.heartbeat {
             heartbeat.beat_if_due(now);
         }

@@ -22,6 +22,7 @@ use banyan_proto::{
     mesh::{self, Mesh},
     relay::TrackConfig,
 };
+use banyan_system::problems::Problems;
 use banyan_transport::{
     host::{self, Door, HostConfig, HostError, Limits, Multiaddr},
     keys::{self, KeyFileError, KeyStore},
@@ -386,7 +387,8 @@ impl Builder {
         let started = Instant::now();
         let events = Arc::new(EventLog::new(started));
         let incoming = Arc::<Incoming>::default();
-        let (port, library_requests) = Port::new(host.clone());
+        let problems = Problems::default();
+        let (port, library_requests) = Port::new(host.clone(), problems.clone());
         let (library, library_handle) = Library::start(
             mesh.me(),
             port,
@@ -399,7 +401,8 @@ impl Builder {
         if let Some(digest) = library.first_digest() {
             mesh.set_library(Instant::now(), Some(digest));
         }
-        let (topics, topics_requests) = Hub::start(me, (stored, self.topics), mesh.config(), host.clone());
+        let (topics, topics_requests) =
+            Hub::start(me, (stored, self.topics), mesh.config(), host.clone(), problems.clone());
         let meters = Arc::new(Meters::new(host.metrics()));
         let node = Node::new(
             mesh.me(),
@@ -430,6 +433,7 @@ impl Builder {
             doors: Doors::new(library_handle, topics, incoming),
             door_queues: DoorQueues { library: library_requests, topics: topics_requests },
             meters,
+            problems,
             heartbeat: self.heartbeat,
             book_keeper,
             undelivered: Arc::clone(&node.undelivered),

@@ -23,6 +23,7 @@ use banyan_proto::{
         why::{PeerDetail, Why},
     },
 };
+use banyan_system::problems::Problems;
 use futures::{Stream, stream};
 use tokio::{
     sync::{broadcast, mpsc, oneshot},
@@ -120,6 +121,11 @@ impl Node {
     /// The node's topics.
     pub(crate) const fn hub(&self) -> &Arc<Hub> {
         &self.topics
+    }
+
+    /// The node's list of problems.
+    pub(crate) fn problems(&self) -> &Problems {
+        &self.topics.problems
     }
 
     /// Who watches at this node, and what it records.

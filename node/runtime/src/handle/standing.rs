@@ -45,6 +45,8 @@ impl Node {
             peers_suspect: standing.suspect,
             peers_lost: standing.lost.len(),
             problems,
+            problem_list: self.problems().list(),
+            cameras: Default::default(),
             viewers,
             recorders,
         })

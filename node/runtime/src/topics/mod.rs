@@ -25,7 +25,7 @@ use banyan_gossip::{
     table::{PeerTable, Status},
 };
 use banyan_proto::mesh;
-use banyan_system::{lock, logging};
+use banyan_system::{lock, logging, problems::Problems};
 use banyan_topics::{Config, Handle, Now, Output, PeerRow, Presence, StreamId, Tags, Topics};
 use banyan_transport::{host::Host, link::LinkReply};
 use tokio::{
@@ -94,6 +94,8 @@ pub struct Hub {
     pub data_dir: Option<std::path::PathBuf>,
     /// Whether the node remembers peers from an earlier run.
     pub has_had_peers: bool,
+    /// The node's list of problems.
+    pub problems: Problems,
 }
 
 #[derive(Debug)]
@@ -143,6 +145,7 @@ impl Hub {
         (stored, Settings { config, save_interval }): (Stored, Settings),
         mesh: &mesh::Config,
         host: Host,
+        problems: Problems,
     ) -> (Arc<Self>, mpsc::Receiver<TopicsRequest>) {
         let (mut store, values) = stored.values.unzip();
         let copies_age = config.log_age.saturating_mul(2);
@@ -198,6 +201,7 @@ impl Hub {
             tasks: TaskTracker::new(),
             stopped: CancellationToken::new(),
             lost_at_stop: OnceLock::new(),
+            problems,
             data_dir,
             has_had_peers,
         });

@@ -1,0 +1,63 @@
+//! The node's list of problems, which all views of its health show.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::View;
+
+/// `GET /v1/problems`: what is wrong. `DELETE /v1/problems`: what was dismissed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ProblemList {
+    /// Harm before doubt, and then the oldest first.
+    pub problems: Vec<Problem>,
+}
+
+impl View for ProblemList {
+    const SCHEMA: &'static str = "banyan.problems/v1";
+}
+
+/// One thing that is wrong, or may be.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Problem {
+    /// The kind, such as `camera_down`. The manual lists them all.
+    pub kind: String,
+    /// The track, peer or path that it concerns. Empty if it concerns the node.
+    pub subject: String,
+    /// Whether it is known, or only possible.
+    pub severity: Severity,
+    /// What is wrong, as a sentence.
+    pub text: String,
+    /// What to do.
+    pub remedy: String,
+    /// The seconds since it began.
+    pub since_s: u64,
+}
+
+impl Problem {
+    /// Whether the problem is known, and not only possible.
+    #[must_use]
+    pub fn is_harm(&self) -> bool {
+        self.severity == Severity::Harm
+    }
+}
+
+/// How certain a problem is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// Something is missing, or something that should run does not.
+    Harm,
+    /// Harm is possible, but there is no evidence of it.
+    Doubt,
+}
+
+impl Severity {
+    /// The name in JSON.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Harm => "harm",
+            Self::Doubt => "doubt",
+        }
+    }
+}

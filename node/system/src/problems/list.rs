@@ -1,0 +1,226 @@
+//! When a problem is listed, and when it is no more. Time is an argument here.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use banyan_proto::views::problems::Problem;
+
+use super::{Kind, Report};
+
+/// How long a loss is listed after it was last raised: long enough to be found on the next morning.
+const LOSS_LIFE: Duration = Duration::from_secs(24 * 3600);
+/// Maximum number of problems of one kind that are kept, each of at most 8 KiB. Further ones are dropped.
+const KEPT_MAX: usize = 1024;
+/// Maximum number of problems of one kind that are shown. One more entry counts the others.
+const SHOWN_MAX: usize = 64;
+
+/// A change that belongs in the log.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum News {
+    Begun(Problem),
+    Ended(Problem),
+    Dismissed(Problem),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct List {
+    /// By the name of the kind, and then by the subject.
+    entries: BTreeMap<&'static str, BTreeMap<String, Entry>>,
+    news: Vec<News>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    kind: Kind,
+    report: Report,
+    since: Instant,
+    /// When it was last raised.
+    raised: Instant,
+    state: State,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// The delay of its kind has not passed.
+    Pending,
+    Listed,
+    Dismissed,
+}
+
+impl List {
+    pub(super) fn raise(&mut self, now: Instant, kind: Kind, report: Report) {
+        let entries = self.entries.entry(kind.name).or_default();
+        if entries.len() >= KEPT_MAX && !entries.contains_key(&report.subject) {
+            return;
+        }
+        let fresh = || Entry { kind, report: report.clone(), since: now, raised: now, state: State::Pending };
+        let entry = entries.entry(report.subject.clone()).or_insert_with(fresh);
+        entry.report = report;
+        entry.raised = now;
+        if kind.is_past {
+            // Each further loss is news.
+            entry.state = State::Pending;
+        }
+        self.news.extend(entry.list_if_due(now));
+    }
+
+    pub(super) fn clear(&mut self, now: Instant, kind: Kind, subject: &str) {
+        if let Some(entry) = self.entries.get_mut(kind.name).and_then(|entries| entries.remove(subject))
+            && entry.state == State::Listed
+        {
+            self.news.push(News::Ended(entry.view(now)));
+        }
+    }
+
+    pub(super) fn replace(&mut self, now: Instant, kind: Kind, reports: Vec<Report>) {
+        let lasting: BTreeSet<&String> = reports.iter().map(|report| &report.subject).collect();
+        let known = self.entries.get(kind.name).into_iter().flat_map(BTreeMap::keys);
+        let ended: Vec<String> = known.filter(|subject| !lasting.contains(subject)).cloned().collect();
+        for subject in ended {
+            self.clear(now, kind, &subject);
+        }
+        for report in reports {
+            self.raise(now, kind, report);
+        }
+    }
+
+    pub(super) fn dismiss(&mut self, now: Instant, kind: &str, subject: Option<&str>) -> Vec<Problem> {
+        self.handle_time(now);
+        let Some(entries) = self.entries.get_mut(kind) else { return Vec::new() };
+        let mut dismissed = Vec::new();
+        for entry in entries.values_mut() {
+            if entry.state == State::Listed && subject.is_none_or(|subject| subject == entry.report.subject) {
+                entry.state = State::Dismissed;
+                dismissed.push(entry.view(now));
+            }
+        }
+        entries.retain(|_, entry| !(entry.kind.is_past && entry.state == State::Dismissed));
+        self.news.extend(dismissed.iter().cloned().map(News::Dismissed));
+        dismissed
+    }
+
+    pub(super) fn handle_time(&mut self, now: Instant) {
+        for entries in self.entries.values_mut() {
+            entries.retain(|_, entry| !entry.kind.is_past || now < entry.raised + LOSS_LIFE);
+            self.news.extend(entries.values_mut().filter_map(|entry| entry.list_if_due(now)));
+        }
+    }
+
+    pub(super) fn listed(&self, now: Instant) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        for entries in self.entries.values() {
+            let mut listed: Vec<&Entry> = entries.values().filter(|entry| entry.state == State::Listed).collect();
+            listed.sort_by_key(|entry| entry.since);
+            problems.extend(listed.iter().take(SHOWN_MAX).map(|entry| (entry.since, entry.view(now))));
+            if let Some(next) = listed.get(SHOWN_MAX) {
+                let text = format!("{} more of the kind {}", listed.len() - SHOWN_MAX, next.kind.name);
+                let remedy = "the log names them".to_owned();
+                problems.push((next.since, Problem { subject: "…".to_owned(), text, remedy, ..next.view(now) }));
+            }
+        }
+        problems.sort_by_key(|(since, problem)| (problem.severity, *since));
+        problems.into_iter().map(|(_, problem)| problem).collect()
+    }
+
+    pub(super) fn take_news(&mut self) -> Vec<News> {
+        std::mem::take(&mut self.news)
+    }
+}
+
+impl Entry {
+    fn list_if_due(&mut self, now: Instant) -> Option<News> {
+        if self.state != State::Pending || now < self.since + self.kind.delay {
+            return None;
+        }
+        self.state = State::Listed;
+        Some(News::Begun(self.view(now)))
+    }
+
+    fn view(&self, now: Instant) -> Problem {
+        let Report { subject, text, mut remedy } = self.report.clone();
+        if self.kind.is_past {
+            remedy += &format!("; then `banyan dismiss {}`", self.kind.name);
+        }
+        Problem {
+            kind: self.kind.name.to_owned(),
+            subject,
+            severity: self.kind.severity,
+            text,
+            remedy,
+            since_s: now.saturating_duration_since(self.since).as_secs(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const DOWN: Kind = Kind::harm("test_down").after(Duration::from_secs(10));
+    const MAYBE: Kind = Kind::doubt("test_maybe");
+    const LOST: Kind = Kind::loss("test_lost");
+
+    fn report(subject: impl std::fmt::Display) -> Report {
+        Report::new(subject, "text", "remedy")
+    }
+
+    fn subjects(list: &mut List, now: Instant) -> Vec<String> {
+        list.handle_time(now);
+        list.listed(now).into_iter().map(|problem| problem.subject).collect()
+    }
+
+    #[test]
+    fn what_ends_within_its_delay_is_never_seen_and_what_lasts_is_told_once() {
+        let (start, mut list) = (Instant::now(), List::default());
+        list.replace(start, DOWN, vec![report("short"), report("long")]);
+        for second in 9..20 {
+            list.replace(start + SECOND * second, DOWN, vec![report("long")]);
+            assert_eq!(subjects(&mut list, start + SECOND * second).len(), usize::from(second >= 10));
+        }
+        list.replace(start + SECOND * 20, DOWN, Vec::new());
+        let news = list.take_news();
+        assert!(
+            matches!(&news[..], [News::Begun(a), News::Ended(b)] if a.since_s == 10 && b.since_s == 20),
+            "{news:?}"
+        );
+    }
+
+    #[test]
+    fn a_dismissed_problem_comes_back_only_with_a_new_cause() {
+        let (now, mut list) = (Instant::now(), List::default());
+        for kind in [MAYBE, LOST] {
+            list.raise(now, kind, report(kind.name));
+            assert_eq!(list.dismiss(now, kind.name, Some("other")), []);
+            assert_eq!(list.dismiss(now, kind.name, None).len(), 1);
+            assert!(subjects(&mut list, now).is_empty());
+            list.raise(now, kind, report(kind.name));
+        }
+        assert_eq!(subjects(&mut list, now), ["test_lost"]);
+        list.clear(now, MAYBE, "test_maybe");
+        list.raise(now, MAYBE, report("test_maybe"));
+        assert_eq!(subjects(&mut list, now), ["test_lost", "test_maybe"], "harm comes first");
+    }
+
+    #[test]
+    fn a_loss_stays_for_a_day_after_the_last_one() {
+        let (start, mut list) = (Instant::now(), List::default());
+        list.raise(start, LOST, report("a"));
+        list.raise(start + SECOND, LOST, report("a"));
+        assert_eq!(list.take_news().len(), 2);
+        assert_eq!(subjects(&mut list, start + LOSS_LIFE), ["a"]);
+        assert!(subjects(&mut list, start + LOSS_LIFE + SECOND).is_empty());
+    }
+
+    #[test]
+    fn a_flood_of_one_kind_is_bounded_and_hides_no_other() {
+        let (now, mut list) = (Instant::now(), List::default());
+        list.replace(now, MAYBE, (0..2 * KEPT_MAX).map(report).collect());
+        list.raise(now, LOST, report("a"));
+        let listed = list.listed(now);
+        assert_eq!((listed.len(), &*listed[0].kind), (SHOWN_MAX + 2, "test_lost"));
+        assert!(listed[SHOWN_MAX + 1].text.starts_with(&format!("{} more", KEPT_MAX - SHOWN_MAX)));
+    }
+}

@@ -1,0 +1,238 @@
+//! The one list of a node's problems.
+//!
+//! The part that knows of a problem raises it here, and clears it when its cause has ended. The status, `doctor`, `top`, the
+//! page, the metrics and the log all show this list, and judge nothing themselves.
+//!
+//! A part declares its kinds as constants, and gives each a row in `docs/reference/problems.md`.
+
+mod list;
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use banyan_proto::views::problems::{Problem, Severity};
+
+use crate::{lock, logging, text::is_unprintable};
+use list::{List, News};
+
+/// The time that an orderly restart may take unnoticed. A problem with this delay is still listed within 30 s of its cause,
+/// which takes some seconds to detect.
+pub const RESTART: Duration = Duration::from_secs(20);
+
+/// Maximum length of a text and of a remedy, in characters.
+const TEXT_CHARS_MAX: usize = 600;
+
+/// A kind of problem.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Kind {
+    name: &'static str,
+    severity: Severity,
+    /// Whether it has happened, so that no repair ends it.
+    is_past: bool,
+    /// How long it must last before it is listed.
+    delay: Duration,
+}
+
+impl Kind {
+    /// Something that should run does not. It ends with its cause.
+    pub const fn harm(name: &'static str) -> Self {
+        Self { name, severity: Severity::Harm, is_past: false, delay: Duration::ZERO }
+    }
+
+    /// Harm is possible, but there is no evidence of it. It ends with its cause.
+    pub const fn doubt(name: &'static str) -> Self {
+        Self { severity: Severity::Doubt, ..Self::harm(name) }
+    }
+
+    /// Harm that has happened. It is logged whenever it is raised, and listed until it is dismissed, or for a day.
+    pub const fn loss(name: &'static str) -> Self {
+        Self { is_past: true, ..Self::harm(name) }
+    }
+
+    /// The same kind, listed only when it has lasted for `delay`.
+    #[must_use]
+    pub const fn after(self, delay: Duration) -> Self {
+        Self { delay, ..self }
+    }
+
+    /// The name that users see.
+    pub const fn name(self) -> &'static str {
+        self.name
+    }
+}
+
+/// What a part says of one problem.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Report {
+    subject: String,
+    text: String,
+    remedy: String,
+}
+
+impl Report {
+    /// `subject` is a track, a peer or a path, and empty for the node. `text` is a sentence that names the subject.
+    pub fn new(subject: impl fmt::Display, text: impl AsRef<str>, remedy: impl AsRef<str>) -> Self {
+        Self { subject: shown(&subject.to_string()), text: shown(text.as_ref()), remedy: shown(remedy.as_ref()) }
+    }
+}
+
+/// Texts quote what peers and cameras have sent, and end up in terminals.
+fn shown(text: &str) -> String {
+    text.chars().take(TEXT_CHARS_MAX).map(|c| if is_unprintable(c) { '?' } else { c }).collect()
+}
+
+type Hook = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// A handle on the problems of a node. Clones share the list. No call waits.
+#[derive(Clone, Default)]
+pub struct Problems {
+    list: Arc<Mutex<List>>,
+    hooks: Arc<Mutex<BTreeMap<&'static str, Hook>>>,
+}
+
+impl fmt::Debug for Problems {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Problems").finish_non_exhaustive()
+    }
+}
+
+impl Problems {
+    /// Raises a problem. If it exists already, its words are updated and its time stays.
+    pub fn raise(&self, kind: Kind, report: Report) {
+        self.change(|list, now| list.raise(now, kind, report));
+    }
+
+    /// Ends a problem, if it exists.
+    pub fn clear(&self, kind: Kind, subject: impl fmt::Display) {
+        let subject = shown(&subject.to_string());
+        self.change(|list, now| list.clear(now, kind, &subject));
+    }
+
+    /// Raises `reports`, and ends all other problems of their kind.
+    pub fn replace(&self, kind: Kind, reports: impl IntoIterator<Item = Report>) {
+        let reports = reports.into_iter().collect();
+        self.change(|list, now| list.replace(now, kind, reports));
+    }
+
+    /// A guard for one problem, which is not raised yet.
+    pub fn alarm(&self, kind: Kind, subject: impl fmt::Display) -> Alarm {
+        Alarm { problems: self.clone(), kind, subject: subject.to_string() }
+    }
+
+    /// Has `hook` called with the subject of each problem of this kind that the user dismisses. Replaces an earlier hook.
+    pub fn on_dismiss(&self, kind: Kind, hook: impl Fn(&str) + Send + Sync + 'static) {
+        lock(&self.hooks).insert(kind.name, Arc::new(hook));
+    }
+
+    /// Takes the problems of a kind off the list, or only the one about `subject`, and returns them. One whose cause lasts is
+    /// listed again only after it has ended and come back.
+    pub fn dismiss(&self, kind: &str, subject: Option<&str>) -> Vec<Problem> {
+        let dismissed = self.change(|list, now| list.dismiss(now, kind, subject));
+        let hook = lock(&self.hooks).get(kind).cloned();
+        if let Some(hook) = hook {
+            for problem in &dismissed {
+                hook(&problem.subject);
+            }
+        }
+        dismissed
+    }
+
+    /// The problems: harm before doubt, and then the oldest first.
+    pub fn list(&self) -> Vec<Problem> {
+        self.change(|list, now| {
+            list.handle_time(now);
+            list.listed(now)
+        })
+    }
+
+    /// Logs the problems whose delay has passed, and forgets old losses. The node calls this every few seconds.
+    pub fn tend(&self) {
+        self.change(List::handle_time);
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut List, Instant) -> T) -> T {
+        let mut list = lock(&self.list);
+        let result = change(&mut list, Instant::now());
+        // Still under the lock, so that the lines of two tasks keep their order.
+        for news in list.take_news() {
+            log(&news);
+        }
+        result
+    }
+}
+
+fn log(news: &News) {
+    match news {
+        News::Begun(Problem { kind, severity: Severity::Harm, text, remedy, .. }) => {
+            logging::warn!(problem = kind, remedy, "{text}");
+        }
+        News::Begun(Problem { kind, text, remedy, .. }) => logging::info!(problem = kind, remedy, "{text}"),
+        News::Ended(Problem { kind, subject, since_s, .. }) => {
+            logging::info!(problem = kind, subject, lasted_s = since_s, "the problem is over");
+        }
+        News::Dismissed(Problem { kind, subject, .. }) => {
+            logging::info!(problem = kind, subject, "the problem is dismissed");
+        }
+    }
+}
+
+/// One problem of a task. Dropping the guard ends the problem, unless it is a loss.
+#[derive(Debug)]
+pub struct Alarm {
+    problems: Problems,
+    kind: Kind,
+    subject: String,
+}
+
+impl Alarm {
+    /// As [`Problems::raise`].
+    pub fn raise(&self, text: impl AsRef<str>, remedy: impl AsRef<str>) {
+        self.problems.raise(self.kind, Report::new(&self.subject, text, remedy));
+    }
+
+    /// As [`Problems::clear`].
+    pub fn clear(&self) {
+        self.problems.clear(self.kind, &self.subject);
+    }
+}
+
+impl Drop for Alarm {
+    fn drop(&mut self) {
+        if !self.kind.is_past {
+            self.clear();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DOWN: Kind = Kind::harm("test_down");
+
+    #[test]
+    fn a_guard_ends_its_problem_and_texts_are_fit_for_terminals() {
+        let problems = Problems::default();
+        let alarm = problems.alarm(DOWN, "a\n");
+        alarm.raise("gone\u{1b}[2J", "x".repeat(2 * TEXT_CHARS_MAX));
+        let listed = problems.list().remove(0);
+        assert_eq!((&*listed.subject, &*listed.text, listed.remedy.len()), ("a?", "gone?[2J", TEXT_CHARS_MAX));
+        drop(alarm);
+        assert_eq!(problems.list(), []);
+    }
+
+    #[test]
+    fn a_hook_hears_what_was_dismissed_and_may_use_the_list() {
+        let problems = Problems::default();
+        let inner = problems.clone();
+        problems.on_dismiss(DOWN, move |subject| inner.raise(Kind::doubt("test_heard"), Report::new(subject, "", "")));
+        problems.replace(DOWN, ["a", "b"].map(|subject| Report::new(subject, "", "")));
+        assert_eq!(problems.dismiss("test_down", Some("a")).len(), 1);
+        let listed: Vec<String> = problems.list().iter().map(|it| format!("{} {}", it.kind, it.subject)).collect();
+        assert_eq!(listed, ["test_down b", "test_heard a"]);
+    }
+}
