@@ -181,9 +181,8 @@ impl Onward {
     }
 }
 
-async fn guard_request(guard: Arc<Guard>, request: Request<Body>, next: Next) -> Response {
-    let has_pass =
-        request.extensions().get().is_some_and(|audience: &Audience| guests::has_pass(audience, request.uri()));
+async fn guard_request(guard: Arc<Guard>, mut request: Request<Body>, next: Next) -> Response {
+    let has_pass = guests::has_pass(&mut request).await;
     let site = if has_pass { Some(HeaderValue::from_static("*")) } else { guard.sites.admit(&request) };
     let mut response = match check_request(&guard, site.is_some(), &request) {
         Ok(is_open) => {
@@ -223,24 +222,23 @@ async fn require_password(password: &Password, mut request: Request<Body>, next:
             response
         }
         refused => {
-            if let Some(invited) = find_invitation(&request) {
-                let mut response = next.run(request).await;
-                if let Invited::Url(cookie) = invited {
-                    response.headers_mut().append(header::SET_COOKIE, cookie);
-                }
-                return response;
-            }
-            if refused == Credentials::Wrong {
+            let invited = guests::admit(&mut request).await;
+            // An invitation in vain must not make guessing the password any faster.
+            if refused == Credentials::Wrong && matches!(invited, Invited::InVain | Invited::No) {
                 tokio::time::sleep(WRONG_SECRET_DELAY).await;
+            }
+            match invited {
+                Invited::Url(cookie) => {
+                    return ([(header::SET_COOKIE, cookie)], next.run(request).await).into_response();
+                }
+                Invited::Cookie => return next.run(request).await,
+                Invited::InVain => return guests::refusal(request.headers()),
+                Invited::No => {}
             }
             let wanted = HeaderValue::from_static("Basic realm=\"Banyan\", charset=\"UTF-8\"");
             ([(header::WWW_AUTHENTICATE, wanted)], password_required()).into_response()
         }
     }
-}
-
-fn find_invitation(request: &Request<Body>) -> Option<Invited> {
-    guests::admit(request.extensions().get::<Audience>()?.invitations()?, request, banyan_system::now_ms() / 1000)
 }
 
 /// Checks a request's host and origin. `is_admitted` skips the origin check, for a web site that may play tracks.

@@ -134,7 +134,10 @@ async fn deliver(
     mut published: Published,
 ) -> Result<Delivered, ApiError> {
     let mut inlet = Inlet::new(publisher);
-    let sent = source.publish(&mut inlet).await;
+    let mut sent = source.publish(&mut inlet).await;
+    if sent.is_ok() && source.failed && source.may_come_back() {
+        sent = inlet.mark_source_lost().await.map_err(ApiError::from);
+    }
     published.objects += inlet.objects;
     published.bytes += inlet.bytes;
     let ended = match sent {

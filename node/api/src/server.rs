@@ -107,10 +107,11 @@ pub(super) async fn accept_all<L: Listener>(
         stopping: stopping.clone(),
         controls,
         pages: Default::default(),
-        playlists: super::live::Playlists::new(node, stopping.clone()),
+        playlists: super::live::Playlists::new(node.clone(), stopping.clone()),
     };
     listener.on_start(&shared);
-    let router = listener.routes(router(shared));
+    // The listener's own checks need the node too.
+    let router = listener.routes(router(shared)).layer(axum::Extension(node));
     let tasks = TaskTracker::new();
     let mut failures = Repeats::default();
     let mut stop = std::pin::pin!(stop);

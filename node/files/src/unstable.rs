@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
 use crate::library::{
-    Errand, Library, LibraryError, Order,
+    Errand, Library, LibraryError, Order, RemoveRecording,
     port::{LibraryHandle, Port},
 };
 
@@ -32,6 +32,9 @@ pub trait LibraryExt {
 
     /// Whether any folder has been shared since the node started.
     fn is_used(&self) -> bool;
+
+    /// Lets `remove` delete this node's recordings.
+    fn set_recorder(&self, remove: RemoveRecording);
 
     /// One job, with what it has changed at each receiver if it is a sending.
     fn report(&self, id: u64) -> Result<JobReport, LibraryError>;
@@ -73,6 +76,10 @@ impl LibraryExt for Library {
 
     fn is_used(&self) -> bool {
         Self::is_used(self)
+    }
+
+    fn set_recorder(&self, remove: RemoveRecording) {
+        Self::set_recorder(self, remove);
     }
 
     fn report(&self, id: u64) -> Result<JobReport, LibraryError> {

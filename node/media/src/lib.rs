@@ -67,7 +67,7 @@ pub mod unstable {
             convert::Converter,
             follower::{Follower, Unplayable},
             inspector::{Inspector, Shortfall},
-            muxer::is_share,
+            muxer::{is_share, share_title},
             playback::{Playback, PlaybackError},
             push::Pushed,
             reel::{Cut, Reel},

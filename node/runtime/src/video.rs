@@ -36,7 +36,10 @@ struct State {
     streams: BTreeMap<TrackName, usize>,
     /// The last request of each player of HLS.
     pollers: BTreeMap<(TrackName, IpAddr), Instant>,
-    recorders: BTreeMap<TrackName, RecorderState>,
+    /// By track, or by the pattern that waits for tracks.
+    recorders: BTreeMap<String, RecorderState>,
+    /// The number of subscriptions that the node holds for its viewers and recorders.
+    readers: BTreeMap<String, usize>,
 }
 
 #[derive(Debug)]
@@ -55,7 +58,11 @@ pub struct Watching(VideoStatus, TrackName);
 
 /// The handle by which the recorder of a track reports. Whatever it reports is also logged, once.
 #[derive(Debug, Clone)]
-pub struct RecorderStatus(VideoStatus, TrackName);
+pub struct RecorderStatus(VideoStatus, String);
+
+/// Counts a subscription of the node's own until it is dropped.
+#[derive(Debug)]
+pub struct Reading(VideoStatus, String);
 
 impl VideoStatus {
     /// Waits until the node has had a viewer or a recorder.
@@ -80,10 +87,23 @@ impl VideoStatus {
         }
     }
 
-    /// Lists a recorder of `track`, and returns its handle.
-    pub fn add_recorder(&self, track: TrackName) -> RecorderStatus {
+    /// Counts a subscription to `track` for viewers or a recorder, until the result is dropped.
+    pub fn add_reader(&self, track: &TrackName) -> Reading {
         self.used.cancel();
-        let recorder = Recorder { track: track.to_string(), ..Recorder::default() };
+        *lock(&self.state).readers.entry(track.to_string()).or_default() += 1;
+        Reading(self.clone(), track.to_string())
+    }
+
+    /// The number of subscriptions to `track` for viewers and recorders.
+    pub fn readers(&self, track: &str) -> usize {
+        lock(&self.state).readers.get(track).copied().unwrap_or(0)
+    }
+
+    /// Lists a recorder of a track or a pattern, and returns its handle.
+    pub fn add_recorder(&self, name: &impl ToString) -> RecorderStatus {
+        self.used.cancel();
+        let track = name.to_string();
+        let recorder = Recorder { track: track.clone(), ..Recorder::default() };
         lock(&self.state).recorders.insert(
             track.clone(),
             RecorderState { recorder, warned: Instant::now(), is_dropping: false, run_missing_s: 0 },
@@ -151,7 +171,25 @@ impl Drop for Watching {
     }
 }
 
+impl Drop for Reading {
+    fn drop(&mut self) {
+        let readers = &mut lock(&self.0.state).readers;
+        match readers.get_mut(&self.1) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(readers.remove(&self.1)),
+        }
+    }
+}
+
 impl RecorderStatus {
+    /// Takes the recorder off the list, because its track is no longer waited for.
+    pub fn retire(&self) {
+        self.set_dropping(false);
+        self.recover();
+        self.leave_out(&[]);
+        lock(&self.0.state).recorders.remove(&self.1);
+    }
+
     /// Changes what is shown of the recorder.
     pub fn change(&self, change: impl FnOnce(&mut Recorder)) {
         if let Some(RecorderState { recorder, .. }) = lock(&self.0.state).recorders.get_mut(&self.1) {

@@ -49,14 +49,19 @@ fn command(name: &str, app: Option<&str>, texts: &[&str]) -> Vec<u8> {
 /// Connects and asks to publish.
 async fn push(rtmp: &Rtmp, key: &str) -> TcpStream {
     let mut stream = TcpStream::connect(rtmp.address()).await.expect("it listens");
+    stream.write_all(&greeting(key)).await.expect("it is taken");
+    stream
+}
+
+/// All that an encoder sends before its stream.
+fn greeting(key: &str) -> Vec<u8> {
     let mut sent = vec![3; 1 + 2 * HANDSHAKE_BYTES];
     // Chunks of 1 MiB.
     sent.extend(message(2, 1, 0, &[0, 16, 0, 0]));
     sent.extend(command("connect", Some("live"), &[]));
     sent.extend(command("createStream", None, &[]));
     sent.extend(command("publish", None, &[key, "live"]));
-    stream.write_all(&sent).await.expect("it is taken");
-    stream
+    sent
 }
 
 /// Reads until the node has sent `words`.
@@ -117,6 +122,29 @@ async fn what_comes_with_the_goodbye_is_published() {
     assert!(samples > 0, "the pictures before the goodbye are lost");
     stop.cancel();
     timeout(LIMIT, server).await.expect("it stops in time").expect("it does not panic");
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn encoder_that_connects_again_replaces_its_silent_connection() {
+    let node = Node::builder().mdns(false).listen("/ip4/127.0.0.1/tcp/0").start().await.expect("it starts");
+    let rtmp = Rtmp::bind(([127, 0, 0, 1], 0).into(), None).await.expect("a port is free");
+    let mut subscriber =
+        node.subscribe("cam/1".parse().expect("valid"), SubscribeOptions::default()).await.expect("it runs");
+    let mut silent = push(&rtmp, "cam/1").await;
+    let mut again = TcpStream::connect(rtmp.address()).await.expect("it listens");
+    let server = tokio::spawn(rtmp.serve(node.clone(), std::future::pending()));
+    hear(&mut silent, "NetStream.Publish.Start").await;
+    silent.write_all(&recorded().concat()).await.expect("it is taken");
+    next_samples(&mut subscriber, &mut Reader::default()).await;
+    again.write_all(&greeting("cam/1")).await.expect("it is taken");
+    let mut last = None;
+    while let Item::Object { payload, .. } = timeout(LIMIT, subscriber.next()).await.expect("it comes in time") {
+        last = Some(payload);
+    }
+    hear(&mut again, "NetStream.Publish.Start").await;
+    assert!(last.is_some_and(|payload| payload.is_empty()), "recorders are not told that the source was lost");
+    server.abort();
     node.shutdown().await;
 }
 

@@ -2,6 +2,7 @@
 //!
 //! A page repeats a request whose answer it has not got, so requests are numbered, and a repeated one is only confirmed.
 //! However a session ends, its pictures are taken back: the node cannot tell a closed tab from one that is cut off.
+//! A lesson lasts from the teacher's Share to Stop. After an interruption the page goes on with it in a new session.
 
 use std::{
     collections::BTreeMap,
@@ -18,9 +19,12 @@ use tokio::{
     sync::{mpsc, oneshot, watch},
     time::timeout,
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use crate::ingest::flv::Publication;
+use crate::{
+    ingest::{cutting::Parting, flv::Publication},
+    live::invitation::{self, Code},
+};
 
 /// Maximum number of concurrent shares on a port. Each holds at most about 40 MiB.
 const SESSIONS_MAX: usize = 16;
@@ -49,6 +53,15 @@ pub enum ShareError {
     Tags(String),
 }
 
+/// What the sessions of one lesson have in common.
+#[derive(Debug, Clone)]
+pub struct Lesson {
+    /// The title for its recordings; may be empty.
+    pub title: String,
+    /// Its invitation.
+    pub code: Code,
+}
+
 /// The sessions of a port, by track and id.
 #[derive(Debug, Clone, Default)]
 pub struct Sessions(Arc<Mutex<BTreeMap<(TrackName, u64), Session>>>);
@@ -58,58 +71,67 @@ pub struct Sessions(Arc<Mutex<BTreeMap<(TrackName, u64), Session>>>);
 struct Session {
     inbox: mpsc::Sender<Delivery>,
     key_frame: watch::Receiver<Option<KeyFrame>>,
-    stop: CancellationToken,
+    code: Code,
+    stop: watch::Sender<Parting>,
     /// Cancelled when the task has ended, and its track is free.
     ended: CancellationToken,
 }
 
 impl Sessions {
+    /// Begins a session of `lesson`, unless it runs already.
+    pub fn begin(&self, node: &Node, track: TrackName, session: u64, lesson: Lesson) -> Result<(), ShareError> {
+        let mut sessions = lock(&self.0);
+        let key = (track, session);
+        sessions.retain(|_, session| !session.ended.is_cancelled());
+        if sessions.contains_key(&key) {
+            return Ok(());
+        }
+        if sessions.len() >= SESSIONS_MAX {
+            return Err(ShareError::TooManySessions);
+        }
+        let (inbox, deliveries) = mpsc::channel(1);
+        let (published, key_frame) = watch::channel(None);
+        let (stop, stopped) = watch::channel(Parting::Lost);
+        let session = Session { inbox, key_frame, code: lesson.code, stop, ended: CancellationToken::new() };
+        let task = publish(node.clone(), key.0.clone(), lesson, deliveries, published, stopped);
+        let ended = session.ended.clone().drop_guard();
+        tokio::spawn(async move {
+            task.await;
+            drop(ended);
+        });
+        sessions.insert(key, session);
+        Ok(())
+    }
+
     /// Publishes `tags` as request `number` of `session`.
-    pub async fn take(
-        &self,
-        node: &Node,
-        track: TrackName,
-        (session, number): (u64, u64),
-        tags: Bytes,
-    ) -> Result<(), ShareError> {
-        let inbox = {
-            let (mut sessions, key) = (lock(&self.0), (track, session));
-            sessions.retain(|_, session| !session.ended.is_cancelled());
-            if number == 0 && !sessions.contains_key(&key) {
-                if sessions.len() >= SESSIONS_MAX {
-                    return Err(ShareError::TooManySessions);
-                }
-                let (inbox, deliveries) = mpsc::channel(1);
-                let (published, key_frame) = watch::channel(None);
-                let session =
-                    Session { inbox, key_frame, stop: CancellationToken::new(), ended: CancellationToken::new() };
-                let task = publish(node.clone(), key.0.clone(), deliveries, published, session.stop.clone());
-                let ended = session.ended.clone().drop_guard();
-                tokio::spawn(async move {
-                    task.await;
-                    drop(ended);
-                });
-                sessions.insert(key.clone(), session);
-            }
-            sessions.get(&key).ok_or(ShareError::Over)?.inbox.clone()
-        };
+    pub async fn take(&self, track: &TrackName, session: u64, number: u64, tags: Bytes) -> Result<(), ShareError> {
+        let inbox = self.running(track, session)?.inbox;
         let (reply, result) = oneshot::channel();
         inbox.send((number, tags, reply)).await.map_err(|_| ShareError::Over)?;
         result.await.map_err(|_| ShareError::Over)?
     }
 
-    /// The newest key frame that a running session has published, if any.
-    pub fn key_frame(&self, track: &TrackName, session: u64) -> Result<Option<KeyFrame>, ShareError> {
+    fn running(&self, track: &TrackName, session: u64) -> Result<Session, ShareError> {
         match lock(&self.0).get(&(track.clone(), session)) {
-            Some(session) if !session.inbox.is_closed() => Ok(session.key_frame.borrow().clone()),
+            Some(session) if !session.inbox.is_closed() => Ok(session.clone()),
             _ => Err(ShareError::Over),
         }
     }
 
+    /// The invitation of a running session.
+    pub fn code(&self, track: &TrackName, session: u64) -> Result<Code, ShareError> {
+        Ok(self.running(track, session)?.code)
+    }
+
+    /// The newest key frame that a running session has published, if any.
+    pub fn key_frame(&self, track: &TrackName, session: u64) -> Result<Option<KeyFrame>, ShareError> {
+        Ok(self.running(track, session)?.key_frame.borrow().clone())
+    }
+
     /// Ends a session, and waits until its track is free. So if the page's next session is refused, somebody else has the track.
-    pub async fn end(&self, track: &TrackName, session: u64) {
+    pub async fn end(&self, track: &TrackName, session: u64, parting: Parting) {
         let Some(session) = lock(&self.0).get(&(track.clone(), session)).cloned() else { return };
-        session.stop.cancel();
+        session.stop.send_replace(parting);
         session.ended.cancelled().await;
     }
 }
@@ -117,18 +139,25 @@ impl Sessions {
 async fn publish(
     node: Node,
     track: TrackName,
+    lesson: Lesson,
     mut deliveries: mpsc::Receiver<Delivery>,
     published: watch::Sender<Option<KeyFrame>>,
-    stop: CancellationToken,
+    mut stopped: watch::Receiver<Parting>,
 ) {
-    let mut begun =
-        Publication::begin(&node, track.clone()).await.map(Publication::into_share).map_err(ShareError::Node);
+    let mut begun = match Publication::begin(&node, track.clone()).await {
+        Ok(publication) => Ok(publication.into_share(&lesson.title)),
+        Err(error) => Err(ShareError::Node(error)),
+    };
+    let vouching = begun.as_ref().ok().map(|publication| {
+        let vouch = invitation::vouch(node.clone(), track.clone(), publication.epoch(), lesson.code);
+        AbortOnDropHandle::new(tokio::spawn(vouch))
+    });
     let mut next = 0;
     loop {
         let delivery = tokio::select! {
             // Requests that wait behind the stop are not published any more.
             biased;
-            () = stop.cancelled() => break,
+            _ = stopped.changed() => break,
             delivery = timeout(SILENCE_TIMEOUT, deliveries.recv()) => delivery,
         };
         let Ok(Some((number, tags, reply))) = delivery else { break };
@@ -151,9 +180,10 @@ async fn publish(
             break;
         }
     }
-    drop(deliveries);
+    drop((deliveries, vouching));
+    let parting = *stopped.borrow();
     if let Ok(publication) = begun
-        && let Err(error) = publication.end_and_clear(&node).await
+        && let Err(error) = publication.end_and_clear(&node, parting).await
     {
         logging::info!(%track, %error, "a share has ended, and its viewers' screens are not cleared");
     }

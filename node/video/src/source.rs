@@ -8,9 +8,10 @@ use std::time::Duration;
 use banyan_gossip::TrackName;
 use banyan_media::unstable::{Follower, Unplayable, is_share};
 use banyan_runtime::{
-    Item, Node, NodeError, Start, SubscribeOptions, Subscriber,
+    End, Item, Node, NodeError, Start, SubscribeOptions, Subscriber,
     ending::{end_name, end_without_publisher, republish_deadline, sleep_until_deadline},
-    unstable::SubscriberExt,
+    unstable::{NodeExt, SubscriberExt},
+    video::Reading,
 };
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -34,6 +35,9 @@ pub struct Source {
     is_cleared: bool,
     /// The reason why the subscription ended, as in the `banyan-end` trailer.
     pub end: &'static str,
+    /// The one publication that may be passed on, if the viewer is a guest.
+    only_epoch: Option<u64>,
+    _reading: Reading,
 }
 
 /// What a subscription passes on.
@@ -53,7 +57,7 @@ enum Showing {
 /// An object of a track, or a notice.
 #[derive(Debug)]
 pub enum SourceEvent {
-    /// The payload of the next object.
+    /// The payload of the next object. An empty one says that the [source is lost](crate::ingest::cutting::Parting::Lost).
     Object(Bytes),
     /// Objects were lost before the next object.
     Gap,
@@ -84,6 +88,7 @@ impl SourceEvent {
 impl Source {
     /// Subscribes to `track`.
     pub async fn open(node: &Node, track: TrackName, from: Start) -> Result<Self, NodeError> {
+        let reading = node.video().add_reader(&track);
         let subscriber = node.subscribe(track, SubscribeOptions { from }).await?;
         Ok(Self {
             subscriber,
@@ -92,7 +97,15 @@ impl Source {
             showing: Showing::Stream,
             is_cleared: false,
             end: "shutdown",
+            only_epoch: None,
+            _reading: reading,
         })
+    }
+
+    /// With an `epoch`, the subscription shows only that publication, and ends at the first picture of a later one.
+    pub(crate) const fn only(mut self, epoch: Option<u64>) -> Self {
+        self.only_epoch = epoch;
+        self
     }
 
     /// Makes the subscription pass on every object.
@@ -161,6 +174,14 @@ impl Source {
                     }
                 }
                 Item::Object { payload, .. } => {
+                    match self.only_epoch {
+                        Some(epoch) if self.epoch() < epoch => continue,
+                        Some(epoch) if self.epoch() > epoch => {
+                            self.end = end_name(End::Complete);
+                            return SourceEvent::End;
+                        }
+                        _ => {}
+                    }
                     if self.showing == Showing::Stream && is_share(&payload) {
                         self.showing = Showing::Share;
                     }

@@ -1,62 +1,146 @@
 //! Requests that need no password: those with an [invitation](banyan_video::live::invitation) or a
 //! [pass](banyan_video::live::audience).
+//!
+//! An invitation comes as `?only=CODE`, or at another node as `?pass=CODE`. A cookie carries it to the page's files.
 
-use axum::http::{HeaderValue, Request, Uri};
-use banyan_gossip::TrackName;
-use banyan_video::live::{
-    Audience,
-    invitation::{Invitations, LIFETIME_S},
+use axum::{
+    extract::Request,
+    http::{HeaderMap, HeaderValue, StatusCode, Uri, header},
+    response::{Html, IntoResponse, Response},
 };
+use banyan_gossip::TrackName;
+use banyan_runtime::Node;
+use banyan_system::guessing::WRONG_SECRET_DELAY;
+use banyan_video::live::{Audience, invitation::Code};
 
 use super::{
-    super::{
-        password::cookies,
-        track_path::{self, Action},
-    },
+    super::{error::ApiError, header_contains, password::cookies},
     parse_track, query_value, split_live_path, split_segment_path,
 };
 
 const COOKIE_PREFIX: &str = "banyan-only-";
+/// Maximum number of a request's cookies that are checked.
+const COOKIES_MAX: usize = 16;
+/// How long a browser keeps the cookie: a school day.
+const COOKIE_AGE_S: u64 = 12 * 3600;
+/// What a browser shows for an invitation that opens nothing. The lesson may only be interrupted, so it tries again.
+const CLOSED_PAGE: &str = "<!doctype html><meta name=viewport content='width=device-width'><meta http-equiv=refresh content=5>\
+    <meta name=color-scheme content='light dark'><title>No lesson</title><h1>This lesson is over, or its address is mistyped</h1>\
+    <p>Each lesson has an address of its own.";
 
-/// How a request is admitted.
-#[derive(Debug, PartialEq, Eq)]
+/// An invitation that a request shows. It may be worthless.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Invitation {
+    track: TrackName,
+    code: Code,
+}
+
+/// The extension of a request that an invitation has admitted.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Guest {
+    pub(super) code: Code,
+    /// The one publication that the guest may see.
+    pub(super) epoch: u64,
+}
+
+impl Invitation {
+    /// The invitation in the `parameter` of `uri`, if that is a route of the viewers' page.
+    fn in_url(uri: &Uri, parameter: &str) -> Option<Self> {
+        Some(Self { track: track_of(uri)?, code: Code::parse(&query_value(uri, parameter)?)? })
+    }
+
+    /// The invitations in the cookies that could open `uri`: that of its track, or all for a file of the page.
+    fn in_cookies(uri: &Uri, headers: &HeaderMap) -> Vec<Self> {
+        let wanted = track_of(uri);
+        let mut found = Vec::new();
+        for (name, value) in cookies(headers) {
+            if name.starts_with(COOKIE_PREFIX)
+                && let Some((code, track)) = value.split_once(':')
+                && let (Some(code), Ok(track)) = (Code::parse(code), TrackName::new(track))
+                && (wanted.as_ref() == Some(&track) || uri.path().starts_with("/page/"))
+            {
+                found.push(Self { track, code });
+            }
+        }
+        // Browsers send the oldest cookie first.
+        found.reverse();
+        found.truncate(COOKIES_MAX);
+        found
+    }
+
+    /// The value of `Set-Cookie`. Each track has a cookie of its own, so two lessons can be open side by side.
+    fn cookie(&self) -> HeaderValue {
+        let Self { track, code } = self;
+        let name = &blake3::hash(track.as_str().as_bytes()).to_hex()[..8];
+        let rules = format!("Path=/; Max-Age={COOKIE_AGE_S}; HttpOnly; SameSite=Strict");
+        format!("{COOKIE_PREFIX}{name}={code}:{track}; {rules}").try_into().expect("both are plain ASCII")
+    }
+
+    /// Makes `request` that of a [`Guest`], if the invitation's lesson is on.
+    async fn admit(&self, request: &mut Request) -> bool {
+        let extensions = request.extensions_mut();
+        let (Some(node), Some(audience)) = (extensions.get::<Node>().cloned(), extensions.get::<Audience>().cloned())
+        else {
+            return false;
+        };
+        let Some(epoch) = audience.invitations().check(&node, &self.track, self.code).await else { return false };
+        extensions.insert(Guest { code: self.code, epoch });
+        true
+    }
+}
+
+/// What the invitations of a request achieve.
+#[derive(Debug)]
 pub(in super::super) enum Invited {
-    /// By its URL. The response sets this cookie.
+    /// Its URL admits it. The response sets this cookie.
     Url(HeaderValue),
+    /// A cookie admits it.
     Cookie,
+    /// Its URL has one that opens nothing.
+    InVain,
+    No,
 }
 
-/// Whether `uri` names a track below `/live/`, and has a pass for it.
-pub(in super::super) fn has_pass(audience: &Audience, uri: &Uri) -> bool {
-    match (split_live_path(uri), query_value(uri, "pass")) {
-        (Ok((track, _)), Some(pass)) => audience.admits(&track, &pass),
-        _ => false,
+/// Checks the invitation of a request of the viewers' page.
+pub(in super::super) async fn admit(request: &mut Request) -> Invited {
+    if query_value(request.uri(), "only").is_some_and(|code| !code.is_empty()) {
+        let Some(invitation) = Invitation::in_url(request.uri(), "only") else { return Invited::InVain };
+        if !invitation.admit(request).await {
+            // The pause slows guessing, and lets the news of a lesson that has just begun arrive.
+            tokio::time::sleep(WRONG_SECRET_DELAY).await;
+            if !invitation.admit(request).await {
+                return Invited::InVain;
+            }
+        }
+        return Invited::Url(invitation.cookie());
+    }
+    for invitation in Invitation::in_cookies(request.uri(), request.headers()) {
+        if invitation.admit(request).await {
+            return Invited::Cookie;
+        }
+    }
+    Invited::No
+}
+
+/// Whether `request` names a track below `/live/`, and has a pass for it. A guest's pass is the invitation.
+pub(in super::super) async fn has_pass(request: &mut Request) -> bool {
+    let (Ok((track, _)), Some(pass)) = (split_live_path(request.uri()), query_value(request.uri(), "pass")) else {
+        return false;
+    };
+    let Some(audience) = request.extensions().get::<Audience>() else { return false };
+    match Code::parse(&pass) {
+        Some(code) if audience.has_seats() => Invitation { track, code }.admit(request).await,
+        _ => audience.admits(&track, &pass),
     }
 }
 
-/// Whether `request` has an invitation, and asks for that invitation's track or for a file of the page.
-pub(in super::super) fn admit<T>(invitations: &Invitations, request: &Request<T>, now_s: u64) -> Option<Invited> {
-    let wanted = track_of(request.uri());
-    if let (Some(track), Some(invitation)) = (&wanted, query_value(request.uri(), "only"))
-        && invitations.is_valid(&invitation, track, now_s)
-    {
-        // Each track has a cookie of its own, so two lessons can be open side by side.
-        let name = invitations.alias(track);
-        let rules = format!("Path=/; Max-Age={LIFETIME_S}; HttpOnly; SameSite=Strict");
-        return format!("{COOKIE_PREFIX}{name}={invitation}:{track}; {rules}").try_into().ok().map(Invited::Url);
+/// The answer to an invitation that opens nothing. It is no challenge, or every pupil's browser would ask for the password.
+pub(in super::super) fn refusal(headers: &HeaderMap) -> Response {
+    if header_contains(headers, header::ACCEPT, "text/html") {
+        return (StatusCode::FORBIDDEN, Html(CLOSED_PAGE)).into_response();
     }
-    for (name, value) in cookies(request.headers()) {
-        if !name.starts_with(COOKIE_PREFIX) {
-            continue;
-        }
-        let Some((invitation, track)) = value.split_once(':') else { continue };
-        let Ok(track) = TrackName::new(track) else { continue };
-        let is_covered = wanted.as_ref() == Some(&track) || request.uri().path().starts_with("/page/");
-        if is_covered && invitations.is_valid(invitation, &track, now_s) {
-            return Some(Invited::Cookie);
-        }
-    }
-    None
+    let message = "this invitation opens nothing: its lesson is over, or it is mistyped";
+    ApiError::new(StatusCode::FORBIDDEN, "denied", message, "each lesson has an address of its own").into_response()
 }
 
 /// The track of a route that the viewers' page uses.
@@ -64,13 +148,8 @@ fn track_of(uri: &Uri) -> Option<TrackName> {
     if let Some(track) = uri.path().strip_prefix("/watch/") {
         return parse_track(track).ok();
     }
-    if let Ok((track, _)) = split_live_path(uri).or_else(|_| split_segment_path(uri)) {
-        return Some(track);
-    }
-    match track_path::parse(uri.path()) {
-        Ok((track, Action::Subscribe)) if uri.path().starts_with("/v1/tracks/") => Some(track),
-        _ => None,
-    }
+    let (track, _) = split_live_path(uri).or_else(|_| split_segment_path(uri)).ok()?;
+    Some(track)
 }
 
 #[cfg(test)]
@@ -78,29 +157,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invitation_opens_one_track_for_a_while_and_as_long_as_the_password_stays() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let load = |password| Invitations::load(folder.path(), password).expect("it is made");
-        let request = |uri: &str, cookie: &str| Request::get(uri).header("cookie", cookie).body(()).expect("a request");
-        let invitation = load("one").issue(&TrackName::new("room/1").expect("a name"), 100);
-        let page = request(&format!("/watch/room/1?only={invitation}"), "");
-        let Some(Invited::Url(cookie)) = admit(&load("one"), &page, 100) else { panic!("it is refused") };
-        assert_eq!((admit(&load("one"), &page, 100 + LIFETIME_S), admit(&load("two"), &page, 100)), (None, None));
-        let cookie = cookie.to_str().expect("it is text");
-        for (uri, is_open) in [
+    fn cookie_carries_an_invitation_to_its_track_and_to_the_files_of_the_page() {
+        let uri = |text: &str| text.parse::<Uri>().expect("an address");
+        let invitation = Invitation::in_url(&uri("/watch/room/1?only=KQMTrtxa-pwde"), "only").expect("it has one");
+        let headers = HeaderMap::from_iter([(header::COOKIE, invitation.cookie())]);
+        for (path, is_covered) in [
             ("/page/viewer.js", true),
             ("/live/room%2F1.mp4", true),
             ("/segments/room/1/7.ts", true),
-            ("/v1/tracks/room%2F1/subscribe", true),
-            ("/v1/tracks/room/1/tree", false),
+            ("/v1/tracks/room%2F1/subscribe", false),
             ("/v1/tracks", false),
             ("/watch", false),
             ("/", false),
             ("/live/room/2.mp4", false),
-            (&format!("/watch/room/2?only={invitation}"), false),
         ] {
-            assert_eq!(admit(&load("one"), &request(uri, cookie), 100).is_some(), is_open, "{uri}");
+            assert_eq!(Invitation::in_cookies(&uri(path), &headers).contains(&invitation), is_covered, "{path}");
         }
-        assert_eq!(admit(&load("one"), &request("/live/room/2.mp4", &cookie.replace("room/1", "room/2")), 100), None);
+        assert_eq!(Invitation::in_url(&uri("/v1/status?only=kqmt-rtxa-pwde"), "only"), None);
     }
 }

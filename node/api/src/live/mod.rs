@@ -64,20 +64,26 @@ async fn live(
     let (track, form) = split_live_path(&uri)?;
     let audience: Audience = extensions.get().cloned().unwrap_or_default();
     let client = extensions.get().copied().unwrap_or(Ipv4Addr::LOCALHOST.into());
+    let guest = extensions.get::<guests::Guest>().copied();
     let form = match form {
         "mp4" if uri.query().is_some_and(|query| query.split('&').any(|pair| pair == "sound=none")) => Form::MuteMp4,
         "mp4" => Form::Mp4,
         "ts" => Form::Ts,
         "webm" => Form::WebM,
         "m3u8" => {
-            let query = extensions.get().map(|Key(key)| format!("?{key}")).unwrap_or_default();
+            let query = match (extensions.get(), guest) {
+                (Some(Key(key)), _) => format!("?{key}"),
+                (None, Some(guest)) => format!("?only={}", guest.code),
+                (None, None) => String::new(),
+            };
             let listing = hls::playlist(&shared.playlists, track.clone(), &path_to_root(&uri), &query).await?;
             shared.node.video().note_poller(track, client);
             let response = media_response("application/vnd.apple.mpegurl", listing.text.into());
             return Ok(with_left_out_header(response, &listing.left_out));
         }
         "seats" => {
-            return Ok(json_view(usher::seats(&shared.node, &audience, &track, &viewer_of(&uri, client)).await?));
+            let viewer = Viewer { invitation: guest.map(|guest| guest.code), ..viewer_of(&uri, client) };
+            return Ok(json_view(usher::seats(&shared.node, &audience, &track, &viewer).await?));
         }
         _ => return Err(ApiError::unknown_route(uri.path())),
     };
@@ -94,7 +100,8 @@ async fn live(
     let viewer = query_value(&uri, "viewer");
     let seated =
         audience.seat(viewer.as_ref().and_then(|id| id.parse().ok()), shared.node.video().add_viewer(track.clone()));
-    let pour = Progressive::begin(&shared.node, track, form, seated, viewer.is_some()).await?;
+    let only_epoch = guest.map(|guest| guest.epoch);
+    let pour = Progressive::begin(&shared.node, track, form, seated, viewer.is_some(), only_epoch).await?;
     let left_out = pour.left_out();
     let mut response =
         with_left_out_header(media_response(pour.content_type(), body(pour, shared.stopping)), &left_out);
@@ -112,7 +119,7 @@ async fn segment(State(shared): State<Shared>, uri: Uri) -> Result<Response, Api
 fn viewer_of(uri: &Uri, ip: IpAddr) -> Viewer {
     let avoids = query_value(uri, "avoid").unwrap_or_default();
     let avoids = avoids.split(',').filter_map(|peer| peer.parse().ok()).take(usher::NODES_MAX).collect();
-    Viewer { id: query_value(uri, "viewer").and_then(|id| id.parse().ok()), ip, avoids }
+    Viewer { id: query_value(uri, "viewer").and_then(|id| id.parse().ok()), ip, avoids, invitation: None }
 }
 
 /// A response body that lasts until the stream ends or `stopping` is cancelled.

@@ -96,10 +96,11 @@ async fn read<T: Send + 'static>(
     };
     let library = node.library().ok_or_else(|| unplayable("the node has no library".to_owned()))?;
     let package = library.package(&package.into()).await?;
-    // A peer has chosen the name, so it must not lead out of the folder.
-    let is_plain = package.name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    // The lesson's title follows the first word. A peer has chosen the name, so it must not lead out of the folder.
+    let name = package.name.split(' ').next().unwrap_or_default();
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     let (Some(folder), true) = (package.path, is_plain) else { return Err(unplayable("it is not here".to_owned())) };
-    let file = PathBuf::from(folder).join(format!("{}.mp4", package.name));
+    let file = PathBuf::from(folder).join(format!("{name}.mp4"));
     let done = spawn_blocking(move || work(&file)).await.unwrap_or_else(|error| Err(io::Error::other(error)));
     done.map_err(|error| unplayable(error.to_string()))
 }

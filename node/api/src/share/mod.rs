@@ -10,8 +10,8 @@
 //! | `GET /sharing?track=` | a name for the track, or whether this one is free; and where viewers can watch |
 //! | `GET /sharing/{track}?session=` | how many watch, who records, and an invitation |
 //! | `GET /sharing/{track}?session=&picture=` | the newest key frame as viewers get it, for the page to decode |
-//! | `POST /sharing/{track}?session=&number=` | publishes the next tags; number 0 begins a session |
-//! | `DELETE /sharing/{track}?session=` | ends a session, and clears the screens of its viewers |
+//! | `POST /sharing/{track}?session=&number=` | publishes the next tags. Number 0 begins a session: with `title=`, and with `invitation=` if its lesson has one already |
+//! | `DELETE /sharing/{track}?session=` | ends a session, and clears the screens of its viewers; with `lost=` it has failed |
 //!
 //! The routes of `/sharing` need a secret in the header `Authorization`. No browser adds that header by itself, so other
 //! sites can do nothing here, whatever host name they use.
@@ -33,13 +33,15 @@ use axum::{
 use banyan_gossip::TrackName;
 use banyan_proto::views::View;
 use banyan_runtime::{Node, unstable::NodeExt};
-use banyan_system::{guessing::WRONG_SECRET_DELAY, now_ms, text::percent_decode};
+use banyan_system::{guessing::WRONG_SECRET_DELAY, text::percent_decode};
 use banyan_video::{
+    ingest::cutting::Parting,
     live::{
+        invitation::Code,
         turnout::{self, Turnout},
-        usher::public_origins,
+        usher::{Origins, public_origins},
     },
-    share::{Sessions, ShareError},
+    share::{Lesson, Sessions, ShareError},
 };
 use serde::Serialize;
 
@@ -86,24 +88,24 @@ struct Sharing {
     track: String,
     /// Whether the track has a publisher.
     is_taken: bool,
-    /// The first of `addresses`.
+    /// The first of the origins.
     address: Option<String>,
-    /// The origins at which other machines can open `/watch`, the likeliest first.
-    addresses: Vec<String>,
+    #[serde(flatten)]
+    origins: Origins,
     /// Whether this node has a port for viewers, if only on loopback.
     has_port: bool,
 }
 
 /// The answer to `GET /sharing/{track}`.
 #[derive(Debug, Serialize)]
-struct Lesson {
+struct Report {
     #[serde(flatten)]
     turnout: Turnout,
-    /// What opens the track without the password of this node's port, if that has one.
-    invitation: Option<String>,
+    /// What opens the lesson on ports with a password.
+    invitation: String,
 }
 
-impl View for Lesson {
+impl View for Report {
     const SCHEMA: &'static str = "banyan.lesson/v1";
 }
 
@@ -152,20 +154,22 @@ async fn describe(State(desk): State<Desk>, uri: Uri) -> Result<Response, ApiErr
     };
     let is_taken =
         desk.node.known_tracks().await?.tracks.iter().any(|known| known.track == track && known.state == "live");
-    let addresses = public_origins(&desk.node, &desk.audience).await;
-    let address = addresses.first().cloned();
-    Ok(json_view(Sharing { track, is_taken, address, addresses, has_port: desk.audience.has_port() }))
+    let origins = public_origins(&desk.node, &desk.audience).await;
+    let address = origins.addresses.first().cloned();
+    Ok(json_view(Sharing { track, is_taken, address, origins, has_port: desk.audience.has_port() }))
 }
 
 /// Answers only for a running session, so that the key for sharing opens nobody else's track.
 async fn report(State(desk): State<Desk>, uri: Uri) -> Result<Response, ApiError> {
     let track = track_of(&uri)?;
-    let key_frame = desk.sessions.key_frame(&track, number(&uri, "session")?)?;
+    let session = number(&uri, "session")?;
     if query_value(&uri, "picture").is_none() {
-        let invitation = desk.audience.invitations().map(|invitations| invitations.issue(&track, now_ms() / 1000));
-        return Ok(json_view(Lesson { turnout: turnout::survey(&desk.node, &track).await, invitation }));
+        let invitation = desk.sessions.code(&track, session)?.to_string();
+        return Ok(json_view(Report { turnout: turnout::survey(&desk.node, &track).await, invitation }));
     }
-    let Some((config, picture)) = key_frame else { return Ok(StatusCode::NO_CONTENT.into_response()) };
+    let Some((config, picture)) = desk.sessions.key_frame(&track, session)? else {
+        return Ok(StatusCode::NO_CONTENT.into_response());
+    };
     Ok([&(config.len() as u32).to_be_bytes()[..], &config, &picture].concat().into_response())
 }
 
@@ -182,18 +186,35 @@ fn number(uri: &Uri, name: &str) -> Result<u64, ApiError> {
 async fn take(State(desk): State<Desk>, method: Method, uri: Uri, body: Body) -> Result<StatusCode, ApiError> {
     let track = track_of(&uri)?;
     if method == Method::DELETE {
-        desk.sessions.end(&track, number(&uri, "session")?).await;
+        let parting = if query_value(&uri, "lost").is_some() { Parting::Lost } else { Parting::Meant };
+        desk.sessions.end(&track, number(&uri, "session")?, parting).await;
     } else {
         let (session, number) = (number(&uri, "session")?, number(&uri, "number")?);
         let too_large = || {
             let message = "the body of the request has more than 8 MiB";
             ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", message, "send fewer pictures at once")
         };
-        desk.sessions
-            .take(&desk.node, track, (session, number), collect(body, BODY_BYTES_MAX, too_large).await?)
-            .await?;
+        let tags = collect(body, BODY_BYTES_MAX, too_large).await?;
+        if number == 0 {
+            desk.sessions.begin(&desk.node, track.clone(), session, lesson_of(&uri)?)?;
+        }
+        desk.sessions.take(&track, session, number, tags).await?;
     }
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// The lesson that a session's first request begins, or goes on with.
+fn lesson_of(uri: &Uri) -> Result<Lesson, ApiError> {
+    let code = match query_value(uri, "invitation") {
+        Some(text) => Code::parse(&text).ok_or_else(|| {
+            ApiError::bad_argument("this is no invitation", "send the one that the node has given, or none")
+        })?,
+        None => Code::draw().map_err(|error| {
+            let message = format!("no invitation can be made: {error}");
+            ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", message, "look at the node's log")
+        })?,
+    };
+    Ok(Lesson { title: query_value(uri, "title").unwrap_or_default(), code })
 }
 
 impl From<ShareError> for ApiError {

@@ -73,6 +73,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub use error::LibraryError;
+pub use operations::RemoveRecording;
 pub use selector::{ID_DIGITS_MIN, Selector};
 pub use send::{Errand, Links, Listing, Order, Unread};
 
@@ -106,6 +107,7 @@ struct Shared {
     /// The program to run when something that was pushed is in place.
     on_arrival: Option<PathBuf>,
     turns: Turns,
+    recorder: operations::Recorder,
     inbox: Option<Inbox>,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -244,6 +246,7 @@ impl Library {
             accept,
             on_arrival,
             turns: Turns::default(),
+            recorder: operations::Recorder::default(),
             inbox: inbox.map(Inbox::new),
             stop,
             tasks,
@@ -291,6 +294,11 @@ impl Library {
     pub(crate) fn first_digest(&self) -> Option<banyan_gossip::LibraryDigest> {
         let state = lock(&self.shared.state);
         (!state.folders.is_empty()).then(|| state.announced.digest())
+    }
+
+    /// Lets `remove` delete this node's recordings.
+    pub(crate) fn set_recorder(&self, remove: RemoveRecording) {
+        let _ = self.shared.recorder.0.set(remove);
     }
 
     /// Whether any folder has been shared since the node started.

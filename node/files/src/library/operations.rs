@@ -1,6 +1,11 @@
 //! The user's requests: finds the named packages, and begins jobs.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    fmt, io,
+    path::Path,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use banyan_library::{
     catalog::{Holding, merged::ListedVersion},
@@ -22,6 +27,19 @@ use super::{
 
 /// Maximum wait for the scan of a newly made package; shorter than the clients' request timeout.
 const MAKE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Deletes the recording in a folder. Returns `false` if this node has not recorded it. Blocks.
+pub type RemoveRecording = Box<dyn Fn(&Path) -> io::Result<bool> + Send + Sync>;
+
+/// The node's recorder, if it has one. Its packages look as if made by hand, and only it knows that they are not.
+#[derive(Default)]
+pub(super) struct Recorder(pub(super) OnceLock<RemoveRecording>);
+
+impl fmt::Debug for Recorder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Recorder").finish_non_exhaustive()
+    }
+}
 
 /// A version of a package that this node or a peer has.
 #[derive(Debug, Clone)]
@@ -116,7 +134,8 @@ impl Shared {
                 shared.restore_receipt(job.package).await;
                 shared.blocking(move || verify(&root, &folder, &local, &job)).await
             } else {
-                root.operate(&shared, move |root| remove(root, &folder, &job)).await
+                let owner = Arc::clone(&shared);
+                root.operate(&shared, move |root| remove(root, &folder, &job, &owner.recorder)).await
             };
             shared.refresh();
             running.end(result);
@@ -245,7 +264,14 @@ pub(super) fn short_id(package: PackageId) -> String {
 }
 
 /// Uninstalls or removes a package. The job's note lists the user's files that were deleted with the package. Blocks.
-fn remove(root: &Root, folder: &str, job: &Job) -> Result<(), LibraryError> {
+fn remove(root: &Root, folder: &str, job: &Job, recorder: &Recorder) -> Result<(), LibraryError> {
+    if job.kind == Kind::Remove
+        && let Some(remove_recording) = recorder.0.get()
+        && remove_recording(&root.path.join(folder)).map_err(|error| LibraryError::Io(format!("{folder}: {error}")))?
+    {
+        root.refresh_record(folder);
+        return Ok(());
+    }
     if let Some(mirror) = root.mirror(folder) {
         let left = root.library.remove_mirror(&mirror, &root.mirrors_within(folder))?;
         root.forget_mirror(folder);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Event, FlvError, FlvReader, Kind, TsMuxer};
+use super::{Event, FlvError, FlvReader, Kind, TsMuxer, muxer::TITLE_BYTES_MAX};
 
 /// Converts the video and audio messages of an RTMP stream to MPEG-TS.
 #[derive(Debug, Default)]
@@ -15,9 +15,13 @@ pub struct Pushed {
 }
 
 impl Pushed {
-    /// Marks the output for [`is_share`](crate::unstable::is_share).
-    pub const fn mark_as_share(&mut self) {
-        self.muxer.is_share = true;
+    /// Marks the output for [`is_share`](crate::unstable::is_share), and gives it as much of `title` as fits.
+    pub fn mark_as_share(&mut self, title: &str) {
+        let mut title = title.to_owned();
+        while title.len() > TITLE_BYTES_MAX {
+            title.pop();
+        }
+        self.muxer.share = Some(title);
     }
 
     /// Adds an RTMP message with its time in milliseconds. Unsupported audio and malformed messages are dropped.
@@ -74,7 +78,10 @@ impl Pushed {
 #[cfg(test)]
 mod tests {
     use super::{
-        super::{Reader, h264},
+        super::{
+            Reader, h264,
+            muxer::{is_share, share_title},
+        },
         *,
     };
 
@@ -98,6 +105,26 @@ mod tests {
         pushed.flush();
         pushed.output();
         pushed.key_frame()
+    }
+
+    #[test]
+    fn title_of_a_share_is_cut_between_letters_so_that_the_tables_fit() {
+        let file = &include_bytes!("black.flv")[13..];
+        for (title, expected) in [(String::new(), None), (format!("a{}", "ü".repeat(99)), Some(TITLE_BYTES_MAX - 1))] {
+            let (mut pushed, mut rest) = (Pushed::default(), file);
+            pushed.mark_as_share(&title);
+            while let Some(head) = rest.first_chunk::<11>() {
+                let end = 11 + usize::from(u16::from_be_bytes([head[2], head[3]]));
+                if head[0] == 9 {
+                    pushed.take(Kind::Video, 0, &Bytes::from_static(&rest[11..end])).expect("it is H.264");
+                }
+                rest = &rest[end + 4..];
+            }
+            pushed.flush();
+            let out = pushed.output();
+            assert!(is_share(&out));
+            assert_eq!(share_title(&out), expected.map(|length| &title[..length]));
+        }
     }
 
     #[test]

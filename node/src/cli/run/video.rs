@@ -1,12 +1,13 @@
 //! The parts of `banyan run` that take video in and give it out: RTMP, RTSP, recording, and the HTTPS port for sharing.
 
-use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-use banyan_gossip::TrackName;
+use banyan_files::unstable::LibraryExt;
+use banyan_runtime::unstable::NodeExt;
 use banyan_system::text;
 use banyan_video::{
-    live::{Audience, invitation::Invitations, turnout},
-    record::{Recorders, Shelf},
+    live::{Audience, turnout},
+    record::{Pattern, Recorders, Shelf, TRACKS_MAX},
     rtmp::Rtmp,
     rtsp::server::Server,
 };
@@ -21,8 +22,6 @@ use crate::{
     },
 };
 
-/// Maximum number of recorded tracks.
-const RECORDED_MAX: usize = 64;
 /// Longer than a double lesson or a lecture, so that each is one file.
 const RECORD_LENGTH: Duration = Duration::from_secs(3 * 3600);
 
@@ -58,12 +57,15 @@ pub(crate) struct VideoArgs {
     /// A PEM file with the private key of that certificate [default: the same file]
     #[arg(long, value_name = "FILE", value_parser = path())]
     share_certificate_key: Option<PathBuf>,
-    /// Record this track whenever it is on; needs --record-quota; may be repeated
+    /// Record this track whenever it is on, or all that begin alike: 'screen/*'; needs --record-quota; may be repeated
     #[arg(long, value_name = "TRACK", value_delimiter = ',')]
-    record: Vec<TrackName>,
-    /// The room for all recordings; beyond it the oldest are deleted: 500MiB, 20GiB
+    record: Vec<Pattern>,
+    /// The room for all recordings; beyond it the largest track loses its oldest: 500MiB, 20GiB
     #[arg(long, value_name = "SIZE", value_parser = parse_quota)]
     record_quota: Option<u64>,
+    /// Delete recordings at this age, also within the quota: 12h, 30d [default: never]
+    #[arg(long, value_name = "TIME", value_parser = parse_age)]
+    record_age: Option<Duration>,
     /// The greatest length of a recording's file: 30s, 10m, 1h [default: 3h]
     #[arg(long, value_name = "TIME", value_parser = parse_length)]
     record_length: Option<Duration>,
@@ -90,7 +92,7 @@ pub(super) fn check(args: &Run) -> Outcome {
             "add --record-quota 20GiB; beyond it the oldest are deleted",
         ),
         (records && record_dir(args).is_none(), "record needs a folder", "add --library DIR, or --record-dir DIR"),
-        (video.record.len() > RECORDED_MAX, "a node records at most 64 tracks", "record the others at another node"),
+        (video.record.len() > TRACKS_MAX, "a node records at most 64 tracks", "record the others at another node"),
     ];
     faults
         .into_iter()
@@ -117,15 +119,6 @@ pub(super) async fn start(args: &Run, node: &Node, audience: &Audience, services
     let Services { tasks, stopping } = services;
     tasks.spawn(stopping.clone().run_until_cancelled_owned(audience.clone().answer_ushers(node.clone())));
     tasks.spawn(stopping.clone().run_until_cancelled_owned(turnout::answer(node.clone())));
-    if cfg!(feature = "video")
-        && let (Some(_), Some(password)) = (args.http, &args.http_password)
-        && !password.0.is_empty()
-    {
-        match Invitations::load(&data_dir, &password.0) {
-            Ok(invitations) => audience.set_invitations(invitations),
-            Err(error) => tracing::warn!(%error, "viewers cannot be invited, so all of them need the password"),
-        }
-    }
     if let Some(address) = video.rtsp {
         let password = args.http_password.as_ref().map(|password| password.0.as_str());
         let server = Server::bind(address, password).await.map_err(|error| cannot_listen("rtsp", address, &error))?;
@@ -137,8 +130,10 @@ pub(super) async fn start(args: &Run, node: &Node, audience: &Audience, services
         let shelf = Shelf::open(folder, &data_dir, quota).map_err(|error| {
             Failure::usage(format!("cannot record into {}: {error}", folder.display()), "name a writable --record-dir")
         })?;
-        let tracks = BTreeSet::from_iter(video.record.clone()).into_iter().collect();
-        services.start(node, Recorders { tracks, length: video.record_length.unwrap_or(RECORD_LENGTH), shelf });
+        let length = video.record_length.unwrap_or(RECORD_LENGTH);
+        let recorders = Recorders::new(video.record.iter().cloned().collect(), length, video.record_age, shelf);
+        node.sender().set_recorder(Box::new(recorders.remover()));
+        services.start(node, recorders);
     }
     Ok(())
 }
@@ -186,6 +181,12 @@ fn cannot_listen(scheme: &str, address: SocketAddr, error: &std::io::Error) -> F
 
 fn parse_quota(text: &str) -> Result<u64, &'static str> {
     text::bytes(text).filter(|bytes| *bytes >= 1 << 20).ok_or("write a size of at least 1MiB, in MiB or GiB: 20GiB")
+}
+
+fn parse_age(text: &str) -> Result<Duration, &'static str> {
+    // A bare number would count as seconds, and whoever writes 30 means days.
+    let has_unit = text.trim_end().ends_with(char::is_alphabetic);
+    text::duration(text).filter(|age| has_unit && age.as_secs() >= 1).ok_or("write a time with its unit: 12h, 30d")
 }
 
 fn parse_length(text: &str) -> Result<Duration, &'static str> {

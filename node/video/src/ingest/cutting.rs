@@ -17,6 +17,15 @@ pub trait Cut {
     fn next_piece(&mut self) -> Result<Option<Piece>, Self::Error>;
 }
 
+/// Why live media pauses. Players wait for its return in both cases, but only a lost source leaves a gap in a recording.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Parting {
+    /// Somebody has stopped the source.
+    Meant,
+    /// The source has failed, or fallen silent.
+    Lost,
+}
+
 /// A publisher that takes its objects from a cutter.
 #[derive(Debug)]
 pub struct Inlet {
@@ -41,6 +50,15 @@ impl Inlet {
             self.publisher.send_marked(payload, mark).await?;
             self.objects += 1;
             self.bytes += length;
+        }
+        Ok(())
+    }
+
+    /// Says that the coming pause of live media is [`Parting::Lost`], by an empty last object. Players of all versions skip it.
+    pub async fn mark_source_lost(&mut self) -> Result<(), NodeError> {
+        // An empty first object would clear the screens.
+        if self.objects > 0 {
+            self.publisher.send(Bytes::new()).await?;
         }
         Ok(())
     }
@@ -79,11 +97,23 @@ impl LiveTrack {
         self.inlet.publish(&mut self.media).await
     }
 
-    /// Publishes the rest, and pauses the track rather than finishing it: the source may restart or reconnect.
-    pub(super) async fn pause(mut self) -> Result<(), NodeError> {
+    /// The number of the publication.
+    pub(super) fn epoch(&self) -> u64 {
+        self.inlet.publisher.epoch()
+    }
+
+    /// Publishes the rest, and returns the publisher for its end.
+    pub(super) async fn close(mut self, parting: Parting) -> Result<Publisher, NodeError> {
         self.media.has_ended = true;
-        let rest = self.inlet.publish(&mut self.media).await;
-        let paused = self.inlet.publisher.pause().await;
-        rest.and(paused)
+        self.inlet.publish(&mut self.media).await?;
+        if parting == Parting::Lost {
+            self.inlet.mark_source_lost().await?;
+        }
+        Ok(self.inlet.publisher)
+    }
+
+    /// Publishes the rest, and pauses the track rather than finishing it: the source may restart or reconnect.
+    pub(super) async fn pause(self, parting: Parting) -> Result<(), NodeError> {
+        self.close(parting).await?.pause().await
     }
 }

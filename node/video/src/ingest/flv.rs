@@ -1,17 +1,21 @@
 //! The track of a stream that is pushed as FLV tags, by an encoder or a browser. It is published as MPEG-TS.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use banyan_gossip::TrackName;
 use banyan_media::{
     remux::{FlvError, Kind},
     unstable::Pushed,
 };
-use banyan_runtime::{Node, NodeError, PublishOptions};
+use banyan_runtime::{Node, NodeError, PublishOptions, unstable::PublisherExt};
 use banyan_system::logging;
 use bytes::Bytes;
+use tokio::time::timeout;
 
-use super::cutting::LiveTrack;
+use super::cutting::{LiveTrack, Parting};
+
+/// The longest wait for the end of a share to reach its receivers, before the publication that clears it replaces it.
+const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A pushed stream and its track.
 pub struct Publication {
@@ -36,9 +40,14 @@ impl Publication {
     }
 
     /// Marks the stream as a share, whose pictures no node shows once it has lost its publisher.
-    pub fn into_share(mut self) -> Self {
-        self.pushed.mark_as_share();
+    pub fn into_share(mut self, title: &str) -> Self {
+        self.pushed.mark_as_share(title);
         self
+    }
+
+    /// The number of the publication.
+    pub fn epoch(&self) -> u64 {
+        self.live.epoch()
     }
 
     /// Adds the body of a tag.
@@ -65,10 +74,10 @@ impl Publication {
     }
 
     /// Publishes the rest, and pauses the track rather than finishing it: the source may restart or reconnect.
-    pub async fn end(mut self) {
+    pub async fn end(mut self, parting: Parting) {
         // The last frames may have arrived together with the end of the stream.
         let _ = self.flush().await;
-        let _ = self.live.pause().await;
+        let _ = self.live.pause(parting).await;
     }
 
     /// Like [`Self::end`], and takes back what was shown: another publication follows, of one empty object. It replaces the stored
@@ -76,10 +85,14 @@ impl Publication {
     ///
     /// # Errors
     /// [`NodeError`], above all if another source has the track by now.
-    pub async fn end_and_clear(mut self, node: &Node) -> Result<(), NodeError> {
+    pub async fn end_and_clear(mut self, node: &Node, parting: Parting) -> Result<(), NodeError> {
         // Recorders want the last frames.
         self.flush().await?;
-        self.live.pause().await?;
+        // Screens do not wait for this: each node takes a share back as soon as it has paused.
+        let ending = self.live.close(parting).await?.deliver_within(END_TIMEOUT, true);
+        if let Ok(Err(error)) = timeout(END_TIMEOUT, ending).await {
+            return Err(error);
+        }
         let mut clearing = node.publish(self.track, PublishOptions::default()).await?;
         clearing.send(Bytes::new()).await?;
         clearing.pause().await

@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use super::{
-    cutting::LiveTrack,
+    cutting::{LiveTrack, Parting},
     input::{self, Input},
     restart::{FailedRun, News, Restart, RestartPauses, is_permanent, keep_running},
 };
@@ -132,5 +132,5 @@ async fn forward(mut live: LiveTrack, first: Bytes, chunks: &mut mpsc::Receiver<
     while let Ok(Some(chunk)) = timeout(SILENCE_TIMEOUT, chunks.recv()).await {
         live.push(chunk).await?;
     }
-    live.pause().await
+    live.pause(Parting::Lost).await
 }

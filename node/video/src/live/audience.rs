@@ -3,11 +3,12 @@
 //! A node with seats has the tag [`TAG`], and answers the question [`QUESTION`] with an [`Offer`]. The [usher](super::usher) of
 //! another node gives its viewers a *pass* for the offer. A request with a pass may read one track, from a page of any origin.
 //! The pass is a keyed hash of the offer's nonce and the track. Its key comes from the port's password, so the passes of a node
-//! with another password are worthless, and the password never travels between nodes.
+//! with another password are worthless, and the password never travels between nodes. A guest gets no
+//! pass, which would outlast the lesson: every node checks the [invitation](super::invitation) itself.
 
 use std::{
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, Mutex},
 };
 
 use banyan_gossip::TrackName;
@@ -38,8 +39,8 @@ struct Inner {
     seats: u16,
     key: [u8; 32],
     nonce: String,
-    /// Set if the port has a password.
-    invitations: OnceLock<Invitations>,
+    has_password: bool,
+    invitations: Invitations,
     /// One entry for each running response: the id that a page has given, or `None` for another player.
     viewers: Mutex<Vec<Option<u32>>>,
     usher: tokio::sync::Mutex<Usher>,
@@ -52,6 +53,9 @@ pub(super) struct Offer {
     pub(super) seats: u16,
     pub(super) viewers: Vec<Option<u32>>,
     pub(super) nonce: String,
+    /// Whether the port has a password, and admits invitations in its place. Version 0.3.0 admits none of other nodes.
+    #[serde(default)]
+    pub(super) wants_invitation: bool,
 }
 
 /// Counts a viewer until it is dropped.
@@ -68,7 +72,8 @@ impl Audience {
         // Without a secret nonce no pass can be trusted.
         let (seats, nonce) = random().map_or((0, String::new()), |nonce| (seats, bs58::encode(nonce).into_string()));
         let key = blake3::derive_key(PASS_CONTEXT, password.as_bytes());
-        Self(Arc::new(Inner { address: Some(address), seats, key, nonce, ..Inner::default() }))
+        let has_password = !password.is_empty();
+        Self(Arc::new(Inner { address: Some(address), seats, key, nonce, has_password, ..Inner::default() }))
     }
 
     /// Whether the node has an HTTP port.
@@ -76,14 +81,9 @@ impl Audience {
         self.0.address.is_some()
     }
 
-    /// Makes the port admit `invitations`.
-    pub fn set_invitations(&self, invitations: Invitations) {
-        let _ = self.0.invitations.set(invitations);
-    }
-
-    /// The invitations that the port admits, if any.
-    pub fn invitations(&self) -> Option<&Invitations> {
-        self.0.invitations.get()
+    /// The invitations that the port has checked.
+    pub fn invitations(&self) -> &Invitations {
+        &self.0.invitations
     }
 
     /// Whether the port takes no more viewers.
@@ -126,7 +126,13 @@ impl Audience {
             addresses.dedup();
             addresses.truncate(ADDRESSES_MAX);
         }
-        Offer { addresses, seats: self.0.seats, viewers: lock(&self.0.viewers).clone(), nonce: self.0.nonce.clone() }
+        Offer {
+            addresses,
+            seats: self.0.seats,
+            viewers: lock(&self.0.viewers).clone(),
+            nonce: self.0.nonce.clone(),
+            wants_invitation: self.0.has_password,
+        }
     }
 
     /// Answers the ushers of other nodes until the node has left. Returns at once if the port has no seats.

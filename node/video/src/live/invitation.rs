@@ -1,66 +1,166 @@
-//! Invitations, which open one track of a port with a password, and nothing else.
+//! Invitations, which open one lesson on ports with a password, and nothing else.
 //!
-//! An invitation is `EXPIRY.HASH`: a Unix time, and a keyed hash of that time and the track. It comes as `/watch/{track}?only=…`,
-//! and a cookie carries it to the page's other requests. The key comes from the password and from a secret in the data directory.
-//! So an invitation outlives a restart but not the password, and is of no use in guessing the password.
+//! An invitation is a random code that belongs to a running share. The sharing node [vouches](vouch) for it: it answers a question
+//! with the number of its publication and a hash of the code. A port that is shown a code asks the track's publisher once, and then
+//! admits the code to that one publication. So the nodes need no common secret, nothing is stored, and nothing has to expire.
 
-use std::{io, path::Path};
-
-use banyan_gossip::TrackName;
-use banyan_system::{
-    random,
-    state_file::{Loss, StateFile},
+use std::{
+    collections::BTreeMap,
+    fmt, io,
+    sync::{Arc, Mutex},
+    time::Duration,
 };
 
-/// The lifetime of an invitation: a school day.
-pub const LIFETIME_S: u64 = 12 * 3600;
-const KEY_CONTEXT: &str = "banyan 2026 invitation of a viewer";
-/// The bytes of the hash that an invitation has. More would make its QR code hard to scan from the last row.
-const HASH_BYTES: usize = 16;
-/// The length of the secret, in bytes.
-const SECRET_BYTES: usize = 32;
+use banyan_gossip::{PeerId, TrackName};
+use banyan_runtime::{
+    Node,
+    topics::{AskOptions, Target},
+    unstable::NodeExt,
+};
+use banyan_system::{lock, logging, random};
+use banyan_topics::Outcome;
+use serde::{Deserialize, Serialize};
+use tokio::{sync::OnceCell, time::Instant};
 
-/// Makes and checks the invitations of a port.
+/// The letters of a code. They are all on the first keyboard of a phone, and none looks like a digit.
+const ALPHABET: &[u8] = b"abcdefghjkmnpqrstuvwxyz";
+/// The length of a code: 54 bits.
+const LETTERS: usize = 12;
+const GROUP_LETTERS: usize = 4;
+const HASH_CONTEXT: &str = "banyan 2026 invitation to a lesson";
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// A publisher that has not vouched is not asked again for this long, however many strangers knock.
+const ASK_PAUSE: Duration = Duration::from_millis(500);
+
+/// An invitation, written as `kqmt-rtxa-pwde`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Code([u8; LETTERS]);
+
+impl Code {
+    /// A new code.
+    pub fn draw() -> io::Result<Self> {
+        let bytes = random()?;
+        let (pairs, _) = bytes.as_chunks::<2>();
+        Ok(Self(std::array::from_fn(|at| ALPHABET[usize::from(u16::from_le_bytes(pairs[at])) % ALPHABET.len()])))
+    }
+
+    /// Reads a code as somebody has typed it: in any case, with or without its hyphens.
+    pub fn parse(text: &str) -> Option<Self> {
+        let letters: Vec<u8> = text.to_ascii_lowercase().bytes().filter(|byte| *byte != b'-').collect();
+        let letters: [u8; LETTERS] = letters.try_into().ok()?;
+        letters.iter().all(|letter| ALPHABET.contains(letter)).then_some(Self(letters))
+    }
+
+    fn hash(self) -> [u8; 32] {
+        blake3::derive_key(HASH_CONTEXT, &self.0)
+    }
+}
+
+impl fmt::Display for Code {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let groups: Vec<_> = self.0.chunks(GROUP_LETTERS).map(String::from_utf8_lossy).collect();
+        f.write_str(&groups.join("-"))
+    }
+}
+
+impl fmt::Debug for Code {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Code(…)")
+    }
+}
+
+/// What the publisher of a lesson answers.
+#[derive(Debug, Serialize, Deserialize)]
+struct Voucher {
+    epoch: u64,
+    hash: [u8; 32],
+}
+
+fn question(track: &TrackName) -> String {
+    format!("banyan/lesson/{track}")
+}
+
+/// Tells all who ask that `code` opens the publication `epoch` of `track`, until the future is dropped.
+pub(crate) async fn vouch(node: Node, track: TrackName, epoch: u64, code: Code) {
+    let mut responder = match node.answer(&question(&track)) {
+        Ok(responder) => responder,
+        Err(error) => {
+            return logging::warn!(%track, %error, "the invitation to this lesson opens no port with a password");
+        }
+    };
+    let voucher = serde_json::to_vec(&Voucher { epoch, hash: code.hash() }).expect("it has no maps");
+    while let Some(question) = responder.next().await {
+        // The asker may have given up.
+        let _ = responder.reply(&question, voucher.clone());
+    }
+}
+
+/// What a port knows of the invitations to the tracks that are on.
+#[derive(Debug, Default)]
+pub struct Invitations(Mutex<BTreeMap<TrackName, Arc<Inquiry>>>);
+
+/// One question to a publisher. All requests that come meanwhile wait for the same answer.
 #[derive(Debug)]
-pub struct Invitations {
-    key: [u8; 32],
+struct Inquiry {
+    epoch: u64,
+    begun: Instant,
+    hash: OnceCell<Option<blake3::Hash>>,
+}
+
+impl Inquiry {
+    fn has_failed(&self) -> bool {
+        self.hash.get() == Some(&None) && self.begun.elapsed() >= ASK_PAUSE
+    }
 }
 
 impl Invitations {
-    /// Reads the secret in `data_dir`, or makes it. A damaged one is replaced, which revokes all invitations.
-    pub fn load(data_dir: &Path, password: &str) -> io::Result<Self> {
-        let file = StateFile::new(data_dir.join("viewers.secret"), SECRET_BYTES as u64);
-        let secret = match file.read(|bytes| <[u8; SECRET_BYTES]>::try_from(bytes).map_err(|_| "it is too short")) {
-            Ok(Some(secret)) => secret,
-            Ok(None) | Err(Loss::Damaged { .. }) => {
-                let secret = random()?;
-                file.write(&secret)?;
-                secret
-            }
-            Err(loss) => return Err(io::Error::other(loss)),
+    /// The publication of `track` that `code` opens; `None` unless its lesson is on.
+    pub async fn check(&self, node: &Node, track: &TrackName, code: Code) -> Option<u64> {
+        let mut live = node.known_tracks().await.ok()?.tracks;
+        live.retain(|known| known.state == "live");
+        let known = live.iter().find(|known| known.track == track.as_str())?;
+        let (epoch, origin) = (known.epoch, known.origin.as_ref()?.parse().ok()?);
+        let inquiry = {
+            let mut inquiries = lock(&self.0);
+            inquiries.retain(|track, inquiry| {
+                let is_on = live.iter().any(|known| known.track == track.as_str() && known.epoch == inquiry.epoch);
+                is_on && !inquiry.has_failed()
+            });
+            let entry = inquiries.entry(track.clone());
+            Arc::clone(
+                entry.or_insert_with(|| Arc::new(Inquiry { epoch, begun: Instant::now(), hash: OnceCell::new() })),
+            )
         };
-        Ok(Self { key: blake3::derive_key(KEY_CONTEXT, &[&secret, password.as_bytes()].concat()) })
-    }
-
-    /// An invitation to `track`.
-    pub fn issue(&self, track: &TrackName, now_s: u64) -> String {
-        self.sign(track, now_s + LIFETIME_S)
-    }
-
-    /// A name for `track` that says nothing of it.
-    pub fn alias(&self, track: &TrackName) -> String {
-        blake3::keyed_hash(&self.key, track.as_str().as_bytes()).to_hex()[..8].to_owned()
-    }
-
-    fn sign(&self, track: &TrackName, expiry_s: u64) -> String {
-        let hash = blake3::keyed_hash(&self.key, format!("{expiry_s} {track}").as_bytes());
-        format!("{expiry_s}.{}", bs58::encode(&hash.as_bytes()[..HASH_BYTES]).into_string())
-    }
-
-    /// Whether `invitation` opens `track` at the Unix time `now_s`.
-    pub fn is_valid(&self, invitation: &str, track: &TrackName, now_s: u64) -> bool {
-        let Some(Ok(expiry_s)) = invitation.split('.').next().map(str::parse) else { return false };
+        let hash = (*inquiry.hash.get_or_init(|| ask(node, origin, track, epoch)).await)?;
         // Hashes are compared in constant time.
-        now_s < expiry_s && blake3::hash(self.sign(track, expiry_s).as_bytes()) == blake3::hash(invitation.as_bytes())
+        (hash == code.hash()).then_some(epoch)
+    }
+}
+
+/// The hash of the code for which `origin` vouches.
+async fn ask(node: &Node, origin: PeerId, track: &TrackName, epoch: u64) -> Option<blake3::Hash> {
+    let options = AskOptions::default().timeout(ASK_TIMEOUT).to(Target::Peer(origin));
+    let mut answers = node.ask_peers(&question(track), "", options).await.ok()?;
+    let Outcome::Answered(answer) = answers.next().await?.outcome else { return None };
+    let voucher: Voucher = serde_json::from_slice(&answer).ok()?;
+    (voucher.epoch == epoch).then(|| voucher.hash.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn code_is_read_however_it_is_typed() {
+        let code = Code::draw().expect("there is randomness");
+        let text = code.to_string();
+        assert_eq!(text.split('-').map(str::len).collect::<Vec<_>>(), [4; 3]);
+        for typed in [text.clone(), text.to_uppercase(), text.replace('-', "")] {
+            assert_eq!(Code::parse(&typed), Some(code), "{typed}");
+        }
+        for wrong in ["", &text[1..], &format!("{text}a"), "aaaa-aaaa-aaa1", "aaaa-aaaa-aaä"] {
+            assert_eq!(Code::parse(wrong), None, "{wrong}");
+        }
+        assert_ne!(Code::draw().ok(), Some(code));
     }
 }

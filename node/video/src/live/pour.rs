@@ -69,16 +69,17 @@ enum Writer {
 }
 
 impl Progressive {
-    /// Subscribes, and waits until there is something to play.
+    /// Subscribes, and waits until there is something to play. A guest gets only the publication `only_epoch`.
     pub async fn begin(
         node: &Node,
         track: TrackName,
         form: Form,
         seated: Seated,
         is_page: bool,
+        only_epoch: Option<u64>,
     ) -> Result<Self, PlayError> {
         let mut pour = Self {
-            source: Source::open(node, track.clone(), Start::Newest).await?,
+            source: Source::open(node, track.clone(), Start::Newest).await?.only(only_epoch),
             writer: match form {
                 Form::Mp4 => Writer::Converted(form, Box::new(Converter::to_mp4())),
                 Form::MuteMp4 => Writer::Converted(form, Box::new(Converter::to_mute_mp4())),

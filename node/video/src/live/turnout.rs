@@ -33,8 +33,13 @@ pub struct Turnout {
 }
 
 impl Turnout {
-    fn here(node: &Node, track: &str) -> Self {
-        let mut turnout = Self { viewers: node.video().viewers().remove(track).unwrap_or(0), ..Self::default() };
+    async fn here(node: &Node, track: &str) -> Self {
+        let known = node.known_tracks().await.map(|known| known.tracks).unwrap_or_default();
+        let here = known.into_iter().find(|known| known.track == track).and_then(|known| known.here);
+        // A subscriber that is not the node's own is a program, such as `banyan subscribe` with a player behind it.
+        let programs = here.map_or(0, |here| here.subscribers).saturating_sub(node.video().readers(track));
+        let viewers = node.video().viewers().remove(track).unwrap_or(0) + programs;
+        let mut turnout = Self { viewers, ..Self::default() };
         if let Some(recorder) = node.video().recorders().iter().find(|recorder| recorder.track == track) {
             turnout.recording = recorder.is_recording().into();
             turnout.failing = recorder.trouble.is_some().into();
@@ -56,7 +61,7 @@ pub async fn answer(node: Node) {
     node.video().used().await;
     let Ok(mut responder) = node.answer(QUESTION) else { return };
     while let Some(question) = responder.next().await {
-        let turnout = Turnout::here(&node, str::from_utf8(&question.payload).unwrap_or_default());
+        let turnout = Turnout::here(&node, str::from_utf8(&question.payload).unwrap_or_default()).await;
         // The asker may have given up.
         let _ = responder.reply(&question, serde_json::to_vec(&turnout).expect("it has no maps"));
     }
@@ -64,8 +69,9 @@ pub async fn answer(node: Node) {
 
 /// Counts the viewers and recorders of `track` in the whole mesh.
 pub async fn survey(node: &Node, track: &TrackName) -> Turnout {
-    let mut turnout = Turnout::here(node, track.as_str());
-    let members = node.tree(track).await.map(|tree| tree.nodes).unwrap_or_default();
+    let mut turnout = Turnout::here(node, track.as_str()).await;
+    let mut members = node.tree(track).await.map(|tree| tree.nodes).unwrap_or_default();
+    members.retain(|member| member.role != "volunteer");
     let members =
         members.iter().filter_map(|member| member.peer_id.parse().ok()).filter(|peer| *peer != node.peer_id());
     let members: Vec<Target> = members.map(Target::Peer).collect();
@@ -79,8 +85,8 @@ pub async fn survey(node: &Node, track: &TrackName) -> Turnout {
     while let Some(answer) = answers.next().await {
         match answer.outcome {
             Outcome::Answered(theirs) => turnout.add(&serde_json::from_slice(&theirs).unwrap_or_default()),
-            // A node without a responder has had neither a viewer nor a recorder.
-            Outcome::NoResponder => {}
+            // A node without a responder has had neither a viewer nor a recorder, so it subscribes for a program.
+            Outcome::NoResponder => turnout.viewers = turnout.viewers.saturating_add(1),
             _ => continue,
         }
         turnout.unknown = turnout.unknown.saturating_sub(1);

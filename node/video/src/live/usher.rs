@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use super::{
     audience::{ADDRESSES_MAX, Audience, Offer, QUESTION, TAG, ips_of},
+    invitation::Code,
     reach,
 };
 
@@ -78,6 +79,8 @@ pub struct Viewer {
     pub ip: IpAddr,
     /// The nodes that have failed the viewer, the latest last.
     pub avoids: Vec<PeerId>,
+    /// The invitation by which a guest has come. It serves as the guest's pass.
+    pub invitation: Option<Code>,
 }
 
 /// The nodes from which `viewer` can get `track`.
@@ -90,30 +93,47 @@ pub async fn seats(node: &Node, audience: &Audience, track: &TrackName, viewer: 
         seats.extend(usher.rank(viewer, node.peer_id(), Instant::now()).into_iter().map(|(peer, address)| Seat {
             peer: peer.to_string(),
             origin: format!("http://{address}"),
-            pass: audience.pass(&usher.offers[&peer].1.nonce, track).to_string(),
+            pass: match viewer.invitation {
+                Some(code) => code.to_string(),
+                None => audience.pass(&usher.offers[&peer].1.nonce, track).to_string(),
+            },
         }));
     }
     let known = node.known_tracks().await?.tracks.into_iter().find(|known| known.track == track.as_str());
     let state = known.map(|known| known.state);
-    let address = if viewer.ip.is_loopback() { public_origins(node, audience).await.into_iter().next() } else { None };
+    let address =
+        if viewer.ip.is_loopback() { public_origins(node, audience).await.addresses.into_iter().next() } else { None };
     Ok(Seats { node: node.peer_id().to_string(), state, address, seats })
 }
 
-/// The origins at which other machines can open `/watch`, the likeliest first: those of this node, or else of nodes with seats.
-pub async fn public_origins(node: &Node, audience: &Audience) -> Vec<String> {
-    let mut found = audience.offer(node).await.addresses;
+/// Where other machines can open `/watch`.
+#[derive(Debug, Serialize)]
+pub struct Origins {
+    /// The origins, the likeliest first.
+    pub addresses: Vec<String>,
+    /// Whether any of them has a password.
+    pub wants_invitation: bool,
+}
+
+/// The origins of this node, or else those of nodes with seats.
+pub async fn public_origins(node: &Node, audience: &Audience) -> Origins {
+    let Offer { addresses: mut found, mut wants_invitation, .. } = audience.offer(node).await;
     found.retain(|address| !address.ip().is_loopback());
     if found.is_empty() {
         let own = node.status().await.map(|status| status.addresses).unwrap_or_default();
         let mut own: Vec<SocketAddr> = ips_of(&own).map(|ip| SocketAddr::new(ip, 0)).collect();
         reach::sort(&mut own);
         if let Some(ip) = own.iter().map(SocketAddr::ip).find(|ip| !ip.is_loopback()) {
-            let (mut usher, viewer) = (audience.usher().lock().await, Viewer { id: None, ip, avoids: Vec::new() });
+            let (mut usher, viewer) =
+                (audience.usher().lock().await, Viewer { id: None, ip, avoids: Vec::new(), invitation: None });
             usher.ask(node, &viewer).await;
-            found.extend(usher.rank(&viewer, node.peer_id(), Instant::now()).into_iter().map(|(_, address)| address));
+            for (peer, address) in usher.rank(&viewer, node.peer_id(), Instant::now()) {
+                found.push(address);
+                wants_invitation |= usher.offers[&peer].1.wants_invitation;
+            }
         }
     }
-    found.iter().map(|address| format!("http://{address}")).collect()
+    Origins { addresses: found.iter().map(|address| format!("http://{address}")).collect(), wants_invitation }
 }
 
 impl Usher {
@@ -159,6 +179,9 @@ impl Usher {
     fn rank(&mut self, viewer: &Viewer, own: PeerId, now: Instant) -> Vec<(PeerId, SocketAddr)> {
         self.sent.retain(|id, (at, _)| now.duration_since(*at) < MEMORY && Some(*id) != viewer.id);
         let rated = self.offers.iter().filter_map(|(peer, (_, offer))| {
+            if viewer.invitation.is_some() && !offer.wants_invitation {
+                return None;
+            }
             let reachable =
                 offer.addresses.iter().filter_map(|address| Some((distance(viewer.ip, address.ip())?, *address)));
             let (distance, address) = reachable.min_by_key(|(distance, _)| *distance)?;
@@ -220,8 +243,12 @@ mod tests {
 
     /// The index of the node to which a viewer at 10.0.1.9 is sent.
     fn send(usher: &mut Usher, id: u32, avoids: &[usize], now: Instant) -> usize {
-        let viewer =
-            Viewer { id: Some(id), ip: [10, 0, 1, 9].into(), avoids: avoids.iter().copied().map(peer).collect() };
+        let viewer = Viewer {
+            id: Some(id),
+            ip: [10, 0, 1, 9].into(),
+            avoids: avoids.iter().copied().map(peer).collect(),
+            invitation: None,
+        };
         let first = usher.rank(&viewer, peer(0), now)[0].0;
         (0..9).find(|at| peer(*at) == first).expect("it is known")
     }

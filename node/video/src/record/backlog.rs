@@ -18,6 +18,8 @@ pub(super) enum Notice {
     Pause,
     /// The publisher was lost before the end of its publication arrived. Nobody knows for how long the publication went on.
     LostEnd,
+    /// The publication has ended in order, so nothing is missing until the next one begins.
+    MeantEnd,
     /// The next object begins another stream.
     Restart,
     /// The number of the first recording that begins in a second. A name shows every number but 1.

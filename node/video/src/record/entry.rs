@@ -14,6 +14,8 @@ use super::index::Index;
 
 /// Maximum length of the track's part of a recording's name, in bytes.
 const TRACK_BYTES_MAX: usize = 36;
+/// Maximum length of a title, in bytes. A package's name has at most 256.
+const TITLE_BYTES_MAX: usize = 160;
 /// The name of the file that makes a recording's folder a package.
 pub const SENTINEL: &str = "version.ini";
 
@@ -24,6 +26,11 @@ pub(super) struct Entry {
     pub(super) mount: Option<PathBuf>,
     /// The track and its publication. `None` in the ledgers of version 0.2.0.
     pub(super) source: Option<(String, u64)>,
+    /// The lesson's title, as the sentinel has it.
+    title: Option<String>,
+    /// Whether its publication ended in order, with this recording.
+    #[serde(default)]
+    pub(super) has_meant_end: bool,
     pub(super) bytes: u64,
     /// The time of the last write, which for a crash lies before `modified`.
     pub(super) written: Option<SystemTime>,
@@ -56,8 +63,9 @@ pub(super) enum State {
 }
 
 impl Entry {
-    pub(super) fn new(folder: PathBuf, mount: PathBuf, track: &TrackName, epoch: u64) -> Self {
-        Self { folder, mount: Some(mount), source: Some((track.to_string(), epoch)), ..Self::default() }
+    pub(super) fn new(folder: PathBuf, mount: PathBuf, track: &TrackName, epoch: u64, title: Option<&str>) -> Self {
+        let title = title.map(plain_title).filter(|title| !title.is_empty());
+        Self { folder, mount: Some(mount), source: Some((track.to_string(), epoch)), title, ..Self::default() }
     }
 
     /// The publication that was recorded, if it is one of `track`.
@@ -83,7 +91,11 @@ impl Entry {
     }
 
     fn sentinel(&self) -> String {
-        let mut text = format!("name={}\nversion=1\n", self.name());
+        // The title is a part of the package's name, because other nodes know no more of a package that they have not fetched.
+        let mut text = match &self.title {
+            Some(title) => format!("name=\"{} {title}\"\nversion=1\n", self.name()),
+            None => format!("name={}\nversion=1\n", self.name()),
+        };
         if let Some(length_s) = self.length_s {
             text += &format!("length_s={length_s}\nmissing_s={}\n", self.missing_s);
         }
@@ -151,6 +163,15 @@ impl Entry {
         let _ = fs::remove_dir(&self.folder);
         Ok(())
     }
+}
+
+/// A title from the track as one line that can stand between the quotes of a sentinel.
+fn plain_title(title: &str) -> String {
+    let mut title = title.replace(char::is_control, " ").replace('"', "”");
+    while title.len() > TITLE_BYTES_MAX {
+        title.pop();
+    }
+    title.trim().to_owned()
 }
 
 /// The name of a recording of `track` that begins at the Unix time `now_s`. Of a long track name both ends stay, and a hash

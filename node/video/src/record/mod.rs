@@ -1,154 +1,180 @@
 //! Recording: the node follows tracks, and writes them into files by time.
 //!
 //! ```text
-//! track ─► backlog ─► writer ─► shelf
+//! track ─► reader ─► backlog ─► writer ─► shelf
 //! ```
 //!
-//! The [backlog] bridges a slow or absent disk. The [writer] cuts a track into files, and accounts for what they lack. The
-//! [shelf] keeps the files within their quota.
+//! The [reader] tells an end in order from a loss. The [backlog] bridges a slow or absent disk. The [writer] cuts a track into
+//! files, and accounts for what they lack. The [shelf] keeps the files within their quota and age.
 
 mod backlog;
 mod entry;
 pub mod index;
+mod pattern;
+mod reader;
 mod shelf;
 mod writer;
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::Path,
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use banyan_gossip::TrackName;
 use banyan_media::unstable::Reel;
 use banyan_runtime::{Node, Start, service::Service, unstable::NodeExt, video::RecorderStatus};
-use banyan_system::now_ms;
+use banyan_system::lock;
 use futures::future::BoxFuture;
-use tokio::{sync::Semaphore, time::sleep};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio::{
+    sync::Semaphore,
+    task::{JoinHandle, spawn_blocking},
+    time::{Instant, sleep},
+};
+use tokio_util::sync::CancellationToken;
 
 use self::{
-    backlog::{BUFFER_BYTES, Backlog, Notice},
-    writer::Writer,
+    backlog::{BUFFER_BYTES, Backlog},
+    reader::Reader,
+    writer::{INTERRUPTION_MS, Writer},
 };
-pub use self::{entry::SENTINEL, shelf::Shelf};
-use crate::source::{Source, SourceEvent};
+pub use self::{
+    entry::SENTINEL,
+    pattern::{InvalidPattern, Pattern},
+    shelf::Shelf,
+};
 
-/// The pause before a track that cannot be followed is tried again.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// Maximum number of tracks that are recorded at a time.
+pub const TRACKS_MAX: usize = 64;
+/// The interval at which patterns are compared with the tracks that are on. Rings hold a new track's beginning for much longer.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest time between two looks for recordings beyond their age.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The recorders of a node.
 #[derive(Debug)]
 pub struct Recorders {
-    /// The tracks to record.
-    pub tracks: Vec<TrackName>,
-    /// The length of a file.
-    pub length: Duration,
-    /// Where the files are kept.
-    pub shelf: Shelf,
+    patterns: BTreeSet<Pattern>,
+    length: Duration,
+    age: Option<Duration>,
+    shelf: Arc<Mutex<Shelf>>,
+    /// The free part of the buffer that all backlogs share.
+    room: Arc<Semaphore>,
+    running: BTreeMap<TrackName, Running>,
+}
+
+/// The two tasks of one track.
+#[derive(Debug)]
+struct Running {
+    /// Ends the reader. The writer ends when it has emptied the backlog.
+    release: CancellationToken,
+    writing: JoinHandle<()>,
+    status: RecorderStatus,
+    /// When the track was last on; `None` if it is named, and so is waited for.
+    seen: Option<Instant>,
 }
 
 impl Service for Recorders {
     fn run(self, node: Node, stop: CancellationToken) -> BoxFuture<'static, ()> {
-        Box::pin(record(node, self.tracks, self.length, self.shelf, stop))
+        Box::pin(self.record(node, stop))
     }
 }
 
-/// Records `tracks` into files of `length` until `stop` is cancelled, and then writes what is buffered.
-async fn record(node: Node, tracks: Vec<TrackName>, length: Duration, mut shelf: Shelf, stop: CancellationToken) {
-    shelf.plan(tracks.len(), length);
-    let bytes_max = shelf.file_bytes_max();
-    let shelf = Arc::new(Mutex::new(shelf));
-    let room = Arc::new(Semaphore::new(BUFFER_BYTES));
-    let tasks = TaskTracker::new();
-    for track in tracks {
-        let status = node.video().add_recorder(track.clone());
-        let (backlog, queue) = Backlog::new(Arc::clone(&room), BUFFER_BYTES);
-        let reel = Reel::new(length, bytes_max);
-        tasks.spawn(Writer::new(track.clone(), Arc::clone(&shelf), reel, status.clone(), stop.clone()).run(queue));
-        tasks.spawn(Reader { track, backlog, status }.run(node.clone(), stop.clone()));
+impl Recorders {
+    /// Recorders of the tracks of `patterns`. Their files have `length`, and are deleted at `age`.
+    pub fn new(patterns: BTreeSet<Pattern>, length: Duration, age: Option<Duration>, mut shelf: Shelf) -> Self {
+        shelf.plan(patterns.len(), length);
+        let (shelf, room) = (Arc::new(Mutex::new(shelf)), Arc::new(Semaphore::new(BUFFER_BYTES)));
+        Self { patterns, length, age, shelf, room, running: BTreeMap::new() }
     }
-    tasks.close();
-    tasks.wait().await;
-}
 
-/// Reads a track into its backlog.
-struct Reader {
-    track: TrackName,
-    backlog: Backlog,
-    status: RecorderStatus,
-}
+    /// A function that deletes the recording in a folder, and returns `false` if the folder holds none of this node. It blocks.
+    pub fn remover(&self) -> impl Fn(&Path) -> io::Result<bool> + Send + Sync + use<> {
+        let shelf = Arc::clone(&self.shelf);
+        move |folder| lock(&shelf).remove(folder)
+    }
 
-impl Reader {
-    async fn run(mut self, node: Node, stop: CancellationToken) {
-        while !stop.is_cancelled() {
-            // After the end of a track, `Latest` waits for its next publication.
-            let followed = match Source::open(&node, self.track.clone(), Start::Latest).await {
-                Ok(source) => self.follow(&node, source.for_recording(), &stop).await,
-                Err(error) => Err(error.to_string()),
-            };
-            if let Err(trouble) = followed {
-                self.status.fail(trouble);
-                stop.run_until_cancelled(sleep(RETRY_PAUSE)).await;
+    /// Records until `stop` is cancelled, and then writes what is buffered.
+    async fn record(mut self, node: Node, stop: CancellationToken) {
+        if let Some(age) = self.age {
+            tokio::spawn(stop.clone().run_until_cancelled_owned(expire(Arc::clone(&self.shelf), age)));
+        }
+        let mut prefixes = Vec::new();
+        for pattern in std::mem::take(&mut self.patterns) {
+            match &pattern {
+                Pattern::Track(track) => self.start(&node, track.clone(), None, &stop),
+                Pattern::Prefix(prefix) => prefixes.push((prefix.clone(), node.video().add_recorder(&pattern))),
+            }
+        }
+        while !prefixes.is_empty() && !stop.is_cancelled() {
+            self.search(&node, &prefixes, &stop).await;
+            self.release_those_that_are_off();
+            stop.run_until_cancelled(sleep(SEARCH_INTERVAL)).await;
+        }
+        for running in self.running.into_values() {
+            // A panic has been logged.
+            let _ = running.writing.await;
+        }
+    }
+
+    /// Starts a recorder for each track that is on, and begins with one of the `prefixes`.
+    async fn search(&mut self, node: &Node, prefixes: &[(String, RecorderStatus)], stop: &CancellationToken) {
+        let Ok(known) = node.known_tracks().await else { return };
+        for (prefix, status) in prefixes {
+            let mut left_out = None;
+            for known in known.tracks.iter().filter(|known| known.state == "live" && known.track.starts_with(prefix)) {
+                let Ok(track) = TrackName::new(&known.track) else { continue };
+                if let Some(running) = self.running.get_mut(&track) {
+                    running.seen = running.seen.map(|_| Instant::now());
+                } else if self.running.len() < TRACKS_MAX {
+                    self.start(node, track, Some(Instant::now()), stop);
+                } else {
+                    left_out = Some(track);
+                }
+            }
+            match left_out {
+                Some(track) => status.fail(format!("{track} is left out: a node records at most {TRACKS_MAX} tracks")),
+                None => status.recover(),
             }
         }
     }
 
-    /// Reads until the subscription ends.
-    async fn follow(&mut self, node: &Node, mut source: Source, stop: &CancellationToken) -> Result<(), String> {
-        let mut has_objects = false;
-        let mut cut_short = 0;
-        let mut epoch = None;
-        loop {
-            match stop.run_until_cancelled(source.next()).await.unwrap_or(SourceEvent::End) {
-                SourceEvent::Object(payload) => {
-                    has_objects = true;
-                    if epoch.replace(source.epoch()) != Some(source.epoch()) {
-                        self.backlog.notify(Notice::Numbering(first_number(node, &self.track).await), now_ms());
-                    }
-                    // The count comes first, because the writer may take the object at once.
-                    self.status.change(|recorder| recorder.buffered_bytes += payload.len() as u64);
-                    let is_queued = self.backlog.push(&payload, source.epoch(), now_ms());
-                    self.status.set_dropping(!is_queued);
-                    if !is_queued {
-                        self.status.change(|recorder| recorder.buffered_bytes -= payload.len() as u64);
-                        self.status.fail(Backlog::FULL.to_owned());
-                    }
-                }
-                SourceEvent::Gap => self.backlog.notify(Notice::Gap("objects of the track did not arrive"), now_ms()),
-                SourceEvent::Pause => {
-                    self.backlog.notify(Notice::Pause, now_ms());
-                    if source.lacks_end() {
-                        self.backlog.notify(Notice::LostEnd, now_ms());
-                    }
-                }
-                SourceEvent::Restart => {
-                    if std::mem::replace(&mut cut_short, source.cut_short()) < cut_short {
-                        self.backlog.notify(Notice::LostEnd, now_ms());
-                    }
-                    self.backlog.notify(Notice::Restart, now_ms());
-                }
-                // A recording is no screen: it keeps what was shown, and needs no black end.
-                SourceEvent::Clear => has_objects = true,
-                SourceEvent::End => break,
+    /// Gives up the tracks of patterns that have been off for longer than an interruption lasts.
+    fn release_those_that_are_off(&mut self) {
+        self.running.retain(|_, running| {
+            if running.seen.is_some_and(|seen| seen.elapsed() > Duration::from_millis(INTERRUPTION_MS)) {
+                running.release.cancel();
             }
-        }
-        self.backlog.notify(Notice::Restart, now_ms());
-        if has_objects && !stop.is_cancelled() && source.lacks_end() {
-            self.backlog.notify(Notice::LostEnd, now_ms());
-        }
-        if has_objects || stop.is_cancelled() { Ok(()) } else { Err(format!("its end is `{}`", source.end)) }
+            let is_over = running.release.is_cancelled() && running.writing.is_finished();
+            if is_over {
+                running.status.retire();
+            }
+            !is_over
+        });
+    }
+
+    fn start(&mut self, node: &Node, track: TrackName, seen: Option<Instant>, stop: &CancellationToken) {
+        let status = node.video().add_recorder(&track);
+        let (backlog, queue) = Backlog::new(Arc::clone(&self.room), BUFFER_BYTES);
+        // Each file gets its greatest size when it begins.
+        let reel = Reel::new(self.length, u64::MAX);
+        let writer = Writer::new(track.clone(), Arc::clone(&self.shelf), reel, status.clone(), stop.clone());
+        let release = stop.child_token();
+        // A pattern finds its track only after that has begun.
+        let from = if seen.is_some() { Start::Oldest } else { Start::Latest };
+        let reader = Reader { track: track.clone(), backlog, status: status.clone() };
+        tokio::spawn(reader.run(node.clone(), from, release.clone()));
+        self.running.insert(track, Running { release, writing: tokio::spawn(writer.run(queue)), status, seen });
     }
 }
 
-/// The number of the first recording that `node` begins in a second. Two nodes that record one track begin in the same second
-/// and may end differently, and a library takes equal names for one package. So only the publisher's node counts from 1.
-async fn first_number(node: &Node, track: &TrackName) -> usize {
-    let own_id = node.peer_id().to_string();
-    if let Ok(known) = node.known_tracks().await
-        && known.tracks.iter().any(|known| known.track == track.as_str() && known.origin.as_ref() == Some(&own_id))
-    {
-        return 1;
+/// Deletes the recordings that are older than `age`, again and again.
+async fn expire(shelf: Arc<Mutex<Shelf>>, age: Duration) {
+    while let Some(time) = SystemTime::now().checked_sub(age) {
+        let shelf = Arc::clone(&shelf);
+        let _ = spawn_blocking(move || lock(&shelf).expire(time)).await;
+        sleep(EXPIRY_INTERVAL.min(age / 2)).await;
     }
-    let [high, low, ..] = *blake3::hash(own_id.as_bytes()).as_bytes();
-    1000 + usize::from(u16::from_be_bytes([high, low])) % 8900
 }

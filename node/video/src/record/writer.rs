@@ -8,9 +8,9 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_media::unstable::{Cut, Follower, Reel};
+use banyan_media::unstable::{Cut, Follower, Reel, is_share, share_title};
 use banyan_runtime::video::RecorderStatus;
-use banyan_system::lock;
+use banyan_system::{lock, logging};
 use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -26,8 +26,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RECOVERY_MS: u64 = 2000;
 /// A track counts as unreadable when it has come for this long without a file. No demuxer waits as long for a key frame.
 const UNREADABLE_MS: u64 = 20_000;
-/// A track that returns within this time counts as interrupted, and after a longer one as off. The sharing page tries as long.
-const INTERRUPTION_MS: u64 = 120_000;
+/// A track that was lost and returns within this time counts as interrupted, and after a longer one as off. The sharing page tries as long.
+pub(super) const INTERRUPTION_MS: u64 = 120_000;
 /// If a source ends within this time after a silence of this length, its last objects have only waited in a buffer.
 const SILENCE_MS: u64 = 2000;
 const INTERRUPTED: &str = "the source or this node was away";
@@ -60,7 +60,9 @@ pub(super) struct Writer {
     silence_ms: Option<Range<u64>>,
     /// The epoch of the newest object.
     epoch: u64,
-    /// Set from a pause of the source or a stop of this node until the next object.
+    /// The title of the lesson in that publication, if it has one.
+    title: Option<String>,
+    /// Set from a loss of the source or a stop of this node until the next object.
     left_off: Option<LeftOff>,
     /// See [`Notice::Numbering`].
     first_number: usize,
@@ -87,6 +89,7 @@ impl Writer {
             gap: None,
             silence_ms: None,
             epoch: 0,
+            title: None,
             left_off: None,
             first_number: 1,
         }
@@ -99,7 +102,9 @@ impl Writer {
         while let Some((item, at_ms)) = queue.recv().await {
             match item {
                 Item::Object(payload, epoch, _room) => {
-                    self.epoch = epoch;
+                    if std::mem::replace(&mut self.epoch, epoch) != epoch || is_share(&payload) {
+                        self.title = share_title(&payload).map(str::to_owned);
+                    }
                     self.on_object(&payload, at_ms).await;
                     self.status.change(|recorder| {
                         recorder.buffered_bytes = recorder.buffered_bytes.saturating_sub(payload.len() as u64);
@@ -107,6 +112,7 @@ impl Writer {
                 }
                 Item::Notice(Notice::Gap(reason)) => self.on_gap(reason, at_ms).await,
                 Item::Notice(Notice::LostEnd) => self.on_lost_end(at_ms).await,
+                Item::Notice(Notice::MeantEnd) => self.on_meant_end().await,
                 Item::Notice(Notice::Numbering(first)) => self.first_number = first,
                 Item::Notice(Notice::Pause) => self.on_pause(at_ms).await,
                 Item::Notice(Notice::Restart) => {
@@ -157,6 +163,16 @@ impl Writer {
         }
     }
 
+    async fn on_meant_end(&mut self) {
+        self.left_off = None;
+        let epoch = self.epoch;
+        let noted = self.on_shelf(move |shelf, track| {
+            shelf.note_meant_end(track, epoch);
+            Ok(())
+        });
+        let _ = noted.await;
+    }
+
     async fn on_recorded(&mut self, at_ms: u64) {
         if let Some(before_ms) = self.recorded_ms.replace(at_ms)
             && at_ms.saturating_sub(before_ms) > SILENCE_MS
@@ -197,7 +213,8 @@ impl Writer {
         };
         self.left_off = Some(LeftOff { epoch: self.epoch, at_ms: told_ms });
         if self.has_file && self.stop.is_cancelled() {
-            self.status.warn("the recording ends early, because the node stops".to_owned());
+            // What this costs is known, and told, when the node is back.
+            logging::info!(track = %self.track, "the recording ends, because the node stops");
         }
         self.end_gap(at_ms).await;
         let mut cuts = Vec::new();
@@ -246,8 +263,9 @@ impl Writer {
     async fn begin_file(&mut self, at_ms: u64) -> io::Result<()> {
         let (epoch, number) = (self.epoch, self.first_number);
         loop {
+            let title = self.title.clone();
             let begun = self.on_shelf(move |shelf, track| {
-                Ok((shelf.begin(track, epoch, at_ms / 1000, number)?, shelf.file_bytes_max()))
+                Ok((shelf.begin(track, epoch, at_ms / 1000, number, title.as_deref())?, shelf.file_bytes_max()))
             });
             match begun.await {
                 Ok((name, bytes_max)) => {
@@ -356,7 +374,7 @@ mod tests {
         let shelf = Shelf::open(&folder.join("library"), folder, 1 << 30).expect("it opens");
         let (backlog, queue) = Backlog::new(Arc::new(Semaphore::new(1 << 20)), 1 << 20);
         let reel = Reel::new(Duration::MAX, u64::MAX);
-        let status = video.add_recorder(track.clone());
+        let status = video.add_recorder(&track);
         (backlog, Writer::new(track, Arc::new(Mutex::new(shelf)), reel, status, CancellationToken::new()).run(queue))
     }
 
@@ -409,9 +427,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn time_between_two_files_is_a_gap_if_it_is_short_or_the_publication_goes_on() {
+    async fn time_between_two_files_is_a_gap_if_the_source_was_lost_for_a_short_time_or_has_gone_on() {
         for restarts in [false, true] {
-            for (epoch, away_s, is_gap) in [(2, 10, true), (2, 600, false), (1, 600, true)] {
+            for (epoch, away_s, is_meant, is_gap) in
+                [(2, 10, false, true), (2, 10, true, false), (2, 600, false, false), (1, 600, false, true)]
+            {
                 let folder = tempfile::tempdir().expect("a temporary folder");
                 let video = VideoStatus::default();
                 let now_ms = banyan_system::now_ms();
@@ -419,13 +439,16 @@ mod tests {
                 let mut writing = tokio::spawn(writing);
                 backlog.push(FILM, 1, now_ms);
                 backlog.notify(Notice::Restart, now_ms);
+                if is_meant {
+                    backlog.notify(Notice::MeantEnd, now_ms);
+                }
                 let mut back_ms = now_ms + away_s * 1000;
                 if restarts {
                     drop(backlog);
                     writing.await.expect("it ends");
                     let shelf = Shelf::open(&folder.path().join("library"), folder.path(), 1 << 30).expect("it opens");
                     let track = TrackName::new("t").expect("a name");
-                    back_ms = shelf.left_off(&track).expect("it is in the ledger").at_ms + away_s * 1000;
+                    back_ms = shelf.left_off(&track).map_or(now_ms, |left_off| left_off.at_ms) + away_s * 1000;
                     let restarted = start(folder.path(), &video);
                     backlog = restarted.0;
                     writing = tokio::spawn(restarted.1);
@@ -435,7 +458,7 @@ mod tests {
                 drop(backlog);
                 writing.await.expect("it ends");
                 let missing_s = if is_gap { away_s } else { 0 };
-                assert_eq!(video.recorders()[0].missing_s, missing_s, "{restarts} {epoch} {away_s}");
+                assert_eq!(video.recorders()[0].missing_s, missing_s, "{restarts} {epoch} {away_s} {is_meant}");
             }
         }
     }

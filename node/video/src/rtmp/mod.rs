@@ -1,5 +1,6 @@
 //! The server for RTMP ingest. It publishes each pushed stream as a track of MPEG-TS.
 
+mod claims;
 mod server;
 
 pub use server::{Rtmp, RtmpListenError};

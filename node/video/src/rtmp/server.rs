@@ -23,7 +23,8 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::ingest::flv::Publication;
+use super::claims::{Claim, Claims};
+use crate::ingest::{cutting::Parting, flv::Publication};
 
 /// Maximum number of concurrent encoders; each holds at most about 40 MiB.
 const SESSIONS_MAX: usize = 16;
@@ -68,6 +69,8 @@ enum SessionError {
     Refused(Refusal, String),
     #[error("for 10 s nothing came that can be published")]
     Silent,
+    #[error("it had fallen silent, and another connection has taken its track")]
+    Replaced,
 }
 
 impl From<FlvError> for SessionError {
@@ -109,6 +112,7 @@ impl Rtmp {
             (Arc::new(Semaphore::new(SESSIONS_MAX)), TaskTracker::new(), CancellationToken::new());
         let mut stop = std::pin::pin!(stop);
         let mut failures = Repeats::default();
+        let claims = Claims::default();
         loop {
             let accepted = tokio::select! {
                 () = &mut stop => break,
@@ -118,7 +122,7 @@ impl Rtmp {
                 Ok((stream, from)) => {
                     // At the session limit, a new connection is closed at once.
                     let Ok(permit) = Arc::clone(&sessions).try_acquire_owned() else { continue };
-                    let encoder = Encoder::new(node.clone(), stream, from.ip(), self.key);
+                    let encoder = Encoder::new(node.clone(), stream, from.ip(), self.key, claims.clone());
                     let serving = async move {
                         encoder.serve().await;
                         drop(permit);
@@ -151,13 +155,16 @@ struct Encoder {
     key: Option<blake3::Hash>,
     session: Session,
     publication: Option<Publication>,
+    claims: Claims,
+    /// Set from the first media of `publication` on. An encoder may take its time to begin.
+    claim: Option<Claim>,
     /// Whether the encoder has ended its stream. The server then waits for the encoder to close the connection: some
     /// encoders report an error if the server closes first.
     has_ended_stream: bool,
 }
 
 impl Encoder {
-    fn new(node: Node, stream: TcpStream, from: IpAddr, key: Option<blake3::Hash>) -> Self {
+    fn new(node: Node, stream: TcpStream, from: IpAddr, key: Option<blake3::Hash>, claims: Claims) -> Self {
         Self {
             node,
             stream,
@@ -165,6 +172,8 @@ impl Encoder {
             key,
             session: Session::default(),
             publication: None,
+            claims,
+            claim: None,
             has_ended_stream: false,
         }
     }
@@ -172,7 +181,8 @@ impl Encoder {
     async fn serve(mut self) {
         let result = self.run().await;
         let track = self.publication.as_ref().map(|publication| publication.track.to_string());
-        self.unpublish().await;
+        // An encoder that is stopped says goodbye first.
+        self.unpublish(Parting::Lost).await;
         let Err(error) = result else { return };
         if self.has_ended_stream && track.is_none() && !matches!(error, SessionError::Refused(..)) {
             return;
@@ -196,18 +206,28 @@ impl Encoder {
         }
     }
 
-    async fn unpublish(&mut self) {
+    async fn unpublish(&mut self, parting: Parting) {
         if let Some(publication) = self.publication.take() {
-            publication.end().await;
+            publication.end(parting).await;
         }
+        self.claim = None;
+    }
+
+    /// Reads the next bytes, unless the encoder stays silent for too long.
+    async fn read(&mut self, buffer: &mut [u8]) -> Result<usize, SessionError> {
+        let reading = timeout(SILENCE_TIMEOUT, self.stream.read(buffer));
+        let read = match &self.claim {
+            Some(claim) => claim.hear(reading).await.ok_or(SessionError::Replaced)?,
+            None => reading.await,
+        };
+        Ok(read.map_err(|_| SessionError::Silent)??)
     }
 
     async fn run(&mut self) -> Result<(), SessionError> {
         let (begun, mut received) = (Instant::now(), 0.0);
         let (mut idle_since, mut buffer) = (begun, vec![0; READ_BYTES]);
         loop {
-            let length =
-                timeout(SILENCE_TIMEOUT, self.stream.read(&mut buffer)).await.map_err(|_| SessionError::Silent)??;
+            let length = self.read(&mut buffer).await?;
             if length == 0 {
                 return Ok(());
             }
@@ -226,15 +246,17 @@ impl Encoder {
                     Ask::Sound { time_ms, body } => {
                         if let Some(publication) = &mut self.publication {
                             publication.take(Kind::Sound, time_ms, &body)?;
+                            self.claim.get_or_insert_with(|| self.claims.add(publication.track.clone()));
                         }
                     }
                     Ask::Video { time_ms, body } => {
                         if let Some(publication) = &mut self.publication {
                             publication.take(Kind::Video, time_ms, &body)?;
+                            self.claim.get_or_insert_with(|| self.claims.add(publication.track.clone()));
                         }
                     }
                     Ask::End if self.publication.is_some() => {
-                        self.unpublish().await;
+                        self.unpublish(Parting::Meant).await;
                         (self.has_ended_stream, idle_since) = (true, Instant::now());
                     }
                     Ask::End => {}
@@ -260,6 +282,7 @@ impl Encoder {
         let track = TrackName::new(track).map_err(|error| {
             SessionError::Refused(Refusal::BadName, format!("the stream key {:?} is no name of a track", error.name))
         })?;
+        self.claims.oust_if_silent(&track).await;
         self.publication = Some(Publication::begin(&self.node, track.clone()).await?);
         logging::info!(from = %self.from, %track, "an encoder publishes");
         self.session.accept();

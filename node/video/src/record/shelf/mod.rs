@@ -14,7 +14,7 @@ use std::{
     fs::{self, File},
     io::{self, Seek, SeekFrom, Write},
     path::{Path, PathBuf},
-    time::{Duration, Instant, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use banyan_gossip::TrackName;
@@ -152,9 +152,12 @@ impl Shelf {
         self.quota_bytes.min(disk_bytes) / ROOM_PARTS / tracks
     }
 
-    /// The end of the newest recording of `track`.
+    /// The end of the newest recording of `track`, unless its publication ended there in order.
     pub(super) fn left_off(&self, track: &TrackName) -> Option<LeftOff> {
         let entry = self.entries.iter().rfind(|entry| entry.epoch_of(track).is_some())?;
+        if entry.has_meant_end {
+            return None;
+        }
         let at_ms = entry.written?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64;
         Some(LeftOff { epoch: entry.epoch_of(track)?, at_ms })
     }
@@ -166,7 +169,14 @@ impl Shelf {
 
     /// Begins a recording of the publication `epoch` of `track` at the Unix time `now_s`, and returns its name. The name
     /// has the first free number from `number` on.
-    pub(super) fn begin(&mut self, track: &TrackName, epoch: u64, now_s: u64, number: usize) -> io::Result<String> {
+    pub(super) fn begin(
+        &mut self,
+        track: &TrackName,
+        epoch: u64,
+        now_s: u64,
+        number: usize,
+        title: Option<&str>,
+    ) -> io::Result<String> {
         self.check_disk()?;
         for entry in &mut self.entries {
             if entry.epoch_of(track).is_some_and(|recorded| recorded != epoch) {
@@ -182,7 +192,7 @@ impl Shelf {
             fs::symlink_metadata(folder).is_err() && self.entries.iter().all(|entry| entry.folder != *folder)
         };
         let folder = names.map(|name| self.folder.join(name)).find(is_free).ok_or(io::ErrorKind::AlreadyExists)?;
-        let entry = Entry::new(folder.clone(), self.mount.clone(), track, epoch);
+        let entry = Entry::new(folder.clone(), self.mount.clone(), track, epoch, title);
         let file = self.with_disk_space(track, |_| {
             fs::create_dir(&folder)?;
             File::create_new(entry.file()).inspect_err(|_| drop(fs::remove_dir(&folder)))
@@ -213,6 +223,46 @@ impl Shelf {
     pub(super) fn note_missing(&mut self, track: &TrackName, missing_s: u64) {
         if let Some((_, entry)) = self.open_recording(track) {
             entry.missing_s += missing_s;
+        }
+    }
+
+    /// Notes that the publication `epoch` of `track` has ended in order.
+    pub(super) fn note_meant_end(&mut self, track: &TrackName, epoch: u64) {
+        if let Some(entry) = self.entries.iter_mut().rfind(|entry| entry.epoch_of(track) == Some(epoch)) {
+            entry.has_meant_end = true;
+            self.save();
+        }
+    }
+
+    /// Deletes the recording in `folder` at the user's wish. Returns `false` if that is no untouched recording of this node.
+    pub(super) fn remove(&mut self, folder: &Path) -> io::Result<bool> {
+        let is_meant = |entry: &Entry| {
+            entry.folder.file_name() == folder.file_name() && canonical(&entry.folder).ok() == canonical(folder).ok()
+        };
+        let Some(at) = self.entries.iter().position(is_meant) else { return Ok(false) };
+        if self.entries[at].state() != State::Untouched {
+            return Ok(false);
+        }
+        self.entries[at].delete()?;
+        self.entries.remove(at);
+        self.save();
+        Ok(true)
+    }
+
+    /// Deletes the untouched recordings that ended before `time`.
+    pub(super) fn expire(&mut self, time: SystemTime) {
+        let count = self.entries.len();
+        self.entries.retain(|entry| {
+            let is_due = entry.modified.is_some_and(|modified| entry.written.unwrap_or(modified) < time);
+            // One that cannot be deleted now is tried again at the next call.
+            let is_deleted = is_due && entry.state() == State::Untouched && entry.delete().is_ok();
+            if is_deleted {
+                logging::info!(recording = %entry.name(), "a recording is deleted for its age");
+            }
+            !is_deleted
+        });
+        if self.entries.len() < count {
+            self.save();
         }
     }
 

@@ -1,5 +1,3 @@
-use std::time::SystemTime;
-
 use super::{entry::SENTINEL, *};
 
 /// A fragment of 100 bytes.
@@ -18,7 +16,7 @@ fn record(shelf: &mut Shelf, second: u64) -> PathBuf {
 /// Makes a recording of the track `name` with so many `fragments`, and returns its file.
 fn record_of(shelf: &mut Shelf, name: &str, second: u64, fragments: usize) -> PathBuf {
     let track = TrackName::new(name).expect("a name");
-    shelf.begin(&track, 1, second, 1).expect("it begins");
+    shelf.begin(&track, 1, second, 1, None).expect("it begins");
     shelf.write(&track, &fragment().repeat(fragments)).and_then(|()| shelf.end(&track)).expect("it is written");
     shelf.entries.back().expect("it is listed").file()
 }
@@ -100,7 +98,7 @@ fn quota_warns_when_it_deletes_a_recording_that_is_younger_than_one_file() {
 fn file_that_a_user_has_repaired_after_a_crash_is_left_alone() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut shelf = Shelf::open(folder.path(), folder.path(), 500).expect("it opens");
-    shelf.begin(&track(), 1, 0, 1).and_then(|_| shelf.write(&track(), &fragment())).expect("it is written");
+    shelf.begin(&track(), 1, 0, 1, None).and_then(|_| shelf.write(&track(), &fragment())).expect("it is written");
     let (file, repaired) = (shelf.entries[0].file(), b"\0\0\0\x09mdat7\0\0\0\x08moov");
     drop(shelf);
     fs::write(&file, repaired).expect("it is written");
@@ -116,7 +114,7 @@ fn file_that_a_crash_cut_anywhere_is_completed_at_a_whole_fragment() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let mut shelf = Shelf::open(folder.path(), folder.path(), 500).expect("it opens");
         shelf
-            .begin(&track(), 1, 0, 1)
+            .begin(&track(), 1, 0, 1, None)
             .and_then(|_| shelf.write(&track(), &fragment().repeat(2)[..length]))
             .expect("it is written");
         let file = shelf.entries[0].file();
@@ -133,11 +131,11 @@ fn disk_that_is_away_costs_neither_the_ledger_nor_the_quota() {
     let [library, away] = ["library", "away"].map(|name| folder.path().join(name));
     let mut shelf = Shelf::open(&library, folder.path(), 300).expect("it opens");
     let early = [0, 1].map(|second| record(&mut shelf, second));
-    shelf.begin(&track(), 1, 2, 1).and_then(|_| shelf.write(&track(), &fragment())).expect("it is written");
+    shelf.begin(&track(), 1, 2, 1, None).and_then(|_| shelf.write(&track(), &fragment())).expect("it is written");
     let interrupted = shelf.entries[2].file();
     fs::rename(&library, &away).expect("it is moved");
     assert!(shelf.write(&track(), &fragment()).is_err() && shelf.end(&track()).is_err());
-    assert!(shelf.begin(&track(), 1, 3, 1).is_err_and(|error| error.to_string().contains("is away")));
+    assert!(shelf.begin(&track(), 1, 3, 1, None).is_err_and(|error| error.to_string().contains("is away")));
     // A start meanwhile finds an empty folder.
     let mut shelf = Shelf::open(&library, folder.path(), 300).expect("it opens");
     fs::remove_dir(&library).and_then(|()| fs::rename(&away, &library)).expect("it is back");
@@ -157,7 +155,7 @@ fn bare_mount_point_stops_a_running_shelf_and_is_told_at_a_start() {
     fs::remove_file(file).expect("it is there");
     let mut restarted = Shelf::open(&shelf.folder, folder.path(), 300).expect("it opens");
     assert!(restarted.take_warning().is_some_and(|warning| warning.contains("nothing is mounted")));
-    assert!(shelf.begin(&track(), 1, 0, 1).is_err_and(|error| error.to_string().contains("nothing is mounted")));
+    assert!(shelf.begin(&track(), 1, 0, 1, None).is_err_and(|error| error.to_string().contains("nothing is mounted")));
 }
 
 #[test]
@@ -181,12 +179,12 @@ fn file_that_a_full_disk_has_ended_makes_room_only_for_another_publication() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut shelf = Shelf::open(folder.path(), folder.path(), 1000).expect("it opens");
     shelf.plan(1, Duration::from_secs(3600));
-    shelf.begin(&track(), 1, 0, 1).and_then(|_| shelf.write(&track(), &fragment())).expect("it is written");
+    shelf.begin(&track(), 1, 0, 1, None).and_then(|_| shelf.write(&track(), &fragment())).expect("it is written");
     let lesson = shelf.entries[0].file();
     shelf.open.get_mut(&track()).expect("it is open").file = File::open(&lesson).expect("it opens for reading");
     assert!(shelf.write(&track(), &fragment()).is_err());
     for (epoch, is_kept) in [(1, true), (2, false)] {
-        shelf.end(&track()).and_then(|()| shelf.begin(&track(), epoch, epoch, 1)).expect("it begins");
+        shelf.end(&track()).and_then(|()| shelf.begin(&track(), epoch, epoch, 1, None)).expect("it begins");
         assert!(shelf.with_disk_space::<()>(&track(), |_| Err(io::ErrorKind::StorageFull.into())).is_err());
         assert_eq!(lesson.exists(), is_kept);
     }
@@ -218,4 +216,24 @@ fn ledger_of_version_0_2_0_opens_and_its_recording_counts() {
     assert!(file.exists());
     record(&mut shelf, 1);
     assert!(!file.exists());
+}
+
+#[test]
+fn age_and_removal_take_only_closed_recordings_that_nobody_touched() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut shelf = Shelf::open(folder.path(), folder.path(), 1000).expect("it opens");
+    let before = SystemTime::now() - Duration::from_secs(60);
+    let [old, edited, unwanted] = [0, 1, 2].map(|second| record(&mut shelf, second));
+    fs::write(&edited, "cut").expect("it is written");
+    shelf.begin(&track(), 1, 3, 1, None).and_then(|_| shelf.write(&track(), &fragment())).expect("it is written");
+    let open = shelf.entries[3].file();
+    let namesake = folder.path().join("other").join(shelf.entries[0].name());
+    fs::create_dir_all(&namesake).expect("it is made");
+    let removed = [&namesake.join("x"), &edited, &open, &unwanted]
+        .map(|file| shelf.remove(file.parent().expect("it has one")).expect("the disk works"));
+    assert_eq!(removed, [false, false, false, true]);
+    shelf.expire(before);
+    assert_eq!([&old, &edited, &unwanted, &open].map(|file| file.exists()), [true, true, false, true]);
+    shelf.expire(before + Duration::from_secs(120));
+    assert_eq!([&old, &edited, &open].map(|file| file.exists()), [false, true, true]);
 }

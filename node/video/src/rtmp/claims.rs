@@ -1,0 +1,67 @@
+//! Which connection has which track. An encoder that has lost its network connects again while its old connection still looks
+//! open, so a connection that has fallen silent gives way to a new one.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use banyan_gossip::TrackName;
+use banyan_system::lock;
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
+use tokio_util::sync::CancellationToken;
+
+/// A connection gives way after this silence: longer than a source of one picture a second pauses.
+const SILENCE: Duration = Duration::from_secs(2);
+
+/// The claims of a port.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Claims(Arc<Mutex<BTreeMap<TrackName, Holder>>>);
+
+#[derive(Debug, Clone)]
+struct Holder {
+    /// When the connection last had data. It closes when the track is free.
+    heard: watch::Receiver<Instant>,
+    ousted: CancellationToken,
+}
+
+/// A connection's claim on its track. Dropping it says that the track is free.
+#[derive(Debug)]
+pub(super) struct Claim {
+    heard: watch::Sender<Instant>,
+    ousted: CancellationToken,
+}
+
+impl Claims {
+    pub(super) fn add(&self, track: TrackName) -> Claim {
+        let (sender, heard) = watch::channel(Instant::now());
+        let ousted = CancellationToken::new();
+        let mut holders = lock(&self.0);
+        holders.retain(|_, holder| holder.heard.has_changed().is_ok());
+        holders.insert(track, Holder { heard, ousted: ousted.clone() });
+        Claim { heard: sender, ousted }
+    }
+
+    /// Waits until the connection that has `track` shows a sign of life, or else ends it.
+    pub(super) async fn oust_if_silent(&self, track: &TrackName) {
+        let Some(Holder { mut heard, ousted }) = lock(&self.0).get(track).cloned() else { return };
+        let deadline = *heard.borrow_and_update() + SILENCE;
+        if timeout_at(deadline, heard.changed()).await.is_err() {
+            ousted.cancel();
+            while heard.changed().await.is_ok() {}
+        }
+    }
+}
+
+impl Claim {
+    /// Waits for the connection's next data. `None` if it has to give way.
+    pub(super) async fn hear<T>(&self, reading: impl Future<Output = T>) -> Option<T> {
+        let read = self.ousted.run_until_cancelled(reading).await;
+        self.heard.send_replace(Instant::now());
+        read
+    }
+}
