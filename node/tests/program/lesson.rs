@@ -9,12 +9,13 @@ use std::{
     path::Path,
 };
 
+use banyan_node::media::remux::{Event, Kind, Reader};
 use serde_json::Value;
 
 use crate::kit::{
     fleet::has,
     process::{LIMIT, until},
-    stage::{Source, Stage, ask},
+    stage::{Source, Stage, ask, read},
     webdriver::Browser,
 };
 
@@ -188,6 +189,10 @@ fn resized_lesson_is_one_recording_that_the_library_plays_from_any_place() {
     let mut browser = open_teacher(&desk, "");
     click(&mut browser, "#screen-button");
     until("two key frames of the first size", || count_key_frames(&library, 160) >= 2);
+    click(&mut browser, "#change");
+    holds(&mut browser, "asked.length === 3");
+    click(&mut browser, "#hide");
+    says(&mut browser, "The class sees black");
     browser.run("canvas.width = 240");
     until("two key frames of the second size", || count_key_frames(&library, 240) >= 2);
     click(&mut browser, "#stop");
@@ -195,7 +200,9 @@ fn resized_lesson_is_one_recording_that_the_library_plays_from_any_place() {
     browser.go(&printed(&desk, &["open", "--print"]));
     holds(&mut browser, r"/\d:\d\d.* · \d+ s · /.test(document.querySelector('.facts')?.textContent)");
     assert_eq!(browser.run("return document.querySelectorAll('.title').length"), 1);
+    browser.run("MediaSource.isTypeSupported = (type) => !type.includes('opus')");
     click(&mut browser, "[data-action=play]");
+    says(&mut browser, "Without sound");
     holds(&mut browser, "(window.film = document.getElementById('film')).duration > 3");
     for (place, width) in [("film.duration - 0.3", 240), ("0.5", 160)] {
         browser.run(&format!("film.pause(); film.currentTime = {place}"));
@@ -206,7 +213,6 @@ fn resized_lesson_is_one_recording_that_the_library_plays_from_any_place() {
 
 /// The key frames of that width in the recordings of `library`.
 fn count_key_frames(library: &Path, width: u16) -> usize {
-    use banyan_node::media::remux::{Event, Kind, Reader};
     let (mut count, mut is_wanted) = (0, false);
     for name in fs::read_dir(library).expect("it is there").flatten().map(|entry| entry.file_name()) {
         let mut reader = Reader::default();
@@ -252,28 +258,146 @@ fn idle_connections_of_an_assembly_keep_nobody_from_the_page() {
     assert!(!idle.is_empty());
 }
 
-#[test]
-fn invitation_of_a_share_opens_its_track_and_no_other_without_the_password() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let stage = Stage::start(folder.path(), "a", &["--http-password", "secret"]);
-    let page = printed(&stage, &["share", "--print"]);
-    let (port, ticket) = page["http://".len()..].split_once("/#").expect("it has a ticket");
-    let field = |answer: (u16, String), name: &str| {
-        let answer: Value = serde_json::from_str(answer.1.split_once("\r\n\r\n").expect("a body").1).expect("JSON");
-        answer["data"][name].as_str().expect("it has the field").to_owned()
-    };
-    let token = field(ask(port, "POST /session", "", format!(r#"{{"ticket":"{ticket}"}}"#).as_bytes()), "token");
-    let bearer = format!("authorization: Bearer {token}\r\n");
-    assert_eq!(ask(port, "GET /sharing/t?session=1", &bearer, b"").0, 404);
-    assert_eq!(ask(port, "POST /sharing/t?session=1&number=0", &bearer, b"").0, 204);
-    let invitation = field(ask(port, "GET /sharing/t?session=1", &bearer, b""), "invitation");
+/// The requests of the page for sharing, without a browser.
+struct Teacher {
+    port: String,
+    bearer: String,
+    session: u64,
+    number: u64,
+    track: String,
+}
 
-    let address = stage.address("http");
-    let (_, head) = request(&address, &format!("/watch/t?only={invitation}"), "");
-    let cookie = head.lines().find_map(|line| line.strip_prefix("set-")).expect("it sets a cookie");
-    for (path, status) in [("/page/viewer.js", 200), ("/live/t.mp4", 200), ("/live/u.mp4", 401), ("/v1/tracks", 401)] {
-        assert_eq!(ask(&address, &format!("HEAD {path}"), &format!("{cookie}\r\n"), b"").0, status, "{path}");
+fn data_of(answer: &(u16, String)) -> Value {
+    serde_json::from_str::<Value>(answer.1.split_once("\r\n\r\n").expect("a body").1).expect("JSON")["data"].take()
+}
+
+impl Teacher {
+    fn at(stage: &Stage) -> Self {
+        let page = printed(stage, &["share", "--print"]);
+        let (port, ticket) = page["http://".len()..].split_once("/#").expect("it has a ticket");
+        let session = data_of(&ask(port, "POST /session", "", format!(r#"{{"ticket":"{ticket}"}}"#).as_bytes()));
+        let bearer = format!("authorization: Bearer {}\r\n", session["token"].as_str().expect("a token"));
+        Self { port: port.to_owned(), bearer, session: 0, number: 0, track: String::new() }
     }
+
+    fn ask(&self, method: &str, query: &str, body: &[u8]) -> (u16, String) {
+        let Self { port, bearer, session, track, .. } = self;
+        ask(port, &format!("{method} /sharing/{track}?session={session}{query}"), bearer, body)
+    }
+
+    /// Begins a session with a short film, and returns its invitation.
+    fn share(&mut self, track: &str, query: &str) -> String {
+        // The file's header and its first tag, which is metadata, are left out.
+        let file = &include_bytes!("../media/h264-aac.flv")[13..];
+        let tags = &file[15 + usize::from(u16::from_be_bytes([file[2], file[3]]))..];
+        (self.session, self.number, self.track) = (self.session + 1, 0, track.to_owned());
+        assert_eq!(self.ask("POST", &format!("&number=0{query}"), tags).0, 204);
+        self.report()["invitation"].as_str().expect("it has one").to_owned()
+    }
+
+    /// Keeps the session alive, and returns who watches and records.
+    fn report(&mut self) -> Value {
+        self.number += 1;
+        assert_eq!(self.ask("POST", &format!("&number={}", self.number), b"").0, 204);
+        data_of(&self.ask("GET", "", b""))
+    }
+
+    fn stop(&self, query: &str) {
+        assert_eq!(self.ask("DELETE", query, b"").0, 204);
+    }
+}
+
+#[test]
+fn invitation_opens_one_lesson_at_every_node_and_nothing_else() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let server = Stage::start(folder.path(), "a", &["--http-password", "secret", "--http-seats", "9"]);
+    let laptop = Stage::start(folder.path(), "b", &["--bootstrap", &server.node.address()]);
+    until("the nodes have met", || laptop.node.run(&["wait", "peers=1"]).status.success());
+    let address = server.address("http");
+    let status = |path: &str, headers: &str| ask(&address, &format!("HEAD {path}"), headers, b"").0;
+    let foreign = "origin: http://other.example\r\n";
+
+    for stage in [&laptop, &server] {
+        let mut teacher = Teacher::at(stage);
+        assert_eq!(teacher.ask("GET", "", b"").0, 404);
+        let code = teacher.share("t", "");
+        let link = format!("/watch/t?only={}", code.to_uppercase());
+        until("the link opens", || teacher.report().is_object() && status(&link, "") == 200);
+        let (_, head) = request(&address, &link, "");
+        let cookie = format!("{}\r\n", head.lines().find_map(|line| line.strip_prefix("set-")).expect("a cookie"));
+        for (path, wanted) in
+            [("/page/viewer.js", 200), ("/live/t.mp4", 200), ("/live/u.mp4", 401), ("/v1/tracks", 401)]
+        {
+            assert_eq!(status(path, &cookie), wanted, "{path}");
+        }
+        let seats = data_of(&ask(&address, "GET /live/t.seats", &cookie, b""));
+        assert_eq!(seats["seats"][0]["pass"], *code, "another pass would outlast the lesson");
+        let pass = format!("/live/t.mp4?pass={code}");
+        assert_eq!(status(&pass, foreign), 200);
+
+        teacher.stop("&lost=");
+        assert_eq!(teacher.share("t", &format!("&invitation={code}")), code);
+        until("the link outlives an interruption", || teacher.report().is_object() && status(&link, "") == 200);
+        let (mut player, _) = request(&address, "/live/t.ts", &format!("connection: close\r\n{cookie}"));
+
+        teacher.stop("");
+        let next = format!("/watch/t?only={}", teacher.share("t", ""));
+        until("the next link opens", || teacher.report().is_object() && status(&next, "") == 200);
+        // A response that went on would run into the limit of this read.
+        player.read_to_end(&mut Vec::new()).expect("the open response ends with its lesson");
+        assert_eq!([status("/live/t.mp4", &cookie), status(&pass, foreign)], [401, 403]);
+        let (_, head) = request(&address, &link, "");
+        assert!(head.starts_with("HTTP/1.1 403") && !head.contains("authenticate"), "{head}");
+        teacher.stop("");
+    }
+}
+
+#[test]
+fn lessons_of_a_pattern_are_recorded_with_their_titles_and_only_a_lost_source_leaves_a_gap() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let library = folder.path().join("library");
+    fs::create_dir(&library).expect("it is made");
+    let settings =
+        ["--library", library.to_str().expect("it is text"), "--record", "room/*", "--record-quota", "99MiB"];
+    let server = Stage::start(folder.path(), "a", &settings);
+    let laptop = Stage::start(folder.path(), "b", &["--bootstrap", &server.node.address()]);
+    let _other = Source::start(&laptop.node, "roomy");
+    let mut teacher = Teacher::at(&laptop);
+    let names = || {
+        let library = server.node.json(&["library"]).expect("it answers");
+        let titles = library["titles"].as_array().expect("a list").iter();
+        titles.map(|title| title["name"].as_str().expect("a name").to_owned()).collect::<Vec<_>>()
+    };
+
+    // The ends of the lessons, and the gaps that there are after each.
+    for (lesson, (end, gaps)) in [("", 0), ("", 0), ("&lost=", 0), ("", 1), ("", 1)].into_iter().enumerate() {
+        teacher.share("room/1", "&title=Br%C3%BCche%20%3B%20%227b%22%0A%23%20x");
+        until("it is recorded", || teacher.report()["recording"] == 1);
+        if lesson == 0 {
+            let (mut pupil, _output) = server.node.follow(&["subscribe", "room/1"]);
+            until("a subscriber counts, and the recorder does not", || teacher.report()["viewers"] == 1);
+            let _ = (pupil.kill(), pupil.wait());
+        }
+        teacher.stop(end);
+        until("it is a package", || names().len() == lesson + 1);
+        let metrics = ask(&server.address("http"), "GET /metrics", "", b"").1;
+        assert!(
+            metrics.contains(&format!("banyan_recording_gaps_total{{track=\"room/1\"}} {gaps}")),
+            "{lesson}: {metrics}"
+        );
+    }
+    let recorded = names();
+    assert!(
+        recorded.iter().all(|name| name.starts_with("room-1_") && name.ends_with(" Brüche ; ”7b” # x")),
+        "{recorded:?}"
+    );
+    let folders = || fs::read_dir(&library).expect("it is there").flatten().map(|entry| entry.path());
+    let files = || folders().filter_map(|path| fs::read(path.join(path.file_name()?).with_extension("mp4")).ok());
+    let pictures = read(include_bytes!("../media/h264-aac.flv"), Kind::Video).1.len();
+    assert!(files().all(|file| read(&file, Kind::Video).1.len() >= pictures), "a beginning or an end is missing");
+
+    assert!(server.node.run(&["library", "remove", &recorded[0]]).status.success());
+    assert_eq!((names(), files().count()), (recorded[1..].to_vec(), 4));
 }
 
 #[test]

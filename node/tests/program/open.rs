@@ -229,9 +229,11 @@ fn package_is_got_installed_and_removed_by_clicks() {
     let looked = browser.run(
         "return [document.querySelector('.job progress').value, document.activeElement.dataset.action, document.title]",
     );
+    let covered = browser.run("return scroller.getBoundingClientRect().bottom - now.getBoundingClientRect().top > 0.5");
     browser.shoot("open-during");
     a.signal("CONT");
     assert!(looked[0].as_f64().is_some_and(|percent| (0.0..100.0).contains(&percent)), "{looked}");
+    assert_eq!(covered, false, "the jobs cover the list");
     assert_eq!(looked[1], "cancel", "the focus goes on where a button is gone");
     assert!(looked[2].as_str().is_some_and(|title| title.contains(" % · ")), "{looked}");
 
@@ -279,7 +281,11 @@ fn package_is_got_installed_and_removed_by_clicks() {
     browser.run("document.getElementById('share-path').value = '/nonexistent'; document.querySelector('#share-form button').click()");
     shows(&mut browser, "#share-error", "No such file or directory");
     browser.size(390, 1500);
-    assert_eq!(browser.run("return document.documentElement.scrollWidth"), 390, "nothing sticks out on a telephone");
+    assert_eq!(
+        browser.run("return scroller.scrollWidth - scroller.clientWidth"),
+        0,
+        "something sticks out on a telephone"
+    );
     browser.shoot("open-narrow");
     let errors = browser.errors();
     assert!(errors.is_empty(), "{errors:?}");

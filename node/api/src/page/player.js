@@ -3,6 +3,8 @@
 // A media source stops for good at a decoding error, and stands still while one of its tracks has no data. So the player keeps the
 // header and the fragments since the newest key frame, and has one remedy for all troubles: it opens a new media source with the
 // tracks that work, and appends what it has kept. A pause ends in the same way.
+//
+// The library plays recordings with a subclass, which replaces only where the fragments come from and what decides the position.
 
 import { joined, only } from './mp4.js';
 import { element } from './node.js';
@@ -53,7 +55,7 @@ export class Player {
     this.video.addEventListener('play', () => {
       if (!this.isPaused) return;
       this.isPaused = false;
-      this.open();
+      this.resume();
     });
     this.timer = setInterval(() => {
       if (this.isShare && !this.isCleared && clock() - this.lastData > SHARE_SILENCE_S) this.clear();
@@ -130,6 +132,11 @@ export class Player {
     return this.absent.size !== before;
   }
 
+  /** Goes on after a pause, at the newest key frame. */
+  resume() {
+    this.open();
+  }
+
   /** Gives up the media source. The next fragment opens another. */
   drop() {
     [this.buffer, this.queue, this.isRunning, this.hasStalled] = [null, [], false, false];
@@ -151,6 +158,7 @@ export class Player {
     [this.blackTurns, this.hasShown, this.fragments] = [0, false, 0];
     source.addEventListener('sourceopen', () => {
       if (this.buffer !== opening) return;
+      if (this.duration) source.duration = this.duration;
       const buffer = source.addSourceBuffer(`video/${this.header.container}; codecs="${this.kinds.map((kind) => this.codecs[kind])}"`);
       buffer.addEventListener('updateend', () => buffer === this.buffer && this.appended());
       this.buffer = buffer;
@@ -250,8 +258,7 @@ export class Player {
       this.source.endOfStream();
       return;
     }
-    const { played } = video;
-    this.hasPlayed ||= played.length > 0 && played.end(played.length - 1) - played.start(played.length - 1) > 0.2;
+    this.notePlayed();
     const start = buffered.start(buffered.length - 1);
     const isMoving = this.fragments >= MOVING_FRAGMENTS_PER_S * (this.end - start);
     const wanted = this.reserve.position(now, this.end) ?? (isMoving ? video.currentTime : this.end - this.reserve.seconds(now));
@@ -263,6 +270,11 @@ export class Player {
     } else if (behind > TOLERANCE_S) video.playbackRate = behind > 0.3 ? 1.25 : 1.1;
     else if (behind < -3 * TOLERANCE_S) video.playbackRate = 0.95;
     else if (behind > 0 === video.playbackRate < 1) video.playbackRate = 1;
+  }
+
+  notePlayed() {
+    const { played } = this.video;
+    this.hasPlayed ||= played.length > 0 && played.end(played.length - 1) - played.start(played.length - 1) > 0.2;
   }
 
   /** Removes every picture: the one on the screen, the poster, and those that are buffered or kept. A pause ends too. */

@@ -1,5 +1,6 @@
 // Chooses the node that a viewer's video comes from, and another when that one fails.
 
+import { only } from './invite.js';
 import { PREFIX } from './node.js';
 
 /** The time that a node has to answer, beyond twice that of the last answer: the viewer's device or network may be slow. */
@@ -23,7 +24,8 @@ export class Seats {
 
   /** The address of the track at `seat`, as `mp4` or `seats`. */
   url(seat, form, query = {}) {
-    return `${seat.origin}/live/${this.track}.${form}?${new URLSearchParams({ ...query, ...(seat.pass && { pass: seat.pass }) })}`;
+    const proof = seat.pass ? { pass: seat.pass } : only && { only };
+    return `${seat.origin}/live/${this.track}.${form}?${new URLSearchParams({ ...query, ...proof })}`;
   }
 
   /** Asks a node for the state of the track and for the nodes that serve it, the best first. Throws if it does not answer. */

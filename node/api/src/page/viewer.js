@@ -54,6 +54,11 @@ class Viewer extends Watch {
     this.fedAt = 0;
   }
 
+  /** An invitation with a code is to a share, and opens only its video. */
+  knownKind() {
+    return only ? { show: 'live', name: 'MPEG-TS' } : null;
+  }
+
   async live(_, kind, signal) {
     for (let wait = 0, hasShown = false; !signal.aborted; await pause(wait)) {
       const { state, seat } = await this.seats.choose();
@@ -67,6 +72,8 @@ class Viewer extends Watch {
         // The viewer may have missed the end, and with it the order to clear the screen.
         hasShown = false;
         this.isFull = error.code === 'too_many_connections';
+        // The lesson is over, or only interrupted.
+        if (error.code === 'denied') this.player?.clear();
         // The source may have restarted with another container.
         if (error.code === 'unplayable') throw error;
         if (error.code !== 'unknown_track' || state === 'live') this.seats.fail(seat);
@@ -132,7 +139,7 @@ class Viewer extends Watch {
 
 /** Where a browser has no media source it mostly plays HLS by itself. */
 function playByItself(screen) {
-  const video = element('video', { src: livePath(track, 'm3u8'), controls: '', autoplay: '', playsinline: '' });
+  const video = element('video', { src: livePath(track, 'm3u8') + (only ? `?only=${encodeURIComponent(only)}` : ''), controls: '', autoplay: '', playsinline: '' });
   video.muted = true;
   video.addEventListener('error', () => setTimeout(() => video.load(), AGAIN_MS));
   for (const kind of ['error', 'loadstart']) video.addEventListener(kind, () => { at('notice').textContent = 'Waiting for the picture'; });
@@ -143,6 +150,7 @@ function playByItself(screen) {
 async function play() {
   const screen = at('screen');
   document.title = track;
+  document.documentElement.classList.add('dark');
   at('player').hidden = false;
   at('player-title').textContent = track;
   at('back').hidden = only !== null;

@@ -110,6 +110,11 @@ export class Watch {
     this.screen.replaceChildren();
   }
 
+  /** What the track carries, if that is known without a look at its first object. */
+  knownKind() {
+    return null;
+  }
+
   async open(track, from = 'newest') {
     this.close();
     this.stop = new AbortController();
@@ -122,9 +127,9 @@ export class Watch {
     this.report();
     this.reports = setInterval(() => this.report(), REPORT_MS);
     try {
-      const response = await request(`${PREFIX}${trackPath(track, 'subscribe')}?framing=length&from=${from}`, signal);
-      let [take, kind] = [null, null];
-      for await (const object of objects(response.body)) {
+      let [take, kind] = [null, this.knownKind()];
+      const response = kind ? null : await request(`${PREFIX}${trackPath(track, 'subscribe')}?framing=length&from=${from}`, signal);
+      for await (const object of response ? objects(response.body) : []) {
         if (signal.aborted) return;
         if (object.length === 0) continue;
         kind ??= kindOf(object);

@@ -2,6 +2,7 @@
 
 import { bytes, duration, element, rate } from '/page/node.js';
 import { List, explain, sentences, write } from './node.js';
+import { recordingOf, spoken } from './recordings.js';
 
 const DONE_MS = 20000;
 const SOURCES_MAX = 4;
@@ -15,7 +16,7 @@ const PHASES = { manifest: 'asks what is in it', committing: 'puts it in place',
   checking: 'reads and compares', holding: 'waits until the others have it, too' };
 
 export const isActive = ({ state }) => state === 'running' || state === 'waiting';
-export const title = ({ name, version }) => (version ? `${name} ${version}` : name);
+export const title = ({ name, version }) => (version && !recordingOf(name) ? `${name} ${version}` : spoken(name));
 export const percent = ({ bytes: done, bytes_total: all }) => (all ? Math.min(100, Math.floor((100 * done) / all)) : 0);
 
 /** A text in which numbers and their units stay together. */

@@ -4,7 +4,7 @@ import { element } from '/page/node.js';
 import { Folders } from './folders.js';
 import { Jobs, isActive, percent, title } from './jobs.js';
 import { Names, enter, explain, sentences, tell, view } from './node.js';
-import { play, recordingOf, recordingPath } from './recordings.js';
+import { play, recordingOf, recordingPath, spoken } from './recordings.js';
 import { Titles } from './titles.js';
 
 // While something is under way, while nothing is, and while nobody looks: that keeps the page open.
@@ -14,7 +14,7 @@ const HIDDEN_MS = 60000;
 const LIBRARY_MS = 2000;
 const ROOM_MS = 5000;
 /** Packages whose folders are asked for in one turn. */
-const PLACES_MAX = 4;
+const PLACES_MAX = 32;
 
 const keyOf = (version) => `${version.package} ${version.here}`;
 const at = (id) => document.getElementById(id);
@@ -50,9 +50,10 @@ async function act(action, { name, id }, version, card) {
 /** Asks whether a package is to go, or what is installed of it. */
 function sure(action, name, { peers, here }) {
   const remove = action === 'remove';
-  const again = peers.length ? 'You can get it again from the others.' : 'Nobody else has it now: it would be gone.';
+  const others = recordingOf(name) ? 'The copies on other machines stay.' : 'You can get it again from the others.';
+  const again = peers.length ? others : 'Nobody else has it now: it would be gone.';
   const text = [remove && again, here === 'installed' && 'What was saved in its folder “local” goes, too: games keep their scores there.'];
-  at('ask-text').replaceChildren(remove ? 'Remove ' : 'Uninstall ', element('b', { dir: 'auto' }, name),
+  at('ask-text').replaceChildren(remove ? 'Remove ' : 'Uninstall ', element('b', { dir: 'auto' }, spoken(name)),
     remove ? ' from this machine? ' : '? ', text.filter(Boolean).join(' '));
   at('ask-yes').textContent = remove ? 'Remove it' : 'Uninstall it';
   at('ask').showModal();
@@ -73,8 +74,8 @@ async function readRoom() {
     : 'No other machine yet: start `banyan run` on one in this network');
 }
 
-async function readPlaces(library) {
-  const here = library.titles.flatMap(({ name, versions }) => versions.map((version) => ({ ...version, name })))
+async function readPlaces(shown) {
+  const here = shown.flatMap(({ name, versions }) => versions.map((version) => ({ ...version, name })))
     .filter((version) => ['complete', 'installed', 'damaged'].includes(version.here));
   const unknown = here.filter((version) => !places.has(keyOf(version))).slice(0, PLACES_MAX);
   await Promise.all(unknown.map(async (version) => {
@@ -87,7 +88,8 @@ async function readPlaces(library) {
 async function readLibrary() {
   try {
     const library = await view('/v1/library');
-    await readPlaces(library);
+    // Only what has a card is asked for. A new card's buttons depend on the answer, so it is drawn once that has come.
+    await readPlaces(titles.choose(library));
     folders.show(library);
     titles.show(library);
   } catch (error) {

@@ -10,9 +10,9 @@ function write(id, words, level = '') {
   at(id).className = level;
 }
 
-/** Shows the state; `level` is `good`, `warn` or `bad`. The title repeats it, because the tab is hidden during a lesson. */
+/** Shows the state; `level` is `well`, `doubt` or `harm`. The title repeats it, because the tab is hidden during a lesson. */
 export function say(words, level = '') {
-  write('state', words, level);
+  write('state', words, `notice ${level}`);
   const title = level ? words : 'Share';
   if (document.title !== title) document.title = title;
 }
@@ -21,26 +21,27 @@ export function say(words, level = '') {
 export function showTurnout(turnout) {
   write('viewers', turnout ? `${turnout.unknown ? 'At least ' : ''}${turnout.viewers} watching` : '');
   if (!turnout) write('recorded', '');
-  else if (turnout.recording && turnout.missing_s) write('recorded', `● Recorded, but ${turnout.missing_s} s are missing`, 'warn');
+  else if (turnout.recording && turnout.missing_s) write('recorded', `● Recorded, but ${turnout.missing_s} s are missing`, 'harm');
   else if (turnout.recording) write('recorded', '● Recorded', 'on');
-  else if (turnout.failing) write('recorded', 'Recording fails', 'warn');
+  else if (turnout.failing) write('recorded', 'Recording fails', 'harm');
   else write('recorded', turnout.unknown ? 'No recording known' : 'Not recorded');
 }
 
 /** The QR code of one lesson, and the choice among the node's addresses. */
 export class Invitation {
   constructor(track) {
-    Object.assign(this, { track, addresses: null, secret: null });
+    Object.assign(this, { track, shown: null, code: null });
     at('invitation').replaceChildren();
     at('others').hidden = true;
+    at('once').hidden = true;
     at('address').onchange = () => this.draw();
   }
 
-  /** `secret` opens the lesson without the port's password. The first one stays, so that the code does not change. */
-  update(addresses, secret) {
-    if (`${addresses}` === this.addresses) return;
-    this.addresses = `${addresses}`;
-    this.secret ??= secret;
+  /** `code` opens the lesson without the port's password; `null` if the port has none. */
+  update(addresses, code) {
+    if (`${addresses} ${code}` === this.shown) return;
+    [this.shown, this.code] = [`${addresses} ${code}`, code];
+    at('once').hidden = !code;
     // An address by which this browser has reached the node from another machine is proven.
     const proven = addresses.find((address) => new URL(address).hostname === location.hostname);
     const chosen = [at('address').value, proven].find((address) => addresses.includes(address)) ?? addresses[0];
@@ -50,6 +51,6 @@ export class Invitation {
   }
 
   draw() {
-    showInvitation(at('invitation'), this.track, at('address').value, this.secret ? `?only=${this.secret}` : '?only');
+    showInvitation(at('invitation'), this.track, at('address').value, this.code ? `?only=${this.code}` : '?only');
   }
 }

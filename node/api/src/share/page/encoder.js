@@ -57,8 +57,8 @@ export class Encoder {
     uplink.send(8, 0, [0x90, ...letters('Opus')], OPUS_HEAD);
   }
 
-  /** Takes the current picture. To be called every `FRAME_MS`. */
-  tick() {
+  /** Takes the current picture, or a black one if it `isHidden`. To be called every `FRAME_MS`. */
+  tick(isHidden) {
     const now = performance.now() - this.begun;
     const missing = Math.round(now * SAMPLE_RATE / 1000) - this.samples;
     if (this.sound && missing > SOUND_SLACK) this.takeSound(new Float32Array(2 * Math.min(missing - SOUND_SLACK / 2, SAMPLE_RATE)));
@@ -74,12 +74,22 @@ export class Encoder {
     if (keyFrame) this.keyAt = now;
     const captured = new VideoFrame(this.video);
     if (captured.timestamp !== this.capturedAt) [this.capturedAt, this.movedAt] = [captured.timestamp, performance.now()];
-    const frame = new VideoFrame(captured, { timestamp: Math.round(now) * 1000 });
+    const frame = new VideoFrame(isHidden ? this.black() : captured, { timestamp: Math.round(now) * 1000 });
     captured.close();
     this.pictures.encode(frame, { keyFrame });
     // A flush fails only with the encoder, which reports that itself.
     if (this.groups.enter(frame.timestamp)) this.pictures.flush().catch(() => {});
     frame.close();
+  }
+
+  /** A black canvas of the encoder's size. Switching the source off would not do: a still screen sends no new picture. */
+  black() {
+    const { width, height } = this.config;
+    if (this.canvas?.width !== width || this.canvas.height !== height) {
+      this.canvas = new OffscreenCanvas(width, height);
+      this.canvas.getContext('2d').fillRect(0, 0, width, height);
+    }
+    return this.canvas;
   }
 
   /** The size of the source, once that has stopped changing. */

@@ -35,7 +35,7 @@ async function checkName() {
       words = spell(name) ? `A name has only A to Z, digits and . _ - /. Click again to share as “${spell(name)}”.` : 'Give the lesson a name of A to Z and digits.';
     }
   }
-  say(words, 'bad');
+  say(words, 'harm');
   at('track').focus();
   return null;
 }
@@ -70,9 +70,9 @@ async function begin(capture, needsClick) {
     say('Choose what to share.');
     const streams = [await capture(), microphone].filter(Boolean);
     ready = null;
-    share = new Share(secret, place, streams, can.sound, (words) => {
+    share = new Share(secret, place, at('lesson-title').value.trim(), streams, can.sound, (words) => {
       show('choice');
-      say(words || 'Sharing has stopped. The class sees nothing.', words && 'bad');
+      say(words || 'Sharing has stopped. The class sees nothing.', words && 'harm');
     });
     show('running');
     if (location.protocol === 'https:') localStorage.setItem('track', place.track);
@@ -83,7 +83,7 @@ async function begin(capture, needsClick) {
       return;
     }
     unprepare();
-    say(error.name === 'NotAllowedError' ? 'The browser was not allowed to share.' : `Nothing to share: ${error.message}`, 'bad');
+    say(error.name === 'NotAllowedError' ? 'The browser was not allowed to share.' : `Nothing to share: ${error.message}`, 'harm');
   }
 }
 
@@ -110,7 +110,7 @@ async function enter(words) {
     show('choice');
     say('');
   } catch (error) {
-    say(error.refusal ? words : 'The node does not answer.', 'bad');
+    say(error.refusal ? words : 'The node does not answer.', 'harm');
   }
 }
 
@@ -118,7 +118,7 @@ async function start() {
   const ticket = location.hash.slice(1);
   history.replaceState(null, '', location.pathname + location.search);
   if (!can.video || !navigator.mediaDevices) {
-    say('This browser cannot share. It needs WebCodecs with H.264, as Chrome, Edge and Firefox have.', 'bad');
+    say('This browser cannot share. It needs WebCodecs with H.264, as Chrome, Edge and Firefox have.', 'harm');
   } else if (location.protocol === 'https:') {
     show('login');
     if (secret) await enter('');
@@ -130,10 +130,18 @@ async function start() {
 }
 
 const frameRate = 1000 / FRAME_MS;
-at('screen-button').hidden = !navigator.mediaDevices?.getDisplayMedia;
-onClick('screen-button', () => navigator.mediaDevices.getDisplayMedia({ video: { frameRate }, audio: true }), true);
+const captureScreen = () => navigator.mediaDevices.getDisplayMedia({ video: { frameRate }, audio: true });
+for (const id of ['screen-button', 'change']) at(id).hidden = !navigator.mediaDevices?.getDisplayMedia;
+onClick('screen-button', captureScreen, true);
 onClick('camera-button', () => navigator.mediaDevices.getUserMedia({ video: { frameRate, width: 1280, facingMode: 'environment' } }), false);
 for (const id of ['track', 'microphone']) at(id).addEventListener('input', unprepare);
+at('change').addEventListener('click', async () => {
+  const running = share;
+  // If the teacher chooses nothing, the class goes on seeing the same.
+  const stream = await captureScreen().catch(() => null);
+  if (stream) running.change(stream);
+});
+at('hide').addEventListener('click', () => share.hide(!share.isHidden));
 at('mute').addEventListener('click', () => share.mute(!share.isMuted));
 at('stop').addEventListener('click', () => share?.stop(''));
 at('login').addEventListener('submit', (event) => {

@@ -1,4 +1,5 @@
-// A running share. It outlives its sessions, so nobody has to choose the screen again when the network or the node has been away.
+// One lesson, from Share to Stop. It outlives its sessions, so nobody has to choose the screen again, and the invitation stays,
+// when the network or the node has been away.
 
 import { Invitation, at, say, showTurnout } from './board.js';
 import { Encoder, FRAME_MS, SAMPLE_RATE } from './encoder.js';
@@ -26,18 +27,16 @@ export const REFUSALS = {
 
 export class Share {
   /** `place` is what the node has said of the track; the first of `streams` has the video; `stopped` gets the last words. */
-  constructor(secret, place, streams, hasSound, stopped) {
+  constructor(secret, place, title, streams, hasSound, stopped) {
     Object.assign(this, { secret, place, streams, stopped, track: place.track, retryAt: 0, lookAt: 0, awaySince: null, isOver: false });
-    Object.assign(this, { encoder: null, uplink: null, isProven: false, decodes: false, turnout: null, isMuted: false });
-    [this.source] = streams[0].getVideoTracks();
-    at('preview').srcObject = new MediaStream([this.source]);
-    at('preview').play().catch(() => {});
-    this.source.addEventListener('ended', () => this.stop(''));
+    Object.assign(this, { encoder: null, uplink: null, isProven: false, decodes: false, turnout: null, isMuted: false, lesson: { title } });
+    this.show(streams[0]);
     const sounds = streams.filter((stream) => hasSound && stream.getAudioTracks().length);
     // If mixing fails, the encoder sends silence.
-    if (sounds.length) this.mix(sounds).catch(() => {});
+    if (sounds.length) this.mix().catch(() => {});
     at('mute').hidden = sounds.length === 0;
     this.mute(false);
+    this.hide(false);
     this.invitation = new Invitation(this.track);
     showTurnout(null);
     say('Waiting for the first picture…');
@@ -46,13 +45,48 @@ export class Share {
     this.ticker.postMessage(FRAME_MS);
   }
 
-  async mix(streams) {
+  /** Takes the pictures from `stream`. */
+  show(stream) {
+    const [source] = stream.getVideoTracks();
+    this.source = source;
+    at('preview').srcObject = new MediaStream([source]);
+    at('preview').play().catch(() => {});
+    source.addEventListener('ended', () => source === this.source && this.stop(''));
+  }
+
+  /** Goes on with another screen or window. Its sound is heard if the lesson has any. */
+  change(stream) {
+    const left = this.isOver ? stream : this.streams[0];
+    left.getTracks().forEach((track) => track.stop());
+    if (this.isOver) return;
+    this.streams[0] = stream;
+    this.show(stream);
+    this.mute(this.isMuted);
+    if (this.tap) this.connect(stream);
+  }
+
+  hide(isHidden) {
+    this.isHidden = isHidden;
+    at('preview').classList.toggle('dark', isHidden);
+    at('hide').setAttribute('aria-pressed', isHidden);
+    at('hide').textContent = isHidden ? 'Show' : 'Hide';
+  }
+
+  connect(stream) {
+    if (stream.getAudioTracks().length === 0) return;
+    const input = this.audio.createMediaStreamSource(stream);
+    input.connect(this.tap);
+    // Some browsers collect an input that nothing refers to.
+    this.inputs.push(input);
+  }
+
+  async mix() {
     this.audio = new AudioContext({ sampleRate: SAMPLE_RATE });
     await this.audio.audioWorklet.addModule('share/tap.js');
     const tap = new AudioWorkletNode(this.audio, 'tap', { channelCount: 2, channelCountMode: 'explicit' });
     tap.port.onmessage = ({ data }) => this.encoder?.takeSound(data);
-    this.inputs = streams.map((stream) => this.audio.createMediaStreamSource(stream));
-    this.inputs.forEach((input) => input.connect(tap));
+    [this.tap, this.inputs] = [tap, []];
+    this.streams.forEach((stream) => this.connect(stream));
     // The tap writes silence. Some browsers run only the nodes that lead to an output.
     tap.connect(this.audio.destination);
   }
@@ -74,7 +108,7 @@ export class Share {
     try {
       if (at('preview').videoWidth) {
         if (!this.uplink) this.beginSession();
-        this.encoder.tick();
+        this.encoder.tick(this.isHidden);
       }
     } catch (error) {
       this.fail(error);
@@ -86,7 +120,7 @@ export class Share {
   }
 
   beginSession() {
-    const uplink = new Uplink(this.secret, this.track, (error) => this.fail(error));
+    const uplink = new Uplink(this.secret, this.track, this.lesson, (error) => this.fail(error));
     this.uplink = uplink;
     this.encoder = new Encoder(at('preview'), Boolean(this.audio), uplink, (error) => this.fail(error));
     this.keepProving(uplink);
@@ -110,16 +144,17 @@ export class Share {
   state() {
     const { encoder, uplink, place } = this;
     const now = performance.now();
-    if (uplink.backlog() > STALL_MS) return ['No picture reaches the node. Trying again…', 'bad'];
-    if (now - encoder.encodedAt > STALL_MS) return ['The browser gives no picture at the moment.', 'bad'];
-    if (!this.decodes) return ['Viewers cannot play this picture. Stop, and share again.', 'bad'];
+    if (uplink.backlog() > STALL_MS) return ['No picture reaches the node. Trying again…', 'harm'];
+    if (now - encoder.encodedAt > STALL_MS) return ['The browser gives no picture at the moment.', 'harm'];
+    if (!this.decodes) return ['Viewers cannot play this picture. Stop, and share again.', 'harm'];
+    if (this.isHidden) return ['The class sees black. The lesson goes on.', 'doubt'];
     // Screens and tabs send nothing while they do not change. A window does, unless it is minimised.
-    if (this.source.getSettings().displaySurface === 'window' && now - encoder.movedAt > STALL_MS) return ['The class sees a still picture. Is the shared window minimised?', 'warn'];
-    const isHidden = place.addresses.length === 0 && !this.turnout?.viewers;
-    if (isHidden && !place.has_port) return ['The node has your picture, but nobody can watch yet.', 'warn'];
+    if (this.source.getSettings().displaySurface === 'window' && now - encoder.movedAt > STALL_MS) return ['The class sees a still picture. Is the shared window minimised?', 'doubt'];
+    const isLocal = place.addresses.length === 0 && !this.turnout?.viewers;
+    if (isLocal && !place.has_port) return ['The node has your picture, but nobody can watch yet.', 'doubt'];
     const isSlow = encoder.share < 0.5 || uplink.backlog() > AGAIN_MS;
-    const notes = [isHidden && 'Only this machine can watch.', !this.audio && 'There is no sound.', this.isMuted && 'The sound is muted.', isSlow && 'The network is slow.'];
-    return [['You are sharing.', ...notes].filter(Boolean).join(' '), isSlow || isHidden ? 'warn' : 'good'];
+    const notes = [isLocal && 'Only this machine can watch.', !this.audio && 'There is no sound.', this.isMuted && 'The sound is muted.', isSlow && 'The network is slow.'];
+    return [['You are sharing.', ...notes].filter(Boolean).join(' '), isSlow || isLocal ? 'doubt' : 'well'];
   }
 
   /** Asks the node who watches and records, and for its addresses, which change when a laptop joins another network. */
@@ -132,21 +167,23 @@ export class Share {
     if (uplink.isClosed) return;
     [this.turnout, this.place] = [turnout, place];
     showTurnout(turnout);
-    if (turnout) this.invitation.update(place.addresses, turnout.invitation);
+    if (!turnout) return;
+    this.lesson.invitation = turnout.invitation;
+    this.invitation.update(place.addresses, place.wants_invitation ? turnout.invitation : null);
   }
 
   fail(error) {
     if (this.isOver) return;
     this.awaySince ??= this.uplink?.answeredAt ?? Date.now();
-    this.endSession();
+    this.endSession(true);
     this.retryAt = performance.now() + AGAIN_MS;
     if (REFUSALS[error.refusal]) this.stop(REFUSALS[error.refusal]);
-    else say(`Interrupted: the class sees nothing. Trying again… (${error.message})`, 'bad');
+    else say(`Interrupted: the class sees nothing. Trying again… (${error.message})`, 'harm');
   }
 
-  endSession() {
+  endSession(isLost) {
     this.encoder?.close();
-    this.uplink?.close();
+    this.uplink?.close(isLost);
     [this.encoder, this.uplink, this.isProven] = [null, null, false];
     showTurnout(null);
   }
@@ -154,7 +191,7 @@ export class Share {
   stop(words) {
     if (this.isOver) return;
     this.isOver = true;
-    this.endSession();
+    this.endSession(words !== '');
     this.ticker.terminate();
     this.audio?.close();
     this.streams.flatMap((stream) => stream.getTracks()).forEach((track) => track.stop());

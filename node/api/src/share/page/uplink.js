@@ -37,9 +37,9 @@ async function end(secret, path) {
 export const endClosed = (secret) => Promise.all([...unended].map((path) => end(secret, path)));
 
 export class Uplink {
-  /** `failed` gets the error that has ended the session. */
-  constructor(secret, track, failed) {
-    Object.assign(this, { secret, failed, queue: [], number: 0, isDue: false, isBusy: false, isClosed: false, hasPosted: false });
+  /** `lesson` has the `title`, and the `invitation` if it has one yet. `failed` gets the error that has ended the session. */
+  constructor(secret, track, lesson, failed) {
+    Object.assign(this, { secret, lesson, failed, queue: [], number: 0, isDue: false, isBusy: false, isClosed: false, hasPosted: false });
     this.path = `sharing/${encodeURIComponent(track)}?session=${crypto.getRandomValues(new Uint32Array(1))[0]}`;
   }
 
@@ -92,9 +92,10 @@ export class Uplink {
         if (this.number === 0) await endClosed(this.secret);
         if (this.isClosed) return;
         this.hasPosted = true;
-        await ask(this.secret, `${this.path}&number=${this.number}`, { method: 'POST', body });
+        const lesson = this.number === 0 ? Object.entries(this.lesson).map(([name, value]) => `&${name}=${encodeURIComponent(value)}`).join('') : '';
+        await ask(this.secret, `${this.path}&number=${this.number}${lesson}`, { method: 'POST', body });
         // The first request may have been overtaken by the end of its session.
-        if (this.isClosed && this.number === 0) this.close();
+        if (this.isClosed && this.number === 0) this.close(this.isLost);
         return;
       } catch (error) {
         if (error.refusal || this.isClosed || this.backlog() > GIVE_UP_MS) throw error;
@@ -103,11 +104,13 @@ export class Uplink {
     }
   }
 
-  close() {
-    this.isClosed = true;
+  /** Ends the session. If it `isLost`, the time until the next one is missing in a recording. */
+  close(isLost) {
+    [this.isClosed, this.isLost] = [true, isLost];
     if (!this.hasPosted) return;
-    unended.add(this.path);
+    const path = isLost ? `${this.path}&lost=` : this.path;
+    unended.add(path);
     // If this is lost, the session times out.
-    end(this.secret, this.path).catch(() => {});
+    end(this.secret, path).catch(() => {});
   }
 }
