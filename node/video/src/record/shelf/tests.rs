@@ -224,8 +224,8 @@ fn age_and_removal_take_only_closed_recordings_that_nobody_touched() {
     let mut shelf = Shelf::open(folder.path(), folder.path(), 1000).expect("it opens");
     let before = SystemTime::now() - Duration::from_secs(60);
     let [old, edited, unwanted] = [0, 1, 2].map(|second| record(&mut shelf, second));
-    fs::write(&edited, "cut").expect("it is written");
     shelf.begin(&track(), 1, 3, 1, None).and_then(|_| shelf.write(&track(), &fragment())).expect("it is written");
+    fs::write(&edited, "cut").expect("it is written");
     let open = shelf.entries[3].file();
     let namesake = folder.path().join("other").join(shelf.entries[0].name());
     fs::create_dir_all(&namesake).expect("it is made");
