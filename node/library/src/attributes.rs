@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     changes::{Changes, Removal, Terms},
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, nested_path},
-    manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
+    manifest::{MANIFEST_BYTES_MAX, Manifest},
     path::PackagePath,
     scan,
     store::{Kind, Store, StoreError, parent, path_of},
@@ -90,19 +90,6 @@ pub(crate) fn folders_of<'a>(paths: impl IntoIterator<Item = &'a str>) -> BTreeS
         }
     }
     folders
-}
-
-/// The id to put in a manifest request to get the attributes of `package` instead. The mapping is its own inverse.
-#[must_use]
-pub fn request_id(package: PackageId) -> PackageId {
-    PackageId(package.0.map(|byte| !byte))
-}
-
-/// The id to put in a manifest request to get the attributes of the sending `package` with all exact modes and times. The
-/// mapping is its own inverse.
-#[must_use]
-pub fn exact_request_id(package: PackageId) -> PackageId {
-    PackageId(package.0.map(|byte| byte ^ 0x0f))
 }
 
 impl Attributes {

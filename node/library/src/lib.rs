@@ -21,6 +21,7 @@ pub mod cancel;
 pub mod catalog;
 mod cbor;
 mod changes;
+mod disguise;
 pub mod download;
 mod excludes;
 pub mod journal;
@@ -30,6 +31,7 @@ pub mod pace;
 pub mod path;
 pub mod piece;
 pub mod push;
+mod question;
 pub mod scan;
 mod sending;
 pub mod sentinel;
@@ -52,7 +54,8 @@ pub mod unstable {
     pub use crate::link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, nested_path, substitute};
     pub use crate::path::fold;
     pub use crate::piece::{hash_piece, hashes_of_pieces};
-    pub use crate::sending::Sender;
+    pub use crate::question::{Place, Question};
+    pub use crate::sending::{Heading, Sender, Subject};
     pub use crate::shift::{ANCHOR_BYTES, Versions, anchor, search};
     pub use crate::store::{
         Status, checked_path,

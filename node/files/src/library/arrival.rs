@@ -30,7 +30,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Job, LibraryError, Root, Shared, lock, record::Record};
+use super::{Job, LibraryError, Phase, Root, Shared, lock, record::Record};
 
 /// A program that has not ended after this time is killed.
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -159,7 +159,7 @@ impl Shared {
         if self.on_arrival.is_none() {
             return;
         }
-        job.set_phase("running", "running its program");
+        job.set_running(Phase::Program);
         let (shared, root, folder) = (Arc::clone(self), Arc::clone(root), folder.to_owned());
         let (tell, told) = oneshot::channel();
         let file = job.delivered.get().cloned();

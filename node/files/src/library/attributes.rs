@@ -5,13 +5,14 @@ use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    attributes::{Attributes, exact_request_id, request_id},
+    attributes::Attributes,
     author::Author,
     manifest::{MANIFEST_BYTES_MAX, Manifest, PackageId},
+    unstable::Question,
 };
 use tokio::time::timeout;
 
-use super::{Job, LibraryError, Shared, held::Held, lock, root::Content, source::BlobKind};
+use super::{Job, LibraryError, Shared, held::Held, lock, root::Content};
 
 /// Timeout for one peer to send the attributes. The author has to read them from its disk first.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,11 +20,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const ATTEMPTS_MAX: usize = 3;
 
 impl Shared {
-    /// The response to a request for attributes. Such a request is a manifest request whose id, `request`, is derived
-    /// from the package's id. `None` if `request` matches no package here, or the attributes are unknown.
-    pub(super) async fn attributes_blob(&self, request: PackageId) -> Option<Vec<u8>> {
-        let for_any = self.sent_or_held(request_id(request));
-        let (is_exact, held) = (for_any.is_none(), for_any.or_else(|| self.sent_or_held(exact_request_id(request)))?);
+    /// The attributes of `package`, in a size that every version takes unless `is_exact`. `None` if they are unknown.
+    pub(super) async fn attributes_blob(&self, package: PackageId, is_exact: bool) -> Option<Vec<u8>> {
+        let held = self.sent_or_held(package)?;
         let manifest = Arc::clone(held.manifest());
         let encoded = move |it: &Attributes| if is_exact { it.encode() } else { it.encode_for_any(&manifest) };
         let encode = move || match &held {
@@ -61,8 +60,9 @@ impl Shared {
                 // An older node that pushes a sending on knows only the other request.
                 let is_pushed = job.is_sending() && job.pusher() == Some(peer);
                 let is_exact = is_pushed && attempt < ATTEMPTS_MAX;
-                let request = if is_exact { exact_request_id(job.package) } else { request_id(job.package) };
-                let asked = timeout(TIMEOUT, self.question(peer, BlobKind::Manifest(request)));
+                let question =
+                    if is_exact { Question::ExactAttributes(job.package) } else { Question::Attributes(job.package) };
+                let asked = timeout(TIMEOUT, self.question(peer, question));
                 let (Ok(Some(Ok(bytes))), manifest) = (asked.await, Arc::clone(manifest)) else { continue };
                 if let Ok(Some(attributes)) = self.spawn_blocking(move || Attributes::decode(&bytes, &manifest)).await {
                     if !is_pushed {

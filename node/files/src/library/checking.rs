@@ -10,7 +10,7 @@ use banyan_library::{
 };
 
 use super::{
-    Job, LibraryError, Root, Shared,
+    Job, LibraryError, Phase, Root, Shared,
     root::{Content, Local, differences, list_paths, now_ns},
 };
 
@@ -41,7 +41,7 @@ impl Shared {
             return self.receive(job, install).await;
         }
         let Some((root, folder, local)) = here else { return self.fetch(job, install, None).await };
-        job.set_phase("running", "checking");
+        job.set_running(Phase::Checking);
         let bytes = local.entry().bytes;
         job.set_bytes(bytes, bytes);
         // If the push has `hold` set, the pushing peer decides when to install.
@@ -63,7 +63,7 @@ impl Shared {
             Finding::Damaged(_) if job.is_sending() => self.receive(job, install).await,
             Finding::Damaged(local) => self.fetch(job, install, Some(local)).await,
             Finding::Install(damage) => {
-                job.set_phase("running", "unpacking");
+                job.set_running(Phase::Unpacking);
                 let running = Arc::clone(job);
                 let install = move |root: &Root| {
                     let done = root.library.install_reporting(&folder, running.package, unpacker(), &running.cancel);

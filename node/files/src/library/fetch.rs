@@ -22,12 +22,12 @@ use banyan_system::logging;
 use tokio::time::sleep;
 
 use super::{
-    Kind, LibraryError, Shared, State,
+    Kind, LibraryError, Phase, Shared, State,
     arrival::Debt,
     checking::unpacker,
     disk::DiskDownload,
     held::Partial,
-    jobs::{HOLDING, Job},
+    jobs::Job,
     lock,
     placing::Paused,
     reuse::{self, Places},
@@ -161,7 +161,7 @@ impl Shared {
         purpose: Purpose,
         (manifest, attributes): (&Arc<Manifest>, Option<Attributes>),
     ) -> Result<(String, Purpose, Option<(DiskDownload, Option<Attributes>)>), LibraryError> {
-        job.set_phase("running", "checking");
+        job.set_running(Phase::Checking);
         let (shared, job, root, manifest) = (Arc::clone(self), Arc::clone(job), Arc::clone(root), Arc::clone(manifest));
         self.blocking(move || {
             let (folder, purpose) = root.reserve(purpose)?;
@@ -212,7 +212,7 @@ impl Shared {
     /// If the job is a push with `hold` set, waits until the pushing peer allows the installation.
     async fn wait_for_pusher(&self, job: &Job) -> Result<(), LibraryError> {
         let Some(pushed) = job.pushed.as_ref().filter(|pushed| pushed.hold) else { return Ok(()) };
-        job.set_phase("waiting", HOLDING);
+        job.set_waiting(Phase::Holding);
         loop {
             tokio::select! {
                 () = pushed.proceed.cancelled() => return Ok(()),
@@ -236,7 +236,7 @@ impl Shared {
         mut authors: Vec<Author>,
         install: bool,
     ) -> Result<(), LibraryError> {
-        job.set_phase("running", if install { "unpacking" } else { "committing" });
+        job.set_running(if install { Phase::Unpacking } else { Phase::Committing });
         let (job, folder) = (Arc::clone(job), folder.to_owned());
         let holders = |state: &State| -> Vec<PeerId> {
             let all = state.merged.holders(job.package).filter(|(_, holding)| *holding > Holding::Partial);

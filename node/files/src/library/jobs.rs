@@ -13,8 +13,9 @@ use banyan_gossip::PeerId;
 use banyan_library::{
     download::{Progress, SourceState, Why},
     manifest::PackageId,
+    sentinel::Title,
     transaction::Cancel,
-    unstable::Sender,
+    unstable::{Sender, Subject},
 };
 use banyan_proto::views::{
     Event,
@@ -34,9 +35,6 @@ pub(super) const SENDINGS_MAX: usize = 1024;
 const ENDED_MAX: usize = 256;
 /// Minimum interval between two progress events of a job.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The phase in which a pushed package is fully fetched, and the job waits for the other targets of the push.
-pub(super) const HOLDING: &str = "holding";
 
 /// The operation that a job performs on a package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,6 +82,61 @@ impl Kind {
     }
 }
 
+/// How far a job has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    Running,
+    /// It can do nothing until a peer appears or acts.
+    Waiting,
+    Done,
+    Failed,
+    Cancelled,
+}
+
+/// What a job is doing, or did last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Manifest,
+    Checking,
+    Fetching,
+    /// A pushed package is fully fetched, and waits for the other targets of the push.
+    Holding,
+    Unpacking,
+    Committing,
+    /// The program for arrivals runs.
+    Program,
+    Removing,
+    Pushing,
+}
+
+impl State {
+    const fn word(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Waiting => "waiting",
+            Self::Done => "done",
+            Self::Failed => "failed",
+            Self::Cancelled => "cancelled",
+        }
+    }
+}
+
+impl Phase {
+    const fn word(self) -> &'static str {
+        match self {
+            Self::Manifest => "manifest",
+            Self::Checking => "checking",
+            Self::Fetching => "fetching",
+            Self::Holding => "holding",
+            Self::Unpacking => "unpacking",
+            Self::Committing => "committing",
+            Self::Program => "running its program",
+            Self::Removing => "removing",
+            Self::Pushing => "pushing",
+        }
+    }
+}
+
 /// The details of a push that this node receives.
 #[derive(Debug)]
 pub(super) struct Pushed {
@@ -110,6 +163,8 @@ pub(super) struct Job {
     pub(super) id: u64,
     pub(super) kind: Kind,
     pub(super) package: PackageId,
+    pub(super) subject: Subject,
+    /// The name and the version by which the subject is shown and offered.
     pub(super) name: String,
     pub(super) version: String,
     /// Asks blocking operations to stop.
@@ -143,8 +198,8 @@ pub(super) struct Job {
 
 #[derive(Debug)]
 struct Status {
-    state: &'static str,
-    phase: &'static str,
+    state: State,
+    phase: Phase,
     bytes: u64,
     bytes_total: u64,
     duplicate_bytes: u64,
@@ -168,8 +223,8 @@ impl Job {
             name: self.name.clone(),
             version: Some(self.version.clone()),
             package: Some(self.package.to_string()),
-            state: status.state.to_owned(),
-            phase: status.phase.to_owned(),
+            state: status.state.word().to_owned(),
+            phase: status.phase.word().to_owned(),
             bytes: status.bytes,
             bytes_total: status.bytes_total,
             duplicate_bytes: status.duplicate_bytes,
@@ -180,11 +235,6 @@ impl Job {
             note: status.note.clone(),
             sources: status.sources.clone(),
         }
-    }
-
-    /// Whether the job works on any version of the package `name` `version`. Each sender's things are a title of their own.
-    fn is_on_title(&self, name: &str, version: &str) -> bool {
-        self.name == name && Sender::of_version(&self.version) == Sender::of_version(version)
     }
 
     /// Whether the job may keep unchanged files of the old version as hard links.
@@ -203,7 +253,7 @@ impl Job {
 
     /// Whether the package is fully fetched and waits for the other targets of its push.
     pub(super) fn is_holding(&self) -> bool {
-        lock(&self.status).phase == HOLDING
+        lock(&self.status).phase == Phase::Holding
     }
 
     /// The job's error, if it has failed.
@@ -217,7 +267,7 @@ impl Job {
         let seconds = self.started.elapsed().as_secs_f64();
         self.change(true, |status| {
             (status.bytes, status.bytes_total) = (bytes, total.unwrap_or(status.bytes_total));
-            status.rate = if status.state == "waiting" { 0.0 } else { bytes as f64 / seconds.max(0.1) };
+            status.rate = if status.state == State::Waiting { 0.0 } else { bytes as f64 / seconds.max(0.1) };
             let rest = status.bytes_total.saturating_sub(bytes) as f64 / status.rate;
             status.eta = Duration::try_from_secs_f64(rest).ok();
             (status.why, status.sources) = (Why::Sources, targets);
@@ -243,12 +293,17 @@ impl Job {
 
     /// Whether the job's package is a sending, whose id stays the same when it is repeated.
     pub(super) fn is_sending(&self) -> bool {
-        Sender::of_version(&self.version).is_some()
+        self.subject.sending().is_some()
+    }
+
+    /// Whether the job's package is a sending of `peer`.
+    pub(super) fn is_sent_by(&self, peer: PeerId) -> bool {
+        self.subject.sending().is_some_and(|heading| heading.sender == Sender::of_peer(peer))
     }
 
     /// Whether the job's package is the dry run of a sending.
     pub(super) fn is_dry_run(&self) -> bool {
-        Sender::of_version(&self.version).is_some_and(|sender| sender.of_dry_run().is_some())
+        self.subject.sending().is_some_and(|heading| heading.is_dry_run)
     }
 
     /// The peer that has pushed the package, before the job began or while it ran.
@@ -278,8 +333,8 @@ impl Job {
             id: self.id,
             kind: self.kind.word().to_owned(),
             name: self.name.clone(),
-            state: status.state.to_owned(),
-            phase: status.phase.to_owned(),
+            state: status.state.word().to_owned(),
+            phase: status.phase.word().to_owned(),
             bytes: status.bytes,
             bytes_total: status.bytes_total,
         };
@@ -287,7 +342,17 @@ impl Job {
         self.port.tell(event);
     }
 
-    pub(super) fn set_phase(&self, state: &'static str, phase: &'static str) {
+    /// Says that the job works in `phase`.
+    pub(super) fn set_running(&self, phase: Phase) {
+        self.set_state(State::Running, phase);
+    }
+
+    /// Says that the job waits for a peer in `phase`.
+    pub(super) fn set_waiting(&self, phase: Phase) {
+        self.set_state(State::Waiting, phase);
+    }
+
+    fn set_state(&self, state: State, phase: Phase) {
         let before = {
             let status = lock(&self.status);
             (status.state, status.phase)
@@ -331,7 +396,7 @@ impl Job {
         };
         let sources = progress.sources.into_iter().map(source).collect();
         self.change(true, |status| {
-            status.state = if why == Why::NoSource { "waiting" } else { "running" };
+            status.state = if why == Why::NoSource { State::Waiting } else { State::Running };
             (status.bytes, status.bytes_total) = (progress.stored_bytes, progress.bytes);
             status.duplicate_bytes = progress.duplicate_bytes;
             (status.rate, status.eta, status.why, status.sources) = (progress.rate, progress.eta, why, sources);
@@ -342,9 +407,9 @@ impl Job {
         self.change(false, |status| {
             (status.rate, status.eta, status.ended) = (0.0, None, Some(Instant::now()));
             status.state = match &result {
-                Ok(()) => "done",
-                Err(LibraryError::Cancelled) => "cancelled",
-                Err(_) => "failed",
+                Ok(()) => State::Done,
+                Err(LibraryError::Cancelled) => State::Cancelled,
+                Err(_) => State::Failed,
             };
             if result.is_ok() {
                 status.bytes = status.bytes_total;
@@ -359,7 +424,7 @@ impl Job {
         let (why, text, hint) = match (&status.error, status.ended, status.phase) {
             (Some(error), ..) => ("done", error.to_string(), Some(error.hint())),
             (None, Some(_), _) => ("done", "it is done".to_owned(), None),
-            (None, None, "fetching" | "manifest") => {
+            (None, None, Phase::Fetching | Phase::Manifest) => {
                 let (word, hint) = match status.why {
                     Why::Complete => ("done", None),
                     Why::Paused => ("paused", None),
@@ -372,9 +437,13 @@ impl Job {
                 };
                 (word, status.why.to_string(), hint)
             }
-            (None, None, HOLDING) => ("peers_slow", "all is here; it waits for the others".to_owned(), None),
-            (None, None, "pushing") => ("peers_slow", "those it is pushed to have not fetched it yet".to_owned(), None),
-            (None, None, phase) => ("disk", format!("it is {phase}, which takes as long as the disk needs"), None),
+            (None, None, Phase::Holding) => ("peers_slow", "all is here; it waits for the others".to_owned(), None),
+            (None, None, Phase::Pushing) => {
+                ("peers_slow", "those it is pushed to have not fetched it yet".to_owned(), None)
+            }
+            (None, None, phase) => {
+                ("disk", format!("it is {}, which takes as long as the disk needs", phase.word()), None)
+            }
         };
         ExplainView { id: self.id, why: why.to_owned(), text, hint: hint.map(Into::into) }
     }
@@ -393,18 +462,19 @@ impl Jobs {
         &mut self,
         kind: Kind,
         package: PackageId,
-        (name, version): (&str, &str),
+        subject: Subject,
         port: &Port,
         pushed: Option<Pushed>,
     ) -> Result<Arc<Job>, LibraryError> {
+        let Title { name, version } = subject.title();
         let running = self.jobs.values().filter(|job| !job.is_over());
-        if let Some(job) = running.clone().find(|job| job.is_on_title(name, version)) {
+        if let Some(job) = running.clone().find(|job| job.subject.is_like(&subject)) {
             let (id, kind) = (job.id, job.kind.word());
             return Err(LibraryError::Busy(format!("{name}: job {id}, {kind}, is running")));
         }
-        let is_sent = |kind: Kind, version: &str| kind == Kind::Push && Sender::of_version(version).is_some();
-        let most = if is_sent(kind, version) { SENDINGS_MAX } else { RUNNING_MAX };
-        if running.filter(|job| is_sent(job.kind, &job.version) == is_sent(kind, version)).count() >= most {
+        let is_sent = kind == Kind::Push && subject.sending().is_some();
+        let most = if is_sent { SENDINGS_MAX } else { RUNNING_MAX };
+        if running.filter(|job| (job.kind == Kind::Push && job.is_sending()) == is_sent).count() >= most {
             return Err(LibraryError::Busy(format!("{most} jobs are running")));
         }
         while self.jobs.values().filter(|job| job.is_over()).count() > ENDED_MAX {
@@ -413,12 +483,12 @@ impl Jobs {
         }
         self.next += 1;
         let status = Status {
-            state: "running",
+            state: State::Running,
             phase: match kind {
-                Kind::Get | Kind::Install | Kind::Update => "manifest",
-                Kind::Uninstall | Kind::Remove => "removing",
-                Kind::Verify => "checking",
-                Kind::Push => "pushing",
+                Kind::Get | Kind::Install | Kind::Update => Phase::Manifest,
+                Kind::Uninstall | Kind::Remove => Phase::Removing,
+                Kind::Verify => Phase::Checking,
+                Kind::Push => Phase::Pushing,
             },
             bytes: 0,
             bytes_total: 0,
@@ -436,8 +506,9 @@ impl Jobs {
             id: self.next,
             kind,
             package,
-            name: name.to_owned(),
-            version: version.to_owned(),
+            subject,
+            name,
+            version,
             cancel: Cancel::default(),
             cancelled: CancellationToken::new(),
             pushed,
@@ -468,9 +539,9 @@ impl Jobs {
         self.jobs.values().find(|job| job.package == package && !job.is_over() && !job.cancelled.is_cancelled())
     }
 
-    /// The running job on any version of the package `name` `version`.
-    pub(super) fn on_title(&self, name: &str, version: &str) -> Option<&Arc<Job>> {
-        self.jobs.values().find(|job| job.is_on_title(name, version) && !job.is_over())
+    /// The running job on `subject`, or on another version of it.
+    pub(super) fn on_subject(&self, subject: &Subject) -> Option<&Arc<Job>> {
+        self.jobs.values().find(|job| job.subject.is_like(subject) && !job.is_over())
     }
 
     /// The newest job on `package`, running or not.

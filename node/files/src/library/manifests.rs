@@ -6,12 +6,13 @@ use banyan_gossip::PeerId;
 use banyan_library::{
     catalog::Holding,
     manifest::{Manifest, PackageId},
+    unstable::Question,
 };
 use banyan_system::logging;
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{sleep, timeout};
 
-use super::{LibraryError, Shared, jobs::Job, lock, source::BlobKind};
+use super::{LibraryError, Phase, Shared, jobs::Job, lock};
 
 /// Timeout for fetching a manifest from one peer.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -67,7 +68,7 @@ impl Shared {
             let ask = async {
                 let found = self.manifest_of_any(holders, job.package, &mut liars).await;
                 if found.is_none() {
-                    job.set_phase("waiting", "manifest");
+                    job.set_waiting(Phase::Manifest);
                     sleep(RETRY_DELAY).await;
                 }
                 found
@@ -108,7 +109,7 @@ impl Shared {
     }
 
     async fn manifest_of(self: &Arc<Self>, peer: PeerId, package: PackageId) -> (PeerId, Answer) {
-        let answer = match timeout(TIMEOUT, self.question(peer, BlobKind::Manifest(package))).await {
+        let answer = match timeout(TIMEOUT, self.question(peer, Question::Manifest(package))).await {
             Ok(Some(Ok(bytes))) => match self.spawn_blocking(move || Manifest::decode(&bytes)).await {
                 Ok(Ok(manifest)) if manifest.id() == package => Ok(Some(Arc::new(manifest))),
                 Ok(Ok(_)) => Err("it is the manifest of another package".to_owned()),

@@ -4,6 +4,7 @@
 //! which shared folders exist (`folders`). There is also a task for each watched folder (`watching`), each peer that
 //! this node fetches from (`source`), each peer that it serves (`serving`), and each job (`fetch`, `operations`, `push`).
 
+mod answering;
 mod arrival;
 mod attributes;
 mod batch;
@@ -84,7 +85,7 @@ pub use folders::Memory;
 use held::{Held, Partial};
 use inbox::Inbox;
 pub use jobs::Kind;
-use jobs::{Job, Jobs};
+use jobs::{Job, Jobs, Phase};
 use port::{LibraryHandle, Port};
 use root::Root;
 use send::{Hashes, Ledger, Roster, Sending};

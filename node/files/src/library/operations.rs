@@ -10,6 +10,7 @@ use std::{
 use banyan_library::{
     catalog::{Holding, merged::ListedVersion},
     manifest::PackageId,
+    unstable::Subject,
 };
 use banyan_proto::views::library::{JobView, LibraryView, PackageView, TitleView, VersionView};
 use banyan_system::{logging, platform::files::canonical};
@@ -87,8 +88,8 @@ impl Shared {
         found: &Found,
         install: bool,
     ) -> Result<JobView, LibraryError> {
-        let title = (&*found.name, &*found.version.version);
-        self.begin_fetch(kind, found.version.package, title, install, None).map(|job| job.view())
+        let subject = Subject::of_title(&found.name, &found.version.version);
+        self.begin_fetch(kind, found.version.package, subject, install, None).map(|job| job.view())
     }
 
     /// Starts a job that fetches a package, or repairs its local copy.
@@ -96,11 +97,11 @@ impl Shared {
         self: &Arc<Self>,
         kind: Kind,
         package: PackageId,
-        title: (&str, &str),
+        subject: Subject,
         install: bool,
         pushed: Option<Pushed>,
     ) -> Result<Arc<Job>, LibraryError> {
-        let job = lock(&self.state).jobs.begin(kind, package, title, &self.port, pushed)?;
+        let job = lock(&self.state).jobs.begin(kind, package, subject, &self.port, pushed)?;
         let (shared, running) = (Arc::clone(self), Arc::clone(&job));
         self.spawn(async move {
             let result = shared.fetch_or_repair(&running, install).await;
@@ -124,8 +125,8 @@ impl Shared {
             return Err(LibraryError::NotInstalled(found.name));
         }
         let (root, folder, local) = self.find_local(found.version.package)?;
-        let title = (&*local.title.name, &*local.title.version);
-        let job = lock(&self.state).jobs.begin(kind, found.version.package, title, &self.port, None)?;
+        let subject = Subject::of_title(&local.title.name, &local.title.version);
+        let job = lock(&self.state).jobs.begin(kind, found.version.package, subject, &self.port, None)?;
         job.set_bytes(0, found.version.bytes);
         let (shared, running) = (Arc::clone(self), Arc::clone(&job));
         self.spawn(async move {

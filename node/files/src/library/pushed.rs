@@ -4,20 +4,17 @@ use std::{sync::Arc, time::Instant};
 
 use banyan_gossip::PeerId;
 use banyan_library::{
-    attributes::request_id,
     bitfield::PieceSet,
     catalog::Holding,
     manifest::PackageId,
     sentinel::Title,
-    unstable::Sender,
+    unstable::{Place, Subject},
     wire::{Answer, Offer, PushState},
 };
 use banyan_system::logging;
 
 use super::{Job, Kind, LibraryError, Selector, Shared, follows::put_new_pieces, held::Held, jobs::Pushed, lock};
 
-/// The first character of a path in an answer, if that is a file in the inbox and not the package's folder.
-pub(super) const IN_INBOX: char = '\0';
 /// Maximum length of a reason sent to the pushing peer, in bytes. It may name many files.
 const REASON_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of peers that a job learns of from further offers of its package.
@@ -66,14 +63,14 @@ impl Shared {
         if !self.accept.permits(&peer) {
             return Err("it takes no pushed packages; start it with --library-accept".to_owned());
         }
-        let title = Title::new(&offer.name, &offer.version).map_err(|error| error.to_string())?;
+        Title::new(&offer.name, &offer.version).map_err(|error| error.to_string())?;
+        let subject = Subject::of_title(&offer.name, &offer.version);
         // A fetched copy falls through to a new job that verifies it, unless another job is already working on that title.
         // A job on another sending of that name would replace the copy, and has to make way.
-        let is_sending = Sender::of_version(&offer.version).is_some();
         if let Ok((_, _, local)) = self.find_local(offer.package)
             && local.intact_manifest().is_some()
-            && !is_sending
-            && (!local.fetched || lock(&self.state).jobs.on_title(&offer.name, &offer.version).is_some())
+            && subject.sending().is_none()
+            && (!local.fetched || lock(&self.state).jobs.on_subject(&subject).is_some())
         {
             return Ok(Handling::AlreadyHere);
         }
@@ -88,44 +85,41 @@ impl Shared {
                 return Ok(Handling::By(Arc::clone(job)));
             }
             // A new sending takes the place of the sender's earlier one of that name.
-            if let Some(earlier) = state.jobs.on_title(&offer.name, &offer.version)
+            if let Some(earlier) = state.jobs.on_subject(&subject)
                 && earlier.kind == Kind::Get
                 && !earlier.cancelled.is_cancelled()
-                && Sender::of_version(&offer.version) == Some(Sender::of_peer(peer))
+                && earlier.is_sent_by(peer)
             {
                 earlier.withdraw();
             }
-            if state.jobs.on_title(&offer.name, &offer.version).is_some_and(|job| job.cancelled.is_cancelled()) {
+            if state.jobs.on_subject(&subject).is_some_and(|job| job.cancelled.is_cancelled()) {
                 return Ok(Handling::Deferred);
             }
         }
         let kind = if offer.install { Kind::Install } else { Kind::Get };
         let pushed = Pushed::new(peer, offer.peers.clone(), offer.install);
-        let title = (&*title.name, &*title.version);
-        let job = self.begin_fetch(kind, offer.package, title, offer.install, Some(pushed));
+        let job = self.begin_fetch(kind, offer.package, subject, offer.install, Some(pushed));
         job.map(Handling::By).map_err(|error| error.to_string())
     }
 
-    /// The response to a request for a pushed package's path. `None` if `request` matches no package here,
-    /// or `peer` may not push.
-    pub(super) fn place_blob(&self, peer: &PeerId, request: PackageId) -> Option<Vec<u8>> {
-        let (root, folder, _) = self.accept.permits(peer).then(|| self.find_local(request_id(request)).ok())??;
+    /// Where the pushed `package` lies. `None` if it is not here.
+    pub(super) fn place_blob(&self, package: PackageId) -> Option<Vec<u8>> {
+        let (root, folder, _) = self.find_local(package).ok()?;
         let state = lock(&self.state);
-        let job = state.jobs.last_on_package(request_id(request));
+        let job = state.jobs.last_on_package(package);
         // Several mirrors may hold the same sending.
         let top = job.and_then(|job| Some(lock(&job.outcome).as_ref()?.top.clone()));
         let place = match job.and_then(|job| job.delivered.get()) {
-            Some(file) => format!("{IN_INBOX}{}", file.display()),
-            None => top.unwrap_or_else(|| root.path.join(folder).display().to_string()),
+            Some(file) => Place::Inbox(file.display().to_string()),
+            None => Place::Folder(top.unwrap_or_else(|| root.path.join(folder).display().to_string())),
         };
-        Some(place.into_bytes())
+        Some(place.encode().into_bytes())
     }
 
-    /// The response to a request for the remark on a pushed package. It is empty if there is nothing to say.
-    pub(super) fn remark_blob(&self, peer: &PeerId, request: PackageId) -> Option<Vec<u8>> {
+    /// The remark on the pushed `package`. It is empty if there is nothing to say.
+    pub(super) fn remark_blob(&self, package: PackageId) -> Option<Vec<u8>> {
         let state = lock(&self.state);
-        let job = state.jobs.last_on_package(remark_id(request)).filter(|_| self.accept.permits(peer))?;
-        Some(shortened(job.remark()).into_bytes())
+        Some(shortened(state.jobs.last_on_package(package)?.remark()).into_bytes())
     }
 
     /// How much of the offered package this node holds.
@@ -156,10 +150,7 @@ impl Shared {
     /// Cancels the job of a push that `peer` has withdrawn.
     pub(super) fn withdraw(&self, peer: PeerId, incoming: &IncomingPush) {
         if let Some(job) = incoming.job()
-            && job
-                .pushed
-                .as_ref()
-                .map_or(Sender::of_version(&job.version) == Some(Sender::of_peer(peer)), |it| it.by == peer)
+            && job.pushed.as_ref().map_or(job.is_sent_by(peer), |it| it.by == peer)
         {
             job.withdraw();
         }
@@ -216,11 +207,6 @@ impl Shared {
             },
         }
     }
-}
-
-/// The id to put in a catalog request to get the remark on the pushed `package`. The mapping is its own inverse.
-pub(super) fn remark_id(package: PackageId) -> PackageId {
-    PackageId(package.0.map(|byte| byte ^ 0x55))
 }
 
 fn shortened(mut reason: String) -> String {

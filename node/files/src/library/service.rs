@@ -10,7 +10,7 @@ use banyan_gossip::PeerId;
 use banyan_library::{
     catalog::{Catalog, ENTRIES_MAX, Entry, Holding},
     manifest::PackageId,
-    unstable::Sender,
+    unstable::{Question, Sender, Subject},
 };
 use banyan_proto::views::Event;
 use banyan_system::logging;
@@ -25,10 +25,7 @@ use super::{
     held::Held,
     jobs::{Kind, Pushed},
     lock,
-    receiving::MIRRORS_QUESTION,
     root::{Content, Fault, Purpose, Root},
-    send::LINKS_QUESTION,
-    source::BlobKind,
 };
 
 /// The interval between checks of the catalogs that peers advertise.
@@ -52,23 +49,6 @@ impl Shared {
         let is_served = state.announced.entry(package).is_some() || state.unlisted.contains(&package);
         let sent = || state.sendings.get(&package).map(|sending| Held::Sent(Arc::clone(&sending.parcel)));
         state.held.get(&package).filter(|_| is_served).cloned().or_else(sent)
-    }
-
-    /// The response to a catalog request of `peer`. Questions that older nodes do not know use the same message: for a
-    /// package's authors, path, remark or anchors, and whether link lists and mirrors are known.
-    pub(super) async fn catalog_response(&self, peer: &PeerId, digest: [u8; 32]) -> Option<Vec<u8>> {
-        if digest == LINKS_QUESTION {
-            return cfg!(unix).then(Vec::new);
-        }
-        if digest == MIRRORS_QUESTION {
-            return Some(Vec::new());
-        }
-        let request = PackageId(digest);
-        let known = self.own_catalog(digest).or_else(|| self.authors_blob(request));
-        match known.or_else(|| self.place_blob(peer, request)).or_else(|| self.remark_blob(peer, request)) {
-            None => self.anchors_blob(request).await,
-            known => known,
-        }
     }
 
     /// This node's advertised catalog, encoded, if its digest is `digest`.
@@ -126,7 +106,7 @@ impl Shared {
         state.unlisted = unlisted;
         let parcels = state.sendings.values().map(|sending| &sending.parcel).filter(|it| it.attributes.is_for_all());
         let parcels = parcels.filter(|parcel| !state.held.contains_key(&parcel.manifest.id()));
-        offered.extend(parcels.map(|parcel| Entry::new(&parcel.manifest, parcel.title.clone(), Holding::Complete)));
+        offered.extend(parcels.map(|parcel| Entry::new(&parcel.manifest, parcel.heading.title(), Holding::Complete)));
         offered.sort_unstable_by_key(|entry| entry.package);
         // Version 0.1.1 sends with the time as the version, which peers would take for an author's newest.
         for entry in &mut offered {
@@ -275,7 +255,7 @@ impl Shared {
             if let Some(own) = self.own_catalog(digest) {
                 return Some((self.me, own));
             }
-            Some((peer, timeout(CATALOG_TIMEOUT, self.question(peer, BlobKind::Catalog(digest))).await.ok()??.ok()?))
+            Some((peer, timeout(CATALOG_TIMEOUT, self.question(peer, Question::Catalog(digest))).await.ok()??.ok()?))
         };
         let mut answers: FuturesUnordered<_> = (0..3).zip(peers.iter().copied()).map(ask).collect();
         while let Some(answer) = answers.next().await {
@@ -333,7 +313,7 @@ impl Shared {
         }
         let kind = if install { Kind::Install } else { Kind::Get };
         let pushed = held_by.map(|by| Pushed::new(by, Vec::new(), true));
-        match self.begin_fetch(kind, package, (&name, &version), install, pushed) {
+        match self.begin_fetch(kind, package, Subject::of_title(&name, &version), install, pushed) {
             Ok(job) => logging::info!(job = job.id, name, "goes on with a download"),
             Err(error) => logging::warn!(name, %error, "cannot go on with a download"),
         }

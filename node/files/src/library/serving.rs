@@ -227,23 +227,9 @@ impl Shared {
             activity.note();
             let mut out = Vec::new();
             match Ask::decode(&frame)? {
-                Ask::Catalog(id, digest) => match self.catalog_response(&session.peer, digest).await {
+                ask @ (Ask::Catalog(id, _) | Ask::Manifest(id, _)) => match self.answer(&session.peer, &ask).await {
                     Some(bytes) => send_blob(id, &bytes, answers).await,
                     None => Answer::Gone(id).put(&mut out),
-                },
-                Ask::Manifest(id, package) => match self.held(package) {
-                    Some(held) => {
-                        let encode = move || held.manifest().encode();
-                        let bytes = self.spawn_blocking(encode).await.map_err(io::Error::other)?;
-                        send_blob(id, &bytes, answers).await;
-                    }
-                    None => {
-                        match self.attributes_blob(package).await.or_else(|| self.sending_blob(&session.peer, package))
-                        {
-                            Some(bytes) => send_blob(id, &bytes, answers).await,
-                            None => Answer::Gone(id).put(&mut out),
-                        }
-                    }
                 },
                 Ask::Follow(id, package) => match self.held(package) {
                     Some(held) if !lock(follows).is_full() => {

@@ -14,11 +14,11 @@ use banyan_library::{
     piece::{PIECE_BYTES, Piece},
     store::{Access, Metadata, Store},
     transaction::TransactionError,
-    unstable::{ANCHOR_BYTES, Versions, anchor, search},
+    unstable::{ANCHOR_BYTES, Question, Versions, anchor, search},
 };
 use tokio::time::timeout;
 
-use super::{Job, LibraryError, Root, Shared, disk::DiskDownload, held::Opened, reuse::Places, source::BlobKind};
+use super::{Job, LibraryError, Root, Shared, disk::DiskDownload, held::Opened, reuse::Places};
 
 /// A source reads anchors for this long, and answers with those that it has by then. Other requests of the peer wait.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
@@ -26,11 +26,6 @@ const READ_TIME_MAX: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of sources that are asked, one after the other.
 const ATTEMPTS_MAX: usize = 3;
-
-/// The id to put in a catalog request to get the anchors of `package`. The mapping is its own inverse.
-pub(super) fn anchors_id(package: PackageId) -> PackageId {
-    PackageId(package.0.map(|byte| byte ^ 0x33))
-}
 
 /// The pieces that have anchors, in the order in which these are sent: all of files with several pieces, unless too short.
 fn anchored(manifest: &Manifest) -> impl Iterator<Item = Piece> {
@@ -42,9 +37,9 @@ fn anchored(manifest: &Manifest) -> impl Iterator<Item = Piece> {
 }
 
 impl Shared {
-    /// The response to a request for anchors: a u64 BE for each. `None` if `request` matches no complete package here.
-    pub(super) async fn anchors_blob(&self, request: PackageId) -> Option<Vec<u8>> {
-        let held = self.held(anchors_id(request)).filter(|held| held.pieces().is_full())?;
+    /// The response to a request for anchors: a u64 BE for each. `None` if `package` is not complete here.
+    pub(super) async fn anchors_blob(&self, package: PackageId) -> Option<Vec<u8>> {
+        let held = self.held(package).filter(|held| held.pieces().is_full())?;
         let read = move || {
             let (until, mut open, mut start) =
                 (Instant::now() + READ_TIME_MAX, None::<(usize, Opened)>, [0; ANCHOR_BYTES]);
@@ -90,7 +85,7 @@ impl Shared {
         }
         let ask = async {
             for peer in peers.into_iter().take(ATTEMPTS_MAX) {
-                if let Ok(Some(Ok(bytes))) = timeout(TIMEOUT, self.question(peer, BlobKind::Anchors(job.package))).await
+                if let Ok(Some(Ok(bytes))) = timeout(TIMEOUT, self.question(peer, Question::Anchors(job.package))).await
                 {
                     return Some(bytes);
                 }

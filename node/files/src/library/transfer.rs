@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::{
-    LibraryError, Shared,
+    LibraryError, Phase, Shared,
     disk::{Disk, DiskDownload, Written},
     held::Partial,
     jobs::Job,
@@ -45,7 +45,7 @@ impl Shared {
         partial: &Arc<Partial>,
         liars: BTreeSet<PeerId>,
     ) -> Result<DiskDownload, LibraryError> {
-        job.set_phase("running", "fetching");
+        job.set_running(Phase::Fetching);
         let manifest = Arc::clone(download.manifest());
         let (now, have) = (Instant::now(), download.have().clone());
         let mut planner = Download::new(manifest.piece_sizes(), have, Config::default(), fastrand::Rng::new(), now);

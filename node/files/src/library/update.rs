@@ -12,6 +12,7 @@ use banyan_library::{
     },
     manifest::PackageId,
     transaction::LibraryId,
+    unstable::{Question, Subject},
 };
 use banyan_proto::views::library::JobView;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
@@ -24,7 +25,6 @@ use super::{
     operations::{Found, short_id},
     root::Content,
     selector::compare_versions,
-    source::BlobKind,
 };
 
 /// Timeout for asking peers for the authors of a package.
@@ -59,7 +59,7 @@ impl Shared {
         package: PackageId,
         peers: &[PeerId],
     ) -> (Vec<Author>, Vec<PeerId>) {
-        let ask = |peer: PeerId| async move { (peer, self.question(peer, BlobKind::Authors(package)).await) };
+        let ask = |peer: PeerId| async move { (peer, self.question(peer, Question::Authors(package)).await) };
         let mut asked: FuturesUnordered<_> = peers.iter().copied().take(AUTHORS_MAX).map(ask).collect();
         let (mut authors, mut informed, mut deadline) = (Vec::new(), Vec::new(), Instant::now() + AUTHORS_TIMEOUT);
         while let Ok(Some((peer, answer))) = timeout_at(deadline, asked.next()).await {
@@ -116,8 +116,8 @@ impl Shared {
             let refused = others.iter().find(|other| !other.peers.is_empty());
             let refused = refused.map(|other| self.why_not_taken(name, other, order(other)));
             let damage = local.damage().map(|damage| format!("{damage}; `banyan library get` mends it"));
-            let title = (name, &*here.version);
-            let job = lock(&self.state).jobs.begin(Kind::Update, here.package, title, &self.port, None)?;
+            let subject = Subject::of_title(name, &here.version);
+            let job = lock(&self.state).jobs.begin(Kind::Update, here.package, subject, &self.port, None)?;
             job.set_bytes(here.bytes, here.bytes);
             job.note([format!("{name} {} is here already", here.version)].into_iter().chain(refused).chain(damage));
             job.end(Ok(()));

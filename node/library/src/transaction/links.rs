@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use super::{Library, Work, inventory::look};
 use crate::{
     attributes::folders_of,
+    disguise,
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, Link, LinkList},
-    sending,
     sentinel::{SENTINEL, SENTINEL_BYTES_MAX},
     store::{Kind, Store, StoreError, path_of, read_all, remove_tree, walk},
 };
@@ -18,7 +18,7 @@ pub(super) fn read<S: Store>(store: &S, dir: &str) -> Result<Option<LinkList>, S
         bytes => bytes,
     };
     match file(LINK_LIST, LINK_LIST_BYTES_MAX)? {
-        Some(bytes) if file(SENTINEL, SENTINEL_BYTES_MAX)?.is_some_and(|text| sending::is_sentinel(&text)) => {
+        Some(bytes) if file(SENTINEL, SENTINEL_BYTES_MAX)?.is_some_and(|text| disguise::is_sentinel(&text)) => {
             Ok(LinkList::decode(&bytes))
         }
         _ => Ok(Some(LinkList::default())),

@@ -8,8 +8,8 @@ use super::{
     layout,
 };
 use crate::{
+    disguise,
     manifest::{MANIFEST_BYTES_MAX, PackageId},
-    sending,
     sentinel::SENTINEL_BYTES_MAX,
     store::{Kind, Store, StoreError, parent, path_of, read_all, remove_tree},
 };
@@ -140,7 +140,7 @@ impl<S: Store> Library<S> {
         }
         let is_sent = || {
             let text = read_all(&self.store, &path_of(&new, &self.sentinel), SENTINEL_BYTES_MAX as u64)?;
-            Ok::<_, StoreError>(text.is_some_and(|text| sending::is_sentinel(&text)))
+            Ok::<_, StoreError>(text.is_some_and(|text| disguise::is_sentinel(&text)))
         };
         let (in_package, in_local) = if intent.old == intent.new || (intent.target == Target::Package && is_sent()?) {
             (KeepRule::None, KeepRule::Settings)

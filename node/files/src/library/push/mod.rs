@@ -16,7 +16,7 @@ use banyan_library::{
     manifest::Manifest,
     path::PATH_BYTES_MAX,
     push::{Offers, Targets, ahead_bytes},
-    unstable::Surroundings,
+    unstable::{Place, Question, Subject, Surroundings},
     wire::{OFFER_PEERS_MAX, Offer, PushState},
 };
 use banyan_proto::views::library::{JobView, SourceView};
@@ -36,7 +36,7 @@ use super::{
     Job, Kind, LibraryError, Selector, Shared, lock,
     operations::find,
     send::Sending,
-    source::{Attachment, BlobKind, Command, EVENT_QUEUE_MAX, SourceEvent},
+    source::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
     targets::{self, Absence, Absent},
 };
 
@@ -90,8 +90,8 @@ impl Shared {
             let text = format!("{} nodes are meant: at most {TARGETS_MAX} at a time", peers.len());
             return Err(LibraryError::Busy(text));
         }
-        let title = (&*local.title.name, &*local.title.version);
-        let job = state.jobs.begin(Kind::Push, package, title, &self.port, None)?;
+        let subject = Subject::of_title(&local.title.name, &local.title.version);
+        let job = state.jobs.begin(Kind::Push, package, subject, &self.port, None)?;
         job.set_bytes(0, manifest.bytes() * peers.len() as u64);
         drop(state);
         let missed = missed.into_iter().map(|absent| (absent.peer, Target::absent(absent)));
@@ -201,9 +201,9 @@ impl Push {
         }
         if self.asks_for_paths {
             let (paths, outcomes) = join(self.ask_for_paths(&served), self.ask_for_outcomes(&answered)).await;
-            for (peer, answers) in paths {
+            for (peer, (place, remark)) in paths {
                 if let Some(target) = self.targets.get_mut(&peer) {
-                    (target.place, target.remark) = answers;
+                    (target.place, target.remark) = (place.as_deref().map(Place::decode), remark);
                 }
             }
             for (peer, outcome) in answered.into_iter().zip(outcomes) {
@@ -223,7 +223,7 @@ impl Push {
             String::from_utf8(bytes).ok().filter(|text| text.len() <= PATH_BYTES_MAX)
         };
         let ask = |peer| async move {
-            (peer, join(text(peer, BlobKind::Place(package)), text(peer, BlobKind::Remark(package))).await)
+            (peer, join(text(peer, Question::Place(package)), text(peer, Question::Remark(package))).await)
         };
         join_all(served.iter().copied().map(ask)).await
     }

@@ -23,7 +23,7 @@ use super::{
     target::{State, Target},
 };
 use crate::library::{
-    Job, LibraryError, Shared, lock,
+    Job, LibraryError, Phase, Shared, lock,
     receiving::Outcome,
     send::{Clearance, Known, Sending, Standing},
     source::SourceEvent,
@@ -140,7 +140,7 @@ impl Push {
             }
             let asked: Vec<PeerId> = self.pending().collect();
             if !asked.is_empty() {
-                self.job.set_phase("running", "pushing");
+                self.job.set_running(Phase::Pushing);
                 let result = self.confirmed_round().await;
                 let twins = self.shared.port.twins().await;
                 self.fail(&twins, TWINS);
@@ -174,7 +174,7 @@ impl Push {
             if !is_offered || (done == all && sending.audience.is_closed()) {
                 return if done == all { Ok(()) } else { Err(self.failure_error(format!("{done} of {all} have it"))) };
             }
-            self.job.set_phase("waiting", "pushing");
+            self.job.set_waiting(Phase::Pushing);
             self.report_progress();
             tokio::select! {
                 () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),

@@ -2,11 +2,13 @@
 
 use std::time::Instant;
 
-use banyan_library::{unstable::REFUSAL_PREFIX, wire::PushState};
+use banyan_library::{
+    unstable::{Place, REFUSAL_PREFIX},
+    wire::PushState,
+};
 use tokio::sync::mpsc;
 
 use crate::library::{
-    pushed::IN_INBOX,
     receiving::Outcome,
     source::Command,
     targets::{Absence, Absent},
@@ -24,7 +26,7 @@ pub(super) struct Target {
     /// The bytes that the target had at the end of its round.
     pub(super) bytes: u64,
     /// The path at which the target stored the package.
-    pub(super) place: Option<String>,
+    pub(super) place: Option<Place>,
     /// The target's remark on files that had to make way.
     pub(super) remark: Option<String>,
     /// What a sending has done at the target, if the target has told it.
@@ -126,10 +128,11 @@ impl Target {
         if let Some(outcome) = &self.outcome {
             return Some(outcome.path.clone());
         }
-        let place = self.place.as_deref().filter(|_| self.is_done())?;
-        if let Some(file) = place.strip_prefix(IN_INBOX) {
-            return Some(file.to_owned());
-        }
+        let place = match &self.place {
+            Some(Place::Folder(folder)) if self.is_done() => folder,
+            Some(Place::Inbox(file)) if self.is_done() => return Some(file.clone()),
+            _ => return None,
+        };
         let separator = if place.starts_with('/') { "/" } else { "\\" };
         Some(inner.split_terminator('/').fold(place.to_owned(), |path, name| path + separator + name))
     }
@@ -139,12 +142,10 @@ impl Target {
             State::Offered => "asked".to_owned(),
             State::Reported(PushState::Fetching) => "fetching".to_owned(),
             State::Reported(PushState::Ready) => "ready".to_owned(),
-            State::Reported(PushState::Done) => match self.place.as_deref() {
+            State::Reported(PushState::Done) => match &self.place {
                 None => "done".to_owned(),
-                Some(place) => match place.strip_prefix(IN_INBOX) {
-                    Some(file) => format!("done, in its inbox: {file}"),
-                    None => format!("done: {place}"),
-                },
+                Some(Place::Inbox(file)) => format!("done, in its inbox: {file}"),
+                Some(Place::Folder(folder)) => format!("done: {folder}"),
             },
             State::Reported(PushState::Refused(reason)) => format!("refused: {reason}"),
             State::Reported(PushState::Failed(reason)) if self.needs_delete() => format!("refused: {reason}"),

@@ -6,16 +6,13 @@ use banyan_gossip::PeerId;
 use banyan_library::{
     attributes::Attributes,
     manifest::PackageId,
-    unstable::{Change, Changes, Wishes},
+    unstable::{Change, Changes, Question, Wishes},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::{sleep, timeout};
 
-use crate::library::{Job, LibraryError, Shared, lock, placing::Paused, source::BlobKind};
+use crate::library::{Job, LibraryError, Phase, Shared, lock, placing::Paused};
 
-/// The digest in a catalog request that asks whether a node updates mirrors, and so keeps to a sending's terms and
-/// wishes. If so, it answers with an empty blob.
-pub(in crate::library) const MIRRORS_QUESTION: [u8; 32] = *b"banyan: are mirrors in place? 1.";
 /// Delay before peers are asked again for the attributes of a resumed sending.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Timeout for the wishes and for an outcome.
@@ -61,7 +58,7 @@ impl Shared {
             };
             (_, attributes) = self.fetch_metadata(job, &paused.manifest, &peers).await?;
             if attributes.is_none() {
-                job.set_phase("waiting", "manifest");
+                job.set_waiting(Phase::Manifest);
                 sleep(RETRY_DELAY).await;
             }
         }
@@ -79,7 +76,7 @@ impl Shared {
         if !attributes.has_wishes() {
             return Some(attributes);
         }
-        let (serial, wishes): (u32, Wishes) = self.ask(sender, wishes_id(package)).await?;
+        let (serial, wishes): (u32, Wishes) = self.ask(sender, Question::Wishes(package)).await?;
         (attributes.terms()?.serial == serial).then(|| attributes.with_wishes(wishes))
     }
 
@@ -89,41 +86,28 @@ impl Shared {
         receiver: PeerId,
         package: PackageId,
     ) -> Option<Outcome> {
-        self.ask(receiver, outcome_id(package)).await
+        self.ask(receiver, Question::Outcome(package)).await
     }
 
-    async fn ask<T: DeserializeOwned>(self: &Arc<Self>, peer: PeerId, request: PackageId) -> Option<T> {
-        let bytes = timeout(ANSWER_TIMEOUT, self.question(peer, BlobKind::Manifest(request))).await.ok()??.ok()?;
+    async fn ask<T: DeserializeOwned>(self: &Arc<Self>, peer: PeerId, question: Question) -> Option<T> {
+        let bytes = timeout(ANSWER_TIMEOUT, self.question(peer, question)).await.ok()??.ok()?;
         ciborium::de::from_reader_with_recursion_limit(&bytes[..], 8).ok()
     }
 
-    /// The response to a manifest request of `peer` for wishes or for an outcome. `None` if `request` is neither, or
-    /// asks for an outcome and `peer` may not push.
-    pub(in crate::library) fn sending_blob(&self, peer: &PeerId, request: PackageId) -> Option<Vec<u8>> {
-        let (sending, job) = {
-            let state = lock(&self.state);
-            (state.sendings.get(&wishes_id(request)).cloned(), state.jobs.last_on_package(outcome_id(request)).cloned())
-        };
-        let mut bytes = Vec::new();
-        match (sending, job) {
-            (Some(sending), _) => {
-                ciborium::into_writer(&(sending.parcel.terms.serial, &sending.parcel.wishes), &mut bytes).ok()?;
-            }
-            (None, Some(job)) if self.accept.permits(peer) => {
-                ciborium::into_writer(lock(&job.outcome).as_ref()?, &mut bytes).ok()?;
-            }
-            (None, _) => return None,
-        }
-        Some(bytes)
+    /// The wishes for the sending `package`, with its serial.
+    pub(in crate::library) fn wishes_blob(&self, package: PackageId) -> Option<Vec<u8>> {
+        let sending = lock(&self.state).sendings.get(&package).cloned()?;
+        encode(&(sending.parcel.terms.serial, &sending.parcel.wishes))
+    }
+
+    /// What the sending `package` has done here.
+    pub(in crate::library) fn outcome_blob(&self, package: PackageId) -> Option<Vec<u8>> {
+        let job = lock(&self.state).jobs.last_on_package(package).cloned()?;
+        encode(lock(&job.outcome).as_ref()?)
     }
 }
 
-/// The id to put in a manifest request to get the wishes for the sending `package`. The mapping is its own inverse.
-fn wishes_id(package: PackageId) -> PackageId {
-    PackageId(package.0.map(|byte| byte ^ 0x3c))
-}
-
-/// The id to put in a manifest request to get the outcome of the sending `package`. The mapping is its own inverse.
-fn outcome_id(package: PackageId) -> PackageId {
-    PackageId(package.0.map(|byte| byte ^ 0x66))
+fn encode(answer: &impl Serialize) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    ciborium::into_writer(answer, &mut bytes).ok().map(|()| bytes)
 }

@@ -11,7 +11,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::{Attempt, Coming, Destination, Fetched, Outcome};
 use crate::library::{
-    Job, LibraryError, Root, Shared,
+    Job, LibraryError, Phase, Root, Shared,
     arrival::Debt,
     inbox::{has_other_names, note_link_in_inbox},
     lock,
@@ -146,7 +146,7 @@ impl Shared {
         fetched: Fetched,
     ) -> Result<Attempt, LibraryError> {
         let turn = self.turn_for(job, (&planned.root, &planned.site.top)).await?;
-        job.set_phase("running", "committing");
+        job.set_running(Phase::Committing);
         let (shared, running, known) = (Arc::clone(self), Arc::clone(job), coming.clone());
         let root = Arc::clone(&planned.root);
         let commit = move |root: &Root| {

@@ -21,10 +21,10 @@ use banyan_library::{
     unstable::{LINK_LIST, Made, Sender, Survey, Wishes},
 };
 
-pub(super) use self::answers::{MIRRORS_QUESTION, Outcome};
+pub(super) use self::answers::Outcome;
 use self::site::Destination;
 use super::{
-    Job, LibraryError, Shared,
+    Job, LibraryError, Phase, Shared,
     disk::DiskDownload,
     held::Partial,
     lock,
@@ -141,7 +141,7 @@ impl Shared {
         let roots = self.writable_roots()?;
         let paused = self.paused_download(job, roots.clone()).await?;
         let (mut coming, liars) = self.learn(job, paused.as_ref()).await?;
-        job.set_phase("running", "checking");
+        job.set_running(Phase::Checking);
         let (choosing, is_dry_run) = (coming.clone(), job.is_dry_run());
         let choose = move || {
             for root in roots.iter().filter(|_| !is_dry_run) {
@@ -226,8 +226,7 @@ impl Shared {
         }
         // Without them, private files would arrive readable for all.
         let attributes = attributes.ok_or_else(|| LibraryError::NoSource(format!("the modes of {}", job.name)))?;
-        let sender = Sender::of_version(&job.version).expect("the job is on a sending");
-        let sender = sender.of_dry_run().unwrap_or(sender);
+        let sender = job.subject.sending().expect("the job is on a sending").sender.clone();
         let title = Title::new(&job.name, &sender.version());
         let title = Some(title.map_err(|error| LibraryError::BadPackage(error.to_string()))?);
         let receipt = Receipt { manifest, title, authors, attributes: Some(attributes) };

@@ -20,7 +20,7 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_library::{
     catalog::{Entry, Holding},
-    unstable::{Removal, Sender, Terms, Wishes},
+    unstable::{Question, Removal, Sender, Subject, Terms, Wishes},
 };
 use banyan_proto::views::library::JobView;
 use banyan_system::logging;
@@ -45,15 +45,13 @@ use self::{
     parcel::{Files, Manner},
     saved::{Saved, SavedOrder},
 };
-use super::{Job, Kind, Library, LibraryError, Shared, lock, root::now_s, source::BlobKind};
+use super::{Job, Kind, Library, LibraryError, Shared, lock, root::now_s};
 
 /// A node that has just started gets this long to learn of a node that is meant.
 const MEETING_TIME: Duration = Duration::from_secs(2);
 /// The interval between checks while a sending waits to begin.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The digest in a catalog request that asks whether a node carries out link lists. If so, it answers with an empty blob.
-pub(super) const LINKS_QUESTION: [u8; 32] = *b"banyan: are link lists known? 1.";
-/// Timeout for that question.
+/// Timeout for the question whether a node carries out link lists.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum length of any time in an [`Order`].
 const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
@@ -186,9 +184,9 @@ impl Shared {
         let after = |time: Duration| Instant::now() + time.min(TIME_MAX);
         let (audience, deadline) = (Audience::new(&order.to), order.timeout.map(after));
         let terms = Terms { removal: order.removal, source: order.listing.source_id(), serial: order.serial };
-        let me = Sender::of_peer(self.me);
         let manner = Manner {
-            sender: if order.dry_run { me.for_dry_run() } else { me },
+            sender: Sender::of_peer(self.me),
+            is_dry_run: order.dry_run,
             is_for_all: audience.is_everybody() && !order.dry_run,
             rate: order.rate,
             terms,
@@ -268,15 +266,16 @@ impl Shared {
     /// Registers a sending and its job. An earlier sending of that name to the same nodes and place makes way. Any other
     /// goes first, unless it is kept on offer. One that `is_resumed` is refused if a newer one has begun since the restart.
     async fn begin_sending(&self, sending: &Arc<Sending>, is_resumed: bool) -> Result<Arc<Job>, LibraryError> {
-        let Parcel { title, manifest, .. } = &*sending.parcel;
+        let Parcel { heading, manifest, .. } = &*sending.parcel;
+        let title = heading.title();
         if !self.allow.permits(&Entry::new(manifest, title.clone(), Holding::Complete)) {
             return Err(LibraryError::NotFound(format!(
                 "{} is not offered to others: see --library-allow",
                 title.name
             )));
         }
-        let is_dry_run = Sender::of_version(&title.version).is_some_and(|sender| sender.of_dry_run().is_some());
-        let data_dir = if is_dry_run { None } else { self.data_dir.as_deref() };
+        let subject = Subject::Sending(heading.clone());
+        let data_dir = if heading.is_dry_run { None } else { self.data_dir.as_deref() };
         let files = data_dir.map(|dir| Saved::new(dir, &sending.parcel.listing().name));
         loop {
             {
@@ -285,8 +284,8 @@ impl Shared {
                 if is_resumed && waiting.is_none() {
                     return Err(LibraryError::Busy(format!("{} was sent anew", title.name)));
                 }
-                let running = state.jobs.on_title(&title.name, &title.version).filter(|job| job.kind == Kind::Push);
-                let earlier = state.sendings.values().find(|earlier| earlier.parcel.title == *title);
+                let running = state.jobs.on_subject(&subject).filter(|job| job.kind == Kind::Push);
+                let earlier = state.sendings.values().find(|earlier| earlier.parcel.heading == *heading);
                 match (running, earlier) {
                     (Some(job), None) => job.cancel(),
                     (Some(job), Some(earlier)) if sending.repeats(earlier) => job.cancel(),
@@ -297,13 +296,7 @@ impl Shared {
                         }
                     }
                     _ => {
-                        let job = state.jobs.begin(
-                            Kind::Push,
-                            manifest.id(),
-                            (&title.name, &title.version),
-                            &self.port,
-                            None,
-                        )?;
+                        let job = state.jobs.begin(Kind::Push, manifest.id(), subject, &self.port, None)?;
                         state.sendings.insert(manifest.id(), Arc::clone(sending));
                         if let Some(waiting) = waiting {
                             state.resumable.remove(waiting.file());
@@ -348,18 +341,18 @@ impl Shared {
     /// Those of `peers` that carry out no link lists: nodes of version 0.1.1 or older, and those on Windows. A peer
     /// that does not answer at all is not among them.
     pub(super) async fn without_links(self: &Arc<Self>, peers: Vec<PeerId>) -> Vec<PeerId> {
-        let is_without = |peer| async move { (!self.knows(peer, LINKS_QUESTION).await?).then_some(peer) };
+        let is_without = |peer| async move { (!self.knows(peer, Question::KnowsLinks).await?).then_some(peer) };
         let asked = join_all(peers.into_iter().map(|peer| timeout(QUESTION_TIMEOUT, is_without(peer)))).await;
         asked.into_iter().filter_map(|answer| answer.ok().flatten()).collect()
     }
 
     /// Whether `peer` knows `question`. It does not if it answers only another one. `None` if it has no library or is gone.
-    async fn knows(self: &Arc<Self>, peer: PeerId, question: [u8; 32]) -> Option<bool> {
-        while self.question(peer, BlobKind::Catalog(question)).await.is_none() {
+    async fn knows(self: &Arc<Self>, peer: PeerId, question: Question) -> Option<bool> {
+        while self.question(peer, question).await.is_none() {
             let catalog = self.port.rows(None).await?.rows.into_iter().find(|row| row.peer == peer)?.library?;
-            if self.question(peer, BlobKind::Catalog(catalog.digest)).await.is_some() {
+            if self.question(peer, Question::Catalog(catalog.digest)).await.is_some() {
                 // The first question may have been lost with a stream.
-                return Some(self.question(peer, BlobKind::Catalog(question)).await.is_some());
+                return Some(self.question(peer, question).await.is_some());
             }
             // Its catalog may have just changed, as by an earlier sending.
             sleep(POLL_INTERVAL).await;
@@ -382,7 +375,7 @@ impl Shared {
 
     /// Whether `peer` answers that it carries out link lists.
     async fn holds_links(self: &Arc<Self>, peer: PeerId) -> bool {
-        self.question(peer, BlobKind::Catalog(LINKS_QUESTION)).await.is_some()
+        self.question(peer, Question::KnowsLinks).await.is_some()
     }
 
     /// Fails if the roster may lack nodes, so that a sending cannot tell whether all that are meant have it.

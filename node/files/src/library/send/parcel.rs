@@ -13,7 +13,7 @@ use banyan_library::{
     path::PackagePath,
     piece::FileHasher,
     sentinel::{SENTINEL, Title},
-    unstable::{LINK_LIST, LINKS_DIR, Link, LinkList, Sender, Terms, Wishes},
+    unstable::{Heading, LINK_LIST, LINKS_DIR, Link, LinkList, Sender, Terms, Wishes},
 };
 use bytes::Bytes;
 use tokio::{
@@ -62,6 +62,7 @@ pub(super) enum ReadFault {
 #[derive(Debug, Clone)]
 pub(super) struct Manner {
     pub(super) sender: Sender,
+    pub(super) is_dry_run: bool,
     /// Whether the parcel is listed for all nodes.
     pub(super) is_for_all: bool,
     /// The limit of what leaves this node, in bytes a second.
@@ -82,7 +83,7 @@ pub(in crate::library) enum ParcelFile {
 /// Something that this node is sending.
 #[derive(Debug)]
 pub(in crate::library) struct Parcel {
-    pub(in crate::library) title: Title,
+    pub(in crate::library) heading: Heading,
     pub(in crate::library) manifest: Arc<Manifest>,
     pub(in crate::library) attributes: Attributes,
     pub(in crate::library) terms: Terms,
@@ -178,10 +179,14 @@ impl Parcel {
         keep_going: KeepGoing<'_>,
     ) -> Result<Self, LibraryError> {
         let bad = |error: &dyn std::error::Error| LibraryError::BadSource(format!("it cannot be sent: {error}"));
-        let (listing, sender) = (&files.listing, &manner.sender);
-        let sentinel = sender.sentinel(&listing.name);
-        let title = Title::new(&listing.name, &sender.version()).and_then(|_| Title::read(sentinel.as_bytes(), ""));
-        let title = title.map_err(|error| bad(&error))?;
+        let listing = &files.listing;
+        let mut heading =
+            Heading { name: listing.name.clone(), sender: manner.sender.clone(), is_dry_run: manner.is_dry_run };
+        let sentinel = heading.sentinel();
+        // Receivers read the name from the sentinel, which cannot hold every one. The wishes have the exact name.
+        let title =
+            Title::new(&listing.name, &heading.sender.version()).and_then(|_| Title::read(sentinel.as_bytes(), ""));
+        heading.name = title.map_err(|error| bad(&error))?.name;
         let mut entries = Vec::with_capacity(listing.files.len() + 2);
         let mut unread = BTreeMap::new();
         for (file, hashed) in listing.files.iter().zip(hashes.of(&files, keep_going)?) {
@@ -215,11 +220,11 @@ impl Parcel {
                 .filter(|(_, why)| why == super::walk::SPECIAL)
                 .map(|(path, _)| path.clone())
                 .collect(),
-            link_list: if sender.of_dry_run().is_some() { link_list } else { Vec::new() },
+            link_list: if heading.is_dry_run { link_list } else { Vec::new() },
             ..manner.wishes.clone()
         };
         Ok(Self {
-            title,
+            heading,
             attributes: attributes(listing, &manifest, &listed, (&manner, !links.0.is_empty())),
             manifest: Arc::new(manifest),
             terms: manner.terms,
@@ -388,8 +393,14 @@ mod tests {
         let sender = Sender::of_peer(PeerId::from_key_bytes([1; 32]));
         let pack = |listing: &Listing, command| {
             let terms = Terms { removal: Default::default(), source: 0, serial: 0 };
-            let manner =
-                Manner { sender: sender.clone(), is_for_all: true, rate: None, terms, wishes: Wishes::default() };
+            let manner = Manner {
+                sender: sender.clone(),
+                is_dry_run: false,
+                is_for_all: true,
+                rate: None,
+                terms,
+                wishes: Wishes::default(),
+            };
             Parcel::pack(Files::new(listing.clone(), command), manner, &Hashes::default(), &|| true)
         };
         let id = pack(&listing, None).expect("packs").manifest.id();

@@ -9,14 +9,14 @@ use banyan_gossip::PeerId;
 use banyan_library::{
     catalog::Holding,
     manifest::PackageId,
-    unstable::{Doubt, Estimate, REFUSAL_PREFIX, Refusal, Removal, Sender, Wishes},
+    unstable::{Doubt, Estimate, Question, REFUSAL_PREFIX, Refusal, Removal, Wishes},
 };
 use banyan_system::{logging, state_file::StateFile};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::{POLL_INTERVAL, Sending};
-use crate::library::{Shared, lock, receiving::MIRRORS_QUESTION};
+use crate::library::{Shared, lock};
 
 const FILE: &str = "sent-to-older";
 /// Maximum number of entries in the ledger. Beyond it the oldest is forgotten.
@@ -97,7 +97,7 @@ impl Shared {
     /// Decides whether `sending` may be offered to `peer`. Waits for as long as the peer does not answer.
     pub(in crate::library) async fn clear(self: Arc<Self>, peer: PeerId, sending: Arc<Sending>) -> Clearance {
         loop {
-            match self.knows(peer, MIRRORS_QUESTION).await {
+            match self.knows(peer, Question::KnowsMirrors).await {
                 Some(true) => return Clearance::Guarded,
                 Some(false) => break,
                 None => sleep(POLL_INTERVAL).await,
@@ -105,15 +105,15 @@ impl Shared {
         }
         let (parcel, removal) = (&sending.parcel, sending.parcel.terms.removal);
         let wishes = &parcel.wishes;
-        let is_dry_run = Sender::of_version(&parcel.title.version).is_some_and(|it| it.of_dry_run().is_some());
-        let flags = [("--dry-run", is_dry_run), ("--into", wishes.into.is_some()), ("--adopt", wishes.adopt)];
+        let flags =
+            [("--dry-run", parcel.heading.is_dry_run), ("--into", wishes.into.is_some()), ("--adopt", wishes.adopt)];
         if let Some((flag, _)) = flags.into_iter().find(|(_, is_given)| *is_given) {
             return Clearance::Withheld(format!("its version cannot keep to {flag}: upgrade it"));
         }
         if removal == Removal::Allowed && wishes.skipped.is_empty() && wishes.excludes.is_empty() {
             return Clearance::Unguarded("its version does not count what it changes and removes");
         }
-        let noted = lock(&self.ledger).entry(peer, &parcel.title.name).cloned();
+        let noted = lock(&self.ledger).entry(peer, &parcel.heading.name).cloned();
         // An entry that was lost may have told of another source, or of far more files.
         let loss = if noted.is_none() { lock(&self.ledger).file.as_ref().and_then(StateFile::loss) } else { None };
         if let Some(loss) = &loss
@@ -139,7 +139,7 @@ impl Shared {
 
     /// The package that the catalog of `peer` lists under the title of `sending`.
     fn listed_at(&self, peer: PeerId, sending: &Sending) -> Option<PackageId> {
-        let (state, title) = (lock(&self.state), &sending.parcel.title);
+        let (state, title) = (lock(&self.state), sending.parcel.heading.title());
         let named = state.titles().into_iter().filter(|(_, listed)| listed.name == title.name);
         let versions = named.flat_map(|(_, listed)| listed.versions).filter(|it| it.version == title.version);
         let is_there = |package: &PackageId| {
@@ -153,7 +153,7 @@ impl Shared {
         if receivers.is_empty() {
             return;
         }
-        let name = sending.parcel.title.name.clone();
+        let name = sending.parcel.heading.name.clone();
         let package = sending.parcel.manifest.id();
         let outline = sending.outline();
         let shared = Arc::clone(self);

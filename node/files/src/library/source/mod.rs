@@ -17,8 +17,9 @@ use banyan_gossip::{PeerId, unstable::Backoff};
 use banyan_library::{
     bitfield::PieceSet,
     download::{End, RequestId},
-    manifest::{Manifest, PackageId},
+    manifest::Manifest,
     piece::Piece,
+    unstable::Question,
     wire::{
         Answer, Ask, BLOCK_HEAD_BYTES, Block, CHUNK_HEAD_BYTES, HEAD_BYTES, Head, Kind as Frame, Offer, PushState,
         WireError,
@@ -36,7 +37,7 @@ use table::Table;
 
 /// Capacity of the command queue for one peer.
 const COMMANDS_MAX: usize = 4096;
-/// Maximum number of blob requests (`Question`) queued for a peer while there is no stream to it.
+/// Maximum number of questions queued for a peer while there is no stream to it.
 const QUESTIONS_MAX: usize = 64;
 /// Capacity of a job's queue of events from its sources.
 pub(super) const EVENT_QUEUE_MAX: usize = 256;
@@ -62,33 +63,15 @@ pub(super) enum Command {
     Install(u64),
     /// Withdraws the push of the job with this id.
     Withdraw(u64),
-    Question(Question),
+    Question(OpenQuestion),
 }
 
-/// A request for a blob that is fetched as a whole, such as a catalog or a manifest.
+/// A question that waits for its answer.
 #[derive(Debug)]
-pub(super) struct Question {
-    pub(super) what: BlobKind,
+pub(super) struct OpenQuestion {
+    pub(super) what: Question,
     /// Receives the blob, or an error if the peer violated the protocol before the blob was complete.
     pub(super) answer: oneshot::Sender<Result<Vec<u8>, WireError>>,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) enum BlobKind {
-    /// The catalog with this digest.
-    Catalog([u8; 32]),
-    Manifest(PackageId),
-    /// The authors of a package. Sent as a catalog request with the package's id, so older nodes answer `Gone`.
-    Authors(PackageId),
-    /// The path at which the peer stored a pushed package.
-    /// Sent as a catalog request with the bitwise inverse of the package id.
-    Place(PackageId),
-    /// The peer's remark on files that made way for a pushed package. Sent as a catalog request with the
-    /// package's [`remark_id`](super::pushed::remark_id).
-    Remark(PackageId),
-    /// The anchors of a package's pieces. Sent as a catalog request with the package's
-    /// [`anchors_id`](super::shifted::anchors_id).
-    Anchors(PackageId),
 }
 
 /// An event from a peer to a job.
@@ -159,9 +142,9 @@ impl Shared {
     ///
     /// # Errors
     /// The peer broke the protocol.
-    pub(super) async fn question(self: &Arc<Self>, peer: PeerId, what: BlobKind) -> Option<Result<Vec<u8>, WireError>> {
+    pub(super) async fn question(self: &Arc<Self>, peer: PeerId, what: Question) -> Option<Result<Vec<u8>, WireError>> {
         let (answer, answered) = oneshot::channel();
-        self.source(peer).send(Command::Question(Question { what, answer })).await.ok()?;
+        self.source(peer).send(Command::Question(OpenQuestion { what, answer })).await.ok()?;
         answered.await.ok()
     }
 }
@@ -172,7 +155,7 @@ struct PeerClient {
     queue: mpsc::Receiver<Command>,
     jobs: BTreeMap<u64, Attachment>,
     /// The blob requests that have not been sent yet.
-    questions: VecDeque<Question>,
+    questions: VecDeque<OpenQuestion>,
 }
 
 /// A job's registration with the task of one peer.

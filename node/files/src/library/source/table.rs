@@ -3,25 +3,19 @@
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use banyan_library::{
-    attributes::request_id,
     bitfield::PieceSet,
-    catalog::CATALOG_BYTES_MAX,
     download::{End, RequestId},
-    manifest::MANIFEST_BYTES_MAX,
     piece::Piece,
     wire::{Answer, Ask, Blob, Offer, WireError},
 };
 
-use super::{
-    super::{pushed::remark_id, shifted::anchors_id},
-    Attachment, BlobKind, Question, SourceEvent,
-};
+use super::{Attachment, OpenQuestion, SourceEvent};
 
 /// The pending requests on one stream, by request id.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     next: u64,
-    pub(super) questions: BTreeMap<u64, (Question, Blob)>,
+    pub(super) questions: BTreeMap<u64, (OpenQuestion, Blob)>,
     /// The follow and push requests, each as (job id, attachment, response blob).
     follows: BTreeMap<u64, (u64, Attachment, Blob)>,
     pub(super) requests: BTreeMap<u64, (u64, RequestId, Attachment, Range<u32>)>,
@@ -68,17 +62,9 @@ impl Table {
         self.ids.retain(|(other, _), _| *other != job);
     }
 
-    pub(super) fn question(&mut self, question: Question, out: &mut Vec<u8>) {
+    pub(super) fn question(&mut self, question: OpenQuestion, out: &mut Vec<u8>) {
         let id = self.id();
-        match question.what {
-            BlobKind::Catalog(digest) => Ask::Catalog(id, digest),
-            BlobKind::Authors(package) => Ask::Catalog(id, package.0),
-            BlobKind::Place(package) => Ask::Catalog(id, request_id(package).0),
-            BlobKind::Remark(package) => Ask::Catalog(id, remark_id(package).0),
-            BlobKind::Anchors(package) => Ask::Catalog(id, anchors_id(package).0),
-            BlobKind::Manifest(package) => Ask::Manifest(id, package),
-        }
-        .put(out);
+        question.what.ask(id).put(out);
         self.questions.insert(id, (question, Blob::default()));
     }
 
@@ -115,15 +101,7 @@ impl Table {
         match answer {
             Answer::Blob(id, bytes) => {
                 if let Some((question, blob)) = self.questions.get_mut(&id) {
-                    let most = match question.what {
-                        BlobKind::Catalog(_)
-                        | BlobKind::Authors(_)
-                        | BlobKind::Place(_)
-                        | BlobKind::Remark(_)
-                        | BlobKind::Anchors(_) => CATALOG_BYTES_MAX,
-                        BlobKind::Manifest(_) => MANIFEST_BYTES_MAX,
-                    };
-                    blob.expect(bytes, most)?;
+                    blob.expect(bytes, question.what.answer_bytes_max())?;
                 } else if let Some((_, attached, blob)) = self.follows.get_mut(&id) {
                     blob.expect(bytes, attached.manifest.piece_count().div_ceil(8) as usize)?;
                 } else if id > self.next {

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use super::{Entry, Library, Made, Mirror, Site, Stamp, TransactionError, tree};
 use crate::{
+    disguise,
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX, LINKS_DIR},
     scan::KEPT_MANIFEST,
-    sending,
     sentinel::{SENTINEL, SENTINEL_BYTES_MAX},
     store::{Kind, Store, StoreError, path_of, read_all, remove_tree},
     transaction::{
@@ -58,7 +58,7 @@ impl<S: Store> Library<S> {
 pub(super) fn has_sentinel<S: Store>(store: &S, dir: &str) -> Result<bool, StoreError> {
     match read_all(store, &path_of(dir, SENTINEL), SENTINEL_BYTES_MAX as u64) {
         Err(StoreError::WrongKind(..) | StoreError::TooMuch(..)) => Ok(false),
-        text => Ok(text?.is_some_and(|text| sending::is_sentinel(&text))),
+        text => Ok(text?.is_some_and(|text| disguise::is_sentinel(&text))),
     }
 }
 

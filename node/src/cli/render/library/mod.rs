@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use banyan_library::unstable::Sender;
+use banyan_library::unstable::Subject;
 
 use super::{
     amount, seconds, short,
@@ -233,11 +233,15 @@ fn delivery(target: &SourceView, path: Option<&str>, is_dry_run: bool) -> String
 
 /// Whether `job` is that of a `banyan send` at this node.
 fn is_sending(job: &JobView) -> bool {
-    job.kind == "push" && job.version.as_deref().and_then(Sender::of_version).is_some()
+    job.kind == "push" && subject(job).sending().is_some()
 }
 
 fn is_dry_run(job: &JobView) -> bool {
-    job.version.as_deref().and_then(Sender::of_version).is_some_and(|sender| sender.of_dry_run().is_some())
+    subject(job).sending().is_some_and(|heading| heading.is_dry_run)
+}
+
+fn subject(job: &JobView) -> Subject {
+    Subject::of_title(&job.name, job.version.as_deref().unwrap_or_default())
 }
 
 /// Why a job is not faster.
