@@ -20,6 +20,9 @@ use crate::{
 /// The beginning of the text of every [`Refusal`]. A sender tells refusals from failures by it.
 pub const REFUSAL_PREFIX: &str = "it would remove ";
 
+/// A folder that shrinks by less is not judged by its bytes: among a few small files, any one may be most of them.
+const SHRINK_BYTES_MIN: u64 = 1024 * 1024;
+
 /// What a sender allows its receivers to remove.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -81,12 +84,17 @@ pub enum Change {
 pub enum Doubt {
     /// The source has no file, like the mount point of a share that is not mounted.
     Empty,
-    /// The receiver's files came from another path with the same name.
+    /// Version 0.2.0 has put the files there from another path, or into another subfolder.
     OtherSource,
     /// The source lacks more than half of the files that it had. A file that has moved is not lost.
     MostLost {
         /// The number of files that the source had.
         sent: u32,
+    },
+    /// The source lacks more than half of the bytes that it had, and has no new files in their place.
+    MostBytesLost {
+        /// The share of the bytes that it lacks.
+        percent: u8,
     },
 }
 
@@ -141,6 +149,10 @@ pub(crate) struct Plan {
     /// The number of files of the last sending, and of those whose content the new one lacks.
     sent: u32,
     lost: u32,
+    /// The bytes of the same files, and of those that are new and have not moved.
+    sent_bytes: u64,
+    lost_bytes: u64,
+    new_bytes: u64,
     is_empty: bool,
 }
 
@@ -153,6 +165,15 @@ impl From<(Removal, u64, u32)> for Terms {
 impl From<Terms> for (Removal, u64, u32) {
     fn from(Terms { removal, source, serial }: Terms) -> Self {
         (removal, source, serial)
+    }
+}
+
+impl Item {
+    const fn bytes(&self) -> u64 {
+        match self {
+            Self::File(size, _) => *size,
+            Self::Link(_) | Self::Folder => 0,
+        }
     }
 }
 
@@ -175,6 +196,7 @@ impl fmt::Display for Refusal {
             Doubt::Empty => write!(f, ", and the source is empty"),
             Doubt::OtherSource => write!(f, " that came from another source of the same name"),
             Doubt::MostLost { sent } => write!(f, " of {sent}: the source has lost most of its files"),
+            Doubt::MostBytesLost { percent } => write!(f, ": the source has lost {percent} % of its bytes"),
         }
     }
 }
@@ -227,18 +249,25 @@ impl Plan {
         }
         for (path, before) in earlier {
             let is_sent_file = before.item != Item::Folder && !before.is_leftover;
-            plan.sent += u32::from(is_sent_file);
+            if is_sent_file {
+                plan.sent += 1;
+                plan.sent_bytes += before.item.bytes();
+            }
             if coming.get(path).is_some_and(|(item, _)| is_same_kind(&before.item, item)) {
                 continue;
             }
             if is_sent_file {
                 match newcomers.get_mut(&before.item) {
                     Some(count) if *count > 0 => *count -= 1,
-                    _ => plan.lost += 1,
+                    _ => {
+                        plan.lost += 1;
+                        plan.lost_bytes += before.item.bytes();
+                    }
                 }
             }
             plan.count_gone(path, before, removal);
         }
+        plan.new_bytes = newcomers.iter().map(|(item, count)| item.bytes() * u64::from(*count)).sum();
         // A folder stays for the leftovers in it, and goes with them.
         let above: Vec<String> =
             folders_of(plan.leftovers.keys().map(String::as_str)).into_iter().map(str::to_owned).collect();
@@ -291,6 +320,7 @@ impl Plan {
 
     /// The reason not to carry out this plan without [`Removal::Allowed`], if there is one.
     pub(crate) const fn refusal(&self, is_other_source: bool) -> Option<Refusal> {
+        let shrink_bytes = self.lost_bytes.saturating_sub(self.new_bytes);
         let doubt = if !self.removes() {
             return None;
         } else if self.is_empty {
@@ -299,6 +329,8 @@ impl Plan {
             Doubt::OtherSource
         } else if self.lost > self.sent / 2 {
             Doubt::MostLost { sent: self.sent }
+        } else if shrink_bytes > self.sent_bytes / 2 && shrink_bytes >= SHRINK_BYTES_MIN {
+            Doubt::MostBytesLost { percent: (self.lost_bytes as u128 * 100 / self.sent_bytes as u128) as u8 }
         } else {
             return None;
         };
@@ -398,6 +430,20 @@ mod tests {
             assert_eq!(counts(&kept), [expected[0], expected[1], 0, expected[2]], "{before} -> {after}");
             assert_eq!(kept.refusal(true), None, "{before} -> {after}");
         }
+    }
+
+    #[test]
+    fn source_is_refused_if_it_has_lost_most_bytes_and_nothing_takes_their_place() {
+        let large = |path: &str, byte: &str| format!("{path}={}", byte.repeat(SHRINK_BYTES_MIN as usize));
+        let before = held(&format!("a=1 b=2 c=3 {}", large("share/shard", "x")));
+        let doubt = |more: String| {
+            Plan::new(&before, &parsed(&format!("a=1 b=2 c=3 {more}")), Removal::Guarded)
+                .refusal(false)
+                .map(|it| it.doubt)
+        };
+        assert_eq!(doubt("share/".to_owned()), Some(Doubt::MostBytesLost { percent: 99 }));
+        assert_eq!([doubt(large("moved", "x")), doubt(large("successor", "y"))], [None, None]);
+        assert_eq!(Plan::new(&held("a=1 b=2 c=longer"), &parsed("a=1 b=2"), Removal::Guarded).refusal(false), None);
     }
 
     #[test]

@@ -24,6 +24,7 @@ mod changes;
 mod disguise;
 pub mod download;
 mod excludes;
+mod instalments;
 pub mod journal;
 mod link_list;
 pub mod manifest;
@@ -51,6 +52,7 @@ pub mod unstable {
     pub use crate::download::seeders::{CongestedSeeders, Swarm};
     pub use crate::download::surroundings::{Position, Surroundings};
     pub use crate::excludes::{Excludes, NameRules, TooManyRules};
+    pub use crate::instalments::{Need, deferred};
     pub use crate::link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, nested_path, substitute};
     pub use crate::path::fold;
     pub use crate::piece::{hash_piece, hashes_of_pieces};
@@ -65,7 +67,7 @@ pub mod unstable {
     };
     pub use crate::target::Target;
     pub use crate::transaction::mirror::{
-        Applied, Effects, Made, Mirror, OLD_COPIES_MAX, Site, Survey, Update, old_name,
+        Applied, Effects, Gains, Inner, Made, Mirror, Site, Survey, Unfetched, Update, old_name,
     };
-    pub use crate::wishes::Wishes;
+    pub use crate::wishes::{LINK_LIST_TOLD_BYTES_MAX, Wishes};
 }

@@ -4,7 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{excludes::Excludes, store::parent};
 
-/// The wishes for one sending. Only the nodes that it is pushed to ask for them, and no node passes them on.
+/// A longer link list travels only as a file of the sending, which receivers pass on to each other, unless that is a dry run.
+pub const LINK_LIST_TOLD_BYTES_MAX: usize = 1024 * 1024;
+
+/// The wishes for one sending. Its receivers ask the sender for them, and pass on the [lasting](Self::lasting) ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Wishes {
@@ -12,7 +15,7 @@ pub struct Wishes {
     pub name: String,
     /// The folder to put it into: a path from a library, or an absolute one within a library.
     pub into: Option<String>,
-    /// Whether a folder that this sender has not sent is updated too.
+    /// Whether a folder is updated although it has little in common with the source.
     pub adopt: bool,
     /// Whether files that were changed at the receiver are replaced without an old copy.
     pub overwrite: bool,
@@ -22,12 +25,35 @@ pub struct Wishes {
     pub skipped: Vec<String>,
     /// Those of `skipped` that have no content, such as sockets; sorted.
     pub special: Vec<String>,
-    /// The encoded link list of a dry run, in which no piece is fetched.
+    /// The encoded link list, so that a receiver can plan before it fetches a piece. Empty if it is too long.
     #[serde(with = "serde_bytes")]
     pub link_list: Vec<u8>,
+    /// The Unix time at which the sending began, by the clock of the node that holds these wishes.
+    pub begun_ms: Option<i64>,
+    /// Stands for `begun_ms` on the way to another node, so that no two clocks are compared. Version 0.3.0 tells none.
+    pub age_ms: Option<u64>,
 }
 
 impl Wishes {
+    /// These wishes as a node tells them whose clock shows `now_ms`.
+    #[must_use]
+    pub fn told(self, now_ms: i64) -> Self {
+        let age_ms = self.begun_ms.map(|begun_ms| now_ms.saturating_sub(begun_ms).max(0).unsigned_abs());
+        Self { begun_ms: None, age_ms, ..self }
+    }
+
+    /// The wishes that were [told](Self::told), for a node whose clock shows `now_ms`.
+    #[must_use]
+    pub fn heard(self, now_ms: i64) -> Self {
+        Self { begun_ms: self.age_ms.map(|age_ms| now_ms.saturating_sub_unsigned(age_ms).max(0)), age_ms: None, ..self }
+    }
+
+    /// The wishes that describe the source and its place, without what one command allows and when it began.
+    #[must_use]
+    pub fn lasting(&self) -> Self {
+        Self { adopt: false, overwrite: false, link_list: Vec::new(), begun_ms: None, age_ms: None, ..self.clone() }
+    }
+
     /// The skipped paths whose content the sending lacks.
     pub(crate) fn unread(&self) -> impl Iterator<Item = &String> {
         self.skipped.iter().filter(|path| self.special.binary_search(path).is_err())
@@ -43,5 +69,20 @@ impl Wishes {
             above = parent(above);
         }
         self.excludes.covers(path, is_folder)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn order_of_sendings_does_not_depend_on_their_senders_clocks() {
+        let arrived = |begun_ms, senders_now_ms| {
+            Wishes { begun_ms: Some(begun_ms), ..Wishes::default() }.told(senders_now_ms).heard(5_000).begun_ms
+        };
+        assert_eq!([arrived(900_000, 903_000), arrived(10, 20)], [Some(2_000), Some(4_990)]);
+        assert_eq!(arrived(20, 10), Some(5_000), "the sender's clock was set back");
+        assert_eq!(Wishes { begun_ms: Some(1), ..Wishes::default() }.heard(5_000).begun_ms, None);
     }
 }

@@ -52,7 +52,7 @@ async fn every_node_gets_a_line_and_the_exit_code_says_whether_all_have_it() {
     // Until the sender has heard of all three, and of their libraries.
     let lines = async {
         loop {
-            let (code, text) = send(&sender, &at("mine/notes.txt"), "all").await;
+            let (code, text) = send(&sender, &at("mine/notes.txt"), "all,bare").await;
             if ["has it", "--library-accept", "has no library"]
                 .iter()
                 .all(|part| text.lines().any(|line| line.contains(part) && !line.contains("hint")))
@@ -67,6 +67,10 @@ async fn every_node_gets_a_line_and_the_exit_code_says_whether_all_have_it() {
     let place = text.lines().find_map(|line| line.strip_prefix("taker")?.split_once("has it: "));
     assert_eq!(fs::read_to_string(place.expect("it is named").1.trim_end()).expect("reads"), "hello");
     assert!(!at("closed/notes.txt").exists());
+
+    // A node without a library is meant only if it is named.
+    let (code, text) = send(&sender, &at("mine/notes.txt"), "all").await;
+    assert!(code == Some(9) && text.contains("1 of 2 nodes have notes.txt"), "{code:?}: {text}");
 
     // Names that a package keeps for itself arrive all the same.
     let (code, text) = send(&sender, &at("mine/site"), "label=taker").await;

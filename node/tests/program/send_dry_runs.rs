@@ -15,15 +15,14 @@ use crate::{
 };
 
 /// The user and the group `nobody`.
-const NOBODY: u32 = 65534;
+pub(crate) const NOBODY: u32 = 65534;
 /// The words of a dry run, and those of the sending in their place.
-const TENSES: [(&str, &str); 6] = [
+const TENSES: [(&str, &str); 5] = [
     ("would have it", "has it"),
     ("nodes would have", "nodes have"),
     ("dry run at", "files at"),
     ("would become", "is now"),
     ("would arrive", "has arrived"),
-    ("would take", "has taken"),
 ];
 
 /// What the sending must print whose dry run has printed `text`.
@@ -47,16 +46,16 @@ impl Lab {
         dry
     }
 
-    fn is_roots(&self) -> bool {
+    pub(crate) fn is_roots(&self) -> bool {
         self.folder.path().metadata().expect("looks").uid() == 0
     }
 
-    fn set_mode(&self, path: &str, mode: u32) {
+    pub(crate) fn set_mode(&self, path: &str, mode: u32) {
         fs::set_permissions(self.at(path), fs::Permissions::from_mode(mode)).expect("sets it");
     }
 
     /// Starts a node that takes everything into `home/lib`, and that modes bind even if the tests run as root.
-    fn ordinary_taker(&self) -> Process {
+    pub(crate) fn ordinary_taker(&self) -> Process {
         fs::create_dir_all(self.at("home/lib")).expect("makes");
         self.set_mode("", 0o755);
         let node = Process::spawn(&self.at("home"), "pc", |command| {
@@ -86,7 +85,7 @@ impl Lab {
 }
 
 #[test]
-fn dry_run_names_old_copies_folders_that_stay_and_files_that_cannot_be_restored() {
+fn dry_run_names_old_copies_and_folders_that_stay() {
     let lab = Lab::new();
     fs::create_dir(lab.at("inbox")).expect("makes");
     let _pc = lab.start_with("pc", &["--library-inbox", lab.at("inbox").to_str().expect("it is text")]);
@@ -103,10 +102,11 @@ fn dry_run_names_old_copies_folders_that_stay_and_files_that_cannot_be_restored(
     let dry = lab.foretell(&["run"], 0, "is now z.old, kind.old");
     assert!(dry.contains("remove  used/x\n") && !dry.contains("remove  used/\n"), "{dry}");
 
-    lab.fill("pc.lib/run", &["a.old", "a.old2", "a.old3", "a.old4", "a.old5", "a.old6", "a.old7", "a.old8", "a.old9"]);
+    lab.fill("pc.lib/run", &["a.old"]);
     lab.write("pc.lib/run/a", "mine");
     lab.write("run/b", "new");
-    lab.foretell(&["run"], 9, "0 added, 1 changed, 0 removed");
+    lab.foretell(&["run"], 0, "is now .banyan/old/run/a.old2");
+    assert_eq!([lab.read("pc.lib/run/a.old"), lab.read("pc.lib/.banyan/old/run/a.old2")], ["a.old", "mine"]);
 
     lab.write("inbox/note", "mine");
     lab.foretell(&["note"], 0, "in its inbox is now note.old");

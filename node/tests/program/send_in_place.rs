@@ -36,7 +36,7 @@ impl Lab {
         file.write_all_at(text.as_bytes(), 0).and_then(|()| file.set_modified(date)).expect("writes");
     }
 
-    fn inode(&self, path: &str) -> u64 {
+    pub(crate) fn inode(&self, path: &str) -> u64 {
         self.at(path).metadata().expect("looks").ino()
     }
 }

@@ -55,8 +55,8 @@ fn doubtful_source_removes_nothing_until_it_is_confirmed() {
     lab.fill("data", &["a"]);
     lab.expect(&["data"], 9, "3 files of 4: the source has lost most");
     lab.fill("other/data", &names[1..]);
-    lab.expect(&["other/data"], 9, "1 file that came from another source");
-    let refused = lab.report(&["other/data"]);
+    let refused = lab.report(&["data"]);
+    assert_eq!(refused["verdict"]["result"], "partial");
     assert_eq!([&refused["changed"], &refused["receivers"][0]["needs_delete"]], [false, true]);
     assert!(lab.holds("pc.lib/data", &names) && !lab.at("pc.lib/data/lost+found").exists());
 
@@ -84,7 +84,6 @@ fn no_delete_keeps_files_links_and_private_folders_until_delete_is_given() {
     lab.expect(&["data"], 0, "4 added");
     fs::remove_dir_all(lab.at("data")).expect("removes");
     lab.fill("data", &["turns/folder"]);
-    // With a link list the refusal comes after the download.
     symlink("turns", lab.at("data/latest")).expect("links");
     lab.expect(&["data"], 9, "4 files of 4");
     lab.expect(&["data", "--no-delete"], 0, "2 added, 0 changed, 0 removed, 4 kept");
@@ -166,17 +165,16 @@ fn recovery_sets_the_exact_modes_without_the_sender() {
 }
 
 #[test]
-fn files_of_another_source_stay_guarded_after_a_sending_that_leaves_them_out() {
+fn folder_that_loses_most_of_its_bytes_in_a_few_files_is_guarded() {
     let lab = Lab::new();
     let _pc = lab.taker("pc");
-    lab.fill("first/data", &["a", "b", "c", "models/m"]);
-    lab.fill("second/data", &["a", "b", "c"]);
-    lab.expect(&["first/data"], 0, "4 added");
-    for _ in 0..2 {
-        lab.expect(&["second/data", "--exclude", "models/"], 0, "0 removed");
-    }
-    lab.expect(&["second/data"], 9, "1 file that came from another source");
-    lab.expect(&["second/data", "--delete"], 0, "1 removed");
+    lab.fill("data", &["a", "b", "c"]);
+    lab.write("data/share/shard", vec![1; 2 << 20]);
+    lab.expect(&["data"], 0, "4 added");
+    fs::remove_file(lab.at("data/share/shard")).expect("removes");
+    lab.foretell(&["data"], 9, "it would remove 1 file: the source has lost 99 % of its bytes");
+    lab.write("data/share/successor", vec![2; 2 << 20]);
+    lab.expect(&["data"], 0, "1 added, 0 changed, 1 removed");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! `banyan send` beside the real `rsync -aH`, on drawn trees with drawn changes at both ends, repeats, dry runs and kills.
+//! Two nodes send in turn. With root, some folders are a group's, and every second seed has a disk with little room.
 //!
-//! `BANYAN_SEEDS=0..1000 cargo test -p banyan-node --test program send_rsync::` runs other seeds than the first three.
+//! `BANYAN_SEEDS=0..1000 cargo test -p banyan-node --test program send_rsync::` runs other seeds than the first four.
 
 #![expect(clippy::disallowed_methods, reason = "it polls with a deadline")]
 
@@ -11,7 +12,7 @@ use std::{
     ops::Range,
     os::unix::{
         ffi::OsStrExt,
-        fs::{FileExt, MetadataExt, PermissionsExt, symlink},
+        fs::{FileExt, MetadataExt, PermissionsExt, chown, symlink},
     },
     path::{Path, PathBuf},
     process::Command,
@@ -24,6 +25,7 @@ use fastrand::Rng;
 use crate::{
     kit::process::Process,
     send_dry_runs::{come_true, summary},
+    send_room::{STUDENTS, SmallDisk},
     sending::{Lab, ended},
 };
 
@@ -45,6 +47,8 @@ const NAMES: [&[u8]; 12] = [
 const PATTERNS: [&str; 8] = ["*.log", "cache/", "/a", "b/*", "**/B", "[ab]/cache", "a/**/b", "local/***"];
 /// The beginning of everything that the receiver's user writes.
 const USERS: &[u8] = b"user";
+/// The bit by which a folder gives its group to what is made in it.
+const SET_GROUP_ID: u32 = 0o2000;
 const ROUNDS: usize = 4;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,6 +65,7 @@ struct Entry {
     mode: u32,
     modified: (i64, i64),
     inode: u64,
+    group: u32,
 }
 
 /// Everything in a folder, by path. The empty path is the folder.
@@ -91,7 +96,10 @@ fn read_tree(top: &Path) -> Tree {
             Content::File(bytes.iter().take(16).copied().collect(), blake3::hash(&bytes))
         };
         let modified = (found.mtime(), found.mtime_nsec());
-        tree.insert(path, Entry { content, mode: found.mode(), modified, inode: found.ino() });
+        tree.insert(
+            path,
+            Entry { content, mode: found.mode() & !SET_GROUP_ID, modified, inode: found.ino(), group: found.gid() },
+        );
     }
     tree
 }
@@ -108,9 +116,11 @@ fn change(rng: &mut Rng, top: &Path, mark: &[u8]) {
     let file = pick(rng, |content| matches!(content, Content::File(..)));
     let text = [mark, rng.u64(..).to_string().as_bytes()].concat();
     let clear = |place: &Path| drop(fs::remove_file(place).or_else(|_| fs::remove_dir_all(place)));
-    let set_mode = |place: &Path, mode| fs::set_permissions(place, fs::Permissions::from_mode(mode));
+    let set_mode = |place: &Path, mode: u32| {
+        fs::set_permissions(place, fs::Permissions::from_mode(mode | (place.metadata()?.mode() & SET_GROUP_ID)))
+    };
     let is_root = fs::metadata(top).expect("looks").uid() == 0;
-    let _ = match (rng.u8(..17), file) {
+    let _ = match (rng.u8(..22), file) {
         (0..=2, _) => {
             clear(&place);
             fs::create_dir(&place).and_then(|()| fs::write(place.join("a"), text))
@@ -141,6 +151,16 @@ fn change(rng: &mut Rng, top: &Path, mark: &[u8]) {
             })
         }
         (14, Some(file)) => write_keeping_size_and_date(&file, &text),
+        (15..=17, file) if mark != USERS => {
+            // Large enough to be short of room for.
+            let mut bytes = vec![0; rng.usize(50_000..200_000)];
+            rng.fill(&mut bytes);
+            bytes[..text.len()].copy_from_slice(&text);
+            let place = if rng.bool() { file.unwrap_or(place) } else { place };
+            clear(&place);
+            fs::write(place, bytes)
+        }
+        (18, _) if mark != USERS && folder != top => fs::rename(folder, top.join(place.file_name().expect("has one"))),
         _ => {
             clear(&place);
             fs::write(place, if mark != USERS && rng.u8(..4) == 0 { &[][..] } else { &text })
@@ -167,6 +187,10 @@ fn rsync(flags: &[&str], from: &Path, to: &Path) -> bool {
 struct Case<'a> {
     lab: &'a Lab,
     pc: &'a mut Option<Process>,
+    colleague: &'a Process,
+    disk: Option<&'a SmallDisk>,
+    /// Whether the library's folder gives its files a group.
+    is_groups: bool,
     rng: Rng,
     name: String,
     /// The paths at the receiver that are the user's although they have no content of the user's.
@@ -181,6 +205,12 @@ impl Case<'_> {
             change(&mut self.rng, &source, b"sent");
         }
         let adopts = self.rng.u8(..4) == 0 && !source.join("version.ini").exists();
+        // The copy of rsync has the source's group.
+        self.is_groups = self.rng.bool() && !adopts && self.lab.is_roots();
+        if self.is_groups {
+            chown(self.lab.at("pc.lib"), None, Some(STUDENTS)).expect("gives it");
+        }
+        self.lab.set_mode("pc.lib", if self.is_groups { 0o2755 } else { 0o755 });
         if adopts {
             assert!(rsync(&[], &source, &there));
             self.foreign.extend(read_tree(&there).into_keys());
@@ -231,12 +261,14 @@ impl Case<'_> {
             let found = after.get(path).unwrap_or_else(|| panic!("{case}: {path:?} is missing"));
             let outline = |it: &Entry| (it.content.clone(), it.mode, it.modified);
             assert_eq!(outline(found), outline(sent), "{case}: {path:?}");
+            assert!(!self.is_groups || found.group == STUDENTS, "{case}: {path:?} has another group");
             let are_linked_alike = *inodes.entry(sent.inode).or_insert(found.inode) == found.inode
                 && *originals.entry(found.inode).or_insert(sent.inode) == sent.inode;
             assert!(are_linked_alike, "{case}: {path:?} has other hard links");
         }
+        let attic = read_tree(&self.lab.at("pc.lib/.banyan/old").join(&self.name));
         for (path, entry) in before.iter().filter(|(_, entry)| entry.content.is_users()) {
-            let is_kept = after.values().any(|found| found.content == entry.content);
+            let is_kept = after.values().chain(attic.values()).any(|found| found.content == entry.content);
             assert!(is_kept || (overwrites && fresh.contains_key(path)), "{case}: the user's {path:?} is lost");
         }
         // The differences of the manual: what is the user's stays, and so do old copies and the folders of both.
@@ -258,9 +290,14 @@ impl Case<'_> {
     /// Sends until that succeeds. The receiver may be killed meanwhile: at a drawn time, or once it has committed. A dry
     /// run may come first, and must say what the sending says.
     fn send(&mut self, flags: &[&str], case: &str) {
-        let words = [&[self.name.as_str()], flags].concat();
+        let mut words = [&[self.name.as_str()], flags].concat();
+        let sender = if self.rng.bool() { &self.lab.desk } else { self.colleague };
+        let mut tight = self.disk.filter(|_| self.rng.u8(..4) > 0);
+        if let Some(disk) = tight {
+            disk.fill(self.rng.u64(..500_000));
+        }
         if self.rng.u8(..8) == 0 {
-            let mut child = self.lab.command(&words).spawn().expect("it starts");
+            let mut child = self.lab.command(&words).env("BANYAN_SOCKET", &sender.socket).spawn().expect("it starts");
             let work = self.lab.at("pc.lib/.banyan/get");
             let awaited = ["manifest", "attributes", "plan"][self.rng.usize(..3)];
             let has_come =
@@ -272,36 +309,70 @@ impl Case<'_> {
             sleep(Duration::from_micros(self.rng.u64(..3000)));
             *self.pc = None;
             *self.pc = Some(self.lab.start("pc"));
-            if ended(child).0 == Some(0) {
+            let has_arrived = ended(child).0 == Some(0);
+            tight.take().inspect(|disk| disk.empty());
+            for node in [&self.lab.desk, self.colleague] {
+                crate::kit::process::until("the receiver is back", || {
+                    self.lab.send_from(node, &["hello"]).0 == Some(0)
+                });
+            }
+            if has_arrived {
                 return;
             }
-            crate::kit::process::until("the receiver is back", || self.lab.send(&["hello"]).0 == Some(0));
         }
-        let dry =
-            if self.rng.u8(..3) == 0 { Some(self.lab.send(&[&words[..], &["--dry-run"]].concat())) } else { None };
-        let (code, text) = self.lab.send(&words);
-        assert_eq!(code, Some(0), "{case}: {text}");
-        if let Some((dry_code, dry)) = dry {
-            assert_eq!((dry_code, come_true(&dry)), (code, summary(&text)), "{case}: {dry}");
+        let has_dry_run = self.rng.u8(..3) == 0;
+        loop {
+            let dry = has_dry_run.then(|| self.lab.send_from(sender, &[&words[..], &["--dry-run"]].concat()));
+            let (code, text) = self.lab.send_from(sender, &words);
+            let is_full = text.contains("MB of room") || text.contains("no space left");
+            if let Some(disk) = tight.take_if(|_| is_full) {
+                println!("{case}: it does not fit: {text}");
+                disk.empty();
+                continue;
+            }
+            if let Some((dry_code, dry)) = dry {
+                assert_eq!((dry_code, come_true(&dry)), (code, summary(&text)), "{case}: {dry}");
+            }
+            if text.contains("has little in common") && !words.contains(&"--adopt") {
+                words.push("--adopt");
+                continue;
+            }
+            assert_eq!(code, Some(0), "{case}: {text}");
+            tight.inspect(|disk| disk.empty());
+            return;
         }
     }
 }
 
 fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("BANYAN_SEEDS") else { return 0..3 };
+    let Ok(text) = std::env::var("BANYAN_SEEDS") else { return 0..4 };
     let (first, end) = text.split_once("..").unwrap_or(("0", &text));
     first.parse().expect("a number")..end.parse().expect("a number")
 }
 
 #[test]
 fn folder_ends_as_rsync_leaves_it_but_for_the_users_files() {
-    for seeds in seeds().collect::<Vec<_>>().chunks(20) {
-        let lab = Lab::new();
-        let mut pc = Some(lab.taker("pc"));
-        for seed in seeds {
-            let name = format!("seed-{seed}");
-            Case { lab: &lab, pc: &mut pc, rng: Rng::with_seed(*seed), name, foreign: BTreeSet::new() }.run();
-            println!("seed {seed} holds");
+    for has_small_disk in [false, true] {
+        let seeds: Vec<u64> = seeds().filter(|seed| (seed % 2 == 1) == has_small_disk).collect();
+        for seeds in seeds.chunks(10) {
+            let lab = Lab::new();
+            let disk = if has_small_disk { SmallDisk::mount(&lab.at("pc.lib")) } else { None };
+            let mut pc = Some(lab.taker("pc"));
+            let colleague = lab.colleague("pc");
+            for seed in seeds {
+                let mut case = Case {
+                    lab: &lab,
+                    pc: &mut pc,
+                    colleague: &colleague,
+                    disk: disk.as_ref(),
+                    is_groups: false,
+                    rng: Rng::with_seed(*seed),
+                    name: format!("seed-{seed}"),
+                    foreign: BTreeSet::new(),
+                };
+                case.run();
+                println!("seed {seed} holds");
+            }
         }
     }
 }

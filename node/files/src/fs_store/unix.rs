@@ -139,9 +139,19 @@ impl FsStore {
             mode: Some(permissions(stat)),
             // The disks that invent inode numbers invent this time too.
             changed_ns: if self.has_lasting_inodes { i64::try_from(changed_ns).unwrap_or(0) } else { 0 },
+            stored_bytes: u64::try_from(stat.st_blocks).unwrap_or(0).saturating_mul(512),
             is_linked: stat.st_nlink > 1,
             is_own: self.user.is_root() || self.user.as_raw() == stat.st_uid,
         }
+    }
+
+    /// The group and the default ACL that the folder `dir` gives to what is made in it.
+    fn bequest(&self, dir: &str) -> Option<(Option<u32>, Vec<u8>)> {
+        let open = self.dir(dir, checked(dir).ok()?, DIR_FLAGS).ok()?;
+        let stat = fs::fstat(&open).ok()?;
+        // The BSDs and macOS always give the folder's group.
+        let gives_group = !cfg!(target_os = "linux") || Mode::from_raw_mode(stat.st_mode).contains(Mode::SGID);
+        Some((gives_group.then_some(stat.st_gid), default_acl(&open)))
     }
 
     /// Opens a file or folder, to change its mode.
@@ -201,6 +211,21 @@ const fn has_lasting_inodes(_: &OwnedFd) -> bool {
     true
 }
 
+/// The default ACL of the folder `dir` as the system stores it; empty if there is none.
+#[cfg(target_os = "linux")]
+fn default_acl(dir: &OwnedFd) -> Vec<u8> {
+    // No extended attribute is larger.
+    let mut acl = vec![0; 64 * 1024];
+    let bytes = fs::fgetxattr(dir, "system.posix_acl_default", &mut acl[..]).unwrap_or(0);
+    acl.truncate(bytes);
+    acl
+}
+
+#[cfg(not(target_os = "linux"))]
+const fn default_acl(_: &OwnedFd) -> Vec<u8> {
+    Vec::new()
+}
+
 /// Whether `error` means that the file system does not support the operation.
 const fn is_unsupported(error: Errno) -> bool {
     matches!(error, Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP | Errno::NOTTY)
@@ -214,7 +239,12 @@ const fn is_refused_name(error: Errno) -> bool {
 /// Changes the mode of an open file or folder, unless the disk has no modes.
 fn change_mode(file: &impl AsFd, path: &str, change: impl FnOnce(RawMode) -> RawMode) -> Result<(), StoreError> {
     let mode = fs::fstat(file).map_err(to_store_error(path))?.st_mode & 0o7777;
-    match fs::fchmod(file, Mode::from_raw_mode(change(mode))) {
+    let changed = change(mode);
+    // Any call clears the set-group-id bit of a folder whose group this process is not in.
+    if changed == mode {
+        return Ok(());
+    }
+    match fs::fchmod(file, Mode::from_raw_mode(changed)) {
         Err(error) if error == Errno::PERM || is_unsupported(error) => Ok(()),
         set => set.map_err(to_store_error(path)),
     }
@@ -333,6 +363,10 @@ impl Store for FsStore {
         let open = self.dir(dir, checked(dir)?, PARENT_FLAGS)?;
         let rights = fs::Access::WRITE_OK | fs::Access::EXEC_OK;
         fs::accessat(&open, ".", rights, AtFlags::empty()).map_err(to_store_error(dir))
+    }
+
+    fn bequeath_alike(&self, one: &str, other: &str) -> bool {
+        one == other || self.bequest(one) == self.bequest(other)
     }
 
     fn restrict(&self, path: &str, allowed: u32) -> Result<(), StoreError> {

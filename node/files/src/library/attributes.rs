@@ -27,7 +27,7 @@ impl Shared {
         let encoded = move |it: &Attributes| if is_exact { it.encode() } else { it.encode_for_any(&manifest) };
         let encode = move || match &held {
             Held::Complete { root, folder, local, .. } => match &local.content {
-                Content::Made(manifest, known) => {
+                Content::Made(manifest, known, _) => {
                     let read = || Attributes::read(root.library.store(), folder, manifest).ok().map(|it| it.encode());
                     known.get_or_init(read).clone()
                 }

@@ -145,7 +145,7 @@ pub(super) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Res
         !job.cancel.is_cancelled()
     };
     let in_package = match &local.content {
-        Content::Made(manifest, _) => root.hash_again(folder, &mut progress).map(|found| compare(manifest, &found)),
+        Content::Made(manifest, ..) => root.hash_again(folder, &mut progress).map(|found| compare(manifest, &found)),
         Content::Sent(mirror, _) => verify_mirror(root, mirror, &mut progress),
         _ => root.audit(folder, job.package, Depth::Content, &mut progress).map(|local| local.damage()),
     };

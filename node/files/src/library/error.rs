@@ -77,6 +77,14 @@ pub enum LibraryError {
     #[error("{0}")]
     #[doc(hidden)]
     Removal(String),
+    /// A sending has left out paths that could not be read.
+    #[error("{0}")]
+    #[doc(hidden)]
+    LeftOut(String),
+    /// A sending may have missed machines, because the list of earlier receivers is lost.
+    #[error("{0}")]
+    #[doc(hidden)]
+    ReceiversForgotten(String),
     /// The node has stopped.
     #[error("the library has stopped")]
     Unavailable,
@@ -94,13 +102,13 @@ impl LibraryError {
             Self::Ambiguous { .. } => "ambiguous",
             Self::Busy(_) => "busy",
             Self::NoSource(_) => "no_source",
-            Self::Changed(_) => "changed",
+            Self::Changed(_) | Self::LeftOut(_) => "changed",
             Self::DiskFull(_) => "disk_full",
             Self::NotInstalled(_) => "not_installed",
             Self::BadPackage(_) | Self::Damaged(_) => "bad_package",
             Self::NotOwned(_) => "not_owned",
             Self::BadRoot(_) => "bad_root",
-            Self::Io(_) => "io",
+            Self::Io(_) | Self::ReceiversForgotten(_) => "io",
             Self::Cancelled => "cancelled",
             Self::PusherGone(_) => "pusher_gone",
             Self::PushFailed(_) => "push_failed",
@@ -132,6 +140,10 @@ impl LibraryError {
             Self::NoLinks => "send it with --copy-links",
             Self::Removal(_) => "if the source is right, send it with --delete or --no-delete",
             Self::TimedOut(_) => "send it again: what has arrived stays",
+            Self::LeftOut(_) => "the rest is sent; --exclude leaves such paths out without an error",
+            Self::ReceiversForgotten(_) => {
+                "see that no machine is missing above; `banyan doctor` says what to do with the file"
+            }
             Self::Unavailable => "start the node again with `banyan run`",
         }
     }

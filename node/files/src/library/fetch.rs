@@ -120,6 +120,7 @@ impl Shared {
             authors: authors.clone(),
             attributes,
             in_place: BTreeMap::new(),
+            deferred: Vec::new(),
             have: Mutex::new(opened.have().clone()),
         });
         lock(&self.state).partials.insert(job.package, Arc::clone(&partial));

@@ -208,6 +208,8 @@ impl Shared {
             Ok(()) => {}
         }
         self.activate();
+        // The row shows a first folder also if that adds nothing to the catalog.
+        self.catalog_changed.notify_one();
         Ok(lock(&self.state).folders.iter().any(|folder| folder.path == path && folder.root.is_ok()))
     }
 

@@ -40,6 +40,8 @@ pub(super) struct Partial {
     pub(super) attributes: Option<Attributes>,
     /// The files that lie in a mirror already, by index, with their paths in the store.
     pub(super) in_place: BTreeMap<usize, String>,
+    /// The pieces that a later instalment of the sending brings.
+    pub(super) deferred: Vec<Piece>,
     /// Pieces that were checked and written.
     pub(super) have: Mutex<PieceSet>,
 }
@@ -63,7 +65,7 @@ pub(super) enum Held {
 pub(super) enum Opened {
     Stored(Arc<Root>, FsFile),
     Sent(Arc<Parcel>, ParcelFile),
-    /// The sentinel or the link list in the record of a mirror.
+    /// The sentinel or the link list in the record of a mirror, or the copy of a file that is being rewritten.
     Made(Vec<u8>),
 }
 
@@ -115,6 +117,18 @@ impl Held {
         }
     }
 
+    /// The pieces that a pushing peer need not offer. It offers more only once those on offer are fetched, so it must not
+    /// wait for the deferred ones. What it takes for fetched it still serves.
+    pub(super) fn unwanted_pieces(&self) -> PieceSet {
+        let mut pieces = self.pieces();
+        if let Self::Partial(partial) = self {
+            for piece in &partial.deferred {
+                pieces.insert(*piece);
+            }
+        }
+        pieces
+    }
+
     /// Whether this node has all of `pieces`. For a complete package the range is not validated here.
     pub(super) fn has(&self, pieces: Range<u32>) -> bool {
         match self {
@@ -150,7 +164,12 @@ impl Held {
                 let (opened, found) = (store.open(&path, Access::Read).ok()?, store.metadata(&path).ok()??);
                 mirror.is_unchanged(file, &found).then_some(opened)
             }
-            Self::Complete { root, folder, .. } => {
+            Self::Complete { root, folder, local, .. } => {
+                if let Content::Made(_, _, rewritten) = &local.content
+                    && let Some(bytes) = rewritten.read(file)
+                {
+                    return Some(Opened::Made(bytes));
+                }
                 let dir = root.library.place(folder).ok()??;
                 store.open(&path_of(&dir, entry.path.as_str()), Access::Read).ok().or_else(|| {
                     // The file is behind a symbolic link, or its name is spelt differently on disk.

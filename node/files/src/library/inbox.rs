@@ -16,7 +16,7 @@ use banyan_library::{
     path::{PART_BYTES_MAX, PackagePath},
     piece::{Hash, PIECE_BYTES},
     store::{Access, Store, StoreError},
-    unstable::{Mirror, OLD_COPIES_MAX, old_name, stretches},
+    unstable::{Mirror, old_name, stretches},
 };
 use banyan_system::platform::files::{identity, open_plain, private};
 use serde::{Deserialize, Serialize};
@@ -149,7 +149,7 @@ impl Shared {
         {
             return Ok(Some(Delivered { place: earlier.place.clone(), set_aside: None, is_new: false }));
         }
-        sent.place_in(&inbox, earlier, overwrite).map(Some).map_err(|error| sent.fault(&inbox, error))
+        Ok(Some(sent.place_in(&inbox, earlier, overwrite)))
     }
 
     /// The place in the inbox of the mirror at `top`. Delivers it if a restart came between its commit and that. Blocks.
@@ -257,22 +257,17 @@ impl<'a> Sent<'a> {
     }
 
     /// Chooses the file's place in `inbox`, and that of an old copy of the `earlier` delivery.
-    fn place_in(&self, inbox: &Path, earlier: Option<Delivery>, overwrite: bool) -> io::Result<Delivered> {
+    fn place_in(&self, inbox: &Path, earlier: Option<Delivery>, overwrite: bool) -> Delivered {
         let Some(Delivery { place, hash, .. }) = earlier else {
             let place = free_place(inbox, |number| numbered(&self.title.0, number));
-            return Ok(Delivered { place, set_aside: None, is_new: true });
+            return Delivered { place, set_aside: None, is_new: true };
         };
         if (overwrite && !place.is_dir()) || has_content(&place, &hash) {
-            return Ok(Delivered { place, set_aside: None, is_new: true });
+            return Delivered { place, set_aside: None, is_new: true };
         }
         let taken = place.file_name().unwrap_or_default().to_string_lossy();
-        let mut names = (1..=OLD_COPIES_MAX).map(|number| inbox.join(old_name(&taken, number)));
-        let Some(aside) = names.find(|aside| aside.symlink_metadata().is_err()) else {
-            return Err(io::Error::other(format!(
-                "it was changed there, and has {OLD_COPIES_MAX} old copies; delete some, or use --overwrite"
-            )));
-        };
-        Ok(Delivered { place, set_aside: Some(aside), is_new: true })
+        let aside = free_place(inbox, |number| old_name(&taken, number));
+        Delivered { place, set_aside: Some(aside), is_new: true }
     }
 
     /// Puts the file into `inbox`, in place of the `earlier` delivery.
@@ -285,7 +280,7 @@ impl<'a> Sent<'a> {
     ) -> io::Result<Delivered> {
         let unfinished = inbox.join(UNFINISHED);
         let put = self.put_at(&unfinished, keep_going).and_then(|()| {
-            let delivered = self.place_in(inbox, earlier, overwrite)?;
+            let delivered = self.place_in(inbox, earlier, overwrite);
             if let Some(aside) = &delivered.set_aside {
                 fs::rename(&delivered.place, aside)?;
             }

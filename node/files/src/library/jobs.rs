@@ -15,12 +15,12 @@ use banyan_library::{
     manifest::PackageId,
     sentinel::Title,
     transaction::Cancel,
-    unstable::{Sender, Subject},
+    unstable::{Sender, Subject, Wishes},
 };
 use banyan_proto::views::{
     Event,
     library::{ExplainView, JobView, SourceView},
-    sending::{ReceiverView, SkippedView},
+    sending::{ReceiverView, SkippedView, VerdictView},
 };
 use banyan_system::logging;
 use tokio_util::sync::CancellationToken;
@@ -187,6 +187,10 @@ pub(super) struct Job {
     pub(super) receivers: Mutex<Vec<ReceiverView>>,
     /// At a sender: the first of the paths that could not be sent.
     pub(super) skipped: Mutex<Vec<SkippedView>>,
+    /// At a sender, once the job has ended: whether the sending has succeeded.
+    pub(super) verdict: OnceLock<VerdictView>,
+    /// At a receiver that catches up: the wishes that a peer has passed on.
+    pub(super) wishes: OnceLock<Wishes>,
     /// Remarks for the pushing peer beside the outcome, such as users' files that had to make way.
     remarks: Mutex<Vec<String>>,
     is_withdrawn: AtomicBool,
@@ -519,6 +523,8 @@ impl Jobs {
             outcome: Mutex::default(),
             receivers: Mutex::default(),
             skipped: Mutex::default(),
+            verdict: OnceLock::new(),
+            wishes: OnceLock::new(),
             remarks: Mutex::default(),
             is_withdrawn: AtomicBool::new(false),
             may_link: AtomicBool::new(true),

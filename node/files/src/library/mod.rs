@@ -329,13 +329,17 @@ impl Library {
         self.shared.package(&state, package)
     }
 
-    /// Fetches a package or repairs its local copy, and installs it if `install` is set. Returns once the job has started.
+    /// Fetches a package or repairs its local copy, and installs it if `install` is set. The name of something that was
+    /// sent means its newest sending. Returns once the job has started.
     ///
     /// # Errors
     /// [`LibraryError::NotFound`], [`LibraryError::Ambiguous`], [`LibraryError::Busy`],
     /// [`LibraryError::Unavailable`]. Later failures are reported in the job.
     pub async fn get(&self, package: &Selector, install: bool) -> Result<JobView, LibraryError> {
         drop(self.state()?);
+        if !install && let Some(newer) = self.shared.look_for_newer(package.as_str()).await.newest {
+            return self.shared.catch_up(Kind::Get, newer);
+        }
         self.shared.get(Kind::Get, package, install)
     }
 
@@ -348,7 +352,8 @@ impl Library {
         self.shared.get(Kind::Install, package, true)
     }
 
-    /// Updates the local package `name` to the newest version by the same author. An installed package is reinstalled.
+    /// Updates the local package `name` to the newest version by the same author, or what was sent as `name` to its newest
+    /// sending. An installed package is reinstalled.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -422,7 +427,8 @@ impl Library {
         let view = job.view();
         let receivers = lock(&job.receivers).clone();
         let skipped = lock(&job.skipped).clone();
-        Ok(JobReport { skipped, dry_run: job.is_dry_run(), ..JobReport::new(view, receivers) })
+        let verdict = job.verdict.get().cloned();
+        Ok(JobReport { skipped, verdict, dry_run: job.is_dry_run(), ..JobReport::new(view, receivers) })
     }
 
     /// Explains what limits the speed of a job.
@@ -461,7 +467,8 @@ impl Library {
     /// when the package is listed, or after 20 seconds if it is still being scanned.
     ///
     /// # Errors
-    /// [`LibraryError::NotFound`], [`LibraryError::Io`], [`LibraryError::Unavailable`].
+    /// [`LibraryError::NotFound`], [`LibraryError::Io`], [`LibraryError::Unavailable`]; [`LibraryError::BadPackage`] if the
+    /// folder holds what no package may.
     pub async fn make_package(&self, path: &Path) -> Result<(), LibraryError> {
         drop(self.state()?);
         self.shared.make_package(path).await

@@ -17,13 +17,8 @@ use banyan_system::{logging, platform::files::canonical};
 use tokio::{sync::oneshot, time::timeout};
 
 use super::{
-    Job, Kind, LibraryError, Root, Selector, Shared, State,
-    checking::verify,
-    folders::Folder,
-    jobs::Pushed,
-    lock,
-    root::{Local, ScanReason},
-    selector::compare_versions,
+    Job, Kind, LibraryError, Root, Selector, Shared, State, checking::verify, folders::Folder, jobs::Pushed, lock,
+    root::Local, selector::compare_versions,
 };
 
 /// Maximum wait for the scan of a newly made package; shorter than the clients' request timeout.
@@ -102,7 +97,13 @@ impl Shared {
         pushed: Option<Pushed>,
     ) -> Result<Arc<Job>, LibraryError> {
         let job = lock(&self.state).jobs.begin(kind, package, subject, &self.port, pushed)?;
-        let (shared, running) = (Arc::clone(self), Arc::clone(&job));
+        self.run_fetch(&job, install);
+        Ok(job)
+    }
+
+    /// Starts the task of a `job` that fetches.
+    pub(super) fn run_fetch(self: &Arc<Self>, job: &Arc<Job>, install: bool) {
+        let (shared, running) = (Arc::clone(self), Arc::clone(job));
         self.spawn(async move {
             let result = shared.fetch_or_repair(&running, install).await;
             if let Err(error) = &result {
@@ -111,7 +112,6 @@ impl Shared {
             running.end(result);
             shared.news.send_replace(());
         });
-        Ok(job)
     }
 
     /// Starts a job that verifies, uninstalls or removes a local package.
@@ -158,22 +158,20 @@ impl Shared {
         let root = lock(&self.state).roots().find(|root| root.path == above).cloned().ok_or_else(unknown)?;
         let folder = folder.to_str().ok_or_else(unknown)?.to_owned();
         let (making, name) = (Arc::clone(&root), folder.clone());
-        self.blocking(move || making.make_package(&name)).await?;
-        let (shared, (done, read)) = (Arc::clone(self), oneshot::channel::<()>());
+        let is_new = self.blocking(move || making.make_package(&name)).await?;
+        let (shared, (done, read)) = (Arc::clone(self), oneshot::channel());
         self.spawn(async move {
             let stop = shared.stop.clone();
-            // The scan is interrupted only when the node stops.
-            let _ = root
-                .operate(&shared, move |root| {
-                    root.read_folder(&folder, ScanReason::Requested, &|| !stop.is_cancelled())
-                })
-                .await;
+            let scan = move |root: &Root| root.read_new_package(&folder, is_new, &|| !stop.is_cancelled());
+            let scanned = root.operate(&shared, scan).await;
             shared.refresh();
-            drop(done);
+            let _ = done.send(scanned);
         });
-        // After the timeout, the scan continues in the background.
-        let _ = timeout(MAKE_TIMEOUT, read).await;
-        Ok(())
+        match timeout(MAKE_TIMEOUT, read).await {
+            Ok(Ok(scanned)) => scanned,
+            // What a folder may not hold shows before its files are hashed. That goes on in the background.
+            Ok(Err(_)) | Err(_) => Ok(()),
+        }
     }
 }
 

@@ -30,6 +30,8 @@ pub struct Rows {
     pub revision: u64,
     /// The rows of all live peers, excluding this node.
     pub rows: Vec<PeerRow>,
+    /// The peers whose last rows have no library, also those that are dead or have left.
+    pub without_library: Vec<PeerId>,
 }
 
 /// The fields of a peer's row that the library needs.
@@ -204,9 +206,9 @@ impl Port {
         answer.await.unwrap_or_default()
     }
 
-    /// Advertises the digest `library` in this node's row.
-    pub(super) async fn offer(&self, library: LibraryDigest) {
-        self.send(LibraryRequest::Offer(Some(library))).await;
+    /// Advertises the digest `library` in this node's row, or that the node has no library.
+    pub(super) async fn offer(&self, library: Option<LibraryDigest>) {
+        self.send(LibraryRequest::Offer(library)).await;
     }
 
     /// Sends an event to the node's user. The event is dropped if the request queue is full.

@@ -15,6 +15,8 @@ use banyan_system::logging;
 
 use super::{Job, Kind, LibraryError, Selector, Shared, follows::put_new_pieces, held::Held, jobs::Pushed, lock};
 
+/// The reason for which a node without a library refuses.
+pub(super) const NO_LIBRARY: &str = "it has no library";
 /// Maximum length of a reason sent to the pushing peer, in bytes. It may name many files.
 const REASON_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of peers that a job learns of from further offers of its package.
@@ -60,6 +62,10 @@ impl Shared {
     }
 
     fn begin_pushed(self: &Arc<Self>, peer: PeerId, offer: &Offer) -> Result<Handling, String> {
+        // A node without a library looks like one with it while it sends something to all.
+        if lock(&self.state).folders.is_empty() {
+            return Err(NO_LIBRARY.to_owned());
+        }
         if !self.accept.permits(&peer) {
             return Err("it takes no pushed packages; start it with --library-accept".to_owned());
         }
@@ -173,7 +179,7 @@ impl Shared {
             *lock(&pushed.last_heard) = Instant::now();
         }
         let held = lock(&self.state).held.get(&incoming.offer.package).cloned();
-        if let Some(have) = held.as_ref().filter(|_| incoming.job.is_ok()).map(Held::pieces) {
+        if let Some(have) = held.as_ref().filter(|_| incoming.job.is_ok()).map(Held::unwanted_pieces) {
             if incoming.announced.len() != have.len() {
                 incoming.announced = PieceSet::empty(have.len());
             }

@@ -1,4 +1,6 @@
-//! Checks that a package fits on the disk before it is fetched.
+//! Checks that a package fits on the disk before it is fetched. A sending may make room; `receiving` decides on that.
+
+use std::sync::LazyLock;
 
 use banyan_library::{
     attributes::Attributes,
@@ -25,23 +27,40 @@ pub(super) fn check(
 }
 
 /// Refuses `package` for lack of room, unless it was the last to be refused and the user `may_insist`.
-fn refuse(root: &Root, package: PackageId, (needed, free): (u64, u64), may_insist: bool) -> Result<(), LibraryError> {
+pub(super) fn refuse(
+    root: &Root,
+    package: PackageId,
+    (needed, free): (u64, u64),
+    may_insist: bool,
+) -> Result<(), LibraryError> {
     if may_insist && lock(&root.too_large).replace(package) == Some(package) {
         return Ok(());
     }
     let [needed, free] = [needed, free].map(|bytes| bytes.div_ceil(1_000_000));
-    Err(LibraryError::DiskFull(format!("it needs {needed} MB, and {} has {free} MB of room", root.path.display())))
+    let mut text = format!("it needs {needed} MB, and {} has {free} MB of room", root.path.display());
+    if let (attic, bytes @ 1_000_000..) = root.library.attic() {
+        text += &format!("; old copies take {} MB in {attic} there", bytes / 1_000_000);
+    }
+    Err(LibraryError::DiskFull(text))
 }
 
-/// The size of the pieces that have to be written. Pieces of zeros stay holes, and are known by their hashes.
+/// The size of the pieces that have to be written.
 fn needed_bytes(manifest: &Manifest, unchanged: &[usize]) -> u64 {
-    let zeros = vec![0; PIECE_BYTES as usize];
     let files = (0..manifest.files().len()).filter(|file| unchanged.binary_search(file).is_err());
-    let written = |piece: Piece| {
-        let bytes = manifest.locate(piece)?.bytes;
-        piece::verify(manifest, piece, &zeros[..bytes as usize]).is_err().then_some(u64::from(bytes))
-    };
-    files.flat_map(|file| manifest.pieces_of(file)).map(Piece).filter_map(written).sum()
+    files.map(|file| written_bytes(manifest, file)).sum()
+}
+
+/// The same for the file with the index `file`. Pieces of zeros stay holes, and are known by their hashes.
+pub(super) fn written_bytes(manifest: &Manifest, file: usize) -> u64 {
+    static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; PIECE_BYTES as usize]);
+    let mut written = 0;
+    for piece in manifest.pieces_of(file).map(Piece) {
+        let bytes = manifest.locate(piece).map_or(0, |at| at.bytes);
+        if piece::verify(manifest, piece, &ZEROS[..bytes as usize]).is_err() {
+            written += u64::from(bytes);
+        }
+    }
+    written
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{LibraryDigest, PeerId};
 use banyan_library::{
     catalog::{Catalog, ENTRIES_MAX, Entry, Holding},
     manifest::PackageId,
@@ -41,6 +41,13 @@ const CATALOG_HEDGE: Duration = Duration::from_millis(500);
 const CATALOG_RETRY: Duration = Duration::from_secs(2);
 /// Interval at which peers are asked for the manifests of folders that lack a receipt.
 const RESTORE_RECEIPTS_EVERY: Duration = Duration::from_secs(1);
+
+impl State {
+    /// The digest for this node's row. A node that has only sent something has no library.
+    fn advertised(&self) -> Option<LibraryDigest> {
+        (!self.folders.is_empty() || !self.announced.entries().is_empty()).then(|| self.announced.digest())
+    }
+}
 
 impl Shared {
     /// This node's complete or partial copy of `package`, if peers may fetch it.
@@ -192,7 +199,7 @@ impl Shared {
                 () = self.stop.cancelled() => return,
                 _ = tick.tick() => self.report_changes(),
                 () = self.catalog_changed.notified() => {
-                    let digest = lock(&self.state).announced.digest();
+                    let digest = lock(&self.state).advertised();
                     self.port.offer(digest).await;
                 }
                 Some((digest, ok)) = fetched.recv() => {

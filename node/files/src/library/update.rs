@@ -74,6 +74,10 @@ impl Shared {
     }
 
     pub(super) async fn update(self: &Arc<Self>, name: &str) -> Result<JobView, LibraryError> {
+        let sendings = self.look_for_newer(name).await;
+        if let Some(newer) = sendings.newest.filter(|newer| newer.is_update) {
+            return self.catch_up(Kind::Update, newer);
+        }
         let mut titles = lock(&self.state).titles();
         titles.retain(|(_, title)| title.name == name);
         // The name means something that was sent only if no author shares a package of that name.
@@ -85,6 +89,7 @@ impl Shared {
             .find(is_meant)
             .map(|(sender, title)| (sender.is_some(), title.versions))
             .unwrap_or_default();
+        versions.retain(|version| version.here.is_some() || !sendings.outdated.contains(&version.package));
         versions.sort_by(|a, b| compare_versions(&b.version, &a.version).then(b.here.cmp(&a.here)));
         let found = |version: &ListedVersion| Found { name: name.to_owned(), version: version.clone() };
         let is_in_place = |version: &&ListedVersion| version.here > Some(Holding::Partial);
@@ -94,7 +99,7 @@ impl Shared {
                 fetching.ok_or_else(|| LibraryError::NotFound(format!("nothing of {name} is here to update")))?;
             return self.get_found(Kind::Update, &found(fetching), false);
         };
-        // Nothing tells which of two sendings is the newer.
+        // Peers of version 0.3.0 do not tell which of two sendings is the newer.
         let order = |version: &ListedVersion| {
             if is_sent { Ordering::Equal } else { compare_versions(&version.version, &here.version) }
         };

@@ -68,6 +68,8 @@ pub struct Status {
     pub mode: Option<u32>,
     /// The time of the last change to the inode (ctime) in nanoseconds, which no program can set back. 0 if there is none.
     pub changed_ns: i64,
+    /// The room that a file takes on the disk, in bytes.
+    pub stored_bytes: u64,
     /// Whether a file has more than one name.
     pub is_linked: bool,
     /// Whether this process has the owner's rights, such as to set the mode.
@@ -291,7 +293,14 @@ pub trait Store {
     #[doc(hidden)]
     fn status(&self, path: &str) -> Result<Option<Status>, StoreError> {
         let Some(found) = self.metadata(path)? else { return Ok(None) };
-        Ok(Some(Status { found, mode: self.mode(path)?, changed_ns: 0, is_linked: false, is_own: true }))
+        Ok(Some(Status {
+            found,
+            mode: self.mode(path)?,
+            changed_ns: 0,
+            stored_bytes: found.size,
+            is_linked: false,
+            is_own: true,
+        }))
     }
 
     /// Checks that this process may make and remove names in the folder `dir`, and changes nothing.
@@ -302,6 +311,13 @@ pub trait Store {
     fn check_writable(&self, dir: &str) -> Result<(), StoreError> {
         let _ = dir;
         Ok(())
+    }
+
+    /// Whether two folders give the same group and access rights to what is made in them, as far as the store can tell.
+    #[doc(hidden)]
+    fn bequeath_alike(&self, one: &str, other: &str) -> bool {
+        let _ = (one, other);
+        true
     }
 
     /// The status of many `paths` below `dir`, faster than one by one if they are sorted. This is only

@@ -22,6 +22,7 @@ pub(super) const SENTINEL_STAGED: &str = ".banyan-sentinel";
 
 /// The file that marks a folder as a library, and holds the library's id.
 pub const OWNER: &str = ".banyan/owner";
+const OWNER_DAMAGED: &str = ".banyan/owner.damaged";
 const LOCK: &str = ".banyan/lock";
 const OWNER_KIND: &str = "banyan library 1";
 const MARKER_BYTES_MAX: u64 = 256;
@@ -136,6 +137,16 @@ pub(super) fn check_name(name: &str) -> Result<(), TransactionError> {
 /// Creates or opens the folder `.banyan`, and locks it. Returns the library's stored id, or `id` for a new library.
 pub(super) fn own<S: Store>(store: &S, id: LibraryId) -> Result<LibraryId, TransactionError> {
     let text = format!("{OWNER_KIND}\n{id:?}\n");
+    // The lock file tells a library with a damaged id from somebody else's folder of that name.
+    if matches!(owner(store), Err(TransactionError::NotOwned(_) | TransactionError::Store(StoreError::TooMuch(..))))
+        && store.metadata(LOCK)?.is_some()
+    {
+        store.lock(LOCK)?;
+        let damaged = read_all(store, OWNER, MARKER_BYTES_MAX).ok().flatten().unwrap_or_default();
+        replace_file(store, OWNER_DAMAGED, &damaged)?;
+        replace_file(store, OWNER, text.as_bytes())?;
+        return Ok(id);
+    }
     if owner(store)?.is_none() && store.metadata(OWN_DIR)?.is_some() {
         // Without an owner file, the folder may hold only the leftovers of an interrupted attempt.
         for entry in store.list(OWN_DIR)? {

@@ -26,6 +26,7 @@
 //!       plan                     the decision, if the download is for a mirror
 //!       probe                    was moved here to see whether users' files can be; or a link on its way to new/
 //!     sent/HASH                  the record of a mirror: a folder that was sent, and is updated in place
+//!     old/PATH.oldN              what users had changed in mirrors, from the second old copy of a file on
 //!     do/NAME/                   an install, uninstall or removal; alike: new/ old/ intent
 //! ```
 //!

@@ -27,6 +27,16 @@ impl Listing {
         self.add(path, FAULTS_NAMED_MAX);
     }
 
+    /// Adds the paths of `other` that this does not name yet.
+    pub(super) fn append(&mut self, other: Self) {
+        self.count += other.count - other.first.len();
+        for path in other.first {
+            if !self.first.contains(&path) {
+                self.add(&path, FAULTS_NAMED_MAX);
+            }
+        }
+    }
+
     fn add(&mut self, path: &str, named_max: usize) {
         if self.first.len() < named_max {
             self.first.push(shown(path));

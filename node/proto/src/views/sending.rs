@@ -27,6 +27,20 @@ pub struct JobReport {
     /// Whether this is `banyan send --dry-run`, so that all changes are only those that it would make.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
+    /// Whether `banyan send` has succeeded, once it has ended. Missing for other jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<VerdictView>,
+}
+
+/// The node's judgement of a sending that has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct VerdictView {
+    /// `complete` if every node that was meant has everything, `timeout`, or else `partial`.
+    pub result: String,
+    /// How many nodes have it, and what went wrong.
+    pub message: String,
+    /// What to do, unless it is complete.
+    pub hint: Option<String>,
 }
 
 /// The output of `banyan send` for several paths: a list of jobs.
@@ -110,7 +124,7 @@ impl JobReport {
     #[must_use]
     pub fn new(job: JobView, receivers: Vec<ReceiverView>) -> Self {
         let changed = any_changed(&receivers.iter().map(|receiver| receiver.changed).collect::<Vec<_>>());
-        Self { job, changed, receivers, skipped: Vec::new(), dry_run: false }
+        Self { job, changed, receivers, skipped: Vec::new(), dry_run: false, verdict: None }
     }
 }
 

@@ -34,12 +34,13 @@ use crate::{
         signals::Signals,
     },
     library::{
+        path::PART_BYTES_MAX,
         sentinel::{SENTINEL, Title},
         transaction::{HOME, PACKAGE_MARKER},
     },
     views::{
         library::JobView,
-        sending::{JobReport, JobReports},
+        sending::{JobReport, JobReports, VerdictView},
     },
 };
 
@@ -51,8 +52,6 @@ const RECORD_BYTES_MAX: u64 = 1024;
 const CANCEL_TIME: Duration = Duration::from_secs(3);
 /// Maximum number of paths that a message names.
 const NAMED_MAX: usize = 5;
-/// The hint for a sending that has left out some paths.
-const SKIPPED_HINT: &str = "the rest is sent; --exclude leaves such paths out without an error";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -66,7 +65,10 @@ pub(crate) struct Send {
     /// Put it into this folder at the receivers: a path from their library, or an absolute path within one
     #[arg(long, value_name = "PATH")]
     into: Option<String>,
-    /// Update a folder of that name although this node has not sent it
+    /// Give it this name at the receivers
+    #[arg(long = "as", value_name = "NAME", value_parser = parse_name)]
+    name: Option<String>,
+    /// Update a folder of that name although it has little in common with the source
     #[arg(long)]
     adopt: bool,
     /// List what would change at the receivers, and change nothing
@@ -89,7 +91,7 @@ pub(crate) struct Send {
     /// Send links as copies of what they lead to, also outside of the folder
     #[arg(long)]
     copy_links: bool,
-    /// Remove sent files that the source lacks, even if it is empty, is another one, or has lost most of its files
+    /// Remove sent files that the source lacks, even if it is empty or has lost most of its files or bytes
     #[arg(long)]
     delete: bool,
     /// Remove nothing at the receivers
@@ -112,7 +114,7 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan run --library ~/library --library-accept all      on the nodes that are to get it
   banyan send disk.img                                     to every node
   banyan send slides/ notes.pdf --to pc-1,pc-2
-  banyan send course --into teaching --adopt --exclude .git --to @room.txt --dry-run
+  banyan send draft --as course --into teaching --exclude .git --to @room.txt --dry-run
   banyan send disk.img --to 'room-*' --rate 20M --keep-offering 8h --detach";
 
 fn parse_rate(text: &str) -> Result<u64, String> {
@@ -120,7 +122,17 @@ fn parse_rate(text: &str) -> Result<u64, String> {
     rate.ok_or_else(|| "it is at least 64K bytes a second, as in 500K, 10M or 1.5MiB".to_owned())
 }
 
+fn parse_name(text: &str) -> Result<String, String> {
+    if Path::new(text).file_name() != Some(text.as_ref()) || text.len() > PART_BYTES_MAX {
+        return Err(format!("it is one name of at most {PART_BYTES_MAX} bytes; --into names the folders above it"));
+    }
+    Ok(text.to_owned())
+}
+
 pub(crate) async fn send(args: Send) -> Outcome {
+    if args.paths.len() > 1 && args.name.is_some() {
+        return Err(Failure::usage("--as names one file or folder", "send them one by one"));
+    }
     if args.paths.len() > 1 && args.keep_offering.is_some() && !args.detach {
         return Err(Failure::usage("the second path would wait until the first is no longer offered", "add --detach"));
     }
@@ -141,7 +153,7 @@ pub(crate) async fn send(args: Send) -> Outcome {
         Links::Kept
     };
     // All are listed first, so that a mistyped path sends nothing. A signal still ends the process here.
-    let listings = list_all(&args.paths, links, &excludes)?;
+    let listings = list_all((&args.paths, args.name.as_deref()), links, &excludes)?;
     // A program that reads JSON expects one document.
     let is_one_document = args.show.format == Format::Json && listings.len() > 1;
     let mut output = Output { format: args.show.format, gathered: is_one_document.then(Vec::new) };
@@ -212,7 +224,11 @@ async fn interruption(signals: &mut Signals) -> Signal {
 }
 
 /// Lists those of `paths` that are not excluded, each with the rules for its content. Blocks.
-fn list_all(paths: &[PathBuf], links: Links, excludes: &Excludes) -> Outcome<Vec<(Listing, Excludes)>> {
+fn list_all(
+    (paths, new_name): (&[PathBuf], Option<&str>),
+    links: Links,
+    excludes: &Excludes,
+) -> Outcome<Vec<(Listing, Excludes)>> {
     let mut listings: Vec<(Listing, Excludes)> = Vec::new();
     let mut left_out = Vec::new();
     for given in paths {
@@ -223,7 +239,7 @@ fn list_all(paths: &[PathBuf], links: Links, excludes: &Excludes) -> Outcome<Vec
             left_out.push(given.display().to_string());
             continue;
         };
-        let listing = list(given, (links, &within))?;
+        let listing = list(given, new_name, (links, &within))?;
         if listings.iter().any(|(other, _)| other.name == listing.name) {
             let message = format!("two of them are called {}, and one would replace the other", listing.name);
             return Err(Failure::usage(message, "send the folder that holds both"));
@@ -256,8 +272,9 @@ fn name_rules(given: &Path, is_folder: bool, is_alone: bool) -> NameRules {
     }
 }
 
-/// Lists the file or folder `given`. It is sent under the name that it is given by, also if that is a link. Blocks.
-fn list(given: &Path, how: (Links, &Excludes)) -> Outcome<Listing> {
+/// Lists the file or folder `given`. Without a `new_name` it is sent under the name that it is given by, also if that is a
+/// link. Blocks.
+fn list(given: &Path, new_name: Option<&str>, how: (Links, &Excludes)) -> Outcome<Listing> {
     let source = canonical(given).map_err(|error| {
         let exit = if error.kind() == io::ErrorKind::NotFound { Exit::NotFound } else { Exit::Usage };
         Failure::new(exit, format!("{}: {error}", given.display()), "name a file or folder that you can read")
@@ -266,7 +283,7 @@ fn list(given: &Path, how: (Links, &Excludes)) -> Outcome<Listing> {
         let message = format!("{} is a fetched package, and may hold your own files too", given.display());
         return Err(Failure::usage(message, "send the package with `banyan library push`"));
     }
-    let name = given.file_name().or(source.file_name()).and_then(|name| name.to_str()).map(str::to_owned);
+    let name = new_name.or_else(|| given.file_name().or(source.file_name())?.to_str()).map(str::to_owned);
     let name = name
         .ok_or_else(|| Failure::usage(format!("{} has no name in UTF-8", given.display()), "give it another name"))?;
     Listing::of(source, name, how).map_err(|problems| {
@@ -298,7 +315,7 @@ async fn send_one(
     (listing, timeout): (Listing, Option<Duration>),
     (begun, output): (&mut Option<u64>, &mut Output),
 ) -> Outcome {
-    let Send { keep_offering, rate, detach, dry_run, .. } = *args;
+    let Send { keep_offering, rate, detach, dry_run, expect, .. } = *args;
     let removal = if args.delete {
         Removal::Allowed
     } else if args.no_delete {
@@ -323,6 +340,7 @@ async fn send_one(
             serial,
             wishes,
             dry_run,
+            expect,
         };
         dialogue::begin(client, order).await
     };
@@ -341,14 +359,14 @@ async fn send_one(
         if skipped.is_empty() {
             return Ok(());
         }
-        let message = format!("the sending leaves out {}", some_of(&skipped, NAMED_MAX, "; "));
-        return Err(Failure::new(Exit::Partial, message, SKIPPED_HINT));
+        let error = LibraryError::LeftOut(format!("the sending leaves out {}", some_of(&skipped, NAMED_MAX, "; ")));
+        return Err(Failure::new(Exit::Partial, error.to_string(), error.hint()));
     }
     *begun = Some(job.id);
     let job = wait::follow(client, job, output.format).await?;
     let report = report(client, job.id).await?;
-    let verdict = verdict(&report, args.expect);
-    output.show(report).and(verdict)
+    let outcome = outcome(&report, args.expect);
+    output.show(report).and(outcome)
 }
 
 /// Warns of `paths`, if there are any.
@@ -390,48 +408,21 @@ impl Output {
     }
 }
 
-/// Fails unless every node that was meant has what the ended job has sent, and they are as many as `expected`.
-fn verdict(JobReport { job, receivers, skipped, dry_run, .. }: &JobReport, expected: Option<usize>) -> Outcome {
-    let count = |state: &str| job.sources.iter().filter(|target| target.state.starts_with(state)).count();
-    let (have, all) = (count("done"), job.sources.len().max(expected.unwrap_or(0)));
-    if job.state == "done" && have == all {
-        return Ok(());
-    }
-    let message = format!("{have} of {all} nodes {} {}", if *dry_run { "would have" } else { "have" }, job.name);
-    Err(match job.error.as_ref().filter(|error| error.code != "push_failed") {
-        Some(error) if have == all && !skipped.is_empty() => {
-            Failure::new(Exit::Partial, format!("{message}, but {}", error.message), SKIPPED_HINT)
+/// The node's verdict on the ended job, as the command's outcome.
+fn outcome(JobReport { job, verdict, .. }: &JobReport, expected: Option<usize>) -> Outcome {
+    match verdict {
+        Some(verdict) if verdict.result == "complete" => Ok(()),
+        Some(VerdictView { result, message, hint }) => {
+            let exit = if result == "timeout" { Exit::Timeout } else { Exit::Partial };
+            Err(Failure::new(exit, message, hint.clone().unwrap_or_default()))
         }
-        Some(error) if have == all && error.code == "io" => {
-            let hint = "see that no machine is missing above; `banyan doctor` says what to do with the file";
-            Failure::new(Exit::Partial, format!("{message}, but {}", error.message), hint)
-        }
-        Some(error) => {
-            let exit = if error.code == "timeout" { Exit::Timeout } else { Exit::Partial };
-            Failure::new(exit, format!("{}: {message}", error.message), "send it again: what has arrived stays")
-        }
+        // A node of version 0.3.0 gives none, and does not know what is expected.
+        None if job.state == "done" && job.sources.len() >= expected.unwrap_or(0) => Ok(()),
         None => {
-            let unknown = job.sources.iter().filter(|target| target.peer_id.is_empty()).count();
-            let guarded = receivers.iter().filter(|receiver| receiver.needs_delete).count();
-            let hints = [
-                (guarded > 0, "if the source is right, --delete removes those files and --no-delete keeps them"),
-                (count("failed") + count("quarantined") > 0, "where it has failed, mend the cause and send it again"),
-                (
-                    count("refused") > guarded,
-                    "a node takes it if it runs with --library DIR --library-accept all; --to leaves nodes out",
-                ),
-                (unknown > 0, "`banyan peers` shows the names"),
-                (
-                    count("lost") > 0 || all > job.sources.len(),
-                    "--keep-offering 8h waits for nodes that are off, and `banyan send --forget NAME` retires one",
-                ),
-            ];
-            let hints: Vec<&str> = hints.into_iter().filter_map(|(applies, hint)| applies.then_some(hint)).collect();
-            Failure::new(
-                Exit::Partial,
-                message,
-                if hints.is_empty() { "send it again".to_owned() } else { hints.join("; ") },
-            )
+            let exit =
+                if job.error.as_ref().is_some_and(|it| it.code == "timeout") { Exit::Timeout } else { Exit::Partial };
+            let message = job.error.as_ref().map_or("too few nodes have it", |error| &error.message);
+            Err(Failure::new(exit, message, "restart the node, which is older than this command"))
         }
-    })
+    }
 }

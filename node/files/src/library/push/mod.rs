@@ -2,6 +2,7 @@
 
 mod sending;
 mod target;
+mod verdict;
 
 use std::{
     collections::BTreeMap,
@@ -105,6 +106,7 @@ impl Shared {
             targets,
             excused,
             unknown: Vec::new(),
+            left_out: BTreeMap::new(),
             sending: None,
             asks_for_paths: root.is_outbox,
             barrier_open: false,
@@ -141,6 +143,8 @@ struct Push {
     excused: Vec<Absent>,
     /// The choices of a sending that select no known node. They count as failures.
     unknown: Vec<String>,
+    /// The paths that some target of a sending has not got with the rest, each with the reason.
+    left_out: BTreeMap<String, String>,
     /// Set if this is the push of something that this node sends.
     sending: Option<Arc<Sending>>,
     /// Whether to ask each target at the end for the path at which it stored the package.

@@ -2,6 +2,7 @@
 //! rounds only while the sending is kept on offer.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -31,7 +32,7 @@ use crate::library::{
 
 /// The interval between checks for nodes that have come on.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of times that a sending begins again without files that have changed. Each time drops all that have by then.
+/// Maximum number of times that a sending begins again without files that have changed, until a further node has it. Each time drops all that have by then.
 const REPACKS_MAX: usize = 16;
 /// Maximum number of further rounds for targets that have the sending, but have not said so of this command.
 const CONFIRMATIONS_MAX: usize = 2;
@@ -43,7 +44,7 @@ const TWINS: &str = "two machines have its identity, and at most one was reached
 
 impl Shared {
     /// Carries out the job of a sending, and ends it.
-    pub(in crate::library) async fn run_sending(self: Arc<Self>, job: Arc<Job>, mut sending: Arc<Sending>) {
+    pub(in crate::library) async fn run_sending(self: Arc<Self>, job: Arc<Job>, sending: Arc<Sending>) {
         let had_it = |peer| (peer, Target::new(State::Reported(PushState::Done), None));
         let mut push = Push {
             shared: Arc::clone(&self),
@@ -53,29 +54,16 @@ impl Shared {
             targets: sending.done().into_iter().map(had_it).collect(),
             excused: Vec::new(),
             unknown: Vec::new(),
+            left_out: BTreeMap::new(),
             asks_for_paths: true,
             barrier_open: false,
             sending: Some(Arc::clone(&sending)),
         };
-        let mut result = push.rounds(&sending).await;
-        for _ in 0..REPACKS_MAX {
-            if result.is_ok() || !sending.parcel.can_go_on() || push.job.cancelled.is_cancelled() {
-                break;
-            }
-            match self.repack(&sending).await {
-                Ok(next) => sending = next,
-                Err(error) => {
-                    result = Err(error);
-                    break;
-                }
-            }
-            push.begin_again(&sending);
-            result = push.rounds(&sending).await;
-        }
-        if result.is_ok() && !sending.parcel.skipped.is_empty() {
-            let count = sending.parcel.skipped.len();
+        let mut result = push.serve_all().await;
+        if result.is_ok() && !push.left_out.is_empty() {
+            let count = push.left_out.len();
             let files = if count == 1 { "1 path was".to_owned() } else { format!("{count} paths were") };
-            result = Err(LibraryError::Changed(format!("{files} left out")));
+            result = Err(LibraryError::LeftOut(format!("{files} left out")));
         }
         if result.is_ok() {
             result = self.check_roster().await;
@@ -85,16 +73,59 @@ impl Shared {
         }
         lock(&self.state).sendings.remove(&push.manifest.id());
         self.refresh();
+        push.job.verdict.get_or_init(|| push.verdict(&result, sending.expect));
         push.end(result);
     }
 }
 
 impl Push {
-    /// Goes on with `sending`, which has fewer files than the one before, for the targets that lack that one.
-    fn begin_again(&mut self, sending: &Arc<Sending>) {
+    fn current(&self) -> Arc<Sending> {
+        Arc::clone(self.sending.as_ref().expect("this is the push of a sending"))
+    }
+
+    /// Goes on with `sending`, which has other files than the one before, for the targets that lack that one.
+    fn switch_to(&mut self, sending: Arc<Sending>) {
         self.manifest = Arc::clone(&sending.parcel.manifest);
-        self.sending = Some(Arc::clone(sending));
-        self.targets.retain(|_, target| target.is_done());
+        self.sending = Some(sending);
+        self.report_skipped();
+    }
+
+    /// Shows the paths that a target lacks, and those that the present parcel leaves out.
+    fn report_skipped(&self) {
+        let mut skipped = self.left_out.clone();
+        skipped.extend(self.current().parcel.skipped.iter().cloned());
+        let listed = skipped.into_iter().take(SKIPPED_LISTED_MAX);
+        *lock(&self.job.skipped) = listed.map(|(path, reason)| SkippedView { path: shown(&path), reason }).collect();
+    }
+
+    pub(super) fn done_count(&self) -> usize {
+        self.targets.values().filter(|target| target.is_done()).count()
+    }
+
+    /// Runs the rounds, and begins again when a file changes during one. A source that is kept on offer is listed again
+    /// once. What changes even then is being written, and is left out.
+    async fn serve_all(&mut self) -> Result<(), LibraryError> {
+        self.report_skipped();
+        let (mut repacks, mut done) = (0, 0);
+        loop {
+            let Err(error) = self.rounds().await else { return Ok(()) };
+            if self.done_count() > done {
+                (repacks, done) = (0, self.done_count());
+            }
+            let sending = self.current();
+            let next = if self.job.cancelled.is_cancelled() || repacks == REPACKS_MAX {
+                return Err(error);
+            } else if sending.is_relisted && repacks == 0 && sending.parcel.has_changed() {
+                self.shared.relist(&sending).await?
+            } else if sending.parcel.can_go_on() {
+                self.shared.repack(&sending).await?
+            } else {
+                return Err(error);
+            };
+            repacks += 1;
+            self.switch_to(next);
+            self.targets.retain(|_, target| target.is_done());
+        }
     }
 
     /// Runs a round, as soon as few enough other sendings do. A target that tells of another command has joined the
@@ -127,49 +158,34 @@ impl Push {
         }
     }
 
-    async fn rounds(&mut self, sending: &Sending) -> Result<(), LibraryError> {
-        let skipped = sending.parcel.skipped.iter().take(SKIPPED_LISTED_MAX);
-        *lock(&self.job.skipped) =
-            skipped.map(|(path, reason)| SkippedView { path: shown(path), reason: reason.clone() }).collect();
+    async fn rounds(&mut self) -> Result<(), LibraryError> {
+        // Those that have said that they have no library, although their rows show one.
+        let mut desks = BTreeSet::new();
+        let mut is_listing_fresh = true;
         loop {
-            let known = self.shared.known_nodes().await?;
-            self.update_targets(sending, &known)?;
-            if sending.parcel.has_links() {
-                let unable = self.shared.without_links(self.pending().collect()).await;
-                self.fail(&unable, "it cannot hold links or such names: upgrade it, or use --copy-links");
+            let mut known = self.shared.known_nodes().await?;
+            mark_without_library(&mut known, &desks);
+            self.update_targets(&self.current(), &known)?;
+            let sending = self.current();
+            let is_needed = self.pending().next().is_some() || sending.parcel.has_changed();
+            if sending.is_relisted && is_needed && !is_listing_fresh {
+                self.switch_to(self.shared.relist(&sending).await?);
             }
-            let asked: Vec<PeerId> = self.pending().collect();
-            if !asked.is_empty() {
-                self.job.set_running(Phase::Pushing);
-                let result = self.confirmed_round().await;
-                let twins = self.shared.port.twins().await;
-                self.fail(&twins, TWINS);
-                let has_met_other_bytes =
-                    |it: &Target| it.reason().is_some_and(|it| it.ends_with("while it was being sent"));
-                if self.targets.values().any(has_met_other_bytes) {
-                    self.shared.distrust_hashes(sending);
-                }
-                if sending.parcel.has_links() {
-                    // An older node that could not be asked before has taken the link list for a plain file.
-                    let done = asked.iter().copied().filter(|peer| self.targets.get(peer).is_some_and(Target::is_done));
-                    let unsure = self.shared.unconfirmed_links(done.collect()).await;
-                    self.fail(&unsure, "it has the files, but does not confirm their links");
-                }
-                self.save_done().await;
-                let is_unguarded = |target: &Target| target.is_done() && target.caveat.is_some();
-                let unguarded = asked.iter().copied().filter(|peer| self.targets.get(peer).is_some_and(is_unguarded));
-                self.shared.note_unguarded(sending, unguarded.collect()).await;
-                // One that has failed or was cut off is meant tomorrow, too.
-                let took = asked.into_iter().filter(|peer| self.targets.get(peer).is_some_and(|it| !it.has_refused()));
-                let took = took.filter_map(|peer| Some((peer, known.get(&peer)?.0.clone()))).collect();
-                self.shared.remember_receivers(took).await;
-                // Whether the sending has failed is decided after the last round.
-                if !matches!(result, Err(LibraryError::PushFailed(_))) {
-                    result?;
-                }
-            }
-            let (done, all) =
-                (self.targets.values().filter(|it| it.is_done()).count(), self.targets.len() + self.unknown.len());
+            is_listing_fresh = false;
+            let sending = self.current();
+            self.serve_pending(&sending, &known).await?;
+            desks.extend(
+                self.targets
+                    .iter()
+                    .filter(|(peer, it)| {
+                        it.state == State::no_library() && known.get(peer).is_some_and(|(_, it)| *it == Standing::Able)
+                    })
+                    .map(|(peer, _)| *peer),
+            );
+            mark_without_library(&mut known, &desks);
+            self.drop_unmeant(&sending, &known);
+
+            let (done, all) = (self.done_count(), self.targets.len() + self.unknown.len());
             let is_offered = sending.offered_until.is_some_and(|until| Instant::now() < until);
             if !is_offered || (done == all && sending.audience.is_closed()) {
                 return if done == all { Ok(()) } else { Err(self.failure_error(format!("{done} of {all} have it"))) };
@@ -179,9 +195,56 @@ impl Push {
             tokio::select! {
                 () = self.job.cancelled.cancelled() => return Err(LibraryError::Cancelled),
                 () = self.shared.stop.cancelled() => return Err(LibraryError::Unavailable),
-                () = sleep(LOOK_INTERVAL) => self.check_sending()?,
+                () = sleep(LOOK_INTERVAL) => {}
+            }
+            if !(sending.is_relisted && sending.parcel.has_changed()) {
+                self.check_sending()?;
             }
         }
+    }
+
+    /// Runs a round for the targets that are on and lack `sending`, if there are any.
+    async fn serve_pending(&mut self, sending: &Sending, known: &Known) -> Result<(), LibraryError> {
+        if sending.parcel.has_links() {
+            let unable = self.shared.without_links(self.pending().collect()).await;
+            self.fail(&unable, "it cannot hold links or such names: upgrade it, or use --copy-links");
+        }
+        let asked: Vec<PeerId> = self.pending().collect();
+        if asked.is_empty() {
+            return Ok(());
+        }
+        self.job.set_running(Phase::Pushing);
+        let result = self.confirmed_round().await;
+        let twins = self.shared.port.twins().await;
+        self.fail(&twins, TWINS);
+        if self.targets.values().filter_map(Target::reason).any(|it| it.ends_with("while it was being sent")) {
+            self.shared.distrust_hashes(sending);
+        }
+        let served = self.those_of(&asked, Target::is_done);
+        if !served.is_empty() {
+            self.left_out.extend(sending.parcel.skipped.iter().cloned());
+        }
+        if sending.parcel.has_links() {
+            // An older node that could not be asked before has taken the link list for a plain file.
+            let unsure = self.shared.unconfirmed_links(served).await;
+            self.fail(&unsure, "it has the files, but does not confirm their links");
+        }
+        self.save_done().await;
+        let unguarded = self.those_of(&asked, |target| target.is_done() && target.caveat.is_some());
+        self.shared.note_unguarded(sending, unguarded).await;
+        // One that has failed or was cut off is meant tomorrow, too.
+        let took = self.those_of(&asked, |target| !target.has_refused());
+        let took = took.into_iter().filter_map(|peer| Some((peer, known.get(&peer)?.0.clone()))).collect();
+        self.shared.remember_receivers(took).await;
+        match result {
+            // Whether the sending has failed is decided after the last round.
+            Err(LibraryError::PushFailed(_)) => Ok(()),
+            result => result,
+        }
+    }
+
+    fn those_of(&self, peers: &[PeerId], is: fn(&Target) -> bool) -> Vec<PeerId> {
+        peers.iter().copied().filter(|peer| self.targets.get(peer).is_some_and(is)).collect()
     }
 
     /// Offers the sending to `peer`, or leaves that target out.
@@ -223,13 +286,17 @@ impl Push {
         }
     }
 
+    /// Drops the absent targets that are no longer meant: a successor has their label, or they have no library.
+    fn drop_unmeant(&mut self, sending: &Sending, known: &Known) {
+        let meant: BTreeSet<PeerId> = sending.audience.select(known).map(|(peer, ..)| peer).collect();
+        self.targets.retain(|peer, target| !target.is_absent() || meant.contains(peer) || !known.contains_key(peer));
+    }
+
     /// Makes the `known` nodes that are meant the targets. One that has answered in an earlier round keeps its outcome.
     fn update_targets(&mut self, sending: &Sending, known: &Known) -> Result<(), LibraryError> {
+        self.drop_unmeant(sending, known);
         let mut targets = std::mem::take(&mut self.targets);
-        let meant: Vec<_> = sending.audience.select(known).collect();
-        let has_successor = |peer: &PeerId| known.contains_key(peer) && meant.iter().all(|(other, ..)| other != peer);
-        targets.retain(|peer, target| !(target.is_absent() && has_successor(peer)));
-        for (peer, names, standing) in meant {
+        for (peer, names, standing) in sending.audience.select(known) {
             if targets.get(&peer).is_none_or(Target::is_absent) {
                 let state = match standing {
                     Standing::Able => State::Offered,
@@ -261,6 +328,18 @@ impl Push {
             return Err(LibraryError::TimedOut("the time is up".to_owned()));
         }
         sending.parcel.check()
+    }
+}
+
+/// Notes in `known` that `peers` have no library.
+fn mark_without_library(known: &mut Known, peers: &BTreeSet<PeerId>) {
+    for peer in peers {
+        if let Some((names, standing)) = known.get_mut(peer) {
+            names.lacks_library = true;
+            if *standing == Standing::Able {
+                *standing = Standing::NoLibrary;
+            }
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use banyan_library::{
 use tokio::sync::mpsc;
 
 use crate::library::{
+    pushed::NO_LIBRARY,
     receiving::Outcome,
     source::Command,
     targets::{Absence, Absent},
@@ -45,7 +46,7 @@ pub(super) enum State {
 
 impl State {
     pub(super) fn no_library() -> Self {
-        Self::Reported(PushState::Refused("it has no library".to_owned()))
+        Self::Reported(PushState::Refused(NO_LIBRARY.to_owned()))
     }
 }
 

@@ -6,12 +6,18 @@ use banyan_gossip::PeerId;
 use banyan_library::{
     attributes::Attributes,
     manifest::PackageId,
-    unstable::{Change, Changes, Question, Wishes},
+    unstable::{Change, Changes, LINK_LIST_TOLD_BYTES_MAX, Question, Wishes},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::{sleep, timeout};
 
-use crate::library::{Job, LibraryError, Phase, Shared, lock, placing::Paused};
+use crate::library::{
+    Job, LibraryError, Phase, Shared,
+    held::Held,
+    lock,
+    placing::Paused,
+    root::{Content, now_ms},
+};
 
 /// Delay before peers are asked again for the attributes of a resumed sending.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -77,7 +83,7 @@ impl Shared {
             return Some(attributes);
         }
         let (serial, wishes): (u32, Wishes) = self.ask(sender, Question::Wishes(package)).await?;
-        (attributes.terms()?.serial == serial).then(|| attributes.with_wishes(wishes))
+        (attributes.terms()?.serial == serial).then(|| attributes.with_wishes(wishes.heard(now_ms())))
     }
 
     /// Asks `receiver` what the sending `package` has done there.
@@ -89,15 +95,28 @@ impl Shared {
         self.ask(receiver, Question::Outcome(package)).await
     }
 
-    async fn ask<T: DeserializeOwned>(self: &Arc<Self>, peer: PeerId, question: Question) -> Option<T> {
+    pub(super) async fn ask<T: DeserializeOwned>(self: &Arc<Self>, peer: PeerId, question: Question) -> Option<T> {
         let bytes = timeout(ANSWER_TIMEOUT, self.question(peer, question)).await.ok()??.ok()?;
         ciborium::de::from_reader_with_recursion_limit(&bytes[..], 8).ok()
     }
 
-    /// The wishes for the sending `package`, with its serial.
+    /// The wishes for the sending `package`, with its serial: as its sender, or as a receiver of what was for all nodes.
     pub(in crate::library) fn wishes_blob(&self, package: PackageId) -> Option<Vec<u8>> {
-        let sending = lock(&self.state).sendings.get(&package).cloned()?;
-        encode(&(sending.parcel.terms.serial, &sending.parcel.wishes))
+        let sending = lock(&self.state).sendings.get(&package).cloned();
+        if let Some(sending) = sending {
+            return encode(&(sending.parcel.terms.serial, sending.parcel.wishes.clone().told(now_ms())));
+        }
+        let Held::Complete { local, .. } = self.held(package).filter(Held::is_for_all)? else { return None };
+        let Content::Sent(mirror, _) = &local.content else { return None };
+        // Without the patterns, a peer would remove what the sender has left out.
+        if mirror.wishes.name.is_empty() {
+            return None;
+        }
+        let mut wishes = Wishes { begun_ms: Some(mirror.begun_ms), ..mirror.wishes.clone() };
+        if mirror.all_made().link_list.len() <= LINK_LIST_TOLD_BYTES_MAX {
+            wishes.link_list.clone_from(&mirror.all_made().link_list);
+        }
+        encode(&(mirror.receipt.attributes.as_ref()?.terms()?.serial, wishes.told(now_ms())))
     }
 
     /// What the sending `package` has done here.

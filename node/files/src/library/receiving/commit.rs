@@ -1,15 +1,15 @@
 //! The end of receiving a sending: commits the update, serves the inbox and the program for arrivals, and notes the outcome.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc};
 
 use banyan_library::{
     transaction::{Listing, TransactionError},
-    unstable::{Applied, Changes, Effects, Made, Refusal, Removal, Survey, Update, Wishes},
+    unstable::{Applied, Changes, Effects, Made, Refusal, Removal, Survey, Unfetched, Update, Wishes},
 };
-use banyan_system::{logging, text::some_of};
+use banyan_system::logging;
 use tokio::sync::OwnedMutexGuard;
 
-use super::{Attempt, Coming, Destination, Fetched, Outcome};
+use super::{Attempt, Coming, Destination, Fetched, Outcome, Progress, SharedProgress, site::superseded};
 use crate::library::{
     Job, LibraryError, Phase, Root, Shared,
     arrival::Debt,
@@ -17,26 +17,29 @@ use crate::library::{
     lock,
 };
 
-/// Maximum number of inner mirrors that a message names.
-const NAMED_MAX: usize = 5;
+/// The end of a commit.
+enum Committed {
+    All(Destination),
+    Part,
+    /// Nothing: the mirror has changed during the download.
+    Overtaken,
+}
 
 /// Plans the update of the mirror at `to`. `None` if a file that the download has left out has changed. Blocks.
 pub(super) fn plan(
     coming: &Coming,
     to: &Destination,
     made: Made,
-    known: (&mut Survey, Option<&BTreeMap<usize, String>>),
+    known: (&mut Survey, Option<&Unfetched>),
     keep_going: &dyn Fn() -> bool,
 ) -> Result<Option<Update>, LibraryError> {
-    let at = (&to.site, to.earlier.as_deref(), &to.root.mirrors_within(&to.site.top));
-    match to.root.library.plan(at, (&coming.receipt, made), known, &mut |_| keep_going()) {
-        Ok(Ok(update)) if !update.overlaps().is_empty() && !coming.wishes().adopt => {
-            Err(LibraryError::NotOwned(format!(
-                "its folder holds {}, sent separately: --exclude leaves that alone, and --adopt takes it over",
-                some_of(update.overlaps(), NAMED_MAX, ", ")
-            )))
+    match to.root.library.plan(to.at(), (&coming.receipt, made), known, &mut |_| keep_going()) {
+        Ok(Ok(update)) => {
+            match update.overlaps().iter().map(|top| &to.inner[top]).find(|part| coming.is_older_than(part)) {
+                Some(newer) => Err(superseded(&to.root, newer)),
+                None => Ok(Some(update)),
+            }
         }
-        Ok(Ok(update)) => Ok(Some(update)),
         Ok(Err(refusal)) => Err(refused(refusal, coming)),
         Err(TransactionError::Incomplete(_)) => Ok(None),
         Err(error) => Err(error.into()),
@@ -51,23 +54,13 @@ fn refused(refusal: Refusal, coming: &Coming) -> LibraryError {
     })
 }
 
-/// Remarks on removals that wait, and on the inner mirrors that `update` takes over. `verb` gives the tense of that.
-pub(super) fn remark_on(job: &Job, update: &Update, verb: &str) {
+/// Remarks on removals that wait.
+pub(super) fn remark_on(job: &Job, update: &Update) {
     if update.postpones_removals() {
         job.add_remark(
             "what the source has lost stays until the paths that are left out arrive or are excluded".to_owned(),
         );
     }
-    if !update.overlaps().is_empty() {
-        job.add_remark(format!("it {verb} over {}, sent separately", some_of(update.overlaps(), NAMED_MAX, ", ")));
-    }
-}
-
-/// Forgets the inner mirrors that `update` reaches into. Blocks.
-fn take_over(job: &Job, to: &Destination, update: &Update) -> Result<(), LibraryError> {
-    to.root.forget_mirrors_in(update.record(), update.overlaps())?;
-    remark_on(job, update, "has taken");
-    Ok(())
 }
 
 impl Coming {
@@ -85,11 +78,8 @@ impl Coming {
         to.root.path.join(to.site.place(to.site.path(&source).unwrap_or_default()))
     }
 
-    /// Gives the job the outcome that the sender asks for, and the remark on a name that was taken.
+    /// Gives the job the outcome that the sender asks for.
     pub(super) fn note_outcome(&self, job: &Job, to: &Destination, outcome: Outcome) {
-        if let Some(name) = &to.avoided {
-            job.add_remark(format!("it has another {name}, which --adopt updates unless that is a package"));
-        }
         let serial = self.attributes().terms().map_or(0, |terms| terms.serial);
         let path = self.path_at(to).display().to_string();
         let top = to.root.path.join(&to.site.top).display().to_string();
@@ -119,8 +109,9 @@ impl Shared {
             if is_change {
                 shared.owe_for(&running, &known, &at)?;
             }
-            take_over(&running, &at, &update)?;
-            let mut effects = record(root, root.library.touch_up(update)?);
+            root.forget_mirrors_in(update.record(), update.overlaps())?;
+            remark_on(&running, &update);
+            let mut effects = record(root, root.library.touch_up(update)?, true);
             // The sender may not have heard the outcome of its command, as after a restart.
             if !is_change
                 && let Some(before) = at.earlier.as_ref().and_then(|it| it.receipt.attributes.as_ref())
@@ -137,52 +128,106 @@ impl Shared {
         self.conclude(job, (coming, to), committed, turn).await.map(|()| true)
     }
 
+    /// Carries out the removals of the sending ahead of its download, which leaves out the `unfetched` files.
+    pub(super) async fn clear_away(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        (coming, planned): (Coming, Destination),
+        unfetched: Unfetched,
+        progress: &SharedProgress,
+    ) -> Result<Attempt, LibraryError> {
+        let _turn = self.turn_for(job, (&planned.root, &planned.site.top)).await?;
+        let (shared, job, progress) = (Arc::clone(self), Arc::clone(job), Arc::clone(progress));
+        let root = Arc::clone(&planned.root);
+        let clear = move |root: &Root| {
+            let mut progress = lock(&progress);
+            let keep_going = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
+            if let Some(to) = planned.chosen_again(&shared.writable_roots()?, &coming)?
+                && let Some(made) = coming.known_made(&to)
+                && let Some(update) = plan(&coming, &to, made, (&mut progress.survey, None), &keep_going)?
+            {
+                let changes = root.library.clear_away(update, &unfetched)?;
+                progress.effects.add(Effects { changes, ..Effects::default() });
+                progress.has_cleared = true;
+                return Ok(Attempt::Partly);
+            }
+            Ok(Attempt::Overtaken)
+        };
+        root.operate(self, clear).await
+    }
+
     /// Commits the complete download `fetched`, which was made for the mirror at `planned`.
     pub(super) async fn commit(
         self: &Arc<Self>,
         job: &Arc<Job>,
-        coming: Coming,
-        planned: Destination,
+        (coming, planned): (Coming, Destination),
         fetched: Fetched,
+        progress: &SharedProgress,
     ) -> Result<Attempt, LibraryError> {
         let turn = self.turn_for(job, (&planned.root, &planned.site.top)).await?;
         job.set_running(Phase::Committing);
-        let (shared, running, known) = (Arc::clone(self), Arc::clone(job), coming.clone());
+        let (shared, running, known, so_far) =
+            (Arc::clone(self), Arc::clone(job), coming.clone(), Arc::clone(progress));
         let root = Arc::clone(&planned.root);
-        let commit = move |root: &Root| {
-            let Fetched { mut download, work, in_place, mut survey } = fetched;
-            if running.first_offer.get().is_some() {
-                download.set_attributes(known.attributes())?;
-            }
-            // Another sending or a user may have taken the place meanwhile.
-            let to = Destination::choose(&shared.writable_roots()?, &known)?;
-            if to.site != planned.site || !Arc::ptr_eq(&to.root, &planned.root) {
-                return Ok(None);
-            }
-            let made = download.seal()?;
-            let keep_going = || !running.cancel.is_cancelled() && !shared.stop.is_cancelled();
-            let coming = shared.without_hidden_copies(known, &to);
-            let Some(update) = plan(&coming, &to, made, (&mut survey, Some(&in_place)), &keep_going)? else {
-                return Ok(None);
-            };
-            if !keep_going() {
-                return Err(LibraryError::Cancelled);
-            }
-            if update.changes().is_any() || !to.has_had(&coming) {
-                shared.owe_for(&running, &coming, &to)?;
-            }
-            take_over(&running, &to, &update)?;
-            let committed = record(root, download.commit_update(update)?);
-            if let Err(error) = root.save_purpose(&work, None) {
-                logging::warn!(name = running.name, %error, "cannot note that a download has ended");
-            }
-            Ok(Some((to, committed)))
+        let commit = move |_: &Root| shared.commit_download(&running, (known, &planned), fetched, &mut lock(&so_far));
+        let to = match root.operate(self, commit).await? {
+            Committed::All(to) => to,
+            Committed::Part => return Ok(Attempt::Partly),
+            Committed::Overtaken => return Ok(Attempt::Overtaken),
         };
-        let Some((to, committed)) = root.operate(self, commit).await? else { return Ok(Attempt::Overtaken) };
         lock(&self.state).partials.remove(&job.package);
-        let Changes { added, changed, removed, .. } = committed.changes;
+        let effects = std::mem::take(&mut lock(progress).effects);
+        let Changes { added, changed, removed, .. } = effects.changes;
         job.note([format!("received {}: {added} added, {changed} changed, {removed} removed", job.name)]);
-        self.conclude(job, (&coming, &to), committed, turn).await.map(|()| Attempt::Done)
+        self.conclude(job, (&coming, &to), effects, turn).await.map(|()| Attempt::Done)
+    }
+
+    /// The part of [`Self::commit`] during which nothing else changes the root. Blocks.
+    fn commit_download(
+        &self,
+        job: &Job,
+        (coming, planned): (Coming, &Destination),
+        Fetched { mut download, work, unfetched }: Fetched,
+        progress: &mut Progress,
+    ) -> Result<Committed, LibraryError> {
+        if job.first_offer.get().is_some() {
+            download.set_attributes(coming.attributes())?;
+        }
+        let Some(to) = planned.chosen_again(&self.writable_roots()?, &coming)? else { return Ok(Committed::Overtaken) };
+        to.check_users_folder(&coming, &unfetched)?;
+        let made = download.seal()?;
+        let keep_going = || !job.cancel.is_cancelled() && !self.stop.is_cancelled();
+        let coming = self.without_hidden_copies(coming, &to);
+        let Some(update) = plan(&coming, &to, made, (&mut progress.survey, Some(&unfetched)), &keep_going)? else {
+            return Ok(Committed::Overtaken);
+        };
+        if !keep_going() {
+            return Err(LibraryError::Cancelled);
+        }
+        let is_last = unfetched.deferred.is_subset(&progress.tried);
+        if is_last {
+            if update.changes().is_any() || progress.has_begun() || !to.has_had(&coming) {
+                self.owe_for(job, &coming, &to)?;
+            }
+            remark_on(job, &update);
+        }
+        to.root.forget_mirrors_in(update.record(), update.overlaps())?;
+        let applied = match download.commit_update(update) {
+            Err(TransactionError::Incomplete(_)) => return Ok(Committed::Overtaken),
+            applied => applied?,
+        };
+        progress.effects.add(record(&to.root, applied, unfetched.deferred.is_empty()));
+        if let Err(error) = to.root.save_purpose(&work, None) {
+            logging::warn!(name = job.name, %error, "cannot note that a download has ended");
+        }
+        if is_last {
+            return Ok(Committed::All(to));
+        }
+        let files = 0..coming.receipt.manifest.files().len();
+        progress.tried.extend(files.filter(|file| {
+            !unfetched.deferred.contains(file) && !unfetched.found.contains_key(file) && coming.is_from_source(*file)
+        }));
+        Ok(Committed::Part)
     }
 
     /// Lets a single file be replaced without an old copy if the inbox shares it. The user's changes stay there.
@@ -240,9 +285,9 @@ impl Shared {
     }
 }
 
-/// Lets `root` list the mirror that an update has left. Blocks.
-fn record(root: &Root, Applied { mirror, effects }: Applied) -> Effects {
-    root.set_mirror(Arc::new(mirror), effects.faults == Listing::default());
+/// Lets `root` list the mirror that an update has left, which `has_all` files unless some were deferred. Blocks.
+fn record(root: &Root, Applied { mirror, effects }: Applied, has_all: bool) -> Effects {
+    root.set_mirror(Arc::new(mirror), has_all && effects.faults == Listing::default());
     effects
 }
 

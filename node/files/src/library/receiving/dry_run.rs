@@ -1,12 +1,12 @@
 //! A dry run: tells the sender what its sending would do here, and where it would be refused or fail.
 
-use banyan_library::unstable::{Effects, Survey, raw_names::shown};
+use banyan_library::unstable::{Effects, raw_names::shown};
 
 use super::{
-    Coming, Destination, Outcome,
+    Coming, Destination, Leeway, Outcome, Progress,
     commit::{failure, plan, remark_on},
 };
-use crate::library::{Job, LibraryError, Shared, room};
+use crate::library::{Job, LibraryError, Shared};
 
 /// Maximum number of paths that a dry run lists. With the longest paths, the answer fits into that for a manifest.
 const LISTED_MAX: usize = 10_000;
@@ -18,18 +18,14 @@ impl Shared {
         let keep_going = || !job.cancel.is_cancelled() && !self.stop.is_cancelled();
         let overwrite = coming.wishes().overwrite;
         let coming = self.without_hidden_copies(coming, to);
-        let (library, manifest) = (&to.root.library, &coming.receipt.manifest);
+        let library = &to.root.library;
         let made = coming.known_made(to).ok_or_else(unknown)?;
-        let mut survey = Survey::default();
-        let update = plan(&coming, to, made, (&mut survey, None), &keep_going)?.ok_or_else(unknown)?;
-        if !update.is_shallow() {
-            let in_place = library.files_in_place(to.at(), manifest, &mut survey, &mut |_| keep_going())?;
-            let in_place: Vec<usize> = in_place.into_keys().collect();
-            room::check(&to.root, (manifest, Some(coming.attributes())), &in_place, false)?;
-        }
+        let mut progress = Progress::default();
+        progress.next_step((&coming, to), Leeway::default(), &keep_going)?;
+        let update = plan(&coming, to, made, (&mut progress.survey, None), &keep_going)?.ok_or_else(unknown)?;
 
         let (Effects { changes, set_aside, faults, postpones_removals }, listed) = library.forecast(&update)?;
-        remark_on(job, &update, "would take");
+        remark_on(job, &update);
         let first = listed.iter().take(LISTED_MAX).map(|(change, path)| (*change, shown(path))).collect();
         coming.note_outcome(job, to, Outcome { changes, listed: first, ..Outcome::default() });
         if listed.len() > LISTED_MAX {

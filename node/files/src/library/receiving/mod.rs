@@ -1,12 +1,14 @@
 //! The job that receives a sending: chooses its place, fetches the files that its mirror lacks, and commits the update.
 
 mod answers;
+mod catching_up;
 mod commit;
 mod dry_run;
+mod preparing;
 mod site;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::{Arc, LazyLock, Mutex},
     time::Instant,
 };
@@ -18,11 +20,14 @@ use banyan_library::{
     sentinel::{SENTINEL, Title},
     store::StoreError,
     transaction::{Receipt, TransactionError},
-    unstable::{LINK_LIST, Made, Sender, Survey, Wishes},
+    unstable::{LINK_LIST, Made, Mirror, Sender, Unfetched, Wishes},
 };
 
 pub(super) use self::answers::Outcome;
-use self::site::Destination;
+use self::{
+    preparing::{Leeway, Progress, Step},
+    site::Destination,
+};
 use super::{
     Job, LibraryError, Phase, Shared,
     disk::DiskDownload,
@@ -30,11 +35,10 @@ use super::{
     lock,
     placing::Paused,
     reuse::{self, Places},
-    room,
-    root::Purpose,
+    root::{Content, Purpose, now_ms},
 };
 
-/// Maximum number of downloads for one sending. A further one is needed if a file that was in place changes meanwhile.
+/// Maximum number of downloads for one commit. A further one is needed if a file that was in place changes meanwhile.
 const ATTEMPTS_MAX: usize = 3;
 
 /// A sending, as far as it is known before its pieces arrive.
@@ -52,14 +56,17 @@ struct Fetched {
     download: DiskDownload,
     /// The name of its work folder.
     work: String,
-    /// The files that it leaves out, with their paths in the store.
-    in_place: BTreeMap<usize, String>,
-    survey: Survey,
+    unfetched: Unfetched,
 }
+
+/// The progress of a sending, which its steps on blocking threads take turns with.
+type SharedProgress = Arc<Mutex<Progress>>;
 
 /// The end of one attempt.
 enum Attempt {
     Done,
+    /// Room was short, and a part is done.
+    Partly,
     /// The mirror has changed during the download.
     Overtaken,
 }
@@ -73,6 +80,23 @@ impl Coming {
         self.receipt.attributes.as_ref().expect("it was made with attributes")
     }
 
+    /// Whether `other` is of a sending that began after this one. A time that has not come yet says nothing: the clock was set back.
+    fn is_older_than(&self, other: &Mirror) -> bool {
+        let terms = other.receipt.attributes.as_ref().and_then(Attributes::terms);
+        let is_same_command =
+            terms.zip(self.attributes().terms()).is_some_and(|(one, other)| one.serial == other.serial);
+        !is_same_command
+            && other.receipt.manifest != self.receipt.manifest
+            && self.wishes().begun_ms.is_some_and(|begun_ms| begun_ms < other.begun_ms && other.begun_ms <= now_ms())
+    }
+
+    /// Takes over `attributes`. A sending that does not tell its age counts as new.
+    fn set_attributes(&mut self, attributes: Attributes) {
+        let mut wishes = attributes.wishes().cloned().unwrap_or_default();
+        wishes.begun_ms.get_or_insert_with(now_ms);
+        self.receipt.attributes = Some(attributes.with_wishes(wishes));
+    }
+
     /// The sender's wishes. Older senders have none.
     fn wishes(&self) -> &Wishes {
         static NONE: LazyLock<Wishes> = LazyLock::new(Wishes::default);
@@ -81,6 +105,12 @@ impl Coming {
 
     fn name(&self) -> &str {
         if self.wishes().name.is_empty() { &self.title().name } else { &self.wishes().name }
+    }
+
+    /// Whether the manifest's file with the index `file` is one of the source: no sentinel, link list or empty folder.
+    fn is_from_source(&self, file: usize) -> bool {
+        let manifest = &self.receipt.manifest;
+        manifest.empty_folder(file).is_none() && ![SENTINEL, LINK_LIST].contains(&manifest.files()[file].path.as_str())
     }
 
     /// The content of the manifest's file at `path`, if that is `known`. It is empty if there is no such file.
@@ -107,10 +137,14 @@ impl Shared {
             let text = format!("{} was sent as plain files, and has nothing to install", job.name);
             return Err(LibraryError::NotFound(text));
         }
-        for _ in 0..ATTEMPTS_MAX {
-            match self.try_receive(job).await {
+        let progress = SharedProgress::default();
+        let mut attempts = 0;
+        while attempts < ATTEMPTS_MAX {
+            match self.try_receive(job, &progress).await {
                 Ok(Attempt::Done) => return Ok(()),
-                Ok(Attempt::Overtaken) => {}
+                // The removals come only once, and each instalment has files that none has had.
+                Ok(Attempt::Partly) => attempts = 0,
+                Ok(Attempt::Overtaken) => attempts += 1,
                 Err(error) => return self.clear_up(job, error).await,
             }
         }
@@ -137,7 +171,7 @@ impl Shared {
         Err(error)
     }
 
-    async fn try_receive(self: &Arc<Self>, job: &Arc<Job>) -> Result<Attempt, LibraryError> {
+    async fn try_receive(self: &Arc<Self>, job: &Arc<Job>, progress: &SharedProgress) -> Result<Attempt, LibraryError> {
         let roots = self.writable_roots()?;
         let paused = self.paused_download(job, roots.clone()).await?;
         let (mut coming, liars) = self.learn(job, paused.as_ref()).await?;
@@ -156,13 +190,19 @@ impl Shared {
             let (shared, job) = (Arc::clone(self), Arc::clone(job));
             return self.blocking(move || shared.dry_run(&job, coming, &to)).await.map(|()| Attempt::Done);
         }
+        let is_resumed = paused.as_ref().is_some_and(|paused| Arc::ptr_eq(&paused.root, &to.root));
+        let has_begun = lock(progress).has_begun();
         match paused {
             Some(paused) if !Arc::ptr_eq(&paused.root, &to.root) => self.abandon(&paused.root, paused.folder).await?,
             Some(_) => {}
-            None if self.commit_shallow(job, &coming, &to).await? => return Ok(Attempt::Done),
+            None if !has_begun && self.commit_shallow(job, &coming, &to).await? => return Ok(Attempt::Done),
             None => {}
         }
-        let mut fetched = self.open_for_mirror(job, &mut coming, &to).await?;
+        let unfetched = match self.next_step(job, (&coming, &to), progress, is_resumed).await? {
+            Step::ClearAway(unfetched) => return self.clear_away(job, (coming, to), unfetched, progress).await,
+            Step::Fetch(unfetched) => unfetched,
+        };
+        let mut fetched = self.open_for_mirror(job, &mut coming, &to, unfetched).await?;
         if !fetched.download.have().is_full()
             && coming.pushed_by.is_none()
             && to.earlier.is_some()
@@ -175,6 +215,12 @@ impl Shared {
         }
         let old = (&to.root, Places::Mirror(to.site.clone()));
         fetched.download = self.reuse_shifted(job, old, fetched.download, self.metadata_sources(job, &liars)).await?;
+        let deferred = fetched.unfetched.deferred.iter().flat_map(|file| coming.receipt.manifest.pieces_of(*file));
+        let deferred: Vec<Piece> = deferred.map(Piece).collect();
+        let mut have = fetched.download.have().clone();
+        for piece in &deferred {
+            have.remove(*piece);
+        }
         let partial = Arc::new(Partial {
             root: Arc::clone(&to.root),
             folder: fetched.work.clone(),
@@ -182,8 +228,9 @@ impl Shared {
             manifest: Arc::clone(&coming.receipt.manifest),
             authors: coming.receipt.authors.clone(),
             attributes: coming.receipt.attributes.clone(),
-            in_place: fetched.in_place.clone(),
-            have: Mutex::new(fetched.download.have().clone()),
+            in_place: fetched.unfetched.found.clone(),
+            deferred,
+            have: Mutex::new(have),
         });
         lock(&self.state).partials.insert(job.package, Arc::clone(&partial));
         self.refresh();
@@ -193,10 +240,10 @@ impl Shared {
             if let (Some(_), Some(pusher)) = (job.first_offer.get(), job.pusher())
                 && let (_, Some(attributes)) = self.fetch_metadata(job, &coming.receipt.manifest, &[pusher]).await?
             {
-                coming.receipt.attributes = Some(attributes);
+                coming.set_attributes(attributes);
                 coming.pushed_by = Some(pusher);
             }
-            self.commit(job, coming, to, fetched).await
+            self.commit(job, (coming, to), fetched, progress).await
         };
         let result = result.await;
         lock(&self.state).partials.remove(&job.package);
@@ -210,7 +257,8 @@ impl Shared {
         job: &Arc<Job>,
         paused: Option<&Paused>,
     ) -> Result<(Coming, BTreeSet<PeerId>), LibraryError> {
-        let here = self.find_local(job.package).ok().and_then(|(_, _, local)| local.receipt().cloned());
+        let local = self.find_local(job.package).ok().map(|(_, _, local)| local);
+        let here = local.as_ref().and_then(|local| local.receipt().cloned());
         let (manifest, liars) = match paused.map(|it| &it.manifest).or(here.as_ref().map(|it| &it.manifest)) {
             Some(manifest) => (Arc::clone(manifest), BTreeSet::new()),
             None => self.fetch_manifest(job).await?,
@@ -225,12 +273,44 @@ impl Shared {
             return Err(LibraryError::Cancelled);
         }
         // Without them, private files would arrive readable for all.
-        let attributes = attributes.ok_or_else(|| LibraryError::NoSource(format!("the modes of {}", job.name)))?;
+        let mut attributes = attributes.ok_or_else(|| LibraryError::NoSource(format!("the modes of {}", job.name)))?;
+        if attributes.wishes().is_none() && !attributes.was_pushed() {
+            if let Some(wishes) = job.wishes.get() {
+                attributes = attributes.with_wishes(wishes.clone());
+            } else if let Some(Content::Sent(mirror, _)) = local.map(|local| local.content) {
+                attributes =
+                    attributes.with_wishes(Wishes { begun_ms: Some(mirror.begun_ms), ..mirror.wishes.clone() });
+            }
+        }
         let sender = job.subject.sending().expect("the job is on a sending").sender.clone();
         let title = Title::new(&job.name, &sender.version());
         let title = Some(title.map_err(|error| LibraryError::BadPackage(error.to_string()))?);
-        let receipt = Receipt { manifest, title, authors, attributes: Some(attributes) };
-        Ok((Coming { receipt, sender, pushed_by: job.pusher() }, liars))
+        let receipt = Receipt { manifest, title, authors, attributes: None };
+        let mut coming = Coming { receipt, sender, pushed_by: job.pusher() };
+        coming.set_attributes(attributes);
+        Ok((coming, liars))
+    }
+
+    /// Chooses the next step. `is_resumed` says that a download of the sending is under way at `to`.
+    async fn next_step(
+        self: &Arc<Self>,
+        job: &Arc<Job>,
+        (coming, to): (&Coming, &Destination),
+        progress: &SharedProgress,
+        is_resumed: bool,
+    ) -> Result<Step, LibraryError> {
+        let (shared, job, progress) = (Arc::clone(self), Arc::clone(job), Arc::clone(progress));
+        let (coming, to) = (coming.clone(), to.clone());
+        self.blocking(move || {
+            let work = to.root.folder_for_title(&job.name, Some(&coming.sender));
+            let library = &to.root.library;
+            let paused_bytes = if library.paused(&work)?.is_some() { library.tidy_paused(&work)? } else { 0 };
+            // A sender repeats for the sake of other machines, and must not fill this disk by that.
+            let leeway = Leeway { paused_bytes, is_resumed, may_insist: job.pushed.is_none() };
+            let keep_going = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
+            lock(&progress).next_step((&shared.without_hidden_copies(coming, &to), &to), leeway, &keep_going)
+        })
+        .await
     }
 
     /// Starts or resumes the download, and copies the pieces that exist locally. Completes `coming` by what an earlier
@@ -240,19 +320,12 @@ impl Shared {
         job: &Arc<Job>,
         coming: &mut Coming,
         to: &Destination,
+        unfetched: Unfetched,
     ) -> Result<Fetched, LibraryError> {
         let (shared, job, known, to) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
         let open = move || {
-            let (root, manifest) = (&to.root, &known.receipt.manifest);
+            let root = &to.root;
             let keep_going = || !job.cancel.is_cancelled() && !shared.stop.is_cancelled();
-            let mut survey = Survey::default();
-            if let Some(made) = known.known_made(&to)
-                && to.earlier.is_some()
-            {
-                // A refusal costs no download.
-                commit::plan(&known, &to, made, (&mut survey, None), &keep_going)?;
-            }
-            let in_place = root.library.files_in_place(to.at(), manifest, &mut survey, &mut |_| keep_going())?;
             let (work, purpose) = root.reserve(Purpose {
                 package: job.package,
                 name: job.name.clone(),
@@ -265,7 +338,7 @@ impl Shared {
                 pushed_by: known.pushed_by,
                 withdrawn_s: None,
             })?;
-            let opened = begin(&job, &known, &to, (&work, &in_place));
+            let opened = begin(&known, &to, &work, &unfetched);
             if opened.is_err() && root.library.paused(&work)?.is_none() {
                 // Forget the download, or it would fail again at each start of the node.
                 root.save_purpose(&work, None)?;
@@ -276,7 +349,7 @@ impl Shared {
             let donors = shared.donors(root, &to.site.top);
             reuse::fill(&mut download, (root, &[Places::Mirror(to.site.clone())]), &donors, &job, &keep_going)?;
             lock(&job.past_holders).extend(&purpose.had_by);
-            Ok((Fetched { download, work, in_place, survey }, purpose))
+            Ok((Fetched { download, work, unfetched }, purpose))
         };
         let (fetched, purpose) = self.blocking(open).await?;
         coming.receipt.authors = purpose.authors;
@@ -286,21 +359,12 @@ impl Shared {
 }
 
 /// Starts or resumes the download in the work folder `work`. Blocks.
-fn begin(
-    job: &Job,
-    coming: &Coming,
-    to: &Destination,
-    (work, in_place): (&str, &BTreeMap<usize, String>),
-) -> Result<DiskDownload, LibraryError> {
+fn begin(coming: &Coming, to: &Destination, work: &str, unfetched: &Unfetched) -> Result<DiskDownload, LibraryError> {
     let (root, manifest) = (&to.root, &coming.receipt.manifest);
-    let in_place: Vec<usize> = in_place.keys().copied().collect();
-    match root.library.paused(work)? {
-        // A sender repeats for the sake of other machines, and must not fill this disk by that.
-        None => room::check(root, (manifest, Some(coming.attributes())), &in_place, job.pushed.is_none())?,
-        Some(paused) if paused != manifest.encode() => root.library.rebase(work, manifest)?,
-        Some(_) => {}
+    if root.library.paused(work)?.is_some_and(|paused| paused != manifest.encode()) {
+        root.library.rebase(work, manifest)?;
     }
-    match root.library.download_for_mirror(work, Arc::clone(manifest), in_place.into_iter().collect()) {
+    match root.library.download_for_mirror(work, Arc::clone(manifest), (&to.site, unfetched)) {
         Err(TransactionError::Store(StoreError::Name(names))) => Err(LibraryError::BadPackage(format!(
             "the disk of {} cannot hold the name of {names}",
             root.path.display()

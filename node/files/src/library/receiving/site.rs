@@ -1,4 +1,6 @@
-//! Chooses the place of a sending at this node. A sender can name only places within a library, and outside of its packages.
+//! Chooses the place of a sending at this node: the path that its name and its wishes give, or none.
+//!
+//! A sender can name only places within a library, and outside of its packages.
 
 use std::{path::Path, sync::Arc};
 
@@ -6,7 +8,7 @@ use banyan_library::{
     path::{OWN_PREFIX, PART_BYTES_MAX, PackagePath},
     sentinel::{SENTINEL, is_called},
     store::{Kind, Store, parts, path_of},
-    unstable::{Mirror, Sender, Site, fold},
+    unstable::{Inner, Mirror, Sender, Site, Unfetched, fold},
 };
 use banyan_system::platform::files::canonical;
 
@@ -16,30 +18,26 @@ use crate::library::{LibraryError, Root, root::folder_for};
 /// Deepest nesting of the folder that a sender names. The store walks 256 levels, and a source has up to 240.
 const INTO_DEPTH_MAX: usize = 12;
 
-/// The place of a sending, and the record of what was sent there before.
+/// The place of a sending, and the records of what was sent there before.
 #[derive(Debug, Clone)]
 pub(super) struct Destination {
     pub(super) root: Arc<Root>,
     pub(super) site: Site,
     pub(super) earlier: Option<Arc<Mirror>>,
-    /// Set if the sending gets a number because something else has its name: that name.
-    pub(super) avoided: Option<String>,
-}
-
-/// What lies at a path that a sending may go to.
-enum Occupant {
-    /// Nothing, or an empty folder.
-    Nobody,
-    Own(Arc<Mirror>),
-    /// The user's files, or the mirror of another sender.
-    Other(Option<Arc<Mirror>>),
-    Package,
+    pub(super) inner: Inner,
+    /// Whether anything but an empty folder is there.
+    is_occupied: bool,
 }
 
 impl Destination {
-    /// The site and the record, as the library's operations take them.
-    pub(super) fn at(&self) -> (&Site, Option<&Mirror>) {
-        (&self.site, self.earlier.as_deref())
+    /// The site and the records, as the library's operations take them.
+    pub(super) fn at(&self) -> (&Site, Option<&Mirror>, &Inner) {
+        (&self.site, self.earlier.as_deref(), &self.inner)
+    }
+
+    /// Whether there is nothing to compare the sending with.
+    pub(super) const fn is_new(&self) -> bool {
+        self.earlier.is_none() && !self.is_occupied
     }
 
     /// Whether the last sending to this place had the same content as `coming`.
@@ -47,12 +45,53 @@ impl Destination {
         self.earlier.as_ref().is_some_and(|earlier| earlier.receipt.manifest == coming.receipt.manifest)
     }
 
-    /// Chooses among `roots`, which are not empty. Blocks.
+    /// Chooses among `roots`, which are not empty. Fails if the place is not open to `coming`. Blocks.
     pub(super) fn choose(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
-        if let Some(repaired) = Self::of_repair(roots, coming) {
-            return Ok(repaired);
+        if !coming.attributes().was_pushed() {
+            return Self::of_fetched(roots, coming);
         }
-        let Some(into) = &coming.wishes().into else { return Self::by_name(roots, coming) };
+        let to = match &coming.wishes().into {
+            Some(into) => Self::within(roots, into, coming)?,
+            None => Self::by_name(roots, coming)?,
+        };
+        match &to.earlier {
+            Some(earlier) if coming.is_older_than(earlier) => Err(superseded(&to.root, earlier)),
+            _ => Ok(to),
+        }
+    }
+
+    /// This place as it is now: another sending or a user may have changed it. `None` if `coming` now goes elsewhere. Blocks.
+    pub(super) fn chosen_again(&self, roots: &[Arc<Root>], coming: &Coming) -> Result<Option<Self>, LibraryError> {
+        let to = Self::choose(roots, coming)?;
+        Ok((to.site == self.site && Arc::ptr_eq(&to.root, &self.root)).then_some(to))
+    }
+
+    /// Fails if the place holds what was never sent, unless that is mostly the `unfetched` files of `coming`.
+    pub(super) fn check_users_folder(&self, coming: &Coming, unfetched: &Unfetched) -> Result<(), LibraryError> {
+        let is_users = self.earlier.is_none() && self.is_occupied;
+        if is_users && !coming.wishes().adopt && !unfetched.is_most_of(&coming.receipt.manifest) {
+            return Err(self.stranger(coming));
+        }
+        Ok(())
+    }
+
+    /// The place of a sending that this node's user has asked for: the mirror that holds it, or an older sending of it, or
+    /// else its name. A peer that passes it on cannot name a new folder.
+    fn of_fetched(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
+        for root in roots {
+            if let Some(held) = root.all_mirrors().into_iter().find(|it| it.receipt.manifest == coming.receipt.manifest)
+            {
+                return Ok(Self { site: held.site.clone(), ..Self::at_path(root, held.site.top.clone(), coming)? });
+            }
+        }
+        match held_for(roots, coming.name(), coming.wishes().into.as_deref()) {
+            Some((root, held)) => Self::at_path(&root, held.site.top.clone(), coming),
+            None => Self::by_name(roots, coming),
+        }
+    }
+
+    /// The place of a sending into the folder `into`.
+    fn within(roots: &[Arc<Root>], into: &str, coming: &Coming) -> Result<Self, LibraryError> {
         let (roots, above) = resolve(roots, into)?;
         let top = path_of(&above, coming.name());
         if !is_name(coming.name()) || !is_open_to_senders(&top) {
@@ -60,115 +99,113 @@ impl Destination {
         }
         let root = roots.iter().find(|root| root.path.join(&top).symlink_metadata().is_ok()).or(roots.first());
         let root = root.ok_or(LibraryError::Unavailable)?;
-        let shown = root.path.join(&top).display().to_string();
         let first = top.split('/').next().unwrap_or_default();
         if first != top && root.mirror(first).is_none() && root.is_package(first) {
-            return Err(LibraryError::NotOwned(format!("{shown} would lie in a package")));
+            return Err(LibraryError::NotOwned(format!("{} would lie in a package", root.path.join(&top).display())));
         }
-        let occupant = occupant(root, &top, coming)?;
-        if !coming.wishes().adopt
-            && root.mirror(&top).is_none()
-            && let Some(outer) = root.mirror_around(&top)
-        {
-            let outer = &outer.site.top;
-            return Err(LibraryError::NotOwned(format!(
-                "{shown} was sent as a part of {outer}: send that again, or take the part out of it with --adopt"
-            )));
-        }
-        match occupant {
-            Occupant::Nobody => Ok(Self::new(root, top, None, coming)),
-            Occupant::Own(earlier) => Ok(Self::new(root, top, Some(earlier), coming)),
-            Occupant::Other(earlier) if coming.wishes().adopt => Ok(Self::new(root, top, earlier, coming)),
-            Occupant::Other(_) => {
-                Err(LibraryError::NotOwned(format!("{shown} was not sent by this node; --adopt updates it")))
-            }
-            Occupant::Package => Err(LibraryError::NotOwned(format!("{shown} is a package"))),
-        }
+        Self::at_path(root, top, coming)
     }
 
-    /// The mirror that holds the sending, if this node's user has asked for it again.
-    fn of_repair(roots: &[Arc<Root>], coming: &Coming) -> Option<Self> {
-        if coming.attributes().was_pushed() {
-            return None;
-        }
-        roots.iter().find_map(|root| {
-            let earlier = root.all_mirrors().into_iter().find(|it| it.receipt.manifest == coming.receipt.manifest)?;
-            Some(Self { root: Arc::clone(root), site: earlier.site.clone(), earlier: Some(earlier), avoided: None })
-        })
-    }
-
-    /// The place of a sending that names none: its earlier one, or else the first free one with its name.
+    /// The place of a sending that names no folder.
     fn by_name(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
         let name = coming.name();
         let name = if is_name(name) && is_open_to_senders(name) { name.to_owned() } else { folder_for(name) };
-        for root in roots.iter().filter(|_| coming.wishes().adopt) {
-            match occupant(root, &name, coming)? {
-                Occupant::Own(earlier) => return Ok(Self::new(root, name, Some(earlier), coming)),
-                Occupant::Other(earlier) => return Ok(Self::new(root, name, earlier, coming)),
-                Occupant::Package => {
-                    return Err(LibraryError::NotOwned(format!("{} is a package", root.path.join(name).display())));
-                }
-                Occupant::Nobody => {}
-            }
+        let mut root = roots.iter().find(|root| root.sent_to(&name).is_some());
+        if root.is_none() && coming.wishes().adopt {
+            root = roots.iter().find(|root| root.path.join(&name).symlink_metadata().is_ok());
         }
+        let chosen = Self::at_path(root.or(roots.first()).ok_or(LibraryError::Unavailable)?, name.clone(), coming);
+        if root.is_some() && chosen.is_ok() {
+            return chosen;
+        }
+        // Earlier versions have put a sending beside what had its name, as `NAME (2)`, and 0.2.0 has changed some names.
         for root in roots {
             let mut tops: Vec<String> = root.all_mirrors().iter().map(|mirror| mirror.site.top.clone()).collect();
-            tops.retain(|top| !top.contains('/') && root.mirror(top).is_some_and(|it| is_own(&it, coming)));
-            tops.sort_by_key(|top| *top != name);
-            // Version 0.2.0 has changed some names.
             tops.push(root.folder_for_title(&coming.title().name, Some(&coming.sender)));
-            for top in tops {
-                if let Occupant::Own(earlier) = occupant(root, &top, coming)? {
-                    return Ok(Self::new(root, top, Some(earlier), coming));
-                }
+            tops.retain(|top| !top.contains('/') && *top != name);
+            if let Some(top) = tops.into_iter().find(|top| root.sent_to(top).is_some_and(|it| is_own(&it, coming))) {
+                return Self::at_path(root, top, coming);
             }
         }
-        let root = roots.first().ok_or(LibraryError::Unavailable)?;
-        let mut top = name.clone();
-        for number in 2.. {
-            if matches!(occupant(root, &top, coming)?, Occupant::Nobody) {
-                break;
-            }
-            let ending = format!(" ({number})");
-            top.clone_from(&name);
-            while top.len() + ending.len() > PART_BYTES_MAX && top.pop().is_some() {}
-            top += &ending;
-        }
-        let avoided = (top != name).then_some(name);
-        Ok(Self { avoided, ..Self::new(root, top, None, coming) })
+        chosen
     }
 
-    fn new(root: &Arc<Root>, top: String, earlier: Option<Arc<Mirror>>, coming: &Coming) -> Self {
+    /// The place `top` in `root`. Fails if a package is there, or something else of that name from another sender.
+    fn at_path(root: &Arc<Root>, top: String, coming: &Coming) -> Result<Self, LibraryError> {
+        let store = root.library.store();
+        let earlier = root.sent_to(&top);
+        let is_occupied = match store.metadata(&top)? {
+            Some(found) => found.kind != Kind::Dir || !store.list(&top).is_ok_and(|names| names.is_empty()),
+            None => false,
+        };
+        if earlier.is_none() && (root.is_package(&top) || root.is_reserved_for_package(&top)) {
+            let way_out = if coming.attributes().was_pushed() { "; --as names another place" } else { "" };
+            return Err(LibraryError::NotOwned(format!("{} is a package{way_out}", root.path.join(top).display())));
+        }
         let mut inner = coming.attributes().source_in_package(coming.name());
         // A single file has a folder of its own unless its sender names one. A folder stays where version 0.2.0 has put it.
-        let has_own_folder = coming.attributes().is_single_file() && coming.wishes().into.is_none();
+        let is_put_into = coming.wishes().into.is_some()
+            && (coming.attributes().was_pushed() || earlier.as_ref().is_some_and(|it| !it.site.inner.is_empty()));
+        let has_own_folder = coming.attributes().is_single_file() && !is_put_into;
         if has_own_folder || earlier.as_ref().is_some_and(|earlier| earlier.is_nested_at(&inner)) {
             inner.clear();
         }
-        Self { root: Arc::clone(root), site: Site { top, inner }, earlier, avoided: None }
+        let to = Self {
+            root: Arc::clone(root),
+            inner: root.mirrors_within(&top),
+            site: Site { top, inner },
+            earlier,
+            is_occupied,
+        };
+        if let Some(earlier) = &to.earlier
+            && to.is_occupied
+            && !coming.wishes().adopt
+            && sender_of(earlier).as_ref() != Some(&coming.sender)
+            && !earlier.is_akin(&to.site, &coming.receipt.manifest)
+        {
+            return Err(to.stranger(coming));
+        }
+        Ok(to)
+    }
+
+    /// The error for a place that holds something else than `coming`.
+    fn stranger(&self, coming: &Coming) -> LibraryError {
+        let mut text =
+            format!("{} has little in common with what is sent", self.root.path.join(&self.site.top).display());
+        if coming.attributes().was_pushed() {
+            text += "; --as names another place, and --adopt updates this one";
+        }
+        LibraryError::NotOwned(text)
     }
 }
 
-fn is_own(mirror: &Mirror, coming: &Coming) -> bool {
-    let receipt = &mirror.receipt;
-    receipt.title.as_ref().is_some_and(|title| {
-        title.name == coming.title().name
-            && Sender::of_package(title, &receipt.manifest, &receipt.authors).as_ref() == Some(&coming.sender)
+/// The error for a sending that began before that of `newer`.
+pub(super) fn superseded(root: &Root, newer: &Mirror) -> LibraryError {
+    let path = root.path.join(&newer.site.top);
+    LibraryError::Changed(format!("{} has been updated by a newer sending", path.display()))
+}
+
+/// The mirror for sendings called `name` into the folder `into`: at that path, or where this node has fetched one. Blocks.
+pub(super) fn held_for(roots: &[Arc<Root>], name: &str, into: Option<&str>) -> Option<(Arc<Root>, Arc<Mirror>)> {
+    let meant = match into {
+        Some(into) => resolve(roots, into).ok().map(|(_, above)| path_of(&above, name)),
+        None => Some(name.to_owned()),
+    };
+    roots.iter().find_map(|root| {
+        let fetched = root.mirror(name).filter(|mirror| mirror.wishes.into.as_deref() == into);
+        Some((Arc::clone(root), meant.as_ref().and_then(|top| root.sent_to(top)).or(fetched)?))
     })
 }
 
-fn occupant(root: &Root, top: &str, coming: &Coming) -> Result<Occupant, LibraryError> {
-    let store = root.library.store();
-    let Some(found) = store.metadata(top)? else {
-        return Ok(if root.is_reserved_for_package(top) { Occupant::Package } else { Occupant::Nobody });
-    };
-    Ok(match root.mirror(top).or_else(|| root.former_mirror(top)) {
-        Some(mirror) if is_own(&mirror, coming) => Occupant::Own(mirror),
-        Some(mirror) => Occupant::Other(Some(mirror)),
-        None if root.is_package(top) => Occupant::Package,
-        None if found.kind == Kind::Dir && store.list(top).is_ok_and(|names| names.is_empty()) => Occupant::Nobody,
-        None => Occupant::Other(None),
-    })
+/// The node that has sent what `mirror` holds.
+pub(super) fn sender_of(mirror: &Mirror) -> Option<Sender> {
+    Sender::of_package(mirror.receipt.title.as_ref()?, &mirror.receipt.manifest, &mirror.receipt.authors)
+}
+
+/// Whether `mirror` holds an earlier sending of the same name from the same sender as `coming`.
+fn is_own(mirror: &Mirror, coming: &Coming) -> bool {
+    mirror.receipt.title.as_ref().is_some_and(|title| title.name == coming.title().name)
+        && sender_of(mirror).as_ref() == Some(&coming.sender)
 }
 
 /// The roots that the folder `into` may lie in, and its path within them.

@@ -68,7 +68,7 @@ impl Root {
         let mut has_changed = false;
         for folder in std::mem::take(&mut *lock(&self.unchecked)) {
             let manifest = match self.packages().get(&folder).map(|local| &local.content) {
-                Some(Content::Made(manifest, _)) => Some(manifest.clone()),
+                Some(Content::Made(manifest, ..)) => Some(manifest.clone()),
                 _ => None,
             };
             let fingerprint = manifest.as_deref().and_then(fingerprint);

@@ -14,6 +14,8 @@ use banyan_library::{
     unstable::{Mirror, Sender},
 };
 
+use super::rewritten::Rewritten;
+
 /// A package in a folder.
 #[derive(Debug, Clone)]
 pub(in crate::library) struct Local {
@@ -30,9 +32,9 @@ pub(in crate::library) struct Local {
 /// What a package's folder holds.
 #[derive(Debug, Clone)]
 pub(in crate::library) enum Content {
-    /// Created by the user: the folder's files define the package. Holds the manifest and a cache of the encoded
-    /// attributes, which is filled when a peer first requests them.
-    Made(Arc<Manifest>, Arc<OnceLock<Option<Vec<u8>>>>),
+    /// Created by the user: the folder's files define the package. Holds the manifest, a cache of the encoded
+    /// attributes, which is filled when a peer first requests them, and copies of the files that may be rewritten.
+    Made(Arc<Manifest>, Arc<OnceLock<Option<Vec<u8>>>>, Arc<Rewritten>),
     /// Fetched: the *receipt* (the manifest and metadata saved with the download) defines the package. The audit lists
     /// the files that differ from the receipt.
     Copy(Arc<Receipt>, Arc<Audit>),
@@ -45,7 +47,7 @@ pub(in crate::library) enum Content {
 impl Local {
     pub(in crate::library) fn package(&self) -> PackageId {
         match &self.content {
-            Content::Made(manifest, _) => manifest.id(),
+            Content::Made(manifest, ..) => manifest.id(),
             Content::Copy(receipt, _) => receipt.manifest.id(),
             Content::Sent(mirror, _) => mirror.receipt.manifest.id(),
             Content::Unknown(package) => *package,
@@ -54,7 +56,7 @@ impl Local {
 
     pub(in crate::library) fn manifest(&self) -> Option<&Arc<Manifest>> {
         match &self.content {
-            Content::Made(manifest, _) => Some(manifest),
+            Content::Made(manifest, ..) => Some(manifest),
             Content::Copy(receipt, _) => Some(&receipt.manifest),
             Content::Sent(mirror, _) => Some(&mirror.receipt.manifest),
             Content::Unknown(_) => None,

@@ -1,9 +1,6 @@
 //! The *mirrors* of a root: the files and folders that were sent to it.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use banyan_library::{
     manifest::PackageId,
@@ -11,7 +8,7 @@ use banyan_library::{
     sentinel::{SENTINEL, Title},
     store::{Store, StoreError},
     transaction::{Audit, TransactionError},
-    unstable::{Mirror, Sender},
+    unstable::{Inner, Mirror, Sender},
 };
 use banyan_system::logging;
 
@@ -58,12 +55,11 @@ impl Root {
         tops.iter().filter_map(|top| self.mirror(top)).collect()
     }
 
-    /// The tops of the mirrors that lie within the folder `top`, as paths from there. Blocks.
-    pub(in crate::library) fn mirrors_within(&self, top: &str) -> BTreeSet<String> {
+    /// The mirrors that lie within the folder `top`. Blocks.
+    pub(in crate::library) fn mirrors_within(&self, top: &str) -> Inner {
         let below = format!("{top}/");
-        let mut tops = tops_below(&lock(&self.mirrors), &below);
-        tops.retain(|inner| self.mirror(inner).is_some());
-        tops.iter().map(|inner| inner[below.len()..].to_owned()).collect()
+        let tops = tops_below(&lock(&self.mirrors), &below);
+        tops.iter().filter_map(|inner| Some((inner[below.len()..].to_owned(), self.mirror(inner)?))).collect()
     }
 
     /// Deletes the records of the mirrors within `outer` that it `overlaps`. Also those of mirrors that are gone, if `outer`
@@ -81,11 +77,13 @@ impl Root {
         Ok(())
     }
 
-    /// The nearest mirror above `place`, if it has sent something to that place. Blocks.
-    pub(in crate::library) fn mirror_around(&self, place: &str) -> Option<Arc<Mirror>> {
-        let (mirror, path) =
-            place.rmatch_indices('/').find_map(|(at, _)| Some((self.mirror(&place[..at])?, &place[at + 1..])))?;
-        mirror.has(path).then_some(mirror)
+    /// The record of what was sent to `place`: by itself, as a package, or as a part of the nearest mirror above. Blocks.
+    pub(in crate::library) fn sent_to(&self, place: &str) -> Option<Arc<Mirror>> {
+        if let Some(own) = self.mirror(place).or_else(|| self.former_mirror(place)) {
+            return Some(own);
+        }
+        let outer = place.rmatch_indices('/').find_map(|(at, _)| self.mirror(&place[..at]))?;
+        outer.part(place).map(Arc::new)
     }
 
     /// The record for `folder`, if an older version has put a sending there as a package. Blocks.

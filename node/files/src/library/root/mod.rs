@@ -7,6 +7,7 @@ mod copies;
 mod downloads;
 mod local;
 mod mirrors;
+mod rewritten;
 mod scanning;
 #[cfg(test)]
 mod tests;
@@ -35,12 +36,11 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     archives::Checks,
-    changes::{Change, Changes},
+    changes::{Change, Changes, ScanReason},
     downloads::{Sources, load_sources},
     scanning::{Hashes, Remarks},
 };
 pub(super) use self::{
-    changes::ScanReason,
     downloads::{Purpose, folder_for},
     local::{Content, Local, differences, list_paths},
 };
@@ -227,8 +227,8 @@ impl Root {
     }
 
     /// Makes a folder a package by writing its sentinel. A fetched folder becomes the user's own package if the user
-    /// has changed the name or version in its sentinel. Blocks.
-    pub(super) fn make_package(&self, folder: &str) -> Result<(), LibraryError> {
+    /// has changed the name or version in its sentinel. Returns whether a sentinel was written. Blocks.
+    pub(super) fn make_package(&self, folder: &str) -> Result<bool, LibraryError> {
         let refused =
             || LibraryError::NotFound(format!("{folder} is no folder in {} that is not shared", self.path.display()));
         if folder.starts_with('.') || !self.is_folder(folder) {
@@ -247,14 +247,34 @@ impl Root {
                 );
                 return Err(LibraryError::NotFound(text));
             }
-            return Ok(self.library.disown(folder)?);
+            self.library.disown(folder)?;
+            return Ok(false);
         }
         if self.library.place(folder)?.is_some() {
             return Err(refused());
         }
         let title = Title::new(folder, FIRST_VERSION).map_err(|error| LibraryError::BadPackage(error.to_string()))?;
         let text = format!("name={}\nversion={}\n", title.name, title.version);
-        Ok(write_new(self.library.store(), &path_of(folder, SENTINEL), text.as_bytes())?)
+        write_new(self.library.store(), &path_of(folder, SENTINEL), text.as_bytes())?;
+        Ok(true)
+    }
+
+    /// Scans the `folder` that was just made a package, and fails if it cannot be one. A sentinel that `is_new` is then
+    /// removed, so that the user can mend the folder and repeat the command. Blocks.
+    pub(super) fn read_new_package(
+        &self,
+        folder: &str,
+        is_new: bool,
+        keep_going: &dyn Fn() -> bool,
+    ) -> Result<(), LibraryError> {
+        self.read_folder(folder, ScanReason::Requested, keep_going).map_err(|_| LibraryError::Unavailable)?;
+        let problem = lock(&self.remarks).get(folder).and_then(|remarks| remarks.problem.clone());
+        let Some(problem) = problem else { return Ok(()) };
+        if is_new {
+            self.library.store().remove_file(&path_of(folder, SENTINEL))?;
+            self.schedule_scan(folder, Change::Final);
+        }
+        Err(LibraryError::BadPackage(problem))
     }
 
     /// Sets `fault` with the message `text`, or clears it if `text` is `None`.
@@ -372,6 +392,11 @@ pub(super) fn new_id() -> LibraryId {
 /// The current Unix time in nanoseconds, the unit of file modification times.
 pub(super) fn now_ns() -> i128 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i128)
+}
+
+/// The current Unix time in milliseconds.
+pub(super) fn now_ms() -> i64 {
+    (now_ns() / 1_000_000) as i64
 }
 
 /// The current Unix time in seconds.

@@ -280,8 +280,18 @@ impl Root {
         if due == ScanReason::Quiet && lock(&self.changes).is_pending(folder) {
             return Ok(Reading::Busy(size));
         }
-        let (content, installed) =
-            (Content::Made(Arc::new(manifest), Arc::default()), self.library.installed(folder)?.is_some());
+        let before = self.packages().get(folder).map(|local| local.content.clone());
+        let content = match &before {
+            Some(listed @ Content::Made(known, _, rewritten)) if rewritten.holds_back(known, &manifest, due) => {
+                self.schedule_scan(folder, Change::Partial);
+                listed.clone()
+            }
+            _ => {
+                let rewritten = self.copy_rewritten(folder, &contents, &manifest);
+                Content::Made(Arc::new(manifest), Arc::default(), Arc::new(rewritten))
+            }
+        };
+        let installed = self.library.installed(folder)?.is_some();
         Ok(Reading::Package(Local { title, content, installed, fetched: false, created: self.created(folder) }))
     }
 

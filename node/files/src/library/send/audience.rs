@@ -15,6 +15,12 @@ pub(in crate::library) struct Names {
     pub(in crate::library) site: Option<String>,
     /// Whether another node has had the same label at the same time, as cloned machines do.
     pub(in crate::library) has_twin: bool,
+    /// Whether the node is on the roster.
+    #[serde(skip)]
+    pub(in crate::library) has_taken: bool,
+    /// Whether it had no library when it was last heard of.
+    #[serde(skip)]
+    pub(in crate::library) lacks_library: bool,
 }
 
 /// Whether a node can be sent something now.
@@ -41,6 +47,8 @@ pub(in crate::library) struct Audience(Vec<Choice>);
 impl Choice {
     fn matches(&self, peer: &PeerId, names: &Names) -> bool {
         match self {
+            // Such a node is a colleague's desk, or has other work. One that has lost its library is missed.
+            Self::Nodes(Target::All) => !names.lacks_library || names.has_taken,
             Self::Nodes(target) => target.matches(peer, names.label.as_deref(), &names.tags),
             // A site that was divided by its delays has `~` and an identifier after its name.
             Self::Site(site) => names.site.as_deref().and_then(|it| it.split('~').next()) == Some(site),
@@ -48,7 +56,11 @@ impl Choice {
     }
 
     /// Whether the choice is the label of `names` in another case, or one of the two has a domain that the other lacks.
+    /// Every node resembles `all`, so that a mesh without any library is told as such.
     fn resembles(&self, peer: &PeerId, names: &Names) -> bool {
+        if *self == Self::Nodes(Target::All) {
+            return true;
+        }
         let (Self::Nodes(Target::Label(given)), Some(label)) = (self, &names.label) else { return false };
         let (given, label) = (given.trim_end_matches('.').to_lowercase(), label.to_lowercase());
         let is_like =
@@ -140,7 +152,14 @@ mod tests {
             (
                 peer(number),
                 (
-                    Names { label: Some(label.to_owned()), tags, site: Some(site.to_owned()), has_twin: number == 5 },
+                    Names {
+                        label: Some(label.to_owned()),
+                        tags,
+                        site: Some(site.to_owned()),
+                        has_twin: number == 5,
+                        has_taken: number == 5,
+                        lacks_library: number >= 4,
+                    },
                     standing,
                 ),
             )
@@ -154,7 +173,8 @@ mod tests {
         ]);
         let audience = |to: &str| Audience::new(&to.split(',').map(str::to_owned).collect::<Vec<_>>());
         for (to, meant) in [
-            ("all", &[1, 2, 4, 5][..]),
+            ("all", &[1, 2, 5][..]),
+            ("all,desk", &[1, 2, 4, 5]),
             ("pc2,desk", &[2, 4, 5]),
             ("label=pc*", &[1, 2]),
             ("PC1,pc2.lab.example.,*.lab", &[1, 2]),

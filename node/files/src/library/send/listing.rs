@@ -16,6 +16,8 @@ use banyan_system::platform::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::walk::Links;
+
 /// A file or folder, with all that it holds.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Listing {
@@ -25,6 +27,9 @@ pub struct Listing {
     pub name: String,
     /// Its path within the package. Empty if it is the package's folder.
     pub place: String,
+    /// How the links were treated. Version 0.3.0 does not say it.
+    #[serde(default)]
+    pub(super) treatment: Option<Links>,
     pub(super) files: Vec<ListedFile>,
     pub(super) folders: Vec<ListedFolder>,
     /// The links, and the names that no package may have.

@@ -5,6 +5,7 @@ mod hashing;
 mod listing;
 mod parcel;
 mod read_ahead;
+mod relisting;
 mod remembered;
 mod roster;
 mod saved;
@@ -45,7 +46,11 @@ use self::{
     parcel::{Files, Manner},
     saved::{Saved, SavedOrder},
 };
-use super::{Job, Kind, Library, LibraryError, Shared, lock, root::now_s};
+use super::{
+    Job, Kind, Library, LibraryError, Shared, lock,
+    port::Rows,
+    root::{now_ms, now_s},
+};
 
 /// A node that has just started gets this long to learn of a node that is meant.
 const MEETING_TIME: Duration = Duration::from_secs(2);
@@ -86,6 +91,9 @@ pub struct Order {
     /// Whether the receivers only tell what would change.
     #[serde(default)]
     pub dry_run: bool,
+    /// The sending is complete only if at least this many nodes have it.
+    #[serde(default)]
+    pub expect: Option<usize>,
 }
 
 /// A running sending.
@@ -95,6 +103,9 @@ pub(super) struct Sending {
     pub(super) audience: Audience,
     pub(super) deadline: Option<Instant>,
     pub(super) offered_until: Option<Instant>,
+    pub(super) expect: Option<usize>,
+    /// Whether the source is listed again for nodes that come on later.
+    pub(super) is_relisted: bool,
     /// Set if the sending goes on after a restart.
     pub(super) saved: Option<Arc<Saved>>,
 }
@@ -112,8 +123,9 @@ impl Library {
     ///
     /// # Errors
     /// The source cannot be read or has changed, no node is meant, or the same name is kept on offer for other nodes.
-    pub(crate) async fn send(&self, order: Order, command: mpsc::Sender<Errand>) -> Result<JobView, LibraryError> {
+    pub(crate) async fn send(&self, mut order: Order, command: mpsc::Sender<Errand>) -> Result<JobView, LibraryError> {
         drop(self.state()?);
+        order.wishes.begun_ms = Some(now_ms());
         let shared = &self.shared;
         let audience = Audience::new(&order.to);
         shared.activate();
@@ -192,23 +204,13 @@ impl Shared {
             terms,
             wishes: order.wishes,
         };
+        let is_alone = command.is_none();
         let parcel = Arc::new(self.pack(Files::new(order.listing, command), manner, deadline).await?);
-        Ok(Sending { parcel, audience, deadline, offered_until: order.keep_offering.map(after), saved })
-    }
-
-    /// Registers, in place of `sending`, one without the files that have changed or failed since they were hashed.
-    pub(super) async fn repack(self: &Arc<Self>, sending: &Sending) -> Result<Arc<Sending>, LibraryError> {
-        let parcel = Arc::clone(&sending.parcel);
-        let (files, manner) = self.blocking(move || Ok(parcel.remainder())).await?;
-        let parcel = Arc::new(self.pack(files, manner, sending.deadline).await?);
-        let next = Arc::new(Sending { parcel, ..sending.clone() });
-        {
-            let mut state = lock(&self.state);
-            state.sendings.remove(&sending.parcel.manifest.id());
-            state.sendings.insert(next.parcel.manifest.id(), Arc::clone(&next));
-        }
-        self.refresh();
-        Ok(next)
+        let packed = Arc::clone(&parcel);
+        let is_relisted = order.keep_offering.is_some()
+            && (is_alone || self.blocking(move || Ok(packed.listing().is_visible())).await?);
+        let offered_until = order.keep_offering.map(after);
+        Ok(Sending { parcel, audience, deadline, offered_until, expect: order.expect, is_relisted, saved })
     }
 
     /// Lets the next sending of the source of `sending` read all its files.
@@ -314,10 +316,12 @@ impl Shared {
 
     /// The other nodes: those of the peer table, and those of the roster.
     pub(super) async fn known_nodes(&self) -> Result<Known, LibraryError> {
-        let live = self.port.rows(None).await.ok_or(LibraryError::Unavailable)?.rows;
+        let Rows { rows: live, without_library, .. } = self.port.rows(None).await.ok_or(LibraryError::Unavailable)?;
         let peers = self.port.peers().await.ok_or(LibraryError::Unavailable)?;
-        let mut known: Known =
-            lock(&self.roster).nodes(now_s()).map(|(peer, names)| (peer, (names.clone(), Standing::Gone))).collect();
+        let mut known: Known = lock(&self.roster)
+            .nodes(now_s())
+            .map(|(peer, names)| (peer, (Names { has_taken: true, ..names.clone() }, Standing::Gone)))
+            .collect();
         for view in peers {
             if let Ok(peer) = view.peer_id.parse() {
                 let (names, _) = known.entry(peer).or_insert((Names::default(), Standing::Gone));
@@ -331,6 +335,11 @@ impl Shared {
             names.has_twin |= bearers.get(&row.label).is_some_and(|count| *count > 1);
             (names.label, names.site) = (row.label, row.site);
             *standing = if row.library.is_some() { Standing::Able } else { Standing::NoLibrary };
+        }
+        for peer in without_library {
+            if let Some((names, _)) = known.get_mut(&peer) {
+                names.lacks_library = true;
+            }
         }
         known.remove(&self.me);
         let roster = lock(&self.roster);
@@ -382,9 +391,9 @@ impl Shared {
     pub(super) async fn check_roster(self: &Arc<Self>) -> Result<(), LibraryError> {
         let shared = Arc::clone(self);
         self.blocking(move || match lock(&shared.roster).loss() {
-            Some(loss) => {
-                Err(LibraryError::Io(format!("receivers that are off may have been forgotten, since {loss}")))
-            }
+            Some(loss) => Err(LibraryError::ReceiversForgotten(format!(
+                "receivers that are off may have been forgotten, since {loss}"
+            ))),
             None => Ok(()),
         })
         .await

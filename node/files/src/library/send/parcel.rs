@@ -13,7 +13,7 @@ use banyan_library::{
     path::PackagePath,
     piece::FileHasher,
     sentinel::{SENTINEL, Title},
-    unstable::{Heading, LINK_LIST, LINKS_DIR, Link, LinkList, Sender, Terms, Wishes},
+    unstable::{Heading, LINK_LIST, LINK_LIST_TOLD_BYTES_MAX, LINKS_DIR, Link, LinkList, Sender, Terms, Wishes},
 };
 use bytes::Bytes;
 use tokio::{
@@ -220,7 +220,11 @@ impl Parcel {
                 .filter(|(_, why)| why == super::walk::SPECIAL)
                 .map(|(path, _)| path.clone())
                 .collect(),
-            link_list: if heading.is_dry_run { link_list } else { Vec::new() },
+            link_list: if heading.is_dry_run || link_list.len() <= LINK_LIST_TOLD_BYTES_MAX {
+                link_list
+            } else {
+                Vec::new()
+            },
             ..manner.wishes.clone()
         };
         Ok(Self {
@@ -242,6 +246,18 @@ impl Parcel {
     /// Whether a file has failed since it was hashed, and the others can be sent without it.
     pub(in crate::library) fn can_go_on(&self) -> bool {
         matches!(self.fault.get(), Some((_, ReadFault::OfFile(_))))
+    }
+
+    /// Whether a file was found changed since it was hashed.
+    pub(in crate::library) fn has_changed(&self) -> bool {
+        matches!(
+            self.fault.get(),
+            Some((_, ReadFault::OfFile(Unread::Changed) | ReadFault::OfSending(LibraryError::Changed(_))))
+        )
+    }
+
+    pub(super) const fn manner(&self) -> &Manner {
+        &self.manner
     }
 
     /// What to pack in place of this parcel: its files without the one that has failed, and without all others that have

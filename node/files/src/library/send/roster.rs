@@ -56,7 +56,7 @@ impl Roster {
     pub(super) fn note(&mut self, now_s: u64, peer: PeerId, names: Names) {
         self.nodes.retain(|_, (known, _)| known.label.is_none() || known.has_twin || known.label != names.label);
         self.retired.remove(&peer);
-        self.nodes.insert(peer.to_string(), (names, now_s));
+        self.nodes.insert(peer.to_string(), (Names { lacks_library: false, ..names }, now_s));
         if self.nodes.len() > NODES_MAX
             && let Some(oldest) = self.nodes.iter().min_by_key(|(_, (_, took_s))| *took_s).map(|(peer, _)| peer.clone())
         {

@@ -168,7 +168,14 @@ impl Shared {
             order.awaited.retain(|peer| known.get(peer).is_none_or(|(_, standing)| *standing != Standing::Able));
         }
         let late = LibraryError::TimedOut(format!("the time for {} is up", order.order.listing.name));
-        let sending = Arc::new(self.prepare(order.remainder(now_s()).ok_or(late)?, None, Some(saved)).await?);
+        // Version 0.3.0 has saved only the seconds.
+        order.order.wishes.begun_ms.get_or_insert((order.begun_s as i64).saturating_mul(1000));
+        let mut order = order.remainder(now_s()).ok_or(late)?;
+        let relist = move || {
+            order.listing = order.listing.again(&order.wishes.excludes, &mut order.removal)?;
+            Ok(order)
+        };
+        let sending = Arc::new(self.prepare(self.blocking(relist).await?, None, Some(saved)).await?);
         let job = self.begin_sending(&sending, true).await?;
         logging::info!(job = job.id, name = job.name, "goes on with a sending");
         self.launch(job, sending);
@@ -203,6 +210,7 @@ mod tests {
                 serial: 0,
                 wishes: Default::default(),
                 dry_run: false,
+                expect: None,
             };
             let order = SavedOrder { order, begun_s: 7, awaited: Vec::new() }.remainder(7 + age_s)?;
             Some([order.timeout, order.keep_offering].map(|time| time.map(|time| time.as_secs())))

@@ -18,6 +18,7 @@ use banyan_system::{
     platform::files::{canonical, identity, mapped_for_writing, text_of},
     text::some_of,
 };
+use serde::{Deserialize, Serialize};
 
 use super::{
     listing::{ListedFile, ListedFolder, Listing, Stamp},
@@ -33,7 +34,7 @@ const PROBLEMS_NAMED_MAX: usize = 100;
 const DEPTH_MAX: usize = 240;
 
 /// The treatment of links, and of names that no package may have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Links {
     /// They arrive as they are, by a link list.
     Kept,
@@ -76,6 +77,7 @@ impl Listing {
             source: source.clone(),
             name,
             place,
+            treatment: Some(links),
             files: Vec::new(),
             folders: Vec::new(),
             links: LinkList::default(),

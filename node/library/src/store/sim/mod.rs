@@ -261,7 +261,12 @@ impl Store for SimStore {
             }
             Node::Dir { .. } => 0,
         };
-        Ok(Some(Status { found, mode: None, changed_ns, is_linked: false, is_own: true }))
+        Ok(Some(Status { found, mode: None, changed_ns, stored_bytes: found.size, is_linked: false, is_own: true }))
+    }
+
+    /// Never with a work folder, so that the crashes also meet the folders that are staged by way of their mirror.
+    fn bequeath_alike(&self, one: &str, other: &str) -> bool {
+        !one.starts_with(".banyan") && !other.starts_with(".banyan")
     }
 
     fn list(&self, dir: &str) -> Result<Vec<DirEntry>, StoreError> {

@@ -1,6 +1,6 @@
 //! A download for a [mirror](crate::transaction::mirror). It holds only the files that the mirror lacks.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use super::Download;
 use crate::{
@@ -8,10 +8,10 @@ use crate::{
     link_list::{LINK_LIST, LINK_LIST_BYTES_MAX},
     manifest::{MANIFEST_BYTES_MAX, Manifest},
     sentinel::SENTINEL_BYTES_MAX,
-    store::{Store, path_of, read_all},
+    store::{Kind, Store, create_dirs, parent, path_of, read_all, walk},
     transaction::{
         Area, Library, TransactionError, Work, layout,
-        mirror::{Applied, Made, Update},
+        mirror::{Applied, Made, Site, Unfetched, Update, staging::stage_folders},
     },
 };
 
@@ -19,7 +19,7 @@ use crate::{
 const SAVED_BYTES_MAX: u64 = 3 * MANIFEST_BYTES_MAX as u64;
 
 impl<S: Store> Library<S> {
-    /// Starts or resumes the download of a sending in the work folder `name`, without the files that are `in_place`.
+    /// Starts or resumes the download of a sending for `site` in the work folder `name`, without the `unfetched` files.
     ///
     /// # Errors
     /// As [`Library::download`], but no folder of the library is looked at.
@@ -28,11 +28,34 @@ impl<S: Store> Library<S> {
         self: &Arc<Self>,
         name: &str,
         manifest: Arc<Manifest>,
-        in_place: BTreeSet<usize>,
+        (site, unfetched): (&Site, &Unfetched),
     ) -> Result<Download<S>, TransactionError> {
         let claim = self.claim(name, "a download")?;
         self.check_sentinel(&manifest)?;
-        self.open_download(claim, manifest, in_place)
+        self.open_download(claim, manifest, Some((site, unfetched)))
+    }
+
+    /// The room that a paused download in the work folder `name` takes, in bytes. First removes the names that a commit
+    /// has given there to files that have moved, if it has failed before its plan was written.
+    ///
+    /// # Errors
+    /// The work folder is busy, or the disk fails.
+    #[doc(hidden)]
+    pub fn tidy_paused(self: &Arc<Self>, name: &str) -> Result<u64, TransactionError> {
+        let _claim = self.claim(name, "a check")?;
+        let (store, new) = (&self.store, Work::new(Area::Get, name).fresh());
+        let mut bytes = 0;
+        if store.metadata(&new)?.is_some() {
+            walk(store, &new, &mut |path, kind| {
+                match store.status(path)? {
+                    Some(seen) if kind == Kind::File && seen.is_linked => store.remove_file(path)?,
+                    Some(seen) => bytes += seen.stored_bytes,
+                    None => {}
+                }
+                Ok(())
+            })?;
+        }
+        Ok(bytes)
     }
 
     /// Finishes an operation in the work folder `name` that a failure of the disk has interrupted. Returns whether there was one.
@@ -57,6 +80,27 @@ impl<S: Store> Library<S> {
 }
 
 impl<S: Store> Download<S> {
+    /// Makes the folders for the files that will come from `new/`, as far as they have to inherit from the mirror at `site`.
+    pub(super) fn stage_folders(&self, site: &Site, unfetched: &Unfetched) -> Result<(), TransactionError> {
+        let (mut coming, mut moving) = (Vec::new(), Vec::new());
+        for (index, file) in self.manifest.files().iter().enumerate() {
+            let path = file.path.as_str();
+            match unfetched.found.get(&index) {
+                Some(place) if site.path(path).is_some_and(|own| site.place(own) == *place) => continue,
+                Some(_) => moving.push(index),
+                None if unfetched.deferred.contains(&index) => continue,
+                None => {}
+            }
+            coming.push(path);
+        }
+        stage_folders(self.store(), (&self.work, site), coming)?;
+        // The seal closes the private ones among the folders that are there by then.
+        for file in moving {
+            create_dirs(self.store(), parent(&self.staged(file)))?;
+        }
+        Ok(())
+    }
+
     /// Makes the files of the complete download durable, with their dates. Returns its sentinel and its link list.
     ///
     /// # Errors
@@ -84,7 +128,7 @@ impl<S: Store> Download<S> {
     /// Commits `update`, which was planned for this [sealed](Download::seal) download, and carries it out.
     ///
     /// # Errors
-    /// The disk fails. If the plan was written, recovery finishes the update.
+    /// [`TransactionError::Incomplete`] if a file that has moved was changed just now. The disk fails. If the plan was written, recovery finishes the update.
     #[doc(hidden)]
     pub fn commit_update(mut self, update: Update) -> Result<Applied, TransactionError> {
         // Some systems cannot move a folder that contains an open file.

@@ -6,7 +6,11 @@ use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use super::{
     Area, Cancel, Claim, Depth, Intent, Library, Listing, PACKAGE_MARKER, Receipt, Report, TransactionError, Work,
-    home, intent::Target, inventory, layout, receipt::RECEIPT,
+    home,
+    intent::Target,
+    inventory, layout,
+    mirror::{Site, Unfetched},
+    receipt::RECEIPT,
 };
 use crate::{
     attributes::{Attributes, is_private},
@@ -46,8 +50,9 @@ pub struct Download<S: Store> {
     unsynced: BTreeSet<usize>,
     /// The files that are hard links to those of the version in place. Nothing may be written to them.
     linked: BTreeSet<usize>,
-    /// The files that lie in a mirror already, and so are left out of `new/`.
+    /// The files that lie in a mirror already or are deferred, and so are left out of `new/`.
     in_place: BTreeSet<usize>,
+    is_for_mirror: bool,
     /// The files that are created only when their piece comes. See [`is_made_late`].
     unmade: BTreeSet<usize>,
     /// The files that were created since the last checkpoint, and whose names are not durable.
@@ -82,7 +87,7 @@ impl<S: Store> Library<S> {
         }
         self.check_sentinel(&manifest)?;
         self.package_or_foreign(name)?;
-        self.open_download(claim, manifest, BTreeSet::new())
+        self.open_download(claim, manifest, None)
     }
 
     fn check_sentinel(&self, manifest: &Manifest) -> Result<(), TransactionError> {
@@ -96,7 +101,7 @@ impl<S: Store> Library<S> {
         &self,
         claim: Claim<S>,
         manifest: Arc<Manifest>,
-        in_place: BTreeSet<usize>,
+        mirror: Option<(&Site, &Unfetched)>,
     ) -> Result<Download<S>, TransactionError> {
         let name = &claim.name;
         let work = Work::new(Area::Get, name);
@@ -120,7 +125,8 @@ impl<S: Store> Library<S> {
             written: BTreeSet::new(),
             unsynced: BTreeSet::new(),
             linked: BTreeSet::new(),
-            in_place,
+            in_place: mirror.iter().flat_map(|(_, it)| it.found.keys().chain(&it.deferred)).copied().collect(),
+            is_for_mirror: mirror.is_some(),
             unmade: BTreeSet::new(),
             unnamed: Vec::new(),
             journal: None,
@@ -129,7 +135,7 @@ impl<S: Store> Library<S> {
             keeps_modes: true,
             broken: false,
         };
-        download.open()?;
+        download.open(mirror)?;
         Ok(download)
     }
 
@@ -206,13 +212,17 @@ impl<S: Store> Download<S> {
         self.claim.library.paused_attributes(&self.work.name, &self.manifest)
     }
 
-    /// Saves `attributes`. Private modes are applied at once, and modification times at the commit.
+    /// Saves `attributes`. What is private is closed to others at once, and files get their dates at the commit.
     ///
     /// # Errors
     /// The disk is full or fails.
     #[doc(hidden)]
     pub fn set_attributes(&self, attributes: &Attributes) -> Result<(), TransactionError> {
         replace_file(self.store(), &self.work.attributes(), &attributes.encode())?;
+        if self.is_for_mirror {
+            // A change of a folder's mode may end what it passes on to new files, so the private modes wait for the seal.
+            return Ok(self.store().restrict(&self.work.dir, 0o700)?);
+        }
         if attributes.top_mode.is_some() || !attributes.private_files.is_empty() {
             // The manifest there names a private folder's files, and files that are made late get their modes at the commit.
             self.store().restrict(&self.work.dir, 0o700)?;
@@ -510,13 +520,16 @@ impl<S: Store> Download<S> {
     }
 
     /// Creates the folders and the missing files, except those that are made late, and reads the journal.
-    fn open(&mut self) -> Result<(), TransactionError> {
+    fn open(&mut self, mirror: Option<(&Site, &Unfetched)>) -> Result<(), TransactionError> {
         let (package, pieces) = (self.manifest.id(), self.manifest.piece_count());
         let (store, journal) = (&self.claim.library.store, self.work.journal());
         let text = read_all(store, &journal, journal::bytes_max(pieces))?.unwrap_or_default();
         let mut have = journal::read(package, pieces, &text);
         let (new, sentinel) = (self.work.fresh(), &self.claim.library.sentinel);
         let is_fresh = store.metadata(&new)?.is_none();
+        if let Some((site, unfetched)) = mirror {
+            self.stage_folders(site, unfetched)?;
+        }
         create_dirs(store, &new)?;
         let (staged, in_place) = (path_of(&new, layout::SENTINEL_STAGED), path_of(&new, sentinel));
         if store.metadata(&in_place)?.is_some() {

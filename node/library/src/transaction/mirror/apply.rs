@@ -11,17 +11,16 @@ use std::{
 use serde_bytes::ByteBuf;
 
 use super::{
-    Effects, Entry, Library, Mirror, RECORD_BYTES_MAX, Site, Stamp, TransactionError, Update,
+    Effects, Entry, Library, Mirror, RECORD_BYTES_MAX, Stamp, TransactionError, Update,
     effects::Tally,
-    former,
+    former, old_copies,
     plan::{Replaces, Steps},
     survey::{check_comparable, is_folder_at},
-    tree::{self, Tree, Wanted},
+    tree::{self, Rights, Tree, Wanted},
 };
 use crate::{
     changes::Item,
     link_list::LINKS_DIR,
-    path::PART_BYTES_MAX,
     piece::PIECE_BYTES,
     sentinel::SENTINEL,
     store::{
@@ -31,8 +30,6 @@ use crate::{
     transaction::{Work, inventory, layout::SENTINEL_STAGED, modified_ns},
 };
 
-/// Maximum number of old copies of one file. With that many, a file that was changed again is left as it is.
-pub const OLD_COPIES_MAX: u32 = 9;
 /// The reason for a hard link that cannot be made.
 pub(super) const LINK_FAULT: &str = "the file that it is a name of has not arrived";
 /// The reason for a mode that is not the one that was sent.
@@ -45,38 +42,6 @@ pub struct Applied {
     pub mirror: Mirror,
     /// What the update has done.
     pub effects: Effects,
-}
-
-/// The name for the old copy with `number`, from 1, of the file `name`.
-#[must_use]
-pub fn old_name(name: &str, number: u32) -> String {
-    let ending = if number == 1 { ".old".to_owned() } else { format!(".old{number}") };
-    let mut stem = name.to_owned();
-    // An escaped byte must not be cut in two.
-    while (stem.len() + ending.len() > PART_BYTES_MAX || stem.ends_with('\0')) && stem.pop().is_some() {}
-    stem + &ending
-}
-
-/// The first free name for an old copy of `path` in the mirror at `site`.
-pub(super) fn free_old_name<S: Store>(
-    store: &S,
-    (site, tree): (&Site, &Tree),
-    path: &str,
-) -> Result<String, StoreError> {
-    let place = site.place(path);
-    let name = place.rsplit('/').next().unwrap_or(&place);
-    for number in 1..=OLD_COPIES_MAX {
-        let old = old_name(name, number);
-        let old_path = path_of(parent(path), &old);
-        let is_free = store.metadata(&path_of(parent(&place), &old))?.is_none();
-        if is_free && !tree.wanted.contains_key(&old_path) {
-            return Ok(old);
-        }
-    }
-    Err(fault(
-        path,
-        &format!("it was changed there, and has {OLD_COPIES_MAX} old copies; delete some, or use --overwrite"),
-    ))
 }
 
 /// The state of an update that is being carried out.
@@ -108,6 +73,8 @@ impl<S: Store> Library<S> {
         let applied = run.end(&steps);
         if !is_recorded || !steps.touched.is_empty() {
             self.save_mirror(&applied.mirror)?;
+        } else {
+            self.date_record(&applied.mirror);
         }
         Ok(applied)
     }
@@ -119,9 +86,11 @@ impl<S: Store> Library<S> {
         update: Update,
         has_modes: bool,
     ) -> Result<Applied, TransactionError> {
-        let Update { mut mirror, tree, steps, .. } = update;
+        let Update { mut mirror, tree, steps, moves, .. } = update;
         mirror.has_modes = has_modes;
-        self.stamp_staged(work, &mut mirror, &tree)?;
+        self.stage_moved(work, &mirror, &moves)?;
+        self.stamp_staged(work, &mut mirror, &tree, &steps)?;
+        self.check_moved(&mirror.site, &moves)?;
         let plan = crate::cbor::encode(&(ByteBuf::from(mirror.encode()), &steps));
         if plan.len() as u64 > RECORD_BYTES_MAX {
             return Err(StoreError::TooMuch(work.plan(), RECORD_BYTES_MAX, "bytes").into());
@@ -145,11 +114,14 @@ impl<S: Store> Library<S> {
     }
 
     /// Gives the entries of the downloaded files their stamps, which still fit after a rename.
-    fn stamp_staged(&self, work: &Work, mirror: &mut Mirror, tree: &Tree) -> Result<(), StoreError> {
+    fn stamp_staged(&self, work: &Work, mirror: &mut Mirror, tree: &Tree, steps: &Steps) -> Result<(), StoreError> {
         let files = mirror.receipt.manifest.files();
         let mut staged = Vec::new();
-        for (entry, wanted) in mirror.entries.iter_mut().filter_map(|(path, it)| Some((it, tree.wanted.get(path)?))) {
-            if let (Some(file), None) = (wanted.file, entry.stamp) {
+        for (path, entry) in &mut mirror.entries {
+            if let Some(file) = tree.wanted.get(path).and_then(|wanted| wanted.file)
+                && entry.stamp.is_none()
+                && !steps.deferred.contains(path)
+            {
                 staged.push((entry, files[file].path.as_str()));
             }
         }
@@ -168,10 +140,7 @@ impl<S: Store> Library<S> {
     fn carry_out(&self, work: &Work, mut run: Run<'_, S>, steps: &Steps) -> Result<Applied, TransactionError> {
         let store = &self.store;
         self.clear_staging(work)?;
-        for (path, mode, _) in &steps.opened {
-            // If this fails, so do the steps in that folder, and those are named.
-            let _ = store.set_mode(&run.mirror.site.place(path), *mode);
-        }
+        run.open_folders(steps);
         if steps.has_markers {
             let removed = run.remove_markers(steps);
             run.tally.note("", removed);
@@ -209,6 +178,14 @@ impl<S: Store> Library<S> {
 }
 
 impl<'a, S: Store> Run<'a, S> {
+    /// Gives the folders the modes that they need while the steps run.
+    pub(super) fn open_folders(&self, steps: &Steps) {
+        for (path, mode, _) in &steps.opened {
+            // If this fails, so do the steps in that folder, and those are named.
+            let _ = self.store.set_mode(&self.mirror.site.place(path), *mode);
+        }
+    }
+
     /// Takes the files of a package out of a former mirror. An edited sentinel becomes an old copy.
     fn remove_markers(&mut self, steps: &Steps) -> Result<(), StoreError> {
         if steps.is_sentinel_edited && former::has_sentinel(self.store, &self.mirror.site.top)? {
@@ -217,7 +194,7 @@ impl<'a, S: Store> Run<'a, S> {
         former::remove_markers(self.store, &self.mirror.site.top)
     }
 
-    fn new(store: &'a S, mirror: Mirror, tree: &'a Tree, again: bool) -> Self {
+    pub(super) fn new(store: &'a S, mirror: Mirror, tree: &'a Tree, again: bool) -> Self {
         Self {
             store,
             mirror,
@@ -278,7 +255,7 @@ impl<'a, S: Store> Run<'a, S> {
         Ok(())
     }
 
-    fn sync(&mut self) -> Result<(), StoreError> {
+    pub(super) fn sync(&mut self) -> Result<(), StoreError> {
         let mut folders = Vec::new();
         for folder in std::mem::take(&mut self.unsynced) {
             // A later step may have removed the folder.
@@ -409,38 +386,10 @@ impl<'a, S: Store> Run<'a, S> {
         Ok(stamp.map_or(0, Stamp::inode))
     }
 
-    /// As [`Run::write_copy`], but replaces what a crash has left at `to`, and leaves nothing there after a failure.
+    /// As [`write_copy`], but replaces what a crash has left at `to`, and leaves nothing there after a failure.
     fn copy(&self, from: (&str, &Metadata), to: &str, wanted: &Wanted) -> Result<Option<Stamp>, StoreError> {
         remove_tree(self.store, to)?;
-        self.write_copy(from, to, wanted).inspect_err(|_| drop(remove_tree(self.store, to)))
-    }
-
-    /// Copies the file `from`, which is `found`, durably and with its holes and its date. Returns the copy's stamp.
-    fn write_copy(
-        &self,
-        (from, found): (&str, &Metadata),
-        to: &str,
-        wanted: &Wanted,
-    ) -> Result<Option<Stamp>, StoreError> {
-        let store = self.store;
-        let (original, copy) = (store.open(from, Access::Read)?, store.open(to, Access::Create)?);
-        self.close(to, wanted)?;
-        let mut buffer = vec![0; found.size.min(PIECE_BYTES.into()) as usize];
-        let mut offset = 0;
-        while offset < found.size {
-            let read = store.read_at(&original, offset, &mut buffer)?;
-            if read == 0 {
-                return Err(StoreError::from_io(from, io::ErrorKind::UnexpectedEof.into()));
-            }
-            for stretch in stretches(&buffer[..read]) {
-                store.write_at(&copy, offset + stretch.start as u64, &buffer[stretch])?;
-            }
-            offset += read as u64;
-        }
-        store.set_len(&copy, found.size)?;
-        store.set_modified(&copy, modified_ns(found));
-        store.sync(&copy)?;
-        Ok(store.status(to)?.as_ref().map(Stamp::of))
+        write_copy(self.store, from, to, wanted.rights).inspect_err(|_| drop(remove_tree(self.store, to)))
     }
 
     /// Renames `beside` to `path`, or else removes it.
@@ -495,13 +444,38 @@ impl<'a, S: Store> Run<'a, S> {
     /// Gives what is at `path` the name of an old copy, durably: the rename that follows must not outlast this one.
     fn set_aside(&mut self, path: &str) -> Result<(), StoreError> {
         let place = self.mirror.site.place(path);
-        let old = free_old_name(self.store, (&self.mirror.site, self.tree), path)?;
-        let aside = path_of(parent(&place), &old);
-        self.store.rename(&place, &aside)?;
+        let aside = old_copies::set_aside(self.store, (&self.mirror.site, self.tree), path)?;
+        self.tally.set_aside.push((path.to_owned(), old_copies::shown(path, &aside)));
         self.asides.insert(path.to_owned(), aside);
-        self.tally.set_aside.push((path.to_owned(), path_of(parent(path), &old)));
         self.store.sync_dir(parent(&place))
     }
+}
+
+/// Copies the file `from`, which is `found`, durably and with its holes and its date. Returns the copy's stamp.
+pub(super) fn write_copy<S: Store>(
+    store: &S,
+    (from, found): (&str, &Metadata),
+    to: &str,
+    rights: Rights,
+) -> Result<Option<Stamp>, StoreError> {
+    let (original, copy) = (store.open(from, Access::Read)?, store.open(to, Access::Create)?);
+    store.restrict(to, rights.applied_to(0o777))?;
+    let mut buffer = vec![0; found.size.min(PIECE_BYTES.into()) as usize];
+    let mut offset = 0;
+    while offset < found.size {
+        let read = store.read_at(&original, offset, &mut buffer)?;
+        if read == 0 {
+            return Err(StoreError::from_io(from, io::ErrorKind::UnexpectedEof.into()));
+        }
+        for stretch in stretches(&buffer[..read]) {
+            store.write_at(&copy, offset + stretch.start as u64, &buffer[stretch])?;
+        }
+        offset += read as u64;
+    }
+    store.set_len(&copy, found.size)?;
+    store.set_modified(&copy, modified_ns(found));
+    store.sync(&copy)?;
+    Ok(store.status(to)?.as_ref().map(Stamp::of))
 }
 
 pub(super) fn fault(path: &str, reason: &str) -> StoreError {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, io};
 
 use super::{
-    Library, Mirror, Stamp, Survey, TransactionError, inner_mirror_of,
+    Inner, Library, Mirror, Stamp, Survey, TransactionError, inner_mirror_of,
     survey::{Look, see, see_all},
 };
 use crate::{
@@ -87,18 +87,19 @@ impl<S: Store> Library<S> {
         Ok(noted)
     }
 
-    /// Removes what was sent into `mirror` and is unchanged, and then its record. The mirrors within it, whose tops are
-    /// `inner`, stay. Returns the names that are left in its top.
+    /// Removes what was sent into `mirror` and is unchanged, and then its record. The `inner`
+    /// mirrors stay. Returns the names that are left in its top.
     ///
     /// # Errors
     /// The library is read-only, or the disk fails. The record then stays.
     #[doc(hidden)]
-    pub fn remove_mirror(&self, mirror: &Mirror, inner: &BTreeSet<String>) -> Result<Listing, TransactionError> {
+    pub fn remove_mirror(&self, mirror: &Mirror, inner: &Inner) -> Result<Listing, TransactionError> {
         if let Some(reason) = &self.read_only {
             return Err(TransactionError::ReadOnly(reason.clone()));
         }
         let (store, site) = (&self.store, &mirror.site);
-        let own = mirror.entries.iter().filter(|(path, _)| inner_mirror_of(inner, path).is_none());
+        let inner: BTreeSet<String> = inner.keys().cloned().collect();
+        let own = mirror.entries.iter().filter(|(path, _)| inner_mirror_of(&inner, path).is_none());
         let mut read_only = Vec::new();
         for (path, _) in own.clone().filter(|(_, entry)| entry.item == Item::Folder) {
             if let Some(Status { found, mode: Some(mode), .. }) = see(store, &site.place(path))?

@@ -24,6 +24,21 @@ pub struct Effects {
     pub postpones_removals: bool,
 }
 
+impl Effects {
+    /// Adds what a `later` update of the same sending has done.
+    pub fn add(&mut self, later: Self) {
+        self.changes.added += later.changes.added;
+        self.changes.changed += later.changes.changed;
+        self.changes.removed += later.changes.removed;
+        self.changes.folders += later.changes.folders;
+        // Each update counts all that is kept.
+        self.changes.kept = later.changes.kept;
+        self.set_aside.append(later.set_aside);
+        self.faults.append(later.faults);
+        self.postpones_removals = later.postpones_removals;
+    }
+}
+
 /// A planned change at one path.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Planned {

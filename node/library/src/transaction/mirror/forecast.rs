@@ -4,11 +4,11 @@ use std::{collections::BTreeSet, io};
 
 use super::{
     Effects, Entry, Library, TransactionError, Update,
-    apply::{LINK_FAULT, MODE_FAULT, fault, free_old_name},
+    apply::{LINK_FAULT, MODE_FAULT, fault},
     effects::Tally,
-    former,
+    former, old_copies,
     plan::Replaces,
-    survey::{check_comparable, is_folder_at, see},
+    survey::{check_comparable, nearest_folder, see},
 };
 use crate::{
     changes::{Change, Item},
@@ -95,10 +95,7 @@ impl<'a, S: Store> Forecast<'a, S> {
     /// Checks that the node may make, replace or remove the name `path`.
     fn check_rights(&self, path: &str) -> Result<(), StoreError> {
         let place = self.place(path);
-        let mut folder = parent(&place);
-        while !is_folder_at(self.store, folder)? {
-            folder = parent(folder);
-        }
+        let folder = nearest_folder(self.store, parent(&place))?;
         if let Some(inside) = self.update.mirror.site.within(folder)
             && self.opened.contains(inside)
         {
@@ -125,8 +122,8 @@ impl<'a, S: Store> Forecast<'a, S> {
     }
 
     fn set_aside(&mut self, path: &str) -> Result<(), StoreError> {
-        let old = free_old_name(self.store, self.update.at(), path)?;
-        self.tally.set_aside.push((path.to_owned(), path_of(parent(path), &old)));
+        let aside = old_copies::free_place(self.store, self.update.at(), path)?;
+        self.tally.set_aside.push((path.to_owned(), old_copies::shown(path, &aside)));
         Ok(())
     }
 

@@ -17,6 +17,7 @@ use crate::{
         inventory::{self, INVENTORY},
         receipt::RECEIPT,
     },
+    wishes::Wishes,
 };
 
 /// The hidden files of a package.
@@ -50,7 +51,17 @@ impl<S: Store> Library<S> {
             entries.insert(path, Entry::new(wanted.item, stamp));
         }
         let has_modes = self.store.metadata(&path_of(name, KEPT_MANIFEST))?.is_none();
-        Ok(Some(Mirror { site, receipt, made, entries, names: tree.names, has_modes, is_former: true }))
+        Ok(Some(Mirror {
+            site,
+            receipt,
+            wishes: Wishes::default(),
+            begun_ms: 0,
+            made,
+            entries,
+            names: tree.names,
+            has_modes,
+            is_former: true,
+        }))
     }
 }
 

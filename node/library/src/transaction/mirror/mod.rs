@@ -2,23 +2,30 @@
 //!
 //! A sending travels as a package, but lies here as plain files. The mirror is never replaced as a whole, and holds nothing
 //! of the library's. Its record in `.banyan/sent/` names what was sent; everything else in the folder is the user's.
-//! A mirror may lie within another one. Its top and all below that are then no part of the outer mirror.
+//! A mirror belongs to its path: any sender updates it, or one of its [`parts`].
 //!
 //! An update has three stages:
-//! 1. The [`Survey`] finds the files that are in place already. The others are downloaded into `new/`.
+//! 1. The [`Survey`] finds the files that are in place already, or have only [moved](moves). The others are downloaded into `new/`.
 //! 2. [`Library::plan`] compares the sending with the record and the disk, and lists the steps. It changes nothing.
 //! 3. The commit writes the plan into the work folder, carries out its steps, and replaces the record. Each step can be
 //!    repeated, so recovery carries out the whole plan again.
+//!
+//! Where room is short, [`Library::clear_away`] comes first, and several such updates follow that each defer some files.
 
 mod apply;
 mod audit;
 mod effects;
 mod forecast;
 mod former;
+mod kinship;
+mod moves;
+mod old_copies;
+mod parts;
 mod plan;
 mod removals;
 mod removing;
 mod settle;
+pub(super) mod staging;
 mod survey;
 mod tree;
 
@@ -28,10 +35,12 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 pub use self::{
-    apply::{Applied, OLD_COPIES_MAX, old_name},
+    apply::Applied,
     effects::Effects,
-    plan::Update,
-    survey::Survey,
+    old_copies::old_name,
+    parts::Inner,
+    plan::{Gains, Update},
+    survey::{Survey, Unfetched},
     tree::Site,
 };
 use super::{Library, OWN_DIR, Receipt, TransactionError, inventory::modified_ns};
@@ -41,12 +50,16 @@ use crate::{
     manifest::FileEntry,
     sentinel::SENTINEL,
     store::{
-        Kind, Metadata, Status, Store, StoreError, create_dirs, parent, path_of, read_all, remove_tree, replace_file,
+        Access, Kind, Metadata, Status, Store, StoreError, create_dirs, parent, path_of, read_all, remove_tree,
+        replace_file,
     },
+    wishes::Wishes,
 };
 
 /// The folder of the records, each named by a hash of its mirror's path.
 const RECORDS_DIR: &str = ".banyan/sent";
+/// Where the last damaged record is set aside.
+const RECORD_DAMAGED: &str = ".banyan/sent.damaged";
 /// Size limit of a record and of a plan.
 const RECORD_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
@@ -57,6 +70,11 @@ pub struct Mirror {
     pub site: Site,
     /// The last sending.
     pub receipt: Receipt,
+    /// Its [lasting](Wishes::lasting) wishes. They have no name if version 0.3.0 or older has written the record.
+    pub wishes: Wishes,
+    /// The Unix time at which it began, by this node's clock. On the disk this is the record's date, so that a repeat which
+    /// changes nothing need not write the record.
+    pub begun_ms: i64,
     made: Made,
     /// What sendings have put here, by path from the top.
     entries: BTreeMap<String, Entry>,
@@ -87,11 +105,9 @@ struct Entry {
     /// A stamp at which a file was known to have the item's content.
     stamp: Option<Stamp>,
     is_leftover: bool,
-    /// Whether it has come from another source or sender than the last sending, which has left it alone.
-    is_of_other_source: bool,
 }
 
-/// An [`Entry`] as it is encoded.
+/// An [`Entry`] as it is encoded. Only version 0.3.0 uses the last field.
 #[derive(Serialize, Deserialize)]
 struct StoredEntry(Item, Option<Stamp>, bool, #[serde(default)] bool);
 
@@ -107,24 +123,28 @@ struct Stored<Entries> {
     made: Made,
     entries: Entries,
     has_modes: bool,
+    #[serde(default)]
+    wishes: Wishes,
+    #[serde(default)]
+    begun_ms: i64,
 }
 
 impl From<StoredEntry> for Entry {
-    fn from(StoredEntry(item, stamp, is_leftover, is_of_other_source): StoredEntry) -> Self {
-        Self { item, stamp, is_leftover, is_of_other_source }
+    fn from(StoredEntry(item, stamp, is_leftover, _): StoredEntry) -> Self {
+        Self { item, stamp, is_leftover }
     }
 }
 
 impl From<Entry> for StoredEntry {
-    fn from(Entry { item, stamp, is_leftover, is_of_other_source }: Entry) -> Self {
-        Self(item, stamp, is_leftover, is_of_other_source)
+    fn from(Entry { item, stamp, is_leftover }: Entry) -> Self {
+        Self(item, stamp, is_leftover, false)
     }
 }
 
 impl Entry {
     /// An entry of the last sending.
     const fn new(item: Item, stamp: Option<Stamp>) -> Self {
-        Self { item, stamp, is_leftover: false, is_of_other_source: false }
+        Self { item, stamp, is_leftover: false }
     }
 }
 
@@ -209,14 +229,16 @@ impl Mirror {
             made: self.made.clone(),
             entries: &self.entries,
             has_modes: self.has_modes,
+            wishes: self.wishes.clone(),
+            begun_ms: self.begun_ms,
         })
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let Stored { site, receipt, made, entries, has_modes } = ciborium::from_reader(bytes).ok()?;
+        let Stored { site, receipt, made, entries, has_modes, wishes, begun_ms } = ciborium::from_reader(bytes).ok()?;
         let receipt = Receipt::decode(&receipt)?;
         let names = tree::build(&site, &receipt, &made)?.names;
-        Some(Self { site, receipt, made, entries, names, has_modes, is_former: false })
+        Some(Self { site, receipt, wishes, begun_ms, made, entries, names, has_modes, is_former: false })
     }
 }
 
@@ -236,8 +258,8 @@ fn record_path(top: &str) -> String {
 }
 
 impl<S: Store> Library<S> {
-    /// Reads the records of all mirrors. Those of mirrors that are gone are deleted. The files of a mirror whose record
-    /// is damaged count as the user's.
+    /// Reads the records of all mirrors. Those of mirrors that are gone are deleted. A damaged record is set
+    /// aside, and its files count as the user's.
     ///
     /// # Errors
     /// The disk fails.
@@ -251,7 +273,16 @@ impl<S: Store> Library<S> {
         for record in records {
             let path = path_of(RECORDS_DIR, &record.name);
             let bytes = read_all(&self.store, &path, RECORD_BYTES_MAX)?.unwrap_or_default();
-            let Some(mirror) = Mirror::decode(&bytes).filter(|it| record_path(&it.site.top) == path) else { continue };
+            let Some(mut mirror) = Mirror::decode(&bytes).filter(|it| record_path(&it.site.top) == path) else {
+                // A temporary file is no record, and the other records are needed also if this one cannot be moved.
+                if self.read_only.is_none() && !record.name.ends_with(".tmp") {
+                    let _ = self.store.rename(&path, RECORD_DAMAGED);
+                }
+                continue;
+            };
+            if let Some(found) = self.store.metadata(&path)? {
+                mirror.begun_ms = modified_ns(&found) / 1_000_000;
+            }
             if !matches!(self.store.metadata(&mirror.site.top), Ok(None)) {
                 mirrors.push(mirror);
             } else if self.read_only.is_none() {
@@ -276,6 +307,15 @@ impl<S: Store> Library<S> {
         // The folder names the files of private folders.
         self.store.restrict(RECORDS_DIR, 0o700)?;
         self.store.sync_dir(OWN_DIR)?;
-        replace_file(&self.store, &record_path(&mirror.site.top), &mirror.encode())
+        replace_file(&self.store, &record_path(&mirror.site.top), &mirror.encode())?;
+        self.date_record(mirror);
+        Ok(())
+    }
+
+    /// Gives the record of `mirror` the time of its sending. If that fails, the sending counts from when it was written.
+    fn date_record(&self, mirror: &Mirror) {
+        if let Ok(file) = self.store.open(&record_path(&mirror.site.top), Access::Write) {
+            self.store.set_modified(&file, mirror.begun_ms.saturating_mul(1_000_000));
+        }
     }
 }

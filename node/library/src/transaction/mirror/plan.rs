@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Entry, Library, Made, Mirror, Receipt, Site, Stamp, Survey, TransactionError,
+    Entry, Inner, Library, Made, Mirror, Receipt, Site, Stamp, Survey, TransactionError, Unfetched,
     effects::{Planned, Tally},
-    inner_mirror_of,
+    moves::Move,
+    parts::{Joined, join},
+    removals::is_spared,
     survey::{Look, is_denied, see_all},
     tree::{self, Rights, Tree, Wanted},
 };
@@ -29,7 +31,19 @@ pub struct Update {
     pub(super) steps: Steps,
     /// Whether the record on the disk would be the same, apart from the sending's serial.
     pub(super) is_recorded: bool,
+    pub(super) moves: Vec<Move>,
     overlaps: Vec<String>,
+    /// The room that each file frees which is removed or replaced, by path.
+    freed: BTreeMap<String, u64>,
+}
+
+/// The room that an update frees, in bytes.
+#[derive(Debug, Default)]
+pub struct Gains {
+    /// By its removals.
+    pub removed: u64,
+    /// By putting each file in the place of another, by its index in the manifest.
+    pub replaced: BTreeMap<usize, u64>,
 }
 
 /// The work of an update. All paths begin at the mirror's top.
@@ -59,6 +73,9 @@ pub(super) struct Steps {
     pub(super) kept: u32,
     /// Whether removals wait for a sending that leaves nothing out.
     pub(super) postpones: bool,
+    /// The files that a later update brings. What is at their paths stays for now.
+    #[serde(default)]
+    pub(super) deferred: BTreeSet<String>,
 }
 
 /// What a new entry may take the place of. Anything else at its path is kept as an old copy.
@@ -72,6 +89,16 @@ pub(super) enum Replaces {
 }
 
 impl Steps {
+    /// The path of the put that takes the place of what is at `path`, if there is one.
+    pub(super) fn displacer<'a>(&self, tree: &Tree, path: &'a str) -> Option<&'a str> {
+        tree.displacer(path).filter(|put| !self.deferred.contains(*put))
+    }
+
+    /// The paths of the puts that leave no old copy of what is there.
+    fn replacing(&self) -> impl Iterator<Item = &String> {
+        self.puts.iter().filter(|(_, replaces)| !matches!(replaces, Replaces::Nothing)).map(|(path, _)| path)
+    }
+
     /// The puts in the order in which they are made: the folders, the files and symbolic links, and the hard links.
     pub(super) fn stages(&self, tree: &Tree) -> [Vec<&(String, Replaces)>; 3] {
         let [mut folders, mut files, mut links] = [Vec::new(), Vec::new(), Vec::new()];
@@ -96,7 +123,7 @@ impl Update {
         Tally::default().count(&self.steps.planned, self.steps.kept)
     }
 
-    /// The tops of the inner mirrors that the sending reaches into, as paths from its own top. Their records must be
+    /// The tops of the inner mirrors that the sending takes back, as paths from its own top. Their records must be
     /// [deleted](Library::delete_record) before the update is carried out, so that no path belongs to two mirrors.
     #[must_use]
     pub fn overlaps(&self) -> &[String] {
@@ -107,6 +134,30 @@ impl Update {
     #[must_use]
     pub const fn postpones_removals(&self) -> bool {
         self.steps.postpones
+    }
+
+    /// Whether the update removes anything.
+    #[must_use]
+    pub const fn removes(&self) -> bool {
+        !self.steps.removals.is_empty()
+    }
+
+    /// The room that the update frees. The files that have only moved to where they are `unfetched` free none.
+    #[must_use]
+    pub fn gains(&self, unfetched: &Unfetched) -> Gains {
+        let needed = unfetched.places();
+        let mut gains = Gains::default();
+        for (path, bytes) in &self.freed {
+            if needed.contains(self.mirror.site.place(path).as_str()) {
+                continue;
+            }
+            match self.tree.wanted.get(path).map(|wanted| (&wanted.item, wanted.file)) {
+                None | Some((Item::Folder, _)) => gains.removed += bytes,
+                Some((_, Some(file))) => *gains.replaced.entry(file).or_default() += bytes,
+                Some((_, None)) => {}
+            }
+        }
+        gains
     }
 
     /// The record that the update would leave.
@@ -134,34 +185,39 @@ pub(super) struct Planner<'a, S> {
     has_modes: bool,
     /// What is at each path of the sending and of the record.
     pub(super) seen: BTreeMap<&'a str, Status>,
-    /// The tops of the mirrors within this one.
+    /// The tops of the mirrors within this one that stay separate.
     pub(super) inner: &'a BTreeSet<String>,
     pub(super) entries: BTreeMap<String, Entry>,
     pub(super) steps: Steps,
 }
 
 impl<S: Store> Library<S> {
-    /// Plans the update of the mirror at `site`, whose record is `earlier`, to the sending with `receipt`. `in_place` has
-    /// the files that a download has left out. Without it, every file that is right stays. `inner` has the tops of the
-    /// mirrors within this one, as paths from its top: nothing there is removed, or replaced without an old copy.
+    /// Plans the update of the mirror at `site`, whose record is `earlier`, to the sending with `receipt`. `unfetched` has
+    /// the files that a download has left out. Without it, every file that is right stays. `inner` has the mirrors within
+    /// this one.
     ///
     /// Only a sending that was pushed is refused: the user has asked for any other.
     ///
     /// # Errors
-    /// [`TransactionError::Incomplete`] if a file of `in_place` has changed. Also if the sending is not valid, `progress`
+    /// [`TransactionError::Incomplete`] if a file that was found has changed. Also if the sending is not valid, `progress`
     /// has returned `false`, or the disk fails.
     #[doc(hidden)]
     pub fn plan(
         &self,
-        (site, earlier, inner): (&Site, Option<&Mirror>, &BTreeSet<String>),
+        (site, earlier, inner): (&Site, Option<&Mirror>, &Inner),
         (receipt, made): (&Receipt, Made),
-        (survey, in_place): (&mut Survey, Option<&BTreeMap<usize, String>>),
+        (survey, unfetched): (&mut Survey, Option<&Unfetched>),
         progress: &mut dyn FnMut(u64) -> bool,
     ) -> Result<Result<Update, Refusal>, TransactionError> {
         let invalid = || UnpackError::Archive { path: site.top.clone(), reason: "its paths are not valid".to_owned() };
         let tree = tree::build(site, receipt, &made).ok_or_else(invalid)?;
         let mut attributes = receipt.attributes.clone().unwrap_or_default();
         let wishes = attributes.wishes.take().unwrap_or_default();
+        let source = attributes.source_in_package(&wishes.name);
+        let Joined { record, taken: overlaps, separate } = join((site, earlier, inner), &tree, &|path, is_folder| {
+            is_spared(site, (&wishes, &source), path, is_folder)
+        });
+        let earlier = record.as_deref();
         let recorded = earlier.into_iter().flat_map(|mirror| mirror.entries.keys());
         let gone = recorded.filter(|path| !tree.wanted.contains_key(*path));
         let paths: Vec<&str> = tree.wanted.keys().chain(gone).map(String::as_str).collect();
@@ -172,11 +228,12 @@ impl<S: Store> Library<S> {
             wishes: &wishes,
             has_modes: earlier.is_none_or(|mirror| mirror.has_modes),
             seen: seen.filter_map(|(path, seen)| Some((*path, seen?))).collect(),
-            inner,
+            inner: &separate,
             entries: BTreeMap::new(),
             steps: Steps {
                 has_markers: earlier.is_some_and(|mirror| mirror.is_former),
                 is_sentinel_edited: earlier.is_some_and(|mirror| mirror.is_former && mirror.made.sentinel.is_empty()),
+                deferred: deferred_paths(&tree, unfetched),
                 ..Steps::default()
             },
         };
@@ -185,19 +242,36 @@ impl<S: Store> Library<S> {
         }
         let top_rights = planner.top_rights();
         planner.steps.top_rights = Some(top_rights);
-        planner.plan_arrivals(in_place, top_rights)?;
+        planner.plan_arrivals(unfetched, top_rights)?;
+        let moves = planner.plan_moves(unfetched)?;
         planner.plan_openings();
+        let freed = planner.freed();
         let Planner { entries, steps, has_modes, .. } = planner;
+        let lasting = wishes.lasting();
         let is_recorded = earlier.is_some_and(|earlier| {
-            (&earlier.site, &earlier.entries, &earlier.receipt.manifest) == (site, &entries, &receipt.manifest)
+            overlaps.is_empty()
+                && earlier.wishes == lasting
+                && (&earlier.site, &earlier.entries, &earlier.receipt.manifest) == (site, &entries, &receipt.manifest)
                 && earlier.receipt.attributes.as_ref().is_some_and(|before| before.is_repeated_by(&attributes))
         });
         let receipt = Receipt { attributes: Some(attributes), ..receipt.clone() };
         let names = tree.names.clone();
-        let mirror = Mirror { site: site.clone(), receipt, made, entries, names, has_modes, is_former: false };
-        let overlaps = inner.iter().filter(|top| tree.reaches(top)).cloned().collect();
-        Ok(Ok(Update { mirror, tree, steps, is_recorded, overlaps }))
+        let mut begun_ms = wishes.begun_ms.unwrap_or(0);
+        if let Some(earlier) = earlier.filter(|earlier| earlier.receipt.manifest == receipt.manifest) {
+            begun_ms = begun_ms.max(earlier.begun_ms);
+        }
+        let site = site.clone();
+        let mirror =
+            Mirror { site, receipt, wishes: lasting, begun_ms, made, entries, names, has_modes, is_former: false };
+        Ok(Ok(Update { mirror, tree, steps, is_recorded, moves, overlaps, freed }))
     }
+}
+
+/// All names of the files that are deferred.
+fn deferred_paths(tree: &Tree, unfetched: Option<&Unfetched>) -> BTreeSet<String> {
+    let Some(unfetched) = unfetched else { return BTreeSet::new() };
+    let deferred = tree.wanted.iter().filter(|(_, it)| it.file.is_some_and(|file| unfetched.deferred.contains(&file)));
+    deferred.map(|(path, _)| path.clone()).collect()
 }
 
 impl<S: Store> Planner<'_, S> {
@@ -232,14 +306,16 @@ impl<S: Store> Planner<'_, S> {
     }
 
     /// Decides on each entry of the sending.
-    fn plan_arrivals(
-        &mut self,
-        in_place: Option<&BTreeMap<usize, String>>,
-        top_rights: Rights,
-    ) -> Result<(), TransactionError> {
+    fn plan_arrivals(&mut self, unfetched: Option<&Unfetched>, top_rights: Rights) -> Result<(), TransactionError> {
         let tree = self.tree;
-        let staying = self.staying_files(in_place)?;
+        let staying = self.staying_files(unfetched)?;
         for (path, wanted) in &tree.wanted {
+            if self.steps.deferred.contains(path) {
+                if let Some(before) = self.recorded(path).filter(|before| before.item != Item::Folder) {
+                    self.entries.insert(path.clone(), before);
+                }
+                continue;
+            }
             let seen = self.seen.get(path.as_str()).copied();
             let is_right = match seen {
                 Some(seen) => self.look.holds(path, &seen, &wanted.item)?,
@@ -272,16 +348,13 @@ impl<S: Store> Planner<'_, S> {
     }
 
     /// The stamps of the files that stay under their first names, by their indices in the manifest.
-    fn staying_files(
-        &mut self,
-        in_place: Option<&BTreeMap<usize, String>>,
-    ) -> Result<BTreeMap<usize, Stamp>, TransactionError> {
+    fn staying_files(&mut self, unfetched: Option<&Unfetched>) -> Result<BTreeMap<usize, Stamp>, TransactionError> {
         let tree = self.tree;
         let mut staying = BTreeMap::new();
         let mut inodes = BTreeSet::new();
         for (file, name) in tree.names.iter().enumerate() {
             let Some(name) = name else { continue };
-            if in_place.is_some_and(|in_place| !in_place.contains_key(&file)) {
+            if unfetched.is_some_and(|it| it.found.get(&file) != Some(&self.look.site.place(name))) {
                 continue;
             }
             if let Some(seen) = self.seen.get(name.as_str()).copied()
@@ -289,11 +362,54 @@ impl<S: Store> Planner<'_, S> {
                 && (seen.found.inode == 0 || inodes.insert(Stamp::of(&seen)))
             {
                 staying.insert(file, Stamp::of(&seen));
-            } else if in_place.is_some() {
+            } else if unfetched.is_some() {
                 return Err(TransactionError::Incomplete(1));
             }
         }
         Ok(staying)
+    }
+
+    /// What an earlier sending has put at `path`.
+    fn recorded(&self, path: &str) -> Option<Entry> {
+        self.look.earlier?.entries.get(path).cloned()
+    }
+
+    /// Plans to take the files that were found under other paths from there.
+    fn plan_moves(&mut self, unfetched: Option<&Unfetched>) -> Result<Vec<Move>, TransactionError> {
+        let (site, tree) = (self.look.site, self.tree);
+        let steps = &self.steps;
+        let removed = steps.removals.iter().map(|(path, _)| path);
+        let leaving: BTreeSet<&String> = removed.chain(steps.replacing()).chain(&steps.deferred).collect();
+        let mut moves = Vec::new();
+        for (&file, place) in unfetched.into_iter().flat_map(|it| &it.found) {
+            let (Some(Some(name)), Some(from)) = (tree.names.get(file), site.within(place)) else { continue };
+            if name == from {
+                continue;
+            }
+            let (wanted, from) = (&tree.wanted[name], from.to_owned());
+            match self.seen.get(from.as_str()) {
+                Some(seen) if self.look.surely_holds(&from, seen, &wanted.item)? => {
+                    let is_leaving = leaving.contains(&from);
+                    moves.push(Move { file, from, stamp: Stamp::of(seen), rights: wanted.rights, is_leaving });
+                }
+                _ => return Err(TransactionError::Incomplete(1)),
+            }
+        }
+        Ok(moves)
+    }
+
+    /// The room that each file frees which is removed or replaced. One with further names may free none.
+    fn freed(&self) -> BTreeMap<String, u64> {
+        let mut freed = BTreeMap::new();
+        for path in self.steps.removals.iter().map(|(path, _)| path).chain(self.steps.replacing()) {
+            if let Some(seen) = self.seen.get(path.as_str())
+                && seen.found.kind == Kind::File
+                && !seen.is_linked
+            {
+                freed.insert(path.clone(), seen.stored_bytes);
+            }
+        }
+        freed
     }
 
     /// Plans to put `wanted` at `path`, where `seen` is now. `is_right` says that the two have the same content.
@@ -304,13 +420,10 @@ impl<S: Store> Planner<'_, S> {
         seen: Option<Status>,
         is_right: bool,
     ) -> Result<(), TransactionError> {
-        let before = match self.look.earlier {
-            Some(mirror) if inner_mirror_of(self.inner, path).is_none() => mirror.entries.get(path),
-            _ => None,
-        };
+        let before = self.recorded(path);
         let is_folder = wanted.item == Item::Folder;
         let replacing = |item: &Item, stamp| Replaces::This(Entry::new(item.clone(), stamp));
-        let (change, mut replaces) = match (seen, before) {
+        let (change, mut replaces) = match (seen, &before) {
             (None, Some(before)) if self.is_hidden(path) && is_folder == (before.item == Item::Folder) => {
                 let change = if before.item == wanted.item { None } else { Some(Change::Changed) };
                 (change, replacing(&before.item, before.stamp))
@@ -333,7 +446,7 @@ impl<S: Store> Planner<'_, S> {
             self.count(change, path, &wanted.item);
         }
         if self.wishes.overwrite && !is_folder && seen.is_some() {
-            replaces = Replaces::Any(before.cloned());
+            replaces = Replaces::Any(before);
         }
         self.steps.puts.push((path.to_owned(), replaces));
         Ok(())

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Entry, Mirror, Receipt, Stamp, TransactionError, apply::free_old_name, inner_mirror_of, plan::Planner, tree::below,
+    Entry, Mirror, Receipt, Site, Stamp, TransactionError, inner_mirror_of, old_copies, plan::Planner, tree::below,
 };
 use crate::{
     attributes::Attributes,
     changes::{Change, Earlier, Found, Item, Plan, Refusal, Removal},
     link_list::nested_path,
     path::fold,
-    store::{Kind, Store, parent, path_of},
+    store::{Kind, Store, parent},
+    wishes::Wishes,
 };
 
 impl<S: Store> Planner<'_, S> {
@@ -24,13 +25,10 @@ impl<S: Store> Planner<'_, S> {
         let removal = attributes.removal();
         let is_repair = !attributes.was_pushed() && mirror.receipt.manifest == receipt.manifest;
         let left_subfolder = self.left_subfolder(mirror, attributes);
-        let is_other_source = left_subfolder.is_some() || self.is_other_source(mirror, receipt, attributes);
+        let is_other_source = left_subfolder.is_some();
         let source = left_subfolder.unwrap_or_else(|| attributes.source_in_package(&self.wishes.name));
-        let carried =
-            |entry: &Entry| Entry { is_of_other_source: entry.is_of_other_source || is_other_source, ..entry.clone() };
         let mut earlier = BTreeMap::new();
         let mut has_lost = false;
-        let mut is_doubtful = is_other_source;
         for (path, entry) in &mirror.entries {
             if inner_mirror_of(self.inner, path).is_some() {
                 continue;
@@ -40,14 +38,15 @@ impl<S: Store> Planner<'_, S> {
             if coming.is_some_and(|wanted| (wanted.item == Item::Folder) == is_folder) {
                 // Its state does not matter for the removals.
                 earlier.insert(path, (entry, Found::Intact(None)));
-            } else if coming.is_none() && (is_repair || self.is_spared(path, is_folder, &source)) {
+            } else if coming.is_none()
+                && (is_repair || is_spared(self.look.site, (self.wishes, &source), path, is_folder))
+            {
                 if self.seen.contains_key(path.as_str()) || self.is_hidden(path) {
-                    self.entries.insert(path.clone(), carried(entry));
+                    self.entries.insert(path.clone(), entry.clone());
                 }
             } else {
                 let found = self.state_of_lost(path, entry, removal)?;
                 has_lost = true;
-                is_doubtful |= entry.is_of_other_source && !entry.is_leftover && found == Found::Intact(None);
                 earlier.insert(path, (entry, found));
             }
         }
@@ -61,7 +60,7 @@ impl<S: Store> Planner<'_, S> {
         let plan = Plan::new(&compared.collect(), &coming.collect(), removal);
         if attributes.was_pushed()
             && removal == Removal::Guarded
-            && let Some(refusal) = plan.refusal(is_doubtful)
+            && let Some(refusal) = plan.refusal(is_other_source)
         {
             return Ok(Some(refusal));
         }
@@ -71,7 +70,7 @@ impl<S: Store> Planner<'_, S> {
         let folded: BTreeMap<String, &str> = self.tree.wanted.keys().map(|path| (fold(path), path.as_str())).collect();
         for (path, (entry, found)) in earlier.into_iter().rev() {
             if plan.leftovers.contains_key(path) {
-                self.entries.insert(path.clone(), Entry { is_leftover: true, ..carried(entry) });
+                self.entries.insert(path.clone(), Entry { is_leftover: true, ..entry.clone() });
                 continue;
             }
             let coming = self.tree.wanted.get(path);
@@ -79,26 +78,14 @@ impl<S: Store> Planner<'_, S> {
                 && coming.is_none_or(|wanted| (wanted.item == Item::Folder) != (entry.item == Item::Folder))
                 && !self.is_respelt(path, &folded)?;
             if is_lost && must_wait {
-                self.entries.insert(path.clone(), carried(entry));
+                self.entries.insert(path.clone(), entry.clone());
                 self.steps.kept += u32::from(entry.item != Item::Folder);
                 self.steps.postpones = true;
             } else if is_lost {
-                self.plan_removal(path, carried(entry))?;
+                self.plan_removal(path, entry.clone())?;
             }
         }
         Ok(None)
-    }
-
-    /// Whether the sending with `receipt` comes from another path or sender than the last one into `mirror`.
-    fn is_other_source(&self, mirror: &Mirror, receipt: &Receipt, attributes: &Attributes) -> bool {
-        if self.wishes.adopt && mirror.receipt.title != receipt.title {
-            return true;
-        }
-        match (mirror.receipt.attributes.as_ref().and_then(Attributes::terms), attributes.terms()) {
-            (Some(before), Some(now)) => before.source != now.source,
-            // Older senders name no source.
-            _ => false,
-        }
     }
 
     /// The subfolder in which version 0.2.0 has [nested](Mirror::is_nested_at) all files, if this sending moves them to the top.
@@ -126,12 +113,6 @@ impl<S: Store> Planner<'_, S> {
         })
     }
 
-    /// Whether the sender has left out `path`. `source` is the path of the sender's folder in the manifest.
-    fn is_spared(&self, path: &str, is_folder: bool, source: &str) -> bool {
-        let in_package = self.look.site.in_package(path);
-        below(&in_package, source).is_some_and(|path| !path.is_empty() && self.wishes.spares(path, is_folder))
-    }
-
     /// Whether the disk takes `path` for another path that the sending has, because it ignores case. `folded` has these paths.
     fn is_respelt(&self, path: &str, folded: &BTreeMap<String, &str>) -> Result<bool, TransactionError> {
         let Some(other) = folded.get(&fold(path)).filter(|other| **other != path) else { return Ok(false) };
@@ -153,19 +134,19 @@ impl<S: Store> Planner<'_, S> {
 
     /// Plans to remove `entry`, unless the user has changed it. What the node cannot look at keeps its recorded stamp.
     fn plan_removal(&mut self, path: &str, mut entry: Entry) -> Result<(), TransactionError> {
-        let displacer = self.tree.displacer(path);
+        let displacer = self.steps.displacer(self.tree, path);
         match self.seen.get(path).copied() {
             Some(seen) if self.look.surely_holds(path, &seen, &entry.item)? => entry.stamp = Some(Stamp::of(&seen)),
             Some(seen) if displacer.is_none() && self.look.is_unreadable(path, &seen, &entry.item) => {}
             None if self.is_hidden(path) => {}
             _ => return Ok(()),
         }
-        // Without a free name the put fails, and says why.
+        // Without a free place the put fails, and says why.
         if let Some(displacer) = displacer
             && !self.steps.asides.contains_key(displacer)
-            && let Ok(old) = free_old_name(self.look.store, (self.look.site, self.tree), displacer)
+            && let Ok(aside) = old_copies::free_place(self.look.store, (self.look.site, self.tree), displacer)
         {
-            self.steps.asides.insert(displacer.to_owned(), path_of(parent(&self.look.site.place(displacer)), &old));
+            self.steps.asides.insert(displacer.to_owned(), aside);
         }
         self.count(Change::Removed, path, &entry.item);
         self.steps.removals.push((path.to_owned(), entry));
@@ -173,8 +154,13 @@ impl<S: Store> Planner<'_, S> {
     }
 }
 
+/// Whether the sender has left out `path` of the mirror at `site`. `source` is the path of the sender's folder in the manifest.
+pub(super) fn is_spared(site: &Site, (wishes, source): (&Wishes, &str), path: &str, is_folder: bool) -> bool {
+    below(&site.in_package(path), source).is_some_and(|path| !path.is_empty() && wishes.spares(path, is_folder))
+}
+
 /// Whether `entry` stays although its source has lost it.
-const fn stays(entry: &Entry, removal: Removal) -> bool {
+pub(super) const fn stays(entry: &Entry, removal: Removal) -> bool {
     match removal {
         Removal::Guarded => entry.is_leftover,
         Removal::Allowed => false,

@@ -2,19 +2,58 @@
 //!
 //! A file in the place of a new folder, or a folder in the place of a new file, has become an old copy by then, and is
 //! removed there. A removal that waits or fails stays on record for the next sending.
+//!
+//! Only where room is short do the removals come first.
 
-use super::{Entry, apply::Run, plan::Steps, survey::check_comparable, tree::below};
+use super::{
+    Entry, Library, TransactionError, Unfetched, Update, apply::Run, plan::Steps, survey::check_comparable, tree::below,
+};
 use crate::{
-    changes::Item,
+    changes::{Changes, Item},
     store::{Kind, Store, StoreError, parent},
 };
+
+impl<S: Store> Library<S> {
+    /// Carries out only the removals of `update`, except those of the files that have moved, and counts them.
+    ///
+    /// This writes nothing, so it works on a full disk. The record still names the files: the next plan finds them missing,
+    /// and names those that could not be removed.
+    ///
+    /// # Errors
+    /// The disk fails.
+    #[doc(hidden)]
+    pub fn clear_away(&self, update: Update, unfetched: &Unfetched) -> Result<Changes, TransactionError> {
+        let Update { mirror, tree, steps, .. } = update;
+        let needed = unfetched.places();
+        let mut run = Run::new(&self.store, mirror, &tree, false);
+        let mut changes = Changes::default();
+        run.open_folders(&steps);
+        for (path, entry) in &steps.removals {
+            let place = run.mirror.site.place(path);
+            if needed.contains(place.as_str()) || !run.remove(&place, entry).unwrap_or(false) {
+                continue;
+            }
+            if entry.item == Item::Folder {
+                changes.folders += 1;
+            } else {
+                changes.removed += 1;
+            }
+        }
+        for (path, _, before) in steps.opened.iter().rev() {
+            // The folder may be gone.
+            let _ = self.store.set_mode(&run.mirror.site.place(path), *before);
+        }
+        run.sync()?;
+        Ok(changes)
+    }
+}
 
 impl<S: Store> Run<'_, S> {
     /// Carries out the removals of `steps`, or postpones them.
     pub(super) fn remove_all(&mut self, steps: &Steps) {
         if self.tally.postpone(&steps.removals) {
             for (path, entry) in &steps.removals {
-                if !self.has_made_way(path) {
+                if !self.has_made_way(path, steps) {
                     self.mirror.entries.insert(path.clone(), entry.clone());
                 }
             }
@@ -38,8 +77,10 @@ impl<S: Store> Run<'_, S> {
     }
 
     /// Whether a put has displaced what was at `path`. That is then an old copy, and so the user's.
-    fn has_made_way(&self, path: &str) -> bool {
-        self.tree.displacer(path).is_some_and(|put| self.asides.contains_key(put) || !self.tally.failed.contains(put))
+    fn has_made_way(&self, path: &str, steps: &Steps) -> bool {
+        steps
+            .displacer(self.tree, path)
+            .is_some_and(|put| self.asides.contains_key(put) || !self.tally.failed.contains(put))
     }
 
     /// Whether a step has failed at `path` or below it.
@@ -51,7 +92,7 @@ impl<S: Store> Run<'_, S> {
 
     /// The place in the store of what was at `path`. `None` if it has made way without an old copy.
     fn place_after_puts(&self, path: &str, steps: &Steps) -> Option<String> {
-        let Some(put) = self.tree.displacer(path) else { return Some(self.mirror.site.place(path)) };
+        let Some(put) = steps.displacer(self.tree, path) else { return Some(self.mirror.site.place(path)) };
         // Only the plan knows of an old copy that was made before a crash.
         let aside = self.asides.get(put).or_else(|| steps.asides.get(put))?;
         match below(path, put)? {

@@ -5,14 +5,13 @@ use std::{
     io,
 };
 
-use super::{Entry, Library, Mirror, Site, Stamp, TransactionError, tree::below};
+use super::{Entry, Inner, Library, Mirror, Receipt, Site, Stamp, TransactionError, tree::below};
 use crate::{
     changes::Item,
     link_list::{LINKS_DIR, substitute},
-    manifest::Manifest,
     piece::Hash,
     sentinel::SENTINEL,
-    store::{Access, Kind, Status, Store, StoreError, glance},
+    store::{Access, Kind, Status, Store, StoreError, glance, parent},
     transaction::inventory,
 };
 
@@ -25,6 +24,22 @@ pub struct Survey {
     /// The hashes of the files that were read, by path in the store.
     hashes: BTreeMap<String, (Stamp, Option<Hash>)>,
     syncs: usize,
+}
+
+/// The files of a sending that a download leaves out, by their indices in the manifest.
+#[derive(Debug, Clone, Default)]
+pub struct Unfetched {
+    /// Those that the mirror has, each with its path in the store: its own, or one from which it has moved.
+    pub found: BTreeMap<usize, String>,
+    /// Those that a later update brings, for lack of room.
+    pub deferred: BTreeSet<usize>,
+}
+
+impl Unfetched {
+    /// The paths in the store of the files that were found.
+    pub(super) fn places(&self) -> BTreeSet<&str> {
+        self.found.values().map(String::as_str).collect()
+    }
 }
 
 /// A look at one mirror.
@@ -81,6 +96,14 @@ pub(super) fn check_comparable<S: Store>(
 /// Whether a folder is at `place`.
 pub(super) fn is_folder_at<S: Store>(store: &S, place: &str) -> Result<bool, StoreError> {
     Ok(place.is_empty() || see(store, place)?.is_some_and(|seen| seen.found.kind == Kind::Dir))
+}
+
+/// `place` if that is a folder, or else the nearest folder above it.
+pub(super) fn nearest_folder<'a, S: Store>(store: &S, mut place: &'a str) -> Result<&'a str, StoreError> {
+    while !is_folder_at(store, place)? {
+        place = parent(place);
+    }
+    Ok(place)
 }
 
 /// What is at each of `paths` of the mirror at `site`.
@@ -162,19 +185,20 @@ impl<S: Store> Look<'_, S> {
 }
 
 impl<S: Store> Library<S> {
-    /// The files of `manifest` that lie at `site` already, by index, each with its path in the store. `earlier` is the
-    /// record of the mirror there.
+    /// The files of the sending with `receipt` that lie at `site` already. `earlier` is the record of the mirror there, and
+    /// `inner` has those within it.
     ///
     /// # Errors
     /// `progress` has returned `false`, or the disk fails.
     #[doc(hidden)]
-    pub fn files_in_place(
+    pub fn files_at_hand(
         &self,
-        (site, earlier): (&Site, Option<&Mirror>),
-        manifest: &Manifest,
+        (site, earlier, inner): (&Site, Option<&Mirror>, &Inner),
+        receipt: &Receipt,
         survey: &mut Survey,
         progress: &mut dyn FnMut(u64) -> bool,
-    ) -> Result<BTreeMap<usize, String>, TransactionError> {
+    ) -> Result<Unfetched, TransactionError> {
+        let manifest = &receipt.manifest;
         // The link list has not arrived yet, so only the record can tell the name that a substitute stands for.
         let mut own_names = BTreeMap::new();
         if manifest.files().iter().filter(|file| below(file.path.as_str(), LINKS_DIR).is_some()).count() > 1 {
@@ -204,6 +228,7 @@ impl<S: Store> Library<S> {
                 in_place.insert(index, site.place(path));
             }
         }
-        Ok(in_place)
+        look.find_moved(inner, receipt, &mut in_place)?;
+        Ok(Unfetched { found: in_place, deferred: BTreeSet::new() })
     }
 }

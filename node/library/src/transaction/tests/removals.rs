@@ -6,7 +6,7 @@ use crate::{
     changes::{Changes, Doubt, Refusal, Removal, Terms},
     link_list::{LINK_LIST, Link, LinkList},
     store::sim::{Fault, Keep, What},
-    transaction::mirror::{Effects, OLD_COPIES_MAX, Site, Survey, old_name},
+    transaction::mirror::{Effects, Inner, Site, Survey, old_name},
     wishes::Wishes,
 };
 
@@ -34,26 +34,40 @@ fn send_with(
     (removal, source): (Removal, u64),
     wishes: Wishes,
 ) -> Result<Result<Effects, Refusal>, TransactionError> {
+    send_part(library, origin, (removal, source), wishes, None)
+}
+
+/// As [`send_with`]. With `deferred` it goes as on a full disk: the removals come first, and these files do not come yet.
+fn send_part(
+    library: &Arc<Library<SimStore>>,
+    origin: &Origin,
+    (removal, source): (Removal, u64),
+    wishes: Wishes,
+    deferred: Option<&[&str]>,
+) -> Result<Result<Effects, Refusal>, TransactionError> {
     let manifest = Arc::clone(&origin.manifest);
     let attributes = Attributes::of_sending(manifest.files().iter().map(|_| None), std::iter::empty(), true);
     let attributes = attributes.with_terms(Terms { removal, source, serial: 0 }).into_pushed().with_wishes(wishes);
     let site = Site { top: "p".to_owned(), inner: String::new() };
     let earlier = library.mirrors()?.pop().map_or_else(|| library.former_mirror("p"), |it| Ok(Some(it)))?;
-    let (at, mut survey) = ((&site, earlier.as_ref()), Survey::default());
-    let in_place = library.files_in_place(at, &manifest, &mut survey, &mut |_| true)?;
+    let (inner, mut survey) = (Inner::new(), Survey::default());
+    let at = (&site, earlier.as_ref(), &inner);
+    let receipt =
+        Receipt { manifest: Arc::clone(&manifest), title: None, authors: Vec::new(), attributes: Some(attributes) };
+    let mut unfetched = library.files_at_hand(at, &receipt, &mut survey, &mut |_| true)?;
+    if let Some(deferred) = deferred {
+        let update = library.plan(at, (&receipt, Default::default()), (&mut survey, None), &mut |_| true)?;
+        library.clear_away(update.expect("is taken"), &unfetched)?;
+        let files = 0..manifest.files().len();
+        unfetched.deferred = files.filter(|file| deferred.contains(&manifest.files()[*file].path.as_str())).collect();
+    }
     library.rebase("w", &manifest)?;
-    let mut download = library.download_for_mirror("w", Arc::clone(&manifest), in_place.keys().copied().collect())?;
+    let mut download = library.download_for_mirror("w", manifest, (&site, &unfetched))?;
     for piece in download.have().missing().collect::<Vec<_>>() {
         download.write_piece(Instant::now(), piece, origin.piece(piece))?;
     }
     let made = download.seal()?;
-    let receipt = Receipt { manifest, title: None, authors: Vec::new(), attributes: Some(attributes) };
-    let update = match library.plan(
-        (&site, earlier.as_ref(), &Default::default()),
-        (&receipt, made),
-        (&mut survey, Some(&in_place)),
-        &mut |_| true,
-    )? {
+    let update = match library.plan(at, (&receipt, made), (&mut survey, Some(&unfetched)), &mut |_| true)? {
         Ok(update) => update,
         Err(refusal) => return Ok(Err(refusal)),
     };
@@ -91,7 +105,7 @@ fn leftovers_stay_until_they_are_deleted_and_users_files_stay_for_good() {
     send(&["a", "d/b", "d/c", "e/f"], Removal::Guarded, 1).expect("is taken");
     write(&disk, "p/d/mine", b"mine");
     assert_eq!(send(&[], Removal::Guarded, 1), Err(Refusal { files: 4, doubt: Doubt::Empty }));
-    assert_eq!(send(&["a", "d/b", "d/c"], Removal::Guarded, 2), Err(Refusal { files: 1, doubt: Doubt::OtherSource }));
+    assert_eq!(send(&["a"], Removal::Guarded, 2), Err(Refusal { files: 3, doubt: Doubt::MostLost { sent: 4 } }));
     assert_eq!(send(&[], Removal::Never, 1), Ok(Changes { kept: 4, ..Changes::default() }));
     assert_eq!(send(&["a", "x"], Removal::Guarded, 1), Ok(Changes { added: 1, kept: 3, ..Changes::default() }));
     assert_eq!(holds(&disk, &["a", "a.old", "d/b", "d/c", "e/f"]), [true, false, true, true, true]);
@@ -250,16 +264,93 @@ fn change_that_keeps_size_and_date_is_restored_also_if_it_follows_a_crash() {
 }
 
 #[test]
-fn old_copies_are_bounded_and_none_is_lost() {
-    let disk = SimStore::new();
-    let (library, origin) = (open(&disk), sending(&["a=sent"]));
-    for number in 1..=OLD_COPIES_MAX + 1 {
-        send(&library, &origin, Removal::Guarded, 1).expect("works").expect("is taken");
-        write(&disk, "p/a", &[number as u8]);
+fn file_has_one_old_copy_beside_it_and_no_crash_loses_the_others() {
+    let base = SimStore::new();
+    let origin = sending(&["d/a=sent"]);
+    for number in 1..=12 {
+        send(&open(&base), &origin, Removal::Guarded, 1).expect("works").expect("is taken");
+        write(&base, "p/d/a", number.to_string().as_bytes());
+        if ![2, 12].contains(&number) {
+            continue;
+        }
+        after_every_crash(&base, &|library| send(library, &origin, Removal::Guarded, 1).is_ok(), &|disk| {
+            send(&open(disk), &origin, Removal::Guarded, 1).expect("works").expect("is taken");
+            assert_eq!(files(disk, "p"), "d/a=sent d/a.old=1");
+            for copy in 2..=number {
+                assert_eq!(read(disk, &old_name(".banyan/old/p/d/a", copy)), Some(copy.to_string().into_bytes()));
+            }
+        });
     }
-    assert!(send(&library, &origin, Removal::Guarded, 1).is_err());
-    assert_eq!(read(&disk, "p/a"), Some(vec![OLD_COPIES_MAX as u8 + 1]));
-    assert!((1..=OLD_COPIES_MAX).all(|number| read(&disk, &old_name("p/a", number)) == Some(vec![number as u8])));
+}
+
+/// Stops `act`, which says whether it has succeeded, at every operation. Cuts the power in several ways, and calls `check`.
+fn after_every_crash(base: &SimStore, act: &dyn Fn(&Arc<Library<SimStore>>) -> bool, check: &dyn Fn(&SimStore)) {
+    base.settle();
+    for at in 0.. {
+        let disk = base.fork();
+        let library = open(&disk);
+        disk.plan(Fault { at: disk.operations() + at, what: What::StopAfter });
+        let is_done = act(&library);
+        for keep in [Keep::None, Keep::All, Keep::Random(at)] {
+            check(&disk.lose_power(keep));
+        }
+        if is_done {
+            break;
+        }
+    }
+}
+
+#[test]
+fn files_that_move_or_swap_names_are_renamed_through_any_crash() {
+    let base = SimStore::new();
+    let first = sending(&["a=1", "b=2", "c=3", "d=4", "edited=5"]);
+    send(&open(&base), &first, Removal::Guarded, 1).expect("works").expect("is taken");
+    write(&base, "p/edited", b"mine");
+    let next = sending(&["a=2", "b=1", "deep/c=3", "d/d=4", "e=5"]);
+    crash_everywhere(&base, (&next, Removal::Guarded), "a=2 b=1 d/d=4 deep/c=3 e=5 edited=mine");
+
+    let inodes =
+        |disk: &SimStore, paths: [&str; 4]| paths.map(|it| disk.metadata(it).expect("looks").expect("is there").inode);
+    let before = inodes(&base, ["p/a", "p/b", "p/c", "p/d"]);
+    let keeping = base.fork();
+    send(&open(&base), &next, Removal::Guarded, 1).expect("works").expect("is taken");
+    assert_eq!(inodes(&base, ["p/b", "p/a", "p/deep/c", "p/d/d"]), before);
+    // A file that also stays where it was must not become one with the new one.
+    send(&open(&keeping), &next, Removal::Never, 1).expect("works").expect("is taken");
+    let [kept, new, kept_aside, new_within] = inodes(&keeping, ["p/c", "p/deep/c", "p/d.old", "p/d/d"]);
+    assert!(kept != new && kept_aside != new_within);
+}
+
+#[test]
+fn crash_between_removals_and_instalments_loses_nothing_of_the_users() {
+    let base = SimStore::new();
+    let first = sending(&["a=1", "b=2", "lost=3", "edited=4", "kind/x=5", "kind/moves=6", "same=7"]);
+    send(&open(&base), &first, Removal::Guarded, 1).expect("works").expect("is taken");
+    write(&base, "p/edited", b"mine");
+    write(&base, "p/b", b"mine too");
+    let next = sending(&["a=8", "b=9", "kind=0", "moved=6", "same=7"]);
+    let part = |library: &Arc<Library<SimStore>>| {
+        send_part(library, &next, (Removal::Allowed, 1), Wishes::default(), Some(&["b", "kind"])).is_ok()
+    };
+    after_every_crash(&base, &part, &|disk| {
+        send(&open(disk), &next, Removal::Allowed, 1).expect("works").expect("is taken");
+        assert_eq!(files(disk, "p"), "a=8 b=9 b.old=mine too edited=mine kind=0 moved=6 same=7");
+    });
+    assert!(part(&open(&base)));
+    assert_eq!(files(&base, "p"), "a=8 b=mine too edited=mine moved=6 same=7");
+}
+
+#[test]
+fn damaged_record_and_id_are_set_aside() {
+    let disk = SimStore::new();
+    send(&open(&disk), &sending(&["a=1"]), Removal::Guarded, 1).expect("works").expect("is taken");
+    let record = format!(".banyan/sent/{}", disk.list(".banyan/sent").expect("lists")[0].name);
+    for path in [&record, ".banyan/owner", ".banyan/lock"] {
+        write(&disk, path, b"x");
+    }
+    assert!(open(&disk).mirrors().expect("reads").is_empty());
+    assert!([".banyan/sent.damaged", ".banyan/owner.damaged"].iter().all(|it| read(&disk, it) == Some(b"x".to_vec())));
+    assert_eq!(files(&disk, "p"), "a=1");
 }
 
 #[test]

@@ -44,7 +44,9 @@ impl Core {
                 label: row.label.as_ref().map(ToString::to_string),
                 site: table.site(&row.peer).map(str::to_owned),
             });
-            Rows { revision, rows: rows.collect() }
+            let without_library =
+                table.iter().filter(|(_, row)| row.library.is_none()).map(|(_, row)| row.peer).collect();
+            Rows { revision, rows: rows.collect(), without_library }
         })
     }
 

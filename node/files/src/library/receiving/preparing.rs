@@ -1,0 +1,122 @@
+//! Decides what one attempt at a sending does, before anything is written: what is at hand, and what there is room for.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+
+use banyan_library::unstable::{Effects, Gains, Need, Survey, Unfetched, Update, deferred};
+use banyan_system::platform::files::{free_bytes, identity};
+
+use super::{Coming, Destination, commit::plan};
+use crate::library::{LibraryError, room};
+
+/// The unit in which disks give room to a file.
+const BLOCK_BYTES: u64 = 4096;
+/// The room for the manifest, the plan and the record: at least, for each file, and for each piece.
+const RECORDS_BYTES: (u64, u64, u64) = (64 * 1024, 768, 128);
+
+/// What the attempts at one sending have learned and done.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    pub(super) survey: Survey,
+    pub(super) effects: Effects,
+    /// Whether the removals have come first.
+    pub(super) has_cleared: bool,
+    /// The files that an instalment has had its turn with, by index. One that has failed is not tried again.
+    pub(super) tried: BTreeSet<usize>,
+    /// The room that each file takes, as far as that was worked out.
+    needed_bytes: BTreeMap<usize, u64>,
+}
+
+/// The next step of a sending.
+pub(super) enum Step {
+    /// Carry out the removals, to make room. The files that have moved stay.
+    ClearAway(Unfetched),
+    /// Download and commit all files but these.
+    Fetch(Unfetched),
+}
+
+/// What the room for a download depends on, beside the disk.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Leeway {
+    /// The room that an unfinished download of this name takes, and would reuse or free.
+    pub(super) paused_bytes: u64,
+    /// Whether that download is of this very sending, which then has passed the check before.
+    pub(super) is_resumed: bool,
+    /// Whether this node's user has asked for the sending, and so gets past the check by asking again.
+    pub(super) may_insist: bool,
+}
+
+impl Progress {
+    /// Whether the sending has changed the mirror already.
+    pub(super) fn has_begun(&self) -> bool {
+        self.has_cleared || !self.tried.is_empty()
+    }
+
+    /// Chooses the next step for `coming` at `to`. Fails if the sending is refused, or cannot fit in any way. Blocks.
+    pub(super) fn next_step(
+        &mut self,
+        (coming, to): (&Coming, &Destination),
+        leeway: Leeway,
+        keep_going: &dyn Fn() -> bool,
+    ) -> Result<Step, LibraryError> {
+        let mut unfetched =
+            to.root.library.files_at_hand(to.at(), &coming.receipt, &mut self.survey, &mut |_| keep_going())?;
+        to.check_users_folder(coming, &unfetched)?;
+        // A refusal costs no download.
+        let update = match coming.known_made(to) {
+            Some(made) if !to.is_new() => plan(coming, to, made, (&mut self.survey, None), keep_going)?,
+            _ => None,
+        };
+        unfetched.deferred = self.tried.iter().copied().filter(|file| !unfetched.found.contains_key(file)).collect();
+        let manifest = &coming.receipt.manifest;
+        let files = manifest.files().len() as u64;
+        let margin = RECORDS_BYTES.0 + RECORDS_BYTES.1 * files + RECORDS_BYTES.2 * u64::from(manifest.piece_count());
+        let free = free_bytes(&to.root.path).unwrap_or(u64::MAX).saturating_add(leeway.paused_bytes);
+        // The sender knows of the holes that are smaller than a piece too.
+        let whole_bytes = coming.attributes().stored_bytes().unwrap_or(u64::MAX).min(manifest.bytes());
+        if whole_bytes + BLOCK_BYTES * files + margin <= free {
+            return Ok(Step::Fetch(unfetched));
+        }
+
+        // Room on another disk is of no use to the download.
+        let update = update.filter(|_| is_on_disk_of(&to.root.path, &to.site.top));
+        let Gains { removed, replaced } = update.as_ref().map(|it| it.gains(&unfetched)).unwrap_or_default();
+        let needs = self.needs(coming, &unfetched, &replaced);
+        let needed: u64 = needs.iter().map(|need| need.bytes).sum();
+        if needed + margin <= free {
+            return Ok(Step::Fetch(unfetched));
+        }
+        let clears = !self.has_cleared && update.as_ref().is_some_and(Update::removes);
+        let room = if clears { free + removed } else { free };
+        match deferred(needs, room, margin) {
+            Some(_) if clears => return Ok(Step::ClearAway(unfetched)),
+            Some(later) => unfetched.deferred.extend(later),
+            None if whole_bytes <= free || leeway.is_resumed => {}
+            None => room::refuse(&to.root, manifest.id(), (needed, room), leeway.may_insist)?,
+        }
+        Ok(Step::Fetch(unfetched))
+    }
+
+    /// What it takes to put each of the sender's files in place that is to be downloaded.
+    fn needs(&mut self, coming: &Coming, unfetched: &Unfetched, replaced: &BTreeMap<usize, u64>) -> Vec<Need> {
+        let manifest = &coming.receipt.manifest;
+        let mut needs = Vec::new();
+        for file in (0..manifest.files().len()).filter(|file| coming.is_from_source(*file)) {
+            if unfetched.found.contains_key(&file) || unfetched.deferred.contains(&file) {
+                continue;
+            }
+            let bytes = *self.needed_bytes.entry(file).or_insert_with(|| room::written_bytes(manifest, file));
+            let frees = replaced.get(&file).copied().unwrap_or(0);
+            needs.push(Need { file, bytes: bytes.next_multiple_of(BLOCK_BYTES), frees });
+        }
+        needs
+    }
+}
+
+/// Whether `top` in the library at `root` is on the library's own disk. Blocks.
+fn is_on_disk_of(root: &Path, top: &str) -> bool {
+    let device = |path: &Path| path.symlink_metadata().ok().map(|found| identity(&found).device);
+    device(&root.join(top)) == device(root)
+}

@@ -1,0 +1,102 @@
+//! Keeps a package fetchable while a program runs in its author's folder, and keeps rewriting small files there.
+//!
+//! A scan keeps copies of such files in memory, and peers get those. The listing then stays valid, and need not change under
+//! the downloads that have begun with it.
+
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    sync::Mutex,
+    time::{Duration, Instant},
+};
+
+use banyan_library::{
+    manifest::Manifest,
+    piece::PIECE_BYTES,
+    scan::{Contents, Found},
+    sentinel::SENTINEL,
+    store::read_all,
+};
+
+use super::{Content, Root, changes::ScanReason, lock, now_ns};
+
+/// A file that was written within this time may be written again soon. Programs save every few minutes.
+const RECENT_NS: i128 = 600_000_000_000;
+/// Maximum number of copies for one package. Each has at most one piece.
+const FILES_MAX: usize = 64;
+/// Maximum size of all copies in one root.
+const BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// A listing is in use for this long after a peer has read of it.
+const IN_USE: Duration = Duration::from_secs(10);
+
+/// The copies for one listing of a package.
+#[derive(Debug, Default)]
+pub(in crate::library) struct Rewritten {
+    /// The content of each file, by its index in the manifest.
+    copies: BTreeMap<usize, Vec<u8>>,
+    last_read_at: Mutex<Option<Instant>>,
+}
+
+impl Rewritten {
+    /// Notes that a peer reads the file with the index `file`, and returns its copy if there is one.
+    pub(in crate::library) fn read(&self, file: usize) -> Option<Vec<u8>> {
+        *lock(&self.last_read_at) = Some(Instant::now());
+        self.copies.get(&file).cloned()
+    }
+
+    /// Whether the `listed` manifest stays on offer for now, although a scan has `found` another. It must still be
+    /// servable, and either be in use, or be outdated again before a download of the other could end.
+    pub(super) fn holds_back(&self, listed: &Manifest, found: &Manifest, due: ScanReason) -> bool {
+        let mut files = listed.files().iter().enumerate();
+        let is_servable = files.all(|(at, file)| self.copies.contains_key(&at) || found.file(&file.path) == Some(file));
+        let is_in_use = lock(&self.last_read_at).is_some_and(|at| at.elapsed() < IN_USE);
+        let has_same_paths =
+            listed.files().iter().map(|file| &file.path).eq(found.files().iter().map(|file| &file.path));
+        match due {
+            ScanReason::Requested => false,
+            _ if listed == found || !is_servable => false,
+            ScanReason::Quiet => is_in_use,
+            ScanReason::Busy => is_in_use || has_same_paths,
+        }
+    }
+}
+
+impl Root {
+    /// Copies the small files of the package in `folder` that were written last. A new sentinel always counts as a new
+    /// package, so it gets no copy. Blocks.
+    pub(super) fn copy_rewritten(&self, folder: &str, contents: &Contents, manifest: &Manifest) -> Rewritten {
+        let since_ns = now_ns() - RECENT_NS;
+        let mut recent: Vec<&Found> =
+            contents.files.iter().filter(|file| file.metadata.modified_ns > since_ns).collect();
+        recent.retain(|file| file.metadata.size <= PIECE_BYTES.into() && file.path.as_str() != SENTINEL);
+        let mut rewritten = Rewritten::default();
+        if recent.is_empty() {
+            return rewritten;
+        }
+        recent.sort_unstable_by_key(|file| Reverse(file.metadata.modified_ns));
+        let mut room = BYTES_MAX.saturating_sub(self.rewritten_bytes_beside(folder));
+        for file in recent.into_iter().take(FILES_MAX) {
+            if let Ok(index) = manifest.files().binary_search_by(|entry| entry.path.cmp(&file.path))
+                && let Ok(Some(bytes)) = read_all(self.library.store(), &file.place, room.min(file.metadata.size))
+                && blake3::hash(&bytes) == manifest.files()[index].root
+            {
+                room -= bytes.len() as u64;
+                rewritten.copies.insert(index, bytes);
+            }
+        }
+        rewritten
+    }
+
+    /// The size of the copies for the packages other than that in `folder`.
+    fn rewritten_bytes_beside(&self, folder: &str) -> u64 {
+        let mut bytes = 0;
+        for (other, local) in &*self.packages() {
+            if let Content::Made(_, _, rewritten) = &local.content
+                && other != folder
+            {
+                bytes += rewritten.copies.values().map(|copy| copy.len() as u64).sum::<u64>();
+            }
+        }
+        bytes
+    }
+}

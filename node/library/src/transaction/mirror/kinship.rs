@@ -1,0 +1,45 @@
+//! Tells a further version of a folder from something else that has its name.
+
+use std::collections::BTreeSet;
+
+use super::{Mirror, Site, Unfetched};
+use crate::{changes::Item, link_list::LINK_LIST, manifest::Manifest, sentinel::SENTINEL};
+
+/// The indices of the files of `manifest` that come from the sender's disk.
+pub(super) fn users_files(manifest: &Manifest) -> impl Iterator<Item = usize> {
+    (0..manifest.files().len()).filter(|file| {
+        ![SENTINEL, LINK_LIST].contains(&manifest.files()[*file].path.as_str())
+            && manifest.empty_folder(*file).is_none()
+    })
+}
+
+impl Mirror {
+    /// Whether at least half of the files of `manifest`, or of this mirror, have their path or their content in the other.
+    /// `site` is where the manifest would lie.
+    #[must_use]
+    pub fn is_akin(&self, site: &Site, manifest: &Manifest) -> bool {
+        let held: Vec<&Item> =
+            self.entries.values().map(|entry| &entry.item).filter(|item| matches!(item, Item::File(..))).collect();
+        let contents: BTreeSet<&Item> = held.iter().copied().collect();
+        let (mut files, mut common) = (0, 0);
+        for file in users_files(manifest).map(|file| &manifest.files()[file]) {
+            let at_path = site.path(file.path.as_str()).and_then(|path| self.entries.get(path));
+            files += 1;
+            if at_path.is_some_and(|entry| entry.item != Item::Folder)
+                || (file.size > 0 && contents.contains(&Item::File(file.size, file.root)))
+            {
+                common += 1;
+            }
+        }
+        held.is_empty() || (common > 0 && 2 * common >= files.min(held.len()))
+    }
+}
+
+impl Unfetched {
+    /// Whether more than half of the files of `manifest` were found. Empty files prove nothing, and do not count.
+    #[must_use]
+    pub fn is_most_of(&self, manifest: &Manifest) -> bool {
+        let files: Vec<usize> = users_files(manifest).filter(|file| manifest.files()[*file].size > 0).collect();
+        2 * files.iter().filter(|file| self.found.contains_key(file)).count() > files.len()
+    }
+}

@@ -1,0 +1,93 @@
+//! Mirrors within mirrors. A path is on the record of the newest sending that has reached it.
+//!
+//! A sending into a *part* of a mirror starts from the outer record's entries there, and leaves a record of its own. The next
+//! sending of the whole takes that back. An inner mirror that the outer one never had, and does not reach, stays separate.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use super::{
+    Made, Mirror, Receipt, Site, inner_mirror_of,
+    tree::{Tree, below},
+};
+use crate::{changes::Item, store::path_of, wishes::Wishes};
+
+/// The mirrors within a folder, by the paths of their tops from there.
+pub type Inner = BTreeMap<String, Arc<Mirror>>;
+
+/// The records at a site, as one sending meets them.
+pub(super) struct Joined<'a> {
+    /// The site's own record, with the entries of the mirrors that are `taken`.
+    pub(super) record: Option<Cow<'a, Mirror>>,
+    /// The tops of the inner mirrors that the sending takes back.
+    pub(super) taken: Vec<String>,
+    /// The tops of those that it leaves alone.
+    pub(super) separate: BTreeSet<String>,
+}
+
+impl Mirror {
+    /// The record of what was sent to `place` in the store, if that is a part of this mirror.
+    #[must_use]
+    pub fn part(&self, place: &str) -> Option<Self> {
+        let top = self.site.within(place).filter(|top| self.has(top))?;
+        let entries = self.entries.iter().filter_map(|(path, it)| Some((below(path, top)?.to_owned(), it.clone())));
+        let site = Site { top: place.to_owned(), inner: self.site.in_package(top) };
+        Some(Self { entries: entries.collect(), ..self.blank_at(site, self.receipt.clone()) })
+    }
+
+    /// A record without entries, of the same time and disk as this one.
+    fn blank_at(&self, site: Site, receipt: Receipt) -> Self {
+        Self {
+            site,
+            receipt,
+            wishes: Wishes::default(),
+            begun_ms: self.begun_ms,
+            made: Made::default(),
+            entries: BTreeMap::new(),
+            names: Vec::new(),
+            has_modes: self.has_modes,
+            is_former: false,
+        }
+    }
+}
+
+/// Joins the record `earlier` of `site` with those `inner` ones that the sending with `tree` speaks of. `is_spared` says
+/// whether the sender has left out a path, which is a folder or not.
+pub(super) fn join<'a>(
+    (site, earlier, inner): (&Site, Option<&'a Mirror>, &Inner),
+    tree: &Tree,
+    is_spared: &dyn Fn(&str, bool) -> bool,
+) -> Joined<'a> {
+    let mut joined = Joined { record: earlier.map(Cow::Borrowed), taken: Vec::new(), separate: BTreeSet::new() };
+    // A mirror sorts before those within it.
+    for (top, mirror) in inner {
+        let is_part = joined.record.as_ref().is_some_and(|record| record.has(top));
+        let is_folder = mirror.entries.get("").is_some_and(|entry| entry.item == Item::Folder);
+        let is_lost = is_part && !is_spared(top, is_folder) && inner_mirror_of(&joined.separate, top).is_none();
+        if !tree.reaches(top) && !is_lost {
+            joined.separate.insert(top.clone());
+            continue;
+        }
+        let record = joined.record.get_or_insert_with(|| {
+            Cow::Owned(mirror.blank_at(site.clone(), Receipt { attributes: None, ..mirror.receipt.clone() }))
+        });
+        let entries = &mut record.to_mut().entries;
+        let inside = format!("{top}/");
+        let outdated = entries.range(inside.clone()..).map(|(path, _)| path).take_while(|it| it.starts_with(&inside));
+        for path in outdated.cloned().collect::<Vec<_>>() {
+            entries.remove(&path);
+        }
+        for (path, entry) in &mirror.entries {
+            let path = if path.is_empty() { top.clone() } else { path_of(top, path) };
+            // The source cannot have lost what it never had. Such files stay, as the user's.
+            if is_part || tree.wanted.contains_key(&path) {
+                entries.insert(path, entry.clone());
+            }
+        }
+        joined.taken.push(top.clone());
+    }
+    joined
+}

@@ -1,0 +1,221 @@
+//! A folder belongs to its path: several senders, the order of their sendings, and machines that catch up.
+
+use std::{fs, os::unix::fs::symlink};
+
+use crate::{
+    kit::process::{Process, until},
+    sending::{Lab, ended, newest_job},
+};
+
+impl Lab {
+    /// Starts a second node without a library, and waits until it can send to `pc`.
+    pub(crate) fn colleague(&self, pc: &str) -> Process {
+        let node = Process::start(self.folder.path(), "colleague", &["--bootstrap", &self.desk.address()]);
+        until("the colleague can send", || self.send_from(&node, &["hello", "--to", pc]).0 == Some(0));
+        node
+    }
+
+    pub(crate) fn send_from(&self, node: &Process, words: &[&str]) -> (Option<i32>, String) {
+        ended(self.command(words).env("BANYAN_SOCKET", &node.socket).spawn().expect("it starts"))
+    }
+
+    #[track_caller]
+    fn expect_from(&self, node: &Process, words: &[&str], code: i32, part: &str) {
+        let (found, text) = self.send_from(node, words);
+        assert!(found == Some(code) && text.contains(part), "{found:?} {text}");
+    }
+}
+
+fn stop(node: &mut Process) {
+    node.signal("TERM");
+    node.ended();
+}
+
+#[test]
+fn two_desks_update_one_folder_and_neither_counts_the_other() {
+    let lab = Lab::new();
+    let _pc = lab.taker("pc");
+    let mut colleague = lab.colleague("pc");
+    lab.fill("course", &["a", "b", "c"]);
+    lab.expect(&["course"], 0, "3 added");
+    lab.fill("copy/course", &["a", "b", "d"]);
+    lab.write("copy/course/a", "corrected");
+    lab.expect_from(&colleague, &["copy/course"], 0, "1 added, 1 changed, 1 removed");
+    lab.expect(&["course"], 0, "1 added, 1 changed, 1 removed");
+
+    lab.fill("other/course", &["x", "y"]);
+    for flag in ["--delete", "--no-delete"] {
+        lab.expect_from(&colleague, &["other/course", flag], 9, "has little in common");
+    }
+    assert_eq!(lab.names("pc.lib"), [".banyan", "course", "hello"]);
+    assert_eq!(lab.names("pc.lib/course"), ["a", "b", "c"]);
+    lab.expect_from(
+        &colleague,
+        &["other/course", "--adopt", "--no-delete"],
+        0,
+        "2 added, 0 changed, 0 removed, 3 kept",
+    );
+    lab.expect(&["course", "--as", "a/b"], 2, "one name");
+
+    // While it offers something to all, the colleague's row shows a library.
+    let offer = ["other/course", "--as", "physics", "--keep-offering", "1h", "--detach"];
+    lab.expect_from(&colleague, &offer, 0, "has begun");
+    until("it has arrived", || {
+        lab.holds("pc.lib/physics", &["x", "y"]) && newest_job(&colleague)["state"] == "waiting"
+    });
+    lab.expect(&["hello"], 0, "has it");
+    let job = newest_job(&colleague)["id"].to_string();
+    assert!(colleague.run(&["library", "cancel", &job]).status.success());
+    until("it has ended", || newest_job(&colleague)["state"] == "cancelled");
+    stop(&mut colleague);
+    lab.expect(&["hello", "--to", "pc,colleague"], 9, "is gone");
+}
+
+#[test]
+fn folder_without_a_record_is_updated_if_it_is_mostly_the_source() {
+    let lab = Lab::new();
+    let mut pc = lab.taker("pc");
+    lab.fill("course", &["a", "b", "c"]);
+    lab.expect(&["course"], 0, "3 added");
+    stop(&mut pc);
+    for record in lab.names("pc.lib/.banyan/sent") {
+        lab.write(&format!("pc.lib/.banyan/sent/{record}"), "damaged");
+    }
+    lab.write("pc.lib/.banyan/owner", "damaged");
+    let _pc = lab.taker("pc");
+    lab.write("course/c", "new");
+    lab.foretell(&["course"], 0, "is now c.old");
+
+    lab.fill("work", &["a", "b"]);
+    lab.write("pc.lib/work/a", "mine");
+    lab.foretell(&["work"], 9, "has little in common");
+    assert_eq!(lab.names("pc.lib"), [".banyan", "course", "hello", "work"]);
+    assert_eq!(lab.names("pc.lib/work"), ["a"]);
+}
+
+#[test]
+fn old_offer_undoes_neither_a_newer_sending_nor_a_newer_part() {
+    let mut lab = Lab::new();
+    let mut pc = lab.taker("pc");
+    let colleague = lab.colleague("pc");
+    for name in ["whole", "parted"] {
+        lab.fill(name, &["sheet", "week/x"]);
+        lab.expect(&[name], 0, "2 added");
+    }
+    stop(&mut pc);
+    for name in ["whole", "parted"] {
+        lab.write(&format!("{name}/week/x"), "monday");
+        lab.expect(&[name, "--to", "pc", "--keep-offering", "1h", "--detach"], 0, "has begun");
+    }
+    stop(&mut lab.desk);
+    let library = lab.at("pc.lib");
+    let flags = [
+        "--library",
+        library.to_str().expect("it is text"),
+        "--library-accept",
+        "all",
+        "--bootstrap",
+        &colleague.address(),
+    ];
+    let mut pc = Process::start(lab.folder.path(), "pc", &flags);
+    // The whole stays as the receiver has it, which must count as newer all the same.
+    lab.fill("copy/whole", &["sheet", "week/x"]);
+    lab.write("week/x", "corrected");
+    for words in [&["copy/whole"][..], &["copy/whole"], &["week", "--into", "parted"]] {
+        until("it arrives", || lab.send_from(&colleague, &[words, &["--to", "pc"]].concat()).0 == Some(0));
+    }
+    stop(&mut pc);
+    let _pc = Process::start(lab.folder.path(), "pc", &flags);
+    lab.desk = Process::start(lab.folder.path(), "desk", &["--bootstrap", &colleague.address()]);
+    for job in ["1", "2"] {
+        until("the offer is turned down", || {
+            let report = lab.desk.json(&["library", "jobs", job]).unwrap_or_default();
+            report["receivers"][0]["reason"].as_str().is_some_and(|reason| reason.contains("a newer sending"))
+        });
+    }
+    assert_eq!([lab.read("pc.lib/whole/week/x"), lab.read("pc.lib/parted/week/x")], ["week/x", "corrected"]);
+}
+
+#[test]
+fn machine_that_was_off_catches_up_from_a_peer_and_never_falls_back() {
+    let mut lab = Lab::new();
+    let (on, mut off) = (lab.taker("pc1"), lab.taker("pc2"));
+    let colleague = lab.colleague("pc1");
+    lab.fill("course", &["a", "b", "c", "lost", "cache/kept"]);
+    lab.expect(&["course", "--into", "term"], 0, "5 added");
+    stop(&mut off);
+    lab.write("course/a", "tuesday");
+    fs::remove_file(lab.at("course/lost")).expect("removes");
+    lab.send_from(&colleague, &["course", "--into", "term", "--exclude", "cache"]);
+    stop(&mut lab.desk);
+    drop(colleague);
+
+    let library = lab.at("pc2.lib");
+    let flags =
+        ["--library", library.to_str().expect("it is text"), "--library-accept", "all", "--bootstrap", &on.address()];
+    let late = Process::start(lab.folder.path(), "pc2", &flags);
+    let knows_both = |node: &Process| {
+        let titles = node.json(&["library", "list", "course"]).unwrap_or_default()["titles"].take();
+        titles.as_array().is_some_and(|titles| titles.len() == 2)
+    };
+    until("each knows what the other has", || knows_both(&on) && knows_both(&late));
+    for node in [&on, &late] {
+        assert!(node.run(&["library", "update", "course"]).status.success());
+    }
+    for pc in ["pc1.lib", "pc2.lib"] {
+        assert_eq!(lab.names(&format!("{pc}/term/course")), ["a", "b", "c", "cache"]);
+        assert_eq!(lab.read(&format!("{pc}/term/course/a")), "tuesday");
+    }
+}
+
+#[test]
+fn late_machine_gets_the_source_as_it_is_then() {
+    let lab = Lab::new();
+    let (_early, mut late) = (lab.taker("pc1"), lab.taker("pc2"));
+    stop(&mut late);
+    lab.fill("course", &["sheet", "draft"]);
+    lab.write("notes", "first");
+    for name in ["course", "notes"] {
+        lab.expect(&[name, "--to", "pc1,pc2", "--keep-offering", "1h", "--detach"], 0, "has begun");
+        until("it waits for the other", || newest_job(&lab.desk)["state"] == "waiting");
+    }
+    lab.write("course/sheet", "saved again");
+    lab.write("notes", "second");
+    fs::rename(lab.at("course/draft"), lab.at("course/final")).expect("renames");
+    let _late = lab.start("pc2");
+    until("all have both", || {
+        let jobs = lab.desk.json(&["library", "jobs"]).unwrap_or_default()["jobs"].take();
+        jobs[0]["state"] == "done" && jobs[1]["state"] == "done"
+    });
+    let read = ["pc1.lib/course/sheet", "pc2.lib/course/sheet", "pc2.lib/notes/notes"].map(|path| lab.read(path));
+    assert_eq!(read, ["sheet", "saved again", "second"]);
+    assert_eq!(lab.names("pc2.lib/course"), ["final", "sheet"]);
+}
+
+#[test]
+fn package_is_made_or_the_command_fails_and_it_can_be_fetched_while_its_author_uses_it() {
+    let lab = Lab::new();
+    let (host, guest) = (lab.start("host"), lab.start("guest"));
+    lab.fill("host.lib/game", &["data", "status"]);
+    symlink(lab.at("guest.lib"), lab.at("host.lib/game/system")).expect("links");
+    let game = lab.at("host.lib/game");
+    let make = || host.run(&["library", "make", game.to_str().expect("it is text")]).status.code();
+    assert_eq!(make(), Some(8));
+    fs::remove_file(game.join("system")).expect("removes");
+    assert_eq!(make(), Some(0));
+
+    let mut moves = 0;
+    let mut play = || {
+        moves += 1;
+        lab.write("host.lib/game/status", moves.to_string());
+    };
+    until("the guest begins", || {
+        play();
+        guest.run(&["library", "get", "game", "--detach"]).status.success()
+    });
+    until("the download ends", || {
+        play();
+        !matches!(newest_job(&guest)["state"].as_str(), Some("running" | "waiting"))
+    });
+    assert_eq!(newest_job(&guest)["state"], "done");
+}
