@@ -104,6 +104,11 @@ impl Follower {
         self.follow.position()
     }
 
+    /// How far the follower may fall behind the current publication before it skips; `None` if it never does.
+    pub(crate) fn max_delay(&self) -> Option<std::time::Duration> {
+        self.follow.line()?.lock().max_delay()
+    }
+
     /// The next item. Cancel-safe. Requesting an item marks the previous one as consumed.
     ///
     /// # Errors

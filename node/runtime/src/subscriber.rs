@@ -163,6 +163,11 @@ impl Subscriber {
         self.current.as_ref().is_some_and(|(line, _)| line.lock().mode() == Mode::Reliable)
     }
 
+    /// How far the subscriber may fall behind the current publication before it skips; `None` if it never does.
+    pub(crate) fn max_delay(&self) -> Option<Duration> {
+        self.current.as_ref()?.0.lock().max_delay()
+    }
+
     /// Whether the current publication has start points for late readers.
     pub(crate) fn has_start_points(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| !line.lock().marks().is_empty())

@@ -241,6 +241,9 @@ impl PublisherExt for Publisher {
 
 /// More methods of [`Subscriber`].
 pub trait SubscriberExt {
+    /// How far it may fall behind the current publication before it skips; `None` if it never does.
+    fn max_delay(&self) -> Option<Duration>;
+
     /// The number of publications that this subscriber left for a newer one before their end arrived. The subscriber
     /// missed at least one object of each.
     fn cut_short(&self) -> u64;
@@ -284,6 +287,10 @@ pub trait SubscriberExt {
 }
 
 impl SubscriberExt for Subscriber {
+    fn max_delay(&self) -> Option<Duration> {
+        Self::max_delay(self)
+    }
+
     fn cut_short(&self) -> u64 {
         Self::cut_short(self)
     }
@@ -339,6 +346,9 @@ impl SubscriberExt for Subscriber {
 
 /// More methods of [`Follower`].
 pub trait FollowerExt {
+    /// How far it may fall behind the current publication before it skips; `None` if it never does.
+    fn max_delay(&self) -> Option<Duration>;
+
     /// Makes each publication count as undelivered until `Follower::confirm` is called after its end.
     fn need_confirmation(&mut self);
 
@@ -350,6 +360,10 @@ pub trait FollowerExt {
 }
 
 impl FollowerExt for Follower {
+    fn max_delay(&self) -> Option<Duration> {
+        Self::max_delay(self)
+    }
+
     fn need_confirmation(&mut self) {
         Self::need_confirmation(self);
     }

@@ -4,6 +4,7 @@
 //! | module | content |
 //! |---|---|
 //! | `console` | standard input and output, colours |
+//! | `drain` | whether a local client has read what was written to it |
 //! | `files` | owner-only files, atomic replacement, free disk space, reading at an offset |
 //! | `folders` | where settings and state are kept |
 //! | `local` | the local API's listener and its client |

@@ -7,13 +7,15 @@
 //! A node may also outlive its socket file: a logout removes the runtime folder, and cleaners empty `/tmp`. So the file is
 //! checked at intervals, and bound again. While commands would look for a default socket in another folder, the node
 //! listens there too.
+//!
+//! A socket may be open to a group. The node then asks the kernel whose program connects; see [`is_owner`].
 
 use std::{
     fs::{self, DirBuilder, File, Permissions, TryLockError},
     future::pending,
     io,
     os::unix::{
-        fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt},
+        fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt, chown},
         net::UnixStream,
     },
     path::{Path, PathBuf},
@@ -34,6 +36,8 @@ use crate::{
 
 /// Longest path that a unix socket can have, in bytes.
 pub const PATH_BYTES_MAX: usize = if cfg!(any(target_os = "android", target_os = "linux")) { 107 } else { 103 };
+/// The uid of root.
+const ROOT: u32 = 0;
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 128;
 /// The number of attempts to lock the folder, 50 ms apart.
@@ -74,6 +78,7 @@ pub async fn connect(path: &Path) -> io::Result<Stream> {
 #[derive(Debug)]
 pub struct Socket {
     path: PathBuf,
+    group: Option<u32>,
     places: Mutex<Places>,
 }
 
@@ -94,6 +99,7 @@ struct Place {
     path: PathBuf,
     /// Whether the path's folder is the node's own, so that the node may make it again.
     owns_folder: bool,
+    group: Option<u32>,
     bound: Option<Bound>,
     /// The file that was last found at the path, whether it is this node's or not.
     seen: Option<FileId>,
@@ -137,13 +143,17 @@ impl Socket {
     /// # Errors
     /// [`SocketError`].
     pub fn bind(path: &Path) -> Result<Self, SocketError> {
+        Self::open(path, None)
+    }
+
+    fn open(path: &Path, group: Option<u32>) -> Result<Self, SocketError> {
         let folder = folder_of(path);
         let is_default = folder == current_default_folder();
         let owns_folder = is_default || !folder.is_dir();
-        let bound = Bound::new(path, LOCK_TRIES)?;
-        let home = Place { path: path.to_owned(), owns_folder, seen: Some(bound.file.id), bound: Some(bound) };
+        let bound = Bound::new(path, group, LOCK_TRIES)?;
+        let home = Place { path: path.to_owned(), owns_folder, group, seen: Some(bound.file.id), bound: Some(bound) };
         let places = Places { home, is_default, stand_in: None, next_check: Instant::now() + CHECK_INTERVAL };
-        Ok(Self { path: path.to_owned(), places: Mutex::new(places) })
+        Ok(Self { path: path.to_owned(), group, places: Mutex::new(places) })
     }
 
     /// The next connection. Binds the socket again meanwhile if its file is removed. Cancel-safe.
@@ -166,6 +176,25 @@ impl Socket {
     }
 }
 
+/// As [`Socket::bind`], but the members of `group` may connect too.
+///
+/// # Errors
+/// [`SocketError`]. Only root and a member of `group` can give a file to that group.
+pub fn bind_for_group(path: &Path, group: u32) -> Result<Socket, SocketError> {
+    let socket = Socket::open(path, Some(group))?;
+    let is_closed = |found: fs::Metadata| found.mode() & if found.gid() == group { 0o010 } else { 0o001 } == 0;
+    // Only a warning, since an access control list may open the folder.
+    if let Some(folder) = path.ancestors().skip(1).find(|folder| folder.metadata().is_ok_and(is_closed)) {
+        logging::warn!(folder = %folder.display(), "the socket's group may not enter this folder; put the socket elsewhere");
+    }
+    Ok(socket)
+}
+
+/// Whether the program at the other end of `stream` runs as the node's user or as root. Without a group nobody else can connect.
+pub fn is_owner(socket: &Socket, stream: &Stream) -> bool {
+    socket.group.is_none() || stream.peer_cred().is_ok_and(|peer| [ROOT, super::users::own()].contains(&peer.uid()))
+}
+
 async fn accept_at(place: Option<&Place>) -> io::Result<Stream> {
     match place.and_then(|place| place.bound.as_ref()) {
         Some(bound) => Ok(bound.listener.accept().await?.0),
@@ -184,7 +213,8 @@ impl Places {
             return;
         }
         self.stand_in.take_if(|place| place.path != default);
-        self.stand_in.get_or_insert(Place { path: default, owns_folder: true, bound: None, seen: None }).check();
+        let place = Place { path: default, owns_folder: true, group: self.home.group, bound: None, seen: None };
+        self.stand_in.get_or_insert(place).check();
     }
 }
 
@@ -205,7 +235,7 @@ impl Place {
         if !needed.is_dir() {
             return;
         }
-        match Bound::new(&self.path, 1) {
+        match Bound::new(&self.path, self.group, 1) {
             Ok(bound) => {
                 logging::info!(path = %self.path.display(), "listening for commands");
                 self.seen = Some(bound.file.id);
@@ -218,19 +248,23 @@ impl Place {
 
 impl Bound {
     /// Listens at `path`. Tries `lock_tries` times to lock its folder.
-    fn new(path: &Path, lock_tries: u32) -> Result<Self, SocketError> {
+    fn new(path: &Path, group: Option<u32>, lock_tries: u32) -> Result<Self, SocketError> {
         check_length(path)?;
         let failed = |source| SocketError::Io { path: path.to_owned(), source };
         let folder = folder_of(path);
-        make_folder(folder)?;
+        make_folder(folder, group.is_some())?;
         let lock = File::open(folder).map_err(failed)?;
         take_lock(&lock, lock_tries).map_err(failed)?;
         clear(path)?;
         let socket = UnixSocket::new_stream().map_err(failed)?;
         socket.bind(path).map_err(failed)?;
         // Nobody can connect before the socket listens, and by then the mode is set.
-        fs::set_permissions(path, Permissions::from_mode(0o600)).map_err(failed)?;
         let file = OwnFile { path: path.to_owned(), id: file_id(path).map_err(failed)? };
+        if group.is_some() {
+            chown(path, None, group).map_err(failed)?;
+        }
+        let mode = if group.is_some() { 0o660 } else { 0o600 };
+        fs::set_permissions(path, Permissions::from_mode(mode)).map_err(failed)?;
         let listener = socket.listen(BACKLOG).map_err(failed)?;
         Ok(Self { listener, file })
     }
@@ -243,20 +277,24 @@ fn folder_of(path: &Path) -> &Path {
     }
 }
 
-fn make_folder(folder: &Path) -> Result<(), SocketError> {
+/// Makes the folder of a socket. With `has_group` everybody may pass through it, and the socket's mode alone decides.
+fn make_folder(folder: &Path, has_group: bool) -> Result<(), SocketError> {
     let failed = |source| SocketError::Io { path: folder.to_owned(), source };
+    let mode = if has_group { 0o711 } else { 0o700 };
     if !folder.is_dir() {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
+        DirBuilder::new().recursive(true).mode(mode).create(folder).map_err(failed)?;
     }
     // Check the owner and mode of our own folder: another user could have created it first, or could swap sockets in it.
     let ours = folder.file_name().is_some_and(|name| name.to_string_lossy().starts_with("banyan"));
     if ours {
         let found = fs::symlink_metadata(folder).map_err(failed)?;
-        if found.uid() != rustix::process::geteuid().as_raw() {
-            return Err(SocketError::ForeignFolder(folder.to_owned()));
+        if found.uid() != super::users::own() {
+            // What root has made for the node, such as a volume of a pod, stays as it is.
+            return if found.uid() == ROOT { Ok(()) } else { Err(SocketError::ForeignFolder(folder.to_owned())) };
         }
-        if found.is_dir() && found.mode() & 0o077 != 0 {
-            fs::set_permissions(folder, Permissions::from_mode(0o700)).map_err(failed)?;
+        // A passage stays open, since the node of another mesh may have a socket for a group here.
+        if found.is_dir() && (found.mode() & 0o066 != 0 || found.mode() & mode != mode) {
+            fs::set_permissions(folder, Permissions::from_mode(mode)).map_err(failed)?;
         }
     }
     Ok(())
@@ -315,6 +353,19 @@ mod tests {
         assert_eq!((mode(&path), mode(path.parent().expect("it has one"))), (0o600, 0o700));
         drop(socket);
         assert!(!path.exists());
+    }
+
+    #[tokio::test]
+    async fn socket_of_a_group_stays_open_beside_a_private_one_and_when_it_is_bound_again() {
+        let folder = folder();
+        let path = folder.path().join("banyan/lab.sock");
+        let mut places =
+            bind_for_group(&path, rustix::process::getegid().as_raw()).expect("it is free").places.into_inner();
+        let _private = Socket::bind(&path.with_file_name("other.sock")).expect("it is free");
+        assert_eq!((mode(&path), mode(folder_of(&path))), (0o660, 0o711));
+        fs::remove_dir_all(folder_of(&path)).expect("removes");
+        places.check(folder.path());
+        assert_eq!((mode(&path), mode(folder_of(&path))), (0o660, 0o711));
     }
 
     #[tokio::test]

@@ -1,6 +1,7 @@
 //! Linux, macOS and their relatives.
 
 pub mod console;
+pub mod drain;
 pub mod files;
 pub mod folders;
 pub mod local;

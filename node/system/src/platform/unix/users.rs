@@ -16,6 +16,17 @@ pub fn own() -> u32 {
     rustix::process::geteuid().as_raw()
 }
 
+/// The id of the group that `name` gives by its number, or by its name in `/etc/group`.
+pub fn group(name: &str) -> Option<u32> {
+    if let Ok(id) = name.parse() {
+        // The greatest id tells `chown` to change nothing.
+        return if id == u32::MAX { None } else { Some(id) };
+    }
+    let groups = std::fs::read_to_string("/etc/group").ok()?;
+    let line = groups.lines().find(|line| line.split(':').next() == Some(name))?;
+    line.split(':').nth(2)?.parse().ok()
+}
+
 /// The uid of the process that connected from `client` to `server`. `None` if the connection is gone or the system has
 /// no such tables.
 pub fn of_connection(client: SocketAddr, server: SocketAddr) -> Option<u32> {

@@ -162,6 +162,19 @@ impl Socket {
     }
 }
 
+/// Fails, since a pipe is open only to its user.
+///
+/// # Errors
+/// [`SocketError::Io`].
+pub fn bind_for_group(path: &Path, _group: u32) -> Result<Socket, SocketError> {
+    Err(SocketError::Io { path: path.to_owned(), source: io::ErrorKind::Unsupported.into() })
+}
+
+/// Whether the program at the other end runs as the node's user or as the system. Nobody else can connect.
+pub const fn is_owner(_: &Socket, _: &Stream) -> bool {
+    true
+}
+
 fn instance(name: &str) -> io::Result<NamedPipeServer> {
     ServerOptions::new().reject_remote_clients(true).create(name)
 }

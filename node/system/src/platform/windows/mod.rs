@@ -3,6 +3,7 @@
 
 #[cfg(feature = "console")]
 pub mod console;
+pub mod drain;
 pub mod files;
 pub mod folders;
 pub mod local;

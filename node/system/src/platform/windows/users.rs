@@ -7,6 +7,11 @@ pub const fn own() -> u32 {
     0
 }
 
+/// The id of a group. Always `None` on Windows.
+pub const fn group(_name: &str) -> Option<u32> {
+    None
+}
+
 /// The uid of the process that connected from `client` to `server`. Always `None` on Windows.
 pub const fn of_connection(_client: SocketAddr, _server: SocketAddr) -> Option<u32> {
     None

@@ -7,6 +7,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 
+use self::pace::Pace;
 use super::{Integrity, Mode, StartPoint, Track, backlog::Backlog};
 use crate::relay::{
     frame::{Chunk, Frame},
@@ -15,6 +16,7 @@ use crate::relay::{
 };
 
 mod claims;
+mod pace;
 pub(super) mod progress;
 
 /// Deferred (low-priority) children are paused while any other child lags behind the newest object by more than this.
@@ -110,6 +112,7 @@ pub(super) struct Reader {
     /// Whether the reader has got only a part of its last object.
     is_in_object: bool,
     backlog: Backlog,
+    pace: Pace,
 }
 
 /// The claim of a lost reader.
@@ -247,6 +250,7 @@ impl Track {
             skip_to: None,
             is_in_object: false,
             backlog: Backlog::default(),
+            pace: Pace::default(),
         };
         self.readers.insert(name, reader);
         self.first_child_deadline.take_if(|_| kind == ReaderKind::Child);
@@ -398,6 +402,7 @@ impl Track {
     /// Records that a reader has consumed everything below `id`. Stale ids are ignored, and unread objects do not count as
     /// consumed.
     pub fn ack(&mut self, now: Instant, name: ReaderId, id: u64) {
+        self.skip_if_slow(now, name);
         let Some(reader) = self.readers.get_mut(&name) else {
             return;
         };
@@ -409,6 +414,26 @@ impl Track {
             reader.progress_at = now;
             self.follow_acks();
             self.update_window(now);
+        }
+    }
+
+    /// How far a subscriber may fall behind before it skips. `None` if the track is reliable, or keeps its objects for readers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn max_delay(&self) -> Option<Duration> {
+        if self.mode == Mode::Live && self.keep().is_none() { Some(self.config.behind_max) } else { None }
+    }
+
+    /// Lets a local subscriber skip to the newest object if its [`Pace`] says so. With start points, `skip_behind` decides.
+    fn skip_if_slow(&mut self, now: Instant, name: ReaderId) {
+        let Some(limit) = self.max_delay() else { return };
+        let newest = self.newest_whole();
+        if let Some(reader) = self.readers.get_mut(&name)
+            && reader.kind == ReaderKind::Local
+            && self.marks.is_empty()
+            && reader.pace.must_skip(now, self.ring.lags(&reader.cursor), limit)
+        {
+            reader.skip_to = Some(newest);
         }
     }
 
@@ -470,7 +495,7 @@ impl Track {
     fn skip_behind(&mut self, now: Instant) -> bool {
         let (start, newest, limit) = (self.marks.newest(&self.ring), self.newest_whole(), self.config.behind_max);
         // A run has the arrival time of its newest object, so a growing run would hide the lag.
-        if self.readers.values().any(|reader| reader.backlog.has_window()) {
+        if self.readers.values().any(|reader| reader.backlog.has_window() || reader.kind == ReaderKind::Local) {
             self.ring.close_open_run();
         }
         let mut is_released = false;
