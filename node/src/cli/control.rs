@@ -147,6 +147,13 @@ pub(crate) async fn event(args: EventArgs) -> Outcome {
 }
 
 pub(crate) async fn join(args: JoinArgs) -> Outcome {
+    if let Some((scheme, _)) = args.address.split_once("://") {
+        let hint =
+            "nodes meet at a port of their own: give HOST:22692, or an address from `banyan status` on that machine";
+        let mut failure = super::exit::Failure::usage(format!("{scheme}:// is not the address of a node"), hint);
+        failure.view.code = "invalid_argument".to_owned();
+        return Err(failure);
+    }
     let request = JoinRequest { address: args.address };
     send(&args.show, Method::POST, "/v1/join", Some(&request), |joined: &Joined| {
         format!("joined by {}", joined.peer_id)

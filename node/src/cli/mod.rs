@@ -16,6 +16,7 @@ mod doctor;
 mod ending;
 mod exit;
 mod follow;
+mod habits;
 mod hidden;
 mod key;
 mod lag;
@@ -76,7 +77,7 @@ pub fn main() -> ExitCode {
     let json = usage::wants_json(&words);
     let asked = match Invocation::read(&words) {
         Ok(asked) => asked,
-        Err(error) => return usage::answer(&error, json).into(),
+        Err(error) => return usage::answer(&words, &error, json).into(),
     };
     let is_node = matches!(asked, Invocation::Run(_) | Invocation::Other(Command::Demo(_) | Command::Bench(_)));
     let runtime = match runtime(is_node) {

@@ -132,7 +132,11 @@ pub(super) fn cannot_read(what: &str, error: &io::Error) -> Failure {
         io::ErrorKind::AddrInUse => Exit::Conflict,
         _ => Exit::Usage,
     };
-    Failure::new(exit, format!("cannot read {what}: {error}"), "name a file, udp://IP:PORT, or a program behind --")
+    Failure::new(
+        exit,
+        format!("cannot read {what}: {error}"),
+        "name a file, udp://IP:PORT, or a program behind --; `banyan put TOPIC VALUE` writes one message",
+    )
 }
 
 #[cfg(test)]

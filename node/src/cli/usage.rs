@@ -6,7 +6,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::{
     exit::{Exit, Failure, one_line},
-    show,
+    habits, show,
 };
 
 /// Whether the unparsed arguments ask for JSON, so that errors are printed as JSON too.
@@ -18,7 +18,7 @@ pub(super) fn wants_json(words: &[OsString]) -> bool {
 }
 
 /// Prints help, or what is wrong with the arguments.
-pub(super) fn answer(error: &clap::Error, json: bool) -> Exit {
+pub(super) fn answer(words: &[OsString], error: &clap::Error, json: bool) -> Exit {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             // Let clap print the text, so that it decides whether to use colours.
@@ -33,7 +33,11 @@ pub(super) fn answer(error: &clap::Error, json: bool) -> Exit {
             let _ = error.print();
             Exit::Usage
         }
-        _ => failure(error).print(json),
+        _ => {
+            let mut failure = failure(error);
+            failure.view.hint = habits::hint(words, error).or(failure.view.hint);
+            failure.print(json)
+        }
     }
 }
 

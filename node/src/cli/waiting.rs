@@ -20,7 +20,8 @@ pub(super) async fn print_hint(client: Client, track: String) {
     if let Ok(tracks) = client.known_tracks().await
         && let Some(text) = hint_text(&track, &tracks.tracks)
     {
-        return eprintln!("{text}");
+        eprintln!("{text}");
+        return super::habits::check_track(&client, &track).await;
     }
     tokio::time::sleep(NO_PLACE_DELAY).await;
     if let Ok(tracks) = client.known_tracks().await

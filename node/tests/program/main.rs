@@ -12,6 +12,7 @@ mod delivery_kills;
 mod doors;
 mod error_codes;
 mod feeds;
+mod habits;
 mod handles;
 mod http;
 mod insight;
