@@ -1,8 +1,78 @@
-//! Which paths answer beyond the socket. A path is closed unless it fits a route in [`ROUTES`] that says otherwise.
+//! Who may use which route. A route is for the node's owner alone, unless its entry in [`ROUTES`] says otherwise.
 
-use super::routes::{HttpPort, ROUTES};
+use axum::{
+    Extension,
+    extract::Request,
+    http::{Method, StatusCode},
+    middleware::Next,
+    response::{IntoResponse, Response},
+};
 
-/// Whether the HTTP port serves `path`. `is_public` means that other machines can use the port without a password.
+use super::{
+    error::ApiError,
+    routes::{HttpPort, ROUTES},
+};
+
+/// What a client may do. Each right includes those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Right {
+    /// To read tracks and topics, and to see the mesh. A read-only token has it.
+    Read,
+    /// To publish, write, ask and answer too. The socket's group and other tokens have it.
+    Use,
+    /// Everything. The node's user and root have it, on the socket.
+    Administer,
+}
+
+impl Right {
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Use => "use",
+            Self::Administer => "administer",
+        }
+    }
+
+    /// Fails unless this right is enough for `method` at `path`.
+    pub(crate) fn check(self, method: &Method, path: &str) -> Result<(), ApiError> {
+        if self == Self::Administer {
+            return Ok(());
+        }
+        let routes: Vec<_> = ROUTES.iter().filter(|route| fits(route.path, path)).collect();
+        let is_meant = |known: &str| match *method {
+            Method::GET | Method::HEAD => known == "get",
+            // The routes that take payloads take both.
+            Method::PUT | Method::POST => known == "put" || known == "post",
+            _ => method.as_str().eq_ignore_ascii_case(known),
+        };
+        // A name with slashes can make a path fit several routes, so the strictest decides.
+        let (message, hint) = match routes.iter().filter(|route| is_meant(route.method)).map(|route| route.right).max()
+        {
+            Some(needed) if needed <= self => return Ok(()),
+            Some(Self::Administer) => (
+                "only the node's owner may do this; others may use tracks, topics and questions",
+                "use the node's socket, as its user or as root",
+            ),
+            Some(_) => ("this token is read-only", "use a token that has no `read-only` behind it in the node's file"),
+            None if routes.is_empty() => return Err(ApiError::unknown_route(path)),
+            None => {
+                let methods: Vec<String> = routes.iter().map(|route| route.method.to_uppercase()).collect();
+                return Err(ApiError::method_not_allowed(&methods.join(", ")));
+            }
+        };
+        Err(ApiError::new(StatusCode::FORBIDDEN, "forbidden", message, hint))
+    }
+}
+
+/// Middleware that passes on only what the right of the socket's client allows.
+pub(crate) async fn guard_socket(Extension(right): Extension<Right>, request: Request, next: Next) -> Response {
+    match right.check(request.method(), request.uri().path()) {
+        Ok(()) => next.run(request).await,
+        Err(error) => error.into_response(),
+    }
+}
+
+/// Whether the HTTP port shows `path` without a token. `is_public` means that other machines can use the port without a password.
 pub(crate) fn is_open_on_http_port(path: &str, is_public: bool) -> bool {
     ROUTES.iter().any(|route| {
         let is_open = match route.http_port {
@@ -84,6 +154,24 @@ mod tests {
             assert!(is_open_to_library_page(&path) && !is_open_on_http_port(&path, false), "{path}");
         }
         assert_eq!(ROUTES.iter().filter(|route| route.summary.is_none()).count(), 7, "a new one needs a case here");
+    }
+
+    #[test]
+    fn a_name_that_looks_like_a_route_gives_no_right() {
+        for (method, path) in [
+            (Method::PUT, "/v1/tracks/a/follow/publish"),
+            (Method::HEAD, "/v1/questions/a/follow"),
+            (Method::POST, "/v1/topics/status"),
+            (Method::DELETE, "/v1/topics/a/b"),
+        ] {
+            assert!(Right::Read.check(&method, path).is_err() && Right::Use.check(&method, path).is_ok(), "{path}");
+        }
+        for path in ["/v1/peers/a/ping", "/v1/clients/topics/a", "/v1/new", "//v1/keys", "/v1/keys/"] {
+            assert!(
+                [Method::GET, Method::DELETE].iter().all(|method| Right::Use.check(method, path).is_err()),
+                "{path}"
+            );
+        }
     }
 
     #[test]

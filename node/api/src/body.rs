@@ -22,7 +22,12 @@ pub(super) async fn read<T: DeserializeOwned>(body: Body, example: &str) -> Resu
         let message = "the body of the request has more than 65536 bytes";
         ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", message, "send one small JSON document")
     };
-    serde_json::from_slice(&collect(body, BODY_BYTES_MAX, too_large).await?).map_err(|error| {
+    parse(&collect(body, BODY_BYTES_MAX, too_large).await?, example)
+}
+
+/// Parses a JSON body. `example` is shown in the error if it is invalid.
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, ApiError> {
+    serde_json::from_slice(body).map_err(|error| {
         let message = format!("the body of the request is not understood: {error}");
         ApiError::bad_argument(message, &format!("send JSON, for example {example}"))
     })

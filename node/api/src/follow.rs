@@ -21,13 +21,21 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     error::ApiError,
-    framing, query,
+    framing,
+    pace::Pace,
+    query,
     records::{MEDIA_TYPE, Notice, NoticeKind},
     subscribe::BATCH_BYTES,
 };
 
 /// Follows a track.
-pub(super) async fn follow(node: &Node, track: TrackName, uri: &Uri, request: Body) -> Result<Response, ApiError> {
+pub(super) async fn follow(
+    node: &Node,
+    track: TrackName,
+    uri: &Uri,
+    request: Body,
+    pace: Pace,
+) -> Result<Response, ApiError> {
     let mut follower = node.follow(track, query::follow(uri)?).await?;
     follower.need_confirmation();
     let gone = CancellationToken::new();
@@ -35,7 +43,7 @@ pub(super) async fn follow(node: &Node, track: TrackName, uri: &Uri, request: Bo
     tokio::spawn(read_confirmations(request, confirm, gone.clone()));
     let mut start = BytesMut::new();
     write_notice(&mut start, NoticeKind::Start, &follower);
-    let feed = Feed { follower, confirmations, gone: gone.clone(), is_at_end: false };
+    let feed = Feed { follower, pace, confirmations, gone: gone.clone(), is_at_end: false };
     let batches = stream::unfold(feed, async |mut feed| Some((feed.next_batch().await?, feed)));
     let body =
         stream::iter([start.freeze()]).chain(batches).take_until(gone.cancelled_owned()).map(Ok::<_, Infallible>);
@@ -56,6 +64,7 @@ async fn read_confirmations(mut request: Body, confirm: mpsc::Sender<()>, gone: 
 
 struct Feed {
     follower: Follower,
+    pace: Pace,
     /// Closed if the client confirms nothing.
     confirmations: mpsc::Receiver<()>,
     gone: CancellationToken,
@@ -72,12 +81,16 @@ impl Feed {
             }
             self.follower.confirm();
         }
+        self.pace.wait(self.follower.max_delay()).await;
         let mut batch = BytesMut::new();
         let mut followed = self.follower.next().await.ok()?;
         loop {
             self.is_at_end = matches!(followed, Followed::Complete | Followed::BrokenOff);
+            if matches!(followed, Followed::Object { .. }) {
+                self.pace.count();
+            }
             write(&mut batch, followed, &self.follower);
-            if self.is_at_end || batch.len() >= BATCH_BYTES {
+            if self.is_at_end || batch.len() >= BATCH_BYTES || !self.pace.has_room() {
                 return Some(batch.freeze());
             }
             match self.follower.next_ready() {

@@ -1,9 +1,11 @@
-//! The read-only API over TCP, for browsers and metrics scrapers. It is off by default.
+//! The API over TCP, for browsers, metrics scrapers and programs. It is off by default.
 //!
 //! Anybody who reaches the port may read, including any web page that a user's browser visits. So requests cannot change
 //! anything. They must use an address or name of this machine, which prevents DNS rebinding. They must not come from another
-//! web site, except from players on [admitted sites](Http::origins). Private data, such as the log, is served only on the
+//! web site, except for the streams that [admitted sites](Http::origins) read. Private data, such as the log, is served only on the
 //! unix socket.
+//!
+//! With a password or tokens, the port answers only those who have one. A token also lets a program use tracks, topics and questions.
 
 use std::{
     io,
@@ -28,12 +30,13 @@ use super::live::{
     guests::{self, Invited},
 };
 use super::{
-    access,
+    Shared, access,
     error::ApiError,
     listener::Listener,
     names,
-    password::{Credentials, Password, without_key},
+    password::{Credentials, Password, without_parameter},
     sites::Sites,
+    tokens::{self, Shown, Tokens},
 };
 
 /// TCP keep-alive: the idle time before the first probe, and the interval between probes.
@@ -58,6 +61,7 @@ pub struct Http {
     hosts: Vec<String>,
     sites: Sites,
     password: Option<Password>,
+    tokens: Option<Tokens>,
     audience: Audience,
 }
 
@@ -77,6 +81,7 @@ impl Http {
             hosts: Vec::new(),
             sites: Sites::default(),
             password: None,
+            tokens: None,
             audience: Audience::new(address, 0, ""),
         })
     }
@@ -88,8 +93,8 @@ impl Http {
         self
     }
 
-    /// Sets the web origins whose pages may play tracks, such as `https://intranet.example`, or `*` for all. These origins
-    /// can access no other routes.
+    /// Sets the web origins whose pages may play and read tracks, such as `https://intranet.example`, or `*` for all. Without a
+    /// token these origins can access no other routes.
     #[must_use]
     pub fn origins(mut self, origins: Vec<String>) -> Self {
         self.sites = Sites(origins);
@@ -108,6 +113,11 @@ impl Http {
     /// Counts the port's viewers in `audience`, and admits its passes.
     pub(crate) fn audience(self, audience: Audience) -> Self {
         Self { audience, ..self }
+    }
+
+    /// Admits the programs that have one of `tokens`, and nobody who has neither that nor the password.
+    pub(crate) fn tokens(self, tokens: Option<Tokens>) -> Self {
+        Self { tokens, ..self }
     }
 
     /// The address that the server listens on.
@@ -135,10 +145,17 @@ impl Listener for Http {
         stream.peer_addr().ok().map(|client| client.ip().to_canonical())
     }
 
+    fn on_start(&self, shared: &Shared) {
+        if let Some(tokens) = self.tokens.clone() {
+            tokio::spawn(shared.stopping.clone().run_until_cancelled_owned(tokens.keep_current()));
+        }
+    }
+
     fn routes(&mut self, routes: Router) -> Router {
         let address = self.address;
         let (hosts, sites) = (std::mem::take(&mut self.hosts), std::mem::take(&mut self.sites));
-        let guard = Guard { bound: address.ip(), hosts, sites, password: self.password.take() };
+        let guard =
+            Guard { bound: address.ip(), hosts, sites, password: self.password.take(), tokens: self.tokens.take() };
         if guard.is_public() {
             logging::warn!(%address, "everyone who reaches this address can see this node and receive its tracks");
         }
@@ -149,19 +166,25 @@ impl Listener for Http {
     }
 }
 
-/// The access rules of the port: accepted host names, allowed origins, and the password.
+/// The access rules of the port: accepted host names, allowed origins, the password and the tokens.
 #[derive(Debug)]
 struct Guard {
     bound: IpAddr,
     hosts: Vec<String>,
     sites: Sites,
     password: Option<Password>,
+    tokens: Option<Tokens>,
 }
 
 impl Guard {
-    /// Whether other machines can use the port without a password.
+    /// Whether other machines can use the port without a password or a token.
     const fn is_public(&self) -> bool {
-        !self.bound.is_loopback() && self.password.is_none()
+        !self.bound.is_loopback() && self.password.is_none() && self.tokens.is_none()
+    }
+
+    /// Whether only a token opens the port.
+    const fn needs_token(&self) -> bool {
+        self.tokens.is_some() && self.password.is_none()
     }
 }
 
@@ -183,16 +206,36 @@ impl Onward {
 
 async fn guard_request(guard: Arc<Guard>, mut request: Request<Body>, next: Next) -> Response {
     let has_pass = guests::has_pass(&mut request).await;
-    let site = if has_pass { Some(HeaderValue::from_static("*")) } else { guard.sites.admit(&request) };
-    let mut response = match check_request(&guard, site.is_some(), &request) {
-        Ok(is_open) => {
-            let next = if is_open { Onward::Route(next) } else { Onward::Hidden };
-            match &guard.password {
-                Some(password) if !has_pass => require_password(password, request, next).await,
-                _ => next.run(request).await,
-            }
+    let shown = guard.tokens.as_ref().map_or(Shown::Nothing, |tokens| tokens.find(request.headers(), request.uri()));
+    // Before a page of another site sends a header or a write, the browser asks without the token.
+    let is_preflight = request.method() == Method::OPTIONS;
+    let site = match shown {
+        Shown::Nothing if has_pass => Some(HeaderValue::from_static("*")),
+        Shown::Nothing if !is_preflight || guard.tokens.is_none() => guard.sites.admit(&request),
+        _ => guard.sites.admit_anywhere(&request),
+    };
+    let mut response = match shown {
+        _ if is_preflight && site.is_some() => preflight(),
+        // A page that has rebound a name to this machine has no token, so any `Host` will do.
+        Shown::Valid(grant) => match check_origin(site.is_some(), request.headers()) {
+            Ok(()) => grant.run(request, next).await,
+            Err(error) => error.into_response(),
+        },
+        Shown::Wrong => {
+            tokio::time::sleep(WRONG_SECRET_DELAY).await;
+            tokens::refusal("this node has no such token")
         }
-        Err(error) => error.into_response(),
+        Shown::Nothing if guard.needs_token() => tokens::refusal("this node answers only who has a token"),
+        Shown::Nothing => match check_request(&guard, site.is_some(), &request) {
+            Ok(is_open) => {
+                let next = if is_open { Onward::Route(next) } else { Onward::Hidden };
+                match &guard.password {
+                    Some(password) if !has_pass => require_password(password, request, next).await,
+                    _ => next.run(request).await,
+                }
+            }
+            Err(error) => error.into_response(),
+        },
     };
     let headers = response.headers_mut();
     let policy = if site.is_some() { "cross-origin" } else { "same-origin" };
@@ -210,12 +253,22 @@ async fn guard_request(guard: Arc<Guard>, mut request: Request<Body>, next: Next
     response
 }
 
+/// Tells a browser what the pages of an admitted site may send. Each request is still checked by itself.
+fn preflight() -> Response {
+    let allowed = [
+        (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, PUT, DELETE"),
+        (header::ACCESS_CONTROL_ALLOW_HEADERS, "authorization, cache-control, content-type, last-event-id, prefer"),
+        (header::ACCESS_CONTROL_MAX_AGE, "600"),
+    ];
+    (StatusCode::NO_CONTENT, allowed).into_response()
+}
+
 /// Middleware that passes on only requests with the password.
 async fn require_password(password: &Password, mut request: Request<Body>, next: Onward) -> Response {
     match password.find_credentials(request.headers(), request.uri()) {
         Credentials::Header => next.run(request).await,
         Credentials::Url(key) => {
-            *request.uri_mut() = without_key(request.uri());
+            *request.uri_mut() = without_parameter(request.uri(), "key=");
             request.extensions_mut().insert(key);
             let mut response = next.run(request).await;
             response.headers_mut().append(header::SET_COOKIE, password.set_cookie());
@@ -246,9 +299,24 @@ async fn require_password(password: &Password, mut request: Request<Body>, next:
 /// Returns whether the path is open on the port. A closed path below `/v1/` is an error, which points to the socket.
 fn check_request<T>(guard: &Guard, is_admitted: bool, request: &Request<T>) -> Result<bool, ApiError> {
     let headers = request.headers();
-    let host = single_header(headers, &header::HOST)
-        .filter(|host| is_own_host(guard.bound, &guard.hosts, host))
-        .ok_or_else(foreign_host)?;
+    if !single_header(headers, &header::HOST).is_some_and(|host| is_own_host(guard.bound, &guard.hosts, host)) {
+        return Err(foreign_host());
+    }
+    check_origin(is_admitted, headers)?;
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        return Err(read_only());
+    }
+    let path = request.uri().path();
+    let is_open = access::is_open_on_http_port(path, guard.is_public());
+    if !is_open && path.starts_with("/v1/") {
+        return Err(socket_only());
+    }
+    Ok(is_open)
+}
+
+/// Fails for a request from a page of another site, unless that `is_admitted`.
+fn check_origin(is_admitted: bool, headers: &HeaderMap) -> Result<(), ApiError> {
+    let host = single_header(headers, &header::HOST).ok_or_else(foreign_host)?;
     // Accept an `https://` origin too: the node may be behind a proxy that terminates TLS.
     let is_own = |origin: &str| origin.strip_prefix("http://").or(origin.strip_prefix("https://")) == Some(host);
     let is_foreign_script = headers.get(header::ORIGIN).is_some_and(|origin| !origin.to_str().is_ok_and(is_own));
@@ -259,15 +327,7 @@ fn check_request<T>(guard: &Guard, is_admitted: bool, request: &Request<T>) -> R
     if (is_foreign_script || is_foreign_part) && !is_admitted {
         return Err(foreign_origin());
     }
-    if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        return Err(read_only());
-    }
-    let path = request.uri().path();
-    let is_open = access::is_open_on_http_port(path, guard.is_public());
-    if !is_open && path.starts_with("/v1/") {
-        return Err(socket_only());
-    }
-    Ok(is_open)
+    Ok(())
 }
 
 /// The value of a header that occurs exactly once.
@@ -301,19 +361,19 @@ pub(super) fn foreign_host() -> ApiError {
 
 fn foreign_origin() -> ApiError {
     let message = "the request comes from another site";
-    let hint = "open the node's own page, or admit the site's players: banyan run --http-origin https://SITE";
+    let hint = "`banyan run --http-origin https://SITE` lets that site read tracks; for more it needs a token too";
     ApiError::new(StatusCode::FORBIDDEN, "foreign_origin", message, hint)
 }
 
 fn read_only() -> ApiError {
-    let message = "over TCP the node only shows; it takes GET and HEAD";
-    let hint = "use the unix socket: `banyan …` or `curl --unix-socket`";
+    let message = "over TCP the node only shows; without a token it takes GET and HEAD";
+    let hint = "use the unix socket, or a token of `banyan run --http-token-file`";
     ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "read_only", message, hint)
 }
 
 fn socket_only() -> ApiError {
     let message = "over TCP the node does not show this";
-    let hint = "use the unix socket: `banyan …` or `curl --unix-socket`";
+    let hint = "use the unix socket; topics and questions also open to a token of `banyan run --http-token-file`";
     ApiError::new(StatusCode::FORBIDDEN, "socket_only", message, hint)
 }
 
@@ -327,7 +387,13 @@ mod tests {
 
     fn guard(bound: &str, password: Option<&str>) -> Guard {
         let password = password.map(|password| Password::new(password, 80));
-        Guard { bound: bound.parse().expect("an address"), hosts: Vec::new(), sites: Sites::default(), password }
+        Guard {
+            bound: bound.parse().expect("an address"),
+            hosts: Vec::new(),
+            sites: Sites::default(),
+            password,
+            tokens: None,
+        }
     }
 
     fn checked(bound: &str, method: Method, lines: &[(&str, &str)]) -> Result<(), String> {

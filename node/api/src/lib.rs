@@ -1,4 +1,4 @@
-//! The local HTTP API of a node, served on a unix socket and, read-only, over [TCP](http).
+//! The local HTTP API of a node, served on a unix socket and over [TCP](http).
 //!
 //! | route | answer |
 //! |---|---|
@@ -29,9 +29,10 @@
 //! | `GET /v1/config` | the settings, and where each comes from |
 //! | `PUT` or `POST /v1/tracks/{track}/publish?framing=&mode=&object_size=&receivers=&keep=&reconnect=` | the body becomes the track |
 //! | `GET /v1/tracks/{track}/subscribe?from=&framing=&timeout=` | the track becomes the body |
-//! | `GET /v1/tracks/{track}/follow?from=&position=` | the objects of all publications, with notices between them |
+//! | `GET /v1/tracks/{track}/follow?from=&position=` | the objects of all publications, with notices between them; also as server-sent events |
 //! | `POST` or `DELETE /v1/topics/{topic}?retain=&wait=&timeout=` | writes the body to a topic; removes its last value |
-//! | `GET /v1/topics?filter=&since=&once=` | last values and messages, as JSON lines |
+//! | `POST /v1/topics?wait=&timeout=` | writes many messages: `{"messages":[…]}` |
+//! | `GET /v1/topics?filter=&since=&position=&once=` | last values and messages, as JSON lines or server-sent events |
 //! | `POST /v1/questions/{name}?to=&timeout=` | sends a question to nodes; returns one JSON line per node |
 //! | `GET /v1/questions/{name}`, `POST /v1/answers/{id}?failed=` | the questions to this node as JSON lines; the answer to one |
 //! | `GET /v1/status/topics` | counters of topics and questions |
@@ -60,6 +61,7 @@
 
 mod access;
 mod body;
+mod bookmark;
 pub mod clients;
 pub mod control;
 mod cut;
@@ -73,6 +75,7 @@ pub mod http;
 mod insight;
 mod keys;
 pub mod library;
+mod listen;
 mod listener;
 mod live;
 pub mod logs;
@@ -81,9 +84,11 @@ pub mod monitoring;
 mod names;
 mod open;
 pub mod openapi;
+mod pace;
 mod page;
 mod password;
 pub mod publish;
+mod put;
 pub mod query;
 mod questions;
 pub mod receivers;
@@ -94,7 +99,9 @@ mod server;
 pub mod share;
 pub mod sites;
 pub mod socket;
+mod sse;
 pub mod subscribe;
+pub mod tokens;
 mod topics;
 mod track_path;
 #[doc(hidden)]
@@ -102,7 +109,7 @@ pub mod unstable;
 pub mod wait;
 
 use axum::{
-    Json, Router,
+    Extension, Json, Router,
     body::Body,
     extract::State,
     http::{HeaderMap, Method, Uri, Version, header},
@@ -114,7 +121,12 @@ use banyan_runtime::{Node, unstable::NodeExt};
 
 use tokio_util::sync::CancellationToken;
 
-use self::{control::Controls, error::ApiError, track_path::Action};
+use self::{
+    control::Controls,
+    error::ApiError,
+    pace::{Outlet, Pace},
+    track_path::Action,
+};
 
 pub use server::{LocalApi, serve, serve_http, serve_with};
 
@@ -189,9 +201,11 @@ async fn track(
     uri: Uri,
     version: Version,
     headers: HeaderMap,
+    outlet: Option<Extension<Outlet>>,
     body: Body,
 ) -> Result<Response, ApiError> {
     let (track, action) = track_path::parse(uri.path())?;
+    let pace = Pace::new(outlet.map(|outlet| outlet.0));
     match (action, method) {
         (Action::Tree, Method::GET | Method::HEAD) => {
             query::expect_none(&uri)?;
@@ -219,9 +233,12 @@ async fn track(
                 aborts_on_loss: cut::is_needed(version, &headers),
                 has_records: header_contains(&headers, header::ACCEPT, records::MEDIA_TYPE),
             };
-            subscribe::subscribe(&shared.node, track, &uri, form, body).await
+            subscribe::subscribe(&shared.node, track, &uri, form, body, pace).await
         }
-        (Action::Follow, Method::GET) => follow::follow(&shared.node, track, &uri, body).await,
+        (Action::Follow, Method::GET) if sse::is_wanted(&headers) => {
+            sse::follow(&shared.node, track, &uri, &headers, pace).await
+        }
+        (Action::Follow, Method::GET) => follow::follow(&shared.node, track, &uri, body, pace).await,
         (Action::Publish, Method::PUT | Method::POST) => {
             Ok(publish::publish(&shared.node, track, &uri, &headers, body).await)
         }

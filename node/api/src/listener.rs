@@ -2,11 +2,16 @@
 
 use std::{io, net::IpAddr};
 
-use axum::Router;
+use axum::{Router, http::Extensions, middleware};
 use banyan_system::platform::{self, local};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{Shared, socket::Socket};
+use super::{
+    Shared,
+    access::{self, Right},
+    pace::Watched,
+    socket::Socket,
+};
 
 /// A listener that accepts API connections.
 pub(super) trait Listener {
@@ -24,6 +29,11 @@ pub(super) trait Listener {
         None
     }
 
+    /// What else the routes learn of a connection, with each of its requests.
+    fn describe(&self, _: &Self::Stream) -> Extensions {
+        Extensions::new()
+    }
+
     /// Starts what runs beside the routes.
     fn on_start(&self, _: &Shared) {}
 
@@ -32,16 +42,23 @@ pub(super) trait Listener {
 }
 
 impl Listener for Socket {
-    type Stream = local::Stream;
+    type Stream = Watched;
     /// Each publication and subscription through the API uses one connection.
     const CONNECTIONS_MAX: usize = 1280;
 
-    async fn accept(&self) -> io::Result<local::Stream> {
-        platform::accept(self).await
+    async fn accept(&self) -> io::Result<Watched> {
+        platform::accept(self).await.map(Watched::new)
+    }
+
+    fn describe(&self, connection: &Watched) -> Extensions {
+        let mut known = Extensions::new();
+        known.insert(if local::is_owner(self, &connection.stream) { Right::Administer } else { Right::Use });
+        known.insert(connection.outlet.clone());
+        known
     }
 
     fn routes(&mut self, routes: Router) -> Router {
-        routes
+        routes.layer(middleware::from_fn(access::guard_socket))
     }
 }
 
@@ -49,11 +66,15 @@ impl Listener for Socket {
 pub(super) struct Beside(pub(super) Socket, pub(super) super::open::Sharing);
 
 impl Listener for Beside {
-    type Stream = local::Stream;
+    type Stream = Watched;
     const CONNECTIONS_MAX: usize = Socket::CONNECTIONS_MAX;
 
-    async fn accept(&self) -> io::Result<local::Stream> {
+    async fn accept(&self) -> io::Result<Watched> {
         self.0.accept().await
+    }
+
+    fn describe(&self, connection: &Watched) -> Extensions {
+        self.0.describe(connection)
     }
 
     fn on_start(&self, shared: &Shared) {
@@ -63,6 +84,6 @@ impl Listener for Beside {
     }
 
     fn routes(&mut self, routes: Router) -> Router {
-        routes.layer(axum::Extension(self.1.audience.clone())).layer(axum::Extension(self.1.clone()))
+        self.0.routes(routes).layer(axum::Extension(self.1.audience.clone())).layer(axum::Extension(self.1.clone()))
     }
 }

@@ -4,6 +4,7 @@ use banyan_proto::views::schemas::{ALL, definitions, openapi_generator};
 use schemars::SchemaGenerator;
 use serde_json::{Value, json};
 
+use super::access::Right;
 use super::routes::{
     Answer::{self, Events, Lines, Other, View},
     Body::{self, Json, None as Nothing},
@@ -23,7 +24,10 @@ pub fn document() -> Value {
     }
     let mut schemas = serde_json::Map::new();
     for named in ALL {
-        schemas.insert(component(named.name), named.enveloped(&mut generator));
+        let mut schema = named.enveloped(&mut generator);
+        // Generators name a class after the part of its title behind the last slash.
+        schema["title"] = json!(component(named.name));
+        schemas.insert(component(named.name), schema);
     }
     schemas.extend(definitions(&mut generator));
     json!({
@@ -31,12 +35,15 @@ pub fn document() -> Value {
         "info": {
             "title": "Banyan",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "The local API of a node, over its unix socket.",
+            "description": "The API of a node. Its owner may use all of it on the unix socket. \
+                The socket's group, and tokens on the HTTP port, have the operations whose x-right is read or use.",
             "license": { "name": "MIT OR Apache-2.0", "identifier": "MIT OR Apache-2.0" },
         },
-        "servers": [{ "url": "http://banyan", "description": "the socket, by default $XDG_RUNTIME_DIR/banyan/default.sock" }],
+        "servers": [{ "url": "http://banyan", "description": "the socket, by default $XDG_RUNTIME_DIR/banyan/default.sock" },
+            { "url": "http://127.0.0.1:7070", "description": "the port of --http" }],
         "paths": paths,
-        "components": { "schemas": schemas },
+        "security": [{}],
+        "components": { "schemas": schemas, "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } } },
     })
 }
 
@@ -52,16 +59,22 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
         json!({ "name": name, "in": "query", "description": description, "schema": { "type": "string" } })
     });
     let words = path.split(['/', '{', '}', '.']).filter(|word| !word.is_empty() && *word != "v1");
-    let content = match answer {
+    let mut content = match answer {
         View(name) => json!({ "application/json": { "schema": reference(name) } }),
-        Events(name) => json!({ "text/event-stream": { "itemSchema": reference(name) } }),
-        Lines(name) => json!({ "application/jsonl": { "itemSchema": reference(name) } }),
-        Answer::Bytes => json!({ "application/octet-stream": {} }),
-        Other(kind) => json!({ (*kind): {} }),
+        Events(name) => json!({ "text/event-stream": items(name) }),
+        Lines(name) => json!({ "application/jsonl": items(name) }),
+        Answer::Bytes => json!({ "application/octet-stream": binary() }),
+        Other("application/json") => json!({ "application/json": { "schema": { "type": "object" } } }),
+        Other(kind) if kind.starts_with("video/") => json!({ (*kind): binary() }),
+        Other(kind) => json!({ (*kind): { "schema": { "type": "string" } } }),
     };
+    if let Some(name) = route.events {
+        content["text/event-stream"] = items(name);
+    }
     let mut operation = json!({
         "operationId": words.fold((*method).to_owned(), |id, word| id + "_" + word),
         "summary": summary,
+        "x-right": route.right.as_str(),
         "parameters": in_path.chain(in_query).collect::<Vec<_>>(),
         "responses": {
             "200": { "description": "It is done", "content": content },
@@ -71,6 +84,9 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
             },
         },
     });
+    if route.right < Right::Administer {
+        operation["security"] = json!([{}, { "token": [] }]);
+    }
     match body {
         Nothing => {}
         Json(schema) => {
@@ -78,10 +94,19 @@ fn operation(route: &Route, generator: &mut SchemaGenerator) -> Value {
             operation["requestBody"] = json!({ "required": true, "content": content });
         }
         Body::Bytes => {
-            operation["requestBody"] = json!({ "required": true, "content": { "application/octet-stream": {} } });
+            operation["requestBody"] = json!({ "required": true, "content": { "application/octet-stream": binary() } });
         }
     }
     operation
+}
+
+/// A stream of views. OpenAPI 3.1 has no word for the schema of an item, so that is an extension.
+fn items(name: &str) -> Value {
+    json!({ "schema": { "type": "string" }, "x-itemSchema": reference(name) })
+}
+
+fn binary() -> Value {
+    json!({ "schema": { "type": "string", "format": "binary" } })
 }
 
 fn reference(name: &str) -> Value {

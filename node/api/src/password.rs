@@ -31,7 +31,7 @@ pub(super) enum Credentials {
     Nothing,
 }
 
-/// The query parameter with the password, to be repeated in the URLs of a response.
+/// The query parameter with the password or the token, to be repeated in the URLs of a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Key(pub(super) String);
 
@@ -81,10 +81,10 @@ pub(super) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)>
     pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().split_once('='))
 }
 
-/// The URL without the password, as the routes expect it.
-pub(super) fn without_key(uri: &Uri) -> Uri {
+/// The URL without the secret whose parameter begins with `prefix`, as the routes expect it.
+pub(super) fn without_parameter(uri: &Uri, prefix: &str) -> Uri {
     let query: Vec<&str> =
-        uri.query().unwrap_or_default().split('&').filter(|pair| !pair.starts_with("key=")).collect();
+        uri.query().unwrap_or_default().split('&').filter(|pair| !pair.starts_with(prefix)).collect();
     let path = uri.path();
     let rest = if query.join("").is_empty() { path.to_owned() } else { format!("{path}?{}", query.join("&")) };
     rest.parse().unwrap_or_else(|_| uri.clone())
@@ -138,7 +138,7 @@ mod tests {
         for (with, without) in
             [("/a?key=b", "/a"), ("/a?x=1&key=b&y=2", "/a?x=1&y=2"), ("/a?x=1", "/a?x=1"), ("/a", "/a")]
         {
-            assert_eq!(without_key(&with.parse().expect("an address")).to_string(), without);
+            assert_eq!(without_parameter(&with.parse().expect("an address"), "key=").to_string(), without);
         }
     }
 }

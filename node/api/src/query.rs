@@ -111,7 +111,7 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
             "keep" => publish.keep = Some(parse_keep(&value).map_err(|error| invalid_value(error, "keep=10m"))?),
             "reconnect" => {
                 let wrong = |_| invalid_value(format!("reconnect is no {}", quoted(&value)), "reconnect=true");
-                publish.reconnect = value.parse().map_err(wrong)?;
+                publish.reconnect = value.to_ascii_lowercase().parse().map_err(wrong)?;
             }
             "resume" => {
                 let wrong =
@@ -247,6 +247,7 @@ pub(super) fn events(uri: &Uri, headers: &HeaderMap) -> Result<Events, ApiError>
             }
             "follow" => {
                 events.follow = value
+                    .to_ascii_lowercase()
                     .parse()
                     .map_err(|_| invalid_value(format!("follow is no {}", quoted(&value)), "follow=false"))?;
             }

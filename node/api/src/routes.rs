@@ -1,6 +1,6 @@
 //! The table of all routes: what each takes and answers, and where it is open.
 //!
-//! A route answers only on the socket unless its entry says more. [`access`](super::access) enforces that, and
+//! A route answers only the node's owner, on the socket, unless its entry says more. [`access`](super::access) enforces that, and
 //! [`openapi`](super::openapi) describes the routes.
 
 use banyan_proto::views::{
@@ -9,11 +9,12 @@ use banyan_proto::views::{
     library::{RootRequest, ShareRequest, StartRequest},
     open::OpenRequest,
     schemas::schema_of,
+    topics::BatchRequest,
 };
 use schemars::SchemaGenerator;
 use serde_json::Value;
 
-use super::metrics;
+use super::{access::Right, metrics};
 
 /// The request body of a route.
 #[derive(Debug, Clone, Copy)]
@@ -43,7 +44,7 @@ pub(crate) enum Answer {
 use Answer::{Events, Lines, Other, View};
 use Body::Json;
 
-/// Whether the HTTP port serves a route. It takes only `GET` and `HEAD`.
+/// Whether the HTTP port shows a route to clients without a token. It gives them only `GET` and `HEAD`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum HttpPort {
     Closed,
@@ -64,6 +65,10 @@ pub(crate) struct Route {
     pub(crate) query: &'static [(&'static str, &'static str)],
     pub(crate) body: Body,
     pub(crate) answer: Answer,
+    /// The schema of the server-sent events that a client can ask for instead.
+    pub(crate) events: Option<&'static str>,
+    /// The least right that a member of the socket's group, or a token, needs.
+    pub(crate) right: Right,
     pub(crate) http_port: HttpPort,
     /// Whether the page of `banyan open` may use the route with its token.
     pub(crate) is_for_library_page: bool,
@@ -78,6 +83,8 @@ impl Route {
             query: &[],
             body: Body::None,
             answer,
+            events: None,
+            right: Right::Administer,
             http_port: HttpPort::Closed,
             is_for_library_page: false,
         }
@@ -91,8 +98,17 @@ impl Route {
         Self { body, ..self }
     }
 
+    const fn or_events(self, schema: &'static str) -> Self {
+        Self { events: Some(schema), ..self }
+    }
+
+    const fn needs(self, right: Right) -> Self {
+        Self { right, ..self }
+    }
+
+    /// Shows the route on the HTTP port. Whoever may read sees it too, unless [`Route::needs`] follows.
     const fn on_http_port(self) -> Self {
-        Self { http_port: HttpPort::Open, ..self }
+        Self { http_port: HttpPort::Open, right: Right::Read, ..self }
     }
 
     const fn on_guarded_http_port(self) -> Self {
@@ -160,7 +176,8 @@ pub(crate) const ROUTES: &[Route] = &[
         ("replay", "with resume, the objects at the beginning of the body that were sent before: FIRST_ID:COUNT"),
         ("age", "with resume, the time since the publication began"),
     ])
-    .body(Body::Bytes),
+    .body(Body::Bytes)
+    .needs(Right::Use),
     get(
         "/v1/tracks/{*track}/subscribe",
         "Writes a track as the body; how it ended is in the trailers banyan-end and banyan-missing",
@@ -182,6 +199,7 @@ pub(crate) const ROUTES: &[Route] = &[
         ("from", "latest, newest, oldest or an object id"),
         ("position", "where an earlier follower stopped: EPOCH:ID"),
     ])
+    .or_events("banyan.object/v1")
     .on_http_port(),
     get("/v1/events", "What happens", Events("banyan.event/v1"))
         .query(&[
@@ -197,7 +215,8 @@ pub(crate) const ROUTES: &[Route] = &[
         "Answers when something is so: ready, peers=N, track=T or receivers=N@T",
         View("banyan.waited/v1"),
     )
-    .query(&[("timeout", "answer after so long at the latest: 5 or 5s, 500ms, 2m")]),
+    .query(&[("timeout", "answer after so long at the latest: 5 or 5s, 500ms, 2m")])
+    .needs(Right::Read),
     get("/livez", "Whether the main loop turns", View("banyan.health/v1")).on_http_port(),
     get("/readyz", "Whether the node listens and knows enough others", View("banyan.health/v1"))
         .query(&[("min_peers", "so many other live peers at least")])
@@ -217,7 +236,7 @@ pub(crate) const ROUTES: &[Route] = &[
     post("/v1/leave", "Says goodbye and ends the node", View("banyan.left/v1")),
     put("/v1/log", "Logs by another filter", View("banyan.log/v1")).body(Json(schema_of::<Log>)),
     get("/v1/config", "The settings, and where each comes from", View("banyan.config/v1")),
-    get("/v1/openapi.json", "This document", Other("application/json")),
+    get("/v1/openapi.json", "This document", Other("application/json")).needs(Right::Read),
     get("/v1/keys", "Which mesh keys are accepted", View("banyan.keys/v1")),
     post("/v1/keys", "Accepts one more key", View("banyan.keys/v1")).body(Json(schema_of::<InstallRequest>)),
     post("/v1/keys/{fingerprint}/use", "Uses an accepted key", View("banyan.keys/v1")),
@@ -239,37 +258,62 @@ pub(crate) const ROUTES: &[Route] = &[
     get("/segments/{*track}/{file}", "A part of a track that its HLS names", Other("video/*")).on_http_port(),
     get("/watch", "A page that lists what is on", Other("text/html")).on_http_port(),
     get("/watch/{*track}", "A page that plays a track", Other("text/html")).on_http_port(),
-    post("/v1/topics/{topic}", "Writes the body to a topic", View("banyan.written/v1"))
+    post("/v1/topics", "Writes many messages, in their order", View("banyan.batch/v1"))
+        .query(&[WAIT, RECEIPTS_TIMEOUT])
+        .body(Json(schema_of::<BatchRequest>))
+        .needs(Right::Use),
+    post("/v1/topics/{*topic}", "Writes the body to a topic", View("banyan.written/v1"))
         .query(&[("retain", "true: keep it as the last value"), WAIT, RECEIPTS_TIMEOUT])
-        .body(Body::Bytes),
-    delete("/v1/topics/{topic}", "Removes the last value of a topic", View("banyan.written/v1"))
-        .query(&[WAIT, RECEIPTS_TIMEOUT]),
-    get("/v1/topics", "Last values and messages of topics", Lines("banyan.heard/v1")).query(&[
-        ("filter", "topics, with + for one level and a last # (%23) for any number; may be repeated"),
-        ("since", "begin with the messages of so long ago: 30s, 10m"),
-        ("once", "true: end after the line synced"),
-        LOST,
-    ]),
-    post("/v1/questions/{name}", "Asks nodes the body; a line for each node", Lines("banyan.answer/v1"))
+        .body(Body::Bytes)
+        .needs(Right::Use),
+    delete("/v1/topics/{*topic}", "Removes the last value of a topic", View("banyan.written/v1"))
+        .query(&[WAIT, RECEIPTS_TIMEOUT])
+        .needs(Right::Use),
+    get("/v1/topics", "Last values and messages of topics", Lines("banyan.heard/v1"))
+        .query(&[
+            ("filter", "topics, with + for one level and a last # (%23) for any number; may be repeated"),
+            ("since", "begin with the messages of so long ago: 30s, 10m"),
+            ("position", "go on after the server-sent event that had this id"),
+            ("once", "true: end after the line synced"),
+            LOST,
+        ])
+        .or_events("banyan.heard/v1")
+        .needs(Right::Read),
+    post("/v1/questions/{*name}", "Asks nodes the body; a line for each node", Lines("banyan.answer/v1"))
         .query(&[
             ("to", "all, a label, label=GLOB, tag:KEY, tag:KEY=VALUE or a peer id; may be repeated"),
             ("timeout", "how long the nodes have to answer: 5s unless it is given, at most 1h"),
         ])
-        .body(Body::Bytes),
-    get("/v1/questions/{name}", "Takes the questions of this name", Lines("banyan.question/v1")),
+        .body(Body::Bytes)
+        .needs(Right::Use),
+    get("/v1/questions/{*name}", "Takes the questions of this name", Lines("banyan.question/v1")).needs(Right::Use),
     post("/v1/answers/{id}", "Answers a question with the body", View("banyan.replied/v1"))
         .query(&[("failed", "true: the body says why there is no answer")])
-        .body(Body::Bytes),
+        .body(Body::Bytes)
+        .needs(Right::Use),
     get("/v1/status/topics", "Counters of topics and questions", View("banyan.topics/v1")).on_http_port(),
     // A client id is all that another client needs to take over a session.
     get("/v1/status/clients", "The MQTT clients of this node", Other("application/json")).on_guarded_http_port(),
     delete("/v1/clients/{id}", "Ends the session of an MQTT client", Other("application/json")),
-    get("/v1/library", "What the mesh has", View("banyan.library/v1")).on_http_port().for_library_page(),
-    get("/v1/library/packages/{*package}", "One package", View("banyan.package/v1")).on_http_port().for_library_page(),
-    get("/v1/library/jobs", "What is being done", View("banyan.jobs/v1")).on_http_port().for_library_page(),
-    get("/v1/library/jobs/{id}", "One job", View("banyan.job/v1")).on_http_port().for_library_page(),
+    get("/v1/library", "What the mesh has", View("banyan.library/v1"))
+        .on_http_port()
+        .needs(Right::Administer)
+        .for_library_page(),
+    get("/v1/library/packages/{*package}", "One package", View("banyan.package/v1"))
+        .on_http_port()
+        .needs(Right::Administer)
+        .for_library_page(),
+    get("/v1/library/jobs", "What is being done", View("banyan.jobs/v1"))
+        .on_http_port()
+        .needs(Right::Administer)
+        .for_library_page(),
+    get("/v1/library/jobs/{id}", "One job", View("banyan.job/v1"))
+        .on_http_port()
+        .needs(Right::Administer)
+        .for_library_page(),
     get("/v1/library/jobs/{id}/explain", "Why a job is not faster", View("banyan.explanation/v1"))
         .on_http_port()
+        .needs(Right::Administer)
         .for_library_page(),
     post("/v1/library/jobs/{id}/cancel", "Stops a job", View("banyan.job/v1")).for_library_page(),
     post("/v1/library/get", "Fetches a package", View("banyan.job/v1")).body(START_JOB_BODY).for_library_page(),

@@ -1,11 +1,11 @@
 //! Accepts connections and serves the routes on them.
 
-use std::{convert::Infallible, future::Future, net::IpAddr, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
 
 use axum::{
     Router,
     extract::Request,
-    http::{StatusCode, header},
+    http::{Extensions, StatusCode, header},
     response::{Html, IntoResponse, Response},
 };
 use banyan_runtime::{Node, service::Service};
@@ -28,7 +28,8 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    Shared, control::Controls, error::ApiError, header_contains, http::Http, listener::Listener, router, socket::Socket,
+    Shared, control::Controls, error::ApiError, header_contains, http::Http, listener::Listener, router,
+    socket::Socket, sse,
 };
 
 /// Maximum number of excess connections that are sent an error response at a time. Further ones are closed without one.
@@ -123,7 +124,10 @@ pub(super) async fn accept_all<L: Listener>(
         match accepted {
             Ok(stream) => match Arc::clone(&connections).try_acquire_owned() {
                 Ok(permit) => {
-                    let client = L::client(&stream);
+                    let mut client = listener.describe(&stream);
+                    if let Some(address) = L::client(&stream) {
+                        client.insert(address);
+                    }
                     let keeps_alive = L::CONNECTIONS_MAX - connections.available_permits() <= L::KEEP_ALIVE_MAX;
                     let connection =
                         serve_connection(stream, client, keeps_alive, router.clone(), permit, stopping.clone());
@@ -162,7 +166,7 @@ fn http_builder() -> http1::Builder {
 
 async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
-    client: Option<IpAddr>,
+    client: Extensions,
     keeps_alive: bool,
     router: Router,
     permit: OwnedSemaphorePermit,
@@ -170,9 +174,7 @@ async fn serve_connection(
 ) {
     let routes = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
-        if let Some(client) = client {
-            request.extensions_mut().insert(client);
-        }
+        request.extensions_mut().extend(client.clone());
         routes.call(request)
     });
     let mut serving =
@@ -194,6 +196,9 @@ async fn refuse(stream: impl AsyncRead + AsyncWrite + Unpin, permit: OwnedSemaph
     let service = service_fn(async |request: Request<Incoming>| -> Result<Response, Infallible> {
         if header_contains(request.headers(), header::ACCEPT, "text/html") {
             return Ok((StatusCode::SERVICE_UNAVAILABLE, Html(BUSY_PAGE)).into_response());
+        }
+        if sse::is_wanted(request.headers()) {
+            return Ok(sse::refusal(ApiError::too_many_connections()));
         }
         Ok(ApiError::too_many_connections().into_response())
     });

@@ -1,18 +1,26 @@
-//! Cross-origin access: the web sites whose pages may play tracks, through `<video src>` or a script such as hls.js.
+//! Cross-origin access: the web sites whose pages may play and read tracks, and use a token.
 
 use axum::http::{HeaderValue, Request, header};
+
+use super::track_path::{self, Action};
 
 /// The allowed web origins, such as `https://intranet.example`, or `*` for all.
 #[derive(Debug, Default)]
 pub(super) struct Sites(pub(super) Vec<String>);
 
 impl Sites {
-    /// The value of `Access-Control-Allow-Origin` for `request`. `None` unless an allowed origin requests a media route.
+    /// The value of `Access-Control-Allow-Origin` for `request`. `None` unless an allowed origin requests a stream.
     pub(super) fn admit<T>(&self, request: &Request<T>) -> Option<HeaderValue> {
         let path = request.uri().path();
-        if !path.starts_with("/live/") && !path.starts_with("/segments/") {
-            return None;
-        }
+        let is_stream = path.starts_with("/live/")
+            || path.starts_with("/segments/")
+            || path == "/v1/topics"
+            || matches!(track_path::parse(path), Ok((_, Action::Subscribe | Action::Follow)));
+        if is_stream { self.admit_anywhere(request) } else { None }
+    }
+
+    /// As [`Sites::admit`], for any route. That is for requests whose token decides what they may do.
+    pub(super) fn admit_anywhere<T>(&self, request: &Request<T>) -> Option<HeaderValue> {
         if self.0.iter().any(|site| site == "*") {
             return Some(HeaderValue::from_static("*"));
         }
@@ -48,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn only_named_sites_are_admitted_and_only_to_players_routes() {
+    fn only_named_sites_are_admitted_and_only_to_streams() {
         let site = "https://School.example:443/";
         for line in [("origin", "https://school.example"), ("referer", "https://school.example/class/1?a=/b")] {
             assert!(admitted(site, "/live/a.mp4", line) && admitted(site, "/segments/a/1.ts", line), "{line:?}");

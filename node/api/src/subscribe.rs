@@ -37,6 +37,7 @@ use super::{
     cut,
     error::ApiError,
     framing::{self, Framing},
+    pace::Pace,
     query,
     records::{self, Notice, NoticeKind},
 };
@@ -76,6 +77,7 @@ pub(super) async fn subscribe(
     uri: &Uri,
     Form { aborts_on_loss, has_records }: Form,
     request: Body,
+    pace: Pace,
 ) -> Result<Response, ApiError> {
     let query::Subscribe { from, framing, timeout } = query::subscribe(uri)?;
     let mut subscriber = node.subscribe(track, SubscribeOptions { from }).await?;
@@ -84,6 +86,7 @@ pub(super) async fn subscribe(
     tokio::spawn(confirm(request, account, gone.clone()));
     let feed = Feed {
         subscriber,
+        pace,
         from,
         account_sender,
         framing,
@@ -142,6 +145,7 @@ impl Part {
 /// A subscription that fills a response body.
 struct Feed {
     subscriber: Subscriber,
+    pace: Pace,
     from: From,
     /// When the subscription ends, this sends the subscriber's delivery record to the task that runs `confirm`.
     account_sender: oneshot::Sender<Account>,
@@ -187,6 +191,7 @@ impl Feed {
             if self.end.is_some() {
                 return None;
             }
+            self.pace.wait(self.subscriber.max_delay()).await;
             let deadline = self.deadline();
             let item = tokio::select! {
                 // Queued items take priority over the timeout, however long the client has stopped reading.
@@ -198,7 +203,7 @@ impl Feed {
                 }
             };
             self.handle_item(item);
-            while self.has_room() {
+            while self.has_room() && self.pace.has_room() {
                 let Some(item) = self.subscriber.next().now_or_never() else { break };
                 self.handle_item(item);
             }
@@ -237,6 +242,7 @@ impl Feed {
             Item::Object { id, payload } => {
                 self.last_object_at = Instant::now();
                 self.publisher_lost_at = self.publisher_lost_at.map(|_| Instant::now());
+                self.pace.count();
                 self.write(id, payload);
             }
             Item::Gap { from, to } => {

@@ -392,7 +392,7 @@ impl Client {
                 Failure::new(Exit::Unreachable, format!("no node answers on {path}"), hint)
             }
             io::ErrorKind::PermissionDenied => {
-                let hint = "only the user who runs the node may talk to it";
+                let hint = "only the node's user, root and the members of its --socket-group may talk to it";
                 Failure::new(Exit::Denied, format!("access to {path} is denied"), hint)
             }
             _ => {

@@ -29,6 +29,8 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("foreign_origin", "tests/program/http.rs"),
     ("read_only", "tests/program/http.rs"),
     ("password_wanted", "tests/program/http.rs"),
+    ("token_wanted", "python/tests/test_rights.py"),
+    ("denied", "tests/program/open.rs"),
     ("socket_only", "tests/program/http.rs"),
     ("timeout", "tests/program/insight.rs"),
     ("taken_over", "tests/program/error_codes.rs"),
@@ -47,7 +49,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
 
 /// Codes that no test can provoke through a node that runs, and why.
 const NEVER: &[(&str, &str)] = &[
-    ("internal", "it stands for kinds of error that do not exist yet"),
+    (
+        "internal",
+        "the node has no random bytes, or no free port for a page; or a kind of error that does not exist yet",
+    ),
     ("stuck", "nothing from outside holds up the main loop"),
     ("io", "a disk that fails in other ways than being full"),
     ("not_owned", "the transactions' own tests have folders that others made"),
@@ -61,9 +66,9 @@ fn source(path: &str) -> PathBuf {
 /// The words in quotes that follow a status, and those of the library.
 fn codes_in_the_source() -> BTreeSet<String> {
     let mut codes = BTreeSet::new();
-    let folders = ["api/src", "api/src/live"].map(|folder| fs::read_dir(source(folder)).expect("it is there"));
-    for file in folders.into_iter().flatten() {
-        let path = file.expect("it is listed").path();
+    let mut paths = vec![source("api/src")];
+    while let Some(path) = paths.pop() {
+        paths.extend(fs::read_dir(&path).into_iter().flatten().map(|entry| entry.expect("it is listed").path()));
         let Ok(text) = fs::read_to_string(&path) else { continue };
         let text = text.split("#[cfg(test)]").next().expect("there is a first part");
         for after in text.split("StatusCode::").skip(1) {

@@ -19,7 +19,7 @@ use crate::{
 
 /// The block of the manual whose first line is this comment.
 pub(crate) fn example(title: &str) -> String {
-    let pages = ["reference/mqtt.md", "guides/mosquitto.md", "guides/programs.md"];
+    let pages = ["reference/mqtt.md", "guides/mosquitto.md", "reference/api.md"];
     let text = pages.map(crate::contract::manual).concat();
     text.split("```")
         .find_map(|block| block.split_once('\n').filter(|(_, code)| code.starts_with(title)))

@@ -19,7 +19,7 @@ use super::{
     sending::JobReport,
     sites::Sites,
     standing::{ListedPeer, PeerList, StatusReport},
-    topics::{AnswerView, Heard, QuestionView, Replied, TopicsView, Written},
+    topics::{AnswerView, Batch, Heard, ObjectView, QuestionView, Replied, TopicsView, Written},
     why::{PeerDetail, Why},
 };
 
@@ -70,6 +70,8 @@ pub const ALL: &[Named] = &[
     view::<Why>(),
     view::<PeerDetail>(),
     view::<Written>(),
+    view::<Batch>(),
+    view::<ObjectView>(),
     view::<Heard>(),
     view::<AnswerView>(),
     view::<QuestionView>(),

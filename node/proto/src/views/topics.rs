@@ -27,6 +27,46 @@ pub struct Written {
     pub receipts: Vec<PeerName>,
 }
 
+/// The body of `POST /v1/topics`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BatchRequest {
+    /// The messages, in the order in which they are written.
+    pub messages: Vec<NewMessage>,
+}
+
+/// A message to write. Without a payload it is empty.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewMessage {
+    /// The topic.
+    pub topic: String,
+    /// The content as text.
+    pub payload: Option<String>,
+    /// The content in Base64, instead.
+    pub payload_base64: Option<String>,
+    /// Whether the message becomes the topic's last value. An empty one removes that value.
+    #[serde(default)]
+    pub retain: bool,
+}
+
+/// The answer to `POST /v1/topics`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Batch {
+    /// The acknowledgement of each message, in the order of the request.
+    pub written: Vec<Written>,
+}
+
+/// An object of a track, as a server-sent event.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ObjectView {
+    /// The object's number within its publication.
+    pub id: u64,
+    /// The content.
+    #[serde(flatten)]
+    pub content: Payload,
+}
+
 /// A line of `GET /v1/topics`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "snake_case")]
@@ -165,6 +205,8 @@ macro_rules! schemas {
 
 schemas! {
     Written "banyan.written/v1",
+    Batch "banyan.batch/v1",
+    ObjectView "banyan.object/v1",
     Heard "banyan.heard/v1",
     AnswerView "banyan.answer/v1",
     QuestionView "banyan.question/v1",

@@ -53,6 +53,9 @@ pub(crate) struct Run {
     /// decides [default: everybody may]
     #[arg(long, value_name = "RULE", help_heading = MESH)]
     pub(crate) rule: Vec<Rule>,
+    /// A group, by name or number, whose members may use tracks, topics and questions on the socket [default: only the node's user]
+    #[arg(long, value_name = "GROUP")]
+    pub(crate) socket_group: Option<String>,
     /// Where identity and incarnation are kept [default: ~/.local/state/banyan/MESH]
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub(crate) data_dir: Option<PathBuf>,
@@ -121,13 +124,17 @@ pub(crate) struct Run {
     /// A name by which browsers and Prometheus call that address, beside those of this machine; may be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',', help_heading = HTTP)]
     pub(crate) http_host: Vec<String>,
-    /// Another site whose pages may play tracks from that address, as `https://intranet.example`, or * for all; may be repeated
+    /// Another site whose pages may play and read tracks at that address, and use a token, as `https://intranet.example`, or * for all; may be repeated
     #[arg(long, value_name = "SITE", value_delimiter = ',', value_parser = banyan_api::sites::parse_origin, help_heading = HTTP)]
     pub(crate) http_origin: Vec<String>,
     /// The password of those who ask at that address: by HTTP Basic with any user, or as ?key=PASSWORD in the address; best from
     /// the environment or a file, since others can read a command line [default: none]
     #[arg(long, value_name = "PASSWORD", value_parser = secret, help_heading = HTTP)]
     pub(crate) http_password: Option<Secret>,
+    /// A file of tokens by which programs use tracks, topics and questions at that address: one in each line, alone or followed by
+    /// read-only. The address then answers only who has a token or the password
+    #[arg(long, value_name = "FILE", value_parser = path(), help_heading = HTTP)]
+    pub(crate) http_token_file: Option<PathBuf>,
     /// Serve only /metrics, /livez and /readyz on this TCP address, without a password: 0.0.0.0:9464
     #[arg(long, value_name = "IP:PORT", value_parser = parse_http, help_heading = HTTP)]
     pub(crate) metrics: Option<SocketAddr>,

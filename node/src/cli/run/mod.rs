@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod greeting;
 mod reload;
+mod rights;
 mod services;
 pub(crate) mod settings;
 mod topics;
@@ -14,7 +15,7 @@ use std::{
     sync::{Arc, RwLock},
 };
 
-use banyan_api::{LocalApi, control::Controls, http::Http, monitoring::Monitoring, socket::Socket, unstable::HttpExt};
+use banyan_api::{LocalApi, control::Controls, http::Http, monitoring::Monitoring, unstable::HttpExt};
 #[cfg(feature = "mqtt")]
 use banyan_broker::Mqtt;
 use banyan_runtime::unstable::NodeExt;
@@ -44,6 +45,8 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let invitation = args.join.take().map(|secret| invitation(&secret)).transpose()?;
     // Validate the settings before the invitation is used up.
     builder(&args)?;
+    rights::group(&args)?;
+    let tokens = rights::tokens(&args)?;
     let feeds = cameras::parse_feeds(&args.video.source)?;
     let log = log::start(args.log.as_deref(), args.log_format)?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -63,14 +66,14 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     if let Some(token) = invitation {
         redeem_invitation(&token, &mut args).await?;
     }
-    let socket = Socket::bind(&args.at.own_path())?;
+    let socket = rights::bind_socket(&args)?;
     let socket_path = socket.path().to_owned();
     let supervisor = Arc::new(Supervisor::from_environment());
     let http = match args.http {
         Some(address) => {
             let password = args.http_password.as_ref().map_or("", |password| &password.0);
             let http = Http::bind(address).await?.hosts(args.http_host.clone());
-            Some(http.origins(args.http_origin.clone()).password(password))
+            Some(http.origins(args.http_origin.clone()).password(password).tokens(tokens.clone()))
         }
         None => None,
     };
@@ -125,7 +128,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     }
     supervisor.tell("READY=1");
 
-    let reload = Reload { flags, node: node.clone(), log, config, secrets: Secrets::of(&args) };
+    let reload = Reload { flags, node: node.clone(), log, config, tokens, secrets: Secrets::of(&args) };
     tokio::select! {
         () = async {
             greet(&node, &args, &socket_path, [page, metrics, broker]).await;

@@ -1,4 +1,4 @@
-//! Settings that change while the node runs: SIGHUP reads the configuration file and the key file again.
+//! Settings that change while the node runs: SIGHUP reads the configuration file, the key file and the tokens again.
 
 use std::{
     collections::BTreeMap,
@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, RwLock},
 };
 
-use banyan_api::control::LogControl;
+use banyan_api::{control::LogControl, tokens::Tokens};
 use banyan_runtime::unstable::AdmissionExt;
 
 use super::{
@@ -31,6 +31,7 @@ pub(super) struct Reload {
     pub(super) log: LogControl,
     /// The settings currently in effect.
     pub(super) config: Arc<RwLock<Config>>,
+    pub(super) tokens: Option<Tokens>,
     pub(super) secrets: Secrets,
 }
 
@@ -58,7 +59,10 @@ impl Secrets {
 impl Reload {
     /// Reads the file again and applies the settings that can change. An invalid file changes nothing.
     pub(super) async fn reload(&self) {
-        let keys_changed = self.reload_keys();
+        let mut keys_changed = self.reload_keys();
+        if let Some(tokens) = &self.tokens {
+            keys_changed |= tokens.reload().await;
+        }
         let loaded = config::load(&self.flags).and_then(|loaded| check(&loaded.run).map(|()| loaded));
         let Loaded { run, config: new, .. } = match loaded {
             Ok(loaded) => loaded,

@@ -23,6 +23,8 @@ use crate::{
 /// Validates the settings as far as possible without starting a node.
 pub(in crate::cli) fn check(args: &Run) -> Outcome {
     socket::check_length(&args.at.own_path())?;
+    super::rights::group(args)?;
+    super::rights::tokens(args)?;
     cameras::parse_feeds(&args.video.source)?;
     #[cfg(feature = "mqtt")]
     super::topics::mqtt_settings(args)?;

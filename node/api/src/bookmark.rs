@@ -1,0 +1,175 @@
+//! The position of a listener of topics, as the id of its server-sent events.
+//!
+//! Writers have no common order, and the number of each would make every id as long as the list of writers. So a bookmark is
+//! a *time* before which the listener has had everything, and the last message of each writer that was heard since. A listener
+//! that comes back reads the logs from that time on, and drops what it has had.
+//!
+//! Its text is `TIME`, then `v` if the listener has had the last values, then `_WRITER-EPOCH-NUMBER` for each such writer.
+
+use std::{collections::BTreeMap, fmt, str::FromStr};
+
+use banyan_gossip::PeerId;
+use banyan_topics::MessageId;
+
+/// The time follows the clock at one to two times this distance. That is more than a node needs to notice a lost writer.
+pub(super) const MARGIN_MS: u64 = 15_000;
+/// While a writer is out of reach the time waits for it, but not for so long that the logs of the others no longer reach back.
+const WAIT_MS_MAX: u64 = 300_000;
+/// Maximum number of writers. A listener reads 256 at a time; beyond this the quietest is forgotten, and may be heard twice.
+const WRITERS_MAX: usize = 512;
+
+/// How far a listener has come. Times are Unix milliseconds on the clock of its node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Bookmark {
+    pub(super) since_ms: u64,
+    pub(super) has_values: bool,
+    heard: BTreeMap<u64, Last>,
+    /// Since when no writer has been lost or late.
+    calm_since_ms: Option<u64>,
+}
+
+/// The last message of one writer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Last {
+    epoch: u64,
+    number: u64,
+    /// When the listener got it; `None` if that was on an earlier connection.
+    at_ms: Option<u64>,
+}
+
+/// The first 48 bits of a writer's public key.
+fn key(writer: &PeerId) -> u64 {
+    writer.key_bytes()[..6].iter().fold(0, |key, byte| key << 8 | u64::from(*byte))
+}
+
+impl Bookmark {
+    /// The position of a listener that wants the messages from `since_ms` on.
+    pub(super) const fn new(since_ms: u64) -> Self {
+        Self { since_ms, has_values: false, heard: BTreeMap::new(), calm_since_ms: None }
+    }
+
+    /// Whether the listener has lately had a message of `writer`.
+    pub(super) fn knows(&self, writer: &PeerId) -> bool {
+        self.heard.contains_key(&key(writer))
+    }
+
+    /// Whether the listener has had this message, or a later one of its writer.
+    pub(super) fn has(&self, id: MessageId) -> bool {
+        self.heard.get(&key(&id.writer)).is_some_and(|last| (id.epoch, id.number) <= (last.epoch, last.number))
+    }
+
+    /// Whether the listener has had the message before this one.
+    pub(super) fn reaches(&self, id: MessageId) -> bool {
+        self.heard
+            .get(&key(&id.writer))
+            .is_some_and(|last| (id.epoch, id.number) <= (last.epoch, last.number.saturating_add(1)))
+    }
+
+    /// Notes that the listener gets a message.
+    pub(super) fn take(&mut self, id: MessageId, now_ms: u64) {
+        self.heard.insert(key(&id.writer), Last { epoch: id.epoch, number: id.number, at_ms: Some(now_ms) });
+        if self.heard.len() > WRITERS_MAX
+            && let Some((&quietest, _)) = self.heard.iter().min_by_key(|(_, last)| last.at_ms)
+        {
+            self.heard.remove(&quietest);
+        }
+    }
+
+    /// Moves the time on, for a listener that has had all that has come. `is_calm` says that no writer is lost or late.
+    pub(super) fn advance(&mut self, now_ms: u64, is_calm: bool) {
+        match self.calm_since_ms {
+            _ if !is_calm => self.calm_since_ms = None,
+            Some(since_ms) if now_ms < since_ms + MARGIN_MS => {}
+            since_ms => {
+                self.since_ms = since_ms.unwrap_or(self.since_ms);
+                self.calm_since_ms = Some(now_ms);
+            }
+        }
+        self.since_ms = self.since_ms.max(now_ms.saturating_sub(WAIT_MS_MAX));
+        // A writer finds the time in its log only as exactly as the nodes know each other's clocks, hence the margin.
+        let since_ms = self.since_ms;
+        self.heard.retain(|_, last| *last.at_ms.get_or_insert(now_ms) + MARGIN_MS > since_ms);
+    }
+}
+
+impl fmt::Display for Bookmark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.since_ms, if self.has_values { "v" } else { "" })?;
+        for (writer, last) in &self.heard {
+            write!(f, "_{writer:x}-{:x}-{:x}", last.epoch, last.number)?;
+        }
+        Ok(())
+    }
+}
+
+impl FromStr for Bookmark {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let mut parts = text.split('_');
+        let time = parts.next().ok_or(())?;
+        let mut bookmark = Self::new(time.strip_suffix('v').unwrap_or(time).parse().map_err(drop)?);
+        bookmark.has_values = time.ends_with('v');
+        for part in parts {
+            let numbers: Vec<_> = part.splitn(3, '-').map(|number| u64::from_str_radix(number, 16)).collect();
+            let [Ok(writer), Ok(epoch), Ok(number)] = numbers[..] else { return Err(()) };
+            bookmark.heard.insert(writer, Last { epoch, number, at_ms: None });
+        }
+        if bookmark.heard.len() > WRITERS_MAX { Err(()) } else { Ok(bookmark) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use banyan_topics::{Draft, Message, Topic};
+
+    use super::*;
+
+    fn id(writer: u8, number: u64) -> MessageId {
+        let mut id = Message::unlogged(Draft::new(Topic::new("a").expect("valid"), "".into())).id();
+        (id.writer, id.number) = (PeerId::from_key_bytes([writer; 32]), number);
+        id
+    }
+
+    #[test]
+    fn a_listener_that_comes_back_gets_exactly_what_it_has_not_had() {
+        let seed = fastrand::u64(..);
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut bookmark = Bookmark::new(0);
+        // Each message with its time, and whether the listener has had it. Writer 0 is cut off now and then.
+        let mut written: Vec<(MessageId, u64, bool)> = Vec::new();
+        let mut cut = 0..0;
+        for second in 0..600 {
+            let now_ms = second * 1000;
+            if second >= cut.end && rng.u8(..60) == 0 {
+                cut = second..second + rng.u64(..100);
+            }
+            written.push((id(rng.u8(..20), second), now_ms, false));
+            for (message, _, has) in &mut written {
+                let is_cut_off = cut.contains(&second) && key(&message.writer) == 0;
+                if !*has && !is_cut_off {
+                    bookmark.take(*message, now_ms);
+                    *has = true;
+                }
+            }
+            // A cut is noticed 5 s late.
+            bookmark.advance(now_ms, !cut.contains(&second) || second < cut.start + 5);
+            let back: Bookmark = bookmark.to_string().parse().expect("it is read back");
+            for (message, at_ms, has) in &written {
+                assert_eq!(*at_ms >= back.since_ms && !back.has(*message), !has, "seed {seed}, second {second}");
+            }
+        }
+        for second in 600..700 {
+            bookmark.advance(second * 1000, true);
+        }
+        assert!(bookmark.heard.is_empty() && bookmark.since_ms > 600_000, "seed {seed}: {bookmark}");
+    }
+
+    #[test]
+    fn other_texts_are_no_bookmarks() {
+        let crowd: String = (0..=WRITERS_MAX).map(|writer| format!("_{writer:x}-1-1")).collect();
+        for text in ["", "v", "7:3", "7_", "7_a-b", "7_a-b-c-d", "7vv", &format!("7{crowd}")] {
+            assert_eq!(text.parse::<Bookmark>(), Err(()), "{text}");
+        }
+    }
+}

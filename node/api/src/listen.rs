@@ -1,0 +1,282 @@
+//! `GET /v1/topics`: last values and messages, with gaps and other conditions between them.
+//!
+//! The stream is JSON lines, or [server-sent events](super::sse) whose ids are [bookmarks](super::bookmark).
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use axum::{
+    extract::State,
+    http::{HeaderMap, Uri},
+    response::Response,
+};
+use banyan_gossip::PeerId;
+use banyan_proto::views::{View, topics::Heard};
+use banyan_runtime::{
+    Node,
+    topics::{ListenOptions, Listener},
+    unstable::NodeExt,
+};
+use banyan_system::now_ms;
+use banyan_topics::{Filter, GapReason, Item, Message, Topic};
+use futures::{StreamExt, stream};
+use tokio::time::{Instant, timeout_at};
+
+use super::{
+    Shared,
+    bookmark::{Bookmark, MARGIN_MS},
+    error::ApiError,
+    query, sse,
+    topics::{
+        Labels, arguments, invalid, json_lines_response, parse_duration, parse_flag, payload_view, until_stopped,
+        write_json_line,
+    },
+};
+
+/// Pending lines are batched into one chunk up to this size, in bytes.
+const BATCH_BYTES: usize = 64 * 1024;
+/// The interval at which the time of a bookmark is moved on.
+const ADVANCE_INTERVAL: Duration = Duration::from_secs(2);
+/// A position that is older asks for no more than this, which is all that any log has.
+const SINCE_MAX: Duration = Duration::from_secs(365 * 86_400);
+
+pub(super) async fn listen(State(shared): State<Shared>, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
+    let (mut filters, mut since, mut once, mut lost, mut position) = (Vec::new(), Duration::ZERO, false, false, None);
+    for (key, value) in arguments(&uri)? {
+        match &*key {
+            "filter" => filters.push(parse_filter(&value)?),
+            "since" => since = parse_duration(&key, &value)?,
+            "position" => position = Some(value),
+            "once" => once = parse_flag(&key, &value)?,
+            "lost" => lost = parse_flag(&key, &value)?,
+            _ => return Err(query::unknown_parameter(&key, "filter, since, position, once and lost")),
+        }
+    }
+    if filters.is_empty() {
+        return Err(ApiError::bad_argument(
+            "the argument filter is missing",
+            "write ?filter=sensors/%23, where %23 is #",
+        ));
+    }
+    if lost {
+        return Ok(lost_writers(&shared, &filters, since).await);
+    }
+    let mut bookmark = Bookmark::new(now_ms().saturating_sub(since.as_millis() as u64));
+    let mut resumption = None;
+    if let Some(text) = sse::last_id(&headers).or(position.as_deref()) {
+        bookmark = text.parse().map_err(|()| invalid("position", text, "the id of an event of these topics"))?;
+        since = Duration::from_millis(now_ms().saturating_sub(bookmark.since_ms)).min(SINCE_MAX);
+        resumption = Some(Resumption::default());
+    }
+    let has_events = sse::is_wanted(&headers);
+    let names: Vec<&str> = filters.iter().map(Filter::as_str).collect();
+    let listener = match shared.node.listen(&names, ListenOptions::default().since(since)) {
+        Ok(listener) => listener,
+        Err(error) if has_events => return Ok(sse::refusal(error.into())),
+        Err(error) => return Err(error.into()),
+    };
+    let mut opening = Vec::new();
+    sse::write_id(&mut opening, &bookmark.to_string());
+    let reading = Listening {
+        node: shared.node.clone(),
+        listener,
+        filters,
+        labels: Labels::default(),
+        has_events,
+        once,
+        bookmark,
+        resumption,
+        newest: None,
+        advance_at: None,
+        has_ended: false,
+        batch: Vec::new(),
+    };
+    let batches = stream::unfold(reading, async |mut reading| Some((reading.next_batch().await?, reading)));
+    if has_events {
+        return Ok(sse::response(stream::iter([opening]).chain(until_stopped(&shared, batches))));
+    }
+    Ok(json_lines_response(&shared, batches))
+}
+
+fn parse_filter(text: &str) -> Result<Filter, ApiError> {
+    if text.starts_with("$share/") {
+        let hint =
+            "connect the workers by MQTT (`banyan run --mqtt`); without $share/GROUP/ each listener gets every message";
+        return Err(ApiError::bad_argument("only MQTT clients can share a subscription", hint));
+    }
+    Ok(Filter::new(text)?)
+}
+
+/// One line `synced`, with the writers for which a listener of the last `time` still waits.
+async fn lost_writers(shared: &Shared, filters: &[Filter], time: Duration) -> Response {
+    let lost = shared.node.hub().with(|topics, now| topics.lost_writers(now, filters, time));
+    let mut line = Vec::new();
+    write_json_line(Heard::Synced { unreached: Labels::default().names(&shared.node, &lost).await }, &mut line);
+    json_lines_response(shared, stream::iter([line]))
+}
+
+/// What a listener that has come back needs until it is synced.
+#[derive(Default)]
+struct Resumption {
+    /// The writers whose logs no longer reach back to the bookmark's time. Their next message shows whether anything is lost.
+    expired: BTreeSet<PeerId>,
+    /// The topics that have got a retained message on this connection. A value that follows corrects it.
+    changed: BTreeSet<Topic>,
+}
+
+/// The state of one response.
+struct Listening {
+    node: Node,
+    listener: Listener,
+    filters: Vec<Filter>,
+    labels: Labels,
+    has_events: bool,
+    once: bool,
+    bookmark: Bookmark,
+    resumption: Option<Resumption>,
+    /// The last message since the bookmark's time was moved on, with the time of its delivery.
+    newest: Option<(Arc<Message>, Instant)>,
+    /// When to do that next; `None` for JSON lines, and before the listener is synced.
+    advance_at: Option<Instant>,
+    has_ended: bool,
+    batch: Vec<u8>,
+}
+
+impl Listening {
+    /// Waits for the next batch of at least one line. Returns `None` at the end of the stream.
+    async fn next_batch(&mut self) -> Option<Vec<u8>> {
+        while !self.has_ended && self.batch.len() < BATCH_BYTES {
+            let mut item = self.listener.try_next();
+            if item.is_none() {
+                self.advance_bookmark();
+                if !self.batch.is_empty() {
+                    break;
+                }
+                item = match self.advance_at {
+                    Some(due) => match timeout_at(due, self.listener.next()).await {
+                        Ok(item) => item,
+                        Err(_) => continue,
+                    },
+                    None => self.listener.next().await,
+                };
+            }
+            // A long replay that is dropped would otherwise never yield.
+            tokio::task::coop::consume_budget().await;
+            self.handle(item).await;
+        }
+        if self.batch.is_empty() { None } else { Some(std::mem::take(&mut self.batch)) }
+    }
+
+    async fn handle(&mut self, item: Option<Item>) {
+        match item {
+            Some(Item::Message(message)) => self.handle_message(message).await,
+            Some(Item::Value(value)) if self.has_had(&value) => {}
+            Some(Item::Value(value)) => self.write("message", self.view(&value, true)),
+            Some(Item::Synced { unreached }) => {
+                for writer in self.resumption.take().unwrap_or_default().expired {
+                    self.write_gap(writer, None, GapReason::Expired).await;
+                }
+                self.bookmark.has_values |= unreached.is_empty();
+                self.advance_at = self.has_events.then(Instant::now);
+                self.has_ended = self.once;
+                let unreached = self.labels.names(&self.node, &unreached).await;
+                self.write("synced", Heard::Synced { unreached });
+            }
+            Some(Item::Gap(gap)) => match &mut self.resumption {
+                Some(resumption) if gap.reason == GapReason::Expired && self.bookmark.knows(&gap.writer) => {
+                    resumption.expired.insert(gap.writer);
+                }
+                _ => self.write_gap(gap.writer, gap.count, gap.reason).await,
+            },
+            Some(Item::Refused(writer)) => {
+                let writer = self.labels.name(&self.node, writer).await;
+                self.write("refused", Heard::Refused { writer });
+            }
+            Some(_) => {}
+            None => {
+                self.has_ended = true;
+                self.write("shutdown", Heard::Shutdown);
+            }
+        }
+    }
+
+    async fn handle_message(&mut self, message: Arc<Message>) {
+        let id = message.id();
+        let had_expired = self.resumption.as_mut().is_some_and(|resumption| resumption.expired.remove(&id.writer));
+        if had_expired && !self.bookmark.reaches(id) {
+            // The gap's count includes what the listener had on its earlier connection.
+            self.write_gap(id.writer, None, GapReason::Expired).await;
+        }
+        if self.bookmark.has(id) {
+            return;
+        }
+        if let Some(resumption) = &mut self.resumption
+            && message.is_retained()
+        {
+            resumption.changed.insert(message.topic().clone());
+        }
+        if self.has_events {
+            self.bookmark.take(id, now_ms());
+        }
+        self.write("message", self.view(&message, false));
+        if self.has_events {
+            self.newest = Some((message, Instant::now()));
+        }
+    }
+
+    /// Whether a listener that has come back had this last value before.
+    fn has_had(&self, value: &Message) -> bool {
+        let Some(resumption) = &self.resumption else { return false };
+        let is_old = self.bookmark.has(value.id()) || self.written_ms(value) < self.bookmark.since_ms;
+        self.bookmark.has_values && is_old && !resumption.changed.contains(value.topic())
+    }
+
+    /// Moves the bookmark's time on if that is due. Nothing may wait in the listener's queue.
+    fn advance_bookmark(&mut self) {
+        if self.advance_at.is_none_or(|due| Instant::now() < due) {
+            return;
+        }
+        self.advance_at = Some(Instant::now() + ADVANCE_INTERVAL);
+        let before = self.bookmark.since_ms;
+        let time = Duration::from_millis(now_ms().saturating_sub(before));
+        let newest = self.newest.take();
+        let is_calm = self.node.hub().with(|topics, now| {
+            let delay = newest.map(|(message, at)| topics.age(&message).saturating_sub(at.elapsed()));
+            topics.lost_writers(now, &self.filters, time).is_empty()
+                && delay < Some(Duration::from_millis(MARGIN_MS / 3))
+        });
+        self.bookmark.advance(now_ms(), is_calm);
+        if self.bookmark.since_ms != before {
+            sse::write_id(&mut self.batch, &self.bookmark.to_string());
+        }
+    }
+
+    /// When `message` was written, on this node's clock.
+    fn written_ms(&self, message: &Message) -> u64 {
+        now_ms().saturating_sub(self.node.hub().with(|topics, _| topics.age(message)).as_millis() as u64)
+    }
+
+    fn view(&self, message: &Message, last_value: bool) -> Heard {
+        Heard::Message {
+            topic: message.topic().to_string(),
+            id: message.id().to_string(),
+            content: payload_view(message.payload()),
+            retained: message.is_retained(),
+            last_value,
+            // The stamp of a will ranks it among other values, and is the time at which its client connected.
+            unix_ms: if message.is_will() { self.written_ms(message) } else { message.unix_us() / 1000 },
+        }
+    }
+
+    async fn write_gap(&mut self, writer: PeerId, count: Option<u64>, reason: GapReason) {
+        let writer = self.labels.name(&self.node, writer).await;
+        self.write("gap", Heard::Gap { writer, count, reason: reason.as_str().to_owned() });
+    }
+
+    fn write(&mut self, name: &str, heard: Heard) {
+        if self.has_events {
+            sse::write(&mut self.batch, name, Some(&self.bookmark.to_string()), &heard.enveloped());
+        } else {
+            write_json_line(heard, &mut self.batch);
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Writing to topics: one message as the body of a request, or a batch of them as JSON.
+
+use std::time::Duration;
+
+use axum::{
+    body::Body,
+    extract::State,
+    http::{Method, StatusCode, Uri},
+    response::Response,
+};
+use banyan_proto::views::topics::{Batch, BatchRequest, NewMessage, Written};
+use banyan_runtime::{
+    Node,
+    topics::{PutOptions, Receipts},
+};
+use bytes::Bytes;
+use data_encoding::BASE64;
+use tokio::time::{Instant, timeout_at};
+
+use super::{
+    Shared, body,
+    error::ApiError,
+    json_view, query,
+    topics::{Labels, arguments, invalid, name_in, parse_duration, parse_flag},
+};
+
+/// The default timeout for other nodes to acknowledge a written message.
+const RECEIPTS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most messages of a batch. A node waits for the receipts of 1,024.
+const BATCH_MESSAGES_MAX: usize = 1000;
+/// The largest body of a batch, in bytes. JSON may write a byte of the largest message as six.
+const BATCH_BYTES_MAX: usize = 8 * banyan_topics::PAYLOAD_BYTES_MAX;
+
+/// The messages of one request.
+struct Writing<'a> {
+    node: &'a Node,
+    /// The number of other nodes that must confirm each message, and the time that they have.
+    wait: usize,
+    patience: Duration,
+    written: Vec<Written>,
+    receipts: Vec<Receipts>,
+}
+
+/// `POST` and `DELETE /v1/topics/{topic}`.
+pub(super) async fn write(
+    State(shared): State<Shared>,
+    method: Method,
+    uri: Uri,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let topic = name_in(&uri, "/v1/topics/")?;
+    let removes = method == Method::DELETE;
+    let mut retain = removes;
+    let mut writing = Writing::new(&shared.node);
+    for (key, value) in arguments(&uri)? {
+        match &*key {
+            "retain" if !removes => retain = parse_flag(&key, &value)?,
+            _ => writing.set(&key, &value, if removes { "wait and timeout" } else { "retain, wait and timeout" })?,
+        }
+    }
+    let payload = if removes { Bytes::new() } else { body::payload(body).await? };
+    writing.put(topic, payload, retain).await?;
+    writing.confirm().await?;
+    Ok(json_view(writing.written.remove(0)))
+}
+
+/// `POST /v1/topics`. The answer begins only after the whole body, so the client need not read while it writes. The first
+/// message that is refused ends the batch; `written` in the error's details counts those before it.
+pub(super) async fn write_batch(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Response, ApiError> {
+    let mut writing = Writing::new(&shared.node);
+    for (key, value) in arguments(&uri)? {
+        writing.set(&key, &value, "wait and timeout")?;
+    }
+    let body = body::collect(body, BATCH_BYTES_MAX, too_large).await?;
+    let BatchRequest { messages } = body::parse(&body, r#"{"messages":[{"topic":"a/b","payload":"21.5"}]}"#)?;
+    if messages.len() > BATCH_MESSAGES_MAX {
+        return Err(too_large());
+    }
+    if let Err(mut error) = writing.put_all(messages).await {
+        error.view.details.insert("written".to_owned(), writing.written.len().to_string());
+        return Err(error);
+    }
+    Ok(json_view(Batch { written: writing.written }))
+}
+
+fn too_large() -> ApiError {
+    let message = "a batch has at most 1000 messages, within 8 MiB";
+    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", message, "nothing is written; send several batches")
+}
+
+impl<'a> Writing<'a> {
+    const fn new(node: &'a Node) -> Self {
+        Self { node, wait: 0, patience: RECEIPTS_TIMEOUT, written: Vec::new(), receipts: Vec::new() }
+    }
+
+    /// Takes a query parameter. `known` lists those of the route.
+    fn set(&mut self, key: &str, value: &str, known: &str) -> Result<(), ApiError> {
+        match key {
+            "wait" => self.wait = value.parse().map_err(|_| invalid(key, value, "wait=2, for two other nodes"))?,
+            "timeout" => self.patience = parse_duration(key, value)?,
+            _ => return Err(query::unknown_parameter(key, known)),
+        }
+        Ok(())
+    }
+
+    async fn put_all(&mut self, messages: Vec<NewMessage>) -> Result<(), ApiError> {
+        for NewMessage { topic, payload, payload_base64, retain } in messages {
+            let payload = match (payload, payload_base64) {
+                (text, None) => text.unwrap_or_default().into_bytes(),
+                (None, Some(encoded)) => BASE64
+                    .decode(encoded.as_bytes())
+                    .map_err(|_| invalid("payload_base64", &encoded, "standard Base64, with its padding"))?,
+                (Some(_), Some(_)) => {
+                    return Err(ApiError::bad_argument("a message has payload and payload_base64", "leave one out"));
+                }
+            };
+            self.put(topic, payload.into(), retain).await?;
+        }
+        self.confirm().await
+    }
+
+    async fn put(&mut self, topic: String, payload: Bytes, retain: bool) -> Result<(), ApiError> {
+        let options = PutOptions::default().retain(retain);
+        let id = if self.wait == 0 {
+            self.node.put(&topic, payload, options).await?
+        } else {
+            let receipts = self.node.put_with_receipts(&topic, payload, options).await?;
+            let id = receipts.id();
+            self.receipts.push(receipts);
+            id
+        };
+        self.written.push(Written { topic, id: id.to_string(), receipts: Vec::new() });
+        Ok(())
+    }
+
+    /// Waits for the receipts of all messages. Fails with the first that has too few.
+    async fn confirm(&mut self) -> Result<(), ApiError> {
+        let deadline = Instant::now() + self.patience;
+        let mut labels = Labels::default();
+        for (written, receipts) in self.written.iter_mut().zip(&mut self.receipts) {
+            while written.receipts.len() < self.wait {
+                let Ok(Some(peer)) = timeout_at(deadline, receipts.next()).await else {
+                    return Err(unconfirmed(written, self.wait));
+                };
+                written.receipts.push(labels.name(self.node, peer).await);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn unconfirmed(Written { id, receipts, .. }: &Written, wait: usize) -> ApiError {
+    let names: Vec<&str> = receipts.iter().map(|name| name.label.as_deref().unwrap_or(&name.peer_id)).collect();
+    let who = if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) };
+    let message =
+        format!("the message is written, but only {} of {wait} other nodes have confirmed it{who}", names.len());
+    let hint = "only nodes with a matching listener confirm; those that are away get the message when they return";
+    let mut error = ApiError::new(StatusCode::BAD_GATEWAY, "partial", message, hint);
+    let ids: Vec<&str> = receipts.iter().map(|name| &*name.peer_id).collect();
+    error.view.details.extend([("id".to_owned(), id.clone()), ("receipts".to_owned(), ids.join(","))]);
+    error
+}
