@@ -1,6 +1,8 @@
 # A node on every machine of the cluster. They find each other by the addresses behind a headless service: multicast does
-# not pass between pods. First make the key that admits them:
+# not pass between pods. First make the key that admits them, and the token by which other pods use them:
 #   banyan key new mesh.key && kubectl create secret generic banyan --from-file=mesh.key
+#   kubectl create secret generic banyan-tokens --from-literal=tokens="$(openssl rand -hex 32)"
+# kubernetes-app.yaml is such a pod.
 # `kubectl exec ds/banyan -- banyan peers` shows who is there, and `banyan library` what they have.
 apiVersion: v1
 kind: Service
@@ -19,6 +21,20 @@ spec:
       port: 4001
       protocol: UDP
 ---
+# Leads a pod to the node on its own machine, so that the token and the data stay there.
+apiVersion: v1
+kind: Service
+metadata:
+  name: banyan-local
+spec:
+  internalTrafficPolicy: Local
+  selector:
+    app: banyan
+  ports:
+    - name: http
+      port: 7070
+      targetPort: http
+---
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -31,6 +47,9 @@ spec:
     metadata:
       labels:
         app: banyan
+      annotations:
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "9464"
     spec:
       terminationGracePeriodSeconds: 30
       securityContext:
@@ -51,6 +70,13 @@ spec:
               value: "true"
             - name: BANYAN_KEY_FILE
               value: /etc/banyan/mesh.key
+            - name: BANYAN_HTTP
+              value: 0.0.0.0:7070
+            # The node follows changes of the secret while it runs.
+            - name: BANYAN_HTTP_TOKEN_FILE
+              value: /etc/banyan-tokens/tokens
+            - name: BANYAN_METRICS
+              value: 0.0.0.0:9464
             - name: BANYAN_LIBRARY
               value: /srv/library
             - name: BANYAN_LABEL
@@ -69,6 +95,10 @@ spec:
               protocol: TCP
             - containerPort: 4001
               protocol: UDP
+            - name: http
+              containerPort: 7070
+            - name: metrics
+              containerPort: 9464
           lifecycle:
             preStop:
               exec:
@@ -98,6 +128,9 @@ spec:
             - name: key
               mountPath: /etc/banyan
               readOnly: true
+            - name: tokens
+              mountPath: /etc/banyan-tokens
+              readOnly: true
             - name: library
               mountPath: /srv/library
             - name: state
@@ -109,6 +142,10 @@ spec:
         - name: key
           secret:
             secretName: banyan
+            defaultMode: 0440
+        - name: tokens
+          secret:
+            secretName: banyan-tokens
             defaultMode: 0440
         # Packages go with the pod. To keep them, name a folder of the machine that belongs to user 10001:
         #   hostPath: { path: /srv/library, type: Directory }

@@ -151,7 +151,7 @@ class Lan:
         words = ["nsenter", f"--net=/run/netns/h{self.numbers[command.machine]}", "unshare", "--uts", "--mount"]
         words += ["sh", "-c", enter, command.machine, str(self.folder / command.machine), command.text]
         env = {"PATH": os.environ["PATH"], "HOME": "/home/me", "XDG_RUNTIME_DIR": "/run/user/1000", "LANG": "C.UTF-8"}
-        env |= {"TZ": "UTC", "SHARED": str(self.folder)}
+        env |= {"TZ": "UTC", "SHARED": str(self.folder), "PYTHONPATH": str(self.folder.parent / "python")}
         with file.open("ab") as output:
             process = subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=env)
         return Terminal(command, process, file)

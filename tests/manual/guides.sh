@@ -4,6 +4,7 @@
 #   tests/manual/guides.sh [path to banyan] [PAGE…]        default: all pages in docs/guides/
 #
 # guides.py says how a page is read. With SHOW=1 it prints the real output, and compares nothing.
+# The guide to programs needs the Python package as node/python/check installs it.
 # Needs root. Exits with 77 where it may not make namespaces.
 set -euo pipefail
 here=$(realpath "$(dirname "$0")")
@@ -17,5 +18,9 @@ mkdir -p "$work/bin" /run/user
 touch "$work/bin/banyan" "$work/hosts"
 mount --bind "${1:-target/release/banyan}" "$work/bin/banyan"
 mount --bind "$work/hosts" /etc/hosts
+mkdir "$work/python"
+for packages in "$here"/../../target/python/lib/python3*/site-packages; do
+    [[ ! -d $packages ]] || mount --bind "$packages" "$work/python"
+done
 (($# > 1)) || set -- "" "$here"/../../docs/guides/*.md
 PATH=$work/bin:$PATH python3 -B "$here/guides.py" "$work" "${@:2}"

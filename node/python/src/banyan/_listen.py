@@ -1,0 +1,62 @@
+"""Listening to topics: the server-sent events of `GET /v1/topics`."""
+
+import json
+from collections.abc import Sequence
+
+import aiohttp
+
+from ._connection import Connection, log, seconds
+from ._reader import Reader
+from ._types import File, Gap, Json, Message, OnGap, name_of, payload_of
+
+
+class Listener(Reader[Message]):
+    """The last values and messages of topics."""
+
+    def __init__(
+        self,
+        connection: Connection,
+        filters: Sequence[str],
+        since: float,
+        once: bool,
+        position: str | None,
+        position_file: File | None,
+        on_gap: OnGap,
+    ) -> None:
+        super().__init__(connection, "#topics", position, position_file, on_gap)
+        self._query = [*(("filter", each) for each in filters), ("since", seconds(since))]
+        self._once = once
+
+    async def _request(self) -> aiohttp.ClientResponse:
+        query = [*self._query, ("position", self._position)]
+        return await self._connection.open("GET", "/v1/topics", query, headers={"Accept": "text/event-stream"})
+
+    def _parse(self) -> None:
+        end = self._buffer.rfind(b"\n\n")
+        if end < 0:
+            return
+        # The node writes the id of an event before its data.
+        for line in self._buffer[:end].decode().split("\n"):
+            if line.startswith("id: "):
+                self._position = line[4:]
+            elif line.startswith("data: "):
+                self._hear(json.loads(line[6:])["data"])
+                if self._is_complete:
+                    return self._disconnect()
+        del self._buffer[: end + 2]
+
+    def _hear(self, heard: Json) -> None:
+        position = self._position or ""
+        match heard.get("kind"):
+            case "message":
+                about = heard["topic"], heard["id"], heard["retained"], heard["last_value"], heard["unix_ms"]
+                self._queue.append((Message(payload_of(heard), *about, position), position))
+            case "gap":
+                self._queue.append((Gap(name_of(heard["writer"]), heard["count"], heard["reason"], position), position))
+            case "refused":
+                log.warning("%s is not read for now: a topic has too many readers or writers", name_of(heard["writer"]))
+            case "synced":
+                self._is_complete = self._once
+                if heard["unreached"]:
+                    names = ", ".join(map(name_of, heard["unreached"]))
+                    log.warning("last values may be missing or old, since these nodes were not reached: %s", names)

@@ -1,0 +1,55 @@
+"""Asking other nodes, and answering them."""
+
+import json
+from collections.abc import Sequence
+
+import aiohttp
+
+from ._connection import Connection, NotSent, log, losses, path_of, seconds
+from ._reader import Reader
+from ._types import Answer, Error, Payload, Question, Unreachable, name_of, payload_of, to_bytes
+
+
+async def ask(
+    connection: Connection, name: str, payload: Payload, to: str | Sequence[str], timeout: float
+) -> list[Answer]:
+    query = [*(("to", target) for target in ([to] if isinstance(to, str) else to)), ("timeout", seconds(timeout))]
+    # A question runs at most once, so it is repeated only if no node has seen it.
+    path, body = path_of("questions", name), to_bytes(payload)
+    async with await connection.retry(lambda: connection.open("POST", path, query, body), NotSent) as response:
+        with losses():
+            views = [json.loads(line)["data"] for line in (await response.read()).splitlines()]
+    if not views or views[-1]["remaining"]:
+        raise Unreachable("shutting_down", "the node has stopped before all had answered")
+    return [Answer(payload_of(view), name_of(view["node"]), view["outcome"], view.get("reason")) for view in views]
+
+
+class Responder(Reader[Question]):
+    """The questions of one name."""
+
+    def __init__(self, connection: Connection, name: str) -> None:
+        super().__init__(connection)
+        self._name = name
+
+    async def _request(self) -> aiohttp.ClientResponse:
+        return await self._connection.open("GET", path_of("questions", self._name))
+
+    def _parse(self) -> None:
+        end = self._buffer.rfind(b"\n") + 1
+        for line in self._buffer[:end].splitlines():
+            view = json.loads(line)["data"]
+            self._queue.append((Question(payload_of(view), view["id"], view["from"], view["timeout_ms"] / 1000), None))
+        del self._buffer[:end]
+
+    async def reply(self, question: Question, result: bytes | Exception) -> None:
+        """Sends the answer, or why there is none. The asker learns by itself of one that cannot be sent."""
+        query = []
+        if isinstance(result, Exception):
+            log.error("the question %s has failed", self._name, exc_info=result)
+            query, result = [("failed", "true")], f"{type(result).__name__}: {result}".encode(errors="replace")
+        try:
+            # The next node numbers its questions anew.
+            if self._response is not None and self._response.content.exception() is None:
+                await self._connection.call("POST", f"/v1/answers/{question.id}", query, result)
+        except Error as error:
+            log.warning("an answer to %s was not sent: %s", self._name, error)

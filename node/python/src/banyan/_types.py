@@ -1,0 +1,133 @@
+"""What a program gets from its node."""
+
+import binascii
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Literal
+
+Payload = str | bytes | bytearray | memoryview
+"""What can be sent. Text is sent as UTF-8."""
+Mode = Literal["live", "reliable"]
+Start = Literal["latest", "newest", "oldest"] | int
+File = str | os.PathLike[str]
+Json = dict[str, Any]
+
+
+class Error(Exception):
+    """The node has refused something. `code` is that of the API, and does not change between versions."""
+
+    def __init__(self, code: str, message: str, hint: str = "", details: dict[str, str] | None = None) -> None:
+        super().__init__(code, message, hint, details)
+        self.code = code
+        self.message = message
+        self.hint = hint
+        self.details = details or {}
+
+    def __str__(self) -> str:
+        return f"{self.message} ({self.hint})" if self.hint else self.message
+
+
+class Unreachable(Error):
+    """The node is away, and the call cannot wait for it, or has waited for `patience`."""
+
+
+class Gap(Exception):
+    """Something is missing from a stream at this place. The stream can be read on.
+
+    `count` is the number of missing objects or messages. If it is None, the number is unknown and may be 0.
+    `source` is the track, or the node that wrote the messages.
+    """
+
+    def __init__(self, source: str, count: int | None, reason: str, position: str | None) -> None:
+        super().__init__(source, count, reason, position)
+        self.source = source
+        self.count = count
+        self.reason = reason
+        self.position = position
+
+    def __str__(self) -> str:
+        amount = "something may be" if self.count is None else str(self.count)
+        return f"{amount} missing from {self.source}: {self.reason}"
+
+
+OnGap = Callable[[Gap], object] | None
+
+
+@dataclass(slots=True)
+class _Content:
+    payload: bytes
+
+    @property
+    def text(self) -> str:
+        """The payload as UTF-8. Raises UnicodeDecodeError if it is something else."""
+        return self.payload.decode()
+
+
+@dataclass(slots=True)
+class Object(_Content):
+    """An object of a track. `id` counts from 0 in each publication, and `position` is the place after it."""
+
+    id: int
+    position: str
+
+
+@dataclass(slots=True)
+class Message(_Content):
+    """A message of a topic. With `last_value` it is the topic's current value, which may have come before."""
+
+    topic: str
+    id: str
+    retained: bool
+    last_value: bool
+    unix_ms: int
+    position: str
+
+
+@dataclass(slots=True)
+class Question(_Content):
+    """A question from the node with the peer id `asker`, which waits `timeout` seconds."""
+
+    id: int
+    asker: str
+    timeout: float
+
+
+@dataclass(slots=True)
+class Answer(_Content):
+    """The result of a question at one `node`, which is named by its label. Unless `ok`, the payload is empty."""
+
+    node: str
+    outcome: Literal["answered", "no_responder", "failed", "unreachable", "timeout"]
+    reason: str | None
+
+    @property
+    def ok(self) -> bool:
+        return self.outcome == "answered"
+
+
+@dataclass(slots=True)
+class Published:
+    """The end of a publication. `receivers` has the state of each subscribing node, such as "complete"."""
+
+    objects: int
+    receivers: list[tuple[str, str]]
+
+
+def to_bytes(payload: Payload) -> bytes:
+    """The payload as bytes that its owner cannot change any more."""
+    if isinstance(payload, bytes):
+        return payload
+    if isinstance(payload, str):
+        return payload.encode()
+    # `bytes(7)` would be seven zeros.
+    return memoryview(payload).tobytes()
+
+
+def payload_of(view: Json) -> bytes:
+    text: str | None = view.get("payload")
+    return binascii.a2b_base64(view.get("payload_base64", "")) if text is None else text.encode()
+
+
+def name_of(node: Json) -> str:
+    return str(node.get("label") or node["peer_id"])

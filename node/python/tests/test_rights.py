@@ -1,0 +1,134 @@
+"""Every route, with each kind of token and as a member of the socket's group."""
+
+import http.client
+import json
+import os
+import re
+import signal
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+import banyan
+import pytest
+from lab import FULL, PROGRAM, READ_ONLY, ROOT, Mesh, Process, until
+
+PATHS = json.loads((ROOT / "docs/openapi.json").read_text())["paths"]
+READING = """/metrics /livez /readyz /watch /watch/{track} /segments/{track}/{file} /live/{track}.mp4 /live/{track}.ts
+    /live/{track}.webm /live/{track}.m3u8 /v1/openapi.json /v1/status /v1/status/topics /v1/peers /v1/peers/{peer}
+    /v1/events /v1/repairs /v1/sites /v1/why/{what} /v1/wait/{condition} /v1/topics /v1/tracks /v1/tracks/{track}/tree
+    /v1/tracks/{track}/offload /v1/tracks/{track}/lag /v1/tracks/{track}/sites /v1/tracks/{track}/subscribe
+    /v1/tracks/{track}/follow /v1/problems"""
+READ = {f"GET {path}" for path in READING.split() if path in PATHS}
+USE = READ | {
+    "PUT /v1/tracks/{track}/publish",
+    "POST /v1/topics",
+    "POST /v1/topics/{topic}",
+    "DELETE /v1/topics/{topic}",
+    "GET /v1/questions/{name}",
+    "POST /v1/questions/{name}",
+    "POST /v1/answers/{id}",
+}
+ROUTES = [f"{method.upper()} {path}" for path, methods in PATHS.items() for method in methods]
+NOBODY = 65534
+
+
+def status(client: http.client.HTTPConnection, route: str, headers: dict[str, str], query: str = "") -> int:
+    """Asks for `route` with a name that is not valid, so that an admitted request is answered at once and changes nothing."""
+    method, path = route.split()
+    client.request(method, re.sub(r"\{\w+\}", "%ff", path) + query, headers=headers)
+    found = client.getresponse().status
+    client.close()
+    return found
+
+
+def tcp(node: Process) -> http.client.HTTPConnection:
+    return http.client.HTTPConnection("127.0.0.1", node.port, timeout=90)
+
+
+def bearer(token: str) -> dict[str, str]:
+    return {"Authorization": f"Bearer {token}"}
+
+
+def statuses(node: Process, headers: dict[str, str], query: str = "") -> dict[str, int]:
+    with ThreadPoolExecutor(len(ROUTES)) as pool:
+        return dict(zip(ROUTES, pool.map(lambda route: status(tcp(node), route, headers, query), ROUTES), strict=True))
+
+
+def admitted(found: dict[str, int]) -> set[str]:
+    return {route for route, code in found.items() if code not in (401, 403, 405)}
+
+
+def test_each_token_has_exactly_its_rights(mesh: Mesh) -> None:
+    a = mesh.add("a", "--log", "debug")
+    for headers in ({}, bearer(FULL[:-1]), bearer("")):
+        assert set(statuses(a, headers).values()) == {401}
+    for token, routes in ((READ_ONLY, READ), (FULL, USE)):
+        assert admitted(statuses(a, bearer(token))) == routes
+        assert admitted(statuses(a, {}, f"?token={token}")) == routes
+    shown = json.dumps([a.call("GET", "/v1/config"), a.call("GET", "/v1/log/lines")]) + a.log.read_text()
+    assert "0123456789abcde" not in shown
+
+
+def test_the_password_beside_tokens_only_shows(mesh: Mesh) -> None:
+    a = mesh.add("a", "--http-password", "secret")
+    assert admitted(statuses(a, {})) == set()
+    shown = admitted(statuses(a, {}, "?key=secret"))
+    assert "GET /v1/library" in shown and "GET /v1/topics" not in shown and not shown & (USE - READ)
+    assert admitted(statuses(a, bearer(FULL))) == USE
+
+
+def test_only_an_admitted_site_may_use_a_token(mesh: Mesh) -> None:
+    a = mesh.add("a", "--http-origin", "https://intranet.example")
+    for site, codes in (("https://intranet.example", [204, 200]), ("https://other.example", [401, 403])):
+        origin = {"Origin": site}
+        asked = status(tcp(a), "OPTIONS /v1/topics/a", origin | {"Access-Control-Request-Method": "POST"})
+        assert [asked, status(tcp(a), "POST /v1/topics/a", origin | bearer(FULL))] == codes
+
+
+def test_tokens_follow_their_file_and_streams_end_with_them(mesh: Mesh) -> None:
+    a = mesh.add("a")
+    new = "new+0123456789/abcdef=="
+    with banyan.Node(a.url, token=READ_ONLY) as old, old.listen("a") as revoked:
+        with banyan.Node(a.url, token=FULL) as node, node.publish("t") as publisher:
+            a.tokens.write_text(f"{FULL}\n{new} read-only\n")
+            with pytest.raises(banyan.Error) as refused:
+                next(revoked)
+            assert refused.value.code == "token_wanted"
+            publisher.send("it has kept its token")
+    assert status(tcp(a), "GET /v1/status", {}, f"?token={new}") == 200
+    a.tokens.write_text(f"{new} read-write\n")
+    a.process.send_signal(signal.SIGHUP)
+    until("the error is told", lambda: "line 1" in a.log.read_text())
+    assert status(tcp(a), "GET /v1/status", bearer(FULL)) == 200 and new not in a.log.read_text()
+    a.tokens.unlink()
+    until("no token is left", lambda: status(tcp(a), "GET /v1/status", bearer(FULL)) == 401)
+
+
+@pytest.mark.parametrize(("text", "mode"), [("short\n", 0o600), (f"{FULL}\n{FULL} read-only\n", 0o600), (FULL, 0o644)])
+def test_no_node_starts_with_a_bad_file_of_tokens(mesh: Mesh, text: str, mode: int) -> None:
+    tokens, settings = mesh.folder / "tokens", mesh.folder / "settings.toml"
+    tokens.write_text(text)
+    tokens.chmod(mode)
+    settings.write_text(f'http = "127.0.0.1:0"\nhttp-token-file = "{tokens}"\n')
+    checked = subprocess.run([PROGRAM, "config", "check", settings], capture_output=True, text=True)
+    assert checked.returncode == 2 and "http-token-file" in checked.stderr and FULL not in checked.stderr
+
+
+def connect_as(node: Process, group: int) -> http.client.HTTPConnection:
+    os.setegid(group)
+    os.seteuid(NOBODY)
+    try:
+        return node.connect()
+    finally:
+        os.seteuid(0)
+        os.setegid(0)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can be another user")
+def test_the_group_of_the_socket_may_use_and_not_administer(mesh: Mesh) -> None:
+    a, b = mesh.add("a", "--socket-group", "4711"), mesh.add("b")
+    assert admitted({route: status(connect_as(a, 4711), route, {}) for route in ROUTES}) == USE
+    assert status(a.connect(), "GET /v1/keys", {}) == 200
+    for node, group in ((a, NOBODY), (b, 4711)):
+        with pytest.raises(PermissionError):
+            connect_as(node, group)

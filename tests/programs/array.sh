@@ -1,0 +1,36 @@
+#!/usr/bin/env bash
+# An array from one Python process to several, on hosts with limited links.
+#
+#   tests/programs/array.sh [path to banyan] [MEGABYTES] [MBIT] [RECEIVERS]        default: 1000 100 11
+#
+# It fails if an array differs. It prints the time beside that of one copy (the goal is 1.25 times), and the peak memory beside the
+# array's size (the goal is twice). Needs root, a release build, idle cores, and the Python that node/python/check makes.
+set -euo pipefail
+here=$(realpath "$(dirname "$0")")
+source "$here/../netns/hosts.sh"
+python=${PYTHON:-$here/../../target/python/bin/python}
+needs "$python"
+isolate "$@"
+banyan=$(realpath "${1:-target/release/banyan}") megabytes=${2:-1000} mbit=${3:-100} receivers=${4:-11}
+
+for host in $(seq $((receivers + 1))); do
+    add_host "$host"
+    limit_link "$host" "${mbit}mbit"
+    inside "$host" "$banyan" run --label "h$host" >"$work/node$host.log" 2>&1 &
+done
+inside 1 "$banyan" wait "peers=$receivers" --timeout 60
+for host in $(seq 2 $((receivers + 1))); do
+    inside "$host" "$python" -B "$here/one_array.py" receive >"$work/got$host" &
+done
+inside 1 "$banyan" wait "receivers=$receivers@array" --timeout 120
+inside 1 "$python" -B "$here/one_array.py" send "$megabytes" "$receivers" >"$work/sent"
+read -r sum memory seconds <"$work/sent"
+for host in $(seq 2 $((receivers + 1))); do
+    wait_for 60 "the array at host $host" test -s "$work/got$host"
+    read -r got peak <"$work/got$host"
+    [[ $got == "$sum" ]] || fail "the array of host $host differs"
+    ((peak < memory)) || memory=$peak
+done
+awk -v s="$seconds" -v mb="$megabytes" -v mbit="$mbit" -v memory="$memory" 'BEGIN {
+    printf "%.1f s, %.2f times one copy; at most %d MB in a Python process, %.2f times the array\n", s, s * mbit / 8 / mb, memory, memory / mb
+}'
