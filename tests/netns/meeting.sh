@@ -107,7 +107,8 @@ wait_for 30 "the second advertises the address at which it is seen" advertises 1
 wait_for 30 "the third reaches the second" ask 103 peers ping h102 --count 1 >/dev/null
 wait_for 30 "the third withdraws an address that leads nowhere" withdrawn
 is_judged() { [[ $(reachable 103) == "$1" ]]; }
-wait_for 30 "doctor says that nobody reaches the third" is_judged fail
+is_unreached() { { ask 103 doctor 2>/dev/null || true; } | grep '^- *reachable.*could not dial' >/dev/null; }
+wait_for 30 "doctor says that nobody dials the third, and calls that no fault" is_unreached
 kill_host 103
 sleep 0.5
 start 103 --no-mdns --bootstrap 10.78.0.1 --advertise 10.78.0.3:5000

@@ -157,7 +157,7 @@ impl Listener for Http {
         let guard =
             Guard { bound: address.ip(), hosts, sites, password: self.password.take(), tokens: self.tokens.take() };
         if guard.is_public() {
-            logging::warn!(%address, "everyone who reaches this address can see this node and receive its tracks");
+            logging::info!(%address, "everyone who reaches this address can see this node and receive its tracks");
         }
         let guard = Arc::new(guard);
         let routes =

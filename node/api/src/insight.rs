@@ -1,13 +1,19 @@
-//! Routes that explain the node's state: `/v1/repairs`, `/v1/sites`, `/v1/why/…`, `/v1/peers/…`.
+//! Routes that explain the node's state: `/v1/problems`, `/v1/repairs`, `/v1/sites`, `/v1/why/…`, `/v1/peers/…`.
 
-use axum::{Router, extract::State, http::Uri, response::Response, routing::get};
-use banyan_proto::views::log::LogLines;
+use axum::{
+    Router,
+    extract::State,
+    http::{StatusCode, Uri},
+    response::Response,
+    routing::{delete, get},
+};
+use banyan_proto::views::{log::LogLines, problems::ProblemList};
 use banyan_runtime::unstable::NodeExt;
 
 use super::{
     Shared,
     error::ApiError,
-    json_view,
+    json_view, not_allowed,
     query::{self, name_after},
     wait,
 };
@@ -21,6 +27,8 @@ pub(super) fn routes() -> Router<Shared> {
         .route("/v1/peers/{peer}", get(peer))
         .route("/v1/peers/{peer}/ping", get(ping))
         .route("/v1/wait/{condition}", get(wait::wait))
+        .route("/v1/problems", get(problems))
+        .route("/v1/problems/{kind}", delete(dismiss).fallback(async || not_allowed("DELETE")))
         .route("/v1/doctor", get(doctor))
         .route("/v1/log/lines", get(log_lines))
 }
@@ -49,6 +57,21 @@ async fn ping(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiErr
     query::expect_none(&uri)?;
     let name = name_after(&uri, "/v1/peers/")?;
     Ok(json_view(shared.node.ping(name.strip_suffix("/ping").unwrap_or(&name)).await?))
+}
+
+async fn problems(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
+    query::expect_none(&uri)?;
+    Ok(json_view(ProblemList { problems: shared.node.problems().list() }))
+}
+
+async fn dismiss(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
+    let kind = uri.path().trim_start_matches("/v1/problems/");
+    let problems = shared.node.problems().dismiss(kind, query::subject(&uri)?.as_deref());
+    if problems.is_empty() {
+        let hint = "`banyan status` shows the kind of each problem";
+        return Err(ApiError::new(StatusCode::NOT_FOUND, "not_found", "no such problem is listed", hint));
+    }
+    Ok(json_view(ProblemList { problems }))
 }
 
 async fn doctor(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {

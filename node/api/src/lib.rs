@@ -16,6 +16,7 @@
 //! | `GET /v1/wait/{ready or peers=N or track=T}?timeout=` | responds when the condition holds or the timeout expires |
 //! | `GET /v1/log/lines` | the most recent log lines |
 //! | `GET /v1/doctor` | the results of the node's checks of itself and its mesh |
+//! | `GET /v1/problems`, `DELETE /v1/problems/{kind}?subject=` | the node's list of problems; dismisses some |
 //! | `GET /v1/repairs` | this node's recent changes of parent |
 //! | `POST /v1/events` | broadcasts a user event to the mesh: `{"name":…,"payload":…}` |
 //! | `PUT /v1/capacity` | sets the number of slots: `{"capacity":…}` |

@@ -301,6 +301,18 @@ pub(super) fn min_peers(uri: &Uri) -> Result<usize, ApiError> {
     Ok(peers)
 }
 
+/// Parses the parameter `subject`, if present.
+pub(super) fn subject(uri: &Uri) -> Result<Option<String>, ApiError> {
+    let mut subject = None;
+    for (key, value) in pairs(uri)? {
+        match key.as_str() {
+            "subject" => subject = Some(value),
+            _ => return Err(unknown_parameter(&key, "subject")),
+        }
+    }
+    Ok(subject)
+}
+
 /// Rejects a request that has any query parameter.
 pub(super) fn expect_none(uri: &Uri) -> Result<(), ApiError> {
     match pairs(uri)?.first() {

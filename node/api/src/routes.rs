@@ -222,6 +222,9 @@ pub(crate) const ROUTES: &[Route] = &[
         .query(&[("min_peers", "so many other live peers at least")])
         .on_http_port(),
     get("/metrics", "Figures for Prometheus", Other(metrics::MEDIA_TYPE)).on_http_port(),
+    get("/v1/problems", "What is wrong", View("banyan.problems/v1")).on_http_port(),
+    delete("/v1/problems/{kind}", "Dismisses the problems of a kind, and lists them", View("banyan.problems/v1"))
+        .query(&[("subject", "only the problem with this subject")]),
     get("/v1/doctor", "What is wrong with the node, and what to do", View("banyan.checkup/v1")),
     get("/v1/log/lines", "The last lines of the log", View("banyan.log_lines/v1")),
     get("/v1/why/{*what}", "Why a peer or a track is as it is", View("banyan.why/v1")).on_http_port(),

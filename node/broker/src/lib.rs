@@ -102,7 +102,7 @@ impl Mqtt {
             for (listener, address) in listen.bind().await? {
                 let admits_others = settings.access.has_passwords() || settings.access.anonymous || listen.is_anonymous;
                 if !(address.ip().is_loopback() || admits_others) {
-                    logging::warn!(
+                    logging::info!(
                         %address,
                         "without --mqtt-password, --mqtt-password-file or --mqtt-anonymous only clients that connect to 127.0.0.1 or ::1 are admitted"
                     );

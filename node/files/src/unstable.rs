@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
 use crate::library::{
-    Errand, Library, LibraryError, Order, RemoveRecording,
+    Errand, FolderState, Library, LibraryError, Order, RemoveRecording,
     port::{LibraryHandle, Port},
 };
 
@@ -29,6 +29,9 @@ pub trait LibraryExt {
     /// The digest for this node's first row; `None` if it shares no folder. The catalog is still empty then, but peers must not
     /// take the node for one without a library.
     fn first_digest(&self) -> Option<banyan_gossip::LibraryDigest>;
+
+    /// Each shared folder with its state. Touches no disk.
+    fn folder_states(&self) -> Vec<(PathBuf, FolderState)>;
 
     /// Whether any folder has been shared since the node started.
     fn is_used(&self) -> bool;
@@ -72,6 +75,10 @@ impl LibraryExt for Library {
 
     fn first_digest(&self) -> Option<banyan_gossip::LibraryDigest> {
         Self::first_digest(self)
+    }
+
+    fn folder_states(&self) -> Vec<(PathBuf, FolderState)> {
+        Self::folder_states(self)
     }
 
     fn is_used(&self) -> bool {

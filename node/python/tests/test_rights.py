@@ -16,6 +16,7 @@ PATHS = json.loads((ROOT / "docs/openapi.json").read_text())["paths"]
 READING = """/metrics /livez /readyz /watch /watch/{track} /segments/{track}/{file} /live/{track}.mp4 /live/{track}.ts
     /live/{track}.webm /live/{track}.m3u8 /v1/openapi.json /v1/status /v1/status/topics /v1/peers /v1/peers/{peer}
     /v1/events /v1/repairs /v1/sites /v1/why/{what} /v1/wait/{condition} /v1/topics /v1/tracks /v1/tracks/{track}/tree
+    /v1/problems
     /v1/tracks/{track}/offload /v1/tracks/{track}/lag /v1/tracks/{track}/sites /v1/tracks/{track}/subscribe
     /v1/tracks/{track}/follow /v1/problems"""
 READ = {f"GET {path}" for path in READING.split() if path in PATHS}

@@ -4,6 +4,7 @@
 
 #![allow(rustdoc::private_intra_doc_links, reason = "these pages are read with their private items")]
 
+pub mod cameras;
 mod circuit;
 pub mod control;
 pub mod core;

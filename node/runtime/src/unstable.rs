@@ -22,6 +22,7 @@ use banyan_transport::keys::KeyError;
 
 use crate::{
     Admission, Builder, Condition, Followed, Follower, Node, NodeError, Publisher, Subscriber,
+    cameras::Cameras,
     core::{figures::Figures, standing::Standing},
     delivery::ledger::Account,
     meters::Meters,
@@ -51,6 +52,9 @@ pub trait NodeExt {
 
     /// The node's list of problems.
     fn problems(&self) -> &Problems;
+
+    /// The node's permanent sources.
+    fn cameras(&self) -> &Cameras;
 
     /// Who watches at this node, and what it records.
     fn video(&self) -> &VideoStatus;
@@ -127,6 +131,10 @@ impl NodeExt for Node {
 
     fn problems(&self) -> &Problems {
         Self::problems(self)
+    }
+
+    fn cameras(&self) -> &Cameras {
+        &self.cameras
     }
 
     fn video(&self) -> &VideoStatus {

@@ -1,4 +1,4 @@
-//! Who watches at this node, and what it records. Viewers and recorders write here; the status, the checkup and the metrics read.
+//! Who watches at this node, and what it records. Viewers and recorders write here; the status and the metrics read.
 
 use std::{
     collections::BTreeMap,
@@ -8,12 +8,17 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_proto::views::{
-    checkup::{Finding, Level},
-    standing::Recorder,
+use banyan_proto::views::standing::Recorder;
+use banyan_system::{
+    lock,
+    problems::{Kind, Problems, Report},
 };
-use banyan_system::{lock, logging};
 use tokio_util::sync::CancellationToken;
+
+pub(crate) const NOT_RECORDING: Kind = Kind::harm("not_recording");
+pub(crate) const STREAM_LEFT_OUT: Kind = Kind::harm("stream_left_out");
+pub(crate) const RECORDING_GAP: Kind = Kind::loss("recording_gap");
+pub(crate) const RECORDING_MISHAP: Kind = Kind::doubt("recording_mishap").past();
 
 /// How long a recorder's warning is shown.
 const WARNING_LIFE: Duration = Duration::from_secs(24 * 3600);
@@ -28,6 +33,7 @@ pub struct VideoStatus {
     state: Arc<Mutex<State>>,
     /// Cancelled when the first viewer or recorder comes.
     used: CancellationToken,
+    problems: Problems,
 }
 
 #[derive(Debug, Default)]
@@ -56,7 +62,7 @@ struct RecorderState {
 #[derive(Debug)]
 pub struct Watching(VideoStatus, TrackName);
 
-/// The handle by which the recorder of a track reports. Whatever it reports is also logged, once.
+/// The handle by which the recorder of a track reports. What goes wrong becomes a problem of the node.
 #[derive(Debug, Clone)]
 pub struct RecorderStatus(VideoStatus, String);
 
@@ -65,6 +71,10 @@ pub struct RecorderStatus(VideoStatus, String);
 pub struct Reading(VideoStatus, String);
 
 impl VideoStatus {
+    pub(crate) fn new(problems: Problems) -> Self {
+        Self { problems, ..Self::default() }
+    }
+
     /// Waits until the node has had a viewer or a recorder.
     pub async fn used(&self) {
         self.used.cancelled().await;
@@ -141,24 +151,6 @@ impl VideoStatus {
         let state = lock(&self.state);
         state.recorders.values().find(|state| state.recorder.track == track).map_or(0, |state| state.run_missing_s)
     }
-
-    /// A finding for each recorder.
-    pub fn findings(&self) -> Vec<Finding> {
-        self.recorders().iter().map(finding).collect()
-    }
-}
-
-fn finding(recorder: &Recorder) -> Finding {
-    let (level, next) = if recorder.trouble.is_some() {
-        (Level::Fail, "look at the disk of --record-dir, and at the source; recording goes on by itself")
-    } else if !recorder.left_out.is_empty() {
-        (Level::Warn, "publish H.264 or H.265, with AAC or Opus")
-    } else if recorder.warning.is_some() {
-        (Level::Warn, "the log has the times; this warning stays for a day")
-    } else {
-        return Finding::ok("recording", recorder.summary());
-    };
-    Finding::new("recording", level, recorder.summary(), next)
 }
 
 impl Drop for Watching {
@@ -200,9 +192,8 @@ impl RecorderStatus {
     /// Reports why the track is not being recorded.
     pub fn fail(&self, trouble: String) {
         self.change(|recorder| {
-            if recorder.trouble.is_none() {
-                logging::warn!(track = %self.1, "the track is not being recorded: {trouble}");
-            }
+            let remedy = "look at the disk of --record-dir, and at the source; recording goes on by itself";
+            self.raise(NOT_RECORDING, format!("{} is not being recorded: {trouble}", self.1), remedy);
             recorder.trouble = Some(trouble);
         });
     }
@@ -227,18 +218,18 @@ impl RecorderStatus {
             && !state.is_dropping
             && state.recorder.trouble.take().is_some()
         {
-            logging::info!(track = %self.1, "the track is being recorded again");
+            self.0.problems.clear(NOT_RECORDING, &self.1);
         }
     }
 
     /// Reports the streams that the newest recording lacks.
     pub fn leave_out(&self, names: &[String]) {
-        self.change(|recorder| {
-            for name in names.iter().filter(|name| !recorder.left_out.contains(name)) {
-                logging::warn!(track = %self.1, "left out of the recording: {name}");
-            }
-            names.clone_into(&mut recorder.left_out);
-        });
+        self.change(|recorder| names.clone_into(&mut recorder.left_out));
+        if names.is_empty() {
+            return self.0.problems.clear(STREAM_LEFT_OUT, &self.1);
+        }
+        let text = format!("{}: left out of the recording: {}", self.1, names.join(", "));
+        self.raise(STREAM_LEFT_OUT, text, "publish H.264 or H.265, with AAC or Opus");
     }
 
     /// Reports a stretch of the track that is in no recording.
@@ -247,20 +238,30 @@ impl RecorderStatus {
             recorder.gaps += 1;
             recorder.missing_s += missing_s;
             *run_missing_s += missing_s;
-            // Every gap is logged, even if it reads like the last one.
-            recorder.warning = None;
         }
-        self.warn(warning);
+        self.raise(RECORDING_GAP, format!("{}: {warning}", self.1), "the log has the times");
+        self.note(warning);
     }
 
-    /// Reports a warning, which is shown for a day.
+    /// Reports a mishap that is not known to have cost anything.
     pub fn warn(&self, warning: String) {
-        if let Some(RecorderState { recorder, warned, .. }) = lock(&self.0.state).recorders.get_mut(&self.1) {
-            if recorder.warning.as_ref() != Some(&warning) {
-                logging::warn!(track = %self.1, "{warning}");
-            }
-            recorder.warning = Some(warning);
-            *warned = Instant::now();
+        let text = format!("{}: {warning}", self.1);
+        if self.note(warning) {
+            self.raise(RECORDING_MISHAP, text, "look at the last recording");
         }
+    }
+
+    /// Makes `warning` the recorder's last one. Returns whether it is news.
+    fn note(&self, warning: String) -> bool {
+        let recorders = &mut lock(&self.0.state).recorders;
+        let Some(RecorderState { recorder, warned, .. }) = recorders.get_mut(&self.1) else { return false };
+        let is_news = recorder.warning.as_ref() != Some(&warning);
+        recorder.warning = Some(warning);
+        *warned = Instant::now();
+        is_news
+    }
+
+    fn raise(&self, kind: Kind, text: String, remedy: &str) {
+        self.0.problems.raise(kind, Report::new(&self.1, text, remedy));
     }
 }

@@ -42,11 +42,11 @@ pub(super) fn parse_feeds(settings: &[Secret]) -> Outcome<Vec<PermanentSource>> 
     settings.iter().map(&mut read).collect()
 }
 
-/// Publishes all `feeds` until `stop` is cancelled.
+/// Publishes all `feeds` until `stop` is cancelled, and then pauses their tracks.
 pub(super) async fn publish(node: Node, feeds: Vec<PermanentSource>, stop: CancellationToken) {
     let tasks = TaskTracker::new();
     for feed in feeds {
-        tasks.spawn(stop.clone().run_until_cancelled_owned(feed.publish(node.clone())));
+        tasks.spawn(feed.publish_until(node.clone(), stop.clone()));
     }
     tasks.close();
     tasks.wait().await;

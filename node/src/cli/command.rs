@@ -59,6 +59,8 @@ pub(crate) enum Command {
     Wait(wait::Args),
     /// Look for what is wrong with this machine, its node and its mesh.
     Doctor(doctor::Args),
+    /// Take a problem off the list that no repair can end.
+    Dismiss(super::dismiss::Args),
     /// Collect what helps to find out what is wrong.
     Debug(debug::Debug),
     /// Say why a peer, or this node's place in a track, is as it is.

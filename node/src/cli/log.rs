@@ -21,8 +21,9 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// The default log filter.
-pub(super) const DEFAULT: &str = "warn,libp2p_kad=error,banyan_node=info,banyan_gossip=info,banyan_tree=info";
+/// The default log filter. `quinn_udp` warns of every packet to an address that leads nowhere, as some do behind any NAT.
+pub(super) const DEFAULT: &str =
+    "warn,libp2p_kad=error,quinn_udp=error,banyan_node=info,banyan_gossip=info,banyan_tree=info";
 
 /// The accepted spellings of log levels, each with the level that it stands for.
 const LEVELS: [(&str, &str); 21] = [

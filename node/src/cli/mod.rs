@@ -12,6 +12,7 @@ mod config;
 mod control;
 mod debug;
 mod demo;
+mod dismiss;
 mod doctor;
 mod ending;
 mod exit;
@@ -161,6 +162,7 @@ async fn execute(asked: Invocation) -> Outcome {
         Command::Events(args) => show::events(args).await,
         Command::Debug(args) => debug::debug(args).await,
         Command::Doctor(args) => doctor::doctor(args).await,
+        Command::Dismiss(args) => dismiss::dismiss(args).await,
         Command::Wait(args) => wait::wait(args).await,
         Command::Why(args) => why::why(args).await,
         Command::Repairs(args) => repairs::repairs(args).await,

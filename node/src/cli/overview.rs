@@ -12,7 +12,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Small messages", &["put", "listen", "ask", "answer", "event", "topics", "clients"]),
     (
         "Watch, and find faults",
-        &["status", "peers", "top", "events", "wait", "why", "repairs", "doctor", "debug", "bench"],
+        &["status", "peers", "top", "events", "wait", "why", "repairs", "doctor", "dismiss", "debug", "bench"],
     ),
     ("Manage a node and its mesh", &["config", "key", "invite", "join", "leave", "tags", "capacity", "log"]),
     ("This program", &["completions", "man", "version"]),

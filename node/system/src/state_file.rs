@@ -58,21 +58,6 @@ pub enum Loss {
     },
 }
 
-impl Loss {
-    /// What the user can do.
-    pub const fn remedy(&self) -> &'static str {
-        match self {
-            Self::Damaged { .. } => {
-                "the node goes on without what was lost: restore the file from a backup while the node is stopped, or \
-                 accept the loss. Then remove the damaged copy"
-            }
-            Self::Unreadable { .. } => {
-                "nothing is stored in it meanwhile: mend its permissions or the disk and restart the node, or remove it"
-            }
-        }
-    }
-}
-
 impl StateFile {
     /// The file at `path`, which need not exist. It is neither read nor written with more than `bytes_max`.
     pub const fn new(path: PathBuf, bytes_max: u64) -> Self {

@@ -87,6 +87,7 @@ const COMMANDS: &[(&str, Case)] = &[
     ("banyan-peers-rtt", Shows(&["peers", "rtt"], "banyan.peers/v1", "banyan.peer/v1")),
     ("banyan-wait", Not("its answer is its exit code")),
     ("banyan-doctor", Not("it may find something; see below")),
+    ("banyan-dismiss", Not("it needs a problem; weeks/ has one")),
     ("banyan-debug", Not("it has commands of its own")),
     ("banyan-debug-bundle", Not("its output is a file")),
     ("banyan-why", Shows(&["why", "cam/1"], "banyan.why/v1", "banyan.why/v1")),

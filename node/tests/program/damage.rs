@@ -87,7 +87,8 @@ fn told(node: &Process) -> Vec<String> {
     for finding in checkup["data"]["findings"].as_array().expect("it is a list") {
         let seen = finding["seen"].as_str().expect("it is text");
         if finding["check"] == "disk" && !seen.ends_with("MiB free") {
-            assert!(finding["level"] == "warn" && finding["next"].is_string(), "{finding}");
+            let level = if seen.ends_with("the node does without it") { "warn" } else { "fail" };
+            assert!(finding["level"] == level && finding["next"].is_string(), "{finding}");
             told.push(seen.to_owned());
         }
     }

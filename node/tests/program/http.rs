@@ -85,7 +85,7 @@ async fn page_needs_nothing_but_the_node() {
     assert!(head.contains("content-type: text/html") && head.contains("x-content-type-options: nosniff"), "{head}");
     let parts = page.split(['"', '\'']).filter(|part| part.starts_with("page/"));
     let parts: BTreeSet<&str> = parts.collect();
-    assert_eq!(parts.len(), 3, "script, style, icon: {parts:?}");
+    assert_eq!(parts.len(), 4, "script, two styles, icon: {parts:?}");
     let mut wanted: Vec<String> = parts.into_iter().map(|part| format!("/{part}")).collect();
     let mut seen = BTreeSet::new();
     while let Some(path) = wanted.pop() {
@@ -350,19 +350,16 @@ async fn metrics_are_well_named_and_follow_a_stream() {
 }
 
 #[tokio::test]
-async fn dashboard_and_alerts_use_metrics_that_are_there() {
+async fn dashboard_uses_metrics_that_are_there() {
     let (_, metrics) = measured().await;
     let dashboard = crate::contract::manual("monitoring/grafana.json");
     serde_json::from_str::<Value>(&dashboard).expect("it is JSON");
     let names = metrics.names();
-    for (file, text) in [("grafana.json", dashboard), ("alerts.yml", crate::contract::manual("monitoring/alerts.yml"))]
-    {
-        let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
-        let used: BTreeSet<&str> =
-            words.filter(|word| word.starts_with("banyan_") || word.starts_with("process_")).collect();
-        assert!(used.len() > 4, "{file} uses {used:?}");
-        for name in used {
-            assert!(names.contains(name), "{file} uses {name}, which there is not");
-        }
+    let words = dashboard.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+    let used: BTreeSet<&str> =
+        words.filter(|word| word.starts_with("banyan_") || word.starts_with("process_")).collect();
+    assert!(used.len() > 4, "{used:?}");
+    for name in used {
+        assert!(names.contains(name), "there is no {name}");
     }
 }

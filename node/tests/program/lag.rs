@@ -2,9 +2,10 @@
 
 use std::{
     fs,
-    io::{self, Write},
+    io::{self, Read, Write},
     process::{Child, Stdio},
     thread,
+    time::Duration,
 };
 
 use serde_json::Value;
@@ -81,11 +82,9 @@ fn a_stuck_subscriber_below_a_relay_is_named_at_the_publisher() {
     eventually("a warning that nobody has asked for", || {
         read("told").contains("warning: leaf holds up feed").then_some(())
     });
-    assert!(
-        read("log").lines().any(|line| line.contains("holds up the track") && line.contains("leaf")),
-        "{}",
-        read("log")
-    );
+    eventually("the same in the log", || {
+        read("log").lines().any(|line| line.contains("WARN") && line.contains("leaf holds up feed")).then_some(())
+    });
     eventually("the reason", || text(&source, &["tree", "feed"]).contains(NAMED).then_some(()));
     for words in [&["why", "feed"][..], &["why", "leaf"], &["doctor"]] {
         let said = text(&source, words);
@@ -103,6 +102,38 @@ fn a_stuck_subscriber_below_a_relay_is_named_at_the_publisher() {
         (is_level && metrics(&page).contains(r#"banyan_track_holdups{track="feed"} 0"#)).then_some(())
     });
     assert_eq!(read("told").matches("holds up").count(), 1);
+}
+
+#[test]
+fn a_viewer_that_loses_objects_is_named_at_the_publisher() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let source = Process::start(folder.path(), "source", &[]);
+    let pupil = Process::start(folder.path(), "pupil", &["--bootstrap", &source.address()]);
+    let mut viewer = start(&pupil, &["subscribe", "feed"], Stdio::piped(), Stdio::null());
+    let words = ["publish", "feed", "--framing", "lines"];
+    let mut publisher = start(&source, &words, Stdio::null(), Stdio::null());
+    let mut input = publisher.0.stdin.take().expect("it is piped");
+    let mut output = viewer.0.stdout.take().expect("it is piped");
+    thread::spawn(move || {
+        let line = "x".repeat(60_000) + "\n";
+        while input.write_all(line.as_bytes()).is_ok() {
+            thread::park_timeout(Duration::from_millis(10));
+        }
+    });
+    // The viewer takes a small part of what is published.
+    thread::spawn(move || {
+        while output.read(&mut [0; 6_000]).is_ok_and(|length| length > 0) {
+            thread::park_timeout(Duration::from_millis(20));
+        }
+    });
+    eventually("the loss at the viewer", || {
+        text(&pupil, &["status"]).contains("feed skips at this node").then_some(())
+    });
+    let doctor = source.run(&["doctor"]);
+    let said = String::from_utf8_lossy(&doctor.stdout);
+    assert!(doctor.status.code() == Some(10) && said.contains("pupil on feed"), "{said}");
+    assert!(text(&source, &["status"]).contains("member_loses"));
+    assert!(members(&source).iter().any(|member| member["state"] == "losing"));
 }
 
 #[test]
@@ -131,6 +162,10 @@ fn page_marks_the_member_that_holds_up_a_track() {
         browser.run("return [...document.querySelectorAll('.node.holds text')].map((it) => it.textContent).join()"),
         "n3"
     );
+    eventually("the problem at the top", || {
+        let first = browser.run("return document.querySelector('#problems li.harm')?.textContent ?? ''");
+        first.as_str()?.starts_with("n3 holds up feed").then_some(())
+    });
     browser.shoot("page-lag");
     assert_eq!(browser.errors(), Vec::<String>::new());
 }

@@ -53,3 +53,4 @@ mod topics;
 mod topics_examples;
 mod trust;
 mod watch;
+mod weeks;

@@ -138,7 +138,7 @@ fn status_doctor_and_metrics_tell_of_a_folder_that_is_away_and_of_its_return() {
 
     fs::rename(&away, &disk).expect("it is back");
     until("the gap is told", || says("status", "are missing in the recording"));
-    assert!(says("doctor", "warn recording") && has_metric("banyan_recording_gaps_total{track=\"cam/1\"} 1"));
+    assert!(says("doctor", "FAIL recording") && has_metric("banyan_recording_gaps_total{track=\"cam/1\"} 1"));
     assert!(recordings(&disk)[0].with_file_name("version.ini").exists());
 }
 

@@ -10,7 +10,10 @@ use std::{
 
 use serde_json::Value;
 
-use crate::kit::process::{Process, banyan, until};
+use crate::kit::{
+    fleet::eventually,
+    process::{Process, banyan, until},
+};
 
 const DEGRADED: Option<i32> = Some(10);
 const TIMEOUT: Option<i32> = Some(6);
@@ -88,7 +91,7 @@ fn a_node_with_the_wrong_key_fails_until_it_has_the_right_one() {
 }
 
 #[test]
-fn lost_peers_are_counted_and_named_and_losing_all_fails() {
+fn lost_peers_are_counted_and_named() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let log = folder.path().join("log");
     // The node's own address is its bootstrap address, as when all machines have one command line.
@@ -97,7 +100,7 @@ fn lost_peers_are_counted_and_named_and_losing_all_fails() {
     let a = Process::spawn(folder.path(), "a", |command| {
         command.args(["--listen", &listen, "--bootstrap", &listen]).stderr(File::create(&log).expect("it is writable"));
     });
-    let [b, c, d] = ["b", "c", "d"].map(|name| joined(folder.path(), name, &a));
+    let [b, c, _d] = ["b", "c", "d"].map(|name| joined(folder.path(), name, &a));
     assert_eq!(code(&a, "wait peers=3 --timeout 30"), Some(0));
     let address_of_b = b.address();
     drop(b);
@@ -116,10 +119,20 @@ fn lost_peers_are_counted_and_named_and_losing_all_fails() {
     let loss = logged.lines().find(|line| line.contains("peer lost")).expect("the loss is logged");
     assert!(loss.contains("label=\"b\"") && loss.contains(&address_of_b), "{loss}");
     assert!(!logged.contains("WARN"), "{logged}");
+}
 
-    drop(d);
-    until("being alone fails", || complains(&a, "fail peers"));
-    until("status says so", || text(&a, "status").contains("no other node is left: 2 lost"));
+#[test]
+fn losing_one_last_peer_is_doubt_and_losing_several_at_once_is_harm() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [desk, hub] = ["desk", "hub"].map(|name| Process::start(folder.path(), name, &[]));
+    drop([joined(folder.path(), "laptop", &desk), joined(folder.path(), "b", &hub), joined(folder.path(), "c", &hub)]);
+    let lists = |node: &Process, kind: &str| {
+        (node.json(&["status"])?["problem_list"].as_array()?.iter().any(|it| it["kind"] == kind)).then_some(())
+    };
+    eventually("the doubt", || lists(&desk, "alone"));
+    assert_eq!([code(&desk, "doctor"), code(&desk, "doctor --strict")], [Some(0), DEGRADED]);
+    eventually("the harm", || lists(&hub, "cut_off"));
+    assert!(complains(&hub, "fail peers") && text(&hub, "status").contains("2 were lost at once"));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use axum::{
     http::{Uri, header},
     response::{IntoResponse, Response},
 };
-use banyan_proto::views::TrackHere;
+use banyan_proto::views::{TrackHere, problems::Problem};
 use banyan_runtime::{
     Node,
     core::figures::{Figures, TrackFigures},
@@ -49,7 +49,9 @@ async fn text(node: &Node) -> Result<String, ApiError> {
     let mut now = Registry::with_prefix("banyan");
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     now.register("build", "Version of the program", Info::new(version));
-    register_mesh(&mut now, &node.figures().await?);
+    let problems = node.problems().list();
+    register_mesh(&mut now, &node.figures().await?, &problems);
+    register_problems(&mut now, &problems);
     register_library(&mut now, node).await;
     register_topics(&mut now, node);
     #[cfg(feature = "video")]
@@ -69,7 +71,7 @@ fn encoded(registry: &Registry) -> String {
     text
 }
 
-fn register_mesh(registry: &mut Registry, figures: &Figures) {
+fn register_mesh(registry: &mut Registry, figures: &Figures, problems: &[Problem]) {
     let Figures { status, peers, tracks } = figures;
     let states = Family::<Label, Gauge>::default();
     for (state, count) in peers {
@@ -91,8 +93,13 @@ fn register_mesh(registry: &mut Registry, figures: &Figures) {
     registry.register("tracks", "Tracks that this node publishes or follows", ConstGauge::new(integer(tracks.len())));
 
     let mut gauges = Tracks { registry, tracks };
-    gauges.gauge("attached", "Whether objects can come: 1 or 0", None, |here| {
-        Some(f64::from(u8::from(here.depth.is_some())))
+    gauges.gauges("attached", "Whether objects can come: 1 or 0", None, |TrackFigures { track, .. }| {
+        if track.here.as_ref()?.depth.is_some() {
+            return Some(1.0);
+        }
+        // People alert on a zero. A node that waits for a publication has nothing to be attached to.
+        let is_due = track.state == "live" || problems.iter().any(|problem| problem.subject == track.track);
+        is_due.then_some(0.0)
     });
     gauges.gauge("depth", "Distance from the origin", None, |here| here.depth.map(f64::from));
     gauges.gauge("children", "Peers that this node feeds", None, |here| Some(here.children.len() as f64));
@@ -117,6 +124,17 @@ fn register_mesh(registry: &mut Registry, figures: &Figures) {
     gauges.counter("missing_objects", "Objects that this node or one of its subscribers has missed", None, |here| {
         here.missing
     });
+}
+
+fn register_problems(registry: &mut Registry, problems: &[Problem]) {
+    let family = Family::<[(&'static str, String); 3], Gauge>::default();
+    for Problem { kind, subject, severity, .. } in problems {
+        // The encoder writes a value as it is, and a subject may be any path.
+        let subject = subject.replace('\\', r"\\").replace('"', r#"\""#);
+        let labels = [("kind", kind.clone()), ("subject", subject), ("severity", severity.name().to_owned())];
+        family.get_or_create(&labels).set(1);
+    }
+    registry.register("problem", "1 for each problem that the node lists", family);
 }
 
 /// A helper that registers per-track metrics.
@@ -250,4 +268,20 @@ fn register_process(registry: &mut Registry, started: SystemTime) {
 
 fn integer(count: usize) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use banyan_system::problems::{Kind, Problems, Report};
+
+    use super::*;
+
+    #[test]
+    fn any_subject_is_a_valid_label() {
+        let (problems, mut registry) = (Problems::default(), Registry::with_prefix("banyan"));
+        problems.raise(Kind::harm("test_full"), Report::new("C:\\\"a\"\n", "", ""));
+        register_problems(&mut registry, &problems.list());
+        let text = encoded(&registry);
+        assert!(text.contains(r#"banyan_problem{kind="test_full",subject="C:\\\"a\"?",severity="harm"} 1"#), "{text}");
+    }
 }

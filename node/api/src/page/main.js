@@ -4,6 +4,7 @@ import { Rates } from './charts.js';
 import { Lags } from './lag.js';
 import { follow, trackPath, view } from './node.js';
 import { Panes } from './panes.js';
+import { Problems } from './problems.js';
 import { Tree, nameOf } from './tree.js';
 import { Watch } from './watch.js';
 
@@ -15,6 +16,7 @@ const at = (id) => document.getElementById(id);
 const tree = new Tree(at('svg'), at('picked'));
 const lags = new Lags(at('lag'), tree);
 const panes = new Panes(choose);
+const problems = new Problems(at('problems'), at('dot'));
 const rates = new Rates(at('charts'));
 const watch = new Watch({ root: at('player'), title: at('player-title'), sum: at('player-sum'), screen: at('screen') });
 let chosen = decodeURIComponent(location.hash.match(/^#track=(.*)$/)?.[1] ?? '') || null;
@@ -54,6 +56,12 @@ function sum(found, offload) {
   return parts.join(' · ');
 }
 
+/** The height that a tree needs: a band for each level, and more where many leaves stand in rows or sites have headings. */
+function treeHeight(nodes, sites) {
+  const levels = Math.max(0, ...nodes.map((node) => node.depth ?? 0)) + (nodes.some((node) => !node.attached) ? 1 : 0);
+  return 76 + levels * (nodes.length > 24 ? 120 : 64) + (sites.sites.length > 1 ? 50 : 0);
+}
+
 async function readTree(self) {
   const track = chosen;
   let found = null;
@@ -71,13 +79,14 @@ async function readTree(self) {
   if (track !== chosen) return;
   lags.read(found ? track : null);
   at('tree-sum').textContent = told;
-  at('tree-none').hidden = Boolean(chosen);
+  at('tree').hidden = !chosen;
   at('watch').disabled = !found;
   document.querySelector('.canvas').hidden = !found;
   if (!found) {
     tree.clear();
     return;
   }
+  at('svg').style.height = `${treeHeight(found.nodes, sites)}px`;
   const moves = tree.show(found, self, sites);
   for (const { node, from, to } of moves.slice(0, MOVES_TOLD)) {
     if (node.peer_id === self) continue; // told by an event of its own
@@ -101,6 +110,7 @@ async function read() {
   const [status, { peers }, { tracks }, sites] = await Promise.all(['status', 'peers', 'tracks', 'sites'].map((what) => view(`/v1/${what}`)));
   panes.sites(sites);
   panes.status(status);
+  problems.show(status.problem_list);
   panes.peers(peers);
   panes.tracks(tracks, rates.take(tracks, performance.now()));
   offer(tracks);
@@ -122,9 +132,8 @@ async function turn() {
   reading = true;
   try {
     await read();
-    well(true);
   } catch (error) {
-    well(false, error.hint ? `${error.message}; ${error.hint}` : 'The node does not answer; trying again.');
+    problems.fail(error.hint ? `${error.message}; ${error.hint}` : 'The node does not answer; trying again.');
   }
   reading = false;
   soon(again ? SOON_MS : EVERY_MS);
@@ -141,12 +150,6 @@ function soon(delay) {
     timer = 0;
     turn();
   }, delay);
-}
-
-function well(up, why = '') {
-  at('dot').className = `dot ${up ? 'up' : 'down'}`;
-  at('trouble').hidden = up;
-  at('trouble').textContent = why;
 }
 
 at('track').addEventListener('change', (event) => choose(event.target.value));

@@ -14,7 +14,7 @@ use super::Shared;
 pub(super) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     img-src 'self' blob:; media-src 'self' blob:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-const FILES: [(&str, &str, &str); 16] = [
+const FILES: [(&str, &str, &str); 17] = [
     ("/", "text/html; charset=utf-8", include_str!("index.html")),
     ("/page/base.css", "text/css; charset=utf-8", include_str!("base.css")),
     ("/page/style.css", "text/css; charset=utf-8", include_str!("style.css")),
@@ -26,6 +26,7 @@ const FILES: [(&str, &str, &str); 16] = [
     ("/page/direct.js", SCRIPT, include_str!("direct.js")),
     ("/page/lag.js", SCRIPT, include_str!("lag.js")),
     ("/page/panes.js", SCRIPT, include_str!("panes.js")),
+    ("/page/problems.js", SCRIPT, include_str!("problems.js")),
     ("/page/sites.js", SCRIPT, include_str!("sites.js")),
     ("/page/mp4.js", SCRIPT, include_str!("mp4.js")),
     ("/page/player.js", SCRIPT, include_str!("player.js")),

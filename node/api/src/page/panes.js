@@ -6,6 +6,8 @@ import { siteMap, trunks } from './sites.js';
 const EVENTS_MAX = 300;
 const TITLES_MAX = 500;
 const CLIENTS_MAX = 500;
+/** Fewer peers than this fit their pane, and need no filter. */
+const FILTERED_MIN = 10;
 
 /** Keeps the rows of a table in step with items, touching only what has changed. */
 class Table {
@@ -38,7 +40,7 @@ class Table {
   }
 }
 
-const STATES = { alive: 'good', live: 'good', suspect: 'warn', waiting: 'warn', dead: 'bad', left: 'dim', ended: 'dim' };
+const STATES = { alive: 'good', live: 'good', suspect: 'dim', waiting: 'dim', dead: 'dim', left: 'dim', ended: 'dim' };
 const count = (number, one, many) => `${number} ${number === 1 ? one : many}`;
 
 export class Panes {
@@ -56,7 +58,8 @@ export class Panes {
         [here ? (here.role === here.state ? here.role : `${here.role}, ${here.state}`) : '–', here ? '' : 'dim'],
         [rates ? rate(rates.bytes) : '', 'n'], [rates ? rate(rates.sent_bytes) : '', 'n'],
         [here?.needs_bytes_per_s ? mbit(here.needs_bytes_per_s) : '', 'n'],
-        [here ? `${here.missing}` : '', here?.missing ? 'n warn' : 'n dim'],
+        [here ? `${here.missing}` : '', here?.missing ? 'n' : 'n dim'],
+        [`${this.viewers[track] ?? ''}`, 'n of-video'],
       ]);
     this.peersTable = new Table(at('peers'), (peer) => peer.peer_id,
       (peer) => [
@@ -71,6 +74,13 @@ export class Panes {
       ({ from, to, copies, load, narrow }) => [
         [`${from} → ${to}`], [`${copies}`, 'n'], narrow ? ['too narrow', 'n bad'] : [load ? mbit(load) : '', 'n'],
       ]);
+    this.camerasTable = new Table(at('cameras'), ([track]) => track,
+      ([track, sends]) => [[button(track)], sends ? ['sends', 'n good'] : ['away', 'n dim']]);
+    this.recordersTable = new Table(at('recorders'), (recorder) => recorder.track,
+      ({ track, file, trouble, written_bytes: written }) => [
+        [track], file && !trouble ? ['recording', 'good'] : [trouble ? 'stands still' : 'waits for the track', 'dim'], [bytes(written), 'n'],
+      ]);
+    this.viewers = {};
     this.siteOf = new Map();
     this.topicsTable = new Table(at('topics'), ([name]) => name, ([name, value, kind = '']) => [[name, 'dim'], [value, `n ${kind}`]]);
     this.clientsTable = new Table(at('clients'), (client) => client.id, (client) =>
@@ -91,27 +101,31 @@ export class Panes {
     const label = status.label ?? shortId(status.peer_id);
     this.names.set(status.peer_id, label);
     this.at('name').textContent = label;
-    document.title = `${label} – Banyan`;
+    document.title = `${status.problems.length ? `(${status.problems.length}) ` : ''}${label} – Banyan`;
     const facts = { mesh: status.mesh, peers: status.peers, links: status.links,
       slots: `${status.capacity - status.slots_free} of ${status.capacity} used`, up: duration(status.uptime_s),
       version: status.version };
     if (this.here) facts.site = this.here;
     if (status.uplink_bytes_per_s) facts.uplink = mbit(status.uplink_bytes_per_s);
-    const viewers = Object.values(status.viewers ?? {}).reduce((sum, some) => sum + some, 0);
+    this.viewers = Object.assign(Object.create(null), status.viewers);
+    const viewers = Object.values(this.viewers).reduce((sum, some) => sum + some, 0);
     if (viewers) facts.viewers = viewers;
+    document.body.classList.toggle('watched', viewers > 0);
+    this.cameras(Object.entries(status.cameras ?? {}));
     this.recorders(status.recorders ?? []);
     this.at('facts').replaceChildren(...Object.entries(facts).map(([name, value]) =>
       element('div', {}, element('dt', {}, name), element('dd', {}, `${value}`))));
   }
 
+  cameras(cameras) {
+    document.querySelector('.cameras').hidden = cameras.length === 0;
+    this.at('cameras-sum').textContent = `${cameras.filter(([, sends]) => sends).length} of ${cameras.length} send`;
+    this.camerasTable.show(cameras);
+  }
+
   recorders(recorders) {
     document.querySelector('.recorders').hidden = recorders.length === 0;
-    this.at('recorders').replaceChildren(...recorders.map(({ track, file, trouble, warning, left_out: leftOut, written_bytes: written }) => {
-      const state = trouble ? `Not being recorded: ${trouble}` : file ?? 'Waits for the track';
-      const words = [state, leftOut.length && `left out: ${leftOut.join(', ')}`, warning].filter(Boolean);
-      const level = trouble ? 'bad' : words.length > 1 ? 'warn' : '';
-      return element('tr', {}, element('td', {}, track), element('td', { class: `words ${level}` }, words.join('; ')), element('td', { class: 'n' }, bytes(written)));
-    }));
+    this.recordersTable.show(recorders);
   }
 
   sites(sites) {
@@ -126,7 +140,11 @@ export class Panes {
   }
 
   tracks(tracks, rates) {
-    this.at('tracks-sum').textContent = tracks.length ? `${tracks.length}` : 'none';
+    this.at('tracks-sum').textContent = tracks.length ? `${tracks.length}` : '';
+    this.at('tracks-none').hidden = tracks.length > 0;
+    this.at('tracks-table').hidden = tracks.length === 0;
+    this.at('on').hidden = !tracks.some(({ state }) => state === 'live');
+    document.querySelector('.rates').hidden = !tracks.some(({ here }) => here);
     this.tracksTable.show(tracks.map((track) => ({ ...track, rates: rates.get(track.track) })));
   }
 
@@ -144,13 +162,17 @@ export class Panes {
     const shown = peers.filter((peer) => text(peer).includes(wanted)).sort((a, b) =>
       (rank[a.state] ?? 4) - (rank[b.state] ?? 4) || compare(site(a), site(b)) || compare(this.nameOf(a.peer_id), this.nameOf(b.peer_id)));
     this.peersTable.show(shown);
+    this.at('peers').closest('.scroll').hidden = peers.length === 0;
+    this.filter.hidden = peers.length < FILTERED_MIN && !wanted;
   }
 
   topics(view) {
-    document.querySelector('.topics').hidden = !Object.values(view).some(Boolean);
+    // The nodes keep streams to each other also where no program uses topics.
+    const uses = ['written', 'received', 'listeners', 'mqtt_clients', 'stored_values', 'asked', 'answered', 'responders'];
+    document.querySelector('.topics').hidden = !uses.some((name) => view[name]);
     this.topicsTable.show([
       ['Messages', `${view.written} written, ${view.received} received`],
-      ['Gaps', `${view.gaps}, with ${count(view.missed, 'message', 'messages')}`, view.gaps ? 'warn' : ''],
+      ['Gaps', `${view.gaps}, with ${count(view.missed, 'message', 'messages')}`],
       ['Listeners', `${view.listeners}, ${bytes(view.queued_bytes)} waiting`],
       ['MQTT clients', `${view.mqtt_clients}`],
       ['Other nodes', `${count(view.writers, 'writer', 'writers')}, ${count(view.readers, 'reader', 'readers')}`],
@@ -205,10 +227,10 @@ export class Panes {
       link_up: () => [`link to ${peer} is up`, ''],
       link_down: () => [`link to ${peer} is down: ${facts.reason}`, ''],
       parent_changed: () => [`${facts.track}: fed by ${this.nameOf(facts.to)} at depth ${facts.depth} (${facts.reason})`, 'good'],
-      parent_lost: () => [`${facts.track}: parent ${peer} is lost: ${facts.reason}`, 'bad'],
+      parent_lost: () => [`${facts.track}: parent ${peer} is lost: ${facts.reason}`, ''],
       peer_lied: () => [`${facts.track}: ${peer} passes on what the origin has not signed, and is left`, 'bad'],
       repaired: () => [`${facts.track}: repaired, objects flow again after ${ms(facts.gap_ms)} (${facts.reason})`, 'good'],
-      stuck: () => [`${facts.track}: no parent: ${facts.reason}`, 'bad'],
+      stuck: () => [`${facts.track}: no parent: ${facts.reason}`, ''],
       child_shed: () => [`${facts.track}: ${peer} is sent to ${facts.to.map((to) => this.nameOf(to)).join(' or ') || 'others'}: ${facts.reason}`, ''],
       uplink_full: () => [`the uplink is full at ${mbit(facts.bytes_per_s)}: ${facts.moved} children were sent to others`, ''],
       slow_child: () => [`${facts.track}: the link of ${peer} is too slow to feed others`, 'bad'],
@@ -217,7 +239,7 @@ export class Panes {
       child_left: () => [`${facts.track}: feeds ${peer} no more: ${facts.reason}`, ''],
       origin_changed: () => [`${facts.track}: published by ${this.nameOf(facts.origin)}`, ''],
       gap: () => [`${facts.track}: ${facts.to - facts.from} objects are missing, from ${facts.from}`, 'bad'],
-      bootstrap_failed: () => [`cannot reach ${facts.address}: ${facts.reason}`, 'warn'],
+      bootstrap_failed: () => [`cannot reach ${facts.address}: ${facts.reason}`, ''],
       library_job: () => [`${facts.kind} ${facts.name}: ${facts.state}, ${facts.phase}`, ''],
       user: () => [`${facts.name}${facts.payload ? `: ${facts.payload}` : ''}`, ''],
       library_changed: () => [`the mesh offers ${count(facts.packages, 'package', 'packages')}`, ''],

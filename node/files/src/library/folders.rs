@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::{
-    LibraryError, Root, Shared, State, lock,
+    Library, LibraryError, Root, Shared, State, lock,
     root::{OUTBOX_MARKER, Presence, new_id},
 };
 
@@ -63,6 +63,29 @@ impl Folder {
                 unshared: Vec::new(),
             },
         }
+    }
+}
+
+/// How a shared folder is doing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FolderState {
+    /// The library stores things in it.
+    Writable,
+    /// The library only reads it.
+    ReadOnly,
+    /// It is not open, for this reason.
+    Closed(String),
+}
+
+impl Library {
+    /// Each shared folder with its state. Touches no disk.
+    pub(crate) fn folder_states(&self) -> Vec<(PathBuf, FolderState)> {
+        let state = |folder: &Folder| match &folder.root {
+            Ok(root) if root.is_read_only() => (root.path.clone(), FolderState::ReadOnly),
+            Ok(root) => (root.path.clone(), FolderState::Writable),
+            Err(reason) => (folder.path.clone(), FolderState::Closed(reason.clone())),
+        };
+        lock(&self.shared.state).folders.iter().map(state).collect()
     }
 }
 
@@ -204,7 +227,7 @@ impl Shared {
         }
         match self.open(path, known.map_or_else(new_id, |(_, id)| id), may_wait).await {
             Err(error) if !may_wait => return Err(error),
-            Err(error) => logging::warn!(%error, "a library folder is shared as soon as it can be opened"),
+            Err(error) => logging::info!(%error, "a library folder is shared as soon as it can be opened"),
             Ok(()) => {}
         }
         self.activate();
@@ -278,7 +301,7 @@ impl Shared {
     }
 
     fn close(&self, path: &Path, root: &Root) {
-        logging::warn!(path = %path.display(), "a library folder was removed, replaced or emptied");
+        logging::info!(path = %path.display(), "a library folder was removed, replaced or emptied");
         if let Some(folder) = lock(&self.state).folders.iter_mut().find(|folder| folder.path == path) {
             folder.root = Err(format!("{}: it is gone", path.display()));
         }

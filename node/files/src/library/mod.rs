@@ -81,7 +81,7 @@ pub use send::{Errand, Links, Listing, Order, Unread};
 use arrival::Turns;
 use buffers::Buffers;
 use folders::Folder;
-pub use folders::Memory;
+pub use folders::{FolderState, Memory};
 use held::{Held, Partial};
 use inbox::Inbox;
 pub use jobs::Kind;

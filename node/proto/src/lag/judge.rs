@@ -143,7 +143,10 @@ impl Evidence<'_> {
         member.behind_objects = member.behind_objects.map(|objects| objects.saturating_add(gauge.earlier));
         let is_overdue = self.head.timeline.age_of(gauge.received, self.head.received, gauge.silence) >= LASTING;
         let is_bottleneck = self.is_bottleneck(gauge);
-        if gauge.pace == Pace::Stalled {
+        // On a reliable track a loss is past, and who holds the track up now matters more.
+        if gauge.missed > 0 && (gauge.stable.is_none() || gauge.pace == Pace::KeepsUp && !is_overdue) {
+            member.set_state(LagState::Losing, &format!("it has just missed {} of the objects", gauge.missed));
+        } else if gauge.pace == Pace::Stalled {
             member.set_state(LagState::Stalled, &subscribers(gauge, "has stopped reading", "have stopped reading"));
             member.holds_up = is_bottleneck;
         } else if is_bottleneck || gauge.pace >= Pace::Busy && gauge.backlog_age >= LASTING {
@@ -158,8 +161,6 @@ impl Evidence<'_> {
             member.set_state(LagState::Slow, "a subscriber still reads or awaits earlier objects");
         } else if gauge.pace == Pace::CutOff {
             member.set_state(LagState::CutOff, &subscribers(gauge, "was cut off", "were cut off"));
-        } else if gauge.missed > 0 {
-            member.set_state(LagState::Losing, &format!("it has just missed {} of the objects", gauge.missed));
         } else {
             member.state = LagState::Current;
         }

@@ -39,6 +39,7 @@ impl Core {
                 self.emit(Event::SlowChild { track: track.to_string(), peer_id: peer.to_string() });
             }
             mesh::Event::TooMuch(track, bytes_per_s, fits_bytes_per_s) => {
+                self.note_overload(&track, "the uplinks do not carry it to everybody", bytes_per_s, fits_bytes_per_s);
                 self.emit(Event::TooMuch { track: track.to_string(), bytes_per_s, fits_bytes_per_s });
             }
             mesh::Event::LinkUp(peer) => {
@@ -55,16 +56,9 @@ impl Core {
         }
     }
 
-    /// Records that another node uses this node's identity key. Logs an error, unless the duplicate is already known.
+    /// Records that another node uses this node's identity key.
     pub(super) fn on_duplicate_identity(&mut self) {
-        if self.mismatches.doubled(Instant::now()) {
-            let identity = self.data_dir.as_ref().map(|dir| dir.identity_path().display().to_string());
-            logging::error!(
-                identity,
-                "another node has this node's identity: its data directory was copied, and neither of the two works. Stop the \
-                 copy, remove its identity file and start it again"
-            );
-        }
+        self.mismatches.doubled(Instant::now());
     }
 
     fn gossip_event(&self, event: &banyan_gossip::Event) -> Option<Event> {
@@ -151,7 +145,8 @@ fn subject(event: &Event) -> Option<&str> {
     }
 }
 
-/// Logs `event` at the level that fits its kind. `label` and `address` are those of its [`subject`].
+/// Logs `event`. What it costs is a problem, which has its own warning, so only the misdeeds of peers are warnings here.
+/// `label` and `address` are those of its [`subject`].
 fn log(event: &Event, label: Option<&str>, address: Option<&str>) {
     match event {
         Event::PeerJoined { peer_id, .. } => logging::info!(peer = peer_id, label, address, "peer joined"),
@@ -182,7 +177,7 @@ fn log(event: &Event, label: Option<&str>, address: Option<&str>) {
         Event::Repaired { track, reason, gap_ms, attach_ms } => {
             logging::info!(track, reason, gap_ms, attach_ms, "repaired");
         }
-        Event::Stuck { track, reason } => logging::warn!(track, reason, "no parent yet; trying on"),
+        Event::Stuck { track, reason } => logging::info!(track, reason, "no parent yet; trying on"),
         Event::ChildShed { track, peer_id, to, reason } => {
             logging::debug!(track, child = peer_id, label, address, ?to, reason, "the child is sent elsewhere");
         }
@@ -199,7 +194,7 @@ fn log(event: &Event, label: Option<&str>, address: Option<&str>) {
             );
         }
         Event::TooMuch { track, bytes_per_s, fits_bytes_per_s } => {
-            logging::warn!(
+            logging::debug!(
                 track,
                 bytes_per_s,
                 fits_bytes_per_s,
@@ -215,9 +210,9 @@ fn log(event: &Event, label: Option<&str>, address: Option<&str>) {
         Event::OriginChanged { track, origin, epoch } => {
             logging::info!(track, origin, label, address, epoch, "origin changed")
         }
-        Event::Gap { track, from, to } => logging::warn!(track, from, to, "objects are missing"),
+        Event::Gap { track, from, to } => logging::debug!(track, from, to, "gap"),
         Event::BootstrapFailed { address, reason } => {
-            logging::warn!(address, reason, "cannot reach the bootstrap address; trying again");
+            logging::info!(address, reason, "cannot reach the bootstrap address; trying again");
         }
         Event::LibraryJob { id, kind, name, state, phase, .. } => {
             logging::debug!(id, kind, name, state, phase, "library job");

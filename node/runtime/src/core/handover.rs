@@ -65,7 +65,7 @@ impl Core {
         let unwanted = self.tracks_handed(Handed::ToNobody);
         if !unwanted.is_empty() {
             let tracks = some_of(&unwanted, NAMES_MAX, ", ");
-            logging::warn!(tracks, "no peer takes the kept objects; they are gone unless another member has them");
+            logging::info!(tracks, "no peer takes the kept objects; they are gone unless another member has them");
         }
         let failed = self.tracks_handed(Handed::Failed);
         if !failed.is_empty() {

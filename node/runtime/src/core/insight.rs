@@ -1,6 +1,6 @@
 //! Collects the facts for `banyan why` and `banyan doctor`.
 
-use std::{path::PathBuf, time::Instant};
+use std::time::Instant;
 
 use banyan_gossip::PeerId;
 use banyan_proto::{
@@ -30,17 +30,8 @@ pub(crate) struct Facts {
     pub(crate) linked: Vec<PeerName>,
     /// The number of linked peers on other machines.
     pub(crate) remote: usize,
-    /// The reasons for failed greetings (handshakes), each with its count.
-    pub(crate) refusals: Vec<(String, u64)>,
-    /// Peers that were seen running as two processes at once.
-    pub(crate) twins: Vec<PeerName>,
     /// Live peers that this node cannot connect to.
     pub(crate) unreachable: Vec<Unreachable>,
-    /// The port on which this node listens.
-    pub(crate) port: Option<u16>,
-    /// Whether another node has this node's identity.
-    pub(crate) doubled: bool,
-    pub(crate) data_dir: Option<PathBuf>,
 }
 
 impl Core {
@@ -73,7 +64,7 @@ impl Core {
         Peers { unreachable: self.unreachable(), ..inspect::peers(&self.mesh) }
     }
 
-    fn unreachable(&self) -> Vec<Unreachable> {
+    pub(super) fn unreachable(&self) -> Vec<Unreachable> {
         let (now, table) = (Instant::now(), self.mesh.table());
         let view = |(peer, failing): (PeerId, &FailedDials)| {
             let PeerName { peer_id, label } = inspect::name(&self.mesh, &peer);
@@ -104,12 +95,7 @@ impl Core {
             standing: self.standing(),
             linked: remote.iter().chain(&local).map(|(peer, _)| inspect::name(&self.mesh, peer)).collect(),
             remote: remote.len(),
-            refusals: self.mismatches.refusals(Instant::now()),
-            twins: self.mismatches.twins(Instant::now()).map(|peer| inspect::name(&self.mesh, &peer)).collect(),
             unreachable: self.unreachable(),
-            port: self.own_addresses.port(),
-            doubled: self.mismatches.is_doubled(Instant::now()),
-            data_dir: self.data_dir.as_ref().map(|dir| dir.path().to_owned()),
         }
     }
 

@@ -36,8 +36,8 @@ pub(crate) enum LagRequest {
     Members(TrackName, Reply),
     /// Asks nobody: the members that were last found to hold up this node's publication.
     Holders(TrackName, Reply),
-    /// The tracks of this node, those most likely to have trouble first.
-    Suspects(oneshot::Sender<Vec<TrackName>>),
+    /// The tracks that this node is publishing to others.
+    Publications(oneshot::Sender<Vec<TrackName>>),
 }
 
 /// The inquiries for lag that are queued, under way, or recent.
@@ -85,7 +85,7 @@ impl Core {
             LagRequest::Holders(track, reply) => {
                 drop(reply.send(self.known_holders(&track).ok_or(NodeError::UnknownTrack(track))));
             }
-            LagRequest::Suspects(reply) => drop(reply.send(self.tracks_by_suspicion(Instant::now()))),
+            LagRequest::Publications(reply) => drop(reply.send(self.running_publications())),
         }
     }
 

@@ -142,24 +142,8 @@ impl Core {
         if is_no_response(reason) && !self.links.contains_key(&peer) {
             let addresses = addresses.iter().map(ToString::to_string).collect();
             self.unreached.failed(now, peer, addresses, reason.to_string());
-            self.warn_of_unreached(now, &peer);
         } else {
             self.unreached.forget(&peer);
-        }
-    }
-
-    /// To be called only when a dial has just failed. Older failures may be from the time before the peer started.
-    fn warn_of_unreached(&mut self, now: Instant, peer: &PeerId) {
-        let is_live = self.mesh.table().live(peer).is_some();
-        if let Some(failing) = self.unreached.take_due_warning(now, peer, is_live) {
-            logging::warn!(
-                %peer,
-                label = mesh::inspect::name(&self.mesh, peer).label,
-                addresses = failing.addresses.join(" "),
-                reason = failing.reason,
-                "the peer is there, but cannot be reached: is a firewall between, or a wireless network that keeps its \
-                 clients apart?"
-            );
         }
     }
 

@@ -116,11 +116,9 @@ impl Mismatches {
         instances.closed_early >= EARLY_CLOSES_MIN
     }
 
-    /// Records that another node has this node's key. Returns `true` unless a duplicate was already seen recently.
-    pub(super) fn doubled(&mut self, now: Instant) -> bool {
-        let news = !self.is_doubled(now);
+    /// Records that another node has this node's key.
+    pub(super) const fn doubled(&mut self, now: Instant) {
         self.doubled = Some(now);
-        news
     }
 
     /// Whether another node was recently seen with this node's key.

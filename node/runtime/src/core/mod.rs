@@ -22,12 +22,13 @@ mod links;
 mod mismatches;
 mod probes;
 mod repairs;
+pub(crate) mod review;
 mod roster;
 mod sites;
 mod spares;
 pub mod standing;
 mod successors;
-mod tracks;
+pub(crate) mod tracks;
 mod unreached;
 mod user_events;
 mod ways;
@@ -56,7 +57,7 @@ use banyan_proto::{
     },
 };
 use banyan_system::{logging, pace::SharedPace, problems::Problems};
-use banyan_transport::host::{Host, HostEvent, Multiaddr, Stream};
+use banyan_transport::host::{Host, HostEvent, Multiaddr, Stranger, Stream};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     task,
@@ -137,6 +138,8 @@ pub(crate) enum Request {
     /// `(peer name, dial back, reply)`: pings the peer. With `dial back`, also asks the peer to dial this node.
     Ping(String, bool, Reply),
     Facts(oneshot::Sender<Facts>),
+    /// Reviews the problems of the mesh and the tracks, given the nodes that have failed admission.
+    Review(Vec<Stranger>, oneshot::Sender<()>),
     Why(String, oneshot::Sender<Result<Why, NodeError>>),
     PeerDetail(String, oneshot::Sender<Result<PeerDetail, NodeError>>),
     /// A request for the current values of the gauges in the metrics.
@@ -291,6 +294,7 @@ pub(crate) struct Core {
     mismatches: Mismatches,
     unreached: Unreached,
     roster: Roster,
+    cable: review::Cable,
     heartbeat: Option<Heartbeat>,
     book_keeper: Option<BookKeeper>,
     uplinks: Uplinks,
@@ -391,6 +395,7 @@ pub(crate) async fn run(parts: Parts) {
         mismatches: Mismatches::default(),
         unreached: Unreached::default(),
         roster: Roster::default(),
+        cable: review::Cable::default(),
         inbox,
         tasks,
         canvasser: Canvasser(canvasser),
@@ -501,7 +506,6 @@ impl Core {
             self.tend_tracks(now);
         }
         self.review_paths(now);
-        self.problems.tend();
         if let Some(heartbeat) = &mut self.heartbeat {
             heartbeat.beat_if_due(now);
         }
@@ -547,6 +551,10 @@ impl Core {
             Request::Lag(request) => self.on_lag_request(request),
             Request::Ping(peer, reach, reply) => self.ping(&peer, reach, reply),
             Request::Facts(reply) => drop(reply.send(self.facts())),
+            Request::Review(strangers, reply) => {
+                self.review(&strangers);
+                let _ = reply.send(());
+            }
             Request::Why(what, reply) => drop(reply.send(self.why(&what))),
             Request::PeerDetail(peer, reply) => drop(reply.send(self.peer_detail(&peer))),
             Request::Repairs(reply) => drop(reply.send(self.repair_views())),
@@ -614,6 +622,7 @@ impl Core {
                 mesh::Output::PersistIncarnation(incarnation) => self.store_incarnation(incarnation),
                 mesh::Output::StreamsWanted { peer } => self.on_streams_wanted(peer),
                 mesh::Output::Open { track, parent, ticket, epoch, origin, terms, age, depth } => {
+                    self.note_origin(&track, origin);
                     self.open_pull(track, parent, ticket, Publication { epoch, origin, terms, depth }, age);
                 }
                 mesh::Output::Close { track, parent, ticket, owed } => self.close_pull(&track, parent, ticket, owed),

@@ -71,6 +71,17 @@ impl Roster {
         self.gone.get(peer).is_some_and(|gone| gone.has_left)
     }
 
+    /// When the last peer went that is still gone, and whether it left in order.
+    pub(super) fn last_gone(&self) -> Option<(Instant, bool)> {
+        self.gone.values().map(|gone| (gone.since, gone.has_left)).max()
+    }
+
+    /// The names of the peers that died at most `span` before `at`, and are still dead.
+    pub(super) fn died_within(&self, span: Duration, at: Instant) -> impl Iterator<Item = String> {
+        let dead = self.gone.values().filter(move |gone| !gone.has_left && gone.since + span >= at);
+        dead.map(|gone| gone.view.label.as_ref().unwrap_or(&gone.view.peer_id).clone())
+    }
+
     /// The dead peers that `table` has forgotten.
     pub(super) fn forgotten(&self, now: Instant, table: &PeerTable) -> impl Iterator<Item = (&PeerId, &Peer)> {
         let dead = self.gone.iter().filter(move |(_, gone)| !gone.has_left && now < gone.since + GONE_LIFETIME);

@@ -65,15 +65,8 @@ impl Core {
         match notice {
             Notice::SiteLearned(site) => logging::info!(site, "learned this node's site from round-trip times"),
             Notice::NarrowLink { track, from, to, carries, needs } => {
+                self.note_overload(&track, &format!("the link from {from} to {to} is too narrow"), needs, carries);
                 let track = track.to_string();
-                logging::warn!(
-                    track,
-                    from,
-                    to,
-                    carries,
-                    needs,
-                    "the link between two sites is too narrow for the track"
-                );
                 self.site.note(Instant::now(), NarrowLink::new(track.clone(), (from, to), carries, needs));
                 self.emit(Event::TooMuch { track, bytes_per_s: needs, fits_bytes_per_s: carries });
             }

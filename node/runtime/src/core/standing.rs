@@ -1,4 +1,4 @@
-//! Whether the node has its mesh and its tracks. `status`, `wait`, `doctor` and the readiness probe all go by this judgement.
+//! Whether the node has its mesh and its tracks: the facts behind `wait`, the readiness probe and the node's problems.
 
 use std::{fmt, time::Instant};
 
@@ -6,13 +6,13 @@ use banyan_gossip::{PeerId, TrackName, table::Status as PeerStatus};
 use banyan_proto::{
     mesh::inspect,
     views::{
-        Event, Peer, Status, Track,
+        Peer, Status, Track,
         peers::PeerName,
         standing::{ListedPeer, PeerList},
     },
 };
 
-use super::{Core, links::DialFor};
+use super::Core;
 
 /// The node's place in its mesh.
 #[derive(Debug, Clone)]
@@ -25,8 +25,6 @@ pub struct Standing {
     pub(crate) suspect: usize,
     /// The peers that were declared dead, and have not come back.
     pub lost: Vec<PeerName>,
-    /// Why the node is cut off. `None` if it has a link, or has no reason to expect other nodes.
-    pub(crate) isolation: Option<String>,
 }
 
 impl Standing {
@@ -102,51 +100,7 @@ impl Core {
         for (_, peer) in self.roster.forgotten(Instant::now(), table) {
             lost.push(PeerName { peer_id: peer.peer_id.clone(), label: peer.label.clone() });
         }
-        let isolation = self.isolation(&status, lost.len());
-        Standing { status, is_leaving: self.stopping, suspect, lost, isolation }
-    }
-
-    /// Why a node without links should have some: it knows peers, has lost them, or was told where to find them.
-    fn isolation(&self, status: &Status, lost: usize) -> Option<String> {
-        if status.links > 0 {
-            return None;
-        }
-        if status.peers > 0 {
-            return Some(format!("{} nodes are known, but none is linked", status.peers));
-        }
-        if lost > 0 {
-            return Some(format!("no other node is left: {lost} lost"));
-        }
-        if let Some(failure) = self.bootstrap_failure() {
-            return Some(format!("the node has no mesh: {failure}"));
-        }
-        let contacts = self.book_keeper.iter().flat_map(|keeper| keeper.book().contacts());
-        match contacts.filter(|(peer, _)| !self.has_left(peer)).count() {
-            0 => None,
-            missing => Some(format!("the node has no mesh: none of its {missing} former peers answers")),
-        }
-    }
-
-    fn has_left(&self, peer: &PeerId) -> bool {
-        self.roster.has_left(peer) || self.mesh.table().status(peer) == Some(PeerStatus::Left)
-    }
-
-    /// Why no bootstrap address has led to a link since the last one. `None` if there is no such address but the node's own.
-    fn bootstrap_failure(&self) -> Option<String> {
-        let bootstraps: Vec<String> = self.bootstraps.borrow().iter().map(ToString::to_string).collect();
-        if bootstraps.is_empty() {
-            return None;
-        }
-        let last = self.events.last(1, |event| matches!(event, Event::BootstrapFailed { .. } | Event::LinkUp { .. }));
-        if let Some(Event::BootstrapFailed { address, reason }) = last.first().map(|view| &view.event)
-            && bootstraps.contains(address)
-        {
-            return Some(format!("it cannot join by {address}: {reason}"));
-        }
-        self.dials.values().find_map(|purpose| match purpose {
-            DialFor::Bootstrap(index) => Some(format!("{} has not answered yet", bootstraps.get(*index)?)),
-            _ => None,
-        })
+        Standing { status, is_leaving: self.stopping, suspect, lost }
     }
 
     /// The peers of the table, and the dead peers that the table has forgotten.
@@ -176,6 +130,8 @@ impl Core {
                 Some(TrackFault::AwaitsHolder)
             } else if self.is_broken_off_here(&track) {
                 Some(TrackFault::OriginGone)
+            } else if track.origin.is_none() && self.has_ended_here(&track) {
+                Some(TrackFault::Ended)
             } else {
                 track_fault(&track, self.is_origin_suspect(&track))
             };
@@ -187,6 +143,13 @@ impl Core {
 
     fn is_broken_off_here(&self, track: &Track) -> bool {
         TrackName::new(&track.track).is_ok_and(|name| self.is_publisher_gone(&name, track.epoch))
+    }
+
+    /// Whether the last publication that has reached this node has ended or paused in order.
+    fn has_ended_here(&self, track: &Track) -> bool {
+        let Some(line) = TrackName::new(&track.track).ok().and_then(|name| self.line_of(&name)) else { return false };
+        let state = line.lock();
+        state.end().is_some() && !state.is_interrupted()
     }
 
     /// Whether the publication `epoch` is over without an end: its publisher was interrupted, or its node is gone.

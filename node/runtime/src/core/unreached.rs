@@ -20,8 +20,6 @@ const FAILED_DIALS_MIN: u32 = 2;
 const FAILURE_LIFETIME: Duration = Duration::from_secs(120);
 /// Time for which a dead peer may still be listed as alive.
 const DEATH_DETECTION: Duration = Duration::from_secs(30);
-/// The minimum interval between two warnings about one peer.
-const WARN_PAUSE: Duration = Duration::from_secs(3600);
 
 /// The failed dials, by peer.
 #[derive(Debug, Default)]
@@ -42,7 +40,6 @@ pub(super) struct FailedDials {
     heard: Option<Instant>,
     /// Whether the peer was heard between the first failure and the last.
     was_heard_between: bool,
-    warned: Option<Instant>,
 }
 
 impl Unreached {
@@ -62,11 +59,10 @@ impl Unreached {
             last: now,
             heard: None,
             was_heard_between: false,
-            warned: None,
         };
         let failing = self.0.entry(peer).or_insert_with(new);
         if now.saturating_duration_since(failing.last) >= FAILURE_LIFETIME {
-            *failing = FailedDials { warned: failing.warned, ..new() };
+            *failing = new();
         }
         let was_heard_between = failing.heard.is_some_and(|at| at > failing.since);
         *failing =
@@ -102,17 +98,6 @@ impl Unreached {
             .filter(move |(peer, failing)| failing.is_alive_but_unreachable(now, is_live(peer)))
             .map(|(peer, at)| (*peer, at))
     }
-
-    /// Returns the failed dials if `peer` is alive but unreachable and a warning is due, and records the time of the
-    /// warning.
-    pub(super) fn take_due_warning(&mut self, now: Instant, peer: &PeerId, is_live: bool) -> Option<&FailedDials> {
-        let failing = self.0.get_mut(peer).filter(|failing| failing.is_alive_but_unreachable(now, is_live))?;
-        if failing.warned.is_some_and(|at| now.saturating_duration_since(at) < WARN_PAUSE) {
-            return None;
-        }
-        failing.warned = Some(now);
-        Some(failing)
-    }
 }
 
 impl FailedDials {
@@ -145,8 +130,6 @@ mod tests {
         unreached.heard(&PEER, at(4));
         assert_eq!(unreached.peers(at(4), |_| true).count(), 0, "it may just have been started again");
         fail(&mut unreached, at(5), PEER);
-        assert!(unreached.take_due_warning(at(5), &PEER, false).is_some());
-        assert!(unreached.take_due_warning(at(6), &PEER, false).is_none(), "it is said once");
         assert_eq!(unreached.peers(at(6), |_| false).count(), 1);
         assert_eq!(unreached.peers(at(5) + FAILURE_LIFETIME, |_| false).count(), 0);
         unreached.forget(&PEER);

@@ -438,6 +438,7 @@ impl Builder {
             book_keeper,
             undelivered: Arc::clone(&node.undelivered),
         }));
+        node.start_watch();
         Ok(node)
     }
 

@@ -30,8 +30,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::admission::Admission;
+use super::{admission::Admission, checkup::Machine};
 use crate::{
+    cameras::Cameras,
     core::{Answer, REPUBLISH_WAIT_MAX, Request, SessionInput, Subject, figures::Figures, insight::Facts},
     event_log::{EventLog, Since},
     meters::Meters,
@@ -90,6 +91,8 @@ pub struct Node {
     meters: Arc<Meters>,
     pub(crate) topics: Arc<Hub>,
     pub(crate) video: VideoStatus,
+    pub(crate) cameras: Cameras,
+    pub(super) machine: Arc<Machine>,
     /// Holds the error if the node could not deliver its remaining objects at shutdown.
     pub(crate) undelivered: Arc<OnceLock<NodeError>>,
 }
@@ -112,10 +115,18 @@ impl Node {
             library,
             admission,
             meters,
+            video: VideoStatus::new(topics.problems.clone()),
+            cameras: Cameras::new(topics.problems.clone()),
+            machine: Arc::new(Machine::new(topics.data_dir.clone(), topics.problems.clone())),
             topics,
-            video: Default::default(),
             undelivered: Arc::default(),
         }
+    }
+
+    /// A handle that does not keep the node in its mesh.
+    pub(super) fn downgrade(&self) -> WeakNode {
+        let (closed, _) = mpsc::channel(1);
+        WeakNode { requests: self.requests.downgrade(), rest: Self { requests: closed, ..self.clone() } }
     }
 
     /// The node's topics.
@@ -409,6 +420,19 @@ impl Node {
     pub async fn leave(&self) -> Result<(), NodeError> {
         self.shutdown().await;
         self.undelivered.get().cloned().map_or(Ok(()), Err)
+    }
+}
+
+/// A [`Node`] for the node's own tasks, which must not keep it from leaving when all other handles are dropped.
+#[derive(Debug)]
+pub(super) struct WeakNode {
+    requests: mpsc::WeakSender<Request>,
+    rest: Node,
+}
+
+impl WeakNode {
+    pub(super) fn upgrade(&self) -> Option<Node> {
+        Some(Node { requests: self.requests.upgrade()?, ..self.rest.clone() })
     }
 }
 

@@ -33,8 +33,15 @@ pub(crate) async fn probe(to: SocketAddr, jumbo: bool) -> Path {
         return Path::Unknown;
     }
     for size in [FULL, JUMBO].into_iter().take(if jumbo { 2 } else { 1 }) {
+        if answers(to, size).await {
+            continue;
+        }
+        // A busy peer or a short outage swallows packets of any size. So small ones must pass between two losses of large ones.
+        if !answers(to, SMALL).await {
+            return Path::Unknown;
+        }
         if !answers(to, size).await {
-            return Path::Narrow(size + 28);
+            return if answers(to, SMALL).await { Path::Narrow(size + 28) } else { Path::Unknown };
         }
     }
     Path::Wide
@@ -87,12 +94,19 @@ mod tests {
 
     /// A responder behind a path that carries packets of up to `largest` bytes.
     async fn path(largest: usize) -> SocketAddr {
+        responder(move |_, length| length <= largest).await
+    }
+
+    /// A responder that answers the packets for whose number and length `passes` holds.
+    async fn responder(passes: impl Fn(u32, usize) -> bool + Send + 'static) -> SocketAddr {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port is free");
         let address = socket.local_addr().expect("it is bound");
         tokio::spawn(async move {
             let mut packet = [0; 10_000];
+            let mut number = 0;
             while let Ok((length, from)) = socket.recv_from(&mut packet).await {
-                if length <= largest {
+                number += 1;
+                if passes(number, length) {
                     let _ = socket.send_to(b"version", from).await;
                 }
             }
@@ -106,6 +120,12 @@ mod tests {
         assert_eq!(probe(path(FULL).await, true).await, Path::Narrow(9_000));
         assert_eq!(probe(path(1_300).await, true).await, Path::Narrow(1_500));
         assert_eq!(probe(path(0).await, true).await, Path::Unknown);
+    }
+
+    #[tokio::test]
+    async fn an_outage_during_the_probe_is_no_narrow_path() {
+        assert_eq!(probe(responder(|number, _| number == 1 || number > 1 + TRIES).await, false).await, Path::Wide);
+        assert_eq!(probe(responder(|number, _| number == 1).await, false).await, Path::Unknown);
     }
 
     #[test]

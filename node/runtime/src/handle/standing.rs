@@ -2,7 +2,7 @@
 
 use banyan_proto::{
     mesh::unstable::Question,
-    views::standing::{PeerList, Recorder, StatusReport},
+    views::standing::{PeerList, StatusReport},
 };
 
 use super::node::Node;
@@ -13,9 +13,6 @@ use crate::{
     },
     types::NodeError,
 };
-
-/// Maximum number of tracks whose faults a status or a checkup names.
-pub(super) const TRACK_FAULTS_MAX: usize = 8;
 
 impl Node {
     /// How the node and its tracks are doing.
@@ -30,25 +27,16 @@ impl Node {
     /// As [`Node::status`], with the counts of suspected and lost peers, and the node's problems.
     pub(crate) async fn status_report(&self) -> Result<StatusReport, NodeError> {
         let standing = self.standing().await?;
-        let mut problems: Vec<String> = standing.unready().map(str::to_owned).into_iter().collect();
-        problems.extend(standing.isolation);
-        let followed = self.track_standings().await?.into_iter().filter(|track| track.is_followed);
-        let mut faults = followed.filter_map(|track| Some(format!("{}: {}", track.track, track.fault?)));
-        problems.extend(faults.by_ref().take(TRACK_FAULTS_MAX));
-        if let more @ 1.. = faults.count() {
-            problems.push(format!("{more} more tracks do not come in"));
-        }
-        let (viewers, recorders) = (self.video.viewers(), self.video.recorders());
-        problems.extend(recorders.iter().filter(|recorder| recorder.trouble.is_some()).map(Recorder::summary));
+        let problem_list = self.problems().list();
         Ok(StatusReport {
             status: standing.status,
             peers_suspect: standing.suspect,
             peers_lost: standing.lost.len(),
-            problems,
-            problem_list: self.problems().list(),
-            cameras: Default::default(),
-            viewers,
-            recorders,
+            problems: problem_list.iter().filter(|it| it.is_harm()).map(|it| it.text.clone()).collect(),
+            problem_list,
+            cameras: self.cameras.states(),
+            viewers: self.video.viewers(),
+            recorders: self.video.recorders(),
         })
     }
 

@@ -18,6 +18,9 @@ use crate::views::checkup::{Checkup, Finding, Level};
 pub(crate) struct Args {
     #[command(flatten)]
     show: Show,
+    /// Exit with 10 also if there is only doubt, which is shown as a warning
+    #[arg(long)]
+    strict: bool,
 }
 
 const EXAMPLES: &str = "EXAMPLES:
@@ -29,8 +32,8 @@ CHECKS:
   of the node that runs: node, peers, clock, version, reachable, packets, mesh, identity, tracks, recording, disk
 
 EXIT CODES:
-  0 nothing fails; there may be warnings
-  10 something fails, as when the node does not answer, is cut off or refused, or has lost a track that it follows";
+  0 no harm is known; there may be doubt, which is shown as a warning
+  10 the node does not answer, or lists harm: something is missing, or does not run";
 
 pub(crate) async fn doctor(args: Args) -> Outcome {
     let checkup = examine(&args.show).await?;
@@ -42,6 +45,9 @@ pub(crate) async fn doctor(args: Args) -> Outcome {
     }
     if level == Level::Fail {
         return Err(Failure::new(Exit::Degraded, "something does not work", "do what is said above"));
+    }
+    if level == Level::Warn && args.strict {
+        return Err(Failure::new(Exit::Degraded, "something may not work", "do what is said above"));
     }
     Ok(())
 }

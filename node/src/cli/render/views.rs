@@ -1,11 +1,20 @@
 //! Tables of the views.
 
+use banyan_system::text::is_unprintable;
+
 use super::{
     Labels, mbit, seconds,
-    style::Style,
+    style::{Paint, Style},
     table::{pairs, table},
 };
-use crate::views::{Track, TrackHere, Tracks, standing::StatusReport};
+use crate::views::{
+    Track, TrackHere, Tracks,
+    problems::{Problem, Severity},
+    standing::{Recorder, StatusReport},
+};
+
+/// The width of the names in the status, of which `incarnation` is the longest.
+const NAME_COLUMNS: usize = 13;
 
 /// The status of a node.
 pub(crate) fn status(style: Style, report: &StatusReport) -> String {
@@ -31,11 +40,52 @@ pub(crate) fn status(style: Style, report: &StatusReport) -> String {
         ("incarnation", status.incarnation.to_string()),
     ];
     lines.extend(report.viewers.iter().map(|(track, count)| ("viewers", format!("{count} of {track}"))));
-    // A recorder in trouble is among the problems.
-    let working = report.recorders.iter().filter(|recorder| recorder.trouble.is_none());
-    lines.extend(working.map(|recorder| ("recording", recorder.summary())));
-    lines.extend(report.problems.iter().map(|problem| ("problem", problem.clone())));
-    pairs(style, &lines)
+    lines.extend(report.cameras.iter().map(|(track, sends)| ("camera", format!("{track} {}", camera(*sends)))));
+    lines.extend(report.recorders.iter().map(|recorder| ("recording", recording(recorder))));
+    let mut text = pairs(style, &lines);
+    // A line that is cut at the terminal's edge would hide what to do.
+    let style = Style { width: None, ..style };
+    for Problem { kind, severity, text: what, remedy, since_s, .. } in problems(report) {
+        let word = if severity == Severity::Harm { "problem" } else { "doubt" };
+        let mut lines = vec![(Paint::Yellow, format!("{word:NAME_COLUMNS$}{what}"))];
+        if !kind.is_empty() {
+            lines.push((Paint::Cyan, format!("{:NAME_COLUMNS$}{kind} for {} → {remedy}", "", seconds(since_s))));
+        }
+        for (paint, line) in lines {
+            text += &(style.line(&[(paint, line.replace(is_unprintable, "?"))]) + "\n");
+        }
+    }
+    text
+}
+
+/// The problems of a node. One of version 0.3.0 has only their texts.
+pub(crate) fn problems(report: &StatusReport) -> Vec<Problem> {
+    if !report.problem_list.is_empty() {
+        return report.problem_list.clone();
+    }
+    let problem = |text: &String| Problem {
+        kind: String::new(),
+        subject: String::new(),
+        severity: Severity::Harm,
+        text: text.clone(),
+        remedy: String::new(),
+        since_s: 0,
+    };
+    report.problems.iter().map(problem).collect()
+}
+
+/// The state of a permanent source.
+const fn camera(sends: bool) -> &'static str {
+    if sends { "sends" } else { "is away" }
+}
+
+/// The state of a recorder. What has gone wrong is among the problems.
+fn recording(recorder: &Recorder) -> String {
+    match &recorder.file {
+        _ if recorder.trouble.is_some() => format!("{} stands still", recorder.track),
+        Some(file) => format!("{} goes into {file}", recorder.track),
+        None => format!("{} is recorded when it is on", recorder.track),
+    }
 }
 
 /// The number of live peers, and those of the suspected and the lost ones if there are any.

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use banyan_system::text::is_unprintable;
 use ratatui::{
     Frame,
     layout::{Constraint, Layout, Rect},
@@ -11,13 +12,14 @@ use ratatui::{
 };
 
 use super::{
-    app::{App, Kind, Overlay, Pane},
+    app::{App, Kind, Overlay, Pane, Snapshot},
     tree,
 };
 use crate::{
     cli::render::{self, mbit, milliseconds},
     views::{
         lag::MemberLag,
+        problems::Problem,
         sites::{Site, Sites},
         topics::TopicsView,
     },
@@ -30,13 +32,15 @@ pub(super) fn draw(app: &mut App, now: Instant, frame: &mut Frame<'_>) {
     let area = frame.area();
     let wide = area.width >= WIDE;
     let events = (area.height / 4).clamp(4, 14);
-    let used = app
-        .snapshot
-        .as_ref()
-        .and_then(|snapshot| snapshot.topics.clone())
-        .filter(|view| *view != TopicsView::default());
-    let [head, topics, body, feed, foot] = Layout::vertical([
+    let used = app.snapshot.as_ref().and_then(|snapshot| snapshot.topics.clone()).filter(are_topics_used);
+    let problems = app.snapshot.as_ref().map_or(0, |snapshot| snapshot.problems.len());
+    // Each problem gets a second line for its remedy, while that leaves most of the screen to the rest.
+    let problem_lines = u16::try_from(2 * problems).unwrap_or(u16::MAX).min(area.height / 4);
+    let video = app.snapshot.as_ref().map(video_summary).unwrap_or_default();
+    let [head, wrong, watched, topics, body, feed, foot] = Layout::vertical([
         Constraint::Length(1),
+        Constraint::Length(problem_lines),
+        Constraint::Length((!video.is_empty()).into()),
         Constraint::Length(used.is_some().into()),
         Constraint::Min(6),
         Constraint::Length(events),
@@ -53,6 +57,8 @@ pub(super) fn draw(app: &mut App, now: Instant, frame: &mut Frame<'_>) {
     let [rates, tracks, sites, peers] = Layout::vertical(heights.into_iter().chain([Constraint::Min(3)])).areas(right);
     let mut canvas = Canvas { app, now, frame };
     canvas.head(head);
+    canvas.problems(wrong);
+    canvas.video(watched, &video);
     if let Some(view) = used {
         canvas.topics(topics, &view);
     }
@@ -80,6 +86,29 @@ fn site_lines(sites: &Sites) -> Vec<(String, String)> {
         (format!(" {}", site.name), format!(" {}{narrow}{links}", site.members.len()))
     };
     sites.sites.iter().filter(|_| sites.are_several()).map(line).collect()
+}
+
+/// Whether programs use topics here. The nodes keep streams to each other also if none does.
+const fn are_topics_used(view: &TopicsView) -> bool {
+    view.written + view.received + view.asked + view.answered > 0
+        || view.listeners + view.mqtt_clients + view.stored_values + view.responders > 0
+}
+
+/// The cameras, viewers and recordings of the node, as far as it has any.
+fn video_summary(snapshot: &Snapshot) -> String {
+    let mut parts = Vec::new();
+    if !snapshot.cameras.is_empty() {
+        let sending = snapshot.cameras.values().filter(|sends| **sends).count();
+        parts.push(format!("{sending} of {} cameras send", snapshot.cameras.len()));
+    }
+    if !snapshot.viewers.is_empty() {
+        parts.push(format!("{} watching", snapshot.viewers.values().sum::<usize>()));
+    }
+    if !snapshot.recorders.is_empty() {
+        let open = snapshot.recorders.iter().filter(|recorder| recorder.is_recording()).count();
+        parts.push(format!("{open} of {} recorders write", snapshot.recorders.len()));
+    }
+    parts.join(" · ")
 }
 
 struct Canvas<'a, 'b> {
@@ -138,13 +167,43 @@ impl Canvas<'_, '_> {
         }
     }
 
+    /// The mark and the colour of a problem's level.
+    fn level(&self, problem: &Problem) -> (&'static str, Style) {
+        if problem.is_harm() { ("✗", self.colour(Color::Red)) } else { ("?", self.colour(Color::Yellow)) }
+    }
+
+    fn problems(&mut self, area: Rect) {
+        let Some(Snapshot { problems, .. }) = &self.app.snapshot else { return };
+        let height = usize::from(area.height);
+        let shown = if problems.len() > height { height.saturating_sub(1) } else { problems.len() };
+        let mut lines = Vec::new();
+        for problem in &problems[..shown] {
+            let (mark, style) = self.level(problem);
+            let text = problem.text.replace(is_unprintable, "?");
+            lines.push(Line::styled(format!(" {mark} {text}"), style.add_modifier(Modifier::BOLD)));
+            if 2 * problems.len() <= height && !problem.remedy.is_empty() {
+                let remedy = problem.remedy.replace(is_unprintable, "?");
+                let age = age(Duration::from_secs(problem.since_s));
+                lines.push(Line::styled(format!("   {age} → {remedy}"), self.dim()));
+            }
+        }
+        if shown < problems.len() {
+            lines.push(Line::styled(format!("   and {} more: banyan status", problems.len() - shown), self.dim()));
+        }
+        self.frame.render_widget(Paragraph::new(lines), area);
+    }
+
+    fn video(&mut self, area: Rect, summary: &str) {
+        let title = Span::styled("   video ", Style::new().add_modifier(Modifier::BOLD));
+        self.frame.render_widget(Line::from(vec![title, Span::styled(format!("  {summary}"), self.dim())]), area);
+    }
+
     fn topics(&mut self, area: Rect, view: &TopicsView) {
         let TopicsView { written, received, gaps, listeners, mqtt_clients, asked, answered, .. } = view;
         let values = view.stored_values + view.cached_values;
         let line = Line::from(vec![
             Span::styled("   topics", Style::new().add_modifier(Modifier::BOLD)),
-            Span::styled(format!("  {written} out · {received} in · "), self.dim()),
-            Span::styled(format!("{gaps} gaps"), if *gaps > 0 { self.colour(Color::Yellow) } else { self.dim() }),
+            Span::styled(format!("  {written} out · {received} in · {gaps} gaps"), self.dim()),
             Span::styled(
                 format!(
                     " · {listeners} listeners · {mqtt_clients} MQTT · {values} values · {asked} asked · {answered} answered"
@@ -156,7 +215,9 @@ impl Canvas<'_, '_> {
     }
 
     fn head(&mut self, area: Rect) {
-        let Some(status) = self.app.snapshot.as_ref().map(|snapshot| &snapshot.status) else { return };
+        let Some(Snapshot { status, problems, .. }) = &self.app.snapshot else { return };
+        // The worst problem comes first.
+        let (mark, level) = problems.first().map_or(("●", self.colour(Color::Green)), |worst| self.level(worst));
         let name = status.label.clone().unwrap_or_else(|| render::short(&status.peer_id).to_owned());
         let used = status.capacity.saturating_sub(status.slots_free);
         let facts = format!(
@@ -174,7 +235,7 @@ impl Canvas<'_, '_> {
                 vec![Span::styled(format!(" {trouble}; trying again"), style)]
             }
             None => vec![
-                Span::styled(" ● ", self.colour(Color::Green)),
+                Span::styled(format!(" {mark} "), level),
                 Span::styled(name, Style::new().add_modifier(Modifier::BOLD)),
                 Span::styled(facts, self.dim()),
             ],
@@ -305,15 +366,23 @@ impl Canvas<'_, '_> {
         self.list(inner, Pane::Tracks, count, |canvas, at| {
             let track = &canvas.app.tracks()[at];
             let shown = if Some(&*track.track) == canvas.app.track() { "▪" } else { " " };
-            let paint = if track.state == "live" { Color::Green } else { Color::Yellow };
+            let paint = if track.state == "live" { canvas.colour(Color::Green) } else { canvas.dim() };
             let missing = track.here.as_ref().map_or(0, |here| here.missing);
             let mut line = vec![
                 Span::raw(format!("{shown}{} ", track.track)),
-                Span::styled(track.state.clone(), canvas.colour(paint)),
+                Span::styled(track.state.clone(), paint),
                 Span::styled(format!(" {}", track.members), canvas.dim()),
             ];
+            if let Some(snapshot) = &canvas.app.snapshot {
+                if snapshot.recorders.iter().any(|it| it.track == track.track && it.is_recording()) {
+                    line.push(Span::raw(" rec"));
+                }
+                if let Some(viewers) = snapshot.viewers.get(&track.track) {
+                    line.push(Span::raw(format!(" {viewers} watching")));
+                }
+            }
             if missing > 0 {
-                line.push(Span::styled(format!(" {missing} missing"), canvas.colour(Color::Red)));
+                line.push(Span::styled(format!(" {missing} missing"), canvas.dim()));
             }
             Line::from(line)
         });
@@ -423,6 +492,7 @@ impl Canvas<'_, '_> {
             ("t", "choose the track"),
             ("q, ctrl-c", "quit"),
             ("", ""),
+            ("✗ ?", "harm, doubt; `banyan status` has the full texts"),
             ("● ◉ ○", "origin, relay, leaf"),
             ("◎ ◌", "volunteer, not attached"),
             ("3/8", "children fed, slots offered"),

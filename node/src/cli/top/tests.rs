@@ -12,8 +12,10 @@ use super::{
     draw::draw,
 };
 use crate::views::{
-    Event, EventView, OffloadView, Peer, Peers, Status, Track, TrackHere, Tracks, TreeNode, TreeView, lag::MemberLag,
+    Event, EventView, OffloadView, Peer, Peers, Status, Track, TrackHere, Tracks, TreeNode, TreeView,
+    lag::MemberLag,
     peers::PeerName,
+    problems::{Problem, Severity},
 };
 
 fn id(name: &str) -> String {
@@ -111,6 +113,10 @@ fn snapshot(tree: &str, nodes: Vec<TreeNode>, bytes: u64) -> Input {
         sites: Default::default(),
         lag: Default::default(),
         status,
+        problems: Vec::new(),
+        cameras: Default::default(),
+        viewers: Default::default(),
+        recorders: Vec::new(),
         topics: Some(Default::default()),
         peers: Peers {
             peers: vec![peer("porch", "dead"), peer("cellar", "alive"), peer("attic", "alive")],
@@ -173,6 +179,30 @@ fn a_member_that_holds_up_the_track_is_named_with_its_lag() {
     app.snapshot.as_mut().expect("it has started").lag.members.push(lab);
     let screen = screen(&mut app, now, 120, 24);
     assert!(screen.contains("held up by lab") && screen.contains("lab holds up: 12 objects, 8.2 s behind"), "{screen}");
+}
+
+#[test]
+fn problems_come_first_and_leave_room_for_the_rest() {
+    let (now, mut app) = (Instant::now(), started(Instant::now()));
+    let problem = |severity, number: usize| Problem {
+        kind: "camera_down".to_owned(),
+        subject: String::new(),
+        severity,
+        text: format!("text {number}"),
+        remedy: "plug it in".to_owned(),
+        since_s: 90,
+    };
+    let snapshot = app.snapshot.as_mut().expect("it has started");
+    snapshot.problems = vec![problem(Severity::Harm, 0), problem(Severity::Doubt, 1)];
+    snapshot.cameras = [("cam/front".to_owned(), true), ("cam/yard".to_owned(), false)].into();
+    snapshot.viewers = [("cam/front".to_owned(), 3)].into();
+    let text = screen(&mut app, now, 80, 24);
+    let expected =
+        " ✗ text 0\n   1m → plug it in\n ? text 1\n   1m → plug it in\n   video   1 of 2 cameras send · 3 watching\n";
+    assert!(text.starts_with(" ✗ hall") && text.contains(expected), "{text}");
+    app.snapshot.as_mut().expect("it has started").problems = (0..40).map(|at| problem(Severity::Harm, at)).collect();
+    let text = screen(&mut app, now, 80, 24);
+    assert!(text.contains(" ✗ text 4\n   and 35 more") && text.contains("◉ attic"), "{text}");
 }
 
 #[test]

@@ -124,6 +124,15 @@ impl List {
         problems.into_iter().map(|(_, problem)| problem).collect()
     }
 
+    pub(super) fn unlisted(&self, now: Instant) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        for entries in self.entries.values() {
+            let unlisted = entries.values().filter(|entry| entry.state != State::Listed);
+            problems.extend(unlisted.take(SHOWN_MAX).map(|entry| entry.view(now)));
+        }
+        problems
+    }
+
     pub(super) fn take_news(&mut self) -> Vec<News> {
         std::mem::take(&mut self.news)
     }
@@ -179,6 +188,7 @@ mod tests {
         for second in 9..20 {
             list.replace(start + SECOND * second, DOWN, vec![report("long")]);
             assert_eq!(subjects(&mut list, start + SECOND * second).len(), usize::from(second >= 10));
+            assert_eq!(list.unlisted(start).len(), usize::from(second < 10));
         }
         list.replace(start + SECOND * 20, DOWN, Vec::new());
         let news = list.take_news();

@@ -48,9 +48,15 @@ impl Kind {
         Self { severity: Severity::Doubt, ..Self::harm(name) }
     }
 
-    /// Harm that has happened. It is logged whenever it is raised, and listed until it is dismissed, or for a day.
+    /// Harm that has [happened](Self::past).
     pub const fn loss(name: &'static str) -> Self {
-        Self { is_past: true, ..Self::harm(name) }
+        Self::harm(name).past()
+    }
+
+    /// The same kind, for what has happened: it is logged whenever it is raised, and listed until it is dismissed, or for a day.
+    #[must_use]
+    pub const fn past(self) -> Self {
+        Self { is_past: true, ..self }
     }
 
     /// The same kind, listed only when it has lasted for `delay`.
@@ -118,6 +124,13 @@ impl Problems {
         self.change(|list, now| list.replace(now, kind, reports));
     }
 
+    /// As [`Self::replace`] for each of `kinds`, with those of `found` that are of that kind.
+    pub fn replace_all(&self, kinds: &[Kind], mut found: Vec<(Kind, Report)>) {
+        for kind in kinds {
+            self.replace(*kind, found.extract_if(.., |(of, _)| of == kind).map(|(_, report)| report));
+        }
+    }
+
     /// A guard for one problem, which is not raised yet.
     pub fn alarm(&self, kind: Kind, subject: impl fmt::Display) -> Alarm {
         Alarm { problems: self.clone(), kind, subject: subject.to_string() }
@@ -147,6 +160,11 @@ impl Problems {
             list.handle_time(now);
             list.listed(now)
         })
+    }
+
+    /// The problems that are not listed, because their delay has not passed or they were dismissed. No check has passed for them.
+    pub fn unlisted(&self) -> Vec<Problem> {
+        self.change(|list, now| list.unlisted(now))
     }
 
     /// Logs the problems whose delay has passed, and forgets old losses. The node calls this every few seconds.

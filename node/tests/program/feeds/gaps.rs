@@ -193,7 +193,9 @@ fn a_follower_whose_publication_has_vanished_with_every_node_says_that_the_publi
     drop(node);
     let node = Process::start(folder.path(), "node", &[]);
     until("the follower says so", || follower.said().contains("the publisher of feed is gone"));
-    assert_eq!(node.run(&["doctor"]).status.code(), Some(10));
+    until("doctor says so", || {
+        String::from_utf8_lossy(&node.run(&["doctor"]).stdout).contains("its publisher is gone")
+    });
     assert_eq!(follower.stop(), Some(9), "{}", follower.said());
 }
 

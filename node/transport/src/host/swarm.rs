@@ -206,8 +206,8 @@ impl Driver {
         }
     }
 
-    /// Warns, at most once a minute, that connections were refused. A second mesh on the same network is no fault, so a
-    /// host with links does not warn of the neighbours that multicast DNS finds.
+    /// Logs, at most once a minute, that connections were refused. A second mesh on the same network is no fault, so it is
+    /// for the node to say whether that is a problem.
     fn warn_of_refusals(&mut self) {
         let neighbours = &self.discovery.neighbours;
         self.door.note_neighbours(|peer| neighbours.addresses(&ids::to_libp2p(peer)).next().is_some());
@@ -221,10 +221,8 @@ impl Driver {
         let ignored = refusals.ignored - before.ignored;
         if refused == 0 {
             logging::warn!(ignored, "connections were dropped, because too many handshakes of their host have failed");
-        } else if !self.links.is_empty() && self.door.strangers().iter().all(|stranger| stranger.is_neighbour) {
-            logging::info!(refused, ignored, "nodes of another mesh, or without this mesh's key, share the network");
         } else {
-            logging::warn!(refused, ignored, "connections with nodes of another mesh, or without this mesh's key");
+            logging::info!(refused, ignored, "connections with nodes of another mesh, or without this mesh's key");
         }
     }
 

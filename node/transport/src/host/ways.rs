@@ -102,6 +102,11 @@ impl Ways {
         dormant.flat_map(Interface::ips).collect()
     }
 
+    /// Whether `ip` belongs to an interface that is switched on and has a carrier.
+    pub fn has_carrier(&self, ip: IpAddr) -> bool {
+        self.interfaces.iter().any(|(_, it)| !self.down.contains(&it.index) && it.ips().any(|own| own == ip))
+    }
+
     /// The subnet used as the site of a node whose first advertised address is `address`, such as `10.1.2.0/24`.
     ///
     /// `None` unless the interface is wired: a wireless node should not relay for its neighbours over the air.

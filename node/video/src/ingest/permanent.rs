@@ -3,18 +3,19 @@
 use std::{io, net::SocketAddr, ops::ControlFlow, time::Duration};
 
 use banyan_gossip::TrackName;
-use banyan_runtime::{Node, NodeError};
+use banyan_runtime::{Node, NodeError, cameras::Camera, unstable::NodeExt};
 use banyan_system::logging;
 use bytes::Bytes;
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
 };
+use tokio_util::sync::CancellationToken;
 
 use super::{
     cutting::{LiveTrack, Parting},
     input::{self, Input},
-    restart::{FailedRun, News, Restart, RestartPauses, is_permanent, keep_running},
+    restart::{FailedRun, News, Restart, RestartPauses, keep_running},
 };
 use crate::rtsp::RtspAddress;
 
@@ -24,7 +25,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(7);
 /// A camera or a sender of MPEG-TS that is published as a live track, and restarted whenever it fails.
 ///
 /// The track pauses while the source is away, and each run is a new publication. Attempts are at most a second apart, or a
-/// minute after a wrong password or an unsupported codec. Each start and stop is logged, but not every failed attempt.
+/// minute after a wrong password or an unsupported codec. A source that stays away is a problem of the node.
 #[derive(Debug, Clone)]
 pub struct PermanentSource {
     track: TrackName,
@@ -52,8 +53,15 @@ impl PermanentSource {
 
     /// Publishes the source until `node` has left the mesh. Dropping the future interrupts the publication.
     pub async fn publish(self, node: Node) {
+        self.publish_until(node, CancellationToken::new()).await;
+    }
+
+    /// As [`Self::publish`], but pauses the track and returns when `stop` is cancelled.
+    #[doc(hidden)]
+    pub async fn publish_until(self, node: Node, stop: CancellationToken) {
+        let runs = Runs { source: &self, node: &node, camera: node.cameras().add(&self.track), stop };
         tokio::select! {
-            () = keep_running(Runs { source: &self, node: &node }, RestartPauses::of_camera()) => {}
+            () = keep_running(runs, RestartPauses::of_camera()) => {}
             () = node.closed() => {}
         }
     }
@@ -76,61 +84,76 @@ impl PermanentSource {
 struct Runs<'a> {
     source: &'a PermanentSource,
     node: &'a Node,
+    camera: Camera,
+    stop: CancellationToken,
 }
 
 impl Restart for Runs<'_> {
     type Output = ();
 
     async fn run_once(&mut self) -> ControlFlow<(), FailedRun> {
-        ControlFlow::Continue(match self.source.open().await {
-            Ok(input) => self.publish(input).await,
-            Err(error) => FailedRun { error, had_begun: false },
-        })
+        let failed = match self.stop.run_until_cancelled(self.source.open()).await {
+            Some(Ok(input)) => self.publish(input).await,
+            Some(Err(error)) => Some(FailedRun { error, had_begun: false }),
+            None => None,
+        };
+        failed.map_or(ControlFlow::Break(()), ControlFlow::Continue)
     }
 
-    async fn rest(&mut self, failed: FailedRun, news: News, pause: Duration) -> ControlFlow<()> {
-        let FailedRun { error, had_begun } = failed;
-        if !had_begun && (news == News::First || news == News::Changed && is_permanent(&error)) {
-            logging::warn!(track = %self.source.track, "the source does not come, and is tried again and again: {error}");
+    async fn rest(
+        &mut self,
+        FailedRun { error, had_begun }: FailedRun,
+        news: News,
+        pause: Duration,
+    ) -> ControlFlow<()> {
+        let what = if had_begun { "the source has gone" } else { "the source does not come" };
+        if had_begun || news == News::First {
+            logging::info!(track = %self.source.track, "{what}: {error}");
         }
-        sleep(pause).await;
-        ControlFlow::Continue(())
+        self.camera.set_down(format!("{what}: {error}"));
+        match self.stop.run_until_cancelled(sleep(pause)).await {
+            Some(()) => ControlFlow::Continue(()),
+            None => ControlFlow::Break(()),
+        }
     }
 }
 
 impl Runs<'_> {
-    /// Publishes the source until it fails.
-    async fn publish(&self, (mut chunks, failure): Input) -> FailedRun {
+    /// Publishes the source until it fails. `None` if it was told to stop.
+    async fn publish(&self, (mut chunks, failure): Input) -> Option<FailedRun> {
         let track = &self.source.track;
         let mut had_begun = false;
-        while let Some(first) = chunks.recv().await {
+        while let Some(first) = self.stop.run_until_cancelled(chunks.recv()).await? {
             let live = match LiveTrack::begin(self.node, track.clone()).await {
                 Ok(live) => live,
-                Err(error) => return FailedRun { error: io::Error::other(error), had_begun },
+                Err(error) => return Some(FailedRun { error: io::Error::other(error), had_begun }),
             };
             had_begun = true;
             logging::info!(%track, "the source has come");
-            if let Err(error) = forward(live, first, &mut chunks).await {
-                logging::warn!(%track, "the source cannot be published: {error}");
-                return FailedRun { error: io::Error::other(error), had_begun };
+            self.camera.set_up();
+            if let Err(error) = self.forward(live, first, &mut chunks).await {
+                return Some(FailedRun { error: io::Error::other(error), had_begun });
             }
-            if !chunks.is_closed() {
-                logging::warn!(%track, "the source has gone: nothing comes any more");
+            if !chunks.is_closed() && !self.stop.is_cancelled() {
+                logging::info!(%track, "the source has gone: nothing comes any more");
+                self.camera.set_down("the source has gone: nothing comes any more");
             }
         }
-        let error = failure.await.unwrap_or_else(|_| io::ErrorKind::UnexpectedEof.into());
-        if had_begun {
-            logging::warn!(%track, "the source has gone: {error}");
-        }
-        FailedRun { error, had_begun }
+        let error = self.stop.run_until_cancelled(failure).await?;
+        Some(FailedRun { error: error.unwrap_or_else(|_| io::ErrorKind::UnexpectedEof.into()), had_begun })
     }
-}
 
-/// Publishes `chunks` until they end or time out.
-async fn forward(mut live: LiveTrack, first: Bytes, chunks: &mut mpsc::Receiver<Bytes>) -> Result<(), NodeError> {
-    live.push(first).await?;
-    while let Ok(Some(chunk)) = timeout(SILENCE_TIMEOUT, chunks.recv()).await {
-        live.push(chunk).await?;
+    /// Publishes `chunks` until they end or time out, or the source is told to stop. Then pauses the track.
+    async fn forward(
+        &self,
+        mut live: LiveTrack,
+        first: Bytes,
+        chunks: &mut mpsc::Receiver<Bytes>,
+    ) -> Result<(), NodeError> {
+        live.push(first).await?;
+        while let Some(Ok(Some(chunk))) = self.stop.run_until_cancelled(timeout(SILENCE_TIMEOUT, chunks.recv())).await {
+            live.push(chunk).await?;
+        }
+        live.pause(if self.stop.is_cancelled() { Parting::Meant } else { Parting::Lost }).await
     }
-    live.pause(Parting::Lost).await
 }

@@ -95,7 +95,7 @@ impl Rtmp {
         let listener = TcpListener::bind(address).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         if !address.ip().is_loopback() && key.is_none() {
-            logging::warn!(%address, "without --rtmp-key only this machine may push here");
+            logging::info!(%address, "without --rtmp-key only this machine may push here");
         }
         Ok(Self { listener, address, key: key.map(|key| blake3::hash(key.as_bytes())) })
     }

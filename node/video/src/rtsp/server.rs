@@ -52,7 +52,7 @@ impl Server {
     pub async fn bind(address: SocketAddr, password: Option<&str>) -> io::Result<Self> {
         let (listener, password) = (TcpListener::bind(address).await?, password.filter(|text| !text.is_empty()));
         if !address.ip().is_loopback() && password.is_none() {
-            logging::warn!(%address, "everyone who reaches this address can play this node's tracks");
+            logging::info!(%address, "everyone who reaches this address can play this node's tracks");
         }
         logging::info!("players can fetch tracks from rtsp://{}", listener.local_addr()?);
         Ok(Self { listener, password: password.map(Arc::from) })

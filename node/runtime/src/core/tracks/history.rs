@@ -65,20 +65,18 @@ impl Core {
         tended.is_busy || shared.losses().has_unreported()
     }
 
-    /// Emits the events and log lines for the objects that have gone missing since the last report.
+    /// Emits the events and raises the problem for the objects that have gone missing since the last report.
     pub(super) fn report_losses(&mut self, now: Instant, track: &TrackName) {
         let Some(local) = self.tracks.get_mut(track) else { return };
         let (gaps, further) = local.shared.losses().take_unreported();
         if !gaps.is_empty() {
             local.history.losses_reported = Some(now);
         }
+        self.note_missing(now, track, &gaps, further);
         self.meters.missing.inc_by(further);
         for (from, to) in gaps {
             self.meters.missing.inc_by(to - from);
             self.emit(Event::Gap { track: track.to_string(), from, to });
-        }
-        if further > 0 {
-            logging::warn!(%track, objects = further, "further objects are missing");
         }
     }
 

@@ -1,16 +1,12 @@
-//! This node's own progress in its tracks, and the log's warning about members that hold up its publications.
+//! This node's own progress in its tracks, and the members that hold up its publications.
 
-use std::{
-    cmp::Reverse,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use banyan_gossip::TrackName;
 use banyan_proto::{
-    unstable::{Gauge, HoldupWatch, LagMeter, Reminders},
-    views::lag::Lag,
+    unstable::{Gauge, HoldupWatch, LagMeter},
+    views::lag::{Lag, MemberLag},
 };
-use banyan_system::logging;
 
 use super::LocalTrack;
 use crate::core::Core;
@@ -22,9 +18,13 @@ pub(super) struct TrackLag {
     epoch: u64,
     meter: LagMeter,
     watch: HoldupWatch,
-    reminders: Reminders,
-    /// Whether the log has told of a holdup, and not yet of its end.
-    is_logged: bool,
+}
+
+impl TrackLag {
+    /// The members that were last found to hold up this node's publication.
+    pub(super) fn holders(&self) -> &[MemberLag] {
+        self.watch.holders()
+    }
 }
 
 /// What the metrics show of a track's lag. Collecting it sends nothing.
@@ -41,7 +41,7 @@ pub struct LagFigures {
 }
 
 impl LocalTrack {
-    fn lag_figures(&self, now: Instant) -> Option<LagFigures> {
+    pub(super) fn lag_figures(&self, now: Instant) -> Option<LagFigures> {
         let line = self.shared.line()?;
         let fresh = TrackLag::default();
         let lag = if self.lag.epoch == line.epoch { &self.lag } else { &fresh };
@@ -54,6 +54,7 @@ impl LocalTrack {
         };
         drop(track);
         figures.gauge.count_followers(&self.shared.lock().epochs);
+        figures.gauge.missed = self.health.missed(now);
         Some(figures)
     }
 }
@@ -65,43 +66,25 @@ impl Core {
         let Some(line) = local.shared.line() else { return };
         let lag = &mut local.lag;
         if lag.epoch != line.epoch {
-            *lag = TrackLag { epoch: line.epoch, reminders: std::mem::take(&mut lag.reminders), ..TrackLag::default() };
+            *lag = TrackLag { epoch: line.epoch, ..TrackLag::default() };
         }
         let mut state = line.lock();
         lag.meter.sample(now, &mut state);
         lag.watch.sample(now, &state, line.held.total(now));
         drop(state);
-        if lag.is_logged && !lag.watch.publisher_waits() {
-            lag.is_logged = false;
-            logging::info!(%track, "the publisher waits no more");
-        }
         if lag.watch.poll_inquiry(now, self.mesh.table().live_len()) {
             self.lag.enqueue(track);
         }
         self.ask_for_due_lag(now);
     }
 
-    /// Takes the result of an inquiry, and logs the members that hold up this node's publication.
+    /// Takes the result of an inquiry about a publication of this node.
     pub(in crate::core) fn report_holders(&mut self, now: Instant, track: &TrackName, found: &Lag) {
         let Some(LocalTrack { lag, .. }) = self.tracks.get_mut(track) else { return };
         if lag.epoch != found.epoch {
             return;
         }
         lag.watch.handle_result(now, found);
-        for holder in lag.watch.holders() {
-            if lag.reminders.is_due(now, holder) {
-                lag.is_logged = true;
-                logging::warn!(
-                    %track,
-                    peer = holder.peer_id,
-                    label = holder.label,
-                    reason = holder.reason,
-                    behind_objects = holder.behind_objects,
-                    behind_ms = holder.behind_ms,
-                    "a member holds up the track"
-                );
-            }
-        }
     }
 
     /// This node's progress in a publication, if it has that publication.
@@ -129,15 +112,10 @@ impl Core {
         Some(known)
     }
 
-    /// This node's tracks: first those with the oldest unread objects, then those that have been silent the longest.
-    pub(in crate::core) fn tracks_by_suspicion(&self, now: Instant) -> Vec<TrackName> {
-        let mut ranked = Vec::new();
-        for (track, local) in &self.tracks {
-            let Some(LagFigures { gauge, unacknowledged, .. }) = local.lag_figures(now) else { continue };
-            let unread = unacknowledged.map_or(gauge.backlog_age, |(_, age)| age);
-            ranked.push((Reverse((unread.as_secs(), gauge.silence)), track.clone()));
-        }
-        ranked.sort_unstable();
-        ranked.into_iter().map(|(_, track)| track).collect()
+    /// The tracks that this node is publishing to others.
+    pub(in crate::core) fn running_publications(&self) -> Vec<TrackName> {
+        let is_running =
+            |local: &LocalTrack| local.published.is_some() && local.ended.is_none() && !local.feeds.is_empty();
+        self.tracks.iter().filter(|(_, local)| is_running(local)).map(|(track, _)| track.clone()).collect()
     }
 }

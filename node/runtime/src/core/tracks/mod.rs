@@ -1,5 +1,6 @@
 //! The tracks of the node: publishing and subscribing.
 
+pub(crate) mod health;
 mod history;
 pub(super) mod lag;
 mod rest;
@@ -77,6 +78,7 @@ pub(super) struct LocalTrack {
     /// Which followers have lost their parent, and how long the origin waits for them.
     orphan_watch: Whereabouts,
     lag: lag::TrackLag,
+    health: health::Health,
     pulls: BTreeMap<StreamKey, Pulling>,
     feeds: BTreeMap<StreamKey, Feeding>,
     /// The counters of the objects and bytes sent to each child.
@@ -140,6 +142,7 @@ impl LocalTrack {
             newest_search: None,
             orphan_watch: Whereabouts::default(),
             lag: lag::TrackLag::default(),
+            health: health::Health::default(),
             pulls: BTreeMap::new(),
             feeds: BTreeMap::new(),
             sent: BTreeMap::new(),

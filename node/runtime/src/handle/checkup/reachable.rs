@@ -2,17 +2,19 @@
 //!
 //! A peer dials all addresses of a node at once, and needs only one to work. Most machines also have addresses that lead
 //! nowhere from outside: bridges of containers and virtual machines, VPNs, link-local ones. Their failure means nothing.
+//!
+//! Nor is it a problem if nobody can dial this node, as behind NAT: the peers that were asked have a link to it all the same.
 
 use std::collections::BTreeSet;
 
 use banyan_proto::views::checkup::{Finding, Level};
 use banyan_transport::host::is_this_machine;
 
-use super::display_name;
+use super::probes::display_name;
 use crate::core::Answer;
 
-const ADVICE: &str = "open the port in the firewall, or listen on a fixed one: --listen /ip4/0.0.0.0/tcp/4001; behind a \
-                      port mapping name the outer address: --advertise HOST:PORT";
+const ADVICE: &str = "nothing to do: this node dials out, and peers forward for it. Behind a port mapping, \
+                      --advertise HOST:PORT lets them dial it directly";
 
 /// Whether `address` belongs to an interface of this machine.
 pub(super) fn is_own(address: &str) -> bool {
@@ -29,10 +31,10 @@ pub(super) fn finding(answers: &[Answer], is_own: impl Fn(&str) -> bool) -> Find
             let seen = "no other machine dialled a TCP address of this node back";
             Finding::new("reachable", Level::Skipped, seen, "look again with peers; UDP is not checked")
         }
-        (None, Some(failed)) => Finding::new("reachable", Level::Fail, could_not(failed), ADVICE),
+        (None, Some(failed)) => Finding::new("reachable", Level::Skipped, could_not(failed), ADVICE),
         (Some(succeeded), Some(failed)) => {
             let seen = format!("{}, but {}", could(succeeded), could_not(failed));
-            Finding::new("reachable", Level::Warn, seen, ADVICE)
+            Finding::new("reachable", Level::Skipped, seen, ADVICE)
         }
         (Some(succeeded), None) => reached(succeeded, is_own),
     }
@@ -70,7 +72,7 @@ fn addresses(answer: &Answer, wanted: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::tests::answer, *};
+    use super::{super::probes::tests::answer, *};
 
     const LAN: &str = "/ip4/10.0.0.1/tcp/1";
     const BRIDGE: &str = "/ip4/172.17.0.1/tcp/1";
@@ -95,9 +97,9 @@ mod tests {
     }
 
     #[test]
-    fn peers_that_cannot_dial_back_are_a_failure_and_some_that_can_a_warning() {
-        assert_eq!(level(&[&[(LAN, false), (BRIDGE, false)]]), Level::Fail);
-        assert_eq!(level(&[&[(LAN, true)], &[(LAN, false)]]), Level::Warn);
+    fn a_node_that_peers_cannot_dial_back_neither_passes_nor_fails() {
+        assert_eq!(level(&[&[(LAN, false), (BRIDGE, false)]]), Level::Skipped);
+        assert_eq!(level(&[&[(LAN, true)], &[(LAN, false)]]), Level::Skipped);
         assert_eq!(level(&[&[]]), Level::Skipped);
     }
 

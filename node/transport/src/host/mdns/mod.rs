@@ -146,7 +146,7 @@ impl Mdns {
                 }
                 Err(error) if self.failed.insert(key) => {
                     let family = if key.1 { "IPv6" } else { "IPv4" };
-                    logging::warn!("no multicast DNS over {family} on {}, it is tried again: {error}", interface.name);
+                    logging::info!("no multicast DNS over {family} on {}, it is tried again: {error}", interface.name);
                 }
                 Err(_) => {}
             }

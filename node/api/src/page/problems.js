@@ -1,0 +1,44 @@
+// The node's list of problems, at the top of the page. The page judges nothing itself.
+
+import { duration, element } from './node.js';
+
+const SHOWN_MAX = 8;
+
+/** A text in which `commands` are set as code. */
+const withCode = (text) => text.split('`').map((part, index) => (index % 2 ? element('code', {}, part) : part));
+
+export class Problems {
+  constructor(list, dot) {
+    Object.assign(this, { list, dot, told: null, ages: [] });
+  }
+
+  /** Shows the problems that the node lists, the worst first. */
+  show(problems) {
+    this.dot.className = `dot ${problems[0]?.severity ?? 'up'}`;
+    const shown = problems.slice(0, SHOWN_MAX);
+    // Only the ages change each second. New elements would end a selection, and be read aloud again.
+    const told = JSON.stringify([problems.length, shown.map(({ kind, text, remedy }) => [kind, text, remedy])]);
+    if (told !== this.told) {
+      this.told = told;
+      this.ages = shown.map(() => element('span', { class: 'soft', 'aria-live': 'off' }));
+      const items = shown.map(({ kind, severity, text, remedy }, index) => element('li', { class: `notice ${severity}`, 'data-kind': kind },
+        element('b', {}, ...withCode(text)), this.ages[index], element('span', { class: 'remedy' }, '→ ', ...withCode(remedy))));
+      if (problems.length > SHOWN_MAX) {
+        items.push(element('li', { class: 'notice' }, element('span', {}, ...withCode(`and ${problems.length - SHOWN_MAX} more, which \`banyan status\` lists`))));
+      }
+      if (!problems.length) items.push(element('li', { class: 'notice well' }, 'All is well.'));
+      this.list.replaceChildren(...items);
+    }
+    shown.forEach(({ kind, severity, since_s: since }, index) => {
+      this.ages[index].textContent = `${severity} · ${kind} · ${duration(since)}`;
+    });
+  }
+
+  /** Says why the node cannot be read. What it listed before is no longer known. */
+  fail(why) {
+    this.dot.className = 'dot down';
+    if (why === this.told) return;
+    this.told = why;
+    this.list.replaceChildren(element('li', { class: 'notice harm' }, element('b', {}, why)));
+  }
+}

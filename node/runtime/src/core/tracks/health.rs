@@ -1,0 +1,214 @@
+//! The problems of the node's tracks.
+//!
+//! A subscriber may wait for ever: for a first publication, after an end or a pause, or while the publisher's node is stopped.
+//! Harm is a publication that has broken off or does not arrive, objects that are missing, and a reader that stands still.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::{PeerId, TrackName};
+use banyan_proto::{
+    relay::Mode,
+    views::lag::{LagState, MemberLag},
+};
+use banyan_system::problems::{Kind, RESTART, Report};
+use banyan_tree::State;
+
+use super::LocalTrack;
+use crate::core::{Core, standing::TrackFault};
+
+/// A supervisor restarts a publisher sooner. The death of its node has taken some seconds to show, so this is less than a restart.
+pub(crate) const PUBLISHER_LOST: Kind = Kind::harm("publisher_lost").after(Duration::from_secs(10));
+pub(crate) const NOT_FED: Kind = Kind::harm("not_fed").after(RESTART);
+pub(crate) const FOLLOWER_WAITS: Kind = Kind::doubt("follower_waits").after(RESTART);
+pub(crate) const OBJECTS_MISSING: Kind = Kind::loss("objects_missing");
+pub(crate) const SKIPPING: Kind = Kind::harm("skipping");
+pub(crate) const TOO_MUCH: Kind = Kind::harm("too_much");
+/// With the 3 s that a holdup takes to be found, these two leave 20 s to act before a reader is cut off.
+pub(crate) const HELD_UP: Kind = Kind::harm("held_up").after(Duration::from_secs(5));
+pub(crate) const READER_STALLED: Kind = Kind::harm("reader_stalled").after(Duration::from_secs(8));
+pub(crate) const SLOWED_DOWN: Kind = Kind::doubt("slowed_down").after(RESTART);
+
+/// A live track counts as skipping for this long after its last gap: longer than the usual interval between scrapes.
+const SKIPPING_FOR: Duration = Duration::from_secs(20);
+/// The mesh repeats its report of an overload every 30 s, for as long as that lasts.
+const OVERLOAD_FOR: Duration = Duration::from_secs(35);
+
+/// What the reviews of a track remember.
+#[derive(Debug, Default)]
+pub(super) struct Health {
+    /// The origin of the last publication that this node was fed.
+    origin: Option<PeerId>,
+    /// The time of the last gap, and the objects that were missed since the last quiet spell.
+    missed: Option<(Instant, u64)>,
+    /// Whether those objects were of a live track that is not kept, where the newest matter and a gap passes.
+    is_skipping: bool,
+    overload: Option<(Instant, Report)>,
+    /// `(consumed, earlier)` of the slowest reader at the last review, if objects waited for it.
+    waiting_at: Option<(u64, u64)>,
+}
+
+impl Health {
+    /// The objects that were missed lately.
+    pub(super) fn missed(&self, now: Instant) -> u64 {
+        match self.missed {
+            Some((at, objects)) if now < at + SKIPPING_FOR => objects,
+            _ => 0,
+        }
+    }
+}
+
+impl LocalTrack {
+    /// Whether every object matters: the publisher has asked for that, or nothing is known of the publication.
+    fn wants_every_object(&self) -> bool {
+        let Some(line) = self.shared.line() else { return true };
+        let track = line.lock();
+        track.mode() == Mode::Reliable || track.keep().is_some()
+    }
+
+    /// The end of an interrupted publication. Its last id is the mark of the interruption, and no object.
+    fn marked_end(&self) -> Option<u64> {
+        let line = self.shared.line()?;
+        let track = line.lock();
+        if track.is_interrupted() { track.end() } else { None }
+    }
+
+    /// Whether objects have waited for a local reader since the last review, and it has taken none.
+    fn is_reader_still(&mut self, now: Instant) -> bool {
+        let mut waiting_at = None;
+        let awaits_holder = self.shared.lock().epochs.awaits_holder();
+        if !awaits_holder
+            && self.wants_every_object()
+            && let Some(figures) = self.lag_figures(now)
+            && figures.gauge.unconsumed() > 0
+        {
+            waiting_at = Some((figures.gauge.consumed, figures.gauge.earlier));
+        }
+        let before = std::mem::replace(&mut self.health.waiting_at, waiting_at);
+        waiting_at.is_some() && waiting_at == before
+    }
+}
+
+impl Core {
+    pub(in crate::core) fn note_origin(&mut self, track: &TrackName, origin: PeerId) {
+        if let Some(local) = self.tracks.get_mut(track) {
+            local.health.origin = Some(origin);
+        }
+    }
+
+    /// Notes that `track` needs more bytes a second than fit, because of `cause`.
+    pub(in crate::core) fn note_overload(&mut self, track: &TrackName, cause: &str, needs: u64, fits: u64) {
+        let mbit = |bytes_per_s: u64| bytes_per_s as f64 / 125_000.0;
+        let text = format!("{track} has {:.1} Mbit/s, and {cause}", mbit(needs));
+        let remedy = format!("publish at most {:.1} Mbit/s, or add nodes with better uplinks", mbit(fits));
+        if let Some(local) = self.tracks.get_mut(track) {
+            local.health.overload = Some((Instant::now(), Report::new(track, text, remedy)));
+        }
+    }
+
+    /// Raises the problem for new `gaps`, and `further` objects. The track may be closed before the next review.
+    pub(super) fn note_missing(&mut self, now: Instant, track: &TrackName, gaps: &[(u64, u64)], further: u64) {
+        let Some(local) = self.tracks.get_mut(track) else { return };
+        let marked_end = local.marked_end();
+        let real = gaps.iter().map(|(from, to)| (to - from).saturating_sub((Some(*to) == marked_end).into()));
+        let objects = real.fold(further, u64::saturating_add);
+        if objects == 0 {
+            return;
+        }
+        let lately = local.health.missed(now).saturating_add(objects);
+        local.health.missed = Some((now, lately));
+        local.health.is_skipping = !local.wants_every_object();
+        if local.health.is_skipping {
+            return self.problems.raise(SKIPPING, skipping(track, lately));
+        }
+        let text = format!("{track}: objects are missing, {} so far", local.shared.losses().total());
+        let remedy = "`banyan events --since all` has their ids; a longer --keep covers longer absences";
+        self.problems.raise(OBJECTS_MISSING, Report::new(track, text, remedy));
+    }
+
+    /// Raises and clears the problems of all tracks. If the node `is_cut_off`, that is the problem, and not what it lacks.
+    pub(in crate::core) fn review_tracks(&mut self, now: Instant, is_cut_off: bool) {
+        let mut found = if is_cut_off { Vec::new() } else { self.supply_problems() };
+        for (track, local) in &mut self.tracks {
+            if let lately @ 1.. = local.health.missed(now)
+                && local.health.is_skipping
+            {
+                found.push((SKIPPING, skipping(track, lately)));
+            }
+            if let Some((at, report)) = &local.health.overload
+                && now < *at + OVERLOAD_FOR
+                && local.ended.is_none()
+            {
+                found.push((TOO_MUCH, report.clone()));
+            }
+            if local.is_reader_still(now) {
+                let text = format!("{track}: a subscriber at this node has stopped reading");
+                found.push((READER_STALLED, Report::new(track, text, "mend or stop the program that reads it")));
+            }
+            found.extend(holdup(track, local.lag.holders()));
+        }
+        let kinds = [PUBLISHER_LOST, NOT_FED, FOLLOWER_WAITS, SKIPPING, TOO_MUCH, HELD_UP, READER_STALLED, SLOWED_DOWN];
+        self.problems.replace_all(&kinds, found);
+    }
+
+    /// The problems of the tracks that have a subscriber here, and do not come in.
+    fn supply_problems(&mut self) -> Vec<(Kind, Report)> {
+        let mut found = Vec::new();
+        // The standings take a walk through all rows.
+        if self.tracks.iter().all(|(track, local)| self.is_plainly_supplied(track, local)) {
+            return found;
+        }
+        for standing in self.track_standings() {
+            let (true, Some(fault), Ok(track)) =
+                (standing.is_followed, standing.fault, TrackName::new(&standing.track))
+            else {
+                continue;
+            };
+            let Some(local) = self.tracks.get(&track) else { continue };
+            let kind = match fault {
+                TrackFault::Unpublished | TrackFault::Ended => continue,
+                TrackFault::OriginGone if local.health.origin.is_some_and(|origin| self.has_left(&origin)) => continue,
+                // Only a position tells of that publication, and not how it has ended.
+                TrackFault::OriginGone if local.shared.line().is_none() => FOLLOWER_WAITS,
+                TrackFault::OriginGone => PUBLISHER_LOST,
+                TrackFault::AwaitsHolder => FOLLOWER_WAITS,
+                TrackFault::Seeking | TrackFault::NotFed(_) => NOT_FED,
+            };
+            let remedy = match kind {
+                PUBLISHER_LOST => format!("start the publisher again, or check its machine; see `banyan why {track}`"),
+                _ => format!("see `banyan why {track}`"),
+            };
+            found.push((kind, Report::new(&track, format!("{track}: {fault}"), remedy)));
+        }
+        found
+    }
+
+    fn is_plainly_supplied(&self, track: &TrackName, local: &LocalTrack) -> bool {
+        if local.shared.lock().epochs.subscribers() == 0 {
+            return true;
+        }
+        let is_fed = self.mesh.tree(track).is_some_and(|tree| matches!(tree.state(), State::Attached | State::Origin));
+        is_fed && !self.awaits_holder(track) && !local.shared.line().is_some_and(|line| line.lock().is_interrupted())
+    }
+}
+
+fn skipping(track: &TrackName, objects: u64) -> Report {
+    let text = format!("{track} skips at this node: objects are missing, {objects} lately");
+    Report::new(track, text, format!("a link or a reader is too slow: see `banyan tree {track} --lag`"))
+}
+
+/// The problem of a publisher that waits for `holders`. To wait for a slow reader is what a reliable track is for.
+fn holdup(track: &TrackName, holders: &[MemberLag]) -> Option<(Kind, Report)> {
+    let worst = holders.iter().find(|holder| holder.state != LagState::Slow).or(holders.first())?;
+    let kind = if worst.state == LagState::Slow { SLOWED_DOWN } else { HELD_UP };
+    let others = if holders.len() > 1 { format!("; so do {} more", holders.len() - 1) } else { String::new() };
+    Some((kind, Report::new(track, worst.sentence(track.as_str()) + &others, remedy_for(track.as_str(), worst))))
+}
+
+/// What to do about a member that does not keep up with `track`.
+pub(crate) fn remedy_for(track: &str, member: &MemberLag) -> String {
+    match member.state {
+        LagState::Starved | LagState::Losing => format!("check that node's link: see `banyan why {track}` there"),
+        LagState::Silent => "check that machine: it may be frozen or cut off".to_owned(),
+        _ => format!("mend or stop the program that reads {track} on that node"),
+    }
+}

@@ -1,0 +1,43 @@
+//! `banyan dismiss`: takes problems off the node's list.
+
+use hyper::Method;
+
+use super::{
+    args::Show,
+    exit::Outcome,
+    library::percent_encode,
+    render::table::pairs,
+    show::{client, print_view},
+};
+use crate::views::problems::ProblemList;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Args {
+    /// The kind of problem, as `banyan status` shows it
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    kind: String,
+    /// Only the problem of this track, peer or path [default: all of the kind]
+    subject: Option<String>,
+    #[command(flatten)]
+    show: Show,
+}
+
+const EXAMPLES: &str = "EXAMPLES:
+  banyan dismiss objects_missing                  the loss is known, and was dealt with
+  banyan dismiss camera_down cam/yard             silent until that camera has been back
+
+EXIT CODES:
+  3 no such problem is listed";
+
+pub(crate) async fn dismiss(Args { kind, subject, show }: Args) -> Outcome {
+    let mut path = format!("/v1/problems/{}", percent_encode(&kind));
+    if let Some(subject) = subject {
+        path += &format!("?subject={}", percent_encode(&subject));
+    }
+    let dismissed: ProblemList = client(&show)?.send(Method::DELETE, &path, None::<&()>).await?;
+    print_view(show.format, dismissed, |style, dismissed| {
+        let lines: Vec<_> = dismissed.problems.iter().map(|problem| ("dismissed", problem.text.clone())).collect();
+        pairs(style, &lines)
+    })
+}
