@@ -173,7 +173,7 @@ impl Listening {
             Some(Item::Value(value)) => self.write("message", self.view(&value, true)),
             Some(Item::Synced { unreached }) => {
                 for writer in self.resumption.take().unwrap_or_default().expired {
-                    self.write_gap(writer, None, GapReason::Expired).await;
+                    self.write_gap(writer, None, GapReason::Expired, true).await;
                 }
                 self.bookmark.has_values |= unreached.is_empty();
                 self.advance_at = self.has_events.then(Instant::now);
@@ -185,7 +185,7 @@ impl Listening {
                 Some(resumption) if gap.reason == GapReason::Expired && self.bookmark.knows(&gap.writer) => {
                     resumption.expired.insert(gap.writer);
                 }
-                _ => self.write_gap(gap.writer, gap.count, gap.reason).await,
+                _ => self.write_gap(gap.writer, gap.count, gap.reason, gap.is_certain).await,
             },
             Some(Item::Refused(writer)) => {
                 let writer = self.labels.name(&self.node, writer).await;
@@ -204,7 +204,7 @@ impl Listening {
         let had_expired = self.resumption.as_mut().is_some_and(|resumption| resumption.expired.remove(&id.writer));
         if had_expired && !self.bookmark.reaches(id) {
             // The gap's count includes what the listener had on its earlier connection.
-            self.write_gap(id.writer, None, GapReason::Expired).await;
+            self.write_gap(id.writer, None, GapReason::Expired, true).await;
         }
         if self.bookmark.has(id) {
             return;
@@ -267,9 +267,9 @@ impl Listening {
         }
     }
 
-    async fn write_gap(&mut self, writer: PeerId, count: Option<u64>, reason: GapReason) {
+    async fn write_gap(&mut self, writer: PeerId, count: Option<u64>, reason: GapReason, is_certain: bool) {
         let writer = self.labels.name(&self.node, writer).await;
-        self.write("gap", Heard::Gap { writer, count, reason: reason.as_str().to_owned() });
+        self.write("gap", Heard::Gap { writer, count, reason: reason.as_str().to_owned(), doubt: !is_certain });
     }
 
     fn write(&mut self, name: &str, heard: Heard) {

@@ -213,8 +213,10 @@ fn messages_outlive_orderly_restarts_unless_their_file_is_damaged_or_the_identit
         } else {
             fs::remove_file(folder.path().join("a/identity")).expect("it is there");
         }
-        let (code, messages, _) = history(&Process::start(folder.path(), "a", &[]));
-        assert_eq!((code, &*messages), (9, ""), "{fault}");
+        // Only a writer itself knows that it has written, and under a new identity it is another.
+        let (code, messages, error) = history(&Process::start(folder.path(), "a", &[]));
+        assert_eq!((code, &*messages), (if fault == "damage" { 9 } else { 0 }, ""), "{fault}");
+        assert!(error.contains("missing"), "{error}");
     }
 }
 
@@ -234,12 +236,13 @@ fn after_an_outage_of_all_nodes_a_listener_is_told_what_it_lacks() {
     }
     // Only `c` knows that `b` has values, and only `a` will speak of its own messages.
     let [a, c] = mesh(folder.path(), [("a", &[]), ("c", &[])]);
-    for (node, told) in [(&a, "not reached"), (&c, "not reached, or have lost values: b\n")] {
+    for (node, told) in [(&a, "are away"), (&c, "unsure of theirs: b\n")] {
         let (code, values, error) = said(node, &["listen", "mode", "--once"]);
-        assert!(code == 9 && values == "mode old\n" && error.contains(told), "{code} {values} {error}");
+        assert!(code == 0 && values == "mode old\n" && error.contains(told), "{code} {values} {error}");
+        assert_eq!(said(node, &["listen", "mode", "--once", "--strict"]).0, 9);
         let (code, _, error) = said(node, &["listen", "log", "--since", "10m", "--once"]);
         assert!(code == 9 && error.contains("missing from a"), "{code} {error}");
-        assert_eq!(said(node, &["listen", "other", "--once"]).0, 0);
+        assert_eq!(said(node, &["listen", "other", "--once", "--strict"]).0, 0);
     }
 }
 
@@ -302,8 +305,26 @@ fn with_a_save_interval_listeners_are_told_of_a_crash_and_not_of_a_stop() {
         node.signal(signal);
         node.ended();
         node = start();
-        let read = said(&node, &["listen", "mode", "--once", "--raw"]);
+        let read = said(&node, &["listen", "mode", "--once", "--raw", "--strict"]);
         assert_eq!((read.0, &*read.1), (code, "saved\n"));
+        assert_eq!(said(&node, &["listen", "mode", "--once"]).0, 0);
+    }
+}
+
+#[test]
+fn a_node_that_has_lost_its_notes_on_writers_says_so_as_a_doubt() {
+    for is_damaged in [true, false] {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let mut node = Process::start(folder.path(), "a", &[]);
+        assert_eq!(said(&node, &["put", "t/k", "kept", "--retain"]).0, 0);
+        node.signal("TERM");
+        assert_eq!(node.ended(), Some(0));
+        let file = folder.path().join("a/topics-writers");
+        if is_damaged { fs::write(file, "damaged") } else { fs::remove_file(file) }.expect("it is changed");
+        let node = Process::start(folder.path(), "a", &[]);
+        let (code, _, error) = said(&node, &["listen", "other/#", "--once"]);
+        assert!(code == 0 && error.lines().count() == 1, "{code} {error}");
+        assert_eq!(said(&node, &["listen", "other/#", "--once", "--strict"]).0, 9);
     }
 }
 
@@ -342,7 +363,7 @@ fn a_node_that_restarts_while_its_only_peer_hangs_names_that_peer() {
     a.signal("TERM");
     assert_eq!(a.ended(), Some(0));
     let a = Process::start(folder.path(), "a", &[]);
-    assert_eq!(said(&a, &["listen", "mode", "--once"]).0, 9);
+    assert_eq!(said(&a, &["listen", "mode", "--once", "--strict"]).0, 9);
     let (code, answers, _) = said(&a, &["ask", "uptime"]);
     assert!(code == 9 && answers.contains("[unreachable]"), "{code} {answers}");
 }
@@ -374,11 +395,16 @@ fn a_timeout_ends_a_command_whose_node_hangs() {
 }
 
 #[test]
-fn an_interrupted_listener_fails_if_it_was_to_count_or_its_writer_is_lost() {
+fn an_interrupted_listener_fails_if_it_was_to_count_or_is_strict_and_its_writer_is_lost() {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    // One peer stays, since a node that is alone misses every peer that has died.
-    let [a, mut b, mut c, _d] = mesh(folder.path(), [("a", &[]), ("b", &[]), ("c", &[]), ("d", &[])]);
-    let cases = [(&["other"][..], 0), (&["other", "--count", "2"], 9), (&["stopped"], 0), (&["killed"], 9)];
+    let [a, mut b, mut c] = mesh(folder.path(), [("a", &[]), ("b", &[]), ("c", &[])]);
+    let cases = [
+        (&["other", "--strict"][..], 0),
+        (&["other", "--count", "2"], 9),
+        (&["stopped", "--strict"], 0),
+        (&["killed"], 0),
+        (&["killed", "--strict"], 9),
+    ];
     let listeners = cases.map(|(words, code)| {
         let (listener, mut lines) = a.follow(&[&["listen", "--format", "jsonl"], words].concat());
         next(&mut lines, |line| line["data"]["kind"] == "synced");

@@ -2,7 +2,7 @@
 
 use banyan_gossip::unstable::TOPICS_BYTES_MAX;
 
-use crate::{Filter, Topic, wire::Field};
+use crate::{Filter, RECORDS, Topic, wire::Field};
 
 /// A set of first topic levels (`a` in `a/b`), each hashed to one of 256 bits. Lookups may give false positives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -27,6 +27,11 @@ impl Levels {
     /// The first levels of all topics that any of `filters` matches.
     pub(crate) fn matching_any(filters: &[Filter]) -> Self {
         filters.iter().map(Self::matching).fold(Self::NONE, Self::with)
+    }
+
+    /// Takes the level of records out of [`Levels::ALL`]. No wildcard matches it, and an idle MQTT server writes nothing else.
+    pub(crate) fn without_records(self) -> Self {
+        if self == Self::ALL { self.without(Self::hashed(first_level(RECORDS))) } else { self }
     }
 
     /// FNV-1a with 32 bits, folded to 8.

@@ -24,9 +24,13 @@ pub const RECORDS: &str = "$banyan/";
 pub const STAMP_STEP: u64 = 8;
 
 pub(crate) const MIB: usize = 1 << 20;
+/// Maximum size of the removals that are older than [`Config::removal_age`].
+pub(crate) const OLD_REMOVALS_BYTES_MAX: usize = 16 * MIB;
 /// Maximum number and size of records, which do not count as last values.
 pub(crate) const RECORDS_MAX: usize = 65_536;
 pub(crate) const RECORDS_BYTES_MAX: usize = 64 * MIB;
+/// Maximum size of the records that are copies of MQTT sessions. They count apart, so that they crowd out no others.
+pub(crate) const SESSION_COPIES_BYTES_MAX: usize = 32 * MIB;
 
 /// The limits of a node. Sizes include the overhead of each entry.
 #[derive(Debug, Clone)]
@@ -48,7 +52,7 @@ pub struct Config {
     pub cached_values: usize,
     /// Maximum size of the cached last values.
     pub cached_values_bytes: usize,
-    /// How long the removal of a last value is remembered.
+    /// The age from which the removal of a last value may be forgotten. The newest 16 MiB of older ones are kept all the same.
     pub removal_age: Duration,
     /// Maximum total size of the listeners' queues. Above it, the longest queue drops its oldest entries.
     pub queue_bytes: usize,

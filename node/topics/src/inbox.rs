@@ -29,7 +29,7 @@ pub enum Item {
         /// Nodes that may have more values or messages, but could not be reached, or have lost values by a damaged file.
         unreached: Vec<PeerId>,
     },
-    /// Messages are permanently lost.
+    /// Messages are lost, or may be.
     Gap(Gap),
     /// This node does not read from this writer for now: the writer has too many readers, or this node has too many writers.
     Refused(PeerId),
@@ -45,6 +45,24 @@ pub struct Gap {
     pub count: Option<u64>,
     /// Why the messages are lost.
     pub reason: GapReason,
+    /// Whether something of the writer is known to be lost. Otherwise the gap is a doubt: nobody knows what the writer wrote last.
+    pub is_certain: bool,
+}
+
+impl Gap {
+    pub(crate) const fn certain(writer: PeerId, count: Option<u64>, reason: GapReason) -> Self {
+        Self { writer, count, reason, is_certain: true }
+    }
+
+    pub(crate) const fn of_lost_writer(writer: PeerId, is_certain: bool) -> Self {
+        Self { writer, count: None, reason: GapReason::WriterLost, is_certain }
+    }
+
+    /// Adds a gap with the same writer and reason.
+    fn absorb(&mut self, other: Self) {
+        self.count = self.count.zip(other.count).map(|(own, other)| own.saturating_add(other));
+        self.is_certain |= other.is_certain;
+    }
 }
 
 /// Why messages are missing.
@@ -59,6 +77,8 @@ pub enum GapReason {
     WriterLost,
     /// This node has no room for more last values.
     Full,
+    /// The writer's file of last values was damaged, so a value may be missing or old.
+    Damaged,
 }
 
 impl GapReason {
@@ -70,6 +90,7 @@ impl GapReason {
             Self::Slow => "slow",
             Self::WriterLost => "writer_lost",
             Self::Full => "full",
+            Self::Damaged => "damaged",
         }
     }
 }
@@ -102,7 +123,7 @@ pub(crate) struct Queue {
     pub(crate) entries: VecDeque<Entry>,
     bytes: usize,
     /// Gaps for the entries that were dropped from the front. They are delivered before `entries`.
-    gaps: BTreeMap<(PeerId, GapReason), Option<u64>>,
+    gaps: BTreeMap<(PeerId, GapReason), Gap>,
     notes: VecDeque<Item>,
     pub(crate) subscriptions: BTreeSet<u64>,
     /// Whether the subscriptions all have the same filters, and differ only in their positions; see `machine/mqtt/positions.rs`.
@@ -149,7 +170,7 @@ impl Default for Doubt {
 pub(crate) struct Inbox {
     pub(crate) queues: BTreeMap<Handle, Queue>,
     pub(crate) bytes: usize,
-    /// The number of gaps reported to listeners. `missed` is the sum of their known message counts.
+    /// The number of certain gaps reported to listeners. `missed` is the sum of their known message counts.
     pub(crate) gaps: u64,
     pub(crate) missed: u64,
 }
@@ -176,9 +197,7 @@ impl Inbox {
 
     pub(crate) fn push_gap(&mut self, listener: Handle, gap: Gap) {
         match self.queues.get_mut(&listener).and_then(|queue| queue.entries.back_mut()) {
-            Some(Entry::Gap(last)) if (last.writer, last.reason) == (gap.writer, gap.reason) => {
-                last.count = sum(last.count, gap.count);
-            }
+            Some(Entry::Gap(last)) if (last.writer, last.reason) == (gap.writer, gap.reason) => last.absorb(gap),
             _ => self.push(listener, Entry::Gap(Box::new(gap)), false),
         }
     }
@@ -193,15 +212,15 @@ impl Inbox {
     /// The next entry of a listener.
     pub(crate) fn pop(&mut self, listener: Handle) -> Option<Entry> {
         let queue = self.queues.get_mut(&listener)?;
-        let entry = if let Some(((writer, reason), count)) = queue.gaps.pop_first() {
-            Entry::Gap(Box::new(Gap { writer, count, reason }))
+        let entry = if let Some((_, gap)) = queue.gaps.pop_first() {
+            Entry::Gap(Box::new(gap))
         } else if let Some(note) = queue.notes.pop_front() {
             Entry::Note(Box::new(note))
         } else {
             queue.pop(&mut self.bytes)?
         };
         if let Entry::Gap(gap) = &entry {
-            self.gaps += 1;
+            self.gaps += u64::from(gap.is_certain);
             self.missed = self.missed.saturating_add(gap.count.unwrap_or(0));
         }
         Some(entry)
@@ -306,7 +325,7 @@ impl Queue {
             Entry::Message(message, reliable, _) => {
                 self.stale |= message.is_retained();
                 self.broken |= reliable;
-                Gap { writer: message.id.writer, count: Some(1), reason: GapReason::Slow }
+                Gap::certain(message.id.writer, Some(1), GapReason::Slow)
             }
             Entry::Gap(gap) => *gap,
             Entry::Value { .. } => {
@@ -320,8 +339,7 @@ impl Queue {
                 return;
             }
         };
-        let count = self.gaps.entry((gap.writer, gap.reason)).or_insert(Some(0));
-        *count = sum(*count, gap.count);
+        self.gaps.entry((gap.writer, gap.reason)).and_modify(|earlier| earlier.absorb(gap)).or_insert(gap);
     }
 }
 
@@ -336,11 +354,7 @@ impl Entry {
         Self::Value { topic: message.topic().clone(), version: Self::version_of(message), is_first }
     }
 
-    fn weight(&self) -> usize {
+    pub(crate) fn weight(&self) -> usize {
         ENTRY_BYTES + if let Self::Message(message, ..) = self { message.weight() } else { 0 }
     }
-}
-
-fn sum(one: Option<u64>, other: Option<u64>) -> Option<u64> {
-    Some(one?.saturating_add(other?))
 }

@@ -38,6 +38,7 @@ pub mod unstable {
         machine::{Positions, SharedMessages},
         message::{ADOPTED, FACT, GUESS, RETRACTION, SKEW_US_MAX},
         scope::Scope,
+        values::SESSION_COPIES,
     };
 }
 

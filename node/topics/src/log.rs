@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    Handle, Message, MessageId, Micros, TIME_MAX, Topic,
+    Filter, Handle, Message, MessageId, Micros, TIME_MAX, Topic,
     advert::Levels,
     message::Source,
     shelf::{Entry, Shelf},
@@ -54,6 +54,8 @@ struct Index {
     forgotten_born: Micros,
     /// The forgotten messages from this number on had QoS 0.
     forgotten_reliable: u64,
+    /// The first levels of the forgotten messages.
+    forgotten_levels: Levels,
 }
 
 /// A *run*: evicted messages that have consecutive numbers and the same topic, and of which all or none had QoS 0.
@@ -115,8 +117,14 @@ fn text(topic: &[u8]) -> &str {
 
 impl Default for Log {
     fn default() -> Self {
-        let index =
-            Index { runs: Shelf::default(), bytes: 0, forgotten: 0, forgotten_born: -TIME_MAX, forgotten_reliable: 0 };
+        let index = Index {
+            runs: Shelf::default(),
+            bytes: 0,
+            forgotten: 0,
+            forgotten_born: -TIME_MAX,
+            forgotten_reliable: 0,
+            forgotten_levels: Levels::NONE,
+        };
         let (reliable, lossy) = Default::default();
         Self { reliable, lossy, index, lossy_bytes: 0, bytes: 0, levels: Levels::NONE, newest: -TIME_MAX }
     }
@@ -128,6 +136,7 @@ impl Log {
         let mut log = Self::default();
         log.index.forgotten = number;
         log.index.forgotten_reliable = number;
+        log.index.forgotten_levels = Levels::ALL;
         log.index.forgotten_born = (time - 1).max(-TIME_MAX);
         log
     }
@@ -243,6 +252,7 @@ impl Log {
         let Some(Entry { head: run, bytes: topic, .. }) = index.runs.first() else { return };
         index.bytes -= RUN_BYTES + topic.len();
         index.forgotten = run.end;
+        index.forgotten_levels = index.forgotten_levels.with(Levels::of(&Topic::known(text(topic))));
         if !run.is_lossy {
             index.forgotten_reliable = run.end;
         }
@@ -276,7 +286,9 @@ impl Log {
     }
 
     /// Converts `start` to a message number, at most `end`. Also returns whether earlier requested messages may be missing.
-    pub(crate) fn resolve(&self, start: Start, end: u64) -> (u64, bool) {
+    /// Only those that `filters` match count, since a listener asks a writer only once that has written below its first levels.
+    /// Give none for copies, whose runs are not in the order of time.
+    pub(crate) fn resolve(&self, start: Start, end: u64, filters: Option<&[Filter]>) -> (u64, bool) {
         let time = match start {
             Start::Number(number) => return (number.min(end), false),
             Start::Time(time) => time,
@@ -284,17 +296,27 @@ impl Log {
         let after =
             |shelf: &Shelf<Head>| shelf.before(end).find(|held| held.head.born < time).map_or(0, |held| held.key + 1);
         let (after_held, index) = (after(&self.reliable).max(after(&self.lossy)), &self.index);
-        let mut runs = index.runs.before(end).map(|run| run.head).take_while(|run| run.end > after_held);
-        match runs.find(|run| run.first_born < time) {
-            Some(run) => (run.end.min(end), run.last_born >= time),
+        let mut runs = index.runs.before(end).take_while(|run| run.head.end > after_held);
+        match runs.find(|run| run.head.first_born < time) {
+            Some(Entry { head: run, bytes: topic, .. }) => (
+                run.end.min(end),
+                run.last_born >= time
+                    && filters.is_none_or(|filters| filters.iter().any(|filter| filter.matches_name(text(topic)))),
+            ),
             None if after_held >= index.forgotten && after_held > 0 => (after_held, false),
-            None => (index.forgotten.min(end), index.forgotten > 0 && index.forgotten_born >= time),
+            None => {
+                let is_wanted = index.forgotten_levels.overlaps(filters.map_or(Levels::ALL, Levels::matching_any));
+                (index.forgotten.min(end), index.forgotten > 0 && index.forgotten_born >= time && is_wanted)
+            }
         }
     }
 }
 
 impl Index {
     fn insert(&mut self, mut first: u64, mut run: Run, topic: &[u8]) {
+        if first < self.forgotten {
+            self.forgotten_levels = Levels::ALL;
+        }
         if first < self.forgotten && !run.is_lossy {
             self.forgotten_reliable = self.forgotten_reliable.max(run.end.min(self.forgotten));
         }

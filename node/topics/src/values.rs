@@ -6,8 +6,12 @@ use std::{
     sync::Arc,
 };
 
-use crate::{Config, Message, MessageId, Micros, RECORDS_BYTES_MAX, RECORDS_MAX, SECOND, Topic};
+use crate::{
+    Config, Message, MessageId, Micros, RECORDS_BYTES_MAX, RECORDS_MAX, SECOND, SESSION_COPIES_BYTES_MAX, Topic,
+};
 
+/// The beginning of the topics of the records that are copies of MQTT sessions.
+pub const SESSION_COPIES: &str = "$banyan/sessions/";
 /// Largest value that is remembered when a will replaces it, in bytes.
 const BEFORE_WILL_BYTES_MAX: usize = 1024;
 
@@ -21,6 +25,7 @@ pub(crate) struct Values {
     pub(crate) durable: Usage,
     pub(crate) cached: Usage,
     records: Usage,
+    session_copies: Usage,
     /// Whether the values of all topics are durable.
     keeps_all: bool,
     /// The topics whose values are stored on disk and have changed since the last save.
@@ -76,6 +81,24 @@ pub(crate) struct Usage {
     pub(crate) bytes: usize,
 }
 
+/// The durable values that share a limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Class {
+    Value,
+    Record,
+    SessionCopy,
+}
+
+impl Class {
+    pub(crate) fn of(topic: &Topic) -> Self {
+        match topic.is_record() {
+            false => Self::Value,
+            true if topic.as_str().starts_with(SESSION_COPIES) => Self::SessionCopy,
+            true => Self::Record,
+        }
+    }
+}
+
 /// The result of a merge.
 #[derive(Debug)]
 pub(crate) enum Merged {
@@ -99,10 +122,11 @@ impl Values {
     }
 
     fn usage(&mut self, topic: &Topic, durable: bool) -> &mut Usage {
-        match durable {
-            true if topic.is_record() => &mut self.records,
-            true => &mut self.durable,
-            false => &mut self.cached,
+        match Class::of(topic) {
+            _ if !durable => &mut self.cached,
+            Class::Value => &mut self.durable,
+            Class::Record => &mut self.records,
+            Class::SessionCopy => &mut self.session_copies,
         }
     }
 
@@ -136,12 +160,11 @@ impl Values {
 
     /// Whether `message` fits the limits for durable or cached values when it replaces the topic's current value.
     pub(crate) fn has_room(&self, message: &Message, durable: bool, config: &Config) -> bool {
-        let (usage, count_max, bytes_max) = if durable && message.topic().is_record() {
-            (self.records, RECORDS_MAX, RECORDS_BYTES_MAX)
-        } else if durable {
-            (self.durable, config.values, config.values_bytes)
-        } else {
-            (self.cached, config.cached_values, config.cached_values_bytes)
+        let (usage, count_max, bytes_max) = match Class::of(message.topic()) {
+            _ if !durable => (self.cached, config.cached_values, config.cached_values_bytes),
+            Class::Value => (self.durable, config.values, config.values_bytes),
+            Class::Record => (self.records, RECORDS_MAX, RECORDS_BYTES_MAX),
+            Class::SessionCopy => (self.session_copies, RECORDS_MAX, SESSION_COPIES_BYTES_MAX),
         };
         let old =
             self.get(message.topic()).filter(|entry| entry.durable == durable).map(|entry| entry.message.weight());
@@ -219,7 +242,7 @@ impl Values {
         if self.next_sweep <= now || self.removals > self.entries.len() / 1000 {
             (self.next_sweep, self.removals) = (now + SECOND, 0);
             self.sweep(|entry| {
-                entry.durable && entry.message.topic().is_record() == beside.is_record() && entry.message.is_void(now)
+                entry.durable && Class::of(entry.message.topic()) == Class::of(beside) && entry.message.is_void(now)
             });
         }
     }

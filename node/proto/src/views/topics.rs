@@ -93,14 +93,17 @@ pub enum Heard {
         /// Unreachable nodes, which may have further messages, and nodes that have lost values by a damaged file.
         unreached: Vec<PeerName>,
     },
-    /// Messages of a writer are permanently lost.
+    /// Messages or last values of a writer are lost, or may be.
     Gap {
         /// The node that wrote the lost messages.
         writer: PeerName,
         /// The number of lost messages. Null if the number is unknown; in that case it is possible that none was lost.
         count: Option<u64>,
-        /// `expired`, `slow`, `writer_lost` or `full`.
+        /// `expired`, `slow`, `writer_lost`, `full` or `damaged`.
         reason: String,
+        /// Whether the gap is only a doubt: nothing is known to be lost.
+        #[serde(default)]
+        doubt: bool,
     },
     /// A writer's messages are not received for now. Either the writer has too many readers, or this node subscribes to
     /// too many writers.
@@ -161,7 +164,7 @@ pub struct TopicsView {
     pub received: u64,
     /// Received messages that were supplied by a node other than their writer.
     pub recovered: u64,
-    /// Gaps that were reported to listeners.
+    /// Gaps that were reported to listeners, without those that are only a doubt.
     pub gaps: u64,
     /// Lost messages, summed over the gaps whose size is known.
     pub missed: u64,

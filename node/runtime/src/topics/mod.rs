@@ -6,6 +6,7 @@
 mod handles;
 mod logs;
 mod names;
+mod problems;
 mod pulse;
 mod questions;
 mod sealed;
@@ -14,9 +15,10 @@ mod streams;
 mod writers;
 
 use std::{
+    any::Any,
     collections::BTreeMap,
     path::Path,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, Mutex, OnceLock, Weak},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -44,7 +46,7 @@ pub use self::{
 };
 use self::{
     names::{Directory, Names},
-    store::{Saved, Store},
+    store::{Lack, Saved, Store},
 };
 use super::types::BuildError;
 
@@ -96,6 +98,8 @@ pub struct Hub {
     pub has_had_peers: bool,
     /// The node's list of problems.
     pub problems: Problems,
+    /// The node's MQTT servers, whose type this crate does not know. The API finds them here, and they find each other.
+    pub servers: Mutex<Vec<Weak<dyn Any + Send + Sync>>>,
 }
 
 #[derive(Debug)]
@@ -130,12 +134,21 @@ pub(crate) struct Stored {
     values: Option<(Store, Vec<Arc<banyan_topics::Message>>)>,
     logs: Option<Vec<u8>>,
     writers: Option<Vec<u8>>,
+    /// Whether the node has had a file of writers, and has lost it.
+    has_lost_writers: bool,
 }
 
 impl Stored {
     pub(crate) fn load(data_dir: Option<&Path>) -> Result<Self, BuildError> {
         let Some(data_dir) = data_dir else { return Ok(Self::default()) };
-        Ok(Self { values: Some(Store::open(data_dir)?), logs: logs::read(data_dir), writers: writers::read(data_dir) })
+        let (store, values) = Store::open(data_dir)?;
+        let (writers, has_lost_writers) = match writers::read(data_dir) {
+            Ok(Some(body)) => (Some(body), false),
+            // A node that stores values has noted that.
+            Ok(None) => (None, !values.is_empty()),
+            Err(_) => (None, true),
+        };
+        Ok(Self { values: Some((store, values)), logs: logs::read(data_dir), writers, has_lost_writers })
     }
 }
 
@@ -163,8 +176,10 @@ impl Hub {
         }
         let noted = stored.writers.and_then(|body| writers::restore(&mut topics, now(), &mesh.mesh, &body));
         let (names, values_bytes) = noted.unzip();
-        let may_lack = store.as_mut().is_some_and(|store| store.may_lack_values(values_bytes, save_interval));
-        let has_lost_values = may_lack && topics.note_damaged_values(now());
+        let has_lost_values = match store.as_mut().and_then(|store| store.lack(values_bytes, save_interval)) {
+            Some(lack) => topics.note_damaged_values(now(), lack == Lack::Certain),
+            None => stored.has_lost_writers && topics.note_damaged_values(now(), false),
+        };
         let ((requests, received), (save, saved)) = (
             mpsc::channel(REQUESTS_MAX),
             watch::channel(Saved { mark: if save_interval.is_some() { u64::MAX } else { 0 }, error: None }),
@@ -178,8 +193,10 @@ impl Hub {
             timer: Instant::now(),
             pulse: Pulse::new(now()),
         };
-        if has_lost_values {
-            logging::warn!("last values may be missing from the file `values`; their listeners are told so for a day");
+        if has_lost_values && !state.topics.has_lost_values() {
+            logging::info!(
+                "this node may have lost last values, or its notes on writers; listeners are told so for a day"
+            );
         }
         // A rewrite of `values` ends the evidence of a loss, and changes the length that the notes have.
         if let Some(data_dir) = &data_dir
@@ -204,8 +221,10 @@ impl Hub {
             problems,
             data_dir,
             has_had_peers,
+            servers: Mutex::default(),
         });
         hub.spawn(Arc::clone(&hub).run_timer());
+        hub.spawn(problems::keep_listed(Arc::clone(&hub)));
         if let Some(store) = store {
             hub.tasks.spawn(store.run(Arc::clone(&hub), save, save_interval));
         }

@@ -47,8 +47,17 @@ pub struct Saved {
 enum Found {
     Whole,
     Missing,
-    /// With corrupt bytes, or cut short.
+    /// It ends within a record, as after a power cut.
+    Cut,
+    /// With corrupt bytes.
     Damaged,
+}
+
+/// Whether a file lacks values that were acknowledged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lack {
+    Certain,
+    Possible,
 }
 
 #[derive(Debug)]
@@ -91,27 +100,26 @@ impl Store {
         if loaded.damaged || !is_whole {
             state_file.set_copy_aside(&format!("only {} last values can be read, and are used", loaded.values.len()));
         } else if is_truncated {
-            let values = loaded.values.len();
-            logging::warn!(values, "the file of last values is cut short, as by a power cut; the newest may be lost");
+            return Ok((loaded.values, Found::Cut));
         } else {
             return Ok((loaded.values, Found::Whole));
         }
         Ok((loaded.values, Found::Damaged))
     }
 
-    /// Whether the file may lack values that were acknowledged. `noted_bytes` is its length in the [notes](super::writers) of the
+    /// What the file lacks. `noted_bytes` is its length in the [notes](super::writers) of the
     /// last run, if there are any: 0 unless that run has saved all and stopped in good order.
-    pub(super) fn may_lack_values(&mut self, noted_bytes: Option<u64>, interval: Option<Duration>) -> bool {
+    pub(super) fn lack(&mut self, noted_bytes: Option<u64>, interval: Option<Duration>) -> Option<Lack> {
         // A file that is cut between two records looks whole.
-        if self.found == Found::Whole && fs::metadata(&self.path).is_ok_and(|file| Some(file.len()) < noted_bytes) {
-            logging::warn!("the file of last values is shorter than at the last stop");
+        if fs::metadata(&self.path).is_ok_and(|file| Some(file.len()) < noted_bytes) {
             self.found = Found::Damaged;
         }
         match self.found {
-            Found::Damaged => true,
+            Found::Damaged => Some(Lack::Certain),
             // Only the notes can tell whether there should be a file.
-            Found::Missing => noted_bytes.is_some(),
-            Found::Whole => interval.is_some() && noted_bytes == Some(0),
+            Found::Missing => noted_bytes.map(|_| Lack::Certain),
+            Found::Cut => Some(Lack::Possible),
+            Found::Whole => (interval.is_some() && noted_bytes == Some(0)).then_some(Lack::Possible),
         }
     }
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use banyan_gossip::MeshName;
-use banyan_system::logging;
+use banyan_system::{logging, state_file::Loss};
 use banyan_topics::{Now, Packer, Topics, Unpacker};
 use tokio::{
     task::{JoinSet, spawn_blocking},
@@ -30,11 +30,8 @@ const SYNCS_MAX: usize = 4;
 /// The pause after a failed save.
 const RETRY: Duration = Duration::from_secs(5);
 
-pub(super) fn read(data_dir: &Path) -> Option<Vec<u8>> {
-    FILE.read(data_dir).unwrap_or_else(|error| {
-        logging::warn!(%error, "the former writers of topics cannot be read; listeners are not told if one is absent");
-        None
-    })
+pub(super) fn read(data_dir: &Path) -> Result<Option<Vec<u8>>, Loss> {
+    FILE.read(data_dir)
 }
 
 /// Gives `topics` the notes in `body`, unless they are of another mesh. Returns the names, and the least length of `values`.

@@ -1,6 +1,6 @@
 //! `banyan listen`: prints the messages of topics.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use banyan_api::query::parse_timeout;
 use banyan_topics::Filter;
@@ -35,12 +35,15 @@ pub(crate) struct Args {
     /// End after this many messages
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// End with code 6 when no message has come for this long; with 9 if some may be missing
+    /// End with code 6 when no message has come for this long
     #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     timeout: Option<Duration>,
     /// Print only the payloads, unchanged, each with a line end
     #[arg(long, conflicts_with = "format")]
     raw: bool,
+    /// End with code 9 also on a doubt, such as a writer that is out of reach
+    #[arg(long)]
+    strict: bool,
     #[command(flatten)]
     show: Show,
 }
@@ -53,8 +56,7 @@ const EXAMPLES: &str = "EXAMPLES:
   banyan listen '#' --format jsonl | jq -r .data.payload
 
 Gaps and unreachable writers are told on standard error, or as lines of JSON.
-The code is 9 after a gap. It is also 9 for an unreachable writer with --once, at Ctrl-C or --timeout,
-and if --count ends among the first last values or past messages.";
+The code is 9 if something is known to be lost, and with --strict also if something may be.";
 
 /// Output is written in pieces of up to this many bytes.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -63,20 +65,19 @@ const END_TIMEOUT: Duration = Duration::from_secs(2);
 /// The hint for output that its reader has not taken.
 const UNREAD: &str = "the reader of the output has not taken all of them, and its last line may be cut";
 
-/// The hint for the nodes that `synced` names.
-const DOUBT_HINT: &str = "see `banyan peers`. A running node is named while it has met no peer, and for a day after it has \
-                          lost stored values; its log says why";
-
 /// The state of `banyan listen`: pending output and the count of messages so far.
 struct ListenState<'a> {
     args: &'a Args,
     out: Vec<u8>,
     messages: u64,
-    /// Whether the output is only good if `synced` names nobody: with `--once` or `--since`, or if it has a last value.
+    /// Whether `--count` waits for `synced`, which tells of what may be missing: with `--once` or `--since`, or if it has a last value.
     needs_sync: bool,
     is_synced: bool,
-    /// The remedy for the last gap.
-    gap_hint: Option<&'static str>,
+    /// The remedy for the last known loss.
+    loss_hint: Option<&'static str>,
+    has_doubt: bool,
+    /// The ids of the writers that have been named. A doubt about one of them is not said again.
+    named: BTreeSet<String>,
 }
 
 pub(crate) async fn listen(args: Args) -> Outcome {
@@ -96,7 +97,9 @@ pub(crate) async fn listen(args: Args) -> Outcome {
         messages: 0,
         needs_sync: args.once || args.since.is_some(),
         is_synced: false,
-        gap_hint: None,
+        loss_hint: None,
+        has_doubt: false,
+        named: BTreeSet::new(),
     };
     let ended = tokio::select! {
         heard = hearing.run(&mut lines, &stdout) => Some(heard),
@@ -113,18 +116,20 @@ pub(crate) async fn listen(args: Args) -> Outcome {
     let time = started.elapsed() + since;
     let is_quiet = matches!(&ended, Some(Err(failure)) if failure.exit == Exit::Timeout);
     match ended {
-        Some(_) if is_quiet && hearing.is_synced => check_writers(&client, &args.filters, time).await?,
-        Some(_) if is_quiet && hearing.messages > 0 => {
-            let message = "the output may be incomplete or old, because not all writers have answered in time";
-            return Err(Failure::new(Exit::Partial, message, "give --timeout at least 5s"));
-        }
+        Some(_) if is_quiet && hearing.is_synced => hearing.check_writers(&client, time).await,
+        Some(_) if is_quiet && hearing.messages > 0 => hearing.doubt("not all writers have answered within --timeout"),
         Some(_) if is_quiet => {}
         Some(heard) => heard?,
         None if args.once || args.count.is_some() => return Err(interrupted("the output is incomplete")),
-        None => check_writers(&client, &args.filters, time).await?,
+        None => hearing.check_writers(&client, time).await,
     }
-    match hearing.gap_hint {
-        Some(hint) => Err(Failure::new(Exit::Partial, "messages were missing, or may have been", hint)),
+    match hearing.loss_hint {
+        Some(hint) => Err(Failure::new(Exit::Partial, "messages or last values are missing", hint)),
+        None if hearing.has_doubt && args.strict => Err(Failure::new(
+            Exit::Partial,
+            "messages or last values may be missing",
+            "see `banyan peers`; a writer that is gone for good can be dismissed with `banyan dismiss writer_absent`",
+        )),
         None if is_quiet => Err(no_message()),
         None => Ok(()),
     }
@@ -139,33 +144,20 @@ fn no_message() -> Failure {
     Failure::new(Exit::Timeout, "no message came in time", "is the filter right? try '#'")
 }
 
-fn names(nodes: &[PeerName]) -> String {
-    nodes.iter().map(name).collect::<Vec<_>>().join(", ")
-}
-
-fn doubt(unreached: &[PeerName]) -> String {
-    format!(
-        "last values may be missing or old, because these writers were not reached, or have lost values: {}",
-        names(unreached)
-    )
-}
-
-/// Fails if the node still waits for a writer that was lost in the last `time`, or hangs. A gap would have been told only later.
-async fn check_writers(client: &Client, filters: &[Filter], time: Duration) -> Outcome {
-    let path = path(filters, time) + "&lost";
-    let answer = async { Lines::new(client.clone(), client.stream(&path).await?).next().await };
-    let message = match timeout(END_TIMEOUT, answer).await {
-        Ok(Ok(Heard::Synced { unreached })) if !unreached.is_empty() => {
-            format!(
-                "messages may be missing from nodes that are out of reach, or have lost values: {}",
-                names(&unreached)
-            )
+/// Why a gap has this `reason`, and the remedy.
+fn explain(reason: &str) -> (&'static str, &'static str) {
+    match reason {
+        "expired" => ("they had left its log", "a log holds 10 minutes within 32 MiB; use a track for heavy streams"),
+        "slow" => ("this listener was too slow", "read faster, or raise `topics-queue`"),
+        "writer_lost" => {
+            ("it has stopped, crashed or stays away", "with `banyan put --wait 1` a message outlives its writer")
         }
-        Err(_) => "messages may be missing, because the node does not answer".to_owned(),
-        // A node that is older or stopping cannot tell.
-        Ok(_) => return Ok(()),
-    };
-    Err(Failure::new(Exit::Partial, message, "listen again with --since to get what is still to be had"))
+        "damaged" => (
+            "its file of last values was damaged",
+            "write the values again, then run `banyan dismiss values_lost` on that node",
+        ),
+        _ => ("this node has no room for more last values", "listen to fewer topics"),
+    }
 }
 
 impl ListenState<'_> {
@@ -195,61 +187,43 @@ impl ListenState<'_> {
 
     /// Handles one line of the stream, and returns whether to keep listening.
     fn handle_line(&mut self, heard: Heard) -> Outcome<bool> {
-        // The count is reached, but the node has yet to say whether the output is complete.
-        if Some(self.messages) == self.args.count {
-            return match heard {
-                Heard::Synced { unreached } if unreached.is_empty() => Ok(false),
-                Heard::Synced { unreached } => Err(Failure::new(Exit::Partial, doubt(&unreached), DOUBT_HINT)),
-                Heard::Gap { .. } => {
-                    Err(Failure::new(Exit::Partial, "messages may be missing", "listen without --count to see whose"))
-                }
-                _ => Ok(true),
-            };
-        }
-        let is_text = self.args.show.format == Format::Table;
-        self.is_synced |= matches!(heard, Heard::Synced { .. });
-        if !is_text {
+        // Once the count is reached, the node has yet to say whether the output is complete.
+        let is_counted = Some(self.messages) == self.args.count;
+        let is_printed = self.args.show.format != Format::Table && !is_counted;
+        if is_printed {
             self.out.extend(items(Heard::SCHEMA, std::slice::from_ref(&heard)).bytes());
         }
-        let (warning, goes_on) = match heard {
+        let is_synced = matches!(heard, Heard::Synced { .. });
+        self.is_synced |= is_synced;
+        let warning = match heard {
+            Heard::Message { .. } if is_counted => None,
             Heard::Message { topic, content, last_value, .. } => {
                 if self.args.raw {
                     self.out.extend(bytes_of(content).into_iter().chain([b'\n']));
-                } else if is_text {
+                } else if !is_printed {
                     self.out.extend(format!("{} {}\n", escaped(topic.as_bytes()), escaped(&bytes_of(content))).bytes());
                 }
                 self.messages += 1;
                 self.needs_sync |= last_value;
                 return Ok(Some(self.messages) != self.args.count || (self.needs_sync && !self.is_synced));
             }
-            Heard::Synced { unreached } if unreached.is_empty() => return Ok(!self.args.once),
-            Heard::Synced { unreached } if self.args.once => {
-                return Err(Failure::new(Exit::Partial, doubt(&unreached), DOUBT_HINT));
+            Heard::Synced { unreached } => self.note_doubt(&unreached).map(|names| {
+                format!("last values may be missing or old: these writers are away, or unsure of theirs: {names}")
+            }),
+            Heard::Gap { writer, reason, doubt: true, .. } => self
+                .note_doubt(&[writer])
+                .map(|name| format!("messages may be missing from {name}: {}", explain(&reason).0)),
+            Heard::Gap { writer, count, reason, doubt: false } => {
+                let (why, hint) = explain(&reason);
+                self.loss_hint = Some(hint);
+                self.named.insert(writer.peer_id.clone());
+                let what = if reason == "damaged" { "last values" } else { "messages" };
+                let what = count.map_or(what.to_owned(), |count| format!("{count} of the messages"));
+                Some(format!("{what} are missing from {}: {why}", name(&writer)))
             }
-            Heard::Synced { unreached } => (doubt(&unreached), true),
-            Heard::Gap { writer, count, reason } => {
-                let what = count.map_or("messages may be".to_owned(), |count| format!("{count} of the messages are"));
-                let (why, hint) = match &*reason {
-                    "expired" => {
-                        ("they had left its log", "a log holds 10 minutes within 32 MiB; use a track for heavy streams")
-                    }
-                    "slow" => ("this listener was too slow", "read faster, or raise `topics-queue`"),
-                    "writer_lost" => (
-                        "it has stopped, crashed or stays away",
-                        "listen again with --since; with `banyan put --wait 1` a message outlives its writer",
-                    ),
-                    _ => ("this node has no room for more last values", "listen to fewer topics"),
-                };
-                self.gap_hint = Some(hint);
-                (format!("{what} missing from {}: {why}", name(&writer)), true)
-            }
-            Heard::Refused { writer } => (
-                format!(
-                    "{} is not read for now: a topic has at most 256 readers and writers; use a track for more",
-                    name(&writer)
-                ),
-                true,
-            ),
+            Heard::Refused { writer } => self.note_doubt(&[writer]).map(|name| {
+                format!("{name} is not read for now: a topic has at most 256 readers and writers; use a track for more")
+            }),
             Heard::Shutdown => {
                 return Err(Failure::new(
                     Exit::Unreachable,
@@ -258,9 +232,41 @@ impl ListenState<'_> {
                 ));
             }
         };
-        if is_text {
+        if let Some(warning) = warning
+            && !is_printed
+        {
             warn(&warning);
         }
-        Ok(goes_on)
+        Ok(!(is_synced && (self.args.once || is_counted)))
+    }
+
+    /// Notes a doubt about `writers`. Returns the names of those that have not been named yet, if there are any.
+    fn note_doubt(&mut self, writers: &[PeerName]) -> Option<String> {
+        self.has_doubt |= !writers.is_empty();
+        let names: Vec<_> =
+            writers.iter().filter(|writer| self.named.insert(writer.peer_id.clone())).map(name).collect();
+        (!names.is_empty()).then(|| names.join(", "))
+    }
+
+    /// Says a doubt that concerns no single writer.
+    fn doubt(&mut self, why: &str) {
+        self.has_doubt = true;
+        warn(&format!("messages may be missing: {why}"));
+    }
+
+    /// Names the writers that were lost in the last `time`. The node waits for them, and would have told a gap only later.
+    async fn check_writers(&mut self, client: &Client, time: Duration) {
+        let path = path(&self.args.filters, time) + "&lost";
+        let answer = async { Lines::new(client.clone(), client.stream(&path).await?).next().await };
+        match timeout(END_TIMEOUT, answer).await {
+            Ok(Ok(Heard::Synced { unreached })) => {
+                if let Some(names) = self.note_doubt(&unreached) {
+                    self.doubt(&format!("these writers are out of reach: {names}"));
+                }
+            }
+            Err(_) => self.doubt("the node does not answer"),
+            // A node that is older or stopping cannot tell.
+            Ok(_) => {}
+        }
     }
 }

@@ -3,6 +3,8 @@
 //! A new subscription collects the [notes](super::writers) of this node and of some peers, as [`Absence`]s.
 //! [`Topics::missed_writers`] judges them. A writer that has stopped in good order is not missed if a node *stands in* for it: one
 //! that has read it to its end.
+//!
+//! A missed writer is a *doubt*. A loss is certain only if the writer itself says so, after its restart.
 
 use std::time::Duration;
 
@@ -10,13 +12,14 @@ use banyan_gossip::PeerId;
 
 use super::{
     Now, Presence, Topics,
+    damage::UNSURE,
     follow::{State, epochs},
     listeners::{Interest, Phase},
     peers::Peer,
-    writers::{MEMORY, NOTES_MAX, Note},
+    writers::{NOTES_MAX, Note},
 };
 use crate::{
-    Filter, TIME_MAX, Topic,
+    Filter, Gap, GapReason, TIME_MAX, Topic,
     advert::{Advert, Levels},
     message::Source,
     micros,
@@ -26,7 +29,7 @@ use crate::{
 impl Topics {
     /// This node's reports on the absent writers that `filters` may concern.
     pub(super) fn absences(&self, filters: &[Filter]) -> Vec<Absence> {
-        let levels = Levels::matching_any(filters);
+        let levels = Levels::matching_any(filters).without_records();
         let mut absences = Vec::new();
         for (source, note) in self.absent_notes().filter(|(_, note)| note.keeps.with(note.writes).overlaps(levels)) {
             let is_covered = |filter: &Filter| self.has_values(source, note, filter);
@@ -61,11 +64,11 @@ impl Topics {
         }
         let Some(mut interest) = self.interests.remove(&id) else { return };
         let is_own = sender == absence.source.writer;
-        let is_missed = if !interest.is_told_of_absences() {
+        let is_missed = if !interest.is_told_of_absences() || self.is_dismissed(absence.source) {
             false
         } else if is_own && absence.keeps != Levels::NONE {
             // The writer speaks of values that it has lost.
-            interest.damages.insert(sender, absence);
+            interest.damages.insert((sender, absence.source.epoch != UNSURE), absence);
             false
         } else if is_own {
             self.has_restarted(absence.source)
@@ -77,7 +80,18 @@ impl Topics {
         };
         if is_missed && interest.may_lack(&absence) {
             // The epoch ends like any other: with its saved log, with copies, or with a gap.
-            self.place_ended(&mut interest, absence.source);
+            let is_certain = is_own && absence.seen > interest.since;
+            self.place_ended(&mut interest, absence.source, is_certain);
+            self.due.interests.insert(id);
+        }
+        if is_missed
+            && is_own
+            && let Some(place) = interest.places.get_mut(&absence.source)
+            && !(place.is_short || place.has_copies)
+            && absence.seen > if place.span.is_some() { place.lost.unwrap_or(self.now) } else { interest.since }
+        {
+            // A gap that was told as a doubt is told again.
+            (place.is_short, place.gap_reported) = (true, false);
             self.due.interests.insert(id);
         }
         self.interests.insert(id, interest);
@@ -122,7 +136,6 @@ impl Topics {
                 missed.push(source.writer);
             }
         }
-        missed.extend(self.damaged_writers(interest));
         // A node that is alone does not know who has become a writer meanwhile.
         let unheard = self.unheard_peers();
         if !unheard.is_empty() && !self.has_only_new_values(interest) {
@@ -132,12 +145,11 @@ impl Topics {
     }
 
     /// The writers that are out of reach, and whose messages of the last `time` a listener with `filters` has not got to
-    /// their end, and those that it has missed from its start. A listener gets their messages or a gap only later, so one that
-    /// ends now may lack messages.
+    /// their end. A listener gets their messages or a gap only later, so one that ends now may lack messages.
     #[doc(hidden)]
     pub fn lost_writers(&mut self, now: Now, filters: &[Filter], time: Duration) -> Vec<PeerId> {
         self.advance(now);
-        let levels = Levels::matching_any(filters);
+        let levels = Levels::matching_any(filters).without_records();
         let start = self.now - micros(time);
         let mut lost = self.unheard_peers();
         for (source, note) in self.absent_notes() {
@@ -153,37 +165,35 @@ impl Topics {
             // A stream ends before the writer's row changes, and an epoch that has just ended waits for copies.
             for (source, place) in &interest.places {
                 let is_cut_off = place.span.is_some() || !self.is_current(*source);
-                if place.state == State::Idle && !place.gap_reported && is_cut_off {
+                if place.state == State::Idle && !place.gap_reported && is_cut_off && !self.is_dismissed(*source) {
                     lost.push(source.writer);
                 }
             }
-            lost.extend(interest.unreached.iter().filter(|node| self.is_still_missed(interest, node)));
-            lost.extend(self.damaged_writers(interest));
         }
         lost.sort_unstable();
         lost.dedup();
         lost
     }
 
-    /// The writers that have lost values which `interest` may lack.
-    fn damaged_writers<'a>(&'a self, interest: &'a Interest) -> impl Iterator<Item = PeerId> + 'a {
-        let is_lacking =
-            |damage: &&Absence| self.now - damage.gone <= MEMORY && !self.has_newer_values(interest, damage);
-        interest.damages.values().filter(is_lacking).map(|damage| damage.source.writer)
+    /// The running writers that may have lost values which `interest` lacks. A certain loss is told as a gap too.
+    pub(super) fn damaged_writers(&mut self, interest: &mut Interest) -> Vec<PeerId> {
+        let mut writers = Vec::new();
+        for ((writer, is_certain), damage) in std::mem::take(&mut interest.damages) {
+            if self.has_newer_values(interest, &damage) {
+                continue;
+            }
+            if is_certain {
+                self.report_gap(interest, Gap::certain(writer, None, GapReason::Damaged));
+            }
+            writers.push(writer);
+        }
+        writers
     }
 
-    /// Whether `node`, which `interest` has missed at its start, is still away, and is remembered.
-    pub(super) fn is_still_missed(&self, interest: &Interest, node: &PeerId) -> bool {
-        let is_back = *node == self.me.writer || self.has_live_row(node);
-        !is_back && self.now - interest.created <= MEMORY
-    }
-
-    /// The peers that a node without a live one may be cut off from. A new node knows no id but its own.
+    /// The peers that a node has not met since its start, while it has met none. A new node knows no id but its own.
     fn unheard_peers(&self) -> Vec<PeerId> {
         match self.missed_peers() {
-            _ if self.live_rows > 0 => Vec::new(),
             [] if self.is_alone() => vec![self.me.writer],
-            [] => self.rows.keys().filter(|peer| self.is_dead(peer)).copied().collect(),
             former => former.to_vec(),
         }
     }
@@ -193,7 +203,7 @@ impl Topics {
         !self.noted_writes(source).overlaps(levels) && !self.has_live_row(&source.writer)
     }
 
-    fn has_live_row(&self, node: &PeerId) -> bool {
+    pub(super) fn has_live_row(&self, node: &PeerId) -> bool {
         self.rows.get(node) == Some(&Presence::Live)
     }
 
@@ -218,11 +228,11 @@ impl Topics {
         interest.asked.filters.iter().filter(is_concerned).all(is_replaced)
     }
 
-    /// Whether each filter of `interest` has a value, and all of them were written since this node is alone.
+    /// Whether each filter of `interest` has a value, and all of them were written since this node's start.
     fn has_only_new_values(&self, interest: &Interest) -> bool {
         interest.asked.filters.iter().all(|filter| {
             let values = self.values_below(filter.prefix()).filter(|value| filter.matches(value.topic()));
-            values.map(|value| value.born).min() >= Some(self.last_met)
+            values.map(|value| value.born).min() >= Some(0)
         })
     }
 }

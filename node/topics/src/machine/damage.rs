@@ -1,12 +1,20 @@
 //! The loss of last values by a damaged file. A node cannot know which topics the unreadable records had, so it names itself to
-//! the listeners of all first levels that it has stored, for as long as an absent writer is named.
+//! the listeners of all first levels that it has stored, for as long as an absent writer is named. It does the same, as a
+//! doubt, if it cannot tell whether it has lost anything.
 
-use super::{Now, Topics, writers::MEMORY};
+use super::{
+    Now, Topics,
+    writers::{MEMORY, Note},
+};
 use crate::{
     Filter, Micros, TIME_MAX,
     advert::{Advert, Levels},
+    message::Source,
     wire::Absence,
 };
+
+/// The epoch of a node's note on values that it may have lost. No start has it.
+pub(super) const UNSURE: u64 = 0;
 
 /// The first levels below which last values may be lost, and when the loss was noticed.
 #[derive(Debug, Clone, Copy, Default)]
@@ -16,10 +24,11 @@ pub(super) struct Damage {
 }
 
 impl Topics {
-    /// Says that the stored last values of this node could not all be read. Call it after [`Topics::unpack_writers`].
-    /// Returns whether values may be lost. The notes must then be saved before the values, whose rewrite ends the evidence.
+    /// Says that this node has lost stored values, or, unless it `is_certain`, that it may have lost values or its notes. Call it
+    /// after [`Topics::unpack_writers`]. Returns whether it has had any. The notes must then be saved before the values, whose
+    /// rewrite ends the evidence.
     #[doc(hidden)]
-    pub fn note_damaged_values(&mut self, now: Now) -> bool {
+    pub fn note_damaged_values(&mut self, now: Now, is_certain: bool) -> bool {
         self.advance(now);
         self.writers.stand_in_for_nobody();
         let levels = self.writers.kept_before.unwrap_or(Levels::ALL);
@@ -28,9 +37,28 @@ impl Topics {
         }
         // Otherwise the next start would find the damage anew.
         self.values.needs_rewrite = true;
-        self.set_damage(Damage { levels, at: self.now });
+        if is_certain {
+            self.set_damage(Damage { levels, at: self.now });
+        } else {
+            let note = Note { keeps: levels, gone: Some(self.now), ..Note::default() };
+            self.writers.set(Source { epoch: UNSURE, ..self.me }, note);
+            self.review_writers();
+        }
         self.settle();
         true
+    }
+
+    /// Whether this node tells listeners of a certain loss.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_lost_values(&self) -> bool {
+        self.damaged_levels() != Levels::NONE
+    }
+
+    /// Stops telling them.
+    #[doc(hidden)]
+    pub fn dismiss_lost_values(&mut self) {
+        self.set_damage(Damage::default());
     }
 
     /// Notes `damage`, and advertises its levels, so that their listeners ask this node.

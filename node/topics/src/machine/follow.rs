@@ -12,7 +12,7 @@ use super::{
     peers::{MEETING_WAIT, Peer},
 };
 use crate::{
-    Gap, GapReason, Item, Micros, SECOND, TIME_MAX,
+    Gap, Item, Micros, SECOND, TIME_MAX,
     message::Source,
     micros,
     wire::{Added, Frame, Start},
@@ -38,12 +38,15 @@ pub(super) struct Place {
     /// The range of messages received so far. `None` until the sending node has converted the start time to a message number.
     pub(super) span: Option<Span>,
     /// When the writer became unavailable. `over` is when this node learned that the epoch has ended.
-    lost: Option<Micros>,
+    pub(super) lost: Option<Micros>,
     over: Option<Micros>,
     /// When a provider was asked for this epoch, or could have been; `None` while an earlier epoch is being read.
     asked: Option<Micros>,
     /// Whether the listener has been notified that the messages after this position may be lost.
     pub(super) gap_reported: bool,
+    /// Whether the writer has said that it went on writing after `lost`, and whether copies have come, which may have it all.
+    pub(super) is_short: bool,
+    pub(super) has_copies: bool,
     /// The messages before this number were delivered before the listener was moved here.
     pub(super) inherited: u64,
     /// Whether this node has stopped while it followed the writer, and has not followed it since.
@@ -211,13 +214,10 @@ impl Topics {
         let is_synced_now = reached == Phase::Synced && phase != reached && tells_synced;
         if is_synced_now {
             review.unreached.extend(self.missed_writers(&mut interest));
+            review.unreached.extend(self.damaged_writers(&mut interest));
             review.unreached.sort_unstable();
             review.unreached.dedup();
-            interest.unreached.clone_from(&review.unreached);
         }
-        let mut unreached = std::mem::take(&mut interest.unreached);
-        unreached.retain(|node| self.is_still_missed(&interest, node));
-        interest.unreached = unreached;
         self.interests.insert(id, interest);
         for writer in review.refused.into_iter().filter(|writer| !reported.contains(writer)) {
             self.note(listener, Item::Refused(writer));
@@ -312,12 +312,13 @@ impl Topics {
         };
         let news = interest.offers.iter().filter(|((source, _), offer)| is_news(source, offer));
         for source in news.map(|((source, _), _)| *source).collect::<Vec<_>>() {
-            self.place_ended(interest, source);
+            self.place_ended(interest, source, true);
         }
     }
 
-    /// Creates a position in an epoch that has ended. If it is too late for the epoch's messages, they are a gap.
-    pub(super) fn place_ended(&mut self, interest: &mut Interest, source: Source) {
+    /// Creates a position in an epoch that has ended. If it is too late for the epoch's messages, they are a gap, which
+    /// `is_certain` if the epoch is known to have messages of the subscription's time.
+    pub(super) fn place_ended(&mut self, interest: &mut Interest, source: Source, is_certain: bool) {
         if interest.places.contains_key(&source) {
             return;
         }
@@ -328,7 +329,7 @@ impl Topics {
             if interest.asked.reliable && interest.offered_log(source).is_some() {
                 self.set_broken(interest.listener);
             }
-            self.report_gap(interest, Gap { writer: source.writer, count: None, reason: GapReason::WriterLost });
+            self.report_gap(interest, Gap::of_lost_writer(source.writer, is_certain));
         }
     }
 
@@ -364,7 +365,8 @@ impl Topics {
 
     /// Requests the epoch `source` from its writer or a holder, or gives up on it. Returns whether the epoch was closed.
     fn find_provider(&mut self, id: u64, interest: &mut Interest, source: Source, review: &mut Review) -> bool {
-        let Place { span, lost, over, gap_reported, was_cut_by_stop, .. } = interest.places[&source];
+        let Place { span, lost, over, gap_reported, is_short, has_copies, was_cut_by_stop, .. } =
+            interest.places[&source];
         let direct = self.clients.get(&source.writer);
         if direct.is_some_and(|client| client.epoch == Some(source.epoch) && client.wants.contains_key(&id)) {
             self.follow(id, interest, source, review);
@@ -413,7 +415,7 @@ impl Topics {
             if was_cut_by_stop && interest.asked.reliable {
                 self.set_broken(interest.listener);
             }
-            self.report_gap(interest, Gap { writer: source.writer, count: None, reason: GapReason::WriterLost });
+            self.report_gap(interest, Gap::of_lost_writer(source.writer, is_short && !has_copies));
         }
         // The writer may return with its saved log, until a later epoch begins. An MQTT session has been broken by then instead.
         let is_closed = is_settled && (is_followed || !interest.asked.synced);

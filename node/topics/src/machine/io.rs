@@ -83,7 +83,7 @@ pub struct Stats {
     pub recovered: u64,
     /// Bytes of all frames sent to other nodes.
     pub sent_bytes: u64,
-    /// Gaps reported to listeners.
+    /// Gaps reported to listeners, without those that are only a doubt.
     pub gaps: u64,
     /// The number of lost messages, summed over the gaps whose size is known.
     pub missed: u64,

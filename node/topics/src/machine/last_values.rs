@@ -4,7 +4,10 @@
 //! So a changed value is marked as *owed* (pending) for each listener. The mark is cleared when the log delivers that message;
 //! if the log will not, an [`Item::Value`](crate::Item) is sent instead. Delivering a superseded message marks the value again.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use banyan_tree::Right;
 
@@ -14,12 +17,14 @@ use super::{
     listeners::{Interest, Phase},
 };
 use crate::{
-    Gap, GapReason, MILLISECOND, Message, MessageId, Micros, STAMP_STEP, TIME_MAX, Topic, TopicError,
+    Gap, GapReason, MILLISECOND, Message, MessageId, Micros, OLD_REMOVALS_BYTES_MAX, STAMP_STEP, TIME_MAX, Topic,
+    TopicError,
     advert::{Advert, Levels},
     inbox::{Entry, FALLEN_BACK},
     journal::Record,
     message::{FACT, Source},
-    values::Merged,
+    micros,
+    values::{Class, Merged},
 };
 
 /// Least interval at which changed last values are sent to nodes that do not get them from the log.
@@ -135,7 +140,7 @@ impl Topics {
             return self.acknowledge(message);
         }
         for listener in self.value_listeners(message, None, Phase::Holding) {
-            self.queue_gap(listener, false, Gap { writer, count: Some(1), reason: GapReason::Full });
+            self.queue_gap(listener, false, Gap::certain(writer, Some(1), GapReason::Full));
         }
     }
 
@@ -194,7 +199,10 @@ impl Topics {
         for listener in self.value_listeners(twin, None, Phase::Released) {
             let Some(queue) = self.inbox.queues.get_mut(&listener) else { continue };
             if queue.ahead.get(twin.topic()).is_some_and(|stamp| *stamp < twin.stamp) {
-                queue.ahead.remove(twin.topic());
+                // A listener that has fallen back still lacks the value that it has had, which may come after this twin.
+                if queue.ahead.get(twin.topic()) != Some(&FALLEN_BACK) {
+                    queue.ahead.remove(twin.topic());
+                }
                 self.mark_owed(listener, twin.topic(), self.now);
             }
         }
@@ -357,19 +365,30 @@ impl Topics {
         self.advertise(Advert { holds, ..self.advert });
     }
 
-    /// Drops old removals, and cached values for which this node no longer receives updates.
+    /// Drops cached values for which this node no longer receives updates, and the oldest removals.
+    ///
+    /// A removal is what keeps a returning node from bringing the old value back, and a node may be off for any time. So age alone
+    /// drops none, except among the records, of which every connection leaves one.
     pub(super) fn sweep_values(&mut self) {
-        let removal_us = u64::try_from(self.config.removal_age.as_micros()).unwrap_or(u64::MAX);
-        let (before, kept) = (self.values.len(), self.kept());
+        let (before, kept, now) = (self.values.len(), self.kept(), self.now);
+        // The stamp alone is no age: a will has about that of the value before it.
+        let age = |value: &Message| self.age_of_stamp(value).min(now - value.born);
+        let mut old: Vec<_> = self.values.below("", None).map(|entry| &entry.message).collect();
+        old.retain(|value| value.is_void(now) && age(value) > micros(self.config.removal_age));
+        old.sort_by_key(|value| age(value));
+        let (mut bytes, mut forgotten) = (0, BTreeSet::new());
+        for removal in old {
+            let is_kept = Class::of(removal.topic()) != Class::Record;
+            bytes += if is_kept { removal.weight() } else { 0 };
+            if !is_kept || bytes > OLD_REMOVALS_BYTES_MAX {
+                forgotten.insert(removal.topic().clone());
+            }
+        }
         self.values.sweep(|entry| {
             let topic = entry.message.topic();
-            // The stamp alone is no age: a will has about that of the value before it.
-            let age_us =
-                self.unix_us.saturating_sub(entry.message.stamp).min((self.now - entry.message.born).unsigned_abs());
-            let is_old = entry.message.is_void(self.now) && age_us > removal_us;
             let is_read =
                 || [&self.trie, &self.retired_trie].iter().any(|trie| !trie.covering(topic.as_str()).is_empty());
-            is_old || !(entry.durable || kept.overlaps(Levels::of(topic)) || is_read())
+            forgotten.contains(topic) || !(entry.durable || kept.overlaps(Levels::of(topic)) || is_read())
         });
         self.due.orphans |= self.values.len() < before;
     }

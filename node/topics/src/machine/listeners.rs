@@ -61,12 +61,10 @@ pub(super) struct Interest {
     pub(super) refused: Vec<PeerId>,
     /// The reports of nodes on absent writers, until the subscription is synced.
     pub(super) absences: BTreeMap<Source, Absence>,
-    /// The reports of nodes on their own [damaged](super::damage) values.
-    pub(super) damages: BTreeMap<PeerId, Absence>,
+    /// The reports of nodes on their own [damaged](super::damage) values, until then too. The flag is set for a certain loss.
+    pub(super) damages: BTreeMap<(PeerId, bool), Absence>,
     /// The peers that have made their reports, each with its epoch and its time of arrival then.
     pub(super) reported: BTreeMap<PeerId, (u64, Micros)>,
-    /// The nodes that [`Item::Synced`] has named, until they return.
-    pub(super) unreached: Vec<PeerId>,
     /// The writers that have stopped, and of whose last epoch this subscription has got all matching values.
     pub(super) stands_in: BTreeMap<PeerId, u64>,
 }
@@ -148,7 +146,6 @@ impl Topics {
             absences: BTreeMap::new(),
             damages: BTreeMap::new(),
             reported: BTreeMap::new(),
-            unreached: Vec::new(),
             stands_in: BTreeMap::new(),
         };
         self.interests.insert(id, interest);
@@ -178,7 +175,6 @@ impl Topics {
         interest.absences.clear();
         interest.damages.clear();
         interest.reported.clear();
-        interest.unreached.clear();
         for (peer, client) in &mut self.clients {
             if client.wants.remove(&id).is_some() {
                 interest.detach(*peer, client.cursor);

@@ -111,8 +111,6 @@ pub struct Topics {
     /// The number of live rows of other nodes, and when there first was one.
     live_rows: usize,
     first_met: Option<Micros>,
-    /// When the last live row has ended, if there is none; 0 if there never was one.
-    last_met: Micros,
     /// If this node has had peers, or was told of some: those whose ids it knows, and whose rows have not come.
     expected_peers: Option<Vec<PeerId>>,
     writers: Writers,
@@ -185,7 +183,6 @@ impl Topics {
             rows: BTreeMap::new(),
             live_rows: 0,
             first_met: None,
-            last_met: 0,
             expected_peers: None,
             writers: Writers::default(),
             peers: BTreeMap::new(),

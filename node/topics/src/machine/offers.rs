@@ -247,7 +247,7 @@ impl Topics {
         if served.lending.recalls.len() >= RECALLS_MAX {
             return Err(Malformed);
         }
-        let (from, unsure) = copied.log.resolve(start, covered.next);
+        let (from, unsure) = copied.log.resolve(start, covered.next, None);
         let is_last = copied.end == Some(covered.next);
         if matches!(start, Start::Time(_)) && from == covered.next && !is_last {
             // The copies end before that time. Their end would be too early a position, and bring old messages from others.

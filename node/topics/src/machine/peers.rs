@@ -173,9 +173,7 @@ impl Topics {
         self.peers.entry(me).or_default().tags.clone_from(tags);
         let (mut listed, mut changed) = (BTreeSet::from([me]), false);
         let mut unseen = Vec::new();
-        if std::mem::take(&mut self.live_rows) > 0 {
-            self.last_met = self.now;
-        }
+        self.live_rows = 0;
         let former = std::mem::take(&mut self.rows);
         for row in rows.filter(|row| row.peer != me) {
             if let Some(expected) = &mut self.expected_peers {

@@ -214,6 +214,8 @@ impl Topics {
         let Some(interest) = self.interests.get_mut(&id) else { return };
         let Some(place) = interest.places.get_mut(&source).filter(|place| place.state == asked) else { return };
         let has_hole = place.span.map_or(unsure, |span| from > span.next);
+        // Without a position it is unknown whether the earlier messages are of the subscription's time.
+        let has_skipped = place.span.is_some();
         if has_hole {
             place.skipped = place.span.map_or(0, |span| span.next)..from;
         }
@@ -221,18 +223,20 @@ impl Topics {
             let since = if has_hole { now } else { interest.since };
             place.span = Some(Span { start: from, next: from, since: if from == 0 { -TIME_MAX } else { since } });
         }
-        let reason = if asked == State::Asked {
+        if asked == State::Asked {
             (place.state, place.gap_reported) = (State::Attached { caught_up: false }, false);
             place.was_cut_by_stop = false;
-            GapReason::Expired
-        } else if place.recalls_log {
-            GapReason::Expired
         } else {
-            GapReason::WriterLost
+            place.has_copies = true;
+        }
+        let gap = if asked == State::Asked || place.recalls_log {
+            Gap::certain(source.writer, None, GapReason::Expired)
+        } else {
+            Gap::of_lost_writer(source.writer, has_skipped)
         };
         if has_hole {
             let (listener, reliable) = (interest.listener, interest.asked.reliable);
-            self.queue_gap(listener, reliable, Gap { writer: source.writer, count: None, reason });
+            self.queue_gap(listener, reliable, gap);
         }
         if source != self.me {
             self.copies.change(source, &self.config, |_| ());
@@ -353,7 +357,7 @@ impl Topics {
             self.copies.change(source, &self.config, |log| log.insert_lost(&numbers, topic, is_lossy, self.now));
         }
         for route in self.route(source, &numbers, topic, via) {
-            let gap = Gap { writer: source.writer, count: Some(route.count), reason: GapReason::Expired };
+            let gap = Gap::certain(source.writer, Some(route.count), GapReason::Expired);
             self.queue_gap(route.listener, route.reliable && !is_lossy, gap);
         }
     }
@@ -370,7 +374,7 @@ impl Topics {
             }
         }
         for (listener, reliable) in listeners {
-            self.queue_gap(listener, reliable, Gap { writer: source.writer, count: None, reason: GapReason::Expired });
+            self.queue_gap(listener, reliable, Gap::certain(source.writer, None, GapReason::Expired));
         }
     }
 }

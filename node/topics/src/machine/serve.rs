@@ -263,7 +263,11 @@ impl Topics {
     fn on_go(&mut self, peer: PeerId) {
         let Some(served) = self.served.get_mut(&peer) else { return };
         let staged = std::mem::take(&mut served.staged).into_iter();
-        let starts: Vec<_> = staged.map(|(id, start)| (id, self.log.resolve(start, self.head))).collect();
+        let starts: Vec<_> = staged
+            .filter_map(|(id, start)| {
+                Some((id, self.log.resolve(start, self.head, Some(&served.wants.get(&id)?.filters))))
+            })
+            .collect();
         let was = served.cursor;
         served.ended = None;
         served.cursor = starts.iter().map(|(_, (from, _))| *from).fold(was, u64::min);
@@ -457,8 +461,8 @@ impl Topics {
                 entry.message.id.writer == self.me.writer
                     && !self.allows(Right::Subscribe, entry.message.topic(), &served.stream.peer)
             };
-            let withholds = self.damaged_levels() != Levels::NONE
-                || (!self.rules.is_empty() && self.values.below("", None).any(is_withheld));
+            let withholds =
+                self.has_lost_values() || (!self.rules.is_empty() && self.values.below("", None).any(is_withheld));
             let (withholds, unkept) = (Added(withholds.into()), Added((served.keep == Levels::NONE).into()));
             return Some(Frame::End { end: self.head, withholds, unkept });
         }

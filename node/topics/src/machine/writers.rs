@@ -54,10 +54,11 @@ pub(super) struct Writers {
 pub(super) struct Note {
     pub(super) keeps: Levels,
     pub(super) writes: Levels,
-    answers: Levels,
+    pub(super) answers: Levels,
     /// When the writer went; `None` while it is in reach. For this node's present epoch: a time after its last message.
     pub(super) gone: Option<Micros>,
-    /// The time before `gone` in which this node was off. The writer may have gone at any moment of it.
+    /// The time before `gone` in which this node was off. The writer may have gone at any moment of it. For this node's own
+    /// epochs: the time from a message to `gone`.
     pub(super) unwatched: Micros,
     /// Whether the writer has stopped in good order. Otherwise it may have gone on out of sight.
     pub(super) has_left: bool,
@@ -65,10 +66,16 @@ pub(super) struct Note {
     pub(super) stood_in: Levels,
 }
 
+impl Note {
+    fn levels(&self) -> Levels {
+        self.keeps.with(self.writes).with(self.answers)
+    }
+}
+
 impl Writers {
     /// Stores a note. Beyond the limits, a writer's oldest epoch becomes part of its next, and the writer that has been
     /// absent longest is forgotten.
-    fn set(&mut self, source: Source, note: Note) {
+    pub(super) fn set(&mut self, source: Source, note: Note) {
         let former = self.notes.insert(source, note);
         self.is_unsaved |= former != Some(note);
         if let Some((&first, &Note { writes, .. })) = self.notes.range(epochs(source.writer)).nth_back(EPOCHS_MAX) {
@@ -113,6 +120,9 @@ impl Topics {
             return false;
         }
         let source = Source { writer: row.peer, epoch: advert.epoch };
+        if row.presence != Presence::Live && self.is_dismissed(source) {
+            return false;
+        }
         let known = self.writers.notes.get(&source).copied();
         let mut note = known.unwrap_or_default();
         (note.keeps, note.writes) = (note.keeps.with(advert.keeps), note.writes.with(advert.writes));
@@ -167,15 +177,18 @@ impl Topics {
         let writes = note.writes.with(Levels::of(message.topic()));
         if writes != note.writes || note.gone < Some(self.now + ahead / 2) {
             self.writers.uncovered += u64::from(writes != note.writes || note.gone <= Some(self.now));
-            self.writers.set(self.me, Note { writes, gone: Some(self.now + ahead), ..note });
+            self.writers.set(self.me, Note { writes, gone: Some(self.now + ahead), unwatched: ahead, ..note });
             self.writers.is_own_unsaved = true;
         }
     }
 
     /// Notes that this node writes no more.
     pub(super) fn note_leaving(&mut self) {
-        if let Some(note) = self.writers.notes.get(&self.me) {
-            self.writers.set(self.me, Note { gone: note.gone.min(Some(self.log.newest)), ..*note });
+        // The log's newest message may be a record, which no listener misses.
+        if let Some(&note @ Note { gone: Some(gone), .. }) = self.writers.notes.get(&self.me) {
+            let early = (gone - self.log.newest).max(0);
+            self.writers
+                .set(self.me, Note { gone: Some(gone - early), unwatched: (note.unwatched - early).max(0), ..note });
         }
     }
 
@@ -231,6 +244,40 @@ impl Topics {
         }
         responders.dedup();
         responders
+    }
+
+    /// The writers and responders that have gone without stopping in good order, and are neither back nor dismissed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dead_writers(&self) -> Vec<PeerId> {
+        let mut dead = Vec::new();
+        for (source, note) in self.absent_notes() {
+            let is_last =
+                self.writers.notes.range(epochs(source.writer)).next_back().is_some_and(|(last, _)| *last == source);
+            let is_here = source.writer == self.me.writer || self.has_live_row(&source.writer);
+            if is_last && !is_here && !note.has_left && note.levels().overlaps(Levels::ALL.without_records()) {
+                dead.push(source.writer);
+            }
+        }
+        dead
+    }
+
+    /// Stops missing the absent `writer`: its notes stay, but name no level. It is noted anew if it returns.
+    #[doc(hidden)]
+    pub fn dismiss_writer(&mut self, now: Now, writer: PeerId) {
+        self.advance(now);
+        for (_, note) in self.writers.notes.range_mut(epochs(writer)) {
+            *note = Note { gone: note.gone, ..Note::default() };
+            self.writers.is_unsaved = true;
+        }
+        self.review_writers();
+        self.settle();
+    }
+
+    /// Whether nothing of `source` is missed here, whatever other nodes say.
+    pub(super) fn is_dismissed(&self, source: Source) -> bool {
+        let mut from_then_on = self.writers.notes.range(source..=*epochs(source.writer).end());
+        from_then_on.any(|(_, note)| note.levels() == Levels::NONE && !note.has_left)
     }
 
     /// Whether this node has a note on `peer`.
@@ -313,9 +360,11 @@ impl Topics {
             let (keeps, writes, answers, stood_in) = (levels()?, levels()?, levels()?, levels()?);
             let has_left = bool::take(&mut input, 0)?;
             // A writer that was in reach may have run until now.
-            let after_saving = Micros::take(&mut input, 0)?.min(micros(age));
+            let reach = Micros::take(&mut input, 0)?;
+            let after_saving = reach.min(micros(age));
             let gone = Some(self.now - micros(age) + after_saving);
-            let unwatched = Micros::take(&mut input, 0)? + after_saving.max(0);
+            let added = if source.writer == self.me.writer { after_saving - reach } else { after_saving.max(0) };
+            let unwatched = (Micros::take(&mut input, 0)? + added).max(0);
             notes.push((source, Note { keeps, writes, answers, gone, unwatched, has_left, stood_in }));
         }
         for (source, note) in notes {

@@ -23,7 +23,11 @@ fn once(world: &mut World, node: usize, asked: Subscription) -> (usize, Vec<Peer
     for item in &world.listeners[listener].items {
         match item {
             Item::Gap(gap) => told.push(gap.writer),
-            Item::Synced { unreached } => return (listener, [&told[..], unreached].concat()),
+            Item::Synced { unreached } => {
+                told.extend(unreached);
+                told.dedup();
+                return (listener, told);
+            }
             _ => {}
         }
     }
@@ -473,15 +477,94 @@ fn a_listener_on_a_node_that_has_just_woken_waits_for_the_rows_of_new_writers() 
 }
 
 #[test]
-fn a_node_that_is_cut_off_from_all_peers_names_them_unless_its_values_are_newer() {
-    let mut world = World::new(1, 3, Config::default());
-    retain(&mut world, 2, "a", "old");
-    world.isolate(2, 1);
+fn a_dead_node_that_has_written_only_records_is_not_missed() {
+    let mut world = World::new(1, 2, Config::default());
+    (0..2).for_each(|node| _ = world.with(node, |topics, now| topics.keep_all(now, false)));
+    retain(&mut world, 0, "a", "x");
+    world.kill(1);
     world.run(20 * S);
-    retain(&mut world, 0, "a", "new");
-    retain(&mut world, 2, "b", "own");
-    assert_eq!([told(&mut world, 2, "a"), told(&mut world, 2, "b")], [vec![peer(0), peer(1)], vec![]]);
-    assert_eq!(told(&mut world, 1, "c"), [], "a node with a peer misses only the writers that it knows");
+    assert_eq!(["a", "#", "+/b"].map(|filter| told(&mut world, 0, filter)), [[]; 3]);
+    assert_eq!(world.with(0, |topics, _| topics.dead_writers()), []);
+}
+
+#[test]
+fn a_dismissed_writer_is_not_missed_until_it_is_lost_again() {
+    for crashes in [true, false] {
+        let mut world = World::new(1, 4, Config::default());
+        let missed = |world: &mut World| (world.with(0, |topics, _| topics.dead_writers()), told(world, 0, "a"));
+        retain(&mut world, 2, "a", "x");
+        retain(&mut world, 3, "b", "x");
+        world.leave(3);
+        for _ in 0..2 {
+            if crashes {
+                world.kill(2)
+            } else {
+                world.isolate(2, 1)
+            }
+            world.run(10 * S);
+            assert_eq!(missed(&mut world), (vec![peer(2)], vec![peer(2)]));
+            world.with(0, |topics, now| topics.dismiss_writer(now, peer(2)));
+            assert_eq!(missed(&mut world), (vec![], vec![]));
+            world.leave(0);
+            world.start(0);
+            world.run(10 * S);
+            assert_eq!(missed(&mut world), (vec![], vec![]));
+            if crashes {
+                world.start(2)
+            } else {
+                world.isolate(2, 0)
+            }
+            world.run(10 * S);
+        }
+    }
+}
+
+#[test]
+fn a_gap_after_a_crash_is_certain_exactly_if_the_listener_lacks_a_message() {
+    for seed in seeds(0..60) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut world = World::new(seed, 3, Config::default());
+        let listener = world.listen(1, filters(&["a"]));
+        if rng.bool() {
+            world.listen(2, filters(&["a"]));
+        }
+        for is_cut in [false, rng.bool()] {
+            world.isolate(1, is_cut.into());
+            world.run(rng.u64(70 * S..200 * S));
+            if !is_cut || rng.bool() {
+                world.put(0, draft("a", "x", false)).expect("it is written");
+            }
+            world.run(rng.u64(S..100 * S));
+        }
+        world.kill(0);
+        world.isolate(1, 0);
+        world.run([0, 20 * S, HOUR][rng.usize(..3)]);
+        world.start(0);
+        world.run(60 * S);
+        let listener = &world.listeners[listener];
+        let is_certain = listener.gaps().iter().any(|gap| gap.is_certain);
+        assert_eq!(is_certain, listener.messages().len() < world.written.len(), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_node_that_may_have_lost_values_is_a_doubt_and_one_that_has_is_a_gap() {
+    for is_certain in [true, false] {
+        let mut world = World::new(1, 2, Config::default());
+        retain(&mut world, 0, "a", "x");
+        world.kill(0);
+        world.start(0);
+        world.with(0, |topics, now| topics.note_damaged_values(now, is_certain));
+        world.leave(0);
+        world.start(0);
+        world.run(10 * S);
+        for node in 0..2 {
+            let (listener, told) = once(&mut world, node, filters(&["a"]));
+            assert_eq!((told, world.listeners[listener].gaps().len()), (vec![peer(0)], is_certain.into()));
+        }
+        world.with(0, |topics, _| topics.dismiss_lost_values());
+        assert_eq!(told(&mut world, 1, "a").is_empty(), is_certain);
+    }
 }
 
 #[test]
@@ -519,21 +602,17 @@ fn a_running_listener_hears_from_others_of_a_writer_that_came_and_went_behind_a_
 }
 
 #[test]
-fn a_writer_that_a_listener_has_missed_from_its_start_is_lost_until_it_returns() {
+fn a_writer_that_has_stopped_in_order_is_not_lost() {
     let mut world = World::new(1, 2, Config::default());
     retain(&mut world, 0, "a", "x");
     world.leave(0);
     world.run(10 * S);
-    world.listen(1, filters(&["a"]));
-    let lost = |world: &mut World| {
-        world.run(10 * S);
-        world.with(1, |topics, now| topics.lost_writers(now, &filters(&["a"]).filters, Duration::ZERO))
-    };
-    assert_eq!(lost(&mut world), [peer(0)]);
-    world.start(0);
-    assert_eq!(lost(&mut world), []);
-    world.leave(0);
-    assert_eq!(lost(&mut world), []);
+    let listener = world.listen(1, filters(&["a"]));
+    world.run(HOUR);
+    let lost =
+        world.with(1, |topics, now| topics.lost_writers(now, &filters(&["a"]).filters, Duration::from_secs(3600)));
+    assert_eq!((lost, world.listeners[listener].gaps()), (vec![], vec![]));
+    assert_eq!(world.with(1, |topics, _| topics.dead_writers()), []);
 }
 
 #[test]

@@ -353,3 +353,20 @@ fn a_last_value_does_not_overtake_the_past_messages_of_a_slow_holder() {
     let items = &world.listeners[listener].items;
     assert!(matches!(items[..], [Item::Message(_), Item::Message(_), Item::Synced { .. }]), "{items:?}");
 }
+
+#[test]
+fn the_first_message_below_a_level_comes_without_a_gap_however_long_the_listener_has_waited() {
+    for index_bytes in [1 << 20, 0] {
+        let mut world = World::new(1, 2, Config { index_bytes, ..Config::default() });
+        world.put(0, draft("other", "before", false)).expect("it is written");
+        world.run(S);
+        let listener = world.listen(1, filters(&["door"]));
+        world.run(S);
+        world.put(0, draft("other", "after", false)).expect("it is written");
+        world.run(700 * S);
+        world.put(0, draft("door", "open", false)).expect("it is written");
+        world.run(S);
+        let listener = &world.listeners[listener];
+        assert_eq!((listener.messages().len(), listener.gaps()), (1, vec![]), "{index_bytes}");
+    }
+}

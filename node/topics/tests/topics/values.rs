@@ -50,15 +50,70 @@ fn a_reader_serves_the_values_of_a_dead_writer_which_is_named() {
     assert_eq!(world.listeners[1].items.last(), Some(&Item::Synced { unreached: vec![peer(0)] }));
 }
 
+/// Removals are old after 100 s.
+fn forgetful() -> Config {
+    Config { removal_age: std::time::Duration::from_secs(100), ..Config::default() }
+}
+
 #[test]
-fn removals_are_forgotten_after_their_time() {
-    let mut world = World::new(1, 1, Config { removal_age: std::time::Duration::from_secs(100), ..Config::default() });
-    retain(&mut world, 0, "a/1", "x");
-    retain(&mut world, 0, "a/2", "");
-    for (after, stored) in [(70 * S, 2), (100 * S, 1)] {
-        world.run(after);
-        assert_eq!(world.with(0, |topics, _| topics.stats().stored_values), stored);
+fn a_removal_holds_against_a_node_that_was_away_for_any_time() {
+    for seed in crate::random::seeds(0..40) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut world = World::new(seed, 3, forgetful());
+        let are_keepers = rng.bool();
+        let join = |world: &mut World, node| {
+            if are_keepers {
+                world.with(node, |topics, now| topics.keep_all(now, true));
+            }
+        };
+        (0..2).for_each(|node| join(&mut world, node));
+        for topic in ["cmnd/heater", "cmnd/lamp"] {
+            retain(&mut world, if are_keepers { rng.usize(..2) } else { 0 }, topic, "on");
+        }
+        world.save(0);
+        match rng.u8(..3) {
+            0 => world.leave(0),
+            1 => world.kill(0),
+            _ => world.isolate(0, 1),
+        }
+        retain(&mut world, 1, "cmnd/heater", "");
+        for _ in 0..rng.u8(1..4) {
+            world.run(rng.u64(200 * S..2000 * S));
+            world.leave(1);
+            world.run(rng.u64(..2000 * S));
+            world.start(1);
+            join(&mut world, 1);
+        }
+        world.run(200 * S);
+        if !world.is_up(0) {
+            world.start(0);
+            join(&mut world, 0);
+        }
+        world.isolate(0, 0);
+        world.run(10 * S);
+        for node in 0..3 {
+            assert_eq!(fresh(&mut world, node), [("cmnd/lamp".to_owned(), "on".to_owned())].into(), "seed {seed}");
+        }
     }
+}
+
+#[test]
+fn old_removals_take_bounded_room_and_the_oldest_go_first() {
+    let mut world = World::new(1, 1, forgetful());
+    let name = |number: usize| format!("a/{number:01000}");
+    for number in 0..14_000 {
+        world.put(0, draft(&name(number), "", true)).expect("it is written");
+        world.run(1);
+    }
+    world.put(0, draft("$banyan/record", "", true)).expect("it is written");
+    let known = |world: &mut World| {
+        [name(0), name(13_999), "$banyan/record".to_owned()]
+            .map(|topic| world.with(0, |topics, _| topics.value(&topic.parse().expect("a topic")).is_some()))
+    };
+    world.run(70 * S);
+    assert_eq!(known(&mut world), [true; 3]);
+    world.run(100 * S);
+    assert_eq!(known(&mut world), [false, true, false]);
 }
 
 #[test]

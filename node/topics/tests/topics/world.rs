@@ -232,7 +232,7 @@ impl World {
             topics.unpack_writers(now, Duration::from_micros(self.now - saved), writers).expect("they are whole");
         }
         if damaged || is_cut {
-            topics.note_damaged_values(now);
+            topics.note_damaged_values(now, true);
         }
         own.table.clear();
         own.is_forgotten = false;

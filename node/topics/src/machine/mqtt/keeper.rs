@@ -10,9 +10,10 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_tree::Right;
+use bytes::Bytes;
 
 use crate::{
-    Filter, Message, Micros, RECORDS, SECOND, Topic,
+    Draft, Filter, LARGE_PAYLOAD_BYTES_MAX, Message, MessageId, Micros, RECORDS, SECOND, Topic, TopicError,
     advert::{Advert, Levels},
     machine::{Handle, Now, Subscription, Topics, peers::Peer},
     wire::{Added, Frame},
@@ -20,6 +21,8 @@ use crate::{
 
 /// Longest wait for the values of peers that keep sending: at the start, and on a later stream.
 const LISTING_WAIT_MAX: [Micros; 2] = [30 * SECOND, 2 * SECOND];
+/// The least step between the stamps of a session's copies that are facts. It leaves room for the others, whatever the clocks say.
+const COPY_STEP: u64 = 1 << 16;
 /// The id of a subscription that matches nothing. Its [`Frame::Listed`] marks the end of the values asked for by [`Frame::Keep`].
 pub(crate) const END_MARK: u64 = 0;
 
@@ -187,6 +190,26 @@ impl Topics {
     #[must_use]
     pub fn may_write(&self, node: PeerId, topic: &Topic) -> bool {
         self.allows(Right::Publish, topic, &node)
+    }
+
+    /// Writes the copy of a session. It is a last value but no message, since it would push those out of the log. Unless it
+    /// `is_fact`, it ranks just above the copy that it replaces, and so loses to any that this node has not seen.
+    ///
+    /// # Errors
+    /// [`TopicError`]: nothing was written.
+    #[doc(hidden)]
+    pub fn put_copy(&mut self, now: Now, topic: Topic, payload: Bytes, is_fact: bool) -> Result<(), TopicError> {
+        self.advance(now);
+        self.check(Right::Publish, "write", &topic)?;
+        if payload.len() > LARGE_PAYLOAD_BYTES_MAX {
+            return Err(TopicError::TooLarge);
+        }
+        let last = self.value(&topic).map_or(0, |copy| copy.stamp);
+        let stamp = if is_fact { last.saturating_add(COPY_STEP).max(now.unix_us) } else { last.saturating_add(1) };
+        // No log has this epoch, so no stream waits for one to deliver the value.
+        let id = MessageId { writer: self.me.writer, epoch: 0, number: 0 };
+        let draft = Draft { retain: true, qos: 0, ..Draft::new(topic, payload) };
+        self.store_own(&Arc::new(Message { id, draft, stamp, born: self.now, lag: 0, will: None }))
     }
 
     /// The next record that another node has changed.

@@ -45,6 +45,8 @@ pub struct Packer {
     written: BTreeMap<MessageId, u64>,
     /// If set, a parcel has only the indexes of its messages, and the messages are collected here.
     apart: Option<Vec<(u64, Vec<u8>)>>,
+    /// Set for the copy of a listener that goes on: the most bytes of its queue.
+    copied_bytes_max: Option<usize>,
 }
 
 /// The messages of a parcel, or of several parcels that refer to them, each with the count of its queues.
@@ -57,6 +59,13 @@ impl Packer {
     #[must_use]
     pub fn with_messages_apart() -> Self {
         Self { apart: Some(Vec::new()), ..Self::default() }
+    }
+
+    /// A packer of the copy of a listener. The copy is broken if it lacks a reliable message, as beyond `queue_bytes_max`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_copy(queue_bytes_max: usize) -> Self {
+        Self { copied_bytes_max: Some(queue_bytes_max), ..Self::default() }
     }
 
     /// Ends a parcel, and begins the next. Returns the parcel, and with their indexes the messages that no earlier one has had.
@@ -92,20 +101,28 @@ pub struct Unpacker<'a> {
     read: SharedMessages,
     /// Whether the parcel has only the indexes of its messages.
     has_messages_apart: bool,
+    is_copy: bool,
 }
 
 impl<'a> Unpacker<'a> {
     /// Reads `input`, which was packed `age` ago.
     #[must_use]
     pub fn new(input: &'a [u8], age: Duration) -> Self {
-        Self { input, age: micros(age), read: SharedMessages::default(), has_messages_apart: false }
+        Self { input, age: micros(age), read: SharedMessages::default(), has_messages_apart: false, is_copy: false }
+    }
+
+    /// Reads a parcel of [`Packer::for_copy`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_copy(input: &'a [u8], age: Duration) -> Self {
+        Self { is_copy: true, ..Self::new(input, age) }
     }
 
     /// Reads a parcel of [`Packer::with_messages_apart`].
     #[doc(hidden)]
     #[must_use]
     pub fn with_messages(input: &'a [u8], age: Duration, messages: SharedMessages) -> Self {
-        Self { input, age: micros(age), read: messages, has_messages_apart: true }
+        Self { read: messages, has_messages_apart: true, ..Self::new(input, age) }
     }
 
     /// Returns the messages, for the next parcel.
@@ -216,10 +233,24 @@ impl Topics {
         unlisted.into_iter().flatten().for_each(|(id, with_removals)| self.queue_values(id, with_removals));
         let empty = Default::default();
         let queue = self.inbox.queues.get(&listener).unwrap_or(&empty);
-        packer.number(queue.broken).number(queue.stale);
-        let Doubt { sure, written, disturbed } = self.doubt_for(&queue.doubt, to);
-        [sure, written.start, written.end, disturbed].iter().for_each(|time| (self.now - time).put(&mut packer.out, 0));
+        let is_copy = packer.copied_bytes_max.is_some();
+        let (mut fitting, mut bytes, mut is_broken) = (0, 0, queue.broken);
         for entry in &queue.entries {
+            bytes += entry.weight();
+            let fits = packer.copied_bytes_max.is_none_or(|max| bytes <= max);
+            fitting += usize::from(fits);
+            if is_copy && let Entry::Message(message, true, _) = entry {
+                is_broken |= !fits || !self.may_read(to, message.topic());
+            }
+        }
+        packer.number(is_broken).number(queue.stale);
+        let Doubt { mut sure, written, disturbed } = self.doubt_for(&queue.doubt, to);
+        // A copy is not written again when the roll call for its last message is answered.
+        if is_copy && !self.misses_keeper() {
+            sure = self.now;
+        }
+        [sure, written.start, written.end, disturbed].iter().for_each(|time| (self.now - time).put(&mut packer.out, 0));
+        for entry in queue.entries.iter().take(fitting) {
             match entry {
                 Entry::Message(message, reliable, _) if self.may_read(to, message.topic()) => {
                     packer.number(if *reliable { RELIABLE_MESSAGE } else { MESSAGE });
@@ -248,7 +279,7 @@ impl Topics {
             }
         }
         // After a restart the node has the same values again, and another node may have newer ones.
-        let known = if to == self.me.writer { BTreeMap::new() } else { self.listed_values(listener) };
+        let known = if is_copy || to == self.me.writer { BTreeMap::new() } else { self.listed_values(listener, false) };
         packer.number(known.len() as u64);
         for (hash, value) in &known {
             let ahead = queue.ahead.get(value.topic()).copied().unwrap_or(0);
@@ -268,7 +299,7 @@ impl Topics {
     }
 
     /// The last values that `listener` has got or will get, by the hashes of their topics.
-    fn listed_values(&self, listener: Handle) -> BTreeMap<u64, Arc<Message>> {
+    fn listed_values(&self, listener: Handle, only_reliable: bool) -> BTreeMap<u64, Arc<Message>> {
         let interests = self
             .inbox
             .queues
@@ -278,6 +309,7 @@ impl Topics {
             .map(|id| &self.interests[id]);
         let filters = interests
             .filter(|interest| interest.asked.values && interest.phase != Phase::Holding)
+            .filter(|interest| interest.asked.reliable || !only_reliable)
             .flat_map(|interest| &interest.asked.filters);
         let values =
             filters.flat_map(|filter| self.values_below(filter.prefix()).filter(|value| filter.matches(value.topic())));
@@ -288,8 +320,15 @@ impl Topics {
     fn unpack_values(&mut self, listener: Handle, from: PeerId, parcel: &mut Unpacker<'_>) -> Option<()> {
         let known = (0..parcel.number::<usize>()?).map(|_| parcel.number().zip(parcel.number()));
         let known: BTreeMap<u64, u64> = known.collect::<Option<_>>()?;
-        if from != self.me.writer {
-            for (topic, value) in self.listed_values(listener) {
+        if parcel.is_copy {
+            // The message of a later value may be lost with the log of its writer.
+            for value in self.listed_values(listener, true).into_values() {
+                if value.draft.qos > 0 && value.born > self.now - parcel.age {
+                    self.mark_owed(listener, value.topic(), self.now);
+                }
+            }
+        } else if from != self.me.writer {
+            for (topic, value) in self.listed_values(listener, false) {
                 match known.get(&topic) {
                     Some(stamp) if *stamp > value.stamp => {
                         self.inbox.queues.get_mut(&listener)?.ahead.insert(value.topic().clone(), *stamp);
