@@ -102,7 +102,7 @@ impl Client {
                     address: self.address,
                     transport: opened.transport,
                     is_local,
-                    admits_anonymous: listen.is_anonymous,
+                    exemptions: listen.exemptions,
                 };
                 self.port.with(|server, _, _| server.set_origin(self.id, origin));
                 return Some(opened.stream);

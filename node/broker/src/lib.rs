@@ -100,7 +100,8 @@ impl Mqtt {
         let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
         for listen in [first].iter().chain(others) {
             for (listener, address) in listen.bind().await? {
-                let admits_others = settings.access.has_passwords() || settings.access.anonymous || listen.is_anonymous;
+                let admits_others =
+                    settings.access.has_passwords() || settings.access.anonymous || listen.exemptions.admits_nameless();
                 if !(address.ip().is_loopback() || admits_others) {
                     logging::info!(
                         %address,

@@ -6,6 +6,7 @@ use std::{
     str::FromStr,
 };
 
+use banyan_mqtt::unstable::Exemptions;
 use banyan_system::logging;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
@@ -15,7 +16,7 @@ use super::MqttListenError;
 /// Connections that may wait to be accepted.
 const BACKLOG: u32 = 1024;
 
-/// A port. As text it is `ADDRESS:PORT`, and any of the words `tls`, `websocket` and `anonymous`.
+/// A port. As text it is `ADDRESS:PORT`, and any of the words `tls`, `websocket`, `anonymous`, `no-password` and `no-acl`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Listen {
     /// The addresses to listen on.
@@ -26,8 +27,8 @@ pub struct Listen {
     pub is_tls: bool,
     /// Whether clients may speak WebSocket too. Any page on the web can then reach the port through a browser.
     pub takes_websocket: bool,
-    /// Whether clients need no password.
-    pub is_anonymous: bool,
+    /// What the port does not check.
+    pub exemptions: Exemptions,
 }
 
 /// The addresses of a port.
@@ -46,7 +47,13 @@ pub enum Host {
 impl Listen {
     /// A port of `--mqtt`, `--mqtt-websocket` or `--mqtt-tls`.
     pub const fn at(address: SocketAddr, is_tls: bool) -> Self {
-        Self { host: Host::System(address), port: address.port(), is_tls, takes_websocket: true, is_anonymous: false }
+        Self {
+            host: Host::System(address),
+            port: address.port(),
+            is_tls,
+            takes_websocket: true,
+            exemptions: Exemptions::NONE,
+        }
     }
 
     /// Opens the sockets, each with its address.
@@ -102,13 +109,19 @@ impl FromStr for Listen {
             address => Host::Only(format!("{address}:0").parse::<SocketAddr>().map_err(|_| ADDRESS)?.ip()),
         };
         let port = port.parse().map_err(|_| ADDRESS)?;
-        let mut listen = Self { host, port, is_tls: false, takes_websocket: false, is_anonymous: false };
+        let mut listen = Self { host, port, is_tls: false, takes_websocket: false, exemptions: Exemptions::NONE };
         for word in words {
             match word {
                 "tls" => listen.is_tls = true,
                 "websocket" => listen.takes_websocket = true,
-                "anonymous" => listen.is_anonymous = true,
-                _ => return Err("only the words tls, websocket and anonymous may follow the address"),
+                "anonymous" => listen.exemptions.anonymous = true,
+                "no-password" => listen.exemptions.no_password = true,
+                "no-acl" => listen.exemptions.no_acl = true,
+                _ => {
+                    return Err(
+                        "only the words tls, websocket, anonymous, no-password and no-acl may follow the address",
+                    );
+                }
             }
         }
         Ok(listen)
@@ -123,9 +136,13 @@ impl fmt::Display for Listen {
             Host::Only(address) => write!(f, "{}", SocketAddr::new(address, self.port))?,
             Host::System(address) => write!(f, "{address}")?,
         }
-        for (word, is_set) in
-            [("tls", self.is_tls), ("websocket", self.takes_websocket), ("anonymous", self.is_anonymous)]
-        {
+        for (word, is_set) in [
+            ("tls", self.is_tls),
+            ("websocket", self.takes_websocket),
+            ("anonymous", self.exemptions.anonymous),
+            ("no-password", self.exemptions.no_password),
+            ("no-acl", self.exemptions.no_acl),
+        ] {
             if is_set {
                 write!(f, " {word}")?;
             }
@@ -140,7 +157,8 @@ mod tests {
 
     #[test]
     fn a_port_reads_as_it_is_written() {
-        for text in ["*:1883", "localhost:1 anonymous", "[::]:8883 tls websocket", "10.0.0.2:0 tls anonymous"] {
+        for text in ["*:1883", "localhost:1 anonymous", "[::]:8883 tls websocket", "10.0.0.2:0 tls no-password no-acl"]
+        {
             assert_eq!(text.parse::<Listen>().map(|listen| listen.to_string()), Ok(text.to_owned()));
         }
         for text in ["", "1883", "broker:1883", "::1:1883", "*:65536", "*:1883 open"] {

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     convert::Infallible,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -22,12 +22,6 @@ const LOG_BURST: u32 = 200;
 const LOG_INTERVAL: Duration = Duration::from_millis(500);
 /// The server is called at least this often. If twice that has passed beyond it, the server counts as stalled.
 const PULSE: Duration = Duration::from_millis(250);
-
-/// The servers of this process, each with the topics of its node.
-///
-/// A program starts a server and the API with nothing in common but their node, and the node knows no MQTT. So this is where
-/// the API finds a node's servers, and where they find each other.
-static PORTS: Mutex<Vec<(Weak<Hub>, Weak<Port>)>> = Mutex::new(Vec::new());
 
 /// The state shared by the connections of one server. Lock order: `state` first, then the topics in `hub`.
 #[derive(Debug)]
@@ -67,19 +61,16 @@ impl Port {
         let close_permits = Semaphore::new(CLOSING_MAX);
         let port = Arc::new(Self { hub: Arc::clone(hub), state, woken: Arc::default(), close_permits });
         port.read_disk();
-        let own = Arc::downgrade(hub);
-        let mut ports = lock(&PORTS);
-        ports.retain(|(_, other)| other.strong_count() > 0);
-        let is_first = !ports.iter().any(|(other, _)| other.ptr_eq(&own));
-        ports.push((own, Arc::downgrade(&port)));
+        let mut servers = lock(&hub.servers);
+        servers.retain(|other| other.strong_count() > 0);
+        let is_first = servers.is_empty();
+        servers.push(Arc::<Self>::downgrade(&port));
         (port, is_first)
     }
 
     /// The running servers of a node.
-    pub fn all(hub: &Arc<Hub>) -> Vec<Arc<Self>> {
-        let own = Arc::downgrade(hub);
-        let ports = lock(&PORTS);
-        ports.iter().filter(|(other, _)| other.ptr_eq(&own)).filter_map(|(_, port)| port.upgrade()).collect()
+    pub fn all(hub: &Hub) -> Vec<Arc<Self>> {
+        lock(&hub.servers).iter().filter_map(|server| server.upgrade()?.downcast().ok()).collect()
     }
 
     /// The number of connected clients.

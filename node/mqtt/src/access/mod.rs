@@ -20,8 +20,30 @@ pub struct Origin {
     pub transport: &'static str,
     /// Whether the client is a program on this machine. While no password is set, only those are admitted.
     pub is_local: bool,
+    /// What the port does not check.
+    pub exemptions: Exemptions,
+}
+
+/// What one port does not check, although the others do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Exemptions {
+    /// It admits clients without a user name.
+    pub anonymous: bool,
+    /// It admits every client, as one without a user name.
+    pub no_password: bool,
+    /// Its clients may read and write all topics.
+    pub no_acl: bool,
+}
+
+impl Exemptions {
+    /// Those of a port that checks everything.
+    pub const NONE: Self = Self { anonymous: false, no_password: false, no_acl: false };
+
     /// Whether the port admits clients without a user name.
-    pub admits_anonymous: bool,
+    #[must_use]
+    pub const fn admits_nameless(self) -> bool {
+        self.anonymous || self.no_password
+    }
 }
 
 /// The error for a line of a password file or ACL file.
@@ -43,7 +65,7 @@ pub struct Access {
     pub users: Option<Passwords>,
     /// Whether to admit clients that give no user name and no password.
     pub anonymous: bool,
-    /// Whether some port admits them although `anonymous` is not set; see [`Origin::admits_anonymous`].
+    /// Whether some port admits them although `anonymous` is not set; see [`Exemptions`].
     pub has_anonymous_port: bool,
     /// The rights of clients. Without it they may do all that the node may.
     pub acl: Option<Acl>,
@@ -64,6 +86,8 @@ pub(crate) enum User {
     /// The client has proved no name.
     Nameless,
     Named(Arc<str>),
+    /// The client has come by a port for which the ACL does not hold.
+    Unrestricted,
 }
 
 impl User {
@@ -72,6 +96,8 @@ impl User {
             Self::Nameless => out.number(0_u8),
             Self::Named(name) => out.number(1_u8).bytes(&**name),
             Self::Unknown => out.number(2_u8),
+            // Older nodes read it as unknown, which has all rights too.
+            Self::Unrestricted => out.number(3_u8),
         };
     }
 
@@ -80,6 +106,7 @@ impl User {
         match input.number::<u8>()? {
             0 => Some(Self::Nameless),
             1 => Some(Self::Named(input.text()?.into())),
+            3 => Some(Self::Unrestricted),
             _ => Some(Self::Unknown),
         }
     }
@@ -101,7 +128,12 @@ impl Access {
 
     /// Returns the user of a client, or the code and the reason of its refusal.
     pub(crate) fn admit(&self, login: &Login, origin: Origin) -> Result<User, (Code, &'static str)> {
-        let anonymous = self.anonymous || origin.admits_anonymous;
+        let user = if origin.exemptions.no_password { User::Nameless } else { self.identify(login, origin)? };
+        Ok(if origin.exemptions.no_acl { User::Unrestricted } else { user })
+    }
+
+    fn identify(&self, login: &Login, origin: Origin) -> Result<User, (Code, &'static str)> {
+        let anonymous = self.anonymous || origin.exemptions.anonymous;
         let (name, given) = (login.user.as_deref(), login.password.as_deref());
         let own = self.users.as_ref().zip(name).and_then(|(users, name)| users.verify(name, given));
         let user = match own {
@@ -130,7 +162,7 @@ impl Access {
     pub(crate) fn rights(&self, client: &str, user: &User) -> Rights {
         let name = match (user, &self.users) {
             // Nothing may be lost on a guess. The queue is checked when the client is back.
-            (User::Unknown, _) => return Rights::All,
+            (User::Unknown | User::Unrestricted, _) => return Rights::All,
             (User::Named(name), Some(users)) if !users.contains(name) => return Rights::none(),
             (User::Nameless, Some(_)) if !self.anonymous && !self.has_anonymous_port && self.password.is_none() => {
                 return Rights::none();

@@ -20,14 +20,14 @@ use mqtt_proto::v5::{Connack, ConnectReasonCode, DisconnectReasonCode as Reason}
 use self::{
     clients::Waiting,
     failover::{Failover, Stall},
-    moving::{Handover, Moves},
+    moving::{Copies, Handover, Moves},
     shared::Shared,
     status::Counters,
 };
 pub use self::{moving::UnreadableSessions, status::ClientStatus};
 use crate::{
     Access, CONNECT_BYTES_MAX, Disk, Limits,
-    access::Origin,
+    access::{Exemptions, Origin},
     codec::{self, Input},
     limits::Policy,
     session::{Connection, ConnectionId, Session, State},
@@ -64,6 +64,7 @@ pub struct Server {
     failover: Option<Failover>,
     moves: Moves,
     handover: Handover,
+    copies: Copies,
     /// Set while input is held after a stall.
     stall: Option<Stall>,
     counters: Counters,
@@ -97,6 +98,7 @@ impl Server {
             failover: None,
             moves: Moves::default(),
             handover: Handover::default(),
+            copies: Copies::default(),
             stall: None,
             counters: Counters::default(),
             lost_writer: None,
@@ -121,7 +123,7 @@ impl Server {
 
     /// Registers a new connection, and returns its id. `is_local` says whether the client runs on this machine.
     pub fn accept(&mut self, now: Now, is_local: bool) -> ConnectionId {
-        let origin = Origin { address: ([0; 4], 0).into(), transport: "TCP", is_local, admits_anonymous: false };
+        let origin = Origin { address: ([0; 4], 0).into(), transport: "TCP", is_local, exemptions: Exemptions::NONE };
         self.started.get_or_insert(now.at);
         if self.strangers.len() >= self.limits.strangers
             && let Some(oldest) = self.strangers.pop_first()
@@ -319,7 +321,7 @@ impl Server {
         self.timeout = Some(self.timeout.map_or(at, |set| set.min(at)));
     }
 
-    /// Publishes the wills that are due, and removes expired sessions.
+    /// Publishes the wills that are due, removes expired sessions, and copies the lasting ones.
     pub fn handle_timeout(&mut self, topics: &mut Topics, now: Now) {
         if self.timeout.take_if(|at| *at <= now.at).is_some() {
             self.handle_woken(topics, now);
@@ -328,6 +330,7 @@ impl Server {
                 self.expire(topics, now, &client);
             }
             self.close_orphans(topics, now);
+            self.review_copies(topics, now);
         }
     }
 

@@ -210,6 +210,14 @@ pub(crate) struct Session {
     /// Messages to the client that are not acknowledged yet, oldest first; the last ones may be unsent.
     pub(crate) in_flight: VecDeque<Delivery>,
     pub(crate) last_packet_id: u16,
+    /// Counts the client's packets, its deliveries and the ends of its connections, each of which outdates the session's copy.
+    pub(crate) edits: u64,
+    /// When the copy was last written, and what has counted the session's changes until then.
+    pub(crate) copied: Option<(Instant, [u64; 3])>,
+    /// When the session was taken from its copy on this node.
+    pub(crate) adopted: Option<Instant>,
+    /// If the client had used the session after that copy: a time up to which it may have got messages.
+    pub(crate) spent: Option<Horizon>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -266,6 +274,10 @@ impl Session {
             unreleased: BTreeSet::new(),
             in_flight: VecDeque::new(),
             last_packet_id: 0,
+            edits: 0,
+            copied: None,
+            adopted: None,
+            spent: None,
         }
     }
 

@@ -1,6 +1,6 @@
 //! Passwords and rights, in the files of mosquitto.
 
-use banyan_mqtt::unstable::{Access, Acl, Passwords};
+use banyan_mqtt::unstable::{Access, Acl, Exemptions, Origin, Passwords};
 use mqtt_proto::{
     QoS,
     v5::{self, ConnectReasonCode as Code, DisconnectReasonCode as Reason, Packet},
@@ -179,4 +179,30 @@ fn a_bad_line_beside_good_ones_is_skipped_and_its_advice_spares_them() {
     bench.send(id, login("b", "lamp", "plain"));
     bench.wait(1.0);
     assert!(matches!(&bench.read(id)[..], [Packet::Connack(connack)] if connack.reason_code != Code::Success));
+}
+
+#[test]
+fn a_port_is_exempt_from_passwords_and_from_the_acl_by_a_word_each() {
+    for (no_password, no_acl) in [(false, false), (false, true), (true, false), (true, true)] {
+        let origin = Origin { exemptions: Exemptions { no_password, no_acl, ..Exemptions::NONE }, ..REMOTE };
+        for password in ["anna-pw", "wrong"] {
+            let mut bench = bench(false);
+            let id = bench.accept(origin);
+            bench.send(id, login("a", "anna", password));
+            let is_admitted = matches!(&bench.read(id)[..], [Packet::Connack(ack)] if ack.reason_code == Code::Success);
+            assert_eq!(is_admitted, no_password || password == "anna-pw");
+            if !is_admitted {
+                continue;
+            }
+            bench.subscribe(id, "#", QoS::Level0);
+            ["home/a", "home/safe", "public/a"].iter().for_each(|topic| bench.put(topic, topic));
+            // A name without a checked password gives no rights of that user.
+            let readable = match (no_acl, no_password) {
+                (true, _) => "home/a home/safe public/a",
+                (false, true) => "public/a",
+                (false, false) => "home/a",
+            };
+            assert_eq!(payloads(&bench.read(id)).join(" "), readable);
+        }
+    }
 }

@@ -127,5 +127,5 @@ fn a_crash_without_a_cut_ends_no_session_elsewhere_and_is_logged_once() {
     mesh.start(1);
     mesh.run(15 * S);
     assert_eq!(readers.map(|reader| is_told(&mesh, reader)), [false; 2]);
-    assert_eq!(mesh.nodes[0].warnings.iter().filter(|line| line.contains("what it wrote last")).count(), 1);
+    assert_eq!(mesh.nodes[0].events.iter().filter(|line| line.contains("what it wrote last")).count(), 1);
 }

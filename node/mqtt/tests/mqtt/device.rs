@@ -39,6 +39,8 @@ pub(crate) struct Device {
     pub(crate) began: Vec<Time>,
     /// What it has received: topic, payload, and the RETAIN flag.
     pub(crate) got: Vec<(String, String, bool)>,
+    /// When it has received each of these, and on which node.
+    pub(crate) arrivals: Vec<(Time, Option<usize>)>,
     /// Its messages of QoS 1 and 2 that are not complete; `None` after PUBREC.
     sending: BTreeMap<u16, Option<v5::Publish>>,
     /// The payloads that it has given up without an acknowledgement, because its session was gone.
@@ -89,6 +91,7 @@ impl Mesh {
             resumed,
             began: Vec::new(),
             got,
+            arrivals: Vec::new(),
             sending,
             given_up: Vec::new(),
             unreleased,
@@ -193,6 +196,7 @@ impl Mesh {
             Packet::Connack(connack) => self.greet(device, connack.session_present),
             Packet::Publish(message) => {
                 if !matches!(message.qos_pid, QosPid::Level2(pid) if !own.unreleased.insert(pid)) {
+                    own.arrivals.push((self.now, own.link.map(|(node, ..)| node)));
                     own.got.push((
                         message.topic_name.to_string(),
                         String::from_utf8_lossy(&message.payload).into_owned(),

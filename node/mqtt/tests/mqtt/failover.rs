@@ -60,11 +60,7 @@ fn the_will_of_a_dead_nodes_client_comes_once_also_when_that_node_is_back() {
     mesh.start(0);
     mesh.run(20 * S);
     assert_eq!(seen(&mesh), ["online offline"; 2]);
-    assert!(
-        mesh.nodes[0].warnings.iter().any(|line| line.starts_with("1 lasting sessions")),
-        "{:?}",
-        mesh.nodes[0].warnings
-    );
+    assert!(mesh.serial(0, "d0").is_some(), "its session is back too");
 }
 
 #[test]
@@ -149,7 +145,7 @@ fn a_client_that_returns_from_the_other_side_of_a_partition_gets_nothing_twice()
         mesh.kill(1);
         mesh.send_to(reader, Some(0), true);
         mesh.run(4 * S);
-        assert_eq!(mesh.devices[reader].resumed, [false, false, true]);
+        assert_eq!(mesh.devices[reader].resumed, [false, true, true]);
         mesh.isolate(0, 0);
         mesh.run(15 * S);
         assert_eq!(mesh.devices[reader].payloads(""), ["0"], "{nodes} nodes");
@@ -219,7 +215,7 @@ fn a_session_that_is_resumed_behind_a_cut_ends_when_a_later_one_becomes_known() 
     mesh.run(10 * S);
     assert_eq!(
         (mesh.devices[reader].payloads("data/"), &mesh.devices[reader].resumed[..]),
-        (vec!["once"], &[false, false, true, false][..])
+        (vec!["once"], &[false, true, true, false][..])
     );
 }
 

@@ -8,7 +8,7 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_mqtt::{
     ConnectionId, Limits, Server,
-    unstable::{Access, Origin, Policy},
+    unstable::{Access, Exemptions, Origin, Policy},
 };
 use banyan_topics::{Config, Draft, Now, Topics};
 use mqtt_proto::{
@@ -20,13 +20,13 @@ pub(crate) const LOCAL: Origin = Origin {
     address: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9),
     transport: "TCP",
     is_local: true,
-    admits_anonymous: false,
+    exemptions: Exemptions::NONE,
 };
 pub(crate) const REMOTE: Origin = Origin {
     address: SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 7)), 9),
     transport: "TCP",
     is_local: false,
-    admits_anonymous: false,
+    exemptions: Exemptions::NONE,
 };
 
 pub(crate) struct Bench {

@@ -3,6 +3,7 @@
 mod abandoned;
 mod access;
 mod bounds;
+mod copies;
 mod crashes;
 mod device;
 #[cfg(unix)]

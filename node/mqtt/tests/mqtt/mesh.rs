@@ -31,6 +31,8 @@ pub(crate) struct Mesh {
     pub(crate) loaded: u32,
     /// The access with which a node starts.
     pub(crate) access: Access,
+    /// When a node has gone, or was cut off.
+    pub(crate) partings: Vec<Time>,
     base: Instant,
     config: Config,
     pipes: Vec<Pipe>,
@@ -54,6 +56,8 @@ pub(crate) struct Node {
     hung: Option<Time>,
     /// The warnings of its log.
     pub(crate) warnings: Vec<String>,
+    /// The other lines of its log.
+    pub(crate) events: Vec<String>,
     values: Vec<u8>,
     sessions: Option<Vec<u8>>,
     is_stopping: bool,
@@ -102,6 +106,7 @@ impl Mesh {
             load: Vec::new(),
             loaded: 0,
             access: Access::default(),
+            partings: Vec::new(),
             base,
             config,
             pipes: Vec::new(),
@@ -153,7 +158,7 @@ impl Mesh {
 
     /// Carries out the outputs of a node. Returns whether that may have caused more.
     fn drain(&mut self, node: usize, now: Now) -> bool {
-        let Node { running: Some(own), epoch, warnings, .. } = &mut self.nodes[node] else { return false };
+        let Node { running: Some(own), epoch, warnings, events, .. } = &mut self.nodes[node] else { return false };
         let (mut is_woken, mut has_advertised) = (false, false);
         while let Some((handle, is_watched)) = own.server.poll_watched() {
             is_woken |= if is_watched { own.watched.insert(handle) } else { own.watched.remove(&handle) };
@@ -177,6 +182,7 @@ impl Mesh {
         }
         own.due.extend(std::iter::from_fn(|| own.server.poll_woken()));
         warnings.extend(std::iter::from_fn(|| own.server.poll_notice()));
+        events.extend(std::iter::from_fn(|| own.server.poll_event()));
         let is_busy = is_woken || !own.due.is_empty();
         if is_woken {
             own.server.handle_woken(&mut own.topics, now);
@@ -225,6 +231,7 @@ impl Mesh {
     pub(crate) fn kill(&mut self, node: usize) {
         self.trace(format_args!("n{node} is gone"));
         self.nodes[node].running = None;
+        self.partings.push(self.now);
         self.gossip(node);
     }
 
@@ -291,7 +298,9 @@ impl Mesh {
     /// Moves a node to an island; 0 is the mainland.
     pub(crate) fn isolate(&mut self, node: usize, island: usize) {
         self.trace(format_args!("n{node} is on island {island}"));
-        self.nodes[node].island = island;
+        if std::mem::replace(&mut self.nodes[node].island, island) != island {
+            self.partings.push(self.now);
+        }
         self.gossip(node);
     }
 

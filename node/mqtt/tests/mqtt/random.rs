@@ -148,15 +148,21 @@ fn check(Stirred { mesh, written }: &Stirred) -> Result<(), String> {
                 other.payloads(&topic)
             ));
         }
-        let mut seen = BTreeSet::new();
+        let mut seen = BTreeMap::new();
         // A new subscription reaches back by the time in transit, so that it misses nothing. A copy has made two hops.
         let is_at_start = |payload: &str| {
             device.began.iter().any(|began| began.checked_sub(written[payload]).is_some_and(|age| age <= 2 * TRANSIT))
         };
-        if let Some(payload) =
-            device.payloads("data/").into_iter().find(|payload| !seen.insert(*payload) && !is_at_start(payload))
-        {
-            return Err(format!("device {number} got {payload} twice"));
+        for ((topic, payload, _), &(at, node)) in device.got.iter().zip(&device.arrivals) {
+            let Some((first_at, first_node)) = seen.insert((topic, payload), (at, node)) else { continue };
+            if !topic.starts_with("data/") || is_at_start(payload) {
+                continue;
+            }
+            // A message that waits when two nodes part is in the session on one, and in its copy on the other.
+            let has_waited = mesh.partings.iter().any(|parted| (written[payload]..first_at).contains(parted));
+            if !has_waited || node == first_node {
+                return Err(format!("device {number} got {payload} twice"));
+            }
         }
     }
     Ok(())

@@ -203,3 +203,42 @@ fn a_retained_guess_is_followed_by_the_clients_last_message_also_if_that_was_not
     assert!(matches!(heard[..], ["online", "offline", .., "online"]), "{heard:?}");
     assert_eq!(mesh.values(1).get("up/0"), None);
 }
+
+#[test]
+fn no_will_is_guessed_while_a_live_connection_has_its_topic() {
+    for (retains, is_back) in [(true, true), (false, true), (true, false), (false, false)] {
+        let mut mesh = Mesh::new(1, 2, Config::default());
+        // It never writes on that topic, so only its connection shows that it is there.
+        let device = nameless(&mut mesh, retains, false);
+        let watcher = mesh.plug(1, false, &[("up/0", QoS::Level1)]);
+        mesh.send_to(device, Some(0), true);
+        mesh.run(2 * S);
+        mesh.kill(0);
+        mesh.send_to(device, is_back.then_some(1), false);
+        mesh.run(15 * S);
+        assert_eq!(mesh.devices[watcher].payloads("up/0").is_empty(), is_back, "{retains}");
+    }
+}
+
+#[test]
+fn a_connection_that_times_out_sends_its_will_unless_its_client_has_come_to_another_node() {
+    for (retains, has_moved) in [(true, true), (false, true), (true, false), (false, false)] {
+        let mut mesh = Mesh::new(1, 2, Config::default());
+        let [old, new] = [(); 2].map(|()| nameless(&mut mesh, retains, true));
+        mesh.devices[new].hello = mesh.devices[old].hello.clone();
+        let watcher = mesh.plug(1, false, &[("up/0", QoS::Level1)]);
+        mesh.send_to(old, Some(0), true);
+        mesh.run(3 * S);
+        // A client that is heard after the other has come is a second device with the same will.
+        if has_moved {
+            mesh.send_to(old, None, false);
+            mesh.run(100);
+        }
+        mesh.send_to(new, Some(1), true);
+        mesh.run(3 * S);
+        mesh.send_to(old, None, false);
+        mesh.run(20 * S);
+        let last = if has_moved { "online" } else { "offline" };
+        assert_eq!(mesh.devices[watcher].payloads("up/0").last(), Some(&last), "{retains}");
+    }
+}

@@ -66,7 +66,7 @@ pub(crate) struct MqttArgs {
     /// Serve MQTT and WebSocket clients with TLS on this address: 0.0.0.0:8883; may be repeated
     #[arg(long, value_name = "IP:PORT", value_delimiter = ',', value_parser = parse_mqtt)]
     mqtt_tls: Vec<SocketAddr>,
-    /// An MQTT port with settings of its own: "*:1883", "[::]:8883 tls websocket", "localhost:1884 anonymous"; may be repeated
+    /// An MQTT port with settings of its own: "*:1883", "[::]:8883 tls websocket", "localhost:1884 no-password no-acl"; may be repeated
     #[allow(rustdoc::broken_intra_doc_links, reason = "the brackets are those of an IPv6 address")]
     #[arg(long, value_name = "PORT", value_delimiter = ',')]
     mqtt_listen: Vec<Listen>,
@@ -146,7 +146,7 @@ pub(super) fn mqtt_settings(run: &Run) -> Outcome<Settings> {
         qos0_age: args.mqtt_qos0_age.unwrap_or(policy.qos0_age),
     };
     let password = run.mqtt_password.as_ref().map(|password| password.0.as_str());
-    let has_anonymous_port = args.mqtt_listen.iter().any(|port| port.is_anonymous);
+    let has_anonymous_port = args.mqtt_listen.iter().any(|port| port.exemptions.admits_nameless());
     let access =
         Access { users, anonymous: args.mqtt_anonymous, has_anonymous_port, acl, ..Access::with_password(password) };
     Ok(Settings { access, files, limits, policy, is_alone: args.no_mqtt_failover })

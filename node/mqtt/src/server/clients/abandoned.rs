@@ -8,7 +8,7 @@ use mqtt_proto::v5::{ConnectReasonCode as Code, DisconnectReasonCode as Reason};
 use crate::Server;
 
 /// Absent sessions leave one in this many of the node's filters free, for listeners that are no MQTT clients.
-const FREE_SHARE: usize = 64;
+pub(crate) const FREE_SHARE: usize = 64;
 
 impl Server {
     /// At the limit of sessions, ends the one that has been away longest.
@@ -19,7 +19,7 @@ impl Server {
         Ok(())
     }
 
-    /// Ends leaving groups, and then the sessions that have been away longest, until the node has room for `count` more filters.
+    /// Ends leaving groups, spares, and then the sessions that have been away longest, until the node has room for `count` more filters.
     pub(crate) fn make_room_for_filters(&mut self, topics: &mut Topics, now: Now, count: usize) {
         loop {
             let (free, limit) = topics.free_filters();
@@ -28,7 +28,7 @@ impl Server {
             }
             // The filters of leaving groups become free by themselves.
             let is_enough = free + self.shared.leaving_count() >= count + limit / FREE_SHARE;
-            if count > limit || is_enough || !self.evict(topics, now, "filters", 1) {
+            if count > limit || is_enough || !(self.drop_spare(topics, now) || self.evict(topics, now, "filters", 1)) {
                 return;
             }
         }

@@ -147,7 +147,14 @@ impl Server {
         let holder = self.holder_of(topics, client);
         let Some(waiting) = self.waiting.get_mut(&id) else { return false };
         let is_unclaimed = self.moves.is_unclaimed(client);
-        if waiting.connect.clean_start || (holder.is_none() && !is_unclaimed) {
+        if waiting.connect.clean_start {
+            return false;
+        }
+        if holder.is_none() && !is_unclaimed {
+            // This node may have had the session before a crash.
+            if self.adopt_copy(topics, now, &record::topic(client)).is_some() {
+                self.claim_moved(topics, now, client, true);
+            }
             return false;
         }
         if let Some(holder) = holder
@@ -166,7 +173,11 @@ impl Server {
                 return true;
             }
         }
-        self.warn(format!("the session of client {client:?} has not come from its node; it gets a new one"));
+        if !is_unclaimed && self.adopt_copy(topics, now, &record::topic(client)).is_some() {
+            self.claim_moved(topics, now, client, true);
+        } else {
+            self.warn(format!("the session of client {client:?} has not come from its node; it gets a new one"));
+        }
         false
     }
 
@@ -235,12 +246,16 @@ impl Server {
             session.visits = visits::all(topics, record);
         }
         let claimed = session.claim(topics, now, now.unix_us);
+        let has_copy = session.record.is_some() && session.expiry_s > 0;
         let who = connection.describe(&client);
         let transport = connection.origin.transport;
         self.inform(format!(
             "{who} has connected by {transport}{}",
             if is_resumed { ", and resumes its session" } else { "" }
         ));
+        if has_copy {
+            self.schedule_copies(now);
+        }
         if dropped > 0 {
             self.warn(format!(
                 "{who} may have had a session on a node that is out of reach; {dropped} messages of QoS 2 in flight are dropped, lest they come twice"
@@ -306,7 +321,7 @@ impl Connection {
 impl Session {
     /// Drops the deliveries of QoS 2 that have no PUBREC. In another session the client would have forgotten which it has got.
     /// Returns their number.
-    fn drop_unanswered(&mut self, topics: &mut Topics) -> usize {
+    pub(crate) fn drop_unanswered(&mut self, topics: &mut Topics) -> usize {
         let before = self.in_flight.len();
         self.in_flight.retain(|delivery| match &delivery.message {
             Some(message) if delivery.qos == 2 => !self.rights.may_read(message.topic()),

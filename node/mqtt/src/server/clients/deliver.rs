@@ -75,7 +75,8 @@ impl Server {
                     _ => continue,
                 };
                 session.ending = session.ending.map(|left| left - 1);
-                let is_doubtful = message.draft().qos == 2 && topics.is_doubtful(session.listener, &message);
+                let is_doubtful = message.draft().qos == 2
+                    && (topics.is_doubtful(session.listener, &message) || session.may_repeat(topics, now, &message));
                 let is_queued = session.enqueue(message, kind);
                 if !is_queued && kind == Kind::Late {
                     self.counters.dropped += 1;
@@ -137,7 +138,7 @@ impl Server {
             && self.lost_writer != Some((writer, topics.membership()))
         {
             self.lost_writer = Some((writer, topics.membership()));
-            self.warn(format!("clients may lack messages of node {writer}: nobody knows what it wrote last"));
+            self.inform(format!("clients may lack messages of node {writer}: nobody knows what it wrote last"));
         }
         if is_spent { Err(client) } else { Ok(()) }
     }
@@ -190,6 +191,7 @@ impl Session {
     fn push(&mut self, delivery: Delivery) {
         let packet_id = if delivery.qos > 0 { self.next_packet_id() } else { 0 };
         self.in_flight.push_back(Delivery { packet_id, ..delivery });
+        self.edits += 1;
     }
 
     fn next_packet_id(&mut self) -> u16 {

@@ -8,6 +8,7 @@ use mqtt_proto::v5::{Disconnect, DisconnectReasonCode as Reason};
 use crate::{
     ConnectionId, Server,
     record::{self, ENDED, Witness},
+    server::moving::copies,
     session::{State, visits::Horizon},
 };
 
@@ -37,6 +38,13 @@ impl Server {
         session.connection = None;
         session.since = now.at;
         session.birth = None;
+        session.edits += 1;
+        if reason.is_some()
+            && let (Some(failover), Some((will, _))) = (&self.failover, &session.will)
+            && failover.has_successor(topics, will, now.at - connection.heard)
+        {
+            session.will = None;
+        }
         topics.set_away(session.listener, true);
         if let Some(called) = connection.roll {
             topics.set_heard(session.listener, called, connection.heard);
@@ -118,6 +126,7 @@ impl Server {
             failover.remove_client(&topic);
             // A record that cannot be written was reported when it was claimed.
             let _ = record::write(topics, now, &topic, None, session.claimed + ENDED);
+            copies::remove(topics, now, &topic);
         }
     }
 
@@ -147,6 +156,8 @@ impl Server {
         for client in &clients {
             self.close_with_will(topics, now, client);
         }
+        self.write_copies(topics, now);
+        while self.drop_spare(topics, now) {}
         let saved = self.save(topics, now, &clients);
         for client in &clients {
             self.forget_packed(topics, now, client);

@@ -16,4 +16,4 @@ mod ending;
 mod requests;
 mod rights;
 
-pub(super) use self::connect::Waiting;
+pub(super) use self::{abandoned::FREE_SHARE, connect::Waiting};

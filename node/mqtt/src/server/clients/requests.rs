@@ -42,6 +42,7 @@ impl Server {
     ) -> Result<Request<'a>, Reason> {
         let (connection, session) =
             self.connections.get_mut(&id).zip(self.sessions.get_mut(client)).ok_or(Reason::UnspecifiedError)?;
+        session.edits += 1;
         Ok(Request { topics, now, limits: &self.limits, policy: &self.policy, connection, session })
     }
 
@@ -86,6 +87,11 @@ impl Server {
             Packet::Disconnect(disconnect) => {
                 self.request(topics, now, id, client)?.leave(&disconnect)?;
                 self.disconnect(topics, now, id, None);
+                Ok(())
+            }
+            // It changes no session.
+            Packet::Pingreq => {
+                self.connections.entry(id).and_modify(|connection| connection.send_in_turn(Packet::Pingresp));
                 Ok(())
             }
             other => self.request(topics, now, id, client)?.answer(other),
@@ -331,7 +337,7 @@ impl Request<'_> {
         Ok(())
     }
 
-    /// Handles acknowledgements, and the requests that cannot be refused.
+    /// Handles acknowledgements.
     fn answer(&mut self, packet: Packet) -> Result<(), Reason> {
         let in_flight = &mut self.session.in_flight;
         let mut finish = |id: u16, qos: u8, is_released: bool| {
@@ -357,7 +363,6 @@ impl Request<'_> {
                     if is_known { PubcompReasonCode::Success } else { PubcompReasonCode::PacketIdentifierNotFound };
                 self.connection.send(v5::Pubcomp::new(release.pid, code));
             }
-            Packet::Pingreq => self.connection.send_in_turn(Packet::Pingresp),
             _ => return Err(Reason::ProtocolError),
         }
         Ok(())

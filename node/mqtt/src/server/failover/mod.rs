@@ -5,13 +5,14 @@
 //! | a later connection exists | drops its session, without a will if that connection has one on the same topic |
 //! | the connection is open, but its node is gone | [guesses](orphans) that the client is gone too |
 //! | another node has guessed so of a connection here | claims again, and takes the will back |
+//! | the session lasts, but its node is gone | takes it from its [copy](copies) when the client comes |
 //!
 //! No server waits for another, so both sides of a partition go on. `docs/decisions/0021-mqtt-failover.md` has the reasons.
 
 mod orphans;
 mod stall;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use banyan_topics::{
     Draft, Handle, Item, Message, Now, STAMP_STEP, Topic, TopicError, Topics,
@@ -24,9 +25,12 @@ pub(super) use self::stall::Stall;
 use crate::{
     Server,
     record::{self, DISCONNECTED, Record, claim_of},
-    server::shared,
+    server::{moving::copies, shared},
     session::{Session, visits},
 };
+
+/// Most topics in [`Failover::wills`].
+const WILLS_MAX: usize = 65_536;
 
 /// The state of a server that shares its clients with the other servers of the mesh.
 #[derive(Debug)]
@@ -38,6 +42,8 @@ pub(crate) struct Failover {
     /// The ids of the sessions here, by the topics of their records.
     clients: BTreeMap<Topic, Arc<str>>,
     orphans: Orphans,
+    /// By the topic of a will: the record of the connection on another node that has last named it.
+    wills: BTreeMap<Topic, Topic>,
 }
 
 impl Failover {
@@ -51,6 +57,29 @@ impl Failover {
     /// Notes that the session with this `record` is here no longer.
     pub(crate) fn remove_client(&mut self, record: &Topic) {
         self.clients.remove(record);
+    }
+
+    fn note_will(&mut self, topics: &Topics, record: Topic) {
+        if record.as_str().starts_with(&record::prefix())
+            && let Some(Record { will: Some((will, _)), .. }) =
+                topics.value(&record).and_then(|value| Record::decode(value))
+        {
+            if self.wills.len() >= WILLS_MAX {
+                self.wills.clear();
+            }
+            self.wills.insert(will.topic, record);
+        }
+    }
+
+    /// Whether a connection with the same `will` has begun on another node during the `silence` of a client here. That is the
+    /// client itself under a new id. One broker would have seen its old connection end first.
+    pub(crate) fn has_successor(&self, topics: &Topics, will: &Draft, silence: Duration) -> bool {
+        let Some(value) = self.wills.get(&will.topic).and_then(|record| topics.value(record)) else { return false };
+        let Some(Record { holder: (node, epoch), will: Some((other, _)), .. }) = Record::decode(value) else {
+            return false;
+        };
+        let is_same = other.topic == will.topic && (other.payload == will.payload || (other.retain && will.retain));
+        is_same && node != topics.me().0 && topics.is_running(node, epoch) && topics.age(value) < silence
     }
 }
 
@@ -122,7 +151,13 @@ impl Server {
     /// accepted. `expects_peers` says whether the node has had peers before; if so, clients wait briefly for them.
     pub fn join(&mut self, topics: &mut Topics, now: Now, expects_peers: bool) {
         let Some(listener) = topics.keep_all(now, expects_peers) else { return };
-        self.failover = Some(Failover { listener, reviewed: None, clients: BTreeMap::new(), orphans: Orphans::new() });
+        self.failover = Some(Failover {
+            listener,
+            reviewed: None,
+            clients: BTreeMap::new(),
+            orphans: Orphans::new(),
+            wills: BTreeMap::new(),
+        });
         self.watched.push_back((listener, true));
         self.offer_sessions(topics, now);
         self.accept_handovers(topics, now);
@@ -145,14 +180,21 @@ impl Server {
             for topic in all.map(|value| value.topic().clone()).collect::<Vec<_>>() {
                 self.review_session(topics, now, &topic);
                 self.review_orphan(topics, now, &topic);
+                self.review_spare(topics, now, &topic);
             }
         }
         while let Some(topic) = topics.poll_changed() {
             if let Some(record) = visits::record_of(&topic) {
                 self.review_visits(topics, now, &record);
+            } else if let Some(record) = copies::record_of(&topic) {
+                self.review_spare(topics, now, &record);
             } else {
                 self.review_session(topics, now, &topic);
                 self.review_orphan(topics, now, &topic);
+                self.review_spare(topics, now, &topic);
+                if let Some(failover) = &mut self.failover {
+                    failover.note_will(topics, topic);
+                }
             }
         }
         while may_retract && let Some(record) = topics.poll_contradicted() {

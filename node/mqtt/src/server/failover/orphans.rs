@@ -1,18 +1,20 @@
 //! The wills of clients whose server is lost. An *orphan* is an open record for which no running node has a session.
 //!
-//! Such a will is a guess: the server may only be cut off, and the client may be back under another id. So it is not published if
-//! anybody has written on its topic since the server was last heard. `node/topics/src/machine/mqtt/wills.rs` has what else refutes it.
+//! Such a will is a guess: the server may only be cut off, and the client may be back under another id. So **it is not published
+//! while a live connection has a will on the same topic**, nor over a last value that was written since the server was last heard.
+//! `node/topics/src/machine/mqtt/wills.rs` has what else refutes it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
-use banyan_topics::{Draft, Filter, Handle, Item, Message, Now, STAMP_STEP, Subscription, Topic, Topics};
+use banyan_topics::{Draft, Now, STAMP_STEP, Topic, Topics};
 
 use crate::{
     Server,
     record::{self, GUESSED_DISCONNECTED, GUESSED_ENDED, Record, Witness, claim_of},
+    server::moving::copies,
 };
 
 /// Time for the clients of a lost node to connect elsewhere, before their wills are published.
@@ -33,25 +35,17 @@ pub(crate) struct Orphan {
     due: Instant,
     /// When the client's server was last known to run; `None` if that was before this node's start.
     alive: Option<Instant>,
-    /// A listener to the topic of the will, from that time on.
-    listener: Handle,
 }
 
 impl Orphan {
-    /// Whether anybody has written on the topic of `will` since the loss of the server in `found`.
-    fn is_outdated(&self, topics: &mut Topics, now: Now, found: &Record, will: &Draft) -> bool {
-        let is_news = |message: &Message| {
-            !message.is_will()
-                && message.unix_us() > self.stamp
-                && (message.id().writer, message.id().epoch) != found.holder
-        };
-        while let Some(item) = topics.poll_item(now, self.listener) {
-            if matches!(item, Item::Message(message) if is_news(&message)) {
-                return true;
-            }
-        }
+    /// Whether `will` would replace a value that anybody has stored since the loss of the server in `found`.
+    fn is_outdated(&self, topics: &Topics, now: Now, found: &Record, will: &Draft) -> bool {
         let Some(value) = topics.value(&will.topic) else { return false };
-        is_news(value) && self.alive.is_none_or(|at| topics.age(value) < now.at - at)
+        will.retain
+            && !value.is_will()
+            && value.unix_us() > self.stamp
+            && (value.id().writer, value.id().epoch) != found.holder
+            && self.alive.is_none_or(|at| topics.age(value) < now.at - at)
     }
 }
 
@@ -69,36 +63,24 @@ impl Server {
     }
 
     /// Sets or clears the time at which this server closes the record `topic` in its holder's stead.
-    pub(crate) fn review_orphan(&mut self, topics: &mut Topics, now: Now, topic: &Topic) {
+    pub(crate) fn review_orphan(&mut self, topics: &Topics, now: Now, topic: &Topic) {
         let orphan = self.orphan(topics, topic);
         let Some(failover) = &mut self.failover else { return };
         if failover.orphans.get(topic).map(|known| known.stamp) == orphan.as_ref().map(|(_, stamp)| *stamp) {
             return;
         }
-        if let Some(known) = failover.orphans.remove(topic) {
-            topics.remove_listener(now, known.listener);
-        }
+        failover.orphans.remove(topic);
         let Some((found, stamp)) = orphan else { return };
         let turn = topics.keepers().take_while(|node| *node != topics.me().0).count() as u32;
         let delay = Duration::from_secs(found.will.as_ref().map_or(0, |(_, delay_s)| (*delay_s).into()));
         let Some(due) = now.at.checked_add(delay.max(WILL_GRACE) + TURN * turn) else { return };
         let silence = topics.silence(found.holder.0).map(|silence| silence.min(NOTICE_MAX));
-        let listener = topics.add_listener();
-        if let Some(filter) = found.will.and_then(|(will, _)| Filter::new(will.topic.as_str()).ok()) {
-            let since = silence.unwrap_or(NOTICE_MAX);
-            // At the limit of filters only a retained message is noticed.
-            let _ = topics.subscribe(
-                now,
-                listener,
-                Subscription { since, values: false, synced: false, ..Subscription::new(vec![filter]) },
-            );
-        }
         let alive = silence.and_then(|silence| now.at.checked_sub(silence));
-        failover.orphans.insert(topic.clone(), Orphan { stamp, due, alive, listener });
+        failover.orphans.insert(topic.clone(), Orphan { stamp, due, alive });
         self.set_timeout(due);
     }
 
-    /// Publishes the wills of the orphans that are due, and closes their records.
+    /// Publishes the wills of the orphans that are due, and closes their records. This node's own sessions go on from their copies.
     pub(crate) fn close_orphans(&mut self, topics: &mut Topics, now: Now) {
         let Some(failover) = &mut self.failover else { return };
         let (due, later): (Orphans, _) =
@@ -111,35 +93,56 @@ impl Server {
         if let Some(next) = failover.orphans.values().map(|orphan| orphan.due).min() {
             self.set_timeout(next);
         }
+        if due.is_empty() || !topics.is_informed() {
+            return;
+        }
+        let live = self.live_will_topics(topics);
         let mut lost = 0;
         for (topic, orphan) in due {
-            if topics.is_informed()
-                && let Some((found, stamp)) = self.orphan(topics, &topic)
+            let Some((found, stamp)) = self.orphan(topics, &topic) else { continue };
+            let claim = claim_of(stamp).min(u64::MAX - STAMP_STEP);
+            if let Some((will, _)) = &found.will
+                && !live.contains(&will.topic)
+                && !orphan.is_outdated(topics, now, &found, will)
             {
-                let claim = claim_of(stamp).min(u64::MAX - STAMP_STEP);
-                self.guess_will(topics, now, &orphan, &found, (&topic, claim));
-                let is_own = found.holder.0 == topics.me().0;
-                lost += usize::from(is_own && found.lasts && found.holder != topics.me());
-                let closed = Record { is_open: false, will: None, ..found };
-                // A record that cannot be written is closed by the next server.
-                let _ = if is_own {
-                    record::write(topics, now, &topic, None, (claim + GUESSED_ENDED).max(stamp.saturating_add(1)))
-                } else {
-                    record::write(topics, now, &topic, closed.lasts.then_some(&closed), claim + GUESSED_DISCONNECTED)
-                };
+                self.guess_will(topics, now, &found, (&topic, claim));
             }
-            topics.remove_listener(now, orphan.listener);
+            let is_own = found.holder.0 == topics.me().0;
+            let adopted = if is_own { self.adopt_copy(topics, now, &topic) } else { None };
+            // A record that cannot be written is closed by the next server.
+            if is_own && adopted.is_none() {
+                lost += usize::from(found.lasts && found.holder != topics.me());
+                let _ = record::write(topics, now, &topic, None, (claim + GUESSED_ENDED).max(stamp.saturating_add(1)));
+                copies::remove(topics, now, &topic);
+            } else if found.is_open {
+                let closed = Record { is_open: false, will: None, ..found };
+                let _ =
+                    record::write(topics, now, &topic, closed.lasts.then_some(&closed), claim + GUESSED_DISCONNECTED);
+            }
+            if let Some(client) = adopted {
+                self.expire(topics, now, &client);
+            }
         }
         if lost > 0 {
             self.warn(format!("{lost} lasting sessions and their queues were lost when this node last stopped"));
         }
     }
 
-    fn guess_will(&mut self, topics: &mut Topics, now: Now, orphan: &Orphan, found: &Record, claim: (&Topic, u64)) {
-        let Some((will, _)) = &found.will else { return };
-        if orphan.is_outdated(topics, now, found, will) {
-            return;
+    /// The topics of the wills of the connections on running nodes.
+    fn live_will_topics(&self, topics: &Topics) -> BTreeSet<Topic> {
+        let mut live = BTreeSet::new();
+        for value in topics.values_below(&record::prefix()) {
+            if let Some(Record { will: Some((will, _)), .. }) = Record::read(topics, value)
+                && self.orphan(topics, value.topic()).is_none()
+            {
+                live.insert(will.topic);
+            }
         }
+        live
+    }
+
+    fn guess_will(&mut self, topics: &mut Topics, now: Now, found: &Record, claim: (&Topic, u64)) {
+        let Some((will, _)) = &found.will else { return };
         if let Some((client, user)) = &found.author
             && !self.access.rights(client, user).may_write(&will.topic)
         {

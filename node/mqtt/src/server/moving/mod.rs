@@ -2,8 +2,9 @@
 //!
 //! The node to which a client connects *fetches* the session: it asks the holder for the parcel, piece by piece. The holder
 //! gives the session up with the first piece, and keeps the parcel until the other node has claimed the client. So a piece can be
-//! asked for again if its stream breaks. If the holder stays out of reach, the session is lost, and the client is told by CONNACK.
+//! asked for again if its stream breaks. If the holder stays out of reach, the session goes on from its [copy](copies).
 
+pub(super) mod copies;
 mod handover;
 mod parcel;
 mod saved;
@@ -18,9 +19,9 @@ use banyan_gossip::PeerId;
 use banyan_topics::{Handle, Now, Outcome, Packer, Question, RECORDS, Topic, Topics, Unpacker};
 use bytes::Bytes;
 
-pub(super) use self::handover::Handover;
 use self::parcel::Unpacked;
 pub use self::saved::UnreadableSessions;
+pub(super) use self::{copies::Copies, handover::Handover};
 use crate::{
     Server,
     record::{self, Record},
@@ -290,15 +291,20 @@ impl Server {
             self.make_room_for_filters(topics, now, filters);
         }
         self.adopt(topics, now, unpacked, age + GROUP_OVERLAP)?;
-        let session = self.sessions.get_mut(client)?;
+        self.claim_moved(topics, now, client, fetch.has_will);
+        Some(())
+    }
+
+    /// Claims a session that has just been adopted. `has_will` says whether the will in its record is still to be published.
+    pub(crate) fn claim_moved(&mut self, topics: &mut Topics, now: Now, client: &str, has_will: bool) {
+        let Some(session) = self.sessions.get_mut(client) else { return };
         let topic = record::topic(client);
         if record::claim_of(record::stamp(topics, &topic)) > session.claimed {
             // The client has connected elsewhere while its session was on the way.
-            self.review_session(topics, now, &topic);
-            return Some(());
+            return self.review_session(topics, now, &topic);
         }
         // No client may be waiting. Then it must find the session here next time, and its last will is still due.
-        if fetch.has_will
+        if has_will
             && let Some(value) = topics.value(&topic)
             && let Some(Record { will: Some((will, delay_s)), .. }) = Record::read(topics, value)
         {
@@ -306,8 +312,9 @@ impl Server {
         }
         session.has_moved = true;
         session.claim_adopted(topics, now);
+        // At once: the former holder's copy is no longer used.
+        session.update_copy(topics, now);
         self.expire(topics, now, client);
-        Some(())
     }
 
     /// Makes an unpacked session one of this server. Groups without positions get the messages of the time `since` too.
@@ -322,6 +329,9 @@ impl Server {
         }
         session.set_user(topics, &self.access, session.user.clone());
         self.insert_session(&client, session);
+        if self.failover.is_some() {
+            self.schedule_copies(now);
+        }
         for (name, subscription) in shared {
             let succession = backlogs.get_mut(&name).and_then(|backlog| backlog.succession.take());
             if let Err(error) = self.join_group(topics, now, &client, (&name, subscription), since, succession) {

@@ -1,4 +1,5 @@
-//! A session as bytes: its *parcel*. It is [moved](super) to another node, or [saved](super::saved) across a restart.
+//! A session as bytes: its *parcel*. It is [moved](super) to another node, [saved](super::saved) across a restart, or
+//! [copied](super::copies) against a crash.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -17,6 +18,7 @@ use crate::{
 const HEADER: &[u8] = b"banyan-sessions 2\n";
 
 /// A session that has been read from a parcel. It has a listener already, so it must be adopted or that listener removed.
+#[derive(Debug)]
 pub(crate) struct Unpacked {
     pub(crate) session: Session,
     /// The shared subscriptions, which are still to be joined.
@@ -117,9 +119,7 @@ impl Unpacked {
                 backlog.messages.push(unpack_message(topics, from, input)?);
             }
         }
-        if let Some(horizon_ms @ 1..) = input.number::<u64>() {
-            self.session.horizon = Some(Horizon { before: Duration::from_millis(horizon_ms) + age, at: now.at });
-        }
+        self.session.horizon = unpack_horizon(now, age, input);
         self.session.is_borrowed = input.flag().unwrap_or(false);
         for (name, _) in &self.shared {
             if input.flag().unwrap_or(false) {
@@ -127,8 +127,20 @@ impl Unpacked {
                 backlog.succession = Some(Succession::unpack(topics, now, age, input)?);
             }
         }
+        self.session.spent = unpack_horizon(now, age, input);
         Some(())
     }
+}
+
+fn pack_horizon(horizon: Option<Horizon>, now: Now, out: &mut Packer) {
+    let age_ms = horizon.map(|horizon| u64::try_from(horizon.age(now).as_millis()).unwrap_or(u64::MAX));
+    out.number(age_ms.map_or(0, |ms| ms.saturating_add(1)));
+}
+
+/// Reads what [`pack_horizon`] has written `age` ago. Older nodes write nothing.
+fn unpack_horizon(now: Now, age: Duration, input: &mut Unpacker<'_>) -> Option<Horizon> {
+    let age_ms = input.number().filter(|ms| *ms > 0)?;
+    Some(Horizon { before: Duration::from_millis(age_ms) + age, at: now.at })
 }
 
 /// `number`, if it is a valid identifier of a subscription.
@@ -219,8 +231,8 @@ impl Session {
                 topics.pack_message(message, out);
             }
         }
-        let horizon_ms = self.horizon.map(|horizon| u64::try_from(horizon.age(now).as_millis()).unwrap_or(u64::MAX));
-        out.number(horizon_ms.map_or(0, |ms| ms.saturating_add(1))).number(self.is_borrowed);
+        pack_horizon(self.horizon, now, out);
+        out.number(self.is_borrowed);
         for name in self.shared.keys() {
             let succession = backlogs.get(name).and_then(|backlog| backlog.succession.as_ref());
             out.number(succession.is_some());
@@ -228,6 +240,7 @@ impl Session {
                 succession.pack(topics, now, out);
             }
         }
+        pack_horizon(self.spent, now, out);
     }
 
     fn unpack_numbers(&mut self, age: Duration, input: &mut Unpacker<'_>) -> Option<()> {

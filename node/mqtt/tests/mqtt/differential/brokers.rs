@@ -38,6 +38,10 @@ pub(super) trait Broker {
     fn reload(&mut self, acl: &str);
     /// Restarts `node`, to which `clients` are connected.
     fn restart(&mut self, node: usize, clients: &[usize]);
+    /// Cuts the power of `nodes`, to which `clients` are connected, and starts all but `off` again.
+    fn kill(&mut self, nodes: &[usize], clients: &[usize], off: Option<usize>);
+    /// Starts a node that is off.
+    fn switch_on(&mut self, node: usize);
     /// Waits until the broker has acted on all that was sent, and returns what the clients have got.
     fn receive(&mut self) -> Vec<(usize, Packet)>;
 }
@@ -96,8 +100,31 @@ impl Broker for Nodes {
         self.mesh.run(S);
     }
 
+    fn kill(&mut self, nodes: &[usize], clients: &[usize], off: Option<usize>) {
+        // Like mosquitto's autosave, the copies of sessions lag behind.
+        self.mesh.run(2 * S);
+        self.links.retain(|client, _| !clients.contains(client));
+        nodes.iter().for_each(|node| self.mesh.kill(*node));
+        let outage = self.mesh.rng.u64(..8 * S);
+        self.mesh.run(outage);
+        nodes.iter().filter(|node| Some(**node) != off).for_each(|node| self.mesh.start(*node));
+        self.mesh.run(12 * S);
+    }
+
+    fn switch_on(&mut self, node: usize) {
+        self.mesh.start(node);
+        self.mesh.run(12 * S);
+    }
+
     fn receive(&mut self) -> Vec<(usize, Packet)> {
         self.mesh.run(S * 3 / 4);
+        // A client may wait for its session, or for a node that is off.
+        for _ in 0..10 {
+            let nodes = self.mesh.nodes.iter().filter_map(|node| node.running.as_ref());
+            if nodes.map(|own| own.server.clients()).sum::<usize>() < self.links.len() {
+                self.mesh.run(S);
+            }
+        }
         let mut got = Vec::new();
         for (client, (node, id)) in &self.links {
             let own = self.mesh.nodes[*node].running.as_mut().expect("the node runs");
@@ -210,6 +237,12 @@ impl Broker for Mosquitto {
             self.close(*client);
         }
     }
+
+    fn kill(&mut self, _: &[usize], clients: &[usize], _: Option<usize>) {
+        self.restart(0, clients);
+    }
+
+    fn switch_on(&mut self, _: usize) {}
 
     fn receive(&mut self) -> Vec<(usize, Packet)> {
         let mut got = Vec::new();

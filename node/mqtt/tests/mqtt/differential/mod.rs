@@ -1,5 +1,5 @@
 //! The clients of two or three nodes see what those of one real mosquitto see. Each seed draws clients, rights, reloads, wills,
-//! sessions, moves and orderly restarts. `BANYAN_SEEDS=0..1000` runs other seeds than the first 8.
+//! sessions, moves, orderly restarts, and kills of one node or all. `BANYAN_SEEDS=0..1000` runs other seeds than the first 8.
 //!
 //! The differences that `docs/reference/mqtt.md` states are kept out:
 //!
@@ -7,6 +7,9 @@
 //! - A client's filters do not overlap, for which mosquitto sends copies.
 //! - The ACL has no `pattern deny`, and nobody loses the right to write a topic on which it has retained.
 //! - No connection with a will is taken over: another node would not send that will.
+//! - No connection is killed whose will would be guessed otherwise than mosquitto sends it: one with a topic that another has too,
+//!   a retained one, which yields to later values, or one of a client with No Local.
+//! - While a node is off, no other stops.
 
 mod brokers;
 
@@ -25,6 +28,8 @@ const KNOWN: [u64; 3] = [20, 90, 92];
 /// A wildcard in an id costs the rights of all patterns.
 const CLIENT_IDS: [&str; 5] = ["c0", "c1", "c2", "c+3", "c/4"];
 const CLIENTS: usize = CLIENT_IDS.len();
+/// The client that subscribes with No Local.
+const NO_LOCAL: usize = 1;
 const USERS: [&str; 3] = ["ann", "bob", "cy"];
 const LEVELS: [QoS; 3] = [QoS::Level0, QoS::Level1, QoS::Level2];
 /// Topics that all may write, and that may be retained; then those whose rights are drawn.
@@ -43,6 +48,10 @@ enum Step {
     Reload(String),
     /// A node is restarted in good order. To mosquitto that is the break of these clients' connections.
     Restart(usize, Vec<usize>),
+    /// Nodes lose their power, and one may stay off. To mosquitto that too is the break of these clients' connections: the
+    /// nodes must keep all that it would have saved just before.
+    Kill(Vec<usize>, Vec<usize>, Option<usize>),
+    SwitchOn(usize),
 }
 
 fn draw_acl(rng: &mut fastrand::Rng) -> String {
@@ -89,7 +98,7 @@ fn draw_subscribe(rng: &mut fastrand::Rng, client: usize) -> Packet {
         return v5::Unsubscribe::new(Pid::default(), vec![filter]).into();
     }
     let options = v5::SubscriptionOptions {
-        no_local: client == 1,
+        no_local: client == NO_LOCAL,
         retain_as_published: client == 2,
         ..v5::SubscriptionOptions::new(LEVELS[rng.usize(..3)])
     };
@@ -99,12 +108,35 @@ fn draw_subscribe(rng: &mut fastrand::Rng, client: usize) -> Packet {
 fn draw_steps(rng: &mut fastrand::Rng, nodes: usize) -> Vec<Step> {
     let lasts: [bool; CLIENTS] = std::array::from_fn(|_| rng.u8(..3) > 0);
     let mut homes = [None; CLIENTS];
-    let mut has_will = [false; CLIENTS];
+    let mut wills: [Option<v5::LastWill>; CLIENTS] = Default::default();
+    let mut off = None;
     let mut steps = Vec::new();
     for number in 0..60 {
-        let (client, node, kind) = (rng.usize(..CLIENTS), rng.usize(..nodes), rng.u8(..100));
+        let (client, node, kind) = (rng.usize(..CLIENTS), rng.usize(..nodes), rng.u8(..105));
+        let node = if off == Some(node) { (node + 1) % nodes } else { node };
         let step = match kind {
             0..4 => Step::Reload(draw_acl(rng)),
+            4..9 | 100.. if off.is_some() => Step::SwitchOn(off.take().expect("one is off")),
+            100.. => {
+                let killed: Vec<usize> = if rng.bool() { vec![node] } else { (0..nodes).collect() };
+                let mut there = Vec::new();
+                for client in (0..CLIENTS).filter(|client| homes[*client].is_some_and(|home| killed.contains(&home))) {
+                    let differs = wills[client].as_ref().is_some_and(|will| {
+                        let alike = wills.iter().flatten().filter(|other| other.topic_name == will.topic_name);
+                        will.retain || client == NO_LOCAL || alike.count() > 1
+                    });
+                    if differs {
+                        steps.push(Step::Break(client));
+                    } else {
+                        there.push(client);
+                    }
+                }
+                for home in &mut homes {
+                    home.take_if(|home| killed.contains(home));
+                }
+                off = rng.bool().then_some(node);
+                Step::Kill(killed, there, off)
+            }
             4..9 => {
                 let there: Vec<usize> = (0..CLIENTS).filter(|client| homes[*client] == Some(node)).collect();
                 for client in &there {
@@ -114,10 +146,10 @@ fn draw_steps(rng: &mut fastrand::Rng, nodes: usize) -> Vec<Step> {
             }
             _ if homes[client].is_none() || kind < 14 => {
                 let hello = draw_connect(rng, client, number, lasts[client]);
-                if homes[client].replace(node).is_some() && std::mem::take(&mut has_will[client]) {
+                if homes[client].replace(node).is_some() && wills[client].is_some() {
                     steps.push(Step::Break(client));
                 }
-                has_will[client] = hello.last_will.is_some();
+                wills[client] = hello.last_will.clone();
                 Step::Connect(client, node, Box::new(hello))
             }
             14..20 => {
@@ -178,6 +210,8 @@ fn take(broker: &mut impl Broker, step: &Step) -> Vec<(usize, String)> {
         Step::Break(client) => broker.close(*client),
         Step::Reload(acl) => broker.reload(acl),
         Step::Restart(node, clients) => broker.restart(*node, clients),
+        Step::Kill(nodes, clients, off) => broker.kill(nodes, clients, *off),
+        Step::SwitchOn(node) => broker.switch_on(*node),
     }
     let mut seen = Vec::new();
     loop {

@@ -3,13 +3,13 @@
 use std::{
     fs::{self, File},
     io::Read,
-    path::{Path, PathBuf},
+    path::{Component, Path, PathBuf},
 };
 
 use super::options::{Fate, Reach, classify};
 
 /// Largest file, in bytes, and most files in a folder of `include_dir`.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: u64 = 4 << 20;
 const FILES_MAX: usize = 256;
 /// Most lines with an option in all files.
 const LINES_MAX: usize = 10_000;
@@ -35,6 +35,10 @@ pub(super) struct Conf {
     pub(super) default_listener: Section,
     /// Each begins with its line `listener`.
     pub(super) listeners: Vec<Section>,
+    /// The paths that do not exist, each with the file or folder that is taken for it.
+    pub(super) found: Vec<(String, String)>,
+    /// The folder of the main file.
+    folder: PathBuf,
     lines: usize,
 }
 
@@ -62,12 +66,39 @@ impl Line {
 
 /// Reads the file `path`. The error is a message for people.
 pub(super) fn read(path: &Path) -> Result<Conf, String> {
-    let mut conf = Conf::default();
+    let folder = fs::canonicalize(path).ok().and_then(|path| Some(path.parent()?.to_owned()));
+    let mut conf = Conf { folder: folder.unwrap_or_default(), ..Conf::default() };
     conf.read_file(path, true)?;
     Ok(conf)
 }
 
 impl Conf {
+    /// The absolute path of what a line has `named`. A mosquitto in a container names the paths there, such as
+    /// `/mosquitto/certs/ca.pem`. So if the path does not exist, its longest end is looked for in and beside the main file's folder.
+    fn locate(&mut self, named: &str) -> String {
+        let path = std::path::absolute(named).unwrap_or_else(|_| named.into());
+        // A path that this user may not look at is the right one, and the trial says that it cannot be read.
+        if !matches!(path.try_exists(), Ok(false)) {
+            return path.display().to_string();
+        }
+        let parts: Vec<_> = Path::new(named).components().filter(|part| matches!(part, Component::Normal(_))).collect();
+        for first in 0..parts.len() {
+            let end: PathBuf = parts[first..].iter().collect();
+            // A bare name beside the folder is somebody else's, as `/etc/passwd` is for `/etc/mosquitto`.
+            let beside = self.folder.parent().filter(|_| first + 1 < parts.len());
+            for candidate in [Some(&*self.folder), beside].into_iter().flatten().map(|folder| folder.join(&end)) {
+                if candidate.exists() {
+                    let pair = (named.to_owned(), candidate.display().to_string());
+                    if !self.found.contains(&pair) {
+                        self.found.push(pair.clone());
+                    }
+                    return pair.1;
+                }
+            }
+        }
+        path.display().to_string()
+    }
+
     fn read_file(&mut self, path: &Path, is_main: bool) -> Result<(), String> {
         let mut listener = None;
         for (text, number) in text_of(path)?.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..) {
@@ -84,9 +115,12 @@ impl Conf {
                 "listener" | "port" | "bind_address" | "include_dir" => (Reach::Listener, Fate::Translated),
                 _ => classify(name, value.split_whitespace().next().unwrap_or_default()),
             };
-            let line = Line { place, name: name.to_owned(), value: value.trim().to_owned(), fate };
+            let mut line = Line { place, name: name.to_owned(), value: value.trim().to_owned(), fate };
             if matches!(fate, Fate::Translated | Fate::Closes(_)) && line.value.is_empty() {
                 return Err(format!("{}: {name} has no value", line.place));
+            }
+            if ["acl_file", "cafile", "certfile", "include_dir", "keyfile", "password_file"].contains(&name) {
+                line.value = self.locate(&line.value);
             }
             // Other versions of mosquitto may apply the line to the latest listener of any file.
             if matches!(fate, Fate::Closes(_))
@@ -126,13 +160,13 @@ impl Conf {
     }
 }
 
-fn text_of(path: &Path) -> Result<String, String> {
+pub(super) fn text_of(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
         .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("{} has more than 1 MiB", path.display()));
+        return Err(format!("{} has more than 4 MiB", path.display()));
     }
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }

@@ -1,5 +1,6 @@
 //! `banyan config from-mosquitto`. The settings never admit more than mosquitto did: a listener is left out if a node cannot
-//! restrict it in the same way, or if it is not known to have served MQTT at that address.
+//! restrict it in the same way, or if it is not known to have served MQTT at that address. Exit code 0 means the same rights
+//! on every port, and settings that a node starts with on any machine that has the files.
 
 mod conf;
 mod options;
@@ -7,13 +8,16 @@ mod options;
 mod tests;
 mod translate;
 
-use std::{
-    io::{self, IsTerminal},
-    path::PathBuf,
-};
+use std::path::PathBuf;
 
+use banyan_broker::files::Files;
 use clap::Args;
 
+use self::translate::{Translation, Weight};
+use super::{
+    check_run, file,
+    settings::{self, Flags, Layer},
+};
 use crate::cli::{
     exit::{Exit, Failure, Outcome},
     show::print,
@@ -23,27 +27,66 @@ use crate::cli::{
 pub(crate) struct FromMosquitto {
     /// The mosquitto.conf; the files that it includes are read too
     file: PathBuf,
+    /// Also tell the small differences
+    #[arg(long)]
+    all_notes: bool,
 }
 
 pub(super) fn convert(args: &FromMosquitto) -> Outcome {
     let conf = conf::read(&args.file).map_err(|error| {
         Failure::usage(error, "name a file that mosquitto starts with, and that this user may read")
     })?;
-    let translation = translate::translate(&conf);
+    let mut translation = translate::translate(&conf);
+    try_out(&mut translation);
     print(&translation.to_toml())?;
-    // Whoever writes the settings to a file should see the notes all the same.
-    if !io::stdout().is_terminal() {
-        for note in &translation.notes {
-            eprintln!("note: {note}");
+    translation.notes.sort_by_key(|(weight, _)| *weight);
+    let (mut faults, mut untold) = (0, 0);
+    for (weight, note) in &translation.notes {
+        faults += usize::from(*weight == Weight::Fault);
+        if *weight == Weight::Detail && !args.all_notes {
+            untold += 1;
+        } else {
+            eprintln!("note: {}", note.replace(char::is_control, " "));
         }
     }
-    if translation.left_out > 0 {
-        let message = format!("{} of the listeners are left out", translation.left_out);
-        return Err(Failure::new(
-            Exit::Partial,
-            message,
-            "the notes say why; add to mqtt-listen those that may be open as they are",
-        ));
+    if untold > 0 {
+        eprintln!("note: --all-notes tells {untold} small differences");
+    }
+    if faults > 0 {
+        let hint = match faults {
+            1 => "the first note says why; mend that, and try the result with `banyan config check`".to_owned(),
+            _ => format!("the first {faults} notes say why; mend those, and try the result with `banyan config check`"),
+        };
+        return Err(Failure::new(Exit::Partial, "these settings do not replace mosquitto as they are", hint));
     }
     Ok(())
+}
+
+/// Reads the settings and their files as a node would at its start, and notes what it would refuse or read otherwise.
+fn try_out(translation: &mut Translation) {
+    let tried = file::parse(&translation.to_toml(), "the result")
+        .and_then(|layer| settings::resolve(&Flags::default(), &Layer::new(), &layer))
+        .and_then(|(run, _)| check_run(&run));
+    if let Err(failure) = tried {
+        translation.note(Weight::Fault, format!("a node would not start: {}", failure.view.message));
+    }
+    if let Some(path) = translation.file("mqtt-password-file")
+        && let Ok((Some(users), _)) = (Files { passwords: Some(path.clone()), ..Files::default() }).read()
+    {
+        for error in users.skipped().iter().take(10) {
+            translation.note(Weight::Fault, format!("a node admits nobody by {}, {error}", path.display()));
+        }
+    }
+    let Some(path) = translation.file("mqtt-acl-file") else { return };
+    let Ok(acl) = conf::text_of(&path) else { return };
+    let lines: Vec<&str> = acl.lines().map(str::trim).filter(|line| !line.starts_with('#')).collect();
+    if lines.iter().any(|line| line.split_whitespace().take(2).eq(["pattern", "deny"])) {
+        let note =
+            format!("{} has `pattern deny`, which at a node beats a user's own `topic` line too", path.display());
+        translation.note(Weight::Fault, note);
+    }
+    if lines.iter().any(|line| line.contains('\t')) {
+        let note = format!("{} has a line with a tab, which only a node reads as a space", path.display());
+        translation.note(Weight::Fault, note);
+    }
 }

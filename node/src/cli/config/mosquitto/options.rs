@@ -7,11 +7,13 @@ pub(super) enum Fate {
     Translated,
     /// It concerns only the process of mosquitto, its log or its database.
     Irrelevant,
-    /// It has no counterpart, and this is what a node does.
+    /// It has no counterpart, and this is what a node does. Few clients will notice.
     Differs(&'static str),
-    /// It keeps clients out in a way that a node cannot, unless it is `false`.
+    /// The same for something that its users will miss.
+    Lacks(&'static str),
+    /// It keeps clients out in a way that a node cannot.
     Restricts(&'static str),
-    /// With its value the listener is not known to serve MQTT over TCP.
+    /// With its value it is not known whether, or to whom, the listener serves MQTT over TCP.
     Closes(&'static str),
     /// It belongs to a bridge.
     Bridge,
@@ -26,11 +28,17 @@ pub(super) enum Reach {
     Security,
 }
 
+const NO_FLAG: &str = "its value is neither true nor false";
+
 /// Classifies the option `name`, whose value begins with `word`.
 pub(super) fn classify(name: &str, word: &str) -> (Reach, Fate) {
-    use Fate::{Bridge, Closes, Differs, Irrelevant, Restricts, Translated};
+    use Fate::{Bridge, Closes, Differs, Irrelevant, Lacks, Restricts, Translated};
     use Reach::{Broker, Listener, Security};
+    let (is_on, is_off) = (matches!(word, "true" | "1"), matches!(word, "false" | "0"));
     match name {
+        "allow_anonymous" if !is_on && !is_off => (Security, Closes(NO_FLAG)),
+        "listener_allow_anonymous" if !is_on && !is_off => (Listener, Closes(NO_FLAG)),
+        "per_listener_settings" if !is_on && !is_off => (Broker, Closes(NO_FLAG)),
         "protocol" if !matches!(word, "mqtt" | "websockets") => {
             (Listener, Closes("only the protocols mqtt and websockets carry MQTT"))
         }
@@ -44,7 +52,22 @@ pub(super) fn classify(name: &str, word: &str) -> (Reach, Fate) {
             (Broker, Translated)
         }
 
-        "auth_plugin" | "plugin" => (Security, Restricts("a node has no plugins")),
+        "enable_control_api"
+        | "queue_qos0_messages"
+        | "require_certificate"
+        | "upgrade_outgoing_qos"
+        | "use_identity_as_username"
+        | "use_subject_as_username"
+        | "use_username_as_clientid"
+            if is_off =>
+        {
+            (Broker, Irrelevant)
+        }
+        "retain_available" if is_on => (Broker, Irrelevant),
+        "max_qos" if word == "2" => (Broker, Irrelevant),
+
+        "global_plugin" | "plugin_load" => (Broker, Restricts("a node has no plugins")),
+        "auth_plugin" | "plugin" | "plugin_use" => (Security, Restricts("a node has no plugins")),
         "clientid_prefixes" => (Broker, Restricts("a node admits any client id")),
         "psk_hint" => (Listener, Restricts("a node has no TLS with pre-shared keys")),
         "require_certificate" | "use_identity_as_username" | "use_subject_as_username" => {
@@ -58,42 +81,45 @@ pub(super) fn classify(name: &str, word: &str) -> (Reach, Fate) {
             (Broker, Differs("a client without an id gets one that begins with banyan-"))
         }
         "allow_duplicate_messages" => (Broker, Differs("a message comes once, however many filters match it")),
-        "capath" => (Listener, Differs("only mqtt-ca-file completes a chain")),
+        "capath" => (Listener, Lacks("only mqtt-ca-file completes a chain")),
         "check_retain_source" => (Broker, Differs("a retained message stays when its writer loses the right")),
         "ciphers" | "ciphers_tls1.3" | "dhparamfile" | "tls_version" => {
             (Listener, Differs("a node speaks TLS 1.2 and 1.3, with ECDHE and AES-GCM or ChaCha20"))
         }
         "crlfile" | "psk_file" => (Broker, Differs("clients prove themselves only by passwords")),
-        "http_dir" => (Listener, Differs("the port serves no files")),
-        "max_connections" => {
+        "http_dir" => (Listener, Lacks("the port serves no files")),
+        "enable_control_api" => (Broker, Lacks("a node has no topics below $CONTROL")),
+        "global_max_clients" | "global_max_connections" | "max_connections" => {
             (Listener, Differs("mqtt-max-sessions limits all ports together, to 4096 unless it is set"))
         }
         "max_inflight_bytes" | "max_inflight_messages" => {
             (Broker, Differs("up to 256 messages or 512 KiB are in flight to a client"))
         }
         "max_keepalive" => (Broker, Differs("each client has the keep-alive that it asks for")),
-        "max_qos" => (Listener, Differs("clients may use QoS 2")),
+        "max_qos" => (Listener, Lacks("clients may use QoS 2")),
         "max_queued_bytes" | "max_queued_messages" | "memory_limit" => {
             (Broker, Differs("topics-queue limits all queues together, to 128 MiB unless it is set"))
         }
-        "max_topic_alias" => (Listener, Differs("a client has 64 topic aliases")),
-        "queue_qos0_messages" => (Broker, Differs("messages of QoS 0 do not wait for a client that is away")),
-        "retain_available" => (Broker, Differs("clients may retain messages")),
+        "max_topic_alias" | "max_topic_alias_broker" => (Listener, Differs("a client has 64 topic aliases")),
+        "queue_qos0_messages" => (Broker, Lacks("messages of QoS 0 do not wait for a client that is away")),
+        "retain_available" => (Broker, Lacks("clients may retain messages")),
         "sys_interval" => (Broker, Differs("the topics of $SYS come every 10 s")),
         "tls_engine" | "tls_engine_kpass_sha1" | "tls_keyform" => (Listener, Differs("the key must be a file in PEM")),
-        "upgrade_outgoing_qos" => (Broker, Differs("a message is never delivered with more than its own QoS")),
-        "autosave_interval" | "autosave_on_changes" | "persistence" => (
+        "upgrade_outgoing_qos" => (Broker, Lacks("a message is never delivered with more than its own QoS")),
+        "autosave_interval" | "autosave_on_changes" | "persistence" | "retained_persistence" => (
             Broker,
             Differs(
-                "a node stores retained messages at once, unless topics-save-interval is set, and sessions when it stops",
+                "a node stores retained messages at once and sessions each second, unless topics-save-interval is set",
             ),
         ),
-        "connection" => (Broker, Differs("a node opens no bridge; let the other broker open it")),
+        "connection" => (Broker, Lacks("a node opens no bridge; let the other broker open it")),
 
         "connection_messages"
+        | "packet_buffer_size"
         | "persistence_file"
         | "persistence_location"
         | "pid_file"
+        | "retain_expiry_interval"
         | "retry_interval"
         | "set_tcp_nodelay"
         | "store_clean_interval"

@@ -1,8 +1,12 @@
 //! Turns the options of mosquitto into settings and notes.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    path::PathBuf,
+};
 
 use banyan_broker::listen::{Host, Listen};
+use banyan_mqtt::unstable::Exemptions;
 use banyan_topics::LARGE_PAYLOAD_BYTES_MAX;
 
 use super::{
@@ -18,9 +22,17 @@ const EXPIRY_HOURS_MAX: u64 = 3650 * 24;
 pub(super) struct Translation {
     pub(super) ports: Vec<Listen>,
     pub(super) settings: Vec<(&'static str, String)>,
-    pub(super) notes: Vec<String>,
-    /// The number of listeners that have no port.
-    pub(super) left_out: usize,
+    pub(super) notes: Vec<(Weight, String)>,
+}
+
+/// How much a note matters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Weight {
+    /// A port is missing, its clients have other rights, or a node does not start.
+    Fault,
+    /// The user has to know or do something.
+    Advice,
+    Detail,
 }
 
 /// A listener that a node can have.
@@ -49,8 +61,8 @@ pub(super) fn translate(conf: &Conf) -> Translation {
         }
     }
     out.set_access(&mut listeners);
+    out.set_ports(&mut listeners);
     out.set_certificate(&listeners);
-    out.ports = listeners.iter().map(|listener| listener.listen).collect();
     out.set_limits(&conf.broker);
     out.note_options(conf, has_default);
     out
@@ -69,7 +81,7 @@ fn restriction(conf: &Conf, section: &Section, has_default: bool) -> Option<Stri
         ));
     }
     conf.broker.0.iter().chain(&section.0).chain(stray).find_map(|line| match line.fate {
-        Fate::Restricts(why) if line.word() != "false" => Some(format!("{} in {}: {why}", line.name, line.place)),
+        Fate::Restricts(why) => Some(format!("{} in {}: {why}", line.name, line.place)),
         Fate::Closes(why) => Some(format!("{} {} in {}: {why}", line.name, line.word(), line.place)),
         _ => None,
     })
@@ -120,64 +132,111 @@ fn listener<'a>(conf: &'a Conf, section: &'a Section, name: &str) -> Result<List
         return Err("it has only one of certfile and keyfile".to_owned());
     }
     let takes_websocket = section.line("protocol").is_some_and(|line| line.word() == "websockets");
-    let listen = Listen { host, port, is_tls, takes_websocket, is_anonymous };
+    let exemptions = Exemptions { anonymous: is_anonymous, ..Exemptions::NONE };
+    let listen = Listen { host, port, is_tls, takes_websocket, exemptions };
     Ok(Listener { name: name.to_owned(), listen, section, passwords, acl: security.value("acl_file") })
 }
 
+/// The addresses that a port binds.
+fn addresses(host: Host) -> Vec<IpAddr> {
+    match host {
+        Host::Any => vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()],
+        Host::Loopback => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
+        Host::Only(address) => vec![address],
+        Host::System(address) => vec![address.ip()],
+    }
+}
+
+/// Whether the system lets only one of two ports be opened.
+fn collide(one: Listen, other: Listen) -> bool {
+    for own in addresses(one.host) {
+        for theirs in addresses(other.host) {
+            let overlap = own == theirs || own.is_unspecified() || theirs.is_unspecified();
+            if one.port == other.port && own.is_ipv4() == theirs.is_ipv4() && overlap {
+                return true;
+            }
+        }
+    }
+    false
+}
+
 impl Translation {
+    pub(super) fn note(&mut self, weight: Weight, note: impl Into<String>) {
+        self.notes.push((weight, note.into()));
+    }
+
     fn leave_out(&mut self, name: &str, why: &str) {
-        self.left_out += 1;
-        self.notes.push(format!("{name} is LEFT OUT: {why}"));
+        self.note(Weight::Fault, format!("{name} is LEFT OUT: {why}"));
     }
 
     fn set_file(&mut self, key: &'static str, path: Option<&str>) {
-        let Some(path) = path else { return };
-        if std::path::Path::new(path).is_relative() {
-            self.notes.push(format!(
-                "{key} is a relative path, so start the node in the folder in which mosquitto was started"
-            ));
-        }
-        self.settings.push((key, path.to_owned()));
+        self.settings.extend(path.map(|path| (key, path.to_owned())));
     }
 
-    /// A node has one file of passwords and one of rights. Removes the listeners that have others.
+    /// The file that the setting `key` names.
+    pub(super) fn file(&self, key: &str) -> Option<PathBuf> {
+        self.settings.iter().find(|(known, _)| *known == key).map(|(_, path)| path.into())
+    }
+
+    /// A node has one file of passwords and one of rights. Removes the listeners that have others, and exempts those that have none.
     fn set_access(&mut self, listeners: &mut Vec<Listener<'_>>) {
-        let passwords = listeners.iter().find_map(|listener| listener.passwords);
-        self.keep_alike(listeners, "password_file", passwords, |listener| listener.passwords);
-        let acl = listeners.iter().find_map(|listener| listener.acl);
-        self.keep_alike(listeners, "acl_file", acl, |listener| listener.acl);
+        let passwords = self.keep_alike(listeners, "password_file", |listener| listener.passwords);
+        let acl = self.keep_alike(listeners, "acl_file", |listener| listener.acl);
         self.set_file("mqtt-password-file", passwords);
         self.set_file("mqtt-acl-file", acl);
+        for listener in listeners {
+            let exemptions = &mut listener.listen.exemptions;
+            exemptions.no_acl = acl.is_some() && listener.acl.is_none();
+            if passwords.is_none() || listener.passwords.is_some() {
+                continue;
+            }
+            if listener.acl.is_none() {
+                (exemptions.anonymous, exemptions.no_password) = (false, true);
+            } else {
+                let why = "gives users their rights without a password; at a node they need the one of the other ports";
+                self.note(Weight::Fault, format!("{} {why}", listener.name));
+            }
+        }
+        if passwords.or(acl).is_some() {
+            let why = "without a key of the mesh, any machine can start a node and pass by all passwords";
+            self.note(Weight::Advice, format!("set key-file too: {why}"));
+        }
         if acl.is_some() {
-            self.notes.push("in the ACL file `pattern deny` beats a user's own `topic` line too".to_owned());
-            self.notes.push("a `pattern` grants nothing if its %c or %u stands for a name with a /".to_owned());
-            self.notes.push("a tab in the ACL file separates words, so a line with one may take effect now".to_owned());
-            self.notes.push("a retained message stays when its writer loses the right".to_owned());
+            self.note(Weight::Detail, "a `pattern` grants nothing if its %c or %u stands for a name with a /");
+            self.note(Weight::Detail, "a retained message stays when its writer loses the right");
         }
     }
 
+    /// Returns the first file of `option`, and removes the listeners that have another.
     fn keep_alike<'a>(
         &mut self,
         listeners: &mut Vec<Listener<'a>>,
         option: &str,
-        chosen: Option<&str>,
         file_of: fn(&Listener<'a>) -> Option<&'a str>,
-    ) {
-        let Some(chosen) = chosen else { return };
-        listeners.retain(|listener| match file_of(listener) {
-            Some(file) if file == chosen => true,
-            Some(_) => {
-                self.leave_out(
-                    &listener.name,
-                    &format!("its {option} is not {chosen}, and a node has one for all ports"),
-                );
-                false
+    ) -> Option<&'a str> {
+        let chosen = listeners.iter().find_map(file_of)?;
+        for other in listeners.extract_if(.., |listener| file_of(listener).is_some_and(|file| file != chosen)) {
+            self.leave_out(&other.name, &format!("its {option} is not {chosen}, and a node has one for all ports"));
+        }
+        Some(chosen)
+    }
+
+    /// Takes the ports that can be opened together, and notes those that cannot be opened everywhere.
+    fn set_ports(&mut self, listeners: &mut Vec<Listener<'_>>) {
+        listeners.retain(|Listener { name, listen, .. }| {
+            if self.ports.iter().any(|earlier| collide(*earlier, *listen)) {
+                self.leave_out(name, "an earlier listener has its port");
+                return false;
             }
-            None => {
-                self.notes
-                    .push(format!("{} has no {option}, but {chosen} holds on all ports of a node", listener.name));
-                true
+            if addresses(listen.host).iter().any(|address| !address.is_loopback() && !address.is_unspecified()) {
+                let why = "a node starts only on a machine that has this address; give each its own, or write *";
+                self.note(Weight::Fault, format!("{name}: {why}"));
             }
+            if listen.port < 1024 {
+                self.note(Weight::Fault, format!("{name}: a node needs CAP_NET_BIND_SERVICE for a port below 1024"));
+            }
+            self.ports.push(*listen);
+            true
         });
     }
 
@@ -189,78 +248,78 @@ impl Translation {
             self.set_file(key, first.section.value(option));
         }
         for other in with_tls.filter(|other| other.section.value("certfile") != first.section.value("certfile")) {
-            self.notes.push(format!(
-                "{} gets the certificate of the first listener with TLS: a node has only one",
-                other.name
-            ));
+            let why = "gets the certificate of the first listener with TLS: a node has only one";
+            self.note(Weight::Fault, format!("{} {why}", other.name));
         }
     }
 
     fn set_limits(&mut self, broker: &Section) {
-        let limits = ["message_size_limit", "max_packet_size"]
-            .map(|name| broker.line(name).and_then(|line| line.word().parse::<usize>().ok()));
-        match limits.into_iter().flatten().filter(|bytes| *bytes > 0).min() {
-            Some(bytes) if bytes <= LARGE_PAYLOAD_BYTES_MAX => {
-                self.settings.push(("mqtt-max-message", bytes.to_string()))
+        let mut limits = Vec::new();
+        for line in ["message_size_limit", "max_packet_size"].iter().filter_map(|name| broker.line(name)) {
+            match line.word().parse::<usize>() {
+                Ok(0) => {}
+                Ok(bytes) => limits.push(bytes),
+                Err(_) => self.note_unknown_value(line),
             }
-            Some(_) => {
-                self.settings.push(("mqtt-max-message", LARGE_PAYLOAD_BYTES_MAX.to_string()));
-                self.notes.push("a message has 16 MiB at most".to_owned());
+        }
+        match limits.into_iter().min() {
+            Some(bytes) => {
+                self.settings.push(("mqtt-max-message", bytes.min(LARGE_PAYLOAD_BYTES_MAX).to_string()));
+                if bytes > LARGE_PAYLOAD_BYTES_MAX {
+                    self.note(Weight::Advice, "a message has 16 MiB at most");
+                }
             }
-            None => self.notes.push("a message has 4 MiB at most; mqtt-max-message allows up to 16 MiB".to_owned()),
+            None => self.note(Weight::Detail, "a message has 4 MiB at most; mqtt-max-message allows up to 16 MiB"),
         }
         if let Some(line) = broker.line("persistent_client_expiration") {
             match hours(line.word()) {
                 Some(hours) => self.settings.push(("mqtt-session-expiry", format!("{}h", hours.min(EXPIRY_HOURS_MAX)))),
-                None => self
-                    .notes
-                    .push(format!("{}: {} is not understood, so sessions do not expire", line.place, line.name)),
+                None => self.note_unknown_value(line),
             }
         }
     }
 
+    fn note_unknown_value(&mut self, line: &Line) {
+        let note = format!("{}: {} is not carried over: {} is not understood", line.place, line.name, line.word());
+        self.note(Weight::Fault, note);
+    }
+
     fn note_options(&mut self, conf: &Conf, has_default: bool) {
+        for (named, found) in &conf.found {
+            self.note(Weight::Advice, format!("{named} does not exist here; {found} is taken for it"));
+        }
         let mut irrelevant = Vec::new();
         for line in
             [&conf.broker, &conf.default_listener].into_iter().chain(&conf.listeners).flat_map(|section| &section.0)
         {
+            let note = |how| format!("{}: {} is not carried over: {how}", line.place, line.name);
             match line.fate {
-                Fate::Differs(how) => {
-                    self.notes.push(format!("{}: {} is not carried over: {how}", line.place, line.name))
-                }
-                Fate::Restricts(why) if line.word() != "false" => {
-                    self.notes.push(format!("{}: {} is not supported: {why}", line.place, line.name))
-                }
+                Fate::Lacks(how) => self.note(Weight::Advice, note(how)),
+                Fate::Differs(how) | Fate::Restricts(how) => self.note(Weight::Detail, note(how)),
                 Fate::Irrelevant if !irrelevant.contains(&line.name.as_str()) => irrelevant.push(line.name.as_str()),
                 _ => {}
             }
         }
         if !has_default {
             for line in conf.default_listener.0.iter().filter(|line| line.fate == Fate::Translated) {
-                self.notes.push(format!(
-                    "{}: {} follows no listener in its file, and is not carried over",
-                    line.place, line.name
-                ));
+                let note =
+                    format!("{}: {} follows no listener in its file, and is not carried over", line.place, line.name);
+                self.note(Weight::Advice, note);
             }
         }
         if !irrelevant.is_empty() {
-            self.notes.push(format!("these concern only mosquitto itself: {}", irrelevant.join(", ")));
+            self.note(Weight::Detail, format!("these change nothing for a node: {}", irrelevant.join(", ")));
         }
-        self.notes.push("a message of QoS 0 is dropped when it is 10 s old; see mqtt-qos0-age".to_owned());
-        self.notes.push(
-            "sessions do not come along; docs/guides/mosquitto.md says how to copy the retained messages".to_owned(),
-        );
-        self.notes.push(
-            "set key-file too: without a key of the mesh, any machine can start a node and pass by all passwords"
-                .to_owned(),
+        self.note(Weight::Detail, "a message of QoS 0 is dropped when it is 10 s old; see mqtt-qos0-age");
+        self.note(
+            Weight::Detail,
+            "sessions do not come along; docs/guides/mosquitto.md says how to copy the retained messages",
         );
     }
 
     pub(super) fn to_toml(&self) -> String {
-        let mut lines = vec!["# From mosquitto. What differs:".to_owned()];
-        lines.extend(self.notes.iter().map(|note| format!("# - {}", note.replace(char::is_control, " "))));
         let ports: Vec<String> = self.ports.iter().map(|port| quoted(&port.to_string())).collect();
-        lines.push(format!("mqtt-listen = [{}]", ports.join(", ")));
+        let mut lines = vec![format!("mqtt-listen = [{}]", ports.join(", "))];
         lines.extend(self.settings.iter().map(|(key, value)| format!("{key} = {}", quoted(value))));
         lines.join("\n") + "\n"
     }

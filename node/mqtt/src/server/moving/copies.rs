@@ -1,0 +1,264 @@
+//! The *copy* of a lasting session: its [parcel](super::parcel) as a last value, and so on the disk of every server.
+//!
+//! **When a session's node has lost it, or cannot be asked for it, the session goes on from its copy.** The copy has positions in
+//! the writers' logs, which supply what was written later. Logs are short, so one server keeps a *spare* of each such session: it
+//! collects the messages and renews the copy. A spare claims nothing, since the session's node may only be cut off.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+use banyan_topics::{Message, Now, Packer, Topic, Topics, Unpacker, unstable::SESSION_COPIES};
+use bytes::Bytes;
+
+use super::parcel::Unpacked;
+use crate::{
+    Server,
+    record::{self, Record, claim_of},
+    server::{clients::FREE_SHARE, shared::Backlogs},
+    session::{Session, visits::Horizon},
+};
+
+/// The version of the format, and its first number.
+const VERSION: u64 = 1;
+/// The least time between two rounds of copies. The file of last values is synced as often.
+const ROUND: Duration = Duration::from_secs(1);
+/// The age at which an unchanged copy is renewed, so that the writers still know what has followed its positions.
+const RENEWAL: Duration = Duration::from_secs(600);
+/// A copy is written whole, so long queues would wear out an SD card. Rounds are therefore spaced to 10 kB/s, after a burst of
+/// 3 MB, and by [`PAUSE_MAX`] at most.
+const PAUSE_PER_BYTE: Duration = Duration::from_micros(100);
+const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// Most bytes of a queue that a copy has. A session that goes on without the rest is broken.
+const QUEUE_BYTES_MAX: usize = 4 << 20;
+
+/// The state of a server's copies.
+#[derive(Debug, Default)]
+pub(crate) struct Copies {
+    /// When the next round is due.
+    due: Option<Instant>,
+    /// When the bytes written so far are made up for.
+    paid: Option<Instant>,
+    /// The spares, by the topics of their records.
+    spares: BTreeMap<Topic, Spare>,
+}
+
+#[derive(Debug)]
+struct Spare {
+    unpacked: Unpacked,
+    /// The node that has had the session.
+    holder: PeerId,
+    /// The stamp of the copy that the spare was read from, or has written.
+    stamp: u64,
+}
+
+fn topic_of(record: &Topic) -> Option<Topic> {
+    Topic::new(&format!("{SESSION_COPIES}{}", record.as_str().strip_prefix(&record::prefix())?)).ok()
+}
+
+/// The topic of the client's record, if `topic` is that of a copy.
+pub(crate) fn record_of(topic: &Topic) -> Option<Topic> {
+    Topic::new(&(record::prefix() + topic.as_str().strip_prefix(SESSION_COPIES)?)).ok()
+}
+
+/// Removes the copy of the session that has `record`, if there is one.
+pub(crate) fn remove(topics: &mut Topics, now: Now, record: &Topic) {
+    if let Some(topic) = topic_of(record)
+        && topics.value(&topic).is_some_and(|copy| !copy.payload().is_empty())
+    {
+        // Where records cannot be written there is no copy either.
+        let _ = topics.put_copy(now, topic, Bytes::new(), true);
+    }
+}
+
+impl Server {
+    /// Sees to it that a round of copies is due.
+    pub(crate) fn schedule_copies(&mut self, now: Now) {
+        let due = *self.copies.due.get_or_insert(now.at + ROUND);
+        self.set_timeout(due);
+    }
+
+    /// Writes the copies that are out of date, if a round is due.
+    pub(crate) fn review_copies(&mut self, topics: &mut Topics, now: Now) {
+        if self.copies.due.take_if(|due| *due <= now.at).is_some() {
+            for record in self.copies.spares.keys().cloned().collect::<Vec<_>>() {
+                self.review_spare(topics, now, &record);
+            }
+            let bytes = u32::try_from(self.write_copies(topics, now)).unwrap_or(u32::MAX);
+            let paid = self.copies.paid.map_or(now.at, |paid| paid.max(now.at)) + PAUSE_PER_BYTE * bytes;
+            let pause = (paid - now.at).saturating_sub(PAUSE_MAX).clamp(ROUND, PAUSE_MAX);
+            self.copies.paid = Some(paid.min(now.at + 2 * PAUSE_MAX));
+            let has_work = !self.copies.spares.is_empty() || self.sessions.values().any(|session| session.expiry_s > 0);
+            self.copies.due = has_work.then(|| now.at + pause);
+        }
+        if let Some(due) = self.copies.due {
+            self.set_timeout(due);
+        }
+    }
+
+    /// Writes the copies that are out of date, and returns their size.
+    pub(crate) fn write_copies(&mut self, topics: &mut Topics, now: Now) -> usize {
+        let mut bytes = 0;
+        for session in self.sessions.values_mut() {
+            bytes += session.update_copy(topics, now);
+        }
+        for (record, spare) in &mut self.copies.spares {
+            if let Some(copy) = spare.unpacked.session.write_copy(topics, now, record, Some(spare.holder)) {
+                bytes += copy.payload().len();
+                spare.stamp = copy.unix_us();
+            }
+        }
+        bytes
+    }
+
+    /// Makes or drops the spare of the session that has `record`.
+    pub(crate) fn review_spare(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
+        let Some(topic) = topic_of(record) else { return };
+        let me = topics.me().0;
+        let found = topics.value(record).and_then(|value| Record::decode(value));
+        // A newer copy may be on its way.
+        let is_wanted = (topics.is_informed() || self.copies.spares.contains_key(record))
+            && self.client_of(record).is_none()
+            && found.is_some_and(|Record { holder: (holder, _), lasts, .. }| {
+                lasts && (holder == me || (!topics.has_keeper(holder) && topics.keepers().next() == Some(me)))
+            });
+        let is_current = |spare: &Spare| {
+            spare.stamp == record::stamp(topics, &topic)
+                && spare.unpacked.session.claimed == claim_of(record::stamp(topics, record))
+        };
+        let mut spare = self.copies.spares.remove(record);
+        if let Some(old) = spare.take_if(|spare| !is_wanted || !is_current(spare)) {
+            topics.remove_listener(now, old.unpacked.session.listener);
+        }
+        if is_wanted && spare.is_none() && self.copies.spares.len() < self.limits.sessions {
+            spare = self.read_copy(topics, now, record);
+        }
+        let Some(mut spare) = spare else { return };
+        // A peer that is back may bring messages which the client has got on its side of a cut.
+        if let (Some(spent), Some(returned)) = (&mut spare.unpacked.session.spent, topics.since_return())
+            && spare.holder != me
+            && returned < spent.age(now)
+        {
+            *spent = Horizon::at(now.at);
+        }
+        let (free, limit) = topics.free_filters();
+        if free < limit / FREE_SHARE || spare.unpacked.session.deadlines()[1].is_some_and(|expiry| expiry <= now.at) {
+            return topics.remove_listener(now, spare.unpacked.session.listener);
+        }
+        self.copies.spares.insert(record.clone(), spare);
+        self.schedule_copies(now);
+    }
+
+    /// Drops a spare, and returns whether there was one. Its copy stays.
+    pub(crate) fn drop_spare(&mut self, topics: &mut Topics, now: Now) -> bool {
+        let Some((_, spare)) = self.copies.spares.pop_first() else { return false };
+        topics.remove_listener(now, spare.unpacked.session.listener);
+        true
+    }
+
+    /// Makes the copy of the session that has `record` a session of this server. Returns its client, if there is a usable copy.
+    pub(crate) fn adopt_copy(&mut self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Arc<str>> {
+        let Spare { mut unpacked, .. } =
+            self.copies.spares.remove(record).or_else(|| self.read_copy(topics, now, record))?;
+        let client = Arc::clone(&unpacked.session.client);
+        unpacked.session.adopted = Some(now.at);
+        self.adopt(topics, now, unpacked, Duration::ZERO)?;
+        self.inform(format!("the session of client {client:?} goes on from its copy"));
+        Some(client)
+    }
+
+    fn read_copy(&self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Spare> {
+        let value = topics.value(record)?;
+        let (found, claim) = (Record::decode(value).filter(|found| found.lasts)?, claim_of(value.unix_us()));
+        let copy = Arc::clone(topics.value(&topic_of(record)?)?);
+        let (age, holder) = (topics.age(&copy), found.holder.0);
+        let mut input = Unpacker::of_copy(copy.payload(), age);
+        // The session may have moved on since, to a node that writes no copies.
+        if input.number() != Some(VERSION) || input.bytes()? != holder.key_bytes() {
+            return None;
+        }
+        let was_connected = input.flag()?;
+        let client = Arc::<str>::from(input.text().filter(|client| record::topic(client) == *record)?);
+        let mut unpacked = Unpacked::read(topics, now, (&client, copy.id().writer), age, &mut input)?;
+        let session = &mut unpacked.session;
+        if unpacked.refused > 0 {
+            topics.remove_listener(now, session.listener);
+            return None;
+        }
+        session.set_user(topics, &self.access, session.user.clone());
+        if was_connected || session.claimed < claim {
+            session.note_later_use(topics, now, age);
+        }
+        session.claimed = claim;
+        Some(Spare { unpacked, holder, stamp: copy.unix_us() })
+    }
+}
+
+impl Session {
+    /// Writes or removes the copy of a session of this server, if that is out of date. Returns the bytes written.
+    pub(super) fn update_copy(&mut self, topics: &mut Topics, now: Now) -> usize {
+        let Some(record) = self.record.clone() else { return 0 };
+        // What waits for a group is not part of a session, and only "no session" tells a member that it is lost.
+        if self.expiry_s > 0 && self.shared.is_empty() {
+            return self.write_copy(topics, now, &record, None).map_or(0, |copy| copy.payload().len());
+        }
+        self.copied = None;
+        remove(topics, now, &record);
+        0
+    }
+
+    /// Writes the copy if it is out of date, and returns it. A spare names the session's `holder`.
+    fn write_copy(
+        &mut self,
+        topics: &mut Topics,
+        now: Now,
+        record: &Topic,
+        holder: Option<PeerId>,
+    ) -> Option<Arc<Message>> {
+        let (topic, me) = (topic_of(record)?, topics.me().0);
+        let queued = topics.queued(self.listener) as u64 + u64::from(topics.is_broken(self.listener));
+        let version = [self.claimed, self.edits, queued];
+        let is_replaced = holder.is_none() && topics.value(&topic).is_some_and(|copy| copy.id().writer != me);
+        if !is_replaced && self.copied.is_some_and(|(at, copied)| copied == version && now.at < at + RENEWAL) {
+            return None;
+        }
+        self.copied = Some((now.at, version));
+        for queue_bytes_max in [QUEUE_BYTES_MAX, 0] {
+            let mut out = Packer::for_copy(queue_bytes_max);
+            out.number(VERSION).bytes(holder.unwrap_or(me).key_bytes()).number(self.connection.is_some());
+            out.bytes(&*self.client);
+            // Every server gets the copy, so it has only what the rules let a node without tags or rights read.
+            self.pack(topics, now, PeerId::from_key_bytes([0; 32]), &Backlogs::new(), &mut out);
+            if topics.put_copy(now, topic.clone(), out.finish().into(), holder.is_none()).is_ok() {
+                return topics.value(&topic).cloned();
+            }
+        }
+        remove(topics, now, record);
+        None
+    }
+
+    /// Notes that the client has used the session after this copy of it was made, `age` ago.
+    fn note_later_use(&mut self, topics: &mut Topics, now: Now, age: Duration) {
+        self.spent = Some(Horizon::at(now.at));
+        self.drop_unanswered(topics);
+        // Either side may since have given these packet ids to other messages, which would pass for repeats.
+        self.unreleased.clear();
+        self.last_packet_id = self.last_packet_id.wrapping_add(1 << 15);
+        // The copy would have been renewed if the node had run for longer.
+        self.earlier_absence = age.saturating_sub(RENEWAL + PAUSE_MAX);
+    }
+
+    /// Whether the client may have got `message` from the node that had the session before its copy was adopted.
+    pub(crate) fn may_repeat(&self, topics: &Topics, now: Now, message: &Message) -> bool {
+        let Some(spent) = self.spent else { return false };
+        // Behind a cut that node has served the client until it came here, with messages that arrive only at the return.
+        let age = match self.adopted.map(|at| now.at - at) {
+            Some(adopted) if topics.since_return().is_some_and(|returned| returned < adopted) => adopted,
+            _ => spent.age(now),
+        };
+        topics.age(message) >= age
+    }
+}

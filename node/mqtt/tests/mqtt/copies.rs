@@ -1,0 +1,115 @@
+//! A lasting session outlives the crash of its node, of the others, or of all.
+
+use banyan_topics::Config;
+use mqtt_proto::QoS;
+
+use crate::{
+    handover::{DATA, GROUP},
+    mesh::{Mesh, S, Time},
+    random::seeds,
+};
+
+/// Writes `payload` on `node` with QoS 2, and waits until it is in the copies.
+fn write(mesh: &mut Mesh, node: usize, payload: &str) {
+    let writer = mesh.add(false, &[]);
+    mesh.send_to(writer, Some(node), true);
+    mesh.run(5 * S);
+    assert!(mesh.publish(writer, "data/a", payload, 2, false));
+    mesh.run(5 * S);
+    mesh.send_to(writer, None, true);
+}
+
+#[test]
+fn an_absent_client_gets_every_message_once_after_any_crashes() {
+    for seed in seeds().into_iter().step_by(3) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let nodes = rng.usize(1..=3);
+        let log_age: Time = 40 * S;
+        let config = Config { log_age: std::time::Duration::from_millis(log_age), ..Config::default() };
+        let mut mesh = Mesh::new(seed, nodes, config);
+        let filters = [("data/#", QoS::Level1)];
+        let reader = mesh.plug(rng.usize(..nodes), true, &filters);
+        mesh.send_to(reader, None, true);
+        let mut written = Vec::new();
+        for round in 0..rng.u8(1..4) {
+            let mut order: Vec<usize> = (0..nodes).collect();
+            rng.shuffle(&mut order);
+            written.push(format!("before {round}"));
+            write(&mut mesh, rng.usize(..nodes), &written[written.len() - 1]);
+            let lost = rng.usize(1..=nodes);
+            for node in &order[..lost] {
+                if rng.bool() { mesh.kill(*node) } else { mesh.crash(*node) }
+            }
+            if let Some(survivor) = order.get(lost) {
+                written.push(format!("during {round}"));
+                write(&mut mesh, *survivor, &written[written.len() - 1]);
+            }
+            mesh.run([0, 5 * S, 2 * log_age][rng.usize(..3)]);
+            for node in &order[..lost] {
+                mesh.start(*node);
+                mesh.run(rng.u64(..8 * S));
+            }
+            mesh.run(10 * S);
+        }
+        let home = rng.usize(..nodes);
+        if rng.bool() {
+            (0..nodes).filter(|node| *node != home).for_each(|node| mesh.kill(node));
+        }
+        mesh.send_to(reader, Some(home), true);
+        mesh.run(20 * S);
+        let (device, replay) = (&mesh.devices[reader], format!("BANYAN_SEEDS={seed}..{}", seed + 1));
+        assert_eq!(device.payloads("data/"), written, "{replay}");
+        assert_eq!(device.resumed, [false, true], "{replay}");
+    }
+}
+
+#[test]
+fn a_session_that_has_ended_does_not_come_back_with_a_node_that_was_off_for_long() {
+    let mut mesh = Mesh::new(1, 2, Config { removal_age: std::time::Duration::from_secs(30), ..Config::default() });
+    let reader = mesh.plug(0, true, &DATA);
+    mesh.send_to(reader, None, true);
+    write(&mut mesh, 0, "old command");
+    mesh.kill(1);
+    mesh.with(0, |own, now| own.server.remove_session(&mut own.topics, now, "d0"));
+    mesh.run(200 * S);
+    mesh.start(1);
+    mesh.run(10 * S);
+    mesh.send_to(reader, Some(1), true);
+    mesh.run(10 * S);
+    assert_eq!((mesh.devices[reader].payloads("data/"), &mesh.devices[reader].resumed[..]), (vec![], &[false; 2][..]));
+}
+
+#[test]
+fn a_client_is_told_if_the_copy_lacks_the_end_of_its_queue_or_what_waited_for_its_group() {
+    for (filters, delivered) in [(DATA, 4), (GROUP, 0)] {
+        let mut mesh = Mesh::new(1, 1, Config::default());
+        let (reader, writer) = (mesh.plug(0, true, &filters), mesh.plug(0, false, &[]));
+        mesh.send_to(reader, None, true);
+        for _ in 0..6 {
+            mesh.publish(writer, "data/a", &"x".repeat(1_000_000), 1, false);
+        }
+        mesh.run(3 * S);
+        mesh.kill(0);
+        mesh.start(0);
+        mesh.send_to(reader, Some(0), true);
+        mesh.run(15 * S);
+        let device = &mesh.devices[reader];
+        assert_eq!((device.payloads("data/").len(), device.began.len()), (delivered, 2));
+    }
+}
+
+#[test]
+fn the_copies_of_a_long_queue_are_spaced() {
+    let mut mesh = Mesh::new(1, 1, Config::default());
+    let (reader, writer) = (mesh.plug(0, true, &DATA), mesh.plug(0, false, &[]));
+    mesh.send_to(reader, None, true);
+    mesh.publish(writer, "data/a", &"x".repeat(1_000_000), 1, false);
+    let mut stamps = std::collections::BTreeSet::new();
+    for _ in 0..200 {
+        mesh.publish(writer, "data/a", "more", 1, false);
+        mesh.run(S);
+        let stamp = mesh.with(0, |own, _| Some(own.topics.values_below("$banyan/sessions/").next()?.unix_us()));
+        stamps.extend(stamp.flatten());
+    }
+    assert!((4..=7).contains(&stamps.len()), "{stamps:?}");
+}
