@@ -9,7 +9,7 @@
 set -euo pipefail
 here=$(realpath "$(dirname "$0")")
 source "$here/../netns/hosts.sh"
-needs python3 curl ffmpeg jq mosquitto_pub
+needs python3 curl ffmpeg jq logrotate mosquitto_pub
 isolate "$@"
 
 for host in 1 2 3 4 5 6; do add_host $host; done

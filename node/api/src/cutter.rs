@@ -25,6 +25,15 @@ impl Cutter {
         }
     }
 
+    /// The same cutter for a feed, which no line ends: one that is too long for an object is cut short.
+    #[must_use]
+    pub fn for_feed(mut self) -> Self {
+        if let Self::Framed(cutter) = &mut self {
+            cutter.cut_overlong_lines();
+        }
+        self
+    }
+
     /// Whether the stream is video or audio in a known container.
     pub(crate) fn is_media(&self) -> bool {
         matches!(self, Self::Media(cutter) if cutter.container().is_some())

@@ -3,6 +3,7 @@
 //! The body ends only when the node shuts down. The client then asks the next node, with the position that it has reached.
 //!
 //! While the request's body is open, a publication counts as delivered only when the client has answered its end with a chunk.
+//! A chunk that is a number and a newline is no such answer: it says how many objects of this response the client has written.
 
 use std::convert::Infallible;
 
@@ -11,8 +12,8 @@ use axum::{
     http::{Uri, header},
     response::{IntoResponse, Response},
 };
-use banyan_gossip::TrackName;
-use banyan_runtime::{Followed, Follower, Node, unstable::FollowerExt};
+use banyan_gossip::{Label, TrackName};
+use banyan_runtime::{Followed, Follower, Node, delivery::ledger::Written, unstable::FollowerExt};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{StreamExt, stream};
 use http_body_util::BodyExt;
@@ -25,22 +26,31 @@ use super::{
     pace::Pace,
     query,
     records::{MEDIA_TYPE, Notice, NoticeKind},
-    subscribe::BATCH_BYTES,
+    subscribe::{BATCH_BYTES, written_objects},
 };
 
-/// Follows a track.
+/// Follows a track. A follower that `is_named` leaves a trace in the mesh, so reading alone gives no right to that.
 pub(super) async fn follow(
     node: &Node,
     track: TrackName,
     uri: &Uri,
     request: Body,
     pace: Pace,
+    is_named: bool,
 ) -> Result<Response, ApiError> {
-    let mut follower = node.follow(track, query::follow(uri)?).await?;
+    let (from, mut name) = query::follow(uri, is_named)?;
+    if is_named && name.is_none() {
+        let status = node.status().await?;
+        name = Some(Label::new(&status.label.unwrap_or(status.peer_id))?);
+    }
+    let mut follower = node.follow(track, from).await?;
+    if let Some(name) = name {
+        follower.set_name(name);
+    }
     follower.need_confirmation();
     let gone = CancellationToken::new();
     let (confirm, confirmations) = mpsc::channel(1);
-    tokio::spawn(read_confirmations(request, confirm, gone.clone()));
+    tokio::spawn(read_confirmations(request, follower.written(), confirm, gone.clone()));
     let mut start = BytesMut::new();
     write_notice(&mut start, NoticeKind::Start, &follower);
     let feed = Feed { follower, pace, confirmations, gone: gone.clone(), is_at_end: false };
@@ -52,13 +62,14 @@ pub(super) async fn follow(
 }
 
 /// Passes on each chunk of `request` as a confirmation. Cancels `gone` if the body breaks off.
-async fn read_confirmations(mut request: Body, confirm: mpsc::Sender<()>, gone: CancellationToken) {
+async fn read_confirmations(mut request: Body, written: Written, confirm: mpsc::Sender<()>, gone: CancellationToken) {
     while let Some(frame) = request.frame().await {
-        if frame.is_err() {
-            return gone.cancel();
+        let Ok(frame) = frame else { return gone.cancel() };
+        match written_objects(&frame) {
+            Some(objects) => written.set(objects),
+            // Only one end is unanswered at a time.
+            None => drop(confirm.try_send(())),
         }
-        // Only one end is unanswered at a time.
-        let _ = confirm.try_send(());
     }
 }
 

@@ -30,7 +30,7 @@
 //! | `GET /v1/config` | the settings, and where each comes from |
 //! | `PUT` or `POST /v1/tracks/{track}/publish?framing=&mode=&object_size=&receivers=&keep=&reconnect=` | the body becomes the track |
 //! | `GET /v1/tracks/{track}/subscribe?from=&framing=&timeout=` | the track becomes the body |
-//! | `GET /v1/tracks/{track}/follow?from=&position=` | the objects of all publications, with notices between them; also as server-sent events |
+//! | `GET /v1/tracks/{track}/follow?from=&position=`, or `POST` with `name=` | the objects of all publications, with notices between them; with `GET` also as server-sent events |
 //! | `POST` or `DELETE /v1/topics/{topic}?retain=&wait=&timeout=` | writes the body to a topic; removes its last value |
 //! | `POST /v1/topics?wait=&timeout=` | writes many messages: `{"messages":[…]}` |
 //! | `GET /v1/topics?filter=&since=&position=&once=` | last values and messages, as JSON lines or server-sent events |
@@ -239,13 +239,13 @@ async fn track(
         (Action::Follow, Method::GET) if sse::is_wanted(&headers) => {
             sse::follow(&shared.node, track, &uri, &headers, pace).await
         }
-        (Action::Follow, Method::GET) => follow::follow(&shared.node, track, &uri, body, pace).await,
+        (Action::Follow, Method::GET) => follow::follow(&shared.node, track, &uri, body, pace, false).await,
+        (Action::Follow, Method::POST) => follow::follow(&shared.node, track, &uri, body, pace, true).await,
         (Action::Publish, Method::PUT | Method::POST) => {
             Ok(publish::publish(&shared.node, track, &uri, &headers, body).await)
         }
-        (Action::Tree | Action::Offload | Action::Lag | Action::Sites | Action::Subscribe | Action::Follow, _) => {
-            Ok(not_allowed("GET"))
-        }
+        (Action::Tree | Action::Offload | Action::Lag | Action::Sites | Action::Subscribe, _) => Ok(not_allowed("GET")),
+        (Action::Follow, _) => Ok(not_allowed("GET, POST")),
         (Action::Publish, _) => Ok(not_allowed("PUT, POST")),
     }
 }

@@ -5,9 +5,11 @@
 //!
 //! The publication is interrupted if the body breaks off or cannot be cut into objects. Subscribers are then told that the
 //! rest is missing. The trailer `banyan-end: interrupted` has the same effect, except that live video or audio is paused.
+//! With `banyan-end: paused` the client says that its source was stopped in order. An unfinished line is dropped in all cases.
 //!
 //! With `reconnect`, the response begins as soon as the publication has, and names its epoch. The node's shutdown then leaves
-//! the publication open, and the client continues it on the next node with `resume`.
+//! the publication open, and the client continues it on the next node with `resume`. With `stored` the client's own end
+//! leaves it open too, unless the body is complete.
 
 use std::{
     convert::Infallible,
@@ -36,7 +38,7 @@ use banyan_runtime::{
 };
 use banyan_system::logging;
 use banyan_video::ingest::cutting::{Cut, Inlet};
-use futures::stream;
+use futures::{StreamExt, stream};
 use http_body_util::BodyExt;
 
 use super::{
@@ -44,14 +46,20 @@ use super::{
     error::ApiError,
     query,
     receivers::Report,
-    subscribe::{END_TRAILER, INTERRUPTED},
+    subscribe::{END_TRAILER, INTERRUPTED, PAUSED},
 };
 
 /// The response header with the epoch of a publication that its client may resume.
 pub const EPOCH_HEADER: HeaderName = HeaderName::from_static("banyan-epoch");
 
+/// The trailer which says that an interrupted source has not failed, but was stopped by its user.
+pub const STOPPED_TRAILER: HeaderName = HeaderName::from_static("banyan-stopped");
+
 /// How long the body of a rejected request is drained, so that the client can read the error response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval at which a client with a store gets a space before its answer. While its body is not read, only a write shows
+/// that the client has gone.
+const HEARTBEAT: Duration = Duration::from_millis(500);
 /// A stream shorter than this does not count as live.
 const LIVE_DURATION_MIN: Duration = Duration::from_secs(2);
 
@@ -81,13 +89,22 @@ pub(super) async fn publish(node: &Node, track: TrackName, uri: &Uri, headers: &
             Err(error) => error.into_response(),
         };
     }
-    let answer = stream::once(async move {
+    let answer = Box::pin(async move {
         let answer = match delivered.await {
             Ok(delivered) => serde_json::to_vec(&delivered.enveloped()),
             Err(error) => serde_json::to_vec(&error.view.enveloped()),
         };
-        Ok::<_, Infallible>(answer.expect("views have text keys"))
+        answer.expect("views have text keys")
     });
+    let is_stored = arguments.keep.is_some_and(|keep| keep.is_stored());
+    let answer = stream::unfold(Some(answer), move |answer| async move {
+        let mut answer = answer?;
+        tokio::select! {
+            answer = &mut answer => Some((answer, None)),
+            () = tokio::time::sleep(HEARTBEAT), if is_stored => Some((b" ".to_vec(), Some(answer))),
+        }
+    });
+    let answer = answer.map(Ok::<_, Infallible>);
     let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json")), (EPOCH_HEADER, epoch.into())];
     (headers, Body::from_stream(answer)).into_response()
 }
@@ -135,20 +152,24 @@ async fn deliver(
 ) -> Result<Delivered, ApiError> {
     let mut inlet = Inlet::new(publisher);
     let mut sent = source.publish(&mut inlet).await;
-    if sent.is_ok() && source.failed && source.may_come_back() {
+    if sent.is_ok() && source.end == Some(BodyEnd::Failed) && source.may_come_back() {
         sent = inlet.mark_source_lost().await.map_err(ApiError::from);
     }
     published.objects += inlet.objects;
     published.bytes += inlet.bytes;
+    let pauses = source.end == Some(BodyEnd::Paused) || source.may_come_back();
     let ended = match sent {
+        // The store has what the receivers lack, so nothing is waited for.
+        Ok(()) if pauses && source.is_stored => end(inlet.publisher, report, true, true).await,
         Ok(()) => {
-            let pauses = source.may_come_back();
-            end(inlet.publisher, report, source.failed, pauses).await
+            end(inlet.publisher, report, matches!(source.end, Some(BodyEnd::Failed | BodyEnd::Stopped)), pauses).await
         }
         Err(error) => Err(error),
     };
     let delivery = ended.map_err(|error| error.with_objects(published.objects))?;
-    Ok(Delivered::new(published, delivery))
+    let mut delivered = Delivered::new(published, delivery);
+    delivered.paused = pauses;
+    Ok(delivered)
 }
 
 /// Ends the publication as its source has ended. With `pauses` the source may come back.
@@ -169,6 +190,15 @@ async fn end(
     Ok(None)
 }
 
+/// What the trailer of a body says of its source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum BodyEnd {
+    Failed,
+    /// The user has stopped the source, which may have had more.
+    Stopped,
+    Paused,
+}
+
 /// A body that is cut into objects.
 struct Source {
     body: Body,
@@ -178,8 +208,8 @@ struct Source {
     /// Whether the client cuts video itself, as one that reconnects must, and has marked a start point.
     is_cut_video: bool,
     reconnects: bool,
-    /// Whether the client reported that its source failed.
-    failed: bool,
+    is_stored: bool,
+    end: Option<BodyEnd>,
     /// When the first object was asked for.
     started_at: Option<Instant>,
     /// The total time spent waiting for the body.
@@ -188,14 +218,16 @@ struct Source {
 
 impl Source {
     fn new(arguments: &query::Publish, body: Body) -> Self {
+        let cutter = Cutter::new(arguments.framing, arguments.object_bytes);
         Self {
             body,
-            cutter: Cutter::new(arguments.framing, arguments.object_bytes),
+            cutter: if arguments.keep.is_some() || arguments.reconnect { cutter.for_feed() } else { cutter },
             has_ended: false,
             live: arguments.mode == Mode::Live,
             is_cut_video: false,
             reconnects: arguments.reconnect,
-            failed: false,
+            is_stored: arguments.keep.is_some_and(|keep| keep.is_stored()),
+            end: None,
             started_at: None,
             waited: Duration::ZERO,
         }
@@ -240,9 +272,14 @@ impl Source {
             None => self.has_ended = true,
             Some(Ok(Ok(chunk))) => self.cutter.push(chunk),
             Some(Ok(Err(last))) => {
-                let end = last.trailers_ref().and_then(|trailers| trailers.get(END_TRAILER));
-                self.failed = end.is_some_and(|end| end == INTERRUPTED);
-                if self.failed {
+                let is_stopped = last.trailers_ref().is_some_and(|trailers| trailers.contains_key(STOPPED_TRAILER));
+                self.end = match last.trailers_ref().and_then(|trailers| trailers.get(END_TRAILER)) {
+                    Some(end) if end == INTERRUPTED && is_stopped => Some(BodyEnd::Stopped),
+                    Some(end) if end == INTERRUPTED => Some(BodyEnd::Failed),
+                    Some(end) if end == PAUSED => Some(BodyEnd::Paused),
+                    _ => None,
+                };
+                if self.end.is_some() {
                     self.cutter.break_off();
                 }
             }

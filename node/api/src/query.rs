@@ -6,6 +6,7 @@ use axum::{
     extract::Query,
     http::{HeaderMap, Uri},
 };
+use banyan_gossip::Label;
 use banyan_proto::{
     mesh::unstable::RECEIVERS_MAX,
     relay::{Integrity, Mode, OBJECT_BYTES_MAX},
@@ -81,6 +82,7 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
     let mut epoch = None;
     let mut stretches = None;
     let mut age = RESUMED_AGE;
+    let mut is_stored = false;
     let pairs = pairs(uri)?;
     if pairs.iter().any(|(key, _)| key == "receivers") {
         publish.mode = Mode::Reliable;
@@ -113,6 +115,10 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
                 let wrong = |_| invalid_value(format!("reconnect is no {}", quoted(&value)), "reconnect=true");
                 publish.reconnect = value.to_ascii_lowercase().parse().map_err(wrong)?;
             }
+            "stored" => {
+                let wrong = |_| invalid_value(format!("stored is no {}", quoted(&value)), "stored=true");
+                is_stored = value.parse().map_err(wrong)?;
+            }
             "resume" => {
                 let wrong =
                     |_| invalid_value(format!("{} is no epoch", quoted(&value)), "the banyan-epoch of the answer");
@@ -124,7 +130,7 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
             }
             "age" => age = parse_timeout(&value).map_err(|error| invalid_value(error, "age=90s"))?,
             _ => {
-                let known = "framing, mode, integrity, object_size, receivers, timeout, keep, reconnect, resume, replay and age";
+                let known = "framing, mode, integrity, object_size, receivers, timeout, keep, reconnect, stored, resume, replay and age";
                 return Err(unknown_parameter(&key, known));
             }
         }
@@ -136,7 +142,10 @@ pub(super) fn publish(uri: &Uri) -> Result<Publish, ApiError> {
             return Err(ApiError::bad_argument("resume and replay belong together", "write resume=EPOCH&replay=0:100"));
         }
     };
-    publish.reconnect |= publish.resume.is_some();
+    if is_stored {
+        publish.keep = Some(publish.keep.unwrap_or(Keep::OF_STORE).stored());
+    }
+    publish.reconnect |= publish.resume.is_some() || is_stored;
     if publish.reconnect {
         check_reconnect(&publish)?;
     }
@@ -172,8 +181,9 @@ fn parse_stretches(text: &str) -> Option<Vec<(u64, u64)>> {
     Some(stretches)
 }
 
-/// Parses where a follower begins. A position outranks `from`.
-pub(super) fn follow(uri: &Uri) -> Result<FollowFrom, ApiError> {
+/// Parses where a follower begins, and its name if it `may_have_name`. A position outranks `from`.
+pub(super) fn follow(uri: &Uri, may_have_name: bool) -> Result<(FollowFrom, Option<Label>), ApiError> {
+    let mut name = None;
     let mut from = From::default();
     let mut position = None;
     for (key, value) in pairs(uri)? {
@@ -183,10 +193,11 @@ pub(super) fn follow(uri: &Uri) -> Result<FollowFrom, ApiError> {
                 let wrong = |_| invalid_value(format!("{} is no position", quoted(&value)), "position=EPOCH:ID");
                 position = Some(value.parse().map_err(wrong)?);
             }
-            _ => return Err(unknown_parameter(&key, "from and position")),
+            "name" if may_have_name => name = Some(Label::new(&value)?),
+            _ => return Err(unknown_parameter(&key, "from and position, and with POST also name")),
         }
     }
-    Ok(position.map_or(FollowFrom::Start(from), FollowFrom::Position))
+    Ok((position.map_or(FollowFrom::Start(from), FollowFrom::Position), name))
 }
 
 /// Parses how much of a track is kept: a time (`10m`) or a size (`100MB`, `64MiB`), with its unit.

@@ -3,7 +3,7 @@
 //! A record is `[id: u64 BE][length: u32 BE][payload]`, as an object in `length` framing. If the id is [`NOTICE_ID`], the
 //! payload is a [`Notice`] in JSON. So a client learns of a gap at the place and at the time where it happens.
 
-use banyan_proto::relay::OBJECT_BYTES_MAX;
+use banyan_proto::{relay::OBJECT_BYTES_MAX, views::problems::Severity};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
@@ -57,10 +57,31 @@ pub enum NoticeKind {
     Unknown,
 }
 
+impl NoticeKind {
+    /// The node's verdict: whether objects are known to be missing, may be missing, or neither.
+    pub const fn severity(self) -> Option<Severity> {
+        match self {
+            Self::Gap { .. } | Self::PassedOver => Some(Severity::Harm),
+            Self::BrokenOff | Self::Forgotten | Self::OriginLost => Some(Severity::Doubt),
+            Self::Start | Self::Publication | Self::Complete | Self::OriginBack | Self::Unknown => None,
+        }
+    }
+}
+
+/// A notice as it is sent.
+#[derive(Serialize)]
+struct Judged<'a> {
+    #[serde(flatten)]
+    notice: &'a Notice,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    severity: Option<Severity>,
+}
+
 impl Notice {
     /// Appends the notice's record to `out`.
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        let json = serde_json::to_vec(self).expect("a notice has text keys");
+        let json = serde_json::to_vec(&Judged { notice: self, severity: self.kind.severity() })
+            .expect("a notice has text keys");
         out.put_slice(&framing::head(NOTICE_ID, json.len()));
         out.put_slice(&json);
     }

@@ -172,6 +172,10 @@ pub(crate) const ROUTES: &[Route] = &[
         ("timeout", "how long to wait for them to come: 30s unless it is given"),
         ("keep", "how much the members keep for followers that come back: 10m, 100MB"),
         ("reconnect", "true: the answer begins at once with the header banyan-epoch, and the client may resume"),
+        (
+            "stored",
+            "true: as reconnect, and the client has its objects on a disk, so it may also resume after its own restart",
+        ),
         ("resume", "the epoch to continue after the node's restart"),
         ("replay", "with resume, the objects at the beginning of the body that were sent before: FIRST_ID:COUNT"),
         ("age", "with resume, the time since the publication began"),
@@ -201,6 +205,17 @@ pub(crate) const ROUTES: &[Route] = &[
     ])
     .or_events("banyan.object/v1")
     .on_http_port(),
+    post(
+        "/v1/tracks/{*track}/follow",
+        "As GET, for a follower that the publisher's node remembers by its name",
+        Answer::Bytes,
+    )
+    .query(&[
+        ("from", "latest, newest, oldest or an object id"),
+        ("position", "where an earlier follower stopped: EPOCH:ID"),
+        ("name", "the follower's name: that of the node unless it is given"),
+    ])
+    .needs(Right::Use),
     get("/v1/events", "What happens", Events("banyan.event/v1"))
         .query(&[
             ("since", "an event's number, or how long ago: 10m, or all"),

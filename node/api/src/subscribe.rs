@@ -4,8 +4,8 @@
 //! `banyan-end: complete | origin-lost | timeout | too-slow | shutdown`, `banyan-missing: <objects>` and
 //! `banyan-skipped: <objects>`. For other clients, an incomplete response is aborted before its last chunk.
 //!
-//! A request may have a body, whose content is ignored. Delivery is acknowledged to the publisher only after that body has
-//! ended, so a client can first write the received data to disk.
+//! A request may have a body. Delivery is acknowledged to the publisher only after that body has ended, so a client can first
+//! write the received data to disk. A chunk that is a number and a newline says how many objects it has written so far.
 //!
 //! A client that accepts records gets each gap as a notice between the objects, when it happens.
 //!
@@ -22,7 +22,7 @@ use axum::{
 use banyan_gossip::TrackName;
 use banyan_runtime::{
     End, From, Item, Node, SubscribeOptions, Subscriber,
-    delivery::ledger::Account,
+    delivery::ledger::{Account, Written},
     ending::{end_name, end_without_publisher, republish_deadline, sleep_until_deadline},
     unstable::SubscriberExt,
 };
@@ -46,6 +46,10 @@ use super::{
 pub const END_TRAILER: HeaderName = HeaderName::from_static("banyan-end");
 /// The value of [`END_TRAILER`] for a published body whose source has failed.
 pub const INTERRUPTED: &str = "interrupted";
+/// The value of [`END_TRAILER`] for a published body whose source was stopped in order.
+pub const PAUSED: &str = "paused";
+/// The trailer with the number of publications that broke off. [`MISSING_TRAILER`] counts each of them as one object.
+pub const BROKEN_TRAILER: HeaderName = HeaderName::from_static("banyan-broken");
 /// The trailer with the number of missing objects.
 pub const MISSING_TRAILER: HeaderName = HeaderName::from_static("banyan-missing");
 /// The trailer with the number of objects that a subscription from `latest` or `oldest` skipped at its start.
@@ -83,7 +87,7 @@ pub(super) async fn subscribe(
     let mut subscriber = node.subscribe(track, SubscribeOptions { from }).await?;
     subscriber.need_confirmation();
     let (gone, (account_sender, account)) = (CancellationToken::new(), oneshot::channel());
-    tokio::spawn(confirm(request, account, gone.clone()));
+    tokio::spawn(confirm(request, subscriber.written(), account, gone.clone()));
     let feed = Feed {
         subscriber,
         pace,
@@ -92,6 +96,7 @@ pub(super) async fn subscribe(
         framing,
         has_records,
         cut_short: 0,
+        interruptions: 0,
         timeout,
         last_object_at: Instant::now(),
         awaits_first_item: from == From::Latest,
@@ -106,7 +111,7 @@ pub(super) async fn subscribe(
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static(media_type)),
         (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-        (header::TRAILER, HeaderValue::from_static("banyan-end, banyan-missing, banyan-skipped")),
+        (header::TRAILER, HeaderValue::from_static("banyan-end, banyan-missing, banyan-skipped, banyan-broken")),
     ];
     let parts = feed.into_stream().take_until(gone.cancelled_owned());
     let body = if aborts_on_loss { cut::body(parts) } else { Body::new(StreamBody::new(parts.map(Part::into_frame))) };
@@ -114,10 +119,14 @@ pub(super) async fn subscribe(
 }
 
 /// Acknowledges delivery once the subscription and the body `request` have ended. Cancels `gone` if reading the body fails.
-async fn confirm(mut request: Body, account: oneshot::Receiver<Account>, gone: CancellationToken) {
+async fn confirm(mut request: Body, written: Written, account: oneshot::Receiver<Account>, gone: CancellationToken) {
     while !request.is_end_stream() {
         match request.frame().await {
-            Some(Ok(_)) => {}
+            Some(Ok(frame)) => {
+                if let Some(objects) = written_objects(&frame) {
+                    written.set(objects);
+                }
+            }
             Some(Err(_)) => return gone.cancel(),
             None => break,
         }
@@ -125,6 +134,11 @@ async fn confirm(mut request: Body, account: oneshot::Receiver<Account>, gone: C
     if let Ok(account) = account.await {
         account.confirm();
     }
+}
+
+/// The number in a frame by which a client says how many objects it has written.
+pub(super) fn written_objects(frame: &Frame<Bytes>) -> Option<u64> {
+    str::from_utf8(frame.data_ref()?).ok()?.strip_suffix('\n')?.parse().ok()
 }
 
 /// A part of the response: a chunk of data, or the end with its trailers.
@@ -154,6 +168,8 @@ struct Feed {
     has_records: bool,
     /// The number of publications that were left before their end, as far as the client was told.
     cut_short: u64,
+    /// The number of interrupted publications that were read to their end.
+    interruptions: u64,
     timeout: Option<Duration>,
     /// When the last object arrived; initially, when the subscription started.
     last_object_at: Instant,
@@ -254,6 +270,7 @@ impl Feed {
                     self.notify(NoticeKind::Gap { from, to });
                 }
                 if is_interrupted {
+                    self.interruptions += 1;
                     self.notify(NoticeKind::BrokenOff);
                 }
             }
@@ -315,6 +332,10 @@ impl Feed {
         let mut trailers =
             HeaderMap::from_iter([(END_TRAILER, HeaderValue::from_static(end)), (MISSING_TRAILER, missing.into())]);
         trailers.extend((skipped > 0).then(|| (SKIPPED_TRAILER, HeaderValue::from(skipped))));
+        let broken = self.interruptions + subscriber.cut_short();
+        if broken > 0 {
+            trailers.insert(BROKEN_TRAILER, broken.into());
+        }
         // An error means that the client has gone.
         let _ = self.account_sender.send(subscriber.into_account());
         Part::End { trailers, is_whole }

@@ -22,8 +22,8 @@ pub use crate::{
 pub mod history {
     pub use crate::relay::{
         history::{
-            Fetch, Follow, Followed, HistoryMessage, Holdings, Keep, Lending, Losses, Position, PositionError,
-            REGISTERED_MAX, Register, Replay, Taking,
+            Fetch, Follow, Followed, HistoryMessage, Holdings, Keep, Lending, Losses, NamedFollowers, Position,
+            PositionError, Promise, REGISTERED_MAX, Reached, Register, Replay, Taking,
         },
         memory::history_share,
     };

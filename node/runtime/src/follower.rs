@@ -2,13 +2,14 @@
 
 use std::{sync::Arc, time::Instant};
 
+use banyan_gossip::Label;
 use banyan_proto::unstable::history::{self, Follow, Position};
 use banyan_system::now_ms;
 use bytes::Bytes;
 
 use super::{
     data::line::{Line, SharedTrack},
-    delivery::ledger::{Account, Ledger},
+    delivery::ledger::{Account, Ledger, Written},
     types::{NodeError, Start},
 };
 
@@ -137,6 +138,18 @@ impl Follower {
         self.account.need_confirmation();
     }
 
+    /// Gives the follower a name. The origin of a kept publication then remembers it while it is away: it shows the follower's lag,
+    /// and raises a problem before the follower loses objects.
+    pub fn set_name(&mut self, name: Label) {
+        self.shared.lock().epochs.set_name(self.follow.place(), name);
+        self.shared.changed.ring();
+    }
+
+    /// See [`Account::written`].
+    pub(crate) fn written(&self) -> Written {
+        self.account.written()
+    }
+
     /// Confirms that the publication which has just ended has reached its final destination.
     pub(crate) fn confirm(&self) {
         self.account.close();
@@ -152,17 +165,12 @@ impl Follower {
             self.reported_lost = false;
             return Ok(Some(Followed::OriginLost(false)));
         }
-        let before = self.position();
         let followed = self.follow.next(Instant::now(), &mut state.epochs);
         let is_lost = state.origin_lost;
         let is_closed = state.closed.is_some();
         drop(state);
         if self.follow.take_needs_search() {
             self.shared.changed.ring();
-        }
-        if let (Some(history::Followed::BrokenOff), Some(id)) = (&followed, before.id()) {
-            // An unknown number of objects counts as one.
-            self.shared.note_gap(before.epoch(), id, id + 1);
         }
         match followed {
             Some(followed) => Ok(Some(self.record(followed))),
@@ -202,22 +210,10 @@ impl Follower {
                 self.account.close_unless_unconfirmed();
                 Followed::BrokenOff
             }
-            history::Followed::Forgotten => {
-                self.note_unknown_gap();
-                Followed::Forgotten
-            }
-            history::Followed::PassedOver => {
-                self.note_unknown_gap();
-                Followed::PassedOver
-            }
+            history::Followed::Forgotten => Followed::Forgotten,
+            history::Followed::PassedOver => Followed::PassedOver,
             history::Followed::Placed => Followed::Placed,
         }
-    }
-
-    /// Counts an unknown number of missing objects as one.
-    fn note_unknown_gap(&self) {
-        let id = self.position().id().unwrap_or(0);
-        self.shared.note_gap(self.position().epoch(), id, id + 1);
     }
 }
 

@@ -65,6 +65,8 @@ pub struct Publisher {
     interrupt_on_drop: bool,
     /// Whether the publication goes on after this node's shutdown.
     is_resumable: bool,
+    /// Whether the publisher has a store, so that the publication also goes on after the publisher.
+    is_stored: bool,
     ended: bool,
     begun: Instant,
     canvasser: Canvasser,
@@ -95,8 +97,10 @@ impl Drop for WaitGuard<'_> {
 
 impl Publisher {
     pub(crate) fn new(track: TrackName, line: Arc<Line>, sealer: Option<Arc<Sealer>>, canvasser: Canvasser) -> Self {
+        let is_stored = line.lock().is_stored();
         Self {
             line,
+            is_stored,
             track,
             sealer,
             interrupt_on_drop: false,
@@ -148,6 +152,9 @@ impl Publisher {
         if payload.len() > OBJECT_BYTES_MAX {
             return Err(NodeError::ObjectTooLarge(payload.len()));
         }
+        if self.is_stored {
+            self.wait_for_follower().await?;
+        }
         let _held = WaitGuard(&self.line);
         loop {
             let times = self.line.acks.times();
@@ -158,6 +165,20 @@ impl Publisher {
             self.line.held.start(Instant::now());
             // Time out and check again, because the send window can grow without an acknowledgement.
             let _ = timeout(RECHECK_INTERVAL, self.line.acks.rung_since(times)).await;
+        }
+    }
+
+    /// Leaves the next object in the store while nobody would get it. That is no holdup: no reader is to blame, and no link.
+    async fn wait_for_follower(&self) -> Result<(), NodeError> {
+        loop {
+            let times = self.line.followed.times();
+            let is_unread = self.line.lock().awaits_follower();
+            self.line.set_unread(is_unread);
+            if !is_unread {
+                return Ok(());
+            }
+            self.check()?;
+            let _ = timeout(RECHECK_INTERVAL, self.line.followed.rung_since(times)).await;
         }
     }
 
@@ -281,6 +302,14 @@ impl Publisher {
             return;
         }
         let now = Instant::now();
+        if self.is_stored && how != Ending::Complete {
+            if how == Ending::Paused {
+                self.line.lock().rest();
+            }
+            self.line.set_unread(false);
+            self.line.set_detached(true);
+            return self.line.announce(now);
+        }
         let interrupted = how == Ending::Interrupted;
         // No end is written if the track continues in another epoch, or this epoch on the next node.
         let is_suspended = interrupted && self.is_resumable && self.line.is_shut();

@@ -17,7 +17,7 @@ use tokio::{runtime::Handle, time::sleep_until};
 
 use super::{
     data::line::{Line, SharedTrack},
-    delivery::ledger::{Account, Ledger},
+    delivery::ledger::{Account, Ledger, Written},
     types::{End, Item},
 };
 
@@ -136,6 +136,11 @@ impl Subscriber {
         self.account.need_confirmation();
     }
 
+    /// See [`Account::written`].
+    pub(crate) fn written(&self) -> Written {
+        self.account.written()
+    }
+
     /// Unsubscribes, and returns the subscriber's entry in the delivery ledger. The entry stays open until it is confirmed
     /// or dropped.
     pub(crate) fn into_account(self) -> Account {
@@ -248,7 +253,8 @@ impl Subscriber {
             Item::Gap { from, to } => {
                 self.account.pass(*from, *to);
                 if let Some((line, _)) = &self.current {
-                    self.place.shared.note_gap(line.epoch, *from, *to);
+                    // The id that marks an interruption is no object.
+                    self.place.shared.note_gap(line.epoch, *from, *to - u64::from(self.is_interrupted_at(*to)));
                 }
                 Some(to - 1)
             }
@@ -354,15 +360,7 @@ impl Subscriber {
 
     fn leave_line(&mut self) {
         self.pause_deadline = None;
-        if let Some((line, _)) = self.current.take() {
-            let (has_end, next) = {
-                let track = line.lock();
-                (track.end().is_some(), track.ring().verified().id)
-            };
-            if !has_end {
-                // An unknown number of objects counts as one.
-                self.place.shared.note_gap(line.epoch, next, next.saturating_add(1));
-            }
+        if self.current.take().is_some() {
             self.account.close();
             self.place.shared.lock().epochs.leave(Instant::now(), self.place.id);
         }

@@ -252,6 +252,9 @@ pub trait SubscriberExt {
     /// How far it may fall behind the current publication before it skips; `None` if it never does.
     fn max_delay(&self) -> Option<Duration>;
 
+    /// A handle by which the subscriber tells how many objects have reached their destination.
+    fn written(&self) -> crate::delivery::ledger::Written;
+
     /// The number of publications that this subscriber left for a newer one before their end arrived. The subscriber
     /// missed at least one object of each.
     fn cut_short(&self) -> u64;
@@ -297,6 +300,10 @@ pub trait SubscriberExt {
 impl SubscriberExt for Subscriber {
     fn max_delay(&self) -> Option<Duration> {
         Self::max_delay(self)
+    }
+
+    fn written(&self) -> crate::delivery::ledger::Written {
+        Self::written(self)
     }
 
     fn cut_short(&self) -> u64 {
@@ -357,6 +364,9 @@ pub trait FollowerExt {
     /// How far it may fall behind the current publication before it skips; `None` if it never does.
     fn max_delay(&self) -> Option<Duration>;
 
+    /// A handle by which the follower tells how many objects have reached their destination.
+    fn written(&self) -> crate::delivery::ledger::Written;
+
     /// Makes each publication count as undelivered until `Follower::confirm` is called after its end.
     fn need_confirmation(&mut self);
 
@@ -370,6 +380,10 @@ pub trait FollowerExt {
 impl FollowerExt for Follower {
     fn max_delay(&self) -> Option<Duration> {
         Self::max_delay(self)
+    }
+
+    fn written(&self) -> crate::delivery::ledger::Written {
+        Self::written(self)
     }
 
     fn need_confirmation(&mut self) {

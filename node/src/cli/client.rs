@@ -3,14 +3,14 @@
 use std::{io, path::PathBuf, time::Duration};
 
 use banyan_api::{
-    publish::EPOCH_HEADER,
+    publish::{EPOCH_HEADER, STOPPED_TRAILER},
     receivers::{PREFER, PREFER_RECEIVERS},
     records, socket,
-    subscribe::{END_TRAILER, INTERRUPTED},
+    subscribe::{END_TRAILER, INTERRUPTED, PAUSED},
 };
 use banyan_system::platform::local;
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::stream;
 use http_body_util::{BodyExt, Empty, Full, LengthLimitError, Limited, StreamBody, combinators::UnsyncBoxBody};
 use hyper::{
     Method, Request, Response,
@@ -21,9 +21,9 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     task::{JoinHandle, yield_now},
-    time::timeout,
+    time::{Instant, sleep_until, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
@@ -38,6 +38,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for sending the acknowledgement of a received stream.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// The least time between two reports of a subscriber's progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum size of a connection's read buffer, in bytes.
 const READ_BYTES_MAX: usize = 1024 * 1024;
 
@@ -69,6 +71,32 @@ impl Streamed {
     }
 }
 
+/// Tells the node how many objects of a response are written, so that they count however the subscriber ends.
+#[derive(Debug)]
+pub(crate) struct Progress {
+    /// The objects that the output had before this response.
+    before: u64,
+    written: watch::Receiver<u64>,
+    next_at: Instant,
+}
+
+impl Progress {
+    pub(crate) fn new((before, written): (u64, watch::Receiver<u64>)) -> Self {
+        Self { before, written, next_at: Instant::now() }
+    }
+
+    /// The next frame of the request. Cancel-safe.
+    async fn next(&mut self) -> Frame<Bytes> {
+        sleep_until(self.next_at).await;
+        if self.written.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+        self.next_at = Instant::now() + PROGRESS_INTERVAL;
+        let objects = self.written.borrow_and_update().saturating_sub(self.before);
+        Frame::data(format!("{objects}\n").into())
+    }
+}
+
 /// A publication that is under way.
 #[derive(Debug)]
 pub(crate) struct Publication<T = Published> {
@@ -83,6 +111,27 @@ pub(crate) struct Publication<T = Published> {
 pub(crate) struct Ends {
     pub(crate) interrupted: CancellationToken,
     pub(crate) failed: CancellationToken,
+    pub(crate) paused: CancellationToken,
+    /// Whether the command ends, so that no further node is waited for.
+    pub(crate) stopped: CancellationToken,
+}
+
+impl Ends {
+    /// The last frame of a body that is neither complete nor aborted.
+    pub(crate) fn trailer(&self) -> Option<Frame<Bytes>> {
+        if self.paused.is_cancelled() {
+            Some(end_trailer(PAUSED))
+        } else if self.failed.is_cancelled() && self.stopped.is_cancelled() {
+            let trailers = [(END_TRAILER, INTERRUPTED), (STOPPED_TRAILER, "true")];
+            Some(Frame::trailers(
+                trailers.into_iter().map(|(name, value)| (name, HeaderValue::from_static(value))).collect(),
+            ))
+        } else if self.failed.is_cancelled() {
+            Some(end_trailer(INTERRUPTED))
+        } else {
+            None
+        }
+    }
 }
 
 impl<T> Publication<T> {
@@ -106,6 +155,20 @@ impl<T> Publication<T> {
     /// paused, not as lost. Call this method before dropping the sender of the chunks.
     pub(crate) fn fail(&self) {
         self.ends.failed.cancel();
+    }
+
+    /// Makes the request end with a trailer that reports an orderly stop. Call this method before dropping the sender of the chunks.
+    pub(crate) fn pause(&self) {
+        self.ends.paused.cancel();
+    }
+
+    /// Says that the command ends, even if the node is away.
+    pub(crate) fn stop(&self) {
+        self.ends.stopped.cancel();
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.ends.stopped.is_cancelled()
     }
 
     /// Waits for the node's response, which arrives when the chunks have ended or the node rejects them. Cancel-safe.
@@ -227,9 +290,21 @@ impl Client {
     }
 
     /// Subscribes to a track. Delivery is acknowledged to the publisher only after `confirmation` is sent.
-    pub(crate) async fn stream_confirmed(&self, path: &str, confirmation: oneshot::Receiver<()>) -> Outcome<Streamed> {
-        let broken = stream::once(confirmation).filter_map(async |sent| Some(Err(io::Error::other(sent.err()?))));
-        let mut request = request(Method::GET, path, StreamBody::new(broken).boxed_unsync());
+    pub(crate) async fn stream_confirmed(
+        &self,
+        path: &str,
+        confirmation: oneshot::Receiver<()>,
+        progress: Progress,
+    ) -> Outcome<Streamed> {
+        let frames = stream::unfold(Some((confirmation, progress)), async |state| {
+            let (mut confirmation, mut progress) = state?;
+            tokio::select! {
+                biased;
+                sent = &mut confirmation => Some((Err(io::Error::other(sent.err()?)), None)),
+                frame = progress.next() => Some((Ok(frame), Some((confirmation, progress)))),
+            }
+        });
+        let mut request = request(Method::GET, path, StreamBody::new(frames).boxed_unsync());
         request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(records::MEDIA_TYPE));
         self.open_stream(request).await
@@ -238,18 +313,23 @@ impl Client {
     /// Follows a track. Each of the `confirmations` says that a publication was written to its end.
     pub(crate) async fn stream_with_confirmations(
         &self,
+        method: Method,
         path: &str,
         confirmations: mpsc::Receiver<()>,
+        progress: Progress,
     ) -> Outcome<Streamed> {
-        let frames = stream::unfold(confirmations, async |mut confirmations| {
-            let frame = match confirmations.recv().await {
-                Some(()) => Ok(Frame::data(Bytes::from_static(b"\n"))),
-                // A body that ends would confirm everything.
-                None => Err(io::ErrorKind::Interrupted.into()),
+        let frames = stream::unfold((confirmations, progress), async |(mut confirmations, mut progress)| {
+            let frame = tokio::select! {
+                confirmation = confirmations.recv() => match confirmation {
+                    Some(()) => Ok(Frame::data(Bytes::from_static(b"\n"))),
+                    // A body that ends would confirm everything.
+                    None => Err(io::ErrorKind::Interrupted.into()),
+                },
+                frame = progress.next() => Ok(frame),
             };
-            Some((frame, confirmations))
+            Some((frame, (confirmations, progress)))
         });
-        let mut request = request(Method::GET, path, StreamBody::new(frames).boxed_unsync());
+        let mut request = request(method, path, StreamBody::new(frames).boxed_unsync());
         request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         self.open_stream(request).await
     }
@@ -271,15 +351,23 @@ impl Client {
     ) -> Outcome<(u64, Streamed)> {
         let frames = stream::unfold(frames, async |mut frames| Some((frames.recv().await?, frames)));
         let mut request = request(Method::PUT, path, StreamBody::new(frames).boxed_unsync());
-        request.headers_mut().insert(header::TRAILER, HeaderValue::from(END_TRAILER));
+        request.headers_mut().insert(header::TRAILER, HeaderValue::from_static("banyan-end, banyan-stopped"));
         let stream = self.open_stream(request).await?;
         let epoch = stream.headers.get(EPOCH_HEADER).and_then(|epoch| epoch.to_str().ok()?.parse().ok());
         Ok((epoch.ok_or_else(|| self.not_understood())?, stream))
     }
 
     /// Reads a body that is the view `T`, or an error that came too late for the response's status.
-    pub(crate) async fn read_late_answer<T: View + DeserializeOwned>(&self, stream: Streamed) -> Outcome<T> {
-        let bytes = self.read(Response::new(stream.body)).await?;
+    pub(crate) async fn read_late_answer<T: View + DeserializeOwned>(&self, mut stream: Streamed) -> Outcome<T> {
+        let mut bytes = Vec::new();
+        while let Some(frame) = stream.body.frame().await {
+            let chunk = frame.map_err(|error| self.connection_lost(&error))?.into_data().unwrap_or_default();
+            // Spaces may come for years before the answer.
+            bytes.extend_from_slice(if bytes.is_empty() { chunk.trim_ascii_start() } else { &chunk });
+            if bytes.len() > VIEW_BYTES_MAX {
+                return Err(self.not_understood());
+            }
+        }
         match serde_json::from_slice::<Envelope<T>>(&bytes) {
             Ok(envelope) if envelope.schema == T::SCHEMA => Ok(envelope.data),
             _ => Err(self.parse_error(&bytes)),
@@ -300,27 +388,25 @@ impl Client {
     where
         T: View + DeserializeOwned + Send + 'static,
     {
-        let tokens = [(); 3].map(|()| CancellationToken::new());
-        let [accepted, interrupted, failed] = tokens.clone();
-        let frames = stream::unfold((tokens, chunks), |(tokens, mut chunks)| async move {
-            let [accepted, interrupted, failed] = &tokens;
+        let (accepted, ends) = (CancellationToken::new(), Ends::default());
+        let frames = stream::unfold(((accepted.clone(), ends.clone()), chunks), |(tokens, mut chunks)| async move {
+            let (accepted, ends) = &tokens;
             accepted.cancelled().await;
             let frame = match chunks.recv().await {
                 Some(chunk) => Ok(Frame::data(chunk)),
-                None if interrupted.is_cancelled() => {
+                None if ends.interrupted.is_cancelled() => {
                     // Yield, so that the earlier chunks are written before the request is aborted.
                     yield_now().await;
                     Err(io::ErrorKind::Interrupted.into())
                 }
-                None if failed.is_cancelled() => Ok(failed_trailer()),
-                None => return None,
+                None => Ok(ends.trailer()?),
             };
             Some((frame, (tokens, chunks)))
         });
         let mut request = request(Method::PUT, path, StreamBody::new(frames).boxed_unsync());
         request.headers_mut().extend(headers);
         request.headers_mut().insert(header::EXPECT, HeaderValue::from_static("100-continue"));
-        request.headers_mut().insert(header::TRAILER, HeaderValue::from(END_TRAILER));
+        request.headers_mut().insert(header::TRAILER, HeaderValue::from_static("banyan-end, banyan-stopped"));
         let gate = accepted.clone();
         hyper::ext::on_informational(&mut request, move |_| gate.cancel());
         let client = self.clone();
@@ -328,7 +414,7 @@ impl Client {
             let (response, _connection) = client.request(request).await?;
             client.read_view(response).await
         });
-        Publication { accepted, ends: Ends { interrupted, failed }, answer }
+        Publication { accepted, ends, answer }
     }
 
     /// The error for a lost connection to the node.
@@ -408,9 +494,9 @@ impl Client {
     }
 }
 
-/// The last frame of a published body whose source has failed.
-pub(crate) fn failed_trailer() -> Frame<Bytes> {
-    Frame::trailers(HeaderMap::from_iter([(END_TRAILER, HeaderValue::from_static(INTERRUPTED))]))
+/// The last frame of a published body, which says how its source has ended.
+pub(crate) fn end_trailer(end: &'static str) -> Frame<Bytes> {
+    Frame::trailers(HeaderMap::from_iter([(END_TRAILER, HeaderValue::from_static(end))]))
 }
 
 fn full(body: Bytes) -> RequestBody {

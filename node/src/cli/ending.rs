@@ -1,6 +1,6 @@
 //! Mapping the end of a subscription to an exit code.
 
-use banyan_api::subscribe::{END_TRAILER, MISSING_TRAILER, SKIPPED_TRAILER};
+use banyan_api::subscribe::{BROKEN_TRAILER, END_TRAILER, MISSING_TRAILER, SKIPPED_TRAILER};
 use hyper::{HeaderMap, header::HeaderName};
 
 use super::exit::{Exit, Failure, Outcome};
@@ -26,10 +26,12 @@ pub(super) fn warn_of_late_start(trailers: &HeaderMap) {
 pub(super) fn subscription_outcome(trailers: &HeaderMap) -> Outcome {
     let missing = missing_objects(trailers);
     let end = trailers.get(END_TRAILER).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let and_missing = match missing {
+    let broken = count(trailers, BROKEN_TRAILER);
+    let real = missing.saturating_sub(broken);
+    let and_missing = match real {
         0 => String::new(),
         1 => "; an object is missing".to_owned(),
-        _ => format!("; {missing} objects are missing"),
+        _ => format!("; {real} objects are missing"),
     };
     let partial = |message: &str, hint: &str| Err(Failure::new(Exit::Partial, format!("{message}{and_missing}"), hint));
     match end {
@@ -37,6 +39,10 @@ pub(super) fn subscription_outcome(trailers: &HeaderMap) -> Outcome {
         "complete" if count(trailers, SKIPPED_TRAILER) > 0 => partial(
             "the track began before this subscription, which lacks its beginning",
             "subscribe first; `banyan publish --receivers N` waits for that",
+        ),
+        "complete" if broken > 0 => partial(
+            "a publication of the track broke off before its end",
+            "what was written has that part, and then the next publication",
         ),
         "complete" => partial(
             "the track is incomplete",

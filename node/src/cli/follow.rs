@@ -1,22 +1,25 @@
 //! `banyan subscribe --follow`: a subscription that outlives its node, its publisher and, with a position file, itself.
 
-use std::time::Duration;
+use std::{fmt::Write as _, time::Duration};
 
 use banyan_api::records::{Notice, NoticeKind, Record, RecordReader};
+use banyan_gossip::TrackName;
 use banyan_runtime::{ending::sleep_until_deadline, retrying::RETRY_PAUSE};
+use banyan_system::platform::Signal;
 use http_body_util::BodyExt;
+use hyper::Method;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
 };
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
-    client::Client,
+    client::{Client, Progress},
     ending::nothing_came,
     exit::{Exit, Failure, Outcome},
     notices::Notices,
-    output::Output,
+    output::{FileTarget, Output, ProgramTarget, Reopener, StdoutTarget},
     position::PositionFile,
     reconnect::Absence,
     signals::Signals,
@@ -28,73 +31,67 @@ use crate::{From, Position};
 /// After a signal, the reader of the output has this long to take what is queued. The position file covers the rest.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Writes a track to standard output until a signal, the timeout, or the end of the output's reader.
-pub(super) async fn follow(args: &Subscribe, client: &Client) -> Outcome {
-    let (file, position) = match &args.position {
-        Some(path) => PositionFile::open(path, &args.track).map(|(file, position)| (Some(file), position))?,
-        None => (None, None),
+/// Writes a track to its output until a signal, the timeout, or the end of the output's reader.
+pub(super) async fn follow(args: &Subscribe, client: &Client, track: &TrackName) -> Outcome {
+    let stops = Stops::new(args, &CancellationToken::new())?;
+    let framing = args.framing();
+    let (output, position) = match &args.output {
+        Some(path) => {
+            let target = FileTarget::open(path, args.position.as_deref(), track, framing)?;
+            let position = target.position();
+            (Output::new(framing, target)?, position)
+        }
+        None => {
+            let (file, found) = PositionFile::open_if_named(args.position.as_deref(), track)?;
+            let output = match args.program.split_first() {
+                Some((name, arguments)) => Output::new(framing, ProgramTarget::start(name, arguments, file)?)?,
+                None => Output::new(framing, StdoutTarget::new(file, false)?)?,
+            };
+            (output, found.at())
+        }
     };
-    let mut signals = Signals::listen_for_end()?;
-    let mut following = Following {
-        args,
-        client,
-        position,
-        reached: position,
-        awaits_oldest: position.is_none() && args.from == From::Oldest,
-        output: Output::new(args.framing, file),
-        notices: Notices::new(args.track.clone()),
-        absence: Absence::default(),
-        last_object_at: Instant::now(),
-        hint: Some(AbortOnDropHandle::new(tokio::spawn(waiting::print_hint(client.clone(), args.track.to_string())))),
-    };
-    let (ended, patience) = tokio::select! {
-        ended = following.run() => (ended, Duration::MAX),
-        () = signals.next() => (Ok(()), FLUSH_TIMEOUT),
-    };
-    let Following { output, mut notices, reached, absence, .. } = following;
-    let is_within_publication = reached.is_some_and(|position| position.id().is_some());
-    notices.is_uncertain |= notices.is_origin_lost && is_within_publication;
-    // With a position file, the next run learns what was published while the node was away.
-    notices.is_uncertain |= absence.is_told() && reached.is_some() && args.position.is_none();
-    let valve = output.valve();
-    let written = tokio::select! {
-        written = timeout(patience, output.finish()) => written.ok(),
-        () = signals.next() => None,
-    };
-    if written.transpose()?.is_none() && !valve.close(FLUSH_TIMEOUT).await {
-        let message = "the reader of the output has stalled, and the output may end within an object";
-        return Err(Failure::new(
-            Exit::Partial,
-            message,
-            "drop that part; with --position the next run writes the object whole",
-        ));
+    let mut follower = Follower::new(args, client, track.clone(), output, position);
+    follower.hint = Some(AbortOnDropHandle::new(tokio::spawn(waiting::print_hint(client.clone(), track.to_string()))));
+    follower.run(stops).await
+}
+
+/// What ends a follower: a signal, or the end of the other followers of its command.
+pub(super) struct Stops {
+    signals: Signals,
+    end: CancellationToken,
+}
+
+impl Stops {
+    pub(super) fn new(args: &Subscribe, end: &CancellationToken) -> Outcome<Self> {
+        let signals = if args.output.is_some() { Signals::listen()? } else { Signals::listen_for_end()? };
+        Ok(Self { signals, end: end.clone() })
     }
-    match (ended, shortfall(&notices)) {
-        (Err(failure), Some(shortfall)) if failure.exit == Exit::Timeout => Err(shortfall),
-        (Err(failure), _) | (Ok(()), Some(failure)) => Err(failure),
-        (Ok(()), None) => Ok(()),
+
+    /// Waits for the next reason to end. SIGHUP is none for a follower that owns its output. Cancel-safe.
+    pub(super) async fn next(&mut self, output: Option<&Reopener>) {
+        loop {
+            let signal = tokio::select! {
+                biased;
+                signal = self.signals.next_kind() => signal,
+                () = self.end.cancelled() => return,
+            };
+            match (signal, output) {
+                (Signal::Hangup, Some(output)) => output.reopen(),
+                (Signal::Hangup, None) => {}
+                (Signal::End | Signal::Terminate, _) => return,
+            }
+        }
     }
 }
 
-/// The failure for a subscription that has missed anything.
-fn shortfall(notices: &Notices) -> Option<Failure> {
-    const KEEP: &str = "publish with a longer --keep, or for a slow link with --mode reliable; \
-        only running nodes that have a subscriber keep a track";
-    let (message, hint) = match notices.missing {
-        0 if !notices.is_uncertain => return None,
-        0 => ("an unknown number of objects may be missing".to_owned(), "the warnings above say where"),
-        1 => ("an object is missing".to_owned(), KEEP),
-        missing if notices.is_uncertain => (format!("at least {missing} objects are missing"), KEEP),
-        missing => (format!("{missing} objects are missing"), KEEP),
-    };
-    Some(Failure::new(Exit::Partial, message, hint))
-}
-
-struct Following<'a> {
+/// Follows one track into an output.
+pub(super) struct Follower<'a> {
     args: &'a Subscribe,
     client: &'a Client,
-    /// The position to continue from; `None` as long as `--from` says where to begin.
+    track: TrackName,
+    /// The position to continue from; `None` as long as `from` says where to begin.
     position: Option<Position>,
+    from: From,
     /// The position that the node has told.
     reached: Option<Position>,
     /// Whether `--from oldest` counts, and no object has come yet.
@@ -106,9 +103,76 @@ struct Following<'a> {
     hint: Option<AbortOnDropHandle<()>>,
 }
 
-impl Following<'_> {
+impl<'a> Follower<'a> {
+    /// A follower that begins at `position`, or else where the arguments say. [`Position::FIRST`] means the oldest object.
+    pub(super) fn new(
+        args: &'a Subscribe,
+        client: &'a Client,
+        track: TrackName,
+        output: Output,
+        position: Option<Position>,
+    ) -> Self {
+        let (position, from) =
+            if position == Some(Position::FIRST) { (None, From::Oldest) } else { (position, args.start()) };
+        Self {
+            args,
+            client,
+            position,
+            from,
+            reached: position,
+            awaits_oldest: position.is_none() && from == From::Oldest,
+            output,
+            notices: Notices::new(track.clone()),
+            track,
+            absence: Absence::default(),
+            last_object_at: Instant::now(),
+            hint: None,
+        }
+    }
+
+    /// The same follower, whose command tells by itself when the node is away.
+    pub(super) fn one_of_many(self) -> Self {
+        Self { absence: Absence::silent(), ..self }
+    }
+
+    /// Follows the track to the command's end, and returns the verdict.
+    pub(super) async fn run(mut self, mut stops: Stops) -> Outcome {
+        let reopener = self.output.reopener();
+        let (ended, patience) = tokio::select! {
+            ended = self.follow_nodes() => (ended, Duration::MAX),
+            () = stops.next(Some(&reopener)) => (Ok(()), FLUSH_TIMEOUT),
+        };
+        let Self { args, output, mut notices, reached, absence, .. } = self;
+        let is_within_publication = reached.is_some_and(|position| position.id().is_some());
+        notices.is_in_doubt |= notices.is_origin_lost && is_within_publication;
+        // With a position file, the next run learns what was published while the node was away.
+        notices.is_in_doubt |=
+            absence.is_away() && reached.is_some() && args.position.is_none() && args.output.is_none();
+        let valve = output.valve();
+        let written = tokio::select! {
+            written = timeout(patience, output.finish()) => written.ok(),
+            () = stops.next(None), if patience == Duration::MAX => None,
+        };
+        let is_torn = written.transpose()?.is_none() && !valve.close(FLUSH_TIMEOUT).await;
+        // The next run mends a file of its own, and gives a program again what it has not answered.
+        if is_torn && args.output.is_none() && args.program.is_empty() {
+            let message = "the reader of the output has stalled, and the output may end within an object";
+            return Err(Failure::new(
+                Exit::Partial,
+                message,
+                "drop that part; with --position the next run writes the object whole",
+            ));
+        }
+        match (ended, notices.verdict(args.strict)) {
+            (Err(failure), Err(shortfall)) if failure.exit == Exit::Timeout => Err(shortfall),
+            (ended, verdict) => ended.and(verdict),
+        }
+    }
+}
+
+impl Follower<'_> {
     /// Follows the track on one node after the other. Succeeds only if the output fails.
-    async fn run(&mut self) -> Outcome {
+    async fn follow_nodes(&mut self) -> Outcome {
         loop {
             match self.follow_node().await {
                 Err(failure) if failure.exit == Exit::Unreachable => {
@@ -132,16 +196,21 @@ impl Following<'_> {
     }
 
     async fn follow_node(&mut self) -> Outcome {
-        let query = match self.position {
+        let mut query = match self.position {
             Some(position) => format!("position={position}"),
-            None => format!("from={}", from_name(self.args.from)),
+            None => format!("from={}", from_name(self.from)),
         };
-        let path = format!("/v1/tracks/{}/follow?{query}", self.args.track);
+        if let Some(name) = &self.args.name {
+            write!(query, "&name={name}").expect("a string takes everything");
+        }
+        let method = if self.args.name.is_some() || self.args.output.is_some() { Method::POST } else { Method::GET };
+        let path = format!("/v1/tracks/{}/follow?{query}", self.track);
+        let progress = Progress::new(self.output.progress());
         let (confirm, confirmations) = mpsc::channel(1);
         let mut stream = tokio::select! {
             biased;
-            stream = self.client.stream_with_confirmations(&path, confirmations) => stream.map_err(name_old_node)?,
-            () = sleep_until_deadline(self.deadline()), if !self.absence.is_told() => return Err(nothing_came()),
+            stream = self.client.stream_with_confirmations(method, &path, confirmations, progress) => stream.map_err(name_old_node)?,
+            () = sleep_until_deadline(self.deadline()), if !self.absence.is_away() => return Err(nothing_came()),
         };
         self.absence.end();
         let mut records = RecordReader::default();
@@ -206,8 +275,8 @@ impl Following<'_> {
 
 /// Explains the refusal of a node that does not know the route.
 fn name_old_node(failure: Failure) -> Failure {
-    if failure.view.code != "unknown_route" {
+    if !matches!(failure.view.code.as_str(), "unknown_route" | "method_not_allowed") {
         return failure;
     }
-    Failure::usage("the running node is too old for --follow", "restart it with this version of banyan")
+    Failure::usage("the running node is too old for these flags", "restart it with this version of banyan")
 }

@@ -6,6 +6,9 @@ use banyan_api::records::NoticeKind;
 use banyan_gossip::TrackName;
 use tokio::time::{Instant, sleep_until};
 
+use super::exit::{Exit, Failure, Outcome};
+use crate::views::problems::Severity;
+
 /// The least time between two warnings of missing objects. A slow reader may skip at every read.
 const GAP_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -14,9 +17,11 @@ const GAP_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Notices {
     track: TrackName,
     /// The number of missing objects so far.
-    pub(super) missing: u64,
-    /// Whether a further, unknown number of objects may be missing.
-    pub(super) is_uncertain: bool,
+    missing: u64,
+    /// Whether the node knows of a loss, of which it may not know the size.
+    is_harmed: bool,
+    /// Whether further objects may be missing.
+    pub(super) is_in_doubt: bool,
     /// Whether the last notice was that the publisher is gone.
     pub(super) is_origin_lost: bool,
     unsaid: Option<Gaps>,
@@ -36,7 +41,8 @@ impl Notices {
         Self {
             track,
             missing: 0,
-            is_uncertain: false,
+            is_harmed: false,
+            is_in_doubt: false,
             is_origin_lost: false,
             unsaid: None,
             quiet_until: Instant::now(),
@@ -46,22 +52,25 @@ impl Notices {
     pub(super) fn tell(&mut self, notice: NoticeKind) {
         let track = &self.track;
         self.is_origin_lost = notice == NoticeKind::OriginLost;
+        match notice.severity() {
+            Some(Severity::Harm) => self.is_harmed = true,
+            // That doubt ends when the publisher returns.
+            Some(Severity::Doubt) if !self.is_origin_lost => self.is_in_doubt = true,
+            Some(Severity::Doubt) | None => {}
+        }
         match notice {
             NoticeKind::Gap { from, to } => self.on_gap(from, to),
             NoticeKind::BrokenOff => {
-                self.is_uncertain = true;
                 eprintln!(
                     "warning: a publication of {track} broke off before its end; its last objects may be missing"
                 );
             }
             NoticeKind::Forgotten => {
-                self.is_uncertain = true;
                 eprintln!(
                     "warning: no node knows this position in {track}; objects or whole publications may be missing"
                 );
             }
             NoticeKind::PassedOver => {
-                self.is_uncertain = true;
                 eprintln!(
                     "warning: a publication of {track} was out of reach, and is missing; --from oldest gets what is still kept"
                 );
@@ -74,6 +83,22 @@ impl Notices {
             NoticeKind::OriginBack => eprintln!("{track} has a publisher again"),
             NoticeKind::Start | NoticeKind::Publication | NoticeKind::Complete | NoticeKind::Unknown => {}
         }
+    }
+
+    /// The outcome of a follower, by what its node has told. Doubt is a failure only if it `is_strict`.
+    pub(super) fn verdict(&self, is_strict: bool) -> Outcome {
+        const KEEP: &str = "publish with a longer --keep, or for a slow link with --mode reliable; \
+            only running nodes that have a subscriber keep a track";
+        const WARNINGS: &str = "the warnings above say where";
+        let track = &self.track;
+        let (message, hint) = match self.missing {
+            0 if self.is_harmed => (format!("an unknown number of objects of {track} is missing"), WARNINGS),
+            0 if self.is_in_doubt && is_strict => (format!("objects of {track} may be missing"), WARNINGS),
+            0 => return Ok(()),
+            1 => (format!("an object of {track} is missing"), KEEP),
+            missing => (format!("{missing} objects of {track} are missing"), KEEP),
+        };
+        Err(Failure::new(Exit::Partial, message, hint))
     }
 
     fn on_gap(&mut self, from: u64, to: u64) {

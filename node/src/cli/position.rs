@@ -24,43 +24,68 @@ pub(super) struct PositionFile {
     length: usize,
 }
 
+/// What a position file held when it was opened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Found {
+    Nothing,
+    At(Position),
+    Damage,
+}
+
+impl Found {
+    /// Where to go on; `None` if `--from` says. After damage that is before everything, since a line twice is the lesser harm.
+    pub(super) const fn at(self) -> Option<Position> {
+        match self {
+            Self::Nothing => None,
+            Self::At(position) => Some(position),
+            Self::Damage => Some(Position::FIRST),
+        }
+    }
+}
+
 impl PositionFile {
-    /// Opens or creates the file. Returns it with its position; `None` if it is new or empty.
-    pub(super) fn open(path: &Path, track: &TrackName) -> Outcome<(Self, Option<Position>)> {
+    /// As [`PositionFile::open`], if there is a path.
+    pub(super) fn open_if_named(path: Option<&Path>, track: &TrackName) -> Outcome<(Option<Self>, Found)> {
+        match path {
+            Some(path) => Self::open(path, track).map(|(file, found)| (Some(file), found)),
+            None => Ok((None, Found::Nothing)),
+        }
+    }
+
+    /// Opens or creates the file. Damage is told, and the file's content is kept beside it.
+    fn open(path: &Path, track: &TrackName) -> Outcome<(Self, Found)> {
         let name = path.display();
-        let cannot = |error: io::Error| {
-            let exit = match error.kind() {
-                io::ErrorKind::NotFound => Exit::NotFound,
-                io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => Exit::Denied,
-                _ => Exit::Usage,
-            };
-            Failure::new(
-                exit,
-                format!("cannot use {name} as a position file: {error}"),
-                "name a file that you may write",
-            )
-        };
+        let cannot = |error: io::Error| cannot_use(path, "a position file", &error);
         let mut file = open_or_create(path).map_err(cannot)?;
         // A file system without locks is no reason to refuse.
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
-            let hint = "give each subscriber a position file of its own";
-            return Err(Failure::new(Exit::Conflict, format!("another subscriber is using {name}"), hint));
+            return Err(in_use(path));
         }
         let mut bytes = Vec::new();
         (&mut file).take(BYTES_MAX).read_to_end(&mut bytes).map_err(cannot)?;
         let text = String::from_utf8_lossy(&bytes);
-        let mut position = None;
-        if !text.trim().is_empty() {
-            let hint = "name another file, or remove this one to begin anew";
-            let Some((of, found)) = parse(&text) else {
-                return Err(Failure::usage(format!("{name} is no position file; it is left as it is"), hint));
-            };
-            if of != *track {
+        let hint = "name another file, or remove this one to begin anew";
+        let found = match parse(&text) {
+            Some((of, position)) if of == *track => Found::At(position),
+            Some((of, _)) => {
                 return Err(Failure::usage(format!("{name} has the position of track {of}, not of {track}"), hint));
             }
-            position = Some(found);
-        }
-        Ok((Self { file, path: path.to_owned(), track: track.clone(), length: bytes.len() }, position))
+            None if bytes.len() as u64 == BYTES_MAX => {
+                return Err(Failure::usage(format!("{name} is no position file; it is left as it is"), hint));
+            }
+            None if text.trim().is_empty() => Found::Nothing,
+            None => {
+                let mut copy = path.as_os_str().to_owned();
+                copy.push(".damaged");
+                std::fs::write(&copy, &bytes).map_err(cannot)?;
+                eprintln!(
+                    "warning: {name} is damaged, and kept as {}; {track} is followed from its oldest object, so objects may come twice",
+                    copy.display()
+                );
+                Found::Damage
+            }
+        };
+        Ok((Self { file, path: path.to_owned(), track: track.clone(), length: bytes.len() }, found))
     }
 
     /// Overwrites the position with one write, so that a killed process leaves the old one or the new one.
@@ -94,6 +119,27 @@ impl PositionFile {
     }
 }
 
+/// The failure for a path that cannot be used as `what`.
+pub(super) fn cannot_use(path: &Path, what: &str, error: &io::Error) -> Failure {
+    let exit = match error.kind() {
+        io::ErrorKind::NotFound => Exit::NotFound,
+        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => Exit::Denied,
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Exit::Internal,
+        _ => Exit::Usage,
+    };
+    Failure::new(
+        exit,
+        format!("cannot use {} as {what}: {error}", path.display()),
+        "check the path, its permissions and the disk",
+    )
+}
+
+/// The failure for a position file that is locked.
+pub(super) fn in_use(path: &Path) -> Failure {
+    let hint = "give each subscriber files of its own";
+    Failure::new(Exit::Conflict, format!("another subscriber is using {}", path.display()), hint)
+}
+
 fn open_or_create(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)
 }
@@ -110,13 +156,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_is_read_back_and_a_foreign_file_is_left_alone() {
+    fn a_position_is_read_back_and_nothing_of_a_foreign_file_is_lost() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("position");
         let track = TrackName::new("logs/app").expect("valid");
         let open = |track: &TrackName| PositionFile::open(&path, track).map_err(|failure| failure.exit);
         let (mut file, found) = open(&track).expect("it is new");
-        assert_eq!(found, None);
+        assert_eq!(found, Found::Nothing);
         assert_eq!(open(&track).err(), Some(Exit::Conflict));
         file.save(Position::new(17, 1_000_000)).expect("is written");
         if cfg!(unix) {
@@ -132,10 +178,14 @@ mod tests {
             [("logs/app 17:end\n00\n", Position::after(17)), ("\u{feff}logs/app 3:4\r\n", Position::new(3, 4))]
         {
             std::fs::write(&path, text).expect("is written");
-            assert_eq!(open(&track).expect("is read").1, Some(position));
+            assert_eq!(open(&track).expect("is read").1, Found::At(position));
         }
         std::fs::write(&path, "my notes\n").expect("is written");
+        assert_eq!(open(&track).expect("it goes on").1, Found::Damage);
+        assert_eq!(std::fs::read_to_string(path.with_extension("damaged")).expect("is there"), "my notes\n");
+        let long = "my notes\n".repeat(200);
+        std::fs::write(&path, &long).expect("is written");
         assert_eq!(open(&track).err(), Some(Exit::Usage));
-        assert_eq!(std::fs::read_to_string(&path).expect("is there"), "my notes\n");
+        assert_eq!(std::fs::read_to_string(&path).expect("is there"), long);
     }
 }

@@ -71,14 +71,15 @@ impl Receivers {
         }
     }
 
-    /// With `--receivers`, lists the receivers and fails if any lacks part of the track. Without the flag, only warns.
-    pub(super) fn report(&self, delivered: &Delivered) -> Outcome {
+    /// With `--receivers`, lists the receivers and fails if any lacks part of the track. Without the flag, only warns, unless
+    /// it `is_strict`.
+    pub(super) fn report(&self, delivered: &Delivered, is_strict: bool) -> Outcome {
         let receivers = delivered.receivers.as_deref().unwrap_or_default();
         if receivers.len() >= RECEIVERS_MAX {
             eprintln!("warning: only {RECEIVERS_MAX} receivers are followed; nothing is known of any others");
         }
         let shortfall = shortfall(receivers);
-        if self.receivers.is_none() {
+        if self.receivers.is_none() && (!is_strict || shortfall.is_none()) {
             shortfall.inspect(|shortfall| eprintln!("warning: {}", one_line(shortfall)));
             return Ok(());
         }

@@ -3,12 +3,13 @@
 //! The command cuts its source into objects itself, and holds the recent ones. A restarted node gets them again, with their
 //! ids, and continues the same epoch. Members drop the objects that they already have.
 
-use std::{fmt::Write as _, io};
+use std::{fmt::Write as _, io, time::Duration};
 
 use banyan_api::{
     cutter::Cutter,
     framing::{self, FramingError},
 };
+use banyan_gossip::TrackName;
 use banyan_proto::unstable::history::Replay;
 use banyan_runtime::retrying::{Conflict, RETRY_PAUSE};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -16,11 +17,11 @@ use hyper::body::Frame;
 use tokio::{
     sync::mpsc,
     task::yield_now,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 
 use super::{
-    client::{Client, Ends, Publication, failed_trailer},
+    client::{Client, Ends, Publication},
     exit::{Exit, Failure, Outcome, one_line},
 };
 use crate::{Keep, relay::Mark, views::delivery::Delivered};
@@ -28,29 +29,67 @@ use crate::{Keep, relay::Mark, views::delivery::Delivered};
 /// Objects are gathered into writes of this size, in bytes.
 const WRITE_BYTES: usize = 64 * 1024;
 
+/// The interval at which a standby looks whether its track is free.
+const STANDBY_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The chunks of a request body.
-type BodySender = mpsc::Sender<io::Result<Frame<Bytes>>>;
+pub(super) type BodySender = mpsc::Sender<io::Result<Frame<Bytes>>>;
 
 /// Tells the user, once each, that the node is away and that it is back.
 #[derive(Debug, Default)]
 pub(super) struct Absence {
-    is_told: bool,
+    is_away: bool,
+    is_silent: bool,
 }
 
 impl Absence {
+    /// An absence that somebody else tells of.
+    pub(super) const fn silent() -> Self {
+        Self { is_away: false, is_silent: true }
+    }
+
     pub(super) fn begin(&mut self, failure: &Failure) {
-        if !std::mem::replace(&mut self.is_told, true) {
+        if !std::mem::replace(&mut self.is_away, true) && !self.is_silent {
             eprintln!("{}; waiting for the node", one_line(&failure.view.message));
         }
     }
 
-    pub(super) const fn is_told(&self) -> bool {
-        self.is_told
+    pub(super) const fn is_away(&self) -> bool {
+        self.is_away
     }
 
     pub(super) fn end(&mut self) {
-        if std::mem::take(&mut self.is_told) {
+        if std::mem::take(&mut self.is_away) && !self.is_silent {
             eprintln!("the node is back");
+        }
+    }
+}
+
+/// Tells the user, once each, that a standby waits and that it takes over.
+#[derive(Debug, Default)]
+pub(super) struct Standby {
+    is_waiting: bool,
+}
+
+impl Standby {
+    pub(super) fn begin(&mut self, failure: &Failure) {
+        if !std::mem::replace(&mut self.is_waiting, true) {
+            eprintln!("{}; waiting as a standby", one_line(&failure.view.message));
+        }
+    }
+
+    pub(super) fn end(&mut self) {
+        if std::mem::take(&mut self.is_waiting) {
+            eprintln!("the standby takes over");
+        }
+    }
+
+    /// Waits until the node knows of no publisher of `track`, or does not answer.
+    pub(super) async fn wait(client: &Client, track: &TrackName) {
+        while let Ok(known) = client.known_tracks().await
+            && known.tracks.iter().any(|known| known.track == track.as_str() && known.state == "live")
+        {
+            sleep(STANDBY_INTERVAL).await;
         }
     }
 }
@@ -60,6 +99,7 @@ pub(super) fn publish(
     client: Client,
     path: String,
     (cutter, keep): (Cutter, Option<Keep>),
+    is_standby: bool,
     chunks: mpsc::Receiver<Bytes>,
 ) -> Publication<Delivered> {
     Publication::spawn(|ends| {
@@ -72,6 +112,7 @@ pub(super) fn publish(
             begun: None,
             absence: Absence::default(),
             conflict: Conflict::default(),
+            standby: if is_standby { Some(Standby::default()) } else { None },
         }
         .run()
     })
@@ -100,7 +141,7 @@ impl Input {
         let is_last = chunk.is_none();
         match chunk {
             Some(chunk) => self.cutter.push(chunk),
-            None if self.ends.interrupted.is_cancelled() || self.ends.failed.is_cancelled() => self.cutter.break_off(),
+            None if self.ends.interrupted.is_cancelled() || self.ends.trailer().is_some() => self.cutter.break_off(),
             None => {}
         }
         let now = std::time::Instant::now();
@@ -144,6 +185,7 @@ struct Publishing {
     begun: Option<(u64, Instant)>,
     absence: Absence,
     conflict: Conflict,
+    standby: Option<Standby>,
 }
 
 impl Publishing {
@@ -160,17 +202,14 @@ impl Publishing {
                 return Err(cannot_cut(error));
             }
             if !self.may_retry(&failure) {
-                let unsent = self.input.replay.unsent_len();
-                if unsent > 0 {
-                    eprintln!(
-                        "warning: the last {unsent} objects that were read have reached no node; earlier ones may be lost too"
-                    );
-                }
-                return Err(failure);
+                return Err(self.give_up(failure).await);
             }
-            self.absence.begin(&failure);
+            match &mut self.standby {
+                Some(standby) if failure.exit == Exit::Conflict => standby.begin(&failure),
+                _ => self.absence.begin(&failure),
+            }
             // The source is read on meanwhile, so that its writer does not have to wait.
-            let retry_at = Instant::now() + RETRY_PAUSE;
+            let retry_at = Instant::now() + if failure.exit == Exit::Conflict { STANDBY_INTERVAL } else { RETRY_PAUSE };
             loop {
                 tokio::select! {
                     biased;
@@ -181,9 +220,34 @@ impl Publishing {
         }
     }
 
+    /// The failure with which the command ends. If it was stopped, the objects that have reached no node are its verdict.
+    async fn give_up(&mut self, failure: Failure) -> Failure {
+        let is_stopped = self.ends.stopped.is_cancelled();
+        while is_stopped && self.input.may_read() {
+            self.input.read().await;
+        }
+        let unsent = self.input.replay.unsent_len();
+        if unsent == 0 {
+            return failure;
+        }
+        let message =
+            format!("the last {unsent} objects that were read have reached no node; earlier ones may be lost too");
+        if is_stopped {
+            return Failure::new(Exit::Partial, message, "with --follow FILE they would wait in the file");
+        }
+        eprintln!("warning: {message}");
+        failure
+    }
+
     fn may_retry(&mut self, failure: &Failure) -> bool {
-        if self.ends.interrupted.is_cancelled() {
+        if self.ends.interrupted.is_cancelled() || self.ends.stopped.is_cancelled() {
             return false;
+        }
+        if self.standby.is_some()
+            && self.begun.is_none()
+            && matches!(&*failure.view.code, "conflict" | "already_published")
+        {
+            return true;
         }
         if failure.view.code == "conflict" && self.begun.is_some() {
             return self.conflict.may_retry();
@@ -203,6 +267,9 @@ impl Publishing {
         self.begun.get_or_insert((epoch, Instant::now()));
         self.conflict = Conflict::default();
         self.absence.end();
+        if let Some(standby) = &mut self.standby {
+            standby.end();
+        }
         tokio::select! {
             answer = client.read_late_answer(stream) => answer,
             never = self.send_objects(body) => match never {},
@@ -238,8 +305,8 @@ impl Publishing {
             drop(body.reserve().await);
             yield_now().await;
             let _ = body.send(Err(io::ErrorKind::Interrupted.into())).await;
-        } else if self.ends.failed.is_cancelled() {
-            let _ = body.send(Ok(failed_trailer())).await;
+        } else if let Some(trailer) = self.ends.trailer() {
+            let _ = body.send(Ok(trailer)).await;
         }
         drop(body);
         std::future::pending().await

@@ -1,13 +1,13 @@
-//! `banyan subscribe`: track → standard output, or an [address](super::cast).
+//! `banyan subscribe`: track → standard output, a file, a program, or an [address](super::cast).
 
-use std::{fmt::Write as _, path::PathBuf, time::Duration};
+use std::{ffi::OsString, fmt::Write as _, path::PathBuf, str::FromStr, time::Duration};
 
 use banyan_api::{
     framing::Framing,
     query,
     records::{Record, RecordReader},
 };
-use banyan_gossip::TrackName;
+use banyan_gossip::{Label, TrackName};
 use clap::Args;
 use http_body_util::BodyExt;
 use tokio::sync::oneshot;
@@ -15,12 +15,13 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     args::NodeSelector,
-    client::Client,
+    client::{Client, Progress},
+    collect,
     ending::{subscription_outcome, warn_of_late_start},
     exit::Outcome,
     follow,
     notices::Notices,
-    output::Output,
+    output::{Output, StdoutTarget},
     waiting,
 };
 use crate::From;
@@ -28,22 +29,23 @@ use crate::From;
 #[derive(Debug, Args)]
 #[command(after_help = SUBSCRIBE_EXAMPLES)]
 pub(crate) struct Subscribe {
-    /// The track, which need not be published yet
-    pub(crate) track: TrackName,
+    /// The track, which need not be published yet; with a last slash, all tracks below it
+    pub(crate) track: Wanted,
     /// Send it as MPEG-TS to this address instead of standard output: udp://IP:PORT, also multicast; add ?ttl=N to
     /// cross N networks [default: 1]
     #[cfg(feature = "video")]
-    #[arg(value_name = "TO", conflicts_with_all = ["from", "framing", "follow", "position"], value_parser = super::cast::Target::new)]
+    #[arg(value_name = "TO", conflicts_with_all = ["from", "framing", "follow", "position", "output", "name", "program"], value_parser = super::cast::Target::new)]
     pub(crate) to: Option<super::cast::Target>,
     #[command(flatten)]
     pub(crate) at: NodeSelector,
     /// Where to start: the next object (for video, the newest key frame), the newest object at once, the oldest still
-    /// held, or an object id
-    #[arg(long, value_name = "latest|newest|oldest|ID", default_value = "latest", value_parser = query::parse_from)]
-    pub(crate) from: From,
-    /// How to write objects: payloads, lines, or 8-byte id + 4-byte length + payload
-    #[arg(long, value_name = "bytes|lines|length", default_value = "bytes")]
-    pub(crate) framing: Framing,
+    /// held, or an object id [default: latest; oldest with --output or a prefix]
+    #[arg(long, value_name = "latest|newest|oldest|ID", value_parser = query::parse_from)]
+    pub(crate) from: Option<From>,
+    /// How to write objects: payloads, lines, or 8-byte id + 4-byte length + payload [default: bytes; lines with --output, a
+    /// prefix or a program]
+    #[arg(long, value_name = "bytes|lines|length")]
+    pub(crate) framing: Option<Framing>,
     /// End after this long without an object: 10s, 500ms, 2m [default: wait for ever]
     #[arg(long, value_name = "TIME", value_parser = query::parse_timeout)]
     pub(crate) timeout: Option<Duration>,
@@ -53,12 +55,71 @@ pub(crate) struct Subscribe {
     /// Follow, and note in this file how far the output has come; the next run goes on from there, whatever --from says
     #[arg(long, value_name = "FILE")]
     pub(crate) position: Option<PathBuf>,
+    /// Follow into this file, each line once through any crash; for a prefix, into this folder. SIGHUP reopens it
+    #[arg(long, value_name = "PATH")]
+    pub(crate) output: Option<PathBuf>,
+    /// Follow under this name, which the publisher's node remembers and misses [default with --output: the node's label]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) name: Option<Label>,
+    /// Exit with 9 also if objects only may be missing
+    #[arg(long)]
+    pub(crate) strict: bool,
+    /// Follow into a program, which writes a line for each object that it is done with; only those advance --position
+    #[arg(last = true, value_name = "PROGRAM", conflicts_with = "output")]
+    pub(crate) program: Vec<OsString>,
+}
+
+/// The tracks that a subscriber wants.
+#[derive(Debug, Clone)]
+pub(crate) enum Wanted {
+    One(TrackName),
+    Below(TrackName),
+}
+
+impl FromStr for Wanted {
+    type Err = <TrackName as FromStr>::Err;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.strip_suffix('/') {
+            Some(prefix) => prefix.parse().map(Self::Below),
+            None => text.parse().map(Self::One),
+        }
+    }
+}
+
+impl Subscribe {
+    /// Whether the subscriber collects logs, which changes two defaults.
+    const fn collects(&self) -> bool {
+        self.output.is_some() || matches!(self.track, Wanted::Below(_))
+    }
+
+    pub(super) fn start(&self) -> From {
+        self.from.unwrap_or(if self.collects() { From::Oldest } else { From::Latest })
+    }
+
+    pub(super) fn framing(&self) -> Framing {
+        self.framing.unwrap_or(if self.collects() || !self.program.is_empty() {
+            Framing::Lines
+        } else {
+            Framing::Bytes
+        })
+    }
+
+    fn follows(&self) -> bool {
+        self.follow
+            || self.position.is_some()
+            || self.output.is_some()
+            || self.name.is_some()
+            || !self.program.is_empty()
+    }
 }
 
 const SUBSCRIBE_EXAMPLES: &str = "EXAMPLES:
   banyan subscribe cam/front > video.ts
   banyan subscribe logs/app --framing lines | grep error
-  banyan subscribe logs/app --framing lines --position app.pos >> app.log
+  banyan subscribe logs/app --output app.log
+  banyan subscribe logs/ --output /var/log/hosts
+  banyan subscribe orders --position orders.pos -- ./book-orders
   banyan subscribe cam/front --from oldest --timeout 5
   banyan subscribe cam/front udp://239.0.0.1:5000
 
@@ -68,25 +129,37 @@ EXIT CODES:
   track in bytes framing, also its beginning), or the publisher was
   interrupted and did not come back. With --follow a signal ends the
   command: 0 the output has no known gap up to where it stops (newer objects
-  may exist), 9 it has one, or may have";
+  may exist), 9 it has one, or with --strict may have";
 
-/// Writes a track to standard output until it ends.
+/// Writes a track until it ends, or follows it.
 pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
     #[cfg(feature = "video")]
     if let Some(target) = &args.to {
-        return super::cast::cast(&args.at, &args.track, args.timeout, target).await;
+        let Wanted::One(track) = &args.track else {
+            return Err(super::exit::Failure::usage(
+                "an address takes one track",
+                "name the track, without a last slash",
+            ));
+        };
+        return super::cast::cast(&args.at, track, args.timeout, target).await;
     }
     let client = Client::new(args.at.path())?;
-    if args.follow || args.position.is_some() {
-        return follow::follow(&args, &client).await;
-    }
-    let waiting = AbortOnDropHandle::new(tokio::spawn(waiting::print_hint(client.clone(), args.track.to_string())));
+    let track = match &args.track {
+        Wanted::Below(prefix) => return collect::collect(&args, &client, prefix).await,
+        Wanted::One(track) if args.follows() => return follow::follow(&args, &client, track).await,
+        Wanted::One(track) => track,
+    };
+    let waiting = AbortOnDropHandle::new(tokio::spawn(waiting::print_hint(client.clone(), track.to_string())));
     let (written, confirmation) = oneshot::channel();
-    let mut stream = client.stream_confirmed(&path(&args), confirmation).await?;
+    let mut output = Output::new(args.framing(), StdoutTarget::new(None, false)?)?;
+    let mut stream =
+        client.stream_confirmed(&path(&args, track), confirmation, Progress::new(output.progress())).await?;
     // A node of an earlier version sends no records. Its chunks are in the framing already.
     let has_records = stream.has_records();
-    let mut output = Output::new(if has_records { args.framing } else { Framing::Bytes }, None);
-    let mut notices = Notices::new(args.track.clone());
+    if !has_records {
+        output = Output::new(Framing::Bytes, StdoutTarget::new(None, false)?)?;
+    }
+    let mut notices = Notices::new(track.clone());
     let mut records = RecordReader::default();
     let mut trailers = None;
     while output.flush().await {
@@ -131,9 +204,9 @@ pub(super) fn from_name(from: From) -> String {
     }
 }
 
-fn path(args: &Subscribe) -> String {
-    let from = from_name(args.from);
-    let mut path = format!("/v1/tracks/{}/subscribe?from={from}&framing={}", args.track, args.framing);
+fn path(args: &Subscribe, track: &TrackName) -> String {
+    let from = from_name(args.start());
+    let mut path = format!("/v1/tracks/{track}/subscribe?from={from}&framing={}", args.framing());
     if let Some(timeout) = args.timeout {
         write!(path, "&timeout={}", timeout.as_secs_f64()).expect("a string takes everything");
     }

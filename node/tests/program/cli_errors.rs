@@ -39,7 +39,7 @@ fn nonsense_is_wrong_usage() {
         "publish a..b",
         "publish /a",
         "publish a//b",
-        "subscribe a/",
+        "subscribe a//",
         "subscribe ä",
         "tree a%2Fb",
         "publish a --framing words",

@@ -14,6 +14,7 @@
 use std::{fmt, str::FromStr};
 
 use banyan_proto::relay::{Mark, OBJECT_BYTES_MAX};
+use banyan_runtime::logfile::{CUT_LINE_BYTES, CUT_MARK};
 use bytes::{Buf, Bytes, BytesMut};
 
 /// The default maximum size of an object in `bytes` framing.
@@ -103,6 +104,16 @@ pub struct Cutter {
     chunk: Bytes,
     /// The mark of the last object returned.
     mark: Mark,
+    /// What becomes of a line that is too long for an object.
+    overlong: Overlong,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Overlong {
+    Fails,
+    IsCut,
+    /// `held` has what is left of such a line, whose end is awaited.
+    IsBeingCut,
 }
 
 impl Cutter {
@@ -110,7 +121,19 @@ impl Cutter {
     #[must_use]
     pub fn new(framing: Framing, object_bytes: usize) -> Self {
         let object_bytes = object_bytes.clamp(1, OBJECT_BYTES_MAX);
-        Self { framing, object_bytes, held: BytesMut::new(), chunk: Bytes::new(), mark: Mark::Plain }
+        Self {
+            framing,
+            object_bytes,
+            held: BytesMut::new(),
+            chunk: Bytes::new(),
+            mark: Mark::Plain,
+            overlong: Overlong::Fails,
+        }
+    }
+
+    /// Makes a line that is too long for an object keep its beginning and get a mark, instead of ending the stream.
+    pub(crate) const fn cut_overlong_lines(&mut self) {
+        self.overlong = Overlong::IsCut;
     }
 
     /// The mark of the last object returned: start point, header or plain.
@@ -167,10 +190,22 @@ impl Cutter {
     fn next_line(&mut self) -> Result<Option<Bytes>, FramingError> {
         let end = self.chunk.iter().position(|byte| *byte == b'\n');
         let length = end.unwrap_or(self.chunk.len());
-        if self.held.len() + length > OBJECT_BYTES_MAX {
+        let is_too_long = self.held.len() + length > OBJECT_BYTES_MAX;
+        if is_too_long && self.overlong == Overlong::Fails {
             return Err(FramingError::TooLarge);
         }
-        let part = self.chunk.split_to(length);
+        let mut part = self.chunk.split_to(length);
+        if is_too_long && self.overlong == Overlong::IsCut {
+            let beginning = self.held.iter().chain(&part).take(CUT_LINE_BYTES);
+            self.held = beginning.chain(CUT_MARK).collect();
+            self.overlong = Overlong::IsBeingCut;
+        }
+        if self.overlong == Overlong::IsBeingCut {
+            part.clear();
+            if end.is_some() {
+                self.overlong = Overlong::IsCut;
+            }
+        }
         if end.is_none() {
             self.held.extend_from_slice(&part);
             return Ok(None);

@@ -118,3 +118,17 @@ proptest! {
         prop_assert!(reader.is_at_boundary());
     }
 }
+
+#[test]
+fn an_overlong_line_of_a_feed_is_cut_and_the_next_one_is_whole() {
+    let mut cutter = Cutter::new(Framing::Lines, OBJECT_BYTES_DEFAULT);
+    cutter.cut_overlong_lines();
+    let mut objects = Vec::new();
+    for chunk in [vec![b'x'; OBJECT_BYTES_MAX], vec![b'y'; 9], b"z\nnext\n".to_vec()] {
+        cutter.push(chunk.into());
+        while let Some(object) = cutter.next_object().expect("no line is too long") {
+            objects.push(object);
+        }
+    }
+    assert!(objects == [[&vec![b'x'; CUT_LINE_BYTES][..], CUT_MARK].concat(), b"next".to_vec()]);
+}

@@ -199,6 +199,13 @@ impl Mesh {
         self.settle(now);
     }
 
+    /// Gives up this node's publication of `track` without ending it. For the members that is an outage of the origin.
+    #[doc(hidden)]
+    pub fn abandon(&mut self, now: Instant, track: &TrackName) {
+        self.tree_input(now, track, banyan_tree::Input::Leave);
+        self.settle(now);
+    }
+
     fn note_recent(&mut self, track: &TrackName) {
         if self.table().sparse_len() > 0 {
             self.listing.note_recent(track);

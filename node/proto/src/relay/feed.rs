@@ -27,6 +27,8 @@ pub struct Feed {
     sent_start: Option<u64>,
     /// Whether `Frame::End` or `Frame::CutOff` has been sent.
     ended: bool,
+    /// Whether the child was told that the publication rests.
+    told_rest: bool,
 }
 
 /// The result of [`Feed::fill`].
@@ -78,7 +80,16 @@ impl Feed {
         let (newest, reliable) = (track.ring().newest(), track.mode() == Mode::Reliable);
         let marks = late.is_some();
         let start = Some(Frame::Start { from, newest, reliable, epoch, late });
-        Self { reader, start, header: Vec::new(), sent_stable: 0, marks, sent_start: None, ended: false }
+        Self {
+            reader,
+            start,
+            header: Vec::new(),
+            sent_stable: 0,
+            marks,
+            sent_start: None,
+            ended: false,
+            told_rest: false,
+        }
     }
 
     /// The id of the child's reader.
@@ -111,6 +122,7 @@ impl Feed {
             self.ended |= matches!(read, Read::Ended | Read::CutOff);
             match read {
                 Read::Frame(frame) => {
+                    self.told_rest = false;
                     bytes += frame.wire_bytes();
                     send(frame);
                     continue;
@@ -124,6 +136,10 @@ impl Feed {
                     send(Frame::End(end));
                 }
                 Read::CutOff if !ended => send(Frame::CutOff),
+                Read::Wait if self.marks && track.is_resting() && !self.told_rest => {
+                    self.told_rest = true;
+                    send(Frame::Pause(track.newest()));
+                }
                 Read::Ended | Read::CutOff | Read::Wait => {}
             }
             break;

@@ -89,13 +89,16 @@ pub struct Delivered {
     /// The publication's receivers, if the request asked for them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receivers: Option<Vec<Receiver>>,
+    /// Whether the publication has only paused: nothing is missing, and subscribers wait for the next one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
 }
 
 impl Delivered {
     /// The answer for a publication, with or without its receivers.
     #[must_use]
     pub fn new(published: Published, delivery: Option<Delivery>) -> Self {
-        Self { published, receivers: delivery.map(|delivery| delivery.receivers) }
+        Self { published, receivers: delivery.map(|delivery| delivery.receivers), paused: false }
     }
 }
 

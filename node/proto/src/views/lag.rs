@@ -22,6 +22,21 @@ pub struct Lag {
     pub publisher_is_gone: bool,
     /// All nodes in the tree, sorted by label. Includes the origin.
     pub members: Vec<MemberLag>,
+    /// The followers that have a name, also those that are away. Only the publisher's node knows them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub followers: Vec<FollowerLag>,
+}
+
+/// The lag of a follower that has a name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct FollowerLag {
+    /// The follower's name.
+    pub name: String,
+    /// The published objects that the follower lacked at its last report.
+    pub behind_objects: u64,
+    /// For how many seconds it has made no progress, if it is away or has stalled.
+    pub away_s: Option<u64>,
 }
 
 impl View for Lag {

@@ -125,6 +125,7 @@ impl Core {
     pub(super) fn on_lag_found(&mut self, now: Instant, track: TrackName, epoch: u64, answers: &Answers) {
         let mut lag = judge_lag(&self.mesh, &track, epoch, answers);
         lag.publisher_is_gone = self.is_publisher_gone(&track, epoch);
+        lag.followers = self.follower_lags(now, &track);
         self.report_holders(now, &track, &lag);
         let key = (track, epoch);
         for reply in self.lag.pending.remove(&key).unwrap_or_default() {

@@ -290,6 +290,7 @@ pub(crate) struct Core {
     ledger: Arc<Ledger>,
     retained: Retained,
     publications: Publications,
+    followers: tracks::followers::Followers,
     user_events: UserEvents,
     mismatches: Mismatches,
     unreached: Unreached,
@@ -344,6 +345,7 @@ pub(crate) async fn run(parts: Parts) {
     let (canvasser, mut rounds) = mpsc::channel(INBOX_MESSAGES);
     let user_events = UserEvents::load(data_dir.as_ref());
     let publications = Publications::load(data_dir.as_ref());
+    let followers = tracks::followers::Followers::load(data_dir.as_ref(), &problems);
     let uplinks = Uplinks::load(data_dir.as_ref());
     let mut core = Core {
         mesh,
@@ -391,6 +393,7 @@ pub(crate) async fn run(parts: Parts) {
         ledger: Arc::default(),
         retained: Retained::default(),
         publications,
+        followers,
         user_events,
         mismatches: Mismatches::default(),
         unreached: Unreached::default(),

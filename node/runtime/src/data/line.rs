@@ -41,6 +41,12 @@ pub(crate) struct Line {
     taken_over: AtomicBool,
     shut: AtomicBool,
     delivered: AtomicBool,
+    /// At the origin: whether a publisher with a store has gone, and has left the publication open.
+    detached: AtomicBool,
+    /// At the origin: whether objects wait in the publisher's store for a follower.
+    unread: AtomicBool,
+    /// Notifies such a publisher when a follower has advanced.
+    pub(crate) followed: Bell,
     /// At the origin: when the publisher ended the publication.
     pub(crate) ended: OnceLock<Instant>,
     /// In tests: whether the data sent to children is falsified.
@@ -64,6 +70,9 @@ impl Line {
             taken_over: AtomicBool::new(false),
             shut: AtomicBool::new(false),
             delivered: AtomicBool::new(false),
+            detached: AtomicBool::new(false),
+            unread: AtomicBool::new(false),
+            followed: Bell::default(),
             ended: OnceLock::new(),
             #[cfg(test)]
             lies: AtomicBool::new(false),
@@ -128,6 +137,22 @@ impl Line {
 
     pub(crate) fn is_delivered(&self) -> bool {
         self.delivered.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_detached(&self, is_detached: bool) {
+        self.detached.store(is_detached, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_detached(&self) -> bool {
+        self.detached.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_unread(&self, is_unread: bool) {
+        self.unread.store(is_unread, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_unread(&self) -> bool {
+        self.unread.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_shut(&self) -> bool {

@@ -102,6 +102,7 @@ async fn try_pull(
     }
     let line = shared.line_of(Instant::now(), epoch, begin.late(), || begin.track(config, integrity));
     let line = line.ok_or(DataError::OtherEpoch)?;
+    line.lock().wake();
     events.opened(begin).await;
     let pull = if integrity == Integrity::Signed { Pull::new_signed(ticket) } else { Pull::new(ticket) };
     let signals = Signals::default();
@@ -189,17 +190,23 @@ fn apply_frames<S: AsyncRead + Unpin>(
     // arrival.
     line.acking(|track| {
         let (now, mut next) = (Instant::now(), Some(first));
+        let mut gap = None;
         while let Some(frame) = next {
             *unacked_bytes = unacked_bytes.saturating_add(frame.wire_bytes());
-            // Other members may have what a kept publication lacks here. Its gaps count when a subscriber gets them.
-            if let Some((from, to)) = pull.take(now, track, frame)?
-                && track.keep().is_none()
-            {
-                events.gap(from, to);
-            }
+            gap = pull.take(now, track, frame)?.or(gap);
             next = frames.ready()?;
             if matches!(next, Some(Frame::Seal(_) | Frame::Gap { .. })) {
                 break;
+            }
+        }
+        // Other members may have what a kept publication lacks here. Its gaps count when a subscriber gets them.
+        if let Some((from, to)) = gap
+            && track.keep().is_none()
+        {
+            // The end comes with the gap that marks an interruption, and shows that its last id is no object.
+            let to = to - u64::from(track.is_interrupted());
+            if from < to {
+                events.gap(from, to);
             }
         }
         Ok(next)

@@ -58,6 +58,20 @@ struct Counts {
     consumed: AtomicU64,
     /// The id that follows the last object or gap that the subscriber was given.
     next: AtomicU64,
+    /// The objects of all publications that the subscriber was given, and how many of them it has written.
+    given: AtomicU64,
+    written: AtomicU64,
+}
+
+/// Tells an [`Account`] how many of its objects have reached their destination. That many count even without a confirmation.
+#[derive(Debug)]
+pub struct Written(Arc<Counts>);
+
+impl Written {
+    /// Records that the first `objects` of the subscription are written.
+    pub fn set(&self, objects: u64) {
+        self.0.written.store(objects, Relaxed);
+    }
 }
 
 /// The record of a subscriber that has finished reading a publication.
@@ -69,8 +83,8 @@ struct Record {
     joined: Instant,
     closed: Instant,
     consumed: u64,
-    /// Whether the consumed objects are known to have reached their destination.
-    is_confirmed: bool,
+    /// How many of the consumed objects are known to have reached their destination; `None` if nothing is known.
+    confirmed: Option<u64>,
     /// Whether the subscriber was a follower, which may come back with its position.
     follows: bool,
     /// The time until which the node should stay up, so that the origin can collect this record.
@@ -108,8 +122,7 @@ impl Ledger {
             }
             first_closed.get_or_insert(record.closed);
             accounts.push(record.account);
-            let consumed = if record.is_confirmed { Some(record.consumed) } else { None };
-            found.push((record.joined, Receipt { open: false, consumed, held: true, progress: 0 }));
+            found.push((record.joined, Receipt { open: false, consumed: record.confirmed, held: true, progress: 0 }));
         }
         let open = books.open.iter_mut().filter(|(id, it)| it.shared.name == subject.track && !accounts.contains(id));
         for (_, reading) in open {
@@ -207,6 +220,11 @@ impl Account {
         self.needs_confirmation = false;
     }
 
+    /// A handle by which a subscriber that needs a confirmation tells of its progress.
+    pub(crate) fn written(&self) -> Written {
+        Written(Arc::clone(&self.counts))
+    }
+
     /// Records that the subscriber begins to read the publication `epoch`.
     pub fn begin(&self, epoch: u64) {
         if let Some(reading) = lock(&self.ledger.0).open.get_mut(&self.id) {
@@ -237,6 +255,7 @@ impl Account {
 
     /// Records that object `id` is delivered to the subscriber.
     pub fn take(&mut self, id: u64) {
+        self.counts.given.store(self.counts.given.load(Relaxed) + 1, Relaxed);
         if self.counts.consumed.load(Relaxed) == id {
             self.counts.consumed.store(id + 1, Relaxed);
         }
@@ -289,14 +308,20 @@ impl Account {
         if books.records.len() == RECORDS_MAX {
             books.records.pop_front();
         }
+        let consumed = self.counts.consumed.load(Relaxed);
+        let confirmed = match self.counts.written.load(Relaxed) {
+            _ if is_confirmed => Some(consumed),
+            0 => None,
+            written => Some(consumed.saturating_sub(self.counts.given.load(Relaxed).saturating_sub(written))),
+        };
         books.records.push_back(Record {
             account: self.id,
             track: reading.shared.name.clone(),
             epoch,
             joined: reading.joined,
             closed,
-            consumed: self.counts.consumed.load(Relaxed),
-            is_confirmed,
+            consumed,
+            confirmed,
             follows: reading.follows,
             wanted_until: if is_wanted { closed + INQUIRY_WAIT } else { closed },
         });
@@ -384,6 +409,18 @@ mod tests {
             account.take(2);
             drop(account);
             assert_eq!(state(&ledger, 1), Some((false, Some(consumed))));
+        }
+    }
+
+    #[test]
+    fn a_subscriber_that_breaks_off_has_what_it_has_written() {
+        for (written, receipt) in [(0, None), (2, Some(2)), (3, Some(3)), (99, Some(3))] {
+            let ledger = Arc::default();
+            let mut account = read(&ledger, 1, &[0, 1, 2]);
+            account.need_confirmation();
+            account.written().set(written);
+            drop(account);
+            assert_eq!(state(&ledger, 1), Some((false, receipt)));
         }
     }
 

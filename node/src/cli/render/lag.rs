@@ -45,7 +45,24 @@ pub(crate) fn members(style: Style, lag: &Lag) -> String {
         ]
     };
     let rows: Vec<_> = worst_first(lag).iter().map(row).collect();
-    table(style, &["MEMBER", "SUBSCRIBERS", "OBJECTS BEHIND", "TIME BEHIND", "STATE"], &rows)
+    table(style, &["MEMBER", "SUBSCRIBERS", "OBJECTS BEHIND", "TIME BEHIND", "STATE"], &rows) + &followers(style, lag)
+}
+
+/// A table of the followers that have a name, if there are any.
+fn followers(style: Style, lag: &Lag) -> String {
+    let mut rows = Vec::new();
+    for follower in &lag.followers {
+        let state = match follower.away_s {
+            Some(seconds) => format!("away or stalled for {seconds} s"),
+            None => "follows".to_owned(),
+        };
+        rows.push(vec![follower.name.clone(), follower.behind_objects.to_string(), state]);
+    }
+    if rows.is_empty() {
+        String::new()
+    } else {
+        format!("\n{}", table(style, &["FOLLOWER", "OBJECTS BEHIND", "STATE"], &rows))
+    }
 }
 
 fn worst_first(lag: &Lag) -> Vec<&MemberLag> {

@@ -122,7 +122,7 @@ fn a_position_that_no_node_knows_is_told_and_costs_no_later_line() {
     until("the follower warns", || follower.said().contains("no node knows this position"));
     input.write_all(lines(10..20).as_bytes()).expect("it is taken");
     assert!(got_up_to(&sink, 20).into_iter().eq(0..20));
-    assert_eq!(follower.stop(), Some(9));
+    assert_eq!(follower.stop(), Some(0), "doubt changes no exit code");
 
     fs::write(folder.path().join("feed.position"), "feed 7:end\n").expect("it is writable");
     let follower = Running::subscribe(&sink, "--position feed.position");
@@ -185,7 +185,7 @@ fn a_last_publication_that_has_vanished_is_told_without_a_next_one() {
 fn a_follower_whose_publication_has_vanished_with_every_node_says_that_the_publisher_is_gone() {
     let folder = tempfile::tempdir().expect("a folder");
     let node = Process::start(folder.path(), "node", &[]);
-    let mut follower = Running::subscribe(&node, "--position feed.position");
+    let mut follower = Running::subscribe(&node, "--position feed.position --strict");
     let mut publisher = Running::start(&node, "publish feed --keep 10m", Stdio::null());
     let mut input = publisher.input();
     input.write_all(lines(0..10).as_bytes()).expect("it is taken");
@@ -222,7 +222,7 @@ fn a_plain_subscriber_says_that_it_waits_for_a_publisher_whose_node_has_died_and
 fn a_follower_that_is_stopped_while_its_node_is_away_says_that_lines_may_be_missing() {
     let folder = tempfile::tempdir().expect("a folder");
     let node = Process::start(folder.path(), "node", &[]);
-    let mut follower = Running::subscribe(&node, "--follow");
+    let mut follower = Running::subscribe(&node, "--follow --strict");
     let mut publisher = Running::start(&node, "publish feed", Stdio::null());
     let mut input = publisher.input();
     input.write_all(lines(0..10).as_bytes()).expect("it is taken");

@@ -3,6 +3,8 @@
 mod followers;
 mod gaps;
 mod heirs;
+#[cfg(target_os = "linux")]
+mod logs;
 mod publishers;
 mod restarts;
 

@@ -8,6 +8,7 @@
 
 mod handover;
 mod keeping;
+mod reports;
 mod search;
 
 use std::{
@@ -24,13 +25,14 @@ use banyan_tree::{Right, State, Tree};
 pub use self::handover::Handed;
 use self::{
     handover::Handover,
+    reports::Reports,
     search::{Circle, Member, Scope, Search, running_epoch},
 };
 use super::{Mesh, explain::inspect, extension::Extension};
 use crate::relay::{
     Epochs, Track, TrackConfig,
     epochs::{Line, YOUNG},
-    history::{Fetch, HistoryMessage, Holdings, Keep, Need, Position, Register, without},
+    history::{Fetch, HistoryMessage, Holdings, Keep, Need, Position, Promise, Register, without},
 };
 
 /// How long a fetch waits for further answers, which may name a better holder.
@@ -65,6 +67,7 @@ pub struct Replica {
     givers: BTreeMap<PeerId, Instant>,
     /// Set once this node stops.
     handover: Option<Handover>,
+    reports: Reports,
 }
 
 /// The followers' waits and the current epoch, as a search found them.
@@ -108,7 +111,18 @@ impl Replica {
         message: HistoryMessage,
     ) {
         match message {
-            HistoryMessage::Keep(epoch, keep) => self.promised = Some((epoch, keep)),
+            HistoryMessage::Keep(epoch, promise) => {
+                self.promised = Some((epoch, promise.keep()));
+                if promise.takes_reports {
+                    self.reports.takers.insert(from);
+                }
+            }
+            HistoryMessage::Reached(follower, epoch, id) => {
+                // Only a child reports, so no report goes round in circles for longer than a loop in the tree lasts.
+                if mesh.tree(name).into_iter().flat_map(Tree::children).any(|(child, _)| child == from) {
+                    self.pass_report(mesh, name, follower, Position::new(epoch, id));
+                }
+            }
             HistoryMessage::Ask => {
                 let mut holdings = Holdings::default();
                 if mesh.may_read_history(name, &from) {
@@ -126,7 +140,7 @@ impl Replica {
                 let running = running_epoch(mesh, name);
                 epochs.archive.learn(now, member.since, &holdings, running);
                 for held in &holdings.0 {
-                    self.is_offered |= held.keep.is_some() && !held.spans.is_empty();
+                    self.is_offered |= held.keep.is_some_and(|keep| !keep.is_stored()) && !held.spans.is_empty();
                     if Some(held.epoch) == running
                         && let Some(keep) = held.keep
                     {
@@ -152,6 +166,7 @@ impl Replica {
     /// Does the work that is due. Call it several times a second, and after each message and fetch.
     pub fn tend<L: Line>(&mut self, now: Instant, mesh: &mut Mesh, name: &TrackName, epochs: &mut Epochs<L>) -> Tended {
         let is_handing_over = self.tend_handovers(now, mesh, name);
+        self.tend_reports(now, mesh, name, epochs);
         let mut tended = self.tend_search(now, mesh, name, epochs);
         tended.is_busy |= is_handing_over;
         tended
@@ -186,7 +201,10 @@ impl Replica {
             }
         }
         let is_heir = !self.givers.is_empty();
-        let must_copy = is_heir || is_kept && self.copied != Some(epoch);
+        // What a publisher has in its store needs no copy. Its own node searches all the same, and so learns of a successor.
+        let needs_no_copy =
+            epochs.line().is_some_and(|line| line.with(|track| track.is_stored() && !track.is_origin()));
+        let must_copy = is_heir || is_kept && !needs_no_copy && self.copied != Some(epoch);
         if self.search.as_ref().is_some_and(|search| search.horizon.map(|horizon| horizon.epoch()) != epoch) {
             self.search = None;
         }
@@ -288,7 +306,7 @@ impl Replica {
         let Some(keep) = keep else { return false };
         let children: BTreeSet<(PeerId, u64)> = mesh.tree(name).into_iter().flat_map(Tree::children).collect();
         for (child, _) in children.difference(&self.told) {
-            mesh.send_history(*child, name, HistoryMessage::Keep(line.epoch(), keep));
+            mesh.send_history(*child, name, HistoryMessage::Keep(line.epoch(), Promise::new(keep)));
         }
         self.told = children;
         // A child that is not linked, or whose row has not come yet, is told later.

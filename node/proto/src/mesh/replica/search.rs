@@ -253,7 +253,10 @@ impl Search {
         if !is_worth_a_wait {
             return false;
         }
-        if now < mesh.started + PATIENCE && misses_former_peer(mesh) {
+        // Nothing says that such a peer ever had the track. It is worth a wait only for objects that are known to be lost
+        // otherwise, or while this node has not found its former mesh at all.
+        let is_former_peer_awaited = need == Need::Hole || !has_met_former_peer(mesh);
+        if is_former_peer_awaited && now < mesh.started + PATIENCE && misses_former_peer(mesh) {
             return true;
         }
         let next = archive.after(at.epoch()).next().unwrap_or(0);
@@ -347,6 +350,10 @@ fn misses_former_peer(mesh: &Mesh) -> bool {
     let long_ago = mesh.life.saturating_sub(PATIENCE.as_millis() as u64);
     mesh.config.address_book.contacts().any(|(peer, _)| table.status(&peer).is_none())
         && table.iter_live().all(|row| row.incarnation > long_ago)
+}
+
+fn has_met_former_peer(mesh: &Mesh) -> bool {
+    mesh.config.address_book.contacts().any(|(peer, _)| mesh.table().live(&peer).is_some())
 }
 
 /// Whether the publication `epoch` is running, or may be resumed.

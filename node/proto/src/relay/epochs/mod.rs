@@ -13,6 +13,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_gossip::Label;
+
 use super::{
     Mode, Start, Track,
     history::{Archive, Position},
@@ -104,6 +106,8 @@ pub struct Epochs<L> {
     /// The memory for the track's rings: the ordinary share, and the extra for kept publications.
     room: (usize, usize),
     places: BTreeMap<PlaceId, LocalSubscriber<L>>,
+    /// The names of those followers that have one.
+    names: BTreeMap<PlaceId, Label>,
     next_place: u64,
 }
 
@@ -118,6 +122,7 @@ impl<L> Default for Epochs<L> {
             archive: Archive::default(),
             room: (RingConfig::default().bytes_max, RINGS_BYTES_MAX),
             places: BTreeMap::new(),
+            names: BTreeMap::new(),
             next_place: 0,
         }
     }
@@ -381,6 +386,24 @@ impl<L: Line> Epochs<L> {
         }
     }
 
+    /// Gives a follower a name, under which the origin remembers it.
+    #[doc(hidden)]
+    pub fn set_name(&mut self, id: PlaceId, name: Label) {
+        self.names.insert(id, name);
+    }
+
+    /// The position of each named follower. Of several with one name, the last counts.
+    pub(crate) fn named_positions(&self) -> BTreeMap<Label, Position> {
+        let mut positions = BTreeMap::new();
+        for (id, name) in &self.names {
+            if let Some(position) = self.archive.position(*id) {
+                let least = positions.entry(name.clone()).or_insert(position);
+                *least = position.min(*least);
+            }
+        }
+        positions
+    }
+
     /// Hands a follower's first reader over to the follower.
     pub(crate) fn take_reader(&mut self, id: PlaceId) -> Option<(L, ReaderId)> {
         self.places.get_mut(&id)?.lines.pop_front()
@@ -403,6 +426,7 @@ impl<L: Line> Epochs<L> {
     /// Removes a local subscriber.
     pub fn part(&mut self, now: Instant, id: PlaceId) {
         self.archive.remove_waiter(id);
+        self.names.remove(&id);
         for (line, reader) in self.places.remove(&id).into_iter().flat_map(|place| place.lines) {
             line.close(now, reader);
         }
@@ -425,7 +449,7 @@ impl<L: Line> Epochs<L> {
         if let Some(place) = self.places.get_mut(&id)
             && let Some((line, reader)) = place.lines.pop_front()
         {
-            place.cut_short += u64::from(line.with(|track| track.end().is_none()));
+            place.cut_short += u64::from(line.with(|track| track.end().is_none() && !track.is_resting()));
             line.close(now, reader);
         }
     }

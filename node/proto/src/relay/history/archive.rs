@@ -335,6 +335,10 @@ impl<L: Line> Archive<L> {
         before != wait && wait.is_some_and(|(need, _)| need > Need::Newer)
     }
 
+    pub(crate) fn position(&self, place: PlaceId) -> Option<Position> {
+        self.waiters.get(&place)?.position
+    }
+
     pub(super) fn set_position(&mut self, place: PlaceId, position: Position) {
         self.waiters.entry(place).or_default().position = Some(position);
     }

@@ -339,6 +339,9 @@ impl<L: Line> Follow<L> {
             }
             // Another member may have further objects, or the end.
             None if !epochs.archive.is_answered(self.place, at) => return Step::Wait(Some(Need::Hole)),
+            None if line.is_some_and(|line| line.with(|track| track.is_resting() && track.newest() == at.id)) => {
+                Followed::Complete
+            }
             None => Followed::BrokenOff,
         };
         epochs.close_readers_up_to(now, self.place, at.epoch);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use banyan_gossip::Label;
 use serde::{Deserialize, Serialize};
 
 use super::Keep;
@@ -17,7 +18,7 @@ pub(super) const PAIRS_MAX: usize = 4096;
 pub enum HistoryMessage {
     /// Parent to child: the members keep this much of the publication with this epoch.
     #[serde(rename = "k")]
-    Keep(u64, Keep),
+    Keep(u64, Promise),
     /// Asks for the receiver's holdings.
     #[serde(rename = "a")]
     Ask,
@@ -30,6 +31,33 @@ pub enum HistoryMessage {
     /// The answer to [`HistoryMessage::Take`].
     #[serde(rename = "g")]
     Taking(Taking),
+    /// Child to parent, if the parent [takes reports](Promise): a named follower is at this epoch and id.
+    #[serde(rename = "p")]
+    Reached(Label, u64, u64),
+}
+
+/// A [`Keep`] as a parent tells it: the same encoding, and one more field.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Promise {
+    #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
+    time_ms: Option<u64>,
+    #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
+    bytes: Option<u64>,
+    #[serde(rename = "s", default, skip_serializing_if = "std::ops::Not::not")]
+    is_stored: bool,
+    /// Whether the parent understands [`HistoryMessage::Reached`].
+    #[serde(rename = "p", default)]
+    pub(crate) takes_reports: bool,
+}
+
+impl Promise {
+    pub(crate) const fn new(keep: Keep) -> Self {
+        Self { time_ms: keep.time_ms, bytes: keep.bytes, is_stored: keep.is_stored, takes_reports: true }
+    }
+
+    pub(crate) const fn keep(self) -> Keep {
+        Keep { time_ms: self.time_ms, bytes: self.bytes, is_stored: self.is_stored }
+    }
 }
 
 /// How far a node has come with the objects that it was asked to take.
@@ -143,4 +171,26 @@ pub(crate) fn without(range: (u64, u64), spans: impl IntoIterator<Item = (u64, u
         rest.push((from, to));
     }
     rest
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+
+    use super::*;
+
+    fn recoded<T: DeserializeOwned>(value: &impl Serialize) -> T {
+        let mut bytes = Vec::new();
+        ciborium::into_writer(value, &mut bytes).expect("it is written");
+        ciborium::from_reader(&bytes[..]).expect("it is read")
+    }
+
+    #[test]
+    fn a_promise_and_a_keep_are_read_as_each_other() {
+        for keep in [Keep::for_time(Duration::from_secs(9)), Keep::for_bytes(7).stored()] {
+            assert_eq!(recoded::<Keep>(&Promise::new(keep)), keep);
+            let promise: Promise = recoded(&keep);
+            assert_eq!((promise.keep(), promise.takes_reports), (keep, false));
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! The history of a track: the objects that its members keep for subscribers that come back.
 //!
 //! Every member of a tree stores the track in a ring, so every member is a replica. A publication with a [`Keep`] only makes
-//! those rings longer. Four parts build on that:
+//! those rings longer. Five parts build on that:
 //!
 //! | part | job |
 //! |---|---|
@@ -9,12 +9,14 @@
 //! | [`Replica`](crate::mesh::unstable::Replica) | asks other members what they hold, fills the holes of this node's rings by a [`Fetch`], decides when a hole is a gap, and hands the history over when the node stops |
 //! | [`Replay`] | lets a publisher continue its epoch on a restarted node. Ids stay the same, so rings drop what they already have |
 //! | [`Register`] | lets an origin name its earlier publications after a restart, so that none vanishes unnoticed |
+//! | [`NamedFollowers`] | lets an origin know how far its followers have come, also while they are away |
 
 mod archive;
 mod fetch;
 mod follow;
 mod holdings;
 mod losses;
+mod named;
 mod register;
 mod replay;
 #[cfg(test)]
@@ -31,8 +33,9 @@ pub(crate) use self::{
 pub use self::{
     fetch::{Fetch, Lending},
     follow::{Follow, Followed},
-    holdings::{HistoryMessage, Holdings, Taking},
+    holdings::{HistoryMessage, Holdings, Promise, Taking},
     losses::Losses,
+    named::{NamedFollowers, Reached},
     register::{REGISTERED_MAX, Register},
     replay::Replay,
 };
@@ -45,19 +48,49 @@ pub struct Keep {
     time_ms: Option<u64>,
     #[serde(rename = "b", default, skip_serializing_if = "Option::is_none")]
     bytes: Option<u64>,
+    #[serde(rename = "s", default, skip_serializing_if = "std::ops::Not::not")]
+    is_stored: bool,
 }
+
+/// The least that a publisher with a store gives to a restarted node, in bytes. Half of it is twice a reliable track's window.
+const REPLAY_BYTES_MIN: u64 = 32 * 1024 * 1024;
 
 impl Keep {
     /// Keeps each object for `time`.
     #[must_use]
     pub fn for_time(time: Duration) -> Self {
-        Self { time_ms: Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)), bytes: None }
+        Self { time_ms: Some(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)), bytes: None, is_stored: false }
     }
 
     /// Keeps the newest objects whose payloads add up to `bytes`.
     #[must_use]
     pub const fn for_bytes(bytes: u64) -> Self {
-        Self { time_ms: None, bytes: Some(bytes) }
+        Self { time_ms: None, bytes: Some(bytes), is_stored: false }
+    }
+
+    /// What a publisher with a store keeps unless it is told otherwise.
+    #[doc(hidden)]
+    pub const OF_STORE: Self = Self::for_bytes(REPLAY_BYTES_MIN);
+
+    /// The same, of a publisher that [has a store](Keep::is_stored).
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn stored(self) -> Self {
+        Self { is_stored: true, ..self }
+    }
+
+    /// Whether the publisher has the objects on its disk, and brings the history back. No member need then preserve it.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_stored(&self) -> bool {
+        self.is_stored
+    }
+
+    /// How many bytes a publisher with a store gives to a restarted node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn replay_bytes(&self) -> u64 {
+        self.bytes.unwrap_or(0).clamp(REPLAY_BYTES_MIN, super::memory::RINGS_BYTES_MAX as u64)
     }
 
     /// The time for which an object is kept; `None` if only the size counts.
@@ -113,6 +146,11 @@ impl Position {
     #[must_use]
     pub const fn id(&self) -> Option<u64> {
         if self.id == u64::MAX || self.is_before_all() { None } else { Some(self.id) }
+    }
+
+    /// The arguments of [`Position::new`].
+    pub(crate) const fn parts(&self) -> (u64, u64) {
+        (self.epoch, self.id)
     }
 
     pub(crate) const fn is_before_all(&self) -> bool {

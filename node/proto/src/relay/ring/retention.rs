@@ -77,12 +77,16 @@ impl Ring {
 
     /// The limit on the ring's bytes, including the objects that readers still need.
     pub(super) fn bytes_hard_max(&self) -> usize {
-        let history = match self.retention {
+        self.config.bytes_hard_max().saturating_add(self.history_bytes())
+    }
+
+    /// The most bytes that the ring holds because the publication is kept.
+    pub(in crate::relay) fn history_bytes(&self) -> usize {
+        match self.retention {
             Retention::Recent | Retention::Small => 0,
             Retention::Kept { keep, room, .. } => {
                 keep.bytes().and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(room).min(room)
             }
-        };
-        self.config.bytes_hard_max().saturating_add(history)
+        }
     }
 }

@@ -76,6 +76,17 @@ impl Track {
         }
     }
 
+    /// Whether the objects from `id` on take more than half of what the publication keeps, in time or in size.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_half_expired(&self, now: Instant, id: u64) -> bool {
+        let (Some(keep), Some(arrival)) = (self.keep(), self.ring.arrival_of(id)) else { return false };
+        let bytes = self.ring.bytes_from(id).saturating_mul(2);
+        id < self.ring.oldest()
+            || bytes >= self.ring.history_bytes()
+            || keep.has_expired(now.saturating_duration_since(arrival).saturating_mul(2), 0)
+    }
+
     /// Shrinks the ring of an earlier publication to `room` bytes of memory. Returns whether the ring is still worth keeping.
     pub(crate) fn trim(&mut self, now: Instant, room: usize, newer_bytes: usize) -> bool {
         if self.ring.newest_arrival().is_none() {
@@ -112,9 +123,10 @@ impl Track {
         self.ring.spans()
     }
 
-    /// The first stored object and the id after the last one, if other members can fetch them and they have not all expired.
+    /// The first stored object and the id after the last one, if they are worth preserving: other members can fetch them,
+    /// they have not all expired, and the publisher has no store.
     pub(crate) fn kept_range(&self, now: Instant) -> Option<(u64, u64)> {
-        if !self.is_still_kept(now, 0) || self.integrity == Integrity::Signed {
+        if !self.is_still_kept(now, 0) || self.integrity == Integrity::Signed || self.is_stored() {
             return None;
         }
         Some((self.first_held(0)?, self.ring.verified().id))

@@ -33,6 +33,7 @@ mod history;
 mod origin;
 mod pieces;
 mod readers;
+mod stored;
 
 /// The buffer limits and timeouts of a track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,7 +110,7 @@ pub struct Track {
     end: Option<u64>,
     /// The id after the last gap.
     gap_end: Option<u64>,
-    /// Whether the track's end is only a pause, so that the publisher may resume.
+    /// Whether the track's end is only a pause, so that the publisher may resume. Without an end, the publication rests.
     paused: bool,
     /// Whether a node that subscribed before the publication began has no parent yet.
     awaited: bool,
@@ -125,6 +126,8 @@ pub struct Track {
     lost_claims: Vec<LostClaim>,
     /// The object at which a follower waits for a fetch.
     wanted: Option<u64>,
+    /// The first object that a named follower needs, and the bytes that were appended before it.
+    needed: Option<(u64, u64)>,
     stable: u64,
     /// Bytes that the origin has published below `stable`, headers included.
     stable_bytes: u64,
@@ -198,6 +201,7 @@ impl Track {
             next_reader: 0,
             lost_claims: Vec::new(),
             wanted: None,
+            needed: None,
             stable: from,
             stable_bytes: 0,
             window: Window::new(config.window_bytes),
@@ -312,6 +316,7 @@ impl Track {
                     self.switch = Some(Switch { ticket, gap: now.saturating_duration_since(before) });
                 }
                 self.last_stored = Some((now, ticket));
+                self.wake();
             }
             Push::Duplicate => self.counters.duplicates += completed,
             Push::Skipped => {}
@@ -435,7 +440,8 @@ impl Track {
             Mode::Reliable => self.stable.min(acked),
             Mode::Live => u64::MAX,
         };
-        self.ring.keep_from(from.min(self.needed_for_catching_up()));
+        let named = self.needed.map_or(u64::MAX, |(id, _)| id);
+        self.ring.keep_from(from.min(named).min(self.needed_for_catching_up()));
         self.ring.set_start(self.marks.newest(&self.ring).unwrap_or(u64::MAX));
     }
 }

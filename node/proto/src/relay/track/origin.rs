@@ -95,13 +95,14 @@ impl Track {
 
     /// Ends the publication normally; nothing is published after this.
     pub fn finish(&mut self) {
+        self.wake();
         self.end = Some(self.ring.next().id);
     }
 
     /// Ends the publication with a pause: the source may come back, and readers wait for the next publication.
     pub fn pause(&mut self) {
-        self.paused = true;
         self.finish();
+        self.paused = true;
     }
 
     /// Ends the publication as interrupted; see [`Track::is_interrupted`]. On a signed track, seal everything first.

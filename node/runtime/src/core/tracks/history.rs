@@ -62,6 +62,7 @@ impl Core {
         if may_report {
             self.report_losses(now, track);
         }
+        self.take_reports(now, track);
         tended.is_busy || shared.losses().has_unreported()
     }
 

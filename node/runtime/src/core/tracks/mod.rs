@@ -1,5 +1,6 @@
 //! The tracks of the node: publishing and subscribing.
 
+pub(super) mod followers;
 pub(crate) mod health;
 mod history;
 pub(super) mod lag;
@@ -19,7 +20,7 @@ use std::{
 use banyan_gossip::{PeerId, TrackName, unstable::Backoff};
 use banyan_proto::{
     mesh::{Mesh, RequestError, Whereabouts, inspect, offload::Volume},
-    relay::{Integrity, Mode, Opening, Track, epochs::YOUNG, pull::Begin, seal::Scope, track::Switch},
+    relay::{Integrity, Mode, Opening, Terms, Track, epochs::YOUNG, pull::Begin, seal::Scope, track::Switch},
     views::Tracks,
 };
 use banyan_transport::host::Stream;
@@ -40,7 +41,7 @@ use crate::{
     delivery::canvass::Watch,
     follower::{FollowFrom, Follower},
     publisher::Publisher,
-    resumable::Publishing,
+    resumable::{Publishing, Resumption},
     subscriber::Subscriber,
     types::{End, From, NodeError},
 };
@@ -68,6 +69,10 @@ pub(super) struct LocalTrack {
     ended: Option<Instant>,
     /// When this node resumed its publication; `None` if the publication began here.
     resumed: Option<Instant>,
+    /// Whether the publisher goes on at the next node.
+    is_resumable: bool,
+    /// When a publisher with a store was found to have gone.
+    detached: Option<Instant>,
     /// How long the publication is served after its end.
     served_for: Duration,
     /// When this node began to take part in the track.
@@ -137,6 +142,8 @@ impl LocalTrack {
             published: None,
             ended: None,
             resumed: None,
+            is_resumable: false,
+            detached: None,
             served_for: ENDED_LINGER,
             joined: now,
             newest_search: None,
@@ -176,6 +183,19 @@ impl LocalTrack {
         let state = self.shared.lock();
         let is_overdue = now >= self.joined + YOUNG && state.epochs.is_object_awaited();
         state.origin_lost || state.epochs.line().is_some() || is_overdue
+    }
+
+    /// Makes `line` this node's publication.
+    fn set_published(&mut self, line: &Arc<Line>, resumed: Option<Instant>, is_resumable: bool) {
+        // A kept size does not expire, so such a publication is served until the next one.
+        let kept_for = line.lock().keep().map_or(Duration::ZERO, |keep| keep.time().unwrap_or(Duration::MAX));
+        self.published = Some(Arc::clone(line));
+        self.resumed = resumed;
+        self.is_resumable = is_resumable;
+        self.detached = None;
+        self.ended = None;
+        self.served_for = ENDED_LINGER.max(kept_for);
+        self.leaving = false;
     }
 
     /// Keeps this node a member for what it holds now. Call it when the node stops being the origin.
@@ -249,17 +269,19 @@ impl Core {
         self.note_end(now, &track);
         let signed = terms.integrity == Integrity::Signed;
         let age = resumption.as_ref().map(|resumption| resumption.age);
-        let (epoch, mut state) = match resumption {
-            Some(resumption) => {
-                let current = self.tracks.get(&track).and_then(|local| local.shared.line());
-                if current.is_some_and(|line| line.epoch == resumption.epoch) {
-                    return Err(NodeError::NotResumable(track));
-                }
+        let current = self.line_of(&track).filter(|line| resumption.as_ref().is_some_and(|it| it.epoch == line.epoch));
+        if current.is_none() && self.published(&track).is_some_and(Line::is_detached) {
+            // The publisher has come back without its publication, or another one has come.
+            self.mesh.end_publish(now, &track);
+        }
+        let (epoch, mut state) = match (resumption, current) {
+            (Some(resumption), Some(line)) => return self.readopt(now, track, line, terms, *resumption),
+            (Some(resumption), None) => {
                 let resumed = self.mesh.resume(now, &track, resumption.epoch, terms, resumption.age);
                 resumed.map_err(|error| node_error(error, &track))?;
                 (resumption.epoch, resumption.track)
             }
-            None => {
+            (None, _) => {
                 let epoch = self.mesh.publish(now, &track, terms).map_err(|error| node_error(error, &track))?;
                 let new = if signed { Track::new_signing_origin } else { Track::new_origin };
                 (epoch, new(self.track_config, terms.mode))
@@ -287,13 +309,39 @@ impl Core {
             Some(age) => local.shared.resume(now, &line, age),
             None => local.shared.begin(now, &line),
         }
-        local.published = Some(Arc::clone(&line));
-        local.resumed = age.map(|_| now);
-        // A kept size does not expire, so such a publication is served until the next one.
-        let kept_for = keep.map_or(Duration::ZERO, |keep| keep.time().unwrap_or(Duration::MAX));
-        (local.ended, local.served_for, local.leaving) = (None, ENDED_LINGER.max(kept_for), false);
+        local.set_published(&line, age.map(|_| now), is_resumable);
         self.next_tick = Some(now + TRACK_TICK);
         Ok(Publisher::new(track, line, sealer, self.canvasser.clone()).resumable(is_resumable))
+    }
+
+    /// Lets a publisher with a store continue the publication `line`, which this node still has. Its readers notice nothing.
+    fn readopt(
+        &mut self,
+        now: Instant,
+        track: TrackName,
+        line: Arc<Line>,
+        terms: Terms,
+        resumption: Resumption,
+    ) -> Result<Publisher, NodeError> {
+        let is_origin = self.published(&track).is_some();
+        if !resumption.track.is_stored() || is_origin && !line.is_detached() && line.lock().end().is_none() {
+            return Err(NodeError::NotResumable(track));
+        }
+        if line.is_taken_over() || !line.lock().may_adopt(&resumption.track) {
+            return Err(NodeError::TakenOver(track));
+        }
+        if !is_origin {
+            let resumed = self.mesh.resume(now, &track, line.epoch, terms, resumption.age);
+            resumed.map_err(|error| node_error(error, &track))?;
+        }
+        line.set_detached(false);
+        line.lock().adopt(now, resumption.track);
+        line.announce(now);
+        let local = self.local_track(&track);
+        local.set_published(&line, Some(now), true);
+        local.shared.set_origin_lost(false);
+        self.next_tick = Some(now + TRACK_TICK);
+        Ok(Publisher::new(track, line, None, self.canvasser.clone()).resumable(true))
     }
 
     /// The publication that this node serves as the origin of a track.
@@ -311,6 +359,10 @@ impl Core {
         let in_transit = |(track, local): (&TrackName, &LocalTrack)| {
             let line = local.published.as_ref()?;
             line.shut();
+            if local.is_resumable && !line.is_detached() {
+                line.lock().rest();
+                line.announce(Instant::now());
+            }
             let state = line.lock();
             let has_ended = state.end().is_some();
             // A publication that has just ended may be undelivered: a receiver may not have found a parent yet. Also, the
@@ -320,7 +372,7 @@ impl Core {
                 Mode::Reliable => state.stable() < state.ring().newest() || state.is_awaited(),
                 Mode::Live => has_ended && !local.feeds.is_empty(),
             };
-            if line.is_delivered() || !is_fresh && !is_owed {
+            if line.is_delivered() || state.is_stored() && !has_ended || !is_fresh && !is_owed {
                 return None;
             }
             Some(Watch::new(track.clone(), Some(Arc::clone(line)), None, false))

@@ -61,7 +61,8 @@ impl Core {
         };
         let awake = self.tracks.iter().filter(|(_, local)| !rests(local));
         // An ended publication must be closed on time, so treat it as just active. That gives the shortest visit interval.
-        let silent_since = |local: &LocalTrack| if local.ended.is_some() { now } else { local.active.0 };
+        let silent_since =
+            |local: &LocalTrack| if local.ended.or(local.detached).is_some() { now } else { local.active.0 };
         let awake: Vec<_> = awake
             .map(|(track, local)| (track.clone(), IdleState::begin(now, silent_since(local), &local.shared, revision)))
             .collect();
@@ -83,6 +84,7 @@ impl Core {
         }
         self.sample_traffic(now, all_slow);
         self.search_newest(now);
+        self.judge_followers(now, false);
         self.tend_spares(now);
         self.leave_if_handed_over();
         self.next_tick =
@@ -211,6 +213,7 @@ impl Core {
         self.report_repair(track);
         self.watch_lag(now, track);
         self.yield_if_overtaken(now, track);
+        self.abandon_if_detached(now, track);
         self.close_if_done(now, track, finished);
         let (lost, wide) = (!inspect::has_origin(&self.mesh, track), self.needs_kademlia());
         if let Some(local) = self.tracks.get_mut(track) {
@@ -221,7 +224,8 @@ impl Core {
                 local.lookups = (now, times + 1);
                 self.host.find_providers(track_key(track));
             }
-            let is_missed = lost && local.published.is_none() && !finished && local.expects_origin(now);
+            let rests = local.shared.line().is_some_and(|line| line.lock().is_resting());
+            let is_missed = lost && local.published.is_none() && !finished && !rests && local.expects_origin(now);
             local.shared.set_origin_lost(is_missed);
         }
         match quiet {
@@ -307,6 +311,25 @@ impl Core {
         self.mesh.unsubscribe(now, track);
     }
 
+    /// Gives up a publication whose publisher has a store, and has not come back at once. The track is then free for a standby,
+    /// and the publisher resumes it as after a restart of its node.
+    fn abandon_if_detached(&mut self, now: Instant, track: &TrackName) {
+        let Some(local) = self.tracks.get_mut(track) else { return };
+        if !local.published.as_ref().is_some_and(|line| line.is_detached())
+            || now < *local.detached.get_or_insert(now) + REPUBLISH_WAIT_MAX
+        {
+            return;
+        }
+        if let Some(line) = local.published.take() {
+            line.lock().resign();
+        }
+        local.detached = None;
+        local.leaving = true;
+        self.stop_providing(track);
+        self.mesh.abandon(now, track);
+        self.judge_followers(now, true);
+    }
+
     /// Tells the mesh and the register, once, that this node's publication of `track` has ended.
     pub(in crate::core) fn note_end(&mut self, now: Instant, track: &TrackName) {
         if let Some(line) = self.tracks.get_mut(track).and_then(|local| local.take_end(now)) {
@@ -373,6 +396,10 @@ impl Core {
             self.local_track(track).leaving = false;
         } else if let Some(local) = self.tracks.remove(track) {
             local.shared.close(End::Shutdown);
+            // Without tracks there is no periodic work that would end the problems of this one's followers.
+            if self.tracks.is_empty() {
+                self.judge_followers(Instant::now(), true);
+            }
         }
     }
 }

@@ -19,6 +19,12 @@ pub fn output() -> io::Result<impl Write + Send + 'static> {
     Ok(File::from(io::stdout().as_fd().try_clone_to_owned()?))
 }
 
+/// Removes the last `bytes` of standard output. Fails unless that is a file.
+pub fn take_back(bytes: u64) -> io::Result<()> {
+    let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    file.set_len(file.metadata()?.len().saturating_sub(bytes))
+}
+
 /// Blocks until standard output takes a small write at once. An error shows in that write.
 pub fn wait_for_room() {
     let _ = poll(&mut [PollFd::new(&io::stdout(), PollFlags::OUT)], None);

@@ -21,6 +21,12 @@ pub fn input() -> io::Result<Box<dyn Read + Send>> {
     Ok(Box::new(File::from(input.as_handle().try_clone_to_owned()?)))
 }
 
+/// Removes the last `bytes` of standard output. Fails unless that is a file.
+pub fn take_back(bytes: u64) -> io::Result<()> {
+    let file = File::from(io::stdout().as_handle().try_clone_to_owned()?);
+    file.set_len(file.metadata()?.len().saturating_sub(bytes))
+}
+
 /// Standard output.
 pub fn output() -> io::Result<Box<dyn Write + Send>> {
     let output = io::stdout();

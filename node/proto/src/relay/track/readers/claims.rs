@@ -55,6 +55,25 @@ impl Track {
         });
     }
 
+    /// Decides which local readers of a kept publication nobody need wait for. Returns whether any is newly excused.
+    pub(super) fn excuse_readers(&mut self) -> bool {
+        // When a reader is found to be too far behind, a window has come since the last look, and another is under way.
+        let margin = self.config.window_bytes.saturating_mul(2);
+        let history = self.ring.history_bytes();
+        let mut has_excused = false;
+        for reader in self.readers.values_mut().filter(|reader| reader.kind == ReaderKind::Local) {
+            let unread = self.ring.bytes_from(reader.acked);
+            let is_excused = unread > 0 && unread < history.saturating_sub(margin) && !reader.is_catching_up;
+            has_excused |= is_excused && !reader.is_excused;
+            reader.is_excused = is_excused;
+            // One that falls further behind would never catch up.
+            if unread > history.saturating_add(self.config.window_bytes) {
+                reader.is_catching_up = false;
+            }
+        }
+        has_excused
+    }
+
     /// Whether this node is the origin, and no connected child has a claim.
     fn is_origin_alone(&self) -> bool {
         self.origin && !self.readers.values().any(|reader| reader.kind == ReaderKind::Child && reader.has_claim())
@@ -115,10 +134,10 @@ impl Track {
         }
     }
 
-    /// The id to acknowledge to the parent: all readers here have consumed the objects below it.
+    /// The id to acknowledge to the parent: all readers here that are waited for have consumed the objects below it.
     #[must_use]
     pub fn acked(&self) -> u64 {
-        let readers = self.readers.values().filter(|reader| reader.has_claim()).map(|reader| reader.acked);
+        let readers = self.readers.values().filter(|reader| reader.is_waited_for()).map(|reader| reader.acked);
         let held = self.lost_claims.iter().map(|hold| hold.acked);
         readers.chain(held).min().unwrap_or(u64::MAX).min(self.ring.verified().id)
     }

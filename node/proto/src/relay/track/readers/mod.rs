@@ -95,6 +95,8 @@ pub(super) struct Reader {
     /// Whether the reader has begun in the history of a kept publication, and has not reached the newest object yet. Until then
     /// it has no claim: the publisher and the other readers do not wait for it.
     is_catching_up: bool,
+    /// Whether the reader is a local one that the history would serve for another two windows. Nobody waits for it meanwhile.
+    is_excused: bool,
     /// Whether the reader has low priority, and gets only the bandwidth that the other children leave.
     deferred: bool,
     /// The position of a retraction that must still be sent to the reader.
@@ -129,6 +131,11 @@ pub(super) struct LostClaim {
 impl Reader {
     const fn has_claim(&self) -> bool {
         !self.cut_off && !self.lapsed && !self.is_catching_up
+    }
+
+    /// Whether the publisher waits for the reader.
+    const fn is_waited_for(&self) -> bool {
+        self.has_claim() && !self.is_excused
     }
 
     /// Whether the reader has moved to another parent, and nothing more is sent to it.
@@ -241,6 +248,7 @@ impl Track {
             cut_off: false,
             lapsed: false,
             is_catching_up: self.keep().is_some() && id < history_end,
+            is_excused: false,
             deferred: false,
             retract: None,
             wants_header: kind == ReaderKind::Local && !matches!(start, Start::Id(_)),
@@ -263,12 +271,15 @@ impl Track {
         self.readers.get(&name).map_or(0, |reader| reader.cursor.id())
     }
 
-    /// The first object that the ring must keep for readers without a claim: those that catch up, or are about to.
+    /// The first object that the ring must keep for readers that nobody waits for: those that are excused, catch up, or are
+    /// about to.
     pub(super) fn needed_for_catching_up(&self) -> u64 {
         let mut needed = self.wanted.unwrap_or(u64::MAX);
         if self.keep().is_some() {
-            for reader in self.readers.values().filter(|reader| reader.is_catching_up && !reader.cut_off) {
-                needed = needed.min(reader.cursor.id());
+            for reader in self.readers.values().filter(|reader| !reader.cut_off) {
+                if reader.is_catching_up || reader.is_excused {
+                    needed = needed.min(reader.cursor.id());
+                }
             }
         }
         needed
@@ -528,6 +539,7 @@ impl Track {
         if self.mode == Mode::Live {
             return self.skip_behind(now);
         }
+        let has_excused = self.excuse_readers();
         let (newest, laggard) = (self.newest(), self.config.laggard);
         for reader in self.readers.values_mut() {
             if reader.acked >= newest || std::mem::take(&mut reader.advanced_in_read) {
@@ -535,11 +547,12 @@ impl Track {
             }
             // A child may be waiting for its own stalled readers, so it gets twice the timeout.
             let patience = if reader.kind == ReaderKind::Child { 2 * laggard } else { laggard };
-            reader.cut_off |= now.saturating_duration_since(reader.progress_at) > patience;
+            reader.cut_off |= !reader.is_excused && now.saturating_duration_since(reader.progress_at) > patience;
         }
         self.follow_acks();
         self.update_window(now);
         self.first_child_deadline.take_if(|until| *until <= now).is_some()
+            || has_excused
             || before != (self.lost_claims.len(), self.readers.values().filter(|reader| reader.cut_off).count())
     }
 }

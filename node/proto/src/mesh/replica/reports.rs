@@ -1,0 +1,88 @@
+//! The reports by which [named followers](crate::relay::history::NamedFollowers) tell the origin how far they have come.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{Label, PeerId, TrackName};
+use banyan_tree::{State, Tree};
+
+use super::Replica;
+use crate::{
+    mesh::Mesh,
+    relay::{
+        Epochs,
+        epochs::Line,
+        history::{HistoryMessage, Position},
+    },
+};
+
+/// The least time between two reports of a follower that advances, and of one that does not.
+const ADVANCE_INTERVAL: Duration = Duration::from_secs(1);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(4);
+/// An advance by so many bytes is reported at once, because a publisher at full speed may wait for it.
+const ADVANCE_BYTES: usize = 1024 * 1024;
+
+/// The reports of one node on one track.
+#[derive(Debug, Default)]
+pub(super) struct Reports {
+    /// The parents that have said that they take reports. Others would close the link.
+    pub(super) takers: BTreeSet<PeerId>,
+    /// The last report of each local follower, and its time.
+    sent: BTreeMap<Label, (Position, Instant)>,
+    /// At the origin: the newest reports, until the driver takes them.
+    arrived: Vec<(Label, Position)>,
+}
+
+impl Replica {
+    /// The reports that have reached this node as the origin. Take them after each message and each tending.
+    pub fn take_reports(&mut self) -> Vec<(Label, Position)> {
+        std::mem::take(&mut self.reports.arrived)
+    }
+
+    /// Reports the positions of the local named followers that are due.
+    pub(super) fn tend_reports<L: Line>(
+        &mut self,
+        now: Instant,
+        mesh: &mut Mesh,
+        name: &TrackName,
+        epochs: &Epochs<L>,
+    ) {
+        self.reports.takers.retain(|peer| mesh.links.link(peer).is_some());
+        let positions = epochs.named_positions();
+        self.reports.sent.retain(|follower, _| positions.contains_key(follower));
+        for (follower, position) in positions {
+            let is_due = match self.reports.sent.get(&follower) {
+                None => true,
+                Some((last, at)) if *last == position => now >= *at + REPEAT_INTERVAL,
+                Some((last, at)) => now >= *at + ADVANCE_INTERVAL || is_far(epochs, *last, position),
+            };
+            if is_due && self.pass_report(mesh, name, follower.clone(), position) {
+                self.reports.sent.insert(follower, (position, now));
+            }
+        }
+    }
+
+    /// Passes a report on towards the origin. Returns `false` if there is no way.
+    pub(super) fn pass_report(&mut self, mesh: &mut Mesh, name: &TrackName, follower: Label, at: Position) -> bool {
+        if mesh.tree(name).is_some_and(|tree| tree.state() == State::Origin) {
+            self.reports.arrived.push((follower, at));
+            return true;
+        }
+        match mesh.tree(name).and_then(Tree::parent) {
+            Some(parent) if self.reports.takers.contains(&parent) => {
+                let (epoch, id) = at.parts();
+                mesh.send_history(parent, name, HistoryMessage::Reached(follower, epoch, id));
+                true
+            }
+            _ => false,
+        }
+    }
+}
+
+fn is_far<L: Line>(epochs: &Epochs<L>, from: Position, to: Position) -> bool {
+    let (Some(line), Some(first), Some(next)) = (epochs.stored(to.epoch()), from.id(), to.id()) else { return true };
+    let bytes = line.with(|track| track.ring().bytes_from(first).saturating_sub(track.ring().bytes_from(next)));
+    from.epoch() != to.epoch() || bytes >= ADVANCE_BYTES
+}

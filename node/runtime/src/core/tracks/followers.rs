@@ -1,0 +1,187 @@
+//! The named followers of this node's publications: their file, their lag, and the problems that they cause.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::{Label, TrackName};
+use banyan_proto::{
+    unstable::history::{NamedFollowers, Position},
+    views::lag::FollowerLag,
+};
+use banyan_system::{
+    lock, logging,
+    problems::{Kind, Problems, RESTART, Report},
+    state_file::StateFile,
+    text::some_of,
+};
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use crate::{core::Core, data::line::Line, state::data_dir::DataDir};
+
+/// A follower that returns, or comes for the oldest objects, is far behind for a moment.
+const CATCHING_UP: Duration = Duration::from_secs(5);
+const FOLLOWER_AWAY: Kind = Kind::doubt("follower_away").after(CATCHING_UP);
+const FOLLOWER_BEHIND: Kind = Kind::harm("follower_behind").after(CATCHING_UP);
+
+/// An absence of this length is harm if the objects wait in the publisher's store: nobody knows when that loses them. A
+/// machine reboots in less.
+const STORE_PATIENCE: Duration = Duration::from_secs(300);
+/// The intervals at which the followers are judged, and at which new positions are written. A new name is written at once.
+const JUDGE_INTERVAL: Duration = Duration::from_secs(1);
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+/// Bound of the file, in bytes. The largest valid file has 2 MiB.
+const BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Maximum number of tracks that a problem names.
+const TRACKS_NAMED_MAX: usize = 4;
+
+/// The named followers, and the file `followers` of the data directory.
+#[derive(Debug)]
+pub(in crate::core) struct Followers {
+    named: NamedFollowers,
+    file: Option<StateFile>,
+    /// When the file is to be written; `None` while it is up to date.
+    save_at: Option<Instant>,
+    saving: Option<JoinHandle<()>>,
+    judge_at: Instant,
+    /// The names whose problem the user has dismissed, and which are to be forgotten.
+    dismissed: Arc<Mutex<Vec<Label>>>,
+}
+
+impl Followers {
+    pub(in crate::core) fn load(dir: Option<&DataDir>, problems: &Problems) -> Self {
+        let now = Instant::now();
+        let file = dir.map(|dir| StateFile::new(dir.path().join("followers"), BYTES_MAX));
+        let parse =
+            |bytes: &[u8]| NamedFollowers::parse(now, &String::from_utf8_lossy(bytes)).ok_or("a line is malformed");
+        let named = match file.as_ref().map(|file| file.read(parse)) {
+            Some(Ok(Some(named))) => named,
+            Some(Ok(None) | Err(_)) | None => NamedFollowers::default(),
+        };
+        let dismissed = Arc::<Mutex<Vec<Label>>>::default();
+        for kind in [FOLLOWER_AWAY, FOLLOWER_BEHIND] {
+            let dismissed = Arc::clone(&dismissed);
+            problems.on_dismiss(kind, move |name| lock(&dismissed).extend(Label::new(name)));
+        }
+        Self { named, file, save_at: None, saving: None, judge_at: now, dismissed }
+    }
+
+    fn save_if_due(&mut self, now: Instant) {
+        let Some(file) = &self.file else { return };
+        if self.save_at.is_none_or(|at| now < at) || self.saving.as_ref().is_some_and(|task| !task.is_finished()) {
+            return;
+        }
+        self.save_at = None;
+        let (file, text) = (file.clone(), self.named.to_string());
+        self.saving = Some(spawn_blocking(move || {
+            if let Err(error) = file.write(text.as_bytes()) {
+                logging::debug!(%error, "cannot store the list of followers");
+            }
+        }));
+    }
+}
+
+impl Core {
+    /// Enters the reports that have reached this node for `track`, and lets its publisher go on as far as they permit.
+    pub(super) fn take_reports(&mut self, now: Instant, track: &TrackName) {
+        let Some(local) = self.tracks.get_mut(track) else { return };
+        let reports = local.history.replica.take_reports();
+        let Some(line) = &local.published else { return };
+        let newest = Position::new(line.epoch, line.lock().newest());
+        let followers = &mut self.followers;
+        for (name, position) in reports {
+            if followers.named.note(now, track, name, position, newest) {
+                followers.save_at = Some(now);
+            }
+            followers.save_at.get_or_insert(now + SAVE_INTERVAL);
+        }
+        line.lock().set_needed(followers.named.needed(now, track, line.epoch));
+        if line.is_unread() {
+            line.followed.ring();
+        }
+    }
+
+    /// Raises and clears the problems of the named followers, if that is due or `at_once`.
+    pub(in crate::core) fn judge_followers(&mut self, now: Instant, at_once: bool) {
+        if now < self.followers.judge_at && !at_once {
+            return;
+        }
+        self.followers.judge_at = now + JUDGE_INTERVAL;
+        for name in std::mem::take(&mut *lock(&self.followers.dismissed)) {
+            self.followers.named.forget(&name);
+            self.followers.save_at = Some(now);
+        }
+        self.followers.save_if_due(now);
+        let mut away: BTreeMap<Label, Vec<String>> = BTreeMap::new();
+        let mut behind: BTreeMap<Label, Vec<String>> = BTreeMap::new();
+        for (track, local) in &self.tracks {
+            let Some(line) = &local.published else { continue };
+            line.lock().set_needed(self.followers.named.needed(now, track, line.epoch));
+            for reached in self.followers.named.reached(now, track, line.epoch) {
+                match judge(now, line, reached.next, reached.idle) {
+                    Standing::Well => {}
+                    Standing::Away => away.entry(reached.name).or_default().push(track.to_string()),
+                    Standing::Behind => behind.entry(reached.name).or_default().push(track.to_string()),
+                }
+            }
+        }
+        away.retain(|name, _| !behind.contains_key(name));
+        let away = away
+            .iter()
+            .map(|(name, tracks)| report(FOLLOWER_AWAY, name, tracks, "is away or stalls, and lacks objects of"));
+        self.problems.replace(FOLLOWER_AWAY, away);
+        let behind =
+            behind.iter().map(|(name, tracks)| report(FOLLOWER_BEHIND, name, tracks, "is about to lose objects of"));
+        self.problems.replace(FOLLOWER_BEHIND, behind);
+    }
+
+    /// The lag of the named followers of `track`, if this node publishes it.
+    pub(in crate::core) fn follower_lags(&self, now: Instant, track: &TrackName) -> Vec<FollowerLag> {
+        let Some(line) = self.published(track) else { return Vec::new() };
+        let newest = line.lock().newest();
+        let mut lags = Vec::new();
+        for reached in self.followers.named.reached(now, track, line.epoch) {
+            let mut lag = FollowerLag::default();
+            lag.name = reached.name.to_string();
+            lag.behind_objects = newest.saturating_sub(reached.next);
+            if reached.idle >= RESTART {
+                lag.away_s = Some(reached.idle.as_secs());
+            }
+            lags.push(lag);
+        }
+        lags
+    }
+}
+
+enum Standing {
+    Well,
+    Away,
+    Behind,
+}
+
+/// Judges a follower that lacks the objects of `line` from `next` on, and has made no progress for `idle`.
+fn judge(now: Instant, line: &Line, next: u64, idle: Duration) -> Standing {
+    let track = line.lock();
+    if track.keep().is_none() || next >= track.newest() && !line.is_unread() {
+        return Standing::Well;
+    }
+    let is_away = idle >= RESTART;
+    // A publisher with a store waits for a follower that makes progress, however far behind that is.
+    if track.is_half_expired(now, next) && (is_away || !track.is_stored()) || line.is_unread() && idle >= STORE_PATIENCE
+    {
+        Standing::Behind
+    } else if is_away {
+        Standing::Away
+    } else {
+        Standing::Well
+    }
+}
+
+fn report(kind: Kind, name: &Label, tracks: &[String], what: &str) -> Report {
+    let text = format!("the follower {name} {what} {}", some_of(tracks, TRACKS_NAMED_MAX, ", "));
+    let remedy =
+        format!("check its machine and its disk. If it is gone for good: banyan dismiss {} {name}", kind.name());
+    Report::new(name, text, remedy)
+}

@@ -1,0 +1,185 @@
+//! The real disk.
+
+use std::{
+    fs::{self, Metadata, OpenOptions},
+    io::{self, Read, Seek, SeekFrom, Write},
+    path::{Path, PathBuf},
+    time::UNIX_EPOCH,
+};
+
+use banyan_system::platform::files::{identity, open_plain};
+use flate2::read::MultiGzDecoder;
+
+use super::{About, File, Folder};
+
+/// A folder on the disk.
+#[derive(Debug, Clone)]
+pub struct DiskFolder(PathBuf);
+
+impl DiskFolder {
+    /// The folder of the file at `path`, and the file's name.
+    pub fn of(path: &Path) -> io::Result<(Self, String)> {
+        let Some(name) = path.file_name().and_then(|name| name.to_str()) else {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path ends with no name in UTF-8"));
+        };
+        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        Ok((Self(folder.to_owned()), name.to_owned()))
+    }
+
+    /// Opens a regular file, and makes sure that its name outlasts a power cut.
+    fn open_lasting(&self, name: &str, options: &mut OpenOptions) -> io::Result<DiskFile> {
+        let file = regular(options.read(true).create(true).open(self.0.join(name))?)?;
+        // Not every system can sync a folder.
+        let _ = fs::File::open(&self.0).and_then(|folder| folder.sync_all());
+        Ok(DiskFile { file, is_own: true, packed: None })
+    }
+}
+
+impl Folder for DiskFolder {
+    type File = DiskFile;
+
+    fn open(&self, name: &str) -> io::Result<Option<DiskFile>> {
+        let file = match open_plain(&self.0.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            file => regular(file?)?,
+        };
+        let packed = if name.ends_with(".gz") { Some(Packed::new(&file)?) } else { None };
+        Ok(Some(DiskFile { file, is_own: false, packed }))
+    }
+
+    fn create(&self, name: &str) -> io::Result<DiskFile> {
+        // Windows cannot shorten a file that is open only for appending, so there every write names its offset.
+        self.open_lasting(name, OpenOptions::new().write(true).append(cfg!(unix)))
+    }
+
+    fn about(&self, name: &str) -> io::Result<Option<About>> {
+        match self.0.join(name).metadata() {
+            Ok(metadata) if metadata.is_file() => Ok(Some(about(&metadata))),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            Ok(_) | Err(_) => Ok(None),
+        }
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        let entries = match fs::read_dir(&self.0) {
+            // A log can be followed in a folder that is still to come, or that may not be listed.
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
+                return Ok(Vec::new());
+            }
+            entries => entries?,
+        };
+        let mut names = Vec::new();
+        for entry in entries {
+            names.extend(entry?.file_name().into_string());
+        }
+        Ok(names)
+    }
+}
+
+/// An open file on the disk.
+#[derive(Debug)]
+pub struct DiskFile {
+    file: fs::File,
+    /// Whether the file is open for writing.
+    is_own: bool,
+    packed: Option<Packed>,
+}
+
+impl DiskFile {
+    /// Opens or creates a position file, and locks it. Fails with [`io::ErrorKind::WouldBlock`] if another process has it.
+    pub fn lock(path: &Path) -> io::Result<Self> {
+        let (folder, name) = DiskFolder::of(path)?;
+        let opened = folder.open_lasting(&name, OpenOptions::new().write(true).truncate(false))?;
+        match opened.file.try_lock() {
+            Err(fs::TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
+            // A file system without locks is no reason to refuse.
+            Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(opened),
+        }
+    }
+}
+
+impl File for DiskFile {
+    fn read_at(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        if let Some(packed) = &mut self.packed {
+            return packed.read_at(&self.file, offset, length);
+        }
+        // With the room at hand, one call of the system reads it all, so no truncation can come between two parts.
+        let rest = self.file.metadata()?.len().saturating_sub(offset).min(length as u64);
+        let mut bytes = vec![0; rest as usize];
+        self.file.seek(SeekFrom::Start(offset))?;
+        let count = self.file.read(&mut bytes)?;
+        bytes.truncate(count);
+        (&mut self.file).take(rest - count as u64).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.file.seek(SeekFrom::Start(offset))?;
+        self.file.write_all(bytes)
+    }
+
+    fn cut(&mut self, length: u64) -> io::Result<()> {
+        self.file.set_len(length)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        match self.file.sync_data() {
+            // Some systems sync only for a writer, and some file systems not at all.
+            Err(error) if !self.is_own || error.kind() == io::ErrorKind::InvalidInput => Ok(()),
+            synced => synced,
+        }
+    }
+
+    fn about(&self) -> io::Result<About> {
+        Ok(about(&self.file.metadata()?))
+    }
+}
+
+/// The reader of a gzip file. Going back by more than the last read means unpacking from the start.
+#[derive(Debug)]
+struct Packed {
+    decoder: Box<MultiGzDecoder<fs::File>>,
+    /// The offset and the bytes that were unpacked last.
+    offset: u64,
+    bytes: Vec<u8>,
+}
+
+impl Packed {
+    fn new(file: &fs::File) -> io::Result<Self> {
+        let mut file = file.try_clone()?;
+        file.rewind()?;
+        Ok(Self { decoder: Box::new(MultiGzDecoder::new(file)), offset: 0, bytes: Vec::new() })
+    }
+
+    fn read_at(&mut self, file: &fs::File, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        if offset < self.offset {
+            *self = Self::new(file)?;
+        }
+        let passed = (offset - self.offset).min(self.bytes.len() as u64);
+        self.bytes.drain(..passed as usize);
+        self.offset += passed;
+        // A damaged file ends at the damage: an error would stop the feed for as long as the file is there.
+        let mut skipped = (&mut self.decoder).take(offset - self.offset);
+        let _ = io::copy(&mut skipped, &mut io::sink());
+        self.offset = offset - skipped.limit();
+        if self.offset < offset {
+            return Ok(Vec::new());
+        }
+        let _ = (&mut self.decoder).take(length.saturating_sub(self.bytes.len()) as u64).read_to_end(&mut self.bytes);
+        Ok(self.bytes[..length.min(self.bytes.len())].to_vec())
+    }
+}
+
+fn regular(file: fs::File) -> io::Result<fs::File> {
+    if file.metadata()?.is_file() {
+        Ok(file)
+    } else {
+        Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no regular file"))
+    }
+}
+
+fn about(metadata: &Metadata) -> About {
+    let modified = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+    let modified_ns = u64::try_from(modified.as_nanos()).unwrap_or(u64::MAX);
+    About { inode: identity(metadata).inode, length: metadata.len(), modified_ns }
+}

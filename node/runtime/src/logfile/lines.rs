@@ -1,0 +1,97 @@
+//! Reading whole lines from a file that may be truncated at any moment.
+
+use std::io;
+
+use banyan_proto::relay::OBJECT_BYTES_MAX;
+
+use super::{File, Print, covered};
+
+/// The most that is read at once, in bytes, unless one line is longer.
+pub(super) const BATCH_BYTES: usize = 1024 * 1024;
+/// A line that is too long for an object keeps so many bytes, and then gets [`CUT_MARK`].
+pub const CUT_LINE_BYTES: usize = 64 * 1024;
+/// The end of a line that was cut.
+pub const CUT_MARK: &[u8] = b" [cut: the line was longer than 16 MiB]";
+
+/// Whole lines of a file.
+#[derive(Debug)]
+pub(super) struct Lines {
+    /// The lines, each with its newline.
+    pub(super) bytes: Vec<u8>,
+    pub(super) count: u64,
+    /// The print after the last line.
+    pub(super) end: Print,
+    pub(super) is_cut: bool,
+}
+
+/// What follows a place in a file.
+#[derive(Debug)]
+pub(super) enum Next {
+    Lines(Lines),
+    /// No whole line. Holds the print at the end of what there is, and these bytes; `None` if they are more than a batch.
+    Rest(Option<(Print, Vec<u8>)>),
+    /// The file no longer has what lay before the place.
+    Changed,
+}
+
+/// Reads the lines after `from`, up to the offset `limit`. No newline lies between `from` and `scanned`, which is advanced.
+pub(super) fn read_after(file: &mut impl File, from: Print, limit: u64, scanned: &mut u64) -> io::Result<Next> {
+    let (start, overlap) = (from.end(), covered(from.end()));
+    let wanted = limit.saturating_sub(start).min(BATCH_BYTES as u64) as usize;
+    // The print comes with the same read as the lines, so it proves that they follow it.
+    let mut bytes = file.read_at(start - overlap as u64, overlap + wanted)?;
+    if bytes.len() < overlap || Print::new(start, &bytes[..overlap]) != from {
+        return Ok(Next::Changed);
+    }
+    let whole = bytes[overlap..].iter().rposition(|byte| *byte == b'\n').map(|last| last + 1);
+    if whole.is_none() && bytes.len() - overlap == BATCH_BYTES {
+        return read_long_line(file, from, limit, scanned);
+    }
+    let length = whole.unwrap_or(bytes.len() - overlap);
+    bytes.truncate(overlap + length);
+    let end = Print::new(start + length as u64, &bytes);
+    bytes.drain(..overlap);
+    if whole.is_none() {
+        return Ok(Next::Rest(Some((end, bytes))));
+    }
+    let count = bytes.iter().filter(|byte| **byte == b'\n').count() as u64;
+    Ok(Next::Lines(Lines { bytes, count, end, is_cut: false }))
+}
+
+fn read_long_line(file: &mut impl File, from: Print, limit: u64, scanned: &mut u64) -> io::Result<Next> {
+    *scanned = from.end().max(*scanned);
+    let end = loop {
+        let block = file.read_at(*scanned, limit.saturating_sub(*scanned).min(BATCH_BYTES as u64) as usize)?;
+        match block.iter().position(|byte| *byte == b'\n') {
+            Some(newline) => break *scanned + newline as u64 + 1,
+            None if block.is_empty() => return Ok(Next::Rest(None)),
+            None => *scanned += block.len() as u64,
+        }
+    };
+    let length = end - from.end() - 1;
+    let is_cut = length > OBJECT_BYTES_MAX as u64;
+    let mut bytes = file.read_at(from.end(), if is_cut { CUT_LINE_BYTES } else { length as usize })?;
+    let end = Print::of(file, end)?;
+    if bytes.contains(&b'\n') || !from.is_in(file) {
+        *scanned = 0;
+        return Ok(Next::Changed);
+    }
+    if is_cut {
+        bytes.extend_from_slice(CUT_MARK);
+    }
+    bytes.push(b'\n');
+    Ok(Next::Lines(Lines { bytes, count: 1, end, is_cut }))
+}
+
+/// The place where the text of a file begins. A writer that does not append leaves zeros before it after a truncation.
+pub(super) fn beginning(file: &mut impl File) -> io::Result<Print> {
+    let mut start = 0;
+    loop {
+        let block = file.read_at(start, if start == 0 { 1 } else { BATCH_BYTES })?;
+        let zeros = block.iter().take_while(|byte| **byte == 0).count();
+        start += zeros as u64;
+        if zeros == 0 || zeros < block.len() {
+            return Print::of(file, start);
+        }
+    }
+}

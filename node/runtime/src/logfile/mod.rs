@@ -1,0 +1,105 @@
+//! The files at the two ends of a feed: the log that a publisher follows, and the output that a follower owns.
+//!
+//! | type | promise |
+//! |---|---|
+//! | [`Tail`] | gives each line of a log one id, through rotations, kills and power cuts, and can read the recent lines again |
+//! | [`OutputFile`] | appends each object once, whatever is delivered again after a kill, a full disk or a power cut |
+//!
+//! Both decide alone: the disk is behind [`Folder`], and time is an argument. Both know a file by its content, because a
+//! rotation may rename, copy or pack it. Every call blocks.
+
+mod disk;
+mod lines;
+mod note;
+mod output;
+mod rotated;
+mod tail;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    disk::{DiskFile, DiskFolder},
+    lines::{CUT_LINE_BYTES, CUT_MARK},
+    output::OutputFile,
+    tail::{History, Publication, Tail},
+};
+
+/// A folder with a log and its rotated files.
+pub trait Folder {
+    /// An open file.
+    type File: File;
+
+    /// Opens a file for reading; `None` if it is missing. One whose name ends with `.gz` reads as its unpacked content.
+    fn open(&self, name: &str) -> io::Result<Option<Self::File>>;
+    /// Opens a file for reading and appending, and creates it if it is missing.
+    fn create(&self, name: &str) -> io::Result<Self::File>;
+    /// The facts about a regular file; `None` if there is none.
+    fn about(&self, name: &str) -> io::Result<Option<About>>;
+    /// The names of all entries.
+    fn names(&self) -> io::Result<Vec<String>>;
+}
+
+/// An open file.
+pub trait File {
+    /// The bytes from `offset` on: `length` of them, or fewer at the end.
+    fn read_at(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
+    /// Writes at `offset`. A file that was opened for appending writes at its end.
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+    /// Shortens the file to `length` bytes.
+    fn cut(&mut self, length: u64) -> io::Result<()>;
+    /// Waits until the content is on the disk, whoever has written it.
+    fn sync(&mut self) -> io::Result<()>;
+    /// The facts about the file.
+    fn about(&self) -> io::Result<About>;
+}
+
+/// The facts about a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct About {
+    /// The file's number; 0 on a system that has none.
+    pub inode: u64,
+    /// The size on the disk, in bytes.
+    pub length: u64,
+    /// The time of the last write, in nanoseconds since 1970.
+    pub modified_ns: u64,
+}
+
+/// The most bytes that a [`Print`] covers.
+const PRINT_BYTES: u64 = 1024;
+
+/// A fingerprint of a file: an offset, and the hash of the bytes just before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Print(u64, u64);
+
+impl Print {
+    /// The print at `end`, from bytes that end there and cover it.
+    fn new(end: u64, bytes: &[u8]) -> Self {
+        Self(end, hash(&bytes[bytes.len().saturating_sub(covered(end))..]))
+    }
+
+    fn of(file: &mut impl File, end: u64) -> io::Result<Self> {
+        Ok(Self::new(end, &file.read_at(end - covered(end) as u64, covered(end))?))
+    }
+
+    const fn end(self) -> u64 {
+        self.0
+    }
+
+    /// Whether `file` has this print. One that cannot be read has none.
+    fn is_in(self, file: &mut impl File) -> bool {
+        Self::of(file, self.end()).is_ok_and(|found| found == self)
+    }
+}
+
+/// The number of bytes that the print at `end` covers.
+fn covered(end: u64) -> usize {
+    end.min(PRINT_BYTES) as usize
+}
+
+fn hash(bytes: &[u8]) -> u64 {
+    u64::from_le_bytes(*blake3::hash(bytes).as_bytes().first_chunk().expect("a hash has 32 bytes"))
+}

@@ -1,0 +1,81 @@
+//! A position file that a power cut cannot tear, and that a full disk cannot stop.
+//!
+//! The file has two slots of a fixed size, which are overwritten in turn. Each begins with a line `HASH NUMBER TRACK JSON`.
+//! The whole line with the greater number counts.
+
+use std::io;
+
+use banyan_gossip::TrackName;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{File, hash};
+
+/// The size of a slot, in bytes. Only its first line is written.
+const SLOT_BYTES: usize = 8 * 1024;
+
+/// What a position file held when it was opened.
+#[derive(Debug)]
+pub(super) enum Found<T> {
+    Nothing,
+    Note(T),
+    /// No slot is whole. Holds the file's text.
+    Damage(String),
+}
+
+/// An open position file.
+#[derive(Debug)]
+pub(super) struct Notes<F> {
+    file: F,
+    track: TrackName,
+    number: u64,
+}
+
+impl<F: File> Notes<F> {
+    /// Reads the file, and gives it its full size. Refuses the position of another track, and a file that is too long for one.
+    pub(super) fn open<T: DeserializeOwned>(mut file: F, track: &TrackName) -> io::Result<(Self, Found<T>)> {
+        let bytes = file.read_at(0, 2 * SLOT_BYTES + 1)?;
+        if bytes.len() > 2 * SLOT_BYTES {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no position file, and is left as it is"));
+        }
+        let (number, found) = match bytes.chunks(SLOT_BYTES).filter_map(parse).max_by_key(|(number, ..)| *number) {
+            Some((_, of, _)) if of != track.as_str() => {
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("it has the position of track {of}")));
+            }
+            Some((number, _, json)) => match serde_json::from_str(json) {
+                Ok(note) => (number, Found::Note(note)),
+                Err(_) => (number, Found::Damage(json.to_owned())),
+            },
+            None if bytes.trim_ascii().is_empty() => (0, Found::Nothing),
+            None => (0, Found::Damage(String::from_utf8_lossy(bytes.trim_ascii()).into_owned())),
+        };
+        file.write_at(bytes.len() as u64, &vec![b'\n'; 2 * SLOT_BYTES - bytes.len()])?;
+        Ok((Self { file, track: track.clone(), number }, found))
+    }
+
+    /// Writes a note, and waits until it is on the disk. The first one goes into the second slot, so what else the file has held
+    /// stays until that note is safe.
+    pub(super) fn save(&mut self, note: &impl Serialize) -> io::Result<()> {
+        let number = self.number.wrapping_add(1);
+        let text = format!("{number} {} {}", self.track, serde_json::to_string(note)?);
+        let line = format!("{:016x} {text}\n", hash(text.as_bytes()));
+        if line.len() > SLOT_BYTES {
+            return Err(io::Error::other("the position is too long"));
+        }
+        self.file.write_at(number % 2 * SLOT_BYTES as u64, line.as_bytes())?;
+        self.file.sync()?;
+        self.number = number;
+        Ok(())
+    }
+}
+
+/// The number, the track and the JSON of a slot, if it is whole.
+fn parse(slot: &[u8]) -> Option<(u64, &str, &str)> {
+    let line = slot.split(|byte| *byte == b'\n').next()?;
+    let (sum, text) = str::from_utf8(line).ok()?.split_once(' ')?;
+    if u64::from_str_radix(sum, 16).ok()? != hash(text.as_bytes()) {
+        return None;
+    }
+    let (number, rest) = text.split_once(' ')?;
+    let (track, json) = rest.split_once(' ')?;
+    Some((number.parse().ok()?, track, json))
+}

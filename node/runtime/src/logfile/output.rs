@@ -1,0 +1,240 @@
+//! A follower's own output file.
+//!
+//! The position file ties a position in the track to a length of the output, and is written only when that much is on the disk.
+//! After a restart the output may be longer, and the feed brings these lines again. They are compared instead of written.
+
+use std::io;
+
+use banyan_gossip::TrackName;
+use banyan_proto::unstable::history::Position;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    File, Folder, Print,
+    note::{Found, Notes},
+    rotated,
+};
+
+/// The position is noted at the latest after so many bytes, which the history must still have after a kill.
+const UNNOTED_BYTES_MAX: u64 = 2 * 1024 * 1024;
+/// The most that is compared, in bytes. More than that and one object were written by somebody else.
+const AHEAD_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// The content of the position file.
+#[derive(Debug, Serialize, Deserialize)]
+struct Note {
+    /// `None` before the feed has told one.
+    position: Option<String>,
+    inode: u64,
+    end: Print,
+}
+
+/// A file that has each object of a track once.
+#[derive(Debug)]
+pub struct OutputFile<D: Folder> {
+    folder: D,
+    name: String,
+    file: D::File,
+    length: u64,
+    notes: Notes<D::File>,
+    position: Option<Position>,
+    /// The length at the last note; `None` if the note says all there is to say.
+    noted_length: Option<u64>,
+    /// What the output has beyond the position.
+    ahead: Vec<u8>,
+    /// Whether the position was lost, so that the feed may begin anywhere within `ahead`.
+    is_adrift: bool,
+}
+
+impl<D: Folder> OutputFile<D> {
+    /// Opens the output `name` with its `position` file, and removes a torn end. With `has_lines` each object ends with a newline.
+    pub fn open(folder: D, name: &str, position: D::File, track: &TrackName, has_lines: bool) -> io::Result<Self> {
+        let (notes, found) = Notes::open::<Note>(position, track)?;
+        let file = folder.create(name)?;
+        let length = file.about()?.length;
+        let name = name.to_owned();
+        let mut output = Self {
+            folder,
+            name,
+            file,
+            length,
+            notes,
+            position: None,
+            noted_length: None,
+            ahead: Vec::new(),
+            is_adrift: false,
+        };
+        match found {
+            Found::Note(note) => {
+                output.position = note.position.as_ref().and_then(|position| position.parse().ok());
+                output.recover(&note, has_lines)?;
+            }
+            Found::Nothing => {}
+            Found::Damage(text) => {
+                // The line of a follower that has written to standard output so far.
+                let plain = text.strip_prefix(track.as_str()).and_then(|rest| rest.split_ascii_whitespace().next());
+                output.position = plain.and_then(|position| position.parse().ok());
+                output.is_adrift = output.position.is_none();
+                if output.is_adrift && has_lines {
+                    output.ahead =
+                        output.file.read_at(length.saturating_sub(AHEAD_BYTES_MAX as u64), AHEAD_BYTES_MAX)?;
+                    output.ahead.truncate(whole_lines(&output.ahead));
+                }
+            }
+        }
+        // Somebody else's unfinished line stays, but nothing is glued to it.
+        if has_lines && output.length > 0 && output.file.read_at(output.length - 1, 1)? != b"\n" {
+            output.write(b"\n")?;
+        }
+        output.note()?;
+        Ok(output)
+    }
+
+    /// Finds what was written after `note`, and cuts off what is not whole of it.
+    fn recover(&mut self, note: &Note, has_lines: bool) -> io::Result<()> {
+        let mut start = note.end.end();
+        let is_same = self.file.about()?.inode == note.inode;
+        if !note.end.is_in(&mut self.file) || start == 0 && !is_same {
+            let Some(rest) = self.rest_of_rotated(note)? else {
+                // Nothing says who has written this file, so nothing of it is cut.
+                self.ahead = self.file.read_at(0, AHEAD_BYTES_MAX)?;
+                self.ahead.truncate(if has_lines { whole_lines(&self.ahead) } else { 0 });
+                return Ok(());
+            };
+            if has_lines {
+                self.ahead = rest[..whole_lines(&rest)].to_vec();
+            }
+            start = 0;
+        }
+        if self.length.saturating_sub(start) > AHEAD_BYTES_MAX as u64 {
+            return Ok(());
+        }
+        let rest = self.file.read_at(start, AHEAD_BYTES_MAX)?;
+        // A power cut leaves zeros where blocks had not been written yet.
+        let written = rest.iter().position(|byte| *byte == 0).unwrap_or(rest.len());
+        let whole = if has_lines { whole_lines(&rest[..written]) } else { 0 };
+        self.ahead.extend_from_slice(&rest[..whole]);
+        if whole < rest.len() {
+            self.length = start + whole as u64;
+            self.file.cut(self.length)?;
+        }
+        Ok(())
+    }
+
+    /// What follows the note's place in the rotated file that has it, and in the rotated files after that one.
+    fn rest_of_rotated(&self, note: &Note) -> io::Result<Option<Vec<u8>>> {
+        let mut later = Vec::new();
+        for rotated in rotated::list(&self.folder, &self.name)?.iter().rev() {
+            let may_have = rotated.about.inode == note.inode || rotated.is_usual && note.end.end() > 0;
+            let Ok(Some(mut file)) = rotated.open(&self.folder) else { continue };
+            if may_have && note.end.is_in(&mut file) {
+                let mut rest = file.read_at(note.end.end(), AHEAD_BYTES_MAX)?;
+                for mut file in later.into_iter().rev() {
+                    rest.append(&mut File::read_at(&mut file, 0, AHEAD_BYTES_MAX - rest.len())?);
+                }
+                return Ok(Some(rest));
+            }
+            if rotated.is_usual && later.len() < LATER_FILES_MAX {
+                later.push(file);
+            }
+        }
+        Ok(None)
+    }
+
+    /// The position from which to follow; `None` if there is none yet.
+    pub const fn position(&self) -> Option<Position> {
+        self.position
+    }
+
+    /// Whether the position file was damaged, and nothing has come since.
+    pub const fn is_adrift(&self) -> bool {
+        self.is_adrift
+    }
+
+    /// Appends whole objects, after which the follower is at `position`. After an error the call may be repeated.
+    pub fn append(&mut self, bytes: &[u8], position: Option<Position>) -> io::Result<()> {
+        if !bytes.is_empty() && std::mem::take(&mut self.is_adrift) {
+            self.find_in_ahead(bytes);
+        }
+        let same = bytes.iter().zip(&self.ahead).take_while(|(new, old)| new == old).count();
+        if same == bytes.len() {
+            self.ahead.drain(..same);
+        } else {
+            self.reopen_if_moved()?;
+            self.write(&bytes[whole_lines(&bytes[..same])..])?;
+            self.ahead = Vec::new();
+        }
+        self.noted_length.get_or_insert(self.length);
+        self.position = position.or(self.position);
+        Ok(())
+    }
+
+    /// Drops what `ahead` has before the first line of `bytes`.
+    fn find_in_ahead(&mut self, bytes: &[u8]) {
+        let first = bytes.split_inclusive(|byte| *byte == b'\n').next();
+        let before = self.ahead.split_inclusive(|byte| *byte == b'\n').take_while(|line| Some(*line) != first);
+        let length: usize = before.map(<[u8]>::len).sum();
+        self.ahead.drain(..length);
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.noted_length.get_or_insert(self.length);
+        if let Err(error) = self.file.write_at(self.length, bytes) {
+            if self.file.about()?.length > self.length {
+                self.file.cut(self.length)?;
+            }
+            return Err(error);
+        }
+        self.length += bytes.len() as u64;
+        Ok(())
+    }
+
+    /// Opens the output anew if it was renamed, removed or truncated.
+    pub fn reopen_if_moved(&mut self) -> io::Result<()> {
+        let own = self.file.about()?;
+        if self.folder.about(&self.name)?.is_some_and(|there| there.inode == own.inode && there.length == self.length) {
+            return Ok(());
+        }
+        self.file.sync()?;
+        self.file = self.folder.create(&self.name)?;
+        self.length = self.file.about()?.length;
+        self.note()
+    }
+
+    /// Whether there is anything for [`OutputFile::note`] to do.
+    pub const fn is_unnoted(&self) -> bool {
+        self.noted_length.is_some() && self.ahead.is_empty()
+    }
+
+    /// Whether the note should not wait. An empty file has no print by which a later run would find it after a rotation.
+    pub fn is_note_due(&self) -> bool {
+        match self.noted_length {
+            Some(0) => self.length > 0,
+            Some(noted) => self.length.saturating_sub(noted) >= UNNOTED_BYTES_MAX,
+            None => false,
+        }
+    }
+
+    /// Brings the output to the disk, and then the position.
+    pub fn note(&mut self) -> io::Result<()> {
+        // The file's end is not the position's place yet, so the former note must stay.
+        if !self.ahead.is_empty() {
+            return Ok(());
+        }
+        self.file.sync()?;
+        let about = self.file.about()?;
+        let end = Print::of(&mut self.file, about.length)?;
+        let position = self.position.map(|position| position.to_string());
+        self.notes.save(&Note { position, inode: about.inode, end })?;
+        self.noted_length = None;
+        Ok(())
+    }
+}
+
+/// Maximum number of rotations that are looked through for what was written after the last note.
+const LATER_FILES_MAX: usize = 16;
+
+/// The length of the whole lines at the beginning of `bytes`.
+fn whole_lines(bytes: &[u8]) -> usize {
+    bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1)
+}

@@ -1,0 +1,373 @@
+//! Both ends on a disk in memory, through drawn rotations, kills, full disks and power cuts.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    io::Write,
+    rc::Rc,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::TrackName;
+use banyan_proto::{relay::OBJECT_BYTES_MAX, unstable::history::Position};
+use fastrand::Rng;
+
+use super::*;
+
+#[derive(Debug, Default)]
+struct Content {
+    bytes: Vec<u8>,
+    /// What a power cut leaves at least.
+    synced: Vec<u8>,
+    inode: u64,
+    modified_ns: u64,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Disk {
+    files: Rc<RefCell<BTreeMap<String, Handle>>>,
+    clock: Rc<Cell<u64>>,
+    is_full: Rc<Cell<bool>>,
+}
+
+#[derive(Debug, Clone)]
+struct Handle {
+    content: Rc<RefCell<Content>>,
+    clock: Rc<Cell<u64>>,
+    is_full: Rc<Cell<bool>>,
+}
+
+impl Folder for Disk {
+    type File = Handle;
+
+    fn open(&self, name: &str) -> io::Result<Option<Handle>> {
+        Ok(self.files.borrow().get(name).cloned())
+    }
+
+    fn create(&self, name: &str) -> io::Result<Handle> {
+        let now = self.clock.replace(self.clock.get() + 1) + 1;
+        let content = Rc::new(RefCell::new(Content { inode: now, modified_ns: now, ..Content::default() }));
+        let new = Handle { content, clock: Rc::clone(&self.clock), is_full: Rc::clone(&self.is_full) };
+        Ok(self.files.borrow_mut().entry(name.to_owned()).or_insert(new).clone())
+    }
+
+    fn about(&self, name: &str) -> io::Result<Option<About>> {
+        self.open(name)?.map(|file| file.about()).transpose()
+    }
+
+    fn names(&self) -> io::Result<Vec<String>> {
+        Ok(self.files.borrow().keys().cloned().collect())
+    }
+}
+
+impl File for Handle {
+    fn read_at(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let content = self.content.borrow();
+        let rest = content.bytes.get(offset as usize..).unwrap_or_default();
+        Ok(rest[..length.min(rest.len())].to_vec())
+    }
+
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut content = self.content.borrow_mut();
+        let is_torn = self.is_full.get() && offset as usize + bytes.len() > content.bytes.len();
+        let bytes = if is_torn { &bytes[..bytes.len() / 2] } else { bytes };
+        let end = offset as usize + bytes.len();
+        if end > content.bytes.len() {
+            content.bytes.resize(end, 0);
+        }
+        content.bytes[offset as usize..end].copy_from_slice(bytes);
+        content.modified_ns = self.clock.replace(self.clock.get() + 1) + 1;
+        if is_torn { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+
+    fn cut(&mut self, length: u64) -> io::Result<()> {
+        let mut content = self.content.borrow_mut();
+        content.bytes.truncate(length as usize);
+        content.synced.truncate(length as usize);
+        Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        let content = &mut *self.content.borrow_mut();
+        content.synced.clone_from(&content.bytes);
+        Ok(())
+    }
+
+    fn about(&self) -> io::Result<About> {
+        let content = self.content.borrow();
+        Ok(About { inode: content.inode, length: content.bytes.len() as u64, modified_ns: content.modified_ns })
+    }
+}
+
+impl Disk {
+    fn file(&self, name: &str) -> Handle {
+        self.create(name).expect("it is in memory")
+    }
+
+    fn append(&self, name: &str, bytes: &[u8]) {
+        let mut file = self.file(name);
+        file.write_at(file.about().expect("it is open").length, bytes).expect("there is room");
+    }
+
+    /// Rotates `log` as logrotate does, which syncs what it copies. Packing gives the content another inode.
+    fn rotate(&self, truncates: bool, packs: bool) {
+        let mut log = self.file("log");
+        log.sync().expect("it is in memory");
+        let mut files = self.files.borrow_mut();
+        for number in (1..files.len()).rev() {
+            for suffix in ["", ".gz"] {
+                if let Some(file) = files.remove(&format!("log.{number}{suffix}")) {
+                    files.insert(format!("log.{}{suffix}", number + 1), file);
+                }
+            }
+        }
+        if !truncates {
+            files.remove("log");
+        }
+        if !truncates && !packs {
+            files.insert("log.1".to_owned(), log);
+            drop(files);
+            return drop(self.file("log"));
+        }
+        drop(files);
+        let name = if packs { "log.1.gz" } else { "log.1" };
+        self.append(name, &log.read_at(0, usize::MAX).expect("it is in memory"));
+        self.file(name).sync().expect("it is in memory");
+        if truncates {
+            log.cut(0).expect("it is in memory");
+        }
+        self.file("log");
+    }
+
+    /// Loses a drawn part of what was not synced of `log`. With `zeros`, the length may have been written before the blocks.
+    fn cut_power(&self, rng: &mut Rng, zeros: bool) {
+        let log = self.file("log");
+        let content = &mut *log.content.borrow_mut();
+        let kept = rng.usize(content.synced.len()..=content.bytes.len());
+        if zeros && rng.bool() {
+            let end = rng.usize(kept..=content.bytes.len());
+            content.bytes[kept..end].fill(0);
+        } else {
+            content.bytes.truncate(kept);
+        }
+    }
+
+    /// All files of the log, the oldest first.
+    fn all(&self) -> Vec<u8> {
+        let mut names: Vec<String> =
+            rotated::list(self, "log").expect("is listed").into_iter().map(|it| it.name).collect();
+        names.sort_by_key(|name| {
+            std::cmp::Reverse(name.split('.').nth(1).and_then(|number| number.parse::<u32>().ok()))
+        });
+        names.push("log".to_owned());
+        names.iter().flat_map(|name| self.file(name).content.borrow().bytes.clone()).collect()
+    }
+}
+
+fn track() -> TrackName {
+    TrackName::new("logs/app").expect("valid")
+}
+
+/// Fresh seeds; `BANYAN_SEEDS` sets how many, and `BANYAN_SEED` repeats one.
+fn seeds() -> Vec<u64> {
+    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+    match number("BANYAN_SEED") {
+        Some(seed) => vec![seed],
+        None => (0..number("BANYAN_SEEDS").unwrap_or(100)).map(|_| fastrand::u64(..)).collect(),
+    }
+}
+
+fn split(bytes: &[u8]) -> Vec<Vec<u8>> {
+    bytes.split_inclusive(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect()
+}
+
+fn open_tail(disk: &Disk, reach: u64) -> Tail<Disk> {
+    Tail::open(disk.clone(), "log", disk.file("position"), &track(), reach).expect("it opens")
+}
+
+/// All lines that are there now. Time passes, so that no wait remains.
+fn drain<D: Folder>(tail: &mut Tail<D>, now: &mut Instant) -> Vec<Vec<u8>> {
+    let mut lines = Vec::new();
+    loop {
+        *now += Duration::from_secs(2);
+        let Some(bytes) = tail.read(*now).expect("it is read") else { return lines };
+        lines.extend(split(&bytes));
+    }
+}
+
+fn read_history<D: Folder>(tail: &Tail<D>) -> (u64, Vec<Vec<u8>>) {
+    let mut history = tail.history().expect("it is found");
+    let mut lines = Vec::new();
+    while let Some(bytes) = history.read().expect("it is unchanged") {
+        lines.extend(split(&bytes));
+    }
+    assert_eq!(lines.len() as u64, history.count);
+    (history.first, lines)
+}
+
+#[test]
+fn every_line_of_a_log_has_one_id_and_the_recent_ones_can_be_read_again() {
+    for seed in seeds() {
+        println!("seed {seed}");
+        let mut rng = Rng::with_seed(seed);
+        let (disk, mut now, reach) = (Disk::default(), Instant::now(), 1 << rng.u32(8..16));
+        let truncates = rng.bool();
+        disk.file("log");
+        let mut tail = open_tail(&disk, reach);
+        let (mut published, mut number, mut half) = (Vec::new(), 0, Vec::new());
+        for _ in 0..60 {
+            match rng.u8(..10) {
+                0..4 => {
+                    for _ in 0..rng.usize(1..8) {
+                        number += 1;
+                        writeln!(half, "{number} {}", "x".repeat(rng.usize(..300))).expect("it is in memory");
+                    }
+                    // A writer with a buffer stops anywhere, but each file gets the end of a line.
+                    let first_line = half.iter().position(|byte| *byte == b'\n').expect("it has one") + 1;
+                    let written = rng.usize(first_line..=half.len());
+                    disk.append("log", &half[..written]);
+                    half.drain(..written);
+                }
+                4 => {
+                    // Files are told apart by their content, so each has a line of its own. One that is reopened is flushed.
+                    number += 1;
+                    writeln!(half, "{number} last").expect("it is in memory");
+                    disk.append("log", &std::mem::take(&mut half));
+                    if truncates {
+                        disk.append("log", b"begun ");
+                        half.extend(format!("{number} ended\n").bytes());
+                    }
+                    disk.rotate(truncates, rng.bool());
+                }
+                5 => {
+                    if rng.bool() {
+                        disk.cut_power(&mut rng, false);
+                    }
+                    tail = open_tail(&disk, reach);
+                    let (first, lines) = read_history(&tail);
+                    assert_eq!(lines, published[first as usize..]);
+                    let bytes: usize = published[(first as usize).saturating_sub(1)..].iter().map(Vec::len).sum();
+                    assert!(first == 0 || bytes as u64 >= reach, "the history is too short");
+                }
+                6 => published.extend(drain(&mut tail, &mut now)),
+                _ => published.extend(split(&tail.read(now).expect("it is read").unwrap_or_default())),
+            }
+            assert_eq!(tail.take_warnings(), [""; 0]);
+        }
+        disk.append("log", b"end\n");
+        published.extend(drain(&mut tail, &mut now));
+        assert_eq!(String::from_utf8(published.concat()), String::from_utf8(disk.all()));
+
+        let (first, _) = read_history(&tail);
+        // A line that a truncation has parted is not begun anew.
+        if !truncates {
+            let taken = rng.u64(first..=published.len() as u64);
+            tail.give_up(taken).expect("it is noted");
+            assert_eq!(drain(&mut tail, &mut now), published[taken as usize..]);
+            let (first, lines) = read_history(&tail);
+            assert_eq!(lines, published[(taken + first) as usize..]);
+        }
+    }
+}
+
+#[test]
+fn an_output_has_each_line_once_whatever_comes_again() {
+    for seed in seeds() {
+        println!("seed {seed}");
+        let mut rng = Rng::with_seed(seed);
+        let disk = Disk::default();
+        let line = |id: u64| format!("{id} {}\n", "x".repeat((id.wrapping_mul(seed) % 200) as usize));
+        let open = || OutputFile::open(disk.clone(), "log", disk.file("position"), &track(), true).expect("it opens");
+        let (mut output, mut next, mut most) = (open(), 0, 0);
+        for step in (0..80).rev() {
+            match if step == 0 { 0 } else { rng.u8(..10) } {
+                0..5 => {
+                    let end = if step == 0 { most + 1 } else { next + rng.u64(1..6) };
+                    let bytes: String = (next..end).map(line).collect();
+                    disk.is_full.set(step > 0 && rng.u8(..5) == 0);
+                    if output.append(bytes.as_bytes(), Some(Position::new(7, end))).is_ok() {
+                        next = end;
+                        most = most.max(end);
+                    }
+                    disk.is_full.set(false);
+                    if output.is_note_due() {
+                        output.note().expect("it is noted");
+                    }
+                }
+                5 => output.note().expect("it is noted"),
+                6 => disk.rotate(rng.bool(), rng.bool()),
+                _ => {
+                    if rng.bool() {
+                        disk.cut_power(&mut rng, true);
+                    }
+                    output = open();
+                    next = output.position().and_then(|position| position.id()).unwrap_or(0);
+                }
+            }
+        }
+        assert_eq!(String::from_utf8_lossy(&disk.all()), (0..most).map(line).collect::<String>());
+    }
+}
+
+#[test]
+fn a_damaged_position_stops_neither_end_and_another_tracks_is_refused() {
+    let (disk, mut now) = (Disk::default(), Instant::now());
+    disk.append("log", b"1\n2\n3\nhalf");
+    disk.append("position", b"\0\0\0");
+    let mut tail = open_tail(&disk, 100);
+    assert_eq!((tail.take_warnings().len(), drain(&mut tail, &mut now).len()), (1, 3));
+    let other = TrackName::new("other").expect("valid");
+    assert!(Tail::open(disk.clone(), "log", disk.file("position"), &other, 100).is_err());
+
+    disk.append("damaged", b"nonsense");
+    let mut output = OutputFile::open(disk.clone(), "log", disk.file("damaged"), &track(), true).expect("it opens");
+    assert!(output.is_adrift() && output.position().is_none());
+    output.append(b"2\n3\n4\n", None).expect("it is written");
+    assert_eq!(disk.all(), b"1\n2\n3\nhalf\n4\n");
+
+    disk.append("plain", b"logs/app 7:5\n");
+    let output = OutputFile::open(disk.clone(), "log", disk.file("plain"), &track(), true).expect("it opens");
+    assert_eq!(output.position(), Some(Position::new(7, 5)));
+}
+
+#[test]
+fn a_log_that_is_gone_or_edited_is_told_and_later_lines_keep_their_ids() {
+    let (disk, mut now) = (Disk::default(), Instant::now());
+    disk.append("log", b"1\n2\n");
+    drain(&mut open_tail(&disk, 1 << 20), &mut now);
+    disk.files.borrow_mut().remove("log");
+    disk.append("log", &[&[0; 5000][..], b"3\n", &b"long line\n".repeat(500)].concat());
+    let mut tail = open_tail(&disk, 1 << 20);
+    assert_eq!(drain(&mut tail, &mut now)[0], b"3\n");
+    assert_eq!((tail.take_warnings().len(), read_history(&tail).0), (1, 2));
+
+    disk.file("log").write_at(7000, b"\n").expect("it is written");
+    let mut history = tail.history().expect("it is found");
+    assert_eq!(history.read().map_err(|error| error.kind()), Err(io::ErrorKind::InvalidData));
+    tail.forget_history();
+    assert_eq!(read_history(&tail), (503, Vec::new()));
+}
+
+#[test]
+fn a_real_folder_is_read_through_a_packed_file_and_an_overlong_line() {
+    let (folder, mut now) = (tempfile::tempdir().expect("a folder"), Instant::now());
+    let path = folder.path().join("app.log");
+    let open = || {
+        let (log, name) = DiskFolder::of(&path).expect("it has a name");
+        let position = DiskFile::lock(&folder.path().join("position")).expect("it is free");
+        Tail::open(log, &name, position, &track(), 1 << 30).expect("it opens")
+    };
+    std::fs::write(&path, "1\n").expect("it is written");
+    assert_eq!(drain(&mut open(), &mut now), [b"1\n"]);
+    let packed = std::fs::File::create(folder.path().join("app.log.1.gz")).expect("it is written");
+    let mut packed = flate2::write::GzEncoder::new(packed, flate2::Compression::fast());
+    packed.write_all(b"1\n2\n").and_then(|()| packed.try_finish()).expect("it is written");
+    std::fs::write(&path, [&b"3\n"[..], &vec![b'x'; OBJECT_BYTES_MAX + 1], b"\n4\n"].concat()).expect("it is written");
+
+    let mut tail = open();
+    let cut = [&vec![b'x'; CUT_LINE_BYTES][..], CUT_MARK, b"\n"].concat();
+    let lines = [b"1\n".to_vec(), b"2\n".to_vec(), b"3\n".to_vec(), cut, b"4\n".to_vec()];
+    assert!(drain(&mut tail, &mut now) == lines[1..]);
+    assert!(read_history(&tail) == (0, lines.to_vec()));
+    assert_eq!(tail.take_warnings().len(), 1);
+}

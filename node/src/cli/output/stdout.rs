@@ -1,0 +1,95 @@
+//! Standard output as the target of one track or of many.
+
+use std::{
+    io::{self, Write},
+    sync::Mutex,
+};
+
+use banyan_system::{lock, platform::console};
+
+use super::{Batch, Reports, Target, Writes};
+use crate::cli::{
+    exit::{Failure, Outcome},
+    position::PositionFile,
+};
+
+/// Held during a write, so that the lines of two tracks do not mix.
+static TURN: Mutex<()> = Mutex::new(());
+
+/// Writes to standard output, and notes the position after each write.
+pub(in crate::cli) struct StdoutTarget {
+    output: Box<dyn Write + Send>,
+    position: Option<PositionFile>,
+    is_shared: bool,
+}
+
+impl StdoutTarget {
+    /// `is_shared`: whether other tracks go to the same stream.
+    pub(in crate::cli) fn new(position: Option<PositionFile>, is_shared: bool) -> Outcome<Self> {
+        let output = console::output().map_err(|error| cannot_write(&error))?;
+        Ok(Self { output: Box::new(output), position, is_shared })
+    }
+
+    /// Writes all of `bytes`, or else takes back what a file has got of them.
+    fn write_whole(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let mut written = 0;
+        while written < bytes.len() {
+            let error = match self.output.write(&bytes[written..]) {
+                Ok(0) => io::ErrorKind::WriteZero.into(),
+                Ok(count) => {
+                    written += count;
+                    continue;
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) => error,
+            };
+            if written > 0 && self.position.is_some() {
+                // This fails for a pipe, whose reader has gone anyway.
+                let _ = console::take_back(written as u64);
+            }
+            return Err(error);
+        }
+        Ok(())
+    }
+}
+
+impl Target for StdoutTarget {
+    fn writes(&self) -> Writes {
+        match (&self.position, self.is_shared) {
+            (Some(_), _) => Writes::Atomic,
+            (None, true) => Writes::Whole,
+            (None, false) => Writes::Any,
+        }
+    }
+
+    fn wait_for_room(&mut self) {
+        console::wait_for_room();
+    }
+
+    fn write(&mut self, batch: &Batch, reports: &Reports) -> io::Result<bool> {
+        let turn = lock(&TURN);
+        self.write_whole(&batch.bytes)?;
+        drop(turn);
+        if let (Some(file), Some(position)) = (&mut self.position, batch.position()) {
+            file.save(position)?;
+        }
+        reports.written.send_replace(batch.objects);
+        Ok(true)
+    }
+
+    fn finish(&mut self, result: io::Result<()>) -> Outcome<bool> {
+        match result {
+            Ok(()) => Ok(true),
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
+            Err(error) if self.position.is_some() => Err(Failure::internal(
+                format!("cannot write the output or its position: {error}"),
+                "the next run goes on at the position; with --output a full disk does not end the command",
+            )),
+            Err(error) => Err(cannot_write(&error)),
+        }
+    }
+}
+
+fn cannot_write(error: &io::Error) -> Failure {
+    Failure::internal(format!("cannot write to standard output: {error}"), "what was written is incomplete")
+}

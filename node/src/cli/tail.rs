@@ -1,0 +1,273 @@
+//! `banyan publish --follow`: a log file → a track that outlives the command, its node and its machine.
+//!
+//! Each request resumes the one publication of the log. It begins with the recent lines, read from the file again, and the
+//! members drop what they already have.
+
+use std::{
+    fmt::Write as _,
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    thread::park_timeout,
+    time::{Duration, Instant},
+};
+
+use banyan_api::subscribe::PAUSED;
+use banyan_runtime::{
+    logfile::{DiskFile, DiskFolder, Folder, History, Publication, Tail},
+    retrying::{Conflict, RETRY_PAUSE},
+};
+use banyan_system::{
+    lock, now_ms,
+    platform::{files::make_private_dir, folders},
+};
+use hyper::body::Frame;
+use tokio::{
+    sync::mpsc,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    client::{Client, end_trailer},
+    exit::{Exit, Failure, Outcome, one_line},
+    output::file_stem,
+    position::cannot_use,
+    publish::Publish,
+    reconnect::{Absence, BodySender, Standby},
+    signals::Signals,
+};
+use crate::{Keep, views::delivery::Delivered};
+
+/// The interval at which a log is looked at. It also bounds how often the disk is synced.
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
+/// After a read of this many bytes the next one follows at once.
+const BUSY_BYTES: usize = 64 * 1024;
+/// The pause after the log or the position has failed, and between two tries at a track or a position that another has.
+const FAILURE_PAUSE: Duration = Duration::from_millis(500);
+/// After a signal, the node has this long to take the pause. What it has not taken stays in the file.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+type SharedTail = Arc<Mutex<Tail<DiskFolder>>>;
+
+/// Publishes the log at `path` until a signal comes. `target` is the request's path with its query.
+pub(super) async fn publish_log(client: &Client, args: &Publish, path: &Path, target: String) -> Outcome {
+    let mut signals = Signals::listen_for_end()?;
+    let tail = tokio::select! {
+        tail = open(args, path) => Arc::new(Mutex::new(tail?)),
+        () = signals.next() => return Ok(()),
+    };
+    let stop = CancellationToken::new();
+    let mut log = Log {
+        client,
+        args,
+        path,
+        target,
+        tail,
+        stop: stop.clone(),
+        absence: Absence::default(),
+        conflict: Conflict::default(),
+        standby: Standby::default(),
+    };
+    let running = log.run();
+    tokio::pin!(running);
+    tokio::select! {
+        outcome = &mut running => return outcome,
+        () = signals.next() => stop.cancel(),
+    }
+    let _ = timeout(PAUSE_TIMEOUT, running).await;
+    Ok(())
+}
+
+/// Opens the log and its position. A standby waits while another publisher has the position.
+async fn open(args: &Publish, path: &Path) -> Outcome<Tail<DiskFolder>> {
+    let unusable = |error: io::Error| cannot_use(path, "a log", &error);
+    let (folder, name) = DiskFolder::of(path).map_err(unusable)?;
+    if folder.open(&name).map_err(unusable)?.is_none() {
+        eprintln!("waiting for {}, which is not there yet", path.display());
+    }
+    let position = match &args.position {
+        Some(position) => position.clone(),
+        None => default_position(args, path)?,
+    };
+    let unusable = |error: io::Error| cannot_use(&position, "a position file", &error);
+    let mut standby = Standby::default();
+    let notes = loop {
+        match DiskFile::lock(&position) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                let message = format!("another publisher is following {}", path.display());
+                let failure = Failure::new(Exit::Conflict, message, "stop it, or wait for its end with --standby");
+                if !args.standby {
+                    return Err(failure);
+                }
+                standby.begin(&failure);
+                sleep(FAILURE_PAUSE).await;
+            }
+            notes => break notes.map_err(unusable)?,
+        }
+    };
+    standby.end();
+    let reach = args.keep.unwrap_or(Keep::OF_STORE).replay_bytes();
+    Tail::open(folder, &name, notes, &args.track, reach).map_err(unusable)
+}
+
+/// A file in the user's state folder, since the log's own folder seldom takes one.
+fn default_position(args: &Publish, log: &Path) -> Outcome<PathBuf> {
+    let Some(state) = folders::state() else {
+        return Err(Failure::usage(
+            "this user has no home folder for the log's position",
+            "name a file with --position",
+        ));
+    };
+    // No mesh has a dot in its name, so this is no node's data directory.
+    let folder = state.join("banyan").join("positions.d");
+    make_private_dir(&folder).map_err(|error| cannot_use(&folder, "a folder for --position", &error))?;
+    let log = std::path::absolute(log).map_err(|error| cannot_use(log, "a log", &error))?;
+    let hash = blake3::hash(log.as_os_str().as_encoded_bytes()).to_hex();
+    Ok(folder.join(format!("{}.{}.{}", file_stem(args.track.as_str()), args.at.mesh, &hash[..8])))
+}
+
+struct Log<'a> {
+    client: &'a Client,
+    args: &'a Publish,
+    path: &'a Path,
+    target: String,
+    tail: SharedTail,
+    /// Cancelled by a signal.
+    stop: CancellationToken,
+    absence: Absence,
+    conflict: Conflict,
+    standby: Standby,
+}
+
+impl Log<'_> {
+    async fn run(&mut self) -> Outcome {
+        while !self.stop.is_cancelled() {
+            let Err(failure) = self.publish_on_node().await else { continue };
+            let is_resumed = lock(&self.tail).publication().is_some();
+            match (failure.view.code.as_str(), failure.exit) {
+                (_, Exit::Unreachable | Exit::Timeout) => self.absence.begin(&failure),
+                ("taken_over", _) => {
+                    eprintln!("{}; the log goes on as a new publication", one_line(&failure.view.message));
+                    let taken = failure.view.details.get("objects").and_then(|objects| objects.parse().ok());
+                    self.with_tail(move |tail| tail.give_up(taken.unwrap_or(u64::MAX))).await?;
+                }
+                // The other publisher may be this one before it was killed, of which the node has not heard yet.
+                ("conflict" | "already_published", _)
+                    if self.args.standby || is_resumed && self.conflict.may_retry() =>
+                {
+                    if self.args.standby {
+                        self.standby.begin(&failure);
+                        self.stop.run_until_cancelled(Standby::wait(self.client, &self.args.track)).await;
+                    }
+                    self.stop.run_until_cancelled(sleep(FAILURE_PAUSE)).await;
+                }
+                _ => return Err(failure),
+            }
+            self.stop.run_until_cancelled(sleep(RETRY_PAUSE)).await;
+        }
+        Ok(())
+    }
+
+    /// Begins or resumes the publication, and sends lines until a signal comes or the node fails.
+    async fn publish_on_node(&mut self) -> Outcome {
+        // Reading the history is not worth it without a node.
+        self.client.expect_running().await?;
+        let (body, frames) = mpsc::channel(1);
+        let publication = lock(&self.tail).publication();
+        let mut target = self.target.clone();
+        let mut history = None;
+        if let Some(Publication { epoch, began_ms }) = publication {
+            let found = self.with_tail(|tail| tail.history()).await?;
+            // A year is the greatest age that a node takes.
+            let age_ms = now_ms().saturating_sub(began_ms).clamp(1, 365 * 86_400_000);
+            write!(target, "&resume={epoch}&replay={}:{}&age={age_ms}ms", found.first, found.count)
+                .expect("a string takes everything");
+            history = Some(found);
+        }
+        let replayed = body.clone();
+        let replay = spawn_blocking(move || history.map_or(Ok(()), |history| send_history(history, &replayed)));
+        let (epoch, stream) = tokio::select! {
+            biased;
+            Ok(Err(error)) = replay => {
+                eprintln!("warning: the history of {} cannot be read again: {error}", self.path.display());
+                lock(&self.tail).forget_history();
+                return Ok(());
+            }
+            accepted = self.client.publish_resumable(&target, frames) => accepted?,
+        };
+        if publication.is_none() {
+            self.with_tail(move |tail| tail.begin(Publication { epoch, began_ms: now_ms() })).await?;
+        }
+        self.conflict = Conflict::default();
+        self.absence.end();
+        self.standby.end();
+        let over = self.stop.child_token();
+        let _guard = over.clone().drop_guard();
+        let (tail, lines, path) = (Arc::clone(&self.tail), body.clone(), self.path.to_owned());
+        let sending = async {
+            let _ = spawn_blocking(move || send_lines(&tail, &path, &lines, &over)).await;
+            let _ = body.send(Ok(end_trailer(PAUSED))).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            answer = self.client.read_late_answer::<Delivered>(stream) => answer.map(drop),
+            never = sending => never,
+        }
+    }
+
+    async fn with_tail<T: Send + 'static>(
+        &self,
+        act: impl FnOnce(&mut Tail<DiskFolder>) -> io::Result<T> + Send + 'static,
+    ) -> Outcome<T> {
+        let tail = Arc::clone(&self.tail);
+        let result = spawn_blocking(move || act(&mut lock(&tail))).await.unwrap_or_else(|error| Err(error.into()));
+        result.map_err(|error| cannot_use(self.path, "a log, or note its position", &error))
+    }
+}
+
+fn send_history(mut history: History<DiskFile>, body: &BodySender) -> io::Result<()> {
+    while let Some(lines) = history.read()? {
+        if body.blocking_send(Ok(Frame::data(lines.into()))).is_err() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Sends the log's new lines until the request is `over`.
+fn send_lines(tail: &SharedTail, path: &Path, body: &BodySender, over: &CancellationToken) {
+    let mut has_failed = false;
+    loop {
+        let mut locked = lock(tail);
+        // Under the lock, so that no line is taken after the next request has read the history.
+        if over.is_cancelled() {
+            return;
+        }
+        let read = locked.read(Instant::now());
+        let warnings = locked.take_warnings();
+        drop(locked);
+        for warning in warnings {
+            eprintln!("warning: {}", one_line(&warning));
+        }
+        let lines = match read {
+            Ok(lines) => lines.unwrap_or_default(),
+            Err(error) => {
+                if !std::mem::replace(&mut has_failed, true) {
+                    eprintln!("warning: cannot read {}, or note its position: {error}; trying again", path.display());
+                }
+                park_timeout(FAILURE_PAUSE);
+                continue;
+            }
+        };
+        has_failed &= lines.is_empty();
+        let is_busy = lines.len() >= BUSY_BYTES;
+        if !lines.is_empty() && body.blocking_send(Ok(Frame::data(lines.into()))).is_err() {
+            return;
+        }
+        if !is_busy {
+            park_timeout(POLL_INTERVAL);
+        }
+    }
+}

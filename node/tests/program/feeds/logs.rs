@@ -1,0 +1,292 @@
+//! Log files: `publish --follow`, `subscribe --output`, and many tracks into one folder.
+
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
+use super::*;
+
+impl Running {
+    /// A command without a framing, whose standard error is appended to the file `NAME.said`.
+    fn named(node: &Process, name: &str, words: &str) -> Self {
+        let folder = node.socket.parent().expect("it is in a folder");
+        let said = folder.join(format!("{name}.said"));
+        let words: Vec<&str> = words.split_whitespace().collect();
+        let mut command = banyan(&words[..1]);
+        command.arg("--socket").arg(&node.socket).args(&words[1..]).current_dir(folder).env("XDG_STATE_HOME", folder);
+        command.stdout(appending(&folder.join(format!("{name}.out")))).stderr(appending(&said));
+        Self { child: command.spawn().expect("it runs"), said }
+    }
+
+    fn signal(&self, signal: &str) {
+        assert!(
+            Command::new("kill")
+                .args(["-s", signal, &self.child.id().to_string()])
+                .status()
+                .expect("it runs")
+                .success()
+        );
+    }
+
+    /// Limits the size of the files that the command writes, as a full disk does.
+    fn limit_files(&self, bytes: Option<u64>) {
+        let limit = Rlimit { current: bytes, maximum: None };
+        prlimit(Some(Pid::from_child(&self.child)), Resource::Fsize, limit).expect("it is our process");
+    }
+}
+
+fn appending(path: &Path) -> File {
+    OpenOptions::new().create(true).append(true).open(path).expect("it is writable")
+}
+
+/// A log and its rotated files.
+struct Log {
+    path: PathBuf,
+    rotations: u32,
+}
+
+impl Log {
+    fn new(path: PathBuf) -> Self {
+        Self { path, rotations: 0 }
+    }
+
+    fn append(&self, text: &str) {
+        appending(&self.path).write_all(text.as_bytes()).expect("it is written");
+    }
+
+    fn rotated(&self, number: u32) -> PathBuf {
+        self.path.with_extension(format!("log.{number}"))
+    }
+
+    fn rotate(&mut self, truncates: bool) {
+        if !self.path.exists() {
+            return;
+        }
+        for number in (1..=self.rotations).rev() {
+            fs::rename(self.rotated(number), self.rotated(number + 1)).expect("it is renamed");
+        }
+        self.rotations += 1;
+        if truncates {
+            fs::copy(&self.path, self.rotated(1)).expect("it is copied");
+            appending(&self.path).set_len(0).expect("it is truncated");
+        } else {
+            fs::rename(&self.path, self.rotated(1)).expect("it is renamed");
+        }
+    }
+
+    /// The text of all files, the oldest first.
+    fn all(&self) -> String {
+        let paths = (1..=self.rotations).rev().map(|number| self.rotated(number)).chain([self.path.clone()]);
+        paths.map(|path| fs::read_to_string(path).unwrap_or_default()).collect()
+    }
+}
+
+const PUBLISH: &str = "publish logs/web/app --follow app.log";
+
+/// A publisher on the first of three machines, and a collector on each of the others.
+struct Cluster<'a> {
+    folder: &'a Path,
+    nodes: [Process; 3],
+    commands: Vec<Running>,
+    /// The log of the first machine, and the outputs of the others.
+    logs: [Log; 3],
+    written: u64,
+}
+
+impl Cluster<'_> {
+    fn command(&self, at: usize) -> Running {
+        let words = if at == 0 { PUBLISH.to_owned() } else { format!("subscribe logs/ --output collected-{at}") };
+        Running::named(&self.nodes[at], NAMES[at], &words)
+    }
+
+    fn write(&mut self, count: u64) {
+        self.logs[0].append(&lines(self.written..self.written + count));
+        self.written += count;
+    }
+
+    fn wait_for(&self, at: usize) {
+        let last = lines(self.written - 1..self.written);
+        until(&format!("{} has line {}", NAMES[at], self.written - 1), || self.logs[at].all().ends_with(&last));
+    }
+
+    /// Ends a command. One that was just started may not listen for signals yet, so the exit code is not looked at.
+    fn end_command(&mut self, at: usize, signal: &str) {
+        self.commands[at].signal(signal);
+        self.commands[at].exit_code();
+    }
+
+    /// What happens on a machine while its command is not running.
+    fn live_on(&mut self, rng: &mut fastrand::Rng) {
+        for _ in 0..rng.usize(1..4) {
+            self.write(rng.u64(1..300));
+            if rng.bool() {
+                self.logs[0].rotate(rng.bool());
+            }
+        }
+    }
+
+    fn suffer(&mut self, rng: &mut fastrand::Rng) {
+        let (at, signal) = (rng.usize(..3), if rng.bool() { "TERM" } else { "KILL" });
+        let fault = rng.u8(..6);
+        println!("fault {fault} at {} with {signal} after line {}", NAMES[at], self.written);
+        match fault {
+            0 => {
+                self.end_command(at, signal);
+                self.live_on(rng);
+                self.commands[at] = self.command(at);
+            }
+            1 => {
+                self.nodes[at].signal(signal);
+                self.live_on(rng);
+                self.nodes[at].ended();
+                start_again(self.folder, &mut self.nodes, at);
+            }
+            2 => {
+                self.end_command(at, signal);
+                self.nodes[at].signal(signal);
+                self.nodes[at].ended();
+                self.live_on(rng);
+                start_again(self.folder, &mut self.nodes, at);
+                self.commands[at] = self.command(at);
+            }
+            3 if at == 0 => self.logs[0].rotate(rng.bool()),
+            3 => {
+                self.wait_for(at);
+                self.logs[at].rotate(false);
+                self.commands[at].signal("HUP");
+                until("the output is opened anew", || self.logs[at].path.exists());
+            }
+            4 => self.fill_disk(at.max(1), rng.bool()),
+            _ => {
+                for at in 0..3 {
+                    self.end_command(at, "KILL");
+                    self.nodes[at].signal("KILL");
+                    self.nodes[at].ended();
+                }
+                self.live_on(rng);
+                // What a power cut leaves of a write that had not reached the disk.
+                if at > 0 && self.logs[at].path.metadata().is_ok_and(|output| output.len() > 0) {
+                    self.logs[at].append(if rng.bool() { "000" } else { "\0\0\0\0" });
+                }
+                self.nodes = three_nodes(self.folder);
+                self.commands = (0..3).map(|at| self.command(at)).collect();
+            }
+        }
+    }
+
+    fn fill_disk(&mut self, at: usize, is_killed: bool) {
+        // The limit holds for each file, and must leave room for the position.
+        self.write(200);
+        self.wait_for(at);
+        let warnings = self.commands[at].said().matches("waiting for room").count();
+        self.commands[at].limit_files(Some(self.logs[at].path.metadata().expect("it is there").len() + 150));
+        self.write(20);
+        until("the disk is full", || self.commands[at].said().matches("waiting for room").count() > warnings);
+        self.commands[at].limit_files(None);
+        if is_killed {
+            self.end_command(at, "KILL");
+            self.commands[at] = self.command(at);
+        }
+    }
+}
+
+/// `BANYAN_SEEDS` sets the number of fresh seeds, and `BANYAN_SEED` repeats one.
+#[test]
+fn collectors_have_each_line_once_through_drawn_reboots_kills_rotations_full_disks_and_power_cuts() {
+    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+    for _ in 0..number("BANYAN_SEEDS").unwrap_or(2) {
+        let seed = number("BANYAN_SEED").unwrap_or_else(|| fastrand::u64(..));
+        println!("seed {seed}");
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let folder = tempfile::tempdir().expect("a folder");
+        let logs = ["app.log", "collected-1/web+app.log", "collected-2/web+app.log"]
+            .map(|it| Log::new(folder.path().join(it)));
+        let nodes = three_nodes(folder.path());
+        let mut cluster = Cluster { folder: folder.path(), nodes, commands: Vec::new(), logs, written: 0 };
+        cluster.write(10);
+        cluster.commands = (0..3).map(|at| cluster.command(at)).collect();
+        cluster.wait_for(rng.usize(1..3));
+        for _ in 0..6 {
+            cluster.write(rng.u64(1..2_000));
+            if rng.bool() {
+                cluster.wait_for(rng.usize(1..3));
+            }
+            cluster.suffer(&mut rng);
+        }
+        cluster.write(1);
+        for at in [1, 2] {
+            cluster.wait_for(at);
+            assert!(cluster.logs[at].all() == lines(0..cluster.written), "{}", cluster.commands[at].said());
+            assert_eq!(here(&cluster.nodes[at], "missing"), 0);
+        }
+        for command in cluster.commands.iter_mut().rev() {
+            assert_eq!(command.stop(), Some(0), "{}", command.said());
+            let said = command.said();
+            assert!(
+                said.lines().all(|line| !line.starts_with("warning") || line.ends_with("waiting for room")),
+                "{said}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_log_waits_for_its_only_collector_beyond_any_history_and_its_lag_is_shown() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Process::start(folder.path(), "node", &[]);
+    let (log, output) = (Log::new(folder.path().join("app.log")), folder.path().join("out.log"));
+    log.append("first\n");
+    let _publisher = Running::named(&node, "publisher", PUBLISH);
+    let collect = || Running::named(&node, "collector", "subscribe logs/web/app --output out.log --name vault");
+    let follower =
+        || node.json(&["tree", "logs/web/app", "--lag"]).map(|lag| lag["followers"][0].clone()).unwrap_or_default();
+    let mut collector = collect();
+    until("the node knows the name", || {
+        follower()["name"] == "vault" && fs::read(&output).is_ok_and(|it| !it.is_empty())
+    });
+    assert_eq!(collector.stop(), Some(0), "{}", collector.said());
+
+    // Somebody who only looks on must not use up the lines.
+    let _onlooker = Running::named(&node, "onlooker", "subscribe logs/web/app");
+    log.append(&format!("{}\n", "x".repeat(50_000)).repeat(1_000));
+    until("the follower is far behind", || follower()["behind_objects"].as_u64() > Some(300));
+    let mut collector = collect();
+    let length = |path: &Path| path.metadata().expect("it is there").len();
+    until("all has come", || length(&output) == length(&log.path));
+    assert_eq!(collector.stop(), Some(0), "{}", collector.said());
+}
+
+#[test]
+fn a_stop_pauses_a_log_in_silence_and_a_standby_goes_on_with_the_next_line() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let first = Process::start(folder.path(), "first", &[]);
+    let second = join(folder.path(), "second", &first);
+    let log = Log::new(folder.path().join("app.log"));
+    log.append("1\n2");
+    let mut follower = Running::named(&second, "follower", "subscribe logs/ --strict");
+    let got = || fs::read_to_string(folder.path().join("follower.out")).expect("it is text");
+    let mut publisher = Running::named(&first, "publisher", PUBLISH);
+    until("the first line has come", || got() == "logs/web/app 1\n");
+    assert_eq!(Running::named(&second, "rival", PUBLISH).exit_code(), Some(7));
+    let standby = Running::named(&second, "standby", &format!("{PUBLISH} --standby"));
+    until("the standby waits", || standby.said().contains("waiting as a standby"));
+    assert_eq!(publisher.stop(), Some(0), "{}", publisher.said());
+    log.append("2\n");
+    until("the second line has come", || got() == "logs/web/app 1\nlogs/web/app 22\n");
+    assert_eq!(follower.stop(), Some(0), "{}", follower.said());
+    assert!(!follower.said().contains("logs/web/app"), "{}", follower.said());
+}
+
+#[test]
+fn a_position_advances_only_for_what_the_program_has_answered() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Process::start(folder.path(), "node", &[]);
+    Log::new(folder.path().join("app.log")).append(&lines(0..5));
+    let program = "for turn in 1 2; do read line; echo $line >>done; echo ok; done; read line; exit 3";
+    fs::write(folder.path().join("program"), program).expect("it is writable");
+    let _publisher = Running::named(&node, "publisher", PUBLISH);
+    for _ in 0..2 {
+        let mut follower =
+            Running::named(&node, "follower", "subscribe logs/web/app --from oldest --position at -- sh program");
+        assert_eq!(follower.exit_code(), Some(1), "{}", follower.said());
+    }
+    assert_eq!(fs::read_to_string(folder.path().join("done")).expect("it is text"), lines(0..4));
+}
