@@ -33,6 +33,25 @@ impl Right {
         }
     }
 
+    /// Fails for a topic or filter by which nodes agree on MQTT clients, unless this is the owner. No wildcard matches those.
+    pub(crate) fn check_topic(self, name: &str) -> Result<(), ApiError> {
+        self.check_name(name, banyan_topics::RECORDS)
+    }
+
+    /// The same for a question. Those below `banyan/` admit viewers.
+    pub(crate) fn check_question(self, name: &str) -> Result<(), ApiError> {
+        self.check_topic(name)?;
+        self.check_name(name, "banyan/")
+    }
+
+    fn check_name(self, name: &str, reserved: &str) -> Result<(), ApiError> {
+        if self == Self::Administer || !name.starts_with(reserved) {
+            return Ok(());
+        }
+        let message = format!("names below {reserved} are the nodes' own");
+        Err(ApiError::new(StatusCode::FORBIDDEN, "forbidden", message, "choose another name"))
+    }
+
     /// Fails unless this right is enough for `method` at `path`.
     pub(crate) fn check(self, method: &Method, path: &str) -> Result<(), ApiError> {
         if self == Self::Administer {

@@ -5,6 +5,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use axum::{
+    Extension,
     extract::State,
     http::{HeaderMap, Uri},
     response::Response,
@@ -23,6 +24,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     Shared,
+    access::Right,
     bookmark::{Bookmark, MARGIN_MS},
     error::ApiError,
     query, sse,
@@ -39,11 +41,19 @@ const ADVANCE_INTERVAL: Duration = Duration::from_secs(2);
 /// A position that is older asks for no more than this, which is all that any log has.
 const SINCE_MAX: Duration = Duration::from_secs(365 * 86_400);
 
-pub(super) async fn listen(State(shared): State<Shared>, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
+pub(super) async fn listen(
+    State(shared): State<Shared>,
+    Extension(right): Extension<Right>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
     let (mut filters, mut since, mut once, mut lost, mut position) = (Vec::new(), Duration::ZERO, false, false, None);
     for (key, value) in arguments(&uri)? {
         match &*key {
-            "filter" => filters.push(parse_filter(&value)?),
+            "filter" => {
+                right.check_topic(&value)?;
+                filters.push(parse_filter(&value)?);
+            }
             "since" => since = parse_duration(&key, &value)?,
             "position" => position = Some(value),
             "once" => once = parse_flag(&key, &value)?,
@@ -85,6 +95,7 @@ pub(super) async fn listen(State(shared): State<Shared>, uri: Uri, headers: Head
         once,
         bookmark,
         resumption,
+        missed: Vec::new(),
         newest: None,
         advance_at: None,
         has_ended: false,
@@ -133,6 +144,8 @@ struct Listening {
     once: bool,
     bookmark: Bookmark,
     resumption: Option<Resumption>,
+    /// The writers that `synced` has named, and that are not back. The bookmark stays before what they may have saved.
+    missed: Vec<PeerId>,
     /// The last message since the bookmark's time was moved on, with the time of its delivery.
     newest: Option<(Arc<Message>, Instant)>,
     /// When to do that next; `None` for JSON lines, and before the listener is synced.
@@ -173,9 +186,10 @@ impl Listening {
             Some(Item::Value(value)) => self.write("message", self.view(&value, true)),
             Some(Item::Synced { unreached }) => {
                 for writer in self.resumption.take().unwrap_or_default().expired {
-                    self.write_gap(writer, None, GapReason::Expired, true).await;
+                    self.write_gap(writer, None, GapReason::Expired, false).await;
                 }
                 self.bookmark.has_values |= unreached.is_empty();
+                self.missed = unreached.iter().copied().filter(|writer| *writer != self.node.peer_id()).collect();
                 self.advance_at = self.has_events.then(Instant::now);
                 self.has_ended = self.once;
                 let unreached = self.labels.names(&self.node, &unreached).await;
@@ -204,7 +218,7 @@ impl Listening {
         let had_expired = self.resumption.as_mut().is_some_and(|resumption| resumption.expired.remove(&id.writer));
         if had_expired && !self.bookmark.reaches(id) {
             // The gap's count includes what the listener had on its earlier connection.
-            self.write_gap(id.writer, None, GapReason::Expired, true).await;
+            self.write_gap(id.writer, None, GapReason::Expired, false).await;
         }
         if self.bookmark.has(id) {
             return;
@@ -241,7 +255,9 @@ impl Listening {
         let newest = self.newest.take();
         let is_calm = self.node.hub().with(|topics, now| {
             let delay = newest.map(|(message, at)| topics.age(&message).saturating_sub(at.elapsed()));
-            topics.lost_writers(now, &self.filters, time).is_empty()
+            self.missed.retain(|writer| !topics.has_live_row(writer));
+            self.missed.is_empty()
+                && topics.lost_writers(now, &self.filters, time).is_empty()
                 && delay < Some(Duration::from_millis(MARGIN_MS / 3))
         });
         self.bookmark.advance(now_ms(), is_calm);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use axum::{
+    Extension,
     body::Body,
     extract::State,
     http::{Method, StatusCode, Uri},
@@ -18,7 +19,9 @@ use data_encoding::BASE64;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    Shared, body,
+    Shared,
+    access::Right,
+    body,
     error::ApiError,
     json_view, query,
     topics::{Labels, arguments, invalid, name_in, parse_duration, parse_flag},
@@ -34,6 +37,7 @@ const BATCH_BYTES_MAX: usize = 8 * banyan_topics::PAYLOAD_BYTES_MAX;
 /// The messages of one request.
 struct Writing<'a> {
     node: &'a Node,
+    right: Right,
     /// The number of other nodes that must confirm each message, and the time that they have.
     wait: usize,
     patience: Duration,
@@ -44,6 +48,7 @@ struct Writing<'a> {
 /// `POST` and `DELETE /v1/topics/{topic}`.
 pub(super) async fn write(
     State(shared): State<Shared>,
+    Extension(right): Extension<Right>,
     method: Method,
     uri: Uri,
     body: Body,
@@ -51,7 +56,7 @@ pub(super) async fn write(
     let topic = name_in(&uri, "/v1/topics/")?;
     let removes = method == Method::DELETE;
     let mut retain = removes;
-    let mut writing = Writing::new(&shared.node);
+    let mut writing = Writing::new(&shared.node, right);
     for (key, value) in arguments(&uri)? {
         match &*key {
             "retain" if !removes => retain = parse_flag(&key, &value)?,
@@ -66,8 +71,13 @@ pub(super) async fn write(
 
 /// `POST /v1/topics`. The answer begins only after the whole body, so the client need not read while it writes. The first
 /// message that is refused ends the batch; `written` in the error's details counts those before it.
-pub(super) async fn write_batch(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Response, ApiError> {
-    let mut writing = Writing::new(&shared.node);
+pub(super) async fn write_batch(
+    State(shared): State<Shared>,
+    Extension(right): Extension<Right>,
+    uri: Uri,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let mut writing = Writing::new(&shared.node, right);
     for (key, value) in arguments(&uri)? {
         writing.set(&key, &value, "wait and timeout")?;
     }
@@ -89,8 +99,8 @@ fn too_large() -> ApiError {
 }
 
 impl<'a> Writing<'a> {
-    const fn new(node: &'a Node) -> Self {
-        Self { node, wait: 0, patience: RECEIPTS_TIMEOUT, written: Vec::new(), receipts: Vec::new() }
+    const fn new(node: &'a Node, right: Right) -> Self {
+        Self { node, right, wait: 0, patience: RECEIPTS_TIMEOUT, written: Vec::new(), receipts: Vec::new() }
     }
 
     /// Takes a query parameter. `known` lists those of the route.
@@ -120,6 +130,7 @@ impl<'a> Writing<'a> {
     }
 
     async fn put(&mut self, topic: String, payload: Bytes, retain: bool) -> Result<(), ApiError> {
+        self.right.check_topic(&topic)?;
         let options = PutOptions::default().retain(retain);
         let id = if self.wait == 0 {
             self.node.put(&topic, payload, options).await?

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use axum::{
-    Router,
+    Extension, Router,
     body::Body,
     extract::State,
     http::Uri,
@@ -22,7 +22,9 @@ use banyan_topics::Outcome;
 use futures::stream;
 
 use super::{
-    Shared, body,
+    Shared,
+    access::Right,
+    body,
     error::ApiError,
     json_view, not_allowed, query,
     topics::{
@@ -36,7 +38,12 @@ pub(super) fn routes() -> Router<Shared> {
         .route("/v1/answers/{id}", post(reply).fallback(async || not_allowed("POST")))
 }
 
-async fn ask(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Response, ApiError> {
+async fn ask(
+    State(shared): State<Shared>,
+    Extension(right): Extension<Right>,
+    uri: Uri,
+    body: Body,
+) -> Result<Response, ApiError> {
     let (name, mut options) = (name_in(&uri, "/v1/questions/")?, AskOptions::default());
     for (key, value) in arguments(&uri)? {
         options = match &*key {
@@ -45,6 +52,7 @@ async fn ask(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Respo
             _ => return Err(query::unknown_parameter(&key, "to and timeout")),
         };
     }
+    right.check_question(&name)?;
     let payload = body::payload(body).await?;
     let asked = Instant::now();
     let answers = shared.node.ask_peers(&name, payload, options).await?;
@@ -70,9 +78,15 @@ async fn ask(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Respo
     Ok(json_lines_response(&shared, views))
 }
 
-async fn stream_questions(State(shared): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
+async fn stream_questions(
+    State(shared): State<Shared>,
+    Extension(right): Extension<Right>,
+    uri: Uri,
+) -> Result<Response, ApiError> {
     query::expect_none(&uri)?;
-    let responder = shared.node.answer(&name_in(&uri, "/v1/questions/")?)?;
+    let name = name_in(&uri, "/v1/questions/")?;
+    right.check_question(&name)?;
+    let responder = shared.node.answer(&name)?;
     let views = stream::unfold(responder, async |mut responder| {
         let question = responder.next().await?;
         let view = QuestionView {
@@ -88,7 +102,12 @@ async fn stream_questions(State(shared): State<Shared>, uri: Uri) -> Result<Resp
     Ok(json_lines_response(&shared, views))
 }
 
-async fn reply(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Response, ApiError> {
+async fn reply(
+    State(shared): State<Shared>,
+    Extension(right): Extension<Right>,
+    uri: Uri,
+    body: Body,
+) -> Result<Response, ApiError> {
     let id = name_in(&uri, "/v1/answers/")?;
     let (id, mut failed) = (id.parse().map_err(|_| invalid("id", &id, "the id of the question's line"))?, false);
     for (key, value) in arguments(&uri)? {
@@ -99,11 +118,17 @@ async fn reply(State(shared): State<Shared>, uri: Uri, body: Body) -> Result<Res
         };
     }
     let payload = body::payload(body).await;
-    shared.node.hub().with(|topics, now| match &payload {
-        Ok(reason) if failed => topics.reply(now, id, Err(&String::from_utf8_lossy(reason))),
-        Ok(payload) => topics.reply(now, id, Ok(payload.clone())),
-        // Report the failure at once, so that the asking node does not wait for its timeout.
-        Err(error) => topics.reply(now, id, Err(&error.view.message)),
+    shared.node.hub().with(|topics, now| -> Result<(), ApiError> {
+        if let Some(name) = topics.name_of_question(id) {
+            right.check_question(name.as_str())?;
+        }
+        match &payload {
+            Ok(reason) if failed => topics.reply(now, id, Err(&String::from_utf8_lossy(reason)))?,
+            Ok(payload) => topics.reply(now, id, Ok(payload.clone()))?,
+            // Report the failure at once, so that the asking node does not wait for its timeout.
+            Err(error) => topics.reply(now, id, Err(&error.view.message))?,
+        }
+        Ok(())
     })?;
     payload.map(|_| json_view(Replied { id }))
 }

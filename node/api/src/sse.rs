@@ -146,7 +146,10 @@ impl Feed {
                     }
                     let is_withheld = self.awaits_oldest && self.position.epoch() != Position::FIRST.epoch();
                     let id = if is_withheld { None } else { Some(self.position.to_string()) };
-                    let event = json!({ "schema": "banyan.notice/v1", "data": notice });
+                    let mut event = json!({ "schema": "banyan.notice/v1", "data": notice });
+                    if let Some(severity) = notice.kind.severity() {
+                        event["data"]["severity"] = json!(severity);
+                    }
                     write(&mut batch, event["data"]["notice"].as_str().unwrap_or("unknown"), id.as_deref(), &event);
                 }
             }

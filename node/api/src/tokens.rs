@@ -199,6 +199,7 @@ impl Grant {
         if let Err(error) = self.right.check(request.method(), request.uri().path()) {
             return error.into_response();
         }
+        request.extensions_mut().insert(self.right);
         if let Some(pair) = parameter(request.uri()).map(str::to_owned) {
             *request.uri_mut() = without_parameter(request.uri(), PARAMETER);
             request.extensions_mut().insert(Key(pair));

@@ -16,7 +16,6 @@ PATHS = json.loads((ROOT / "docs/openapi.json").read_text())["paths"]
 READING = """/metrics /livez /readyz /watch /watch/{track} /segments/{track}/{file} /live/{track}.mp4 /live/{track}.ts
     /live/{track}.webm /live/{track}.m3u8 /v1/openapi.json /v1/status /v1/status/topics /v1/peers /v1/peers/{peer}
     /v1/events /v1/repairs /v1/sites /v1/why/{what} /v1/wait/{condition} /v1/topics /v1/tracks /v1/tracks/{track}/tree
-    /v1/problems
     /v1/tracks/{track}/offload /v1/tracks/{track}/lag /v1/tracks/{track}/sites /v1/tracks/{track}/subscribe
     /v1/tracks/{track}/follow /v1/problems"""
 READ = {f"GET {path}" for path in READING.split() if path in PATHS}
@@ -69,6 +68,18 @@ def test_each_token_has_exactly_its_rights(mesh: Mesh) -> None:
         assert admitted(statuses(a, {}, f"?token={token}")) == routes
     shown = json.dumps([a.call("GET", "/v1/config"), a.call("GET", "/v1/log/lines")]) + a.log.read_text()
     assert "0123456789abcde" not in shown
+
+
+def test_the_names_that_nodes_use_among_themselves_are_the_owners(mesh: Mesh) -> None:
+    a = mesh.add("a")
+    for route in (
+        "GET /v1/topics?once=true&filter=%24banyan/%23",
+        "POST /v1/topics/%24banyan/sessions/x",
+        "GET /v1/questions/banyan/lesson/room",
+        "POST /v1/questions/%24banyan/session",
+    ):
+        assert status(tcp(a), route, bearer(FULL)) == 403, route
+    assert status(a.connect(), "GET /v1/topics?once=true&filter=%24banyan/%23", {}) == 200
 
 
 def test_the_password_beside_tokens_only_shows(mesh: Mesh) -> None:

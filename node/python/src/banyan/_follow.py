@@ -88,7 +88,8 @@ class Follower(Reader[Object]):
             self._gap(None, notice["notice"])
 
     def _gap(self, count: int | None, reason: str) -> None:
-        self._queue.append((Gap(self._track, count, reason, self._position), self._position))
+        doubt = reason in ("broken_off", "forgotten")
+        self._queue.append((Gap(self._track, count, reason, self._position, doubt), self._position))
 
     def take(self) -> Object | None:
         if self._queue and time.monotonic() >= self._look_at:

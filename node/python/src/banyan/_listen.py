@@ -52,7 +52,9 @@ class Listener(Reader[Message]):
                 about = heard["topic"], heard["id"], heard["retained"], heard["last_value"], heard["unix_ms"]
                 self._queue.append((Message(payload_of(heard), *about, position), position))
             case "gap":
-                self._queue.append((Gap(name_of(heard["writer"]), heard["count"], heard["reason"], position), position))
+                doubt = heard.get("doubt", False)
+                gap = Gap(name_of(heard["writer"]), heard["count"], heard["reason"], position, doubt)
+                self._queue.append((gap, position))
             case "refused":
                 log.warning("%s is not read for now: a topic has too many readers or writers", name_of(heard["writer"]))
             case "synced":

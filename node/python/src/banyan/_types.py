@@ -36,11 +36,12 @@ class Gap(Exception):
     """Something is missing from a stream at this place. The stream can be read on.
 
     `count` is the number of missing objects or messages. If it is None, the number is unknown and may be 0.
-    `source` is the track, or the node that wrote the messages.
+    `source` is the track, or the node that wrote the messages. With `doubt`, nothing is known to be missing.
     """
 
-    def __init__(self, source: str, count: int | None, reason: str, position: str | None) -> None:
-        super().__init__(source, count, reason, position)
+    def __init__(self, source: str, count: int | None, reason: str, position: str | None, doubt: bool = False) -> None:
+        super().__init__(source, count, reason, position, doubt)
+        self.doubt = doubt
         self.source = source
         self.count = count
         self.reason = reason

@@ -203,7 +203,10 @@ impl Topics {
         !self.noted_writes(source).overlaps(levels) && !self.has_live_row(&source.writer)
     }
 
-    pub(super) fn has_live_row(&self, node: &PeerId) -> bool {
+    /// Whether `node` is live in the peer table.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_live_row(&self, node: &PeerId) -> bool {
         self.rows.get(node) == Some(&Presence::Live)
     }
 

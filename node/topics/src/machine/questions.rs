@@ -313,6 +313,14 @@ impl Topics {
         self.questions.responders.values().any(|responder| responder.name == *name)
     }
 
+    /// The name under which an open question was asked.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn name_of_question(&self, question: u64) -> Option<&Topic> {
+        let open = self.questions.open.get(&question)?;
+        Some(&self.questions.responders.get(&open.responder)?.name)
+    }
+
     /// Removes a responder; its pending questions fail. This node's row still announces that it may answer such
     /// questions, so that a responder that comes and goes causes no gossip.
     pub fn remove_responder(&mut self, now: Now, responder: Handle) {
