@@ -108,8 +108,9 @@ impl Shared {
         }
         let Held::Complete { local, .. } = self.held(package).filter(Held::is_for_all)? else { return None };
         let Content::Sent(mirror, _) = &local.content else { return None };
-        // Without the patterns, a peer would remove what the sender has left out.
-        if mirror.wishes.name.is_empty() {
+        // Without the patterns, a peer would remove what the sender has left out. After this clock was set back, the
+        // sending would pass for the newest.
+        if mirror.wishes.name.is_empty() || mirror.begun_ms > now_ms() {
             return None;
         }
         let mut wishes = Wishes { begun_ms: Some(mirror.begun_ms), ..mirror.wishes.clone() };

@@ -81,7 +81,7 @@ impl Shared {
                     continue;
                 }
                 Some((_, mirror)) if self.may_update(&candidate, &mirror).await => candidate.is_update = true,
-                None if !is_here => {}
+                None if !is_here && self.is_accepted(&candidate).await => {}
                 Some(_) | None => continue,
             }
             if sendings.newest.as_ref().is_none_or(|newest| newest.wishes.begun_ms < candidate.wishes.begun_ms) {
@@ -124,10 +124,12 @@ impl Shared {
 
     /// Whether the sender of `candidate` could have sent it here itself, or has sent what `mirror` holds.
     async fn may_update(self: &Arc<Self>, candidate: &Candidate, mirror: &Mirror) -> bool {
+        sender_of(mirror).as_ref() == Some(&candidate.heading.sender) || self.is_accepted(candidate).await
+    }
+
+    /// Whether this library would take `candidate` from its sender.
+    async fn is_accepted(self: &Arc<Self>, candidate: &Candidate) -> bool {
         let sender = &candidate.heading.sender;
-        if sender_of(mirror).as_ref() == Some(sender) {
-            return true;
-        }
         let (authors, _) = self.ask_authors(candidate.version.package, &candidate.version.peers).await;
         authors.iter().any(|author| Sender::of_peer(author.peer) == *sender && self.accept.permits(&author.peer))
     }

@@ -35,6 +35,7 @@ pub(super) fn plan(
 ) -> Result<Option<Update>, LibraryError> {
     match to.root.library.plan(to.at(), (&coming.receipt, made), known, &mut |_| keep_going()) {
         Ok(Ok(update)) => {
+            to.check_parts(coming, update.overlaps())?;
             match update.overlaps().iter().map(|top| &to.inner[top]).find(|part| coming.is_older_than(part)) {
                 Some(newer) => Err(superseded(&to.root, newer)),
                 None => Ok(Some(update)),
@@ -103,6 +104,9 @@ impl Shared {
         let (shared, running, known, at) = (Arc::clone(self), Arc::clone(job), coming.clone(), to.clone());
         let touch_up = move |root: &Root| {
             let keep_going = || !running.cancel.is_cancelled() && !shared.stop.is_cancelled();
+            // Another sending may have had its turn meanwhile.
+            let again = at.chosen_again(&shared.writable_roots()?, &known)?;
+            let Some(at) = again.filter(|to| to.has_had(&known)) else { return Ok(None) };
             let update = plan(&known, &at, made, (&mut Survey::default(), None), &keep_going)?;
             let Some(update) = update.filter(Update::is_shallow) else { return Ok(None) };
             let is_change = update.changes().is_any();

@@ -47,10 +47,8 @@ impl Destination {
 
     /// Chooses among `roots`, which are not empty. Fails if the place is not open to `coming`. Blocks.
     pub(super) fn choose(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
-        if !coming.attributes().was_pushed() {
-            return Self::of_fetched(roots, coming);
-        }
         let to = match &coming.wishes().into {
+            _ if !coming.attributes().was_pushed() => Self::of_fetched(roots, coming)?,
             Some(into) => Self::within(roots, into, coming)?,
             None => Self::by_name(roots, coming)?,
         };
@@ -71,6 +69,21 @@ impl Destination {
         let is_users = self.earlier.is_none() && self.is_occupied;
         if is_users && !coming.wishes().adopt && !unfetched.is_most_of(&coming.receipt.manifest) {
             return Err(self.stranger(coming));
+        }
+        Ok(())
+    }
+
+    /// Fails if one of the inner mirrors at `tops` is something else from another sender.
+    pub(super) fn check_parts(&self, coming: &Coming, tops: &[String]) -> Result<(), LibraryError> {
+        for top in tops {
+            if coming.wishes().adopt || self.earlier.as_ref().is_some_and(|earlier| earlier.has(top)) {
+                continue;
+            }
+            let part = &self.inner[top];
+            let site = Site { top: part.site.top.clone(), inner: path_of(&self.site.inner, top) };
+            if sender_of(part).as_ref() != Some(&coming.sender) && !part.is_akin(&site, &coming.receipt.manifest) {
+                return Err(Self { site, ..self.clone() }.stranger(coming));
+            }
         }
         Ok(())
     }

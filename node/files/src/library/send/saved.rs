@@ -172,7 +172,10 @@ impl Shared {
         order.order.wishes.begun_ms.get_or_insert((order.begun_s as i64).saturating_mul(1000));
         let mut order = order.remainder(now_s()).ok_or(late)?;
         let relist = move || {
-            order.listing = order.listing.again(&order.wishes.excludes, &mut order.removal)?;
+            // Only a kept offer follows its source. Any other sending is what the user has seen listed.
+            if order.keep_offering.is_some() {
+                order.listing = order.listing.again(&order.wishes.excludes, &mut order.removal)?;
+            }
             Ok(order)
         };
         let sending = Arc::new(self.prepare(self.blocking(relist).await?, None, Some(saved)).await?);

@@ -14,24 +14,23 @@ pub(super) fn users_files(manifest: &Manifest) -> impl Iterator<Item = usize> {
 }
 
 impl Mirror {
-    /// Whether at least half of the files of `manifest`, or of this mirror, have their path or their content in the other.
+    /// Whether at least half of the files of this mirror have their path or their content in `manifest`.
     /// `site` is where the manifest would lie.
     #[must_use]
     pub fn is_akin(&self, site: &Site, manifest: &Manifest) -> bool {
         let held: Vec<&Item> =
             self.entries.values().map(|entry| &entry.item).filter(|item| matches!(item, Item::File(..))).collect();
         let contents: BTreeSet<&Item> = held.iter().copied().collect();
-        let (mut files, mut common) = (0, 0);
+        let mut common = 0;
         for file in users_files(manifest).map(|file| &manifest.files()[file]) {
             let at_path = site.path(file.path.as_str()).and_then(|path| self.entries.get(path));
-            files += 1;
             if at_path.is_some_and(|entry| entry.item != Item::Folder)
                 || (file.size > 0 && contents.contains(&Item::File(file.size, file.root)))
             {
                 common += 1;
             }
         }
-        held.is_empty() || (common > 0 && 2 * common >= files.min(held.len()))
+        2 * common >= held.len()
     }
 }
 

@@ -196,7 +196,7 @@ impl<S: Store> Library<S> {
     /// the files that a download has left out. Without it, every file that is right stays. `inner` has the mirrors within
     /// this one.
     ///
-    /// Only a sending that was pushed is refused: the user has asked for any other.
+    /// Only a sending that was pushed, or is caught up with by its name, is refused: the user has asked for any other by its id.
     ///
     /// # Errors
     /// [`TransactionError::Incomplete`] if a file that was found has changed. Also if the sending is not valid, `progress`

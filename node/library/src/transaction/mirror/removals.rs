@@ -58,7 +58,8 @@ impl<S: Store> Planner<'_, S> {
         });
         let coming = self.tree.wanted.iter().map(|(path, wanted)| (path.clone(), (wanted.item.clone(), None)));
         let plan = Plan::new(&compared.collect(), &coming.collect(), removal);
-        if attributes.was_pushed()
+        let is_catching_up = !is_repair && !self.wishes.name.is_empty();
+        if (attributes.was_pushed() || is_catching_up)
             && removal == Removal::Guarded
             && let Some(refusal) = plan.refusal(is_other_source)
         {
