@@ -251,7 +251,9 @@ impl Follower<'_> {
         match record {
             Record::Object { id, payload } => {
                 self.output.write(id, payload).await;
-                self.awaits_oldest = false;
+                if std::mem::take(&mut self.awaits_oldest) && id > 0 && self.args.output.is_some() {
+                    eprintln!("warning: the first {id} objects of {} are no longer kept", self.track);
+                }
                 // The header of a video has smaller ids than the position.
                 let Some(reached) = self.reached else { return };
                 self.reached = Some(reached.max(Position::new(reached.epoch(), id.saturating_add(1))));

@@ -149,7 +149,7 @@ impl Core {
     fn has_ended_here(&self, track: &Track) -> bool {
         let Some(line) = TrackName::new(&track.track).ok().and_then(|name| self.line_of(&name)) else { return false };
         let state = line.lock();
-        state.end().is_some() && !state.is_interrupted()
+        state.is_resting() || state.end().is_some() && !state.is_interrupted()
     }
 
     /// Whether the publication `epoch` is over without an end: its publisher was interrupted, or its node is gone.

@@ -89,12 +89,18 @@ impl DiskFile {
     /// Opens or creates a position file, and locks it. Fails with [`io::ErrorKind::WouldBlock`] if another process has it.
     pub fn lock(path: &Path) -> io::Result<Self> {
         let (folder, name) = DiskFolder::of(path)?;
-        let opened = folder.open_lasting(&name, OpenOptions::new().write(true).truncate(false))?;
-        match opened.file.try_lock() {
-            Err(fs::TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
-            // A file system without locks is no reason to refuse.
-            Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(opened),
+        let mut opened = folder.open_lasting(&name, OpenOptions::new().write(true).truncate(false))?;
+        // A file system without locks is no reason to refuse.
+        if let Err(fs::TryLockError::WouldBlock) = opened.file.try_lock() {
+            return Err(io::ErrorKind::WouldBlock.into());
         }
+        // A position file has its full size. A shorter one may be a user's file that was named by mistake.
+        let full = 2 * super::note::SLOT_BYTES;
+        let bytes = opened.read_at(0, full)?;
+        if bytes.len() < full && !bytes.trim_ascii().is_empty() {
+            fs::write(folder.0.join(format!("{name}.before")), bytes)?;
+        }
+        Ok(opened)
     }
 }
 

@@ -11,7 +11,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{File, hash};
 
 /// The size of a slot, in bytes. Only its first line is written.
-const SLOT_BYTES: usize = 8 * 1024;
+pub(super) const SLOT_BYTES: usize = 8 * 1024;
 
 /// What a position file held when it was opened.
 #[derive(Debug)]

@@ -170,7 +170,10 @@ fn a_signal_pauses_a_feed_and_only_a_kill_leaves_doubt_but_neither_counts_as_an_
         input.write_all((lines(first..first + 10) + "half").as_bytes()).expect("it is taken");
         got_up_to(&sink, first + 10);
         assert!(!follower.said().contains("warning"), "{}", follower.said());
-        if !is_killed {
+        if is_killed {
+            // Before its input ends.
+            drop(publisher);
+        } else {
             assert_eq!((publisher.stop(), publisher.said()), (Some(0), String::new()), "{flags}");
         }
     }

@@ -83,7 +83,9 @@ impl School {
     pub(super) fn open() -> Self {
         let listen = || TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let camera = UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a port is free");
-        let hub_port = listen().local_addr().expect("it is bound").port();
+        // Below the ports that systems hand out, so that no other test gets it while the hub restarts.
+        let mut ports = std::iter::repeat_with(|| fastrand::u16(23_000..32_000));
+        let hub_port = ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("a port is free");
         let mut school = Self {
             publisher: None,
             follower: None,
@@ -216,7 +218,7 @@ impl School {
 
     pub(super) fn restart_publisher(&mut self) {
         if let Some(mut publisher) = self.publisher.take() {
-            assert_eq!(publisher.finish(), Some(0), "the publisher");
+            assert_eq!(publisher.stop(), Some(0), "the publisher");
         }
         let words = ["publish", "logs/app", "--framing", "lines", "--mode", "reliable", "--keep", "10m", "--reconnect"];
         self.publisher = Some(self.spawn(SOURCE, &words, Stdio::null()));
