@@ -114,7 +114,9 @@ def test_tokens_follow_their_file_and_streams_end_with_them(mesh: Mesh) -> None:
     until("the error is told", lambda: "line 1" in a.log.read_text())
     assert status(tcp(a), "GET /v1/status", bearer(FULL)) == 200 and new not in a.log.read_text()
     a.tokens.unlink()
-    until("no token is left", lambda: status(tcp(a), "GET /v1/status", bearer(FULL)) == 401)
+    # An answer that is under way at that moment would be cut off.
+    until("no token is left", lambda: "tokens=0" in a.log.read_text())
+    assert status(tcp(a), "GET /v1/status", bearer(FULL)) == 401
 
 
 @pytest.mark.parametrize(("text", "mode"), [("short\n", 0o600), (f"{FULL}\n{FULL} read-only\n", 0o600), (FULL, 0o644)])

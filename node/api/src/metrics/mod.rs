@@ -129,9 +129,7 @@ fn register_mesh(registry: &mut Registry, figures: &Figures, problems: &[Problem
 fn register_problems(registry: &mut Registry, problems: &[Problem]) {
     let family = Family::<[(&'static str, String); 3], Gauge>::default();
     for Problem { kind, subject, severity, .. } in problems {
-        // The encoder writes a value as it is, and a subject may be any path.
-        let subject = subject.replace('\\', r"\\").replace('"', r#"\""#);
-        let labels = [("kind", kind.clone()), ("subject", subject), ("severity", severity.name().to_owned())];
+        let labels = [("kind", kind.clone()), ("subject", subject.clone()), ("severity", severity.name().to_owned())];
         family.get_or_create(&labels).set(1);
     }
     registry.register("problem", "1 for each problem that the node lists", family);

@@ -122,8 +122,8 @@ fn a_follower_on_a_restarted_node_waits_for_the_former_peers() {
     until("the node has had time to find its mesh", || {
         node.json(&["status"]).is_some_and(|status| status["uptime_s"].as_u64() > Some(4))
     });
-    let status = String::from_utf8_lossy(&node.run(&["status"]).stdout).into_owned();
-    assert!(status.contains("whose holder is out of reach"), "{status}");
+    let checkup = String::from_utf8_lossy(&node.run(&["doctor"]).stdout).into_owned();
+    assert!(checkup.contains("whose holder is out of reach"), "{checkup}");
     let lag = node.json(&["tree", "feed", "--lag"]).expect("it answers");
     assert_eq!(lag["members"][0]["behind_objects"], 10, "{lag}");
     other.signal("CONT");
