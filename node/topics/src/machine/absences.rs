@@ -64,7 +64,7 @@ impl Topics {
         }
         let Some(mut interest) = self.interests.remove(&id) else { return };
         let is_own = sender == absence.source.writer;
-        let is_missed = if !interest.is_told_of_absences() || self.is_dismissed(absence.source) {
+        let is_missed = if !interest.is_told_of_absences() || !is_own && self.is_dismissed(absence.source) {
             false
         } else if is_own && absence.keeps != Levels::NONE {
             // The writer speaks of values that it has lost.

@@ -375,7 +375,8 @@ impl Topics {
         let age = |value: &Message| self.age_of_stamp(value).min(now - value.born);
         let mut old: Vec<_> = self.values.below("", None).map(|entry| &entry.message).collect();
         old.retain(|value| value.is_void(now) && age(value) > micros(self.config.removal_age));
-        old.sort_by_key(|value| age(value));
+        // Every ended MQTT session leaves removals, which must not push out those of users' values.
+        old.sort_by_key(|value| (Class::of(value.topic()) != Class::Value, age(value)));
         let (mut bytes, mut forgotten) = (0, BTreeSet::new());
         for removal in old {
             let is_kept = Class::of(removal.topic()) != Class::Record;

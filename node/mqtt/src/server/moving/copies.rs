@@ -161,6 +161,8 @@ impl Server {
 
     /// Makes the copy of the session that has `record` a session of this server. Returns its client, if there is a usable copy.
     pub(crate) fn adopt_copy(&mut self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Arc<str>> {
+        // Without failover no copy is kept current, or removed.
+        self.failover.as_ref()?;
         let Spare { mut unpacked, .. } =
             self.copies.spares.remove(record).or_else(|| self.read_copy(topics, now, record))?;
         let client = Arc::clone(&unpacked.session.client);
@@ -231,7 +233,17 @@ impl Session {
             out.number(VERSION).bytes(holder.unwrap_or(me).key_bytes()).number(self.connection.is_some());
             out.bytes(&*self.client);
             // Every server gets the copy, so it has only what the rules let a node without tags or rights read.
-            self.pack(topics, now, PeerId::from_key_bytes([0; 32]), &Backlogs::new(), &mut out);
+            let nobody = PeerId::from_key_bytes([0; 32]);
+            // Deliveries that not every node may read are left out, so a session that goes on from the copy is broken.
+            let mut sent = self.in_flight.iter().filter(|sent| sent.qos > 0).filter_map(|sent| sent.message.as_ref());
+            let lacks = !topics.is_broken(self.listener) && sent.any(|sent| !topics.may_read(nobody, sent.topic()));
+            if lacks {
+                topics.set_broken(self.listener);
+            }
+            self.pack(topics, now, nobody, &Backlogs::new(), &mut out);
+            if lacks {
+                topics.take_broken(self.listener);
+            }
             if topics.put_copy(now, topic.clone(), out.finish().into(), holder.is_none()).is_ok() {
                 return topics.value(&topic).cloned();
             }
