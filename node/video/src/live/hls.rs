@@ -98,6 +98,7 @@ impl Playlist {
     /// Segments a track until it ends or the requests stop.
     async fn run(&self, mut source: Source) {
         let mut follower = Follower::default();
+        let mut share = None;
         loop {
             let idle = self.lock().last_request + IDLE_TIMEOUT;
             let event = tokio::select! {
@@ -116,7 +117,9 @@ impl Playlist {
                 self.ready.send_replace(true);
                 return;
             }
-            if matches!(event, SourceEvent::Clear) {
+            // The guests of a lesson must not see what came before it.
+            let begins_share = source.is_share() && share.replace(source.epoch()) != Some(source.epoch());
+            if begins_share || matches!(event, SourceEvent::Clear) {
                 state.segments.clear();
             }
             state.segments.take_from(&mut follower);
