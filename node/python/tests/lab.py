@@ -19,6 +19,7 @@ PROGRAM = os.environ.get("TESTED_BANYAN", str(ROOT / "target/debug/banyan"))
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("BANYAN_")}
 FULL, READ_ONLY = "full-0123456789abcdef", "read-0123456789abcdef"
 PATIENCE_S = 90
+GIVEN_PORTS: set[int] = set()
 
 
 def until(what: str, holds: Callable[[], object]) -> None:
@@ -43,7 +44,9 @@ def free_port() -> int:
                 probe.bind(("127.0.0.1", port))
             except OSError:
                 continue
-        return port
+        if port not in GIVEN_PORTS:
+            GIVEN_PORTS.add(port)
+            return port
 
 
 def example(name: str) -> str:

@@ -82,6 +82,7 @@ def test_a_gap_is_raised_in_its_place_and_a_position_file_goes_on(mesh: Mesh) ->
                 raise KeyError
             with pytest.raises(banyan.Error, match="another reader"):
                 node.follow("t", position_file=file)
+        until("the node knows of the break", lambda: a.call("GET", "/v1/tracks")["tracks"][0]["state"] != "live")
         with node.publish("t", keep="10m") as publisher, node.follow("t", position_file=file) as objects:
             publisher.send(bytearray(b"d"))
             assert [next(objects).text, next(objects).text] == ["b", "c"]

@@ -349,6 +349,11 @@ fn invitation_opens_one_lesson_at_every_node_and_nothing_else() {
         let (_, head) = request(&address, &link, "");
         assert!(head.starts_with("HTTP/1.1 403") && !head.contains("authenticate"), "{head}");
         teacher.stop("");
+        until("the server knows that the track is free", || {
+            let [here, there] =
+                [stage, &server].map(|it| it.node.json(&["tracks"]).unwrap_or_default()["tracks"][0].clone());
+            there["state"] != "live" && there["epoch"] == here["epoch"]
+        });
     }
 }
 

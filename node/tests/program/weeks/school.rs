@@ -82,8 +82,9 @@ pub(super) struct School {
 impl School {
     pub(super) fn open() -> Self {
         let listen = || TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let camera = UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a port is free");
-        // Below the ports that systems hand out, so that no other test gets it while the hub restarts.
+        // Below the ports that systems hand out, so that no other test gets them while the hub restarts.
+        let mut cameras = std::iter::repeat_with(|| SocketAddr::from(([127, 0, 0, 1], fastrand::u16(20_000..22_000))));
+        let camera = cameras.find(|address| UdpSocket::bind(address).is_ok()).expect("a port is free");
         let mut ports = std::iter::repeat_with(|| fastrand::u16(23_000..32_000));
         let hub_port = ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("a port is free");
         let mut school = Self {
