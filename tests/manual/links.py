@@ -53,7 +53,7 @@ def links(page: Path) -> Iterator[tuple[int, Path, str]]:
 
 
 def unlisted_problems() -> Iterator[str]:
-    declared = set()
+    declared: set[tuple[str, str]] = set()
     for name in git("ls-files", "--cached", "--others", "--exclude-standard", "node/*/src/*.rs", "node/src/*.rs"):
         if (ROOT / name).exists():
             found = re.findall(r'Kind::(harm|doubt|loss)\("(?!test_)(\w+)"', (ROOT / name).read_text())
