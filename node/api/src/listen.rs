@@ -29,7 +29,7 @@ use super::{
     error::ApiError,
     query, sse,
     topics::{
-        Labels, arguments, invalid, json_lines_response, parse_duration, parse_flag, payload_view, until_stopped,
+        Ids, Labels, arguments, invalid, json_lines_response, parse_duration, parse_flag, payload_view, until_stopped,
         write_json_line,
     },
 };
@@ -89,6 +89,7 @@ pub(super) async fn listen(
     let reading = Listening {
         node: shared.node.clone(),
         listener,
+        ids: Ids::default(),
         filters,
         labels: Labels::default(),
         has_events,
@@ -138,6 +139,7 @@ struct Resumption {
 struct Listening {
     node: Node,
     listener: Listener,
+    ids: Ids,
     filters: Vec<Filter>,
     labels: Labels,
     has_events: bool,
@@ -183,7 +185,7 @@ impl Listening {
         match item {
             Some(Item::Message(message)) => self.handle_message(message).await,
             Some(Item::Value(value)) if self.has_had(&value) => {}
-            Some(Item::Value(value)) => self.write("message", self.view(&value, true)),
+            Some(Item::Value(value)) => self.write_message(&value, true),
             Some(Item::Synced { unreached }) => {
                 for writer in self.resumption.take().unwrap_or_default().expired {
                     self.write_gap(writer, None, GapReason::Expired, false).await;
@@ -231,7 +233,7 @@ impl Listening {
         if self.has_events {
             self.bookmark.take(id, now_ms());
         }
-        self.write("message", self.view(&message, false));
+        self.write_message(&message, false);
         if self.has_events {
             self.newest = Some((message, Instant::now()));
         }
@@ -271,16 +273,17 @@ impl Listening {
         now_ms().saturating_sub(self.node.hub().with(|topics, _| topics.age(message)).as_millis() as u64)
     }
 
-    fn view(&self, message: &Message, last_value: bool) -> Heard {
-        Heard::Message {
+    fn write_message(&mut self, message: &Message, last_value: bool) {
+        let heard = Heard::Message {
             topic: message.topic().to_string(),
-            id: message.id().to_string(),
+            id: self.ids.text(message.id()),
             content: payload_view(message.payload()),
             retained: message.is_retained(),
             last_value,
             // The stamp of a will ranks it among other values, and is the time at which its client connected.
             unix_ms: if message.is_will() { self.written_ms(message) } else { message.unix_us() / 1000 },
-        }
+        };
+        self.write("message", heard);
     }
 
     async fn write_gap(&mut self, writer: PeerId, count: Option<u64>, reason: GapReason, is_certain: bool) {

@@ -24,7 +24,7 @@ use super::{
     body,
     error::ApiError,
     json_view, query,
-    topics::{Labels, arguments, invalid, name_in, parse_duration, parse_flag},
+    topics::{Ids, Labels, arguments, invalid, name_in, parse_duration, parse_flag},
 };
 
 /// The default timeout for other nodes to acknowledge a written message.
@@ -41,6 +41,7 @@ struct Writing<'a> {
     /// The number of other nodes that must confirm each message, and the time that they have.
     wait: usize,
     patience: Duration,
+    ids: Ids,
     written: Vec<Written>,
     receipts: Vec<Receipts>,
 }
@@ -99,8 +100,16 @@ fn too_large() -> ApiError {
 }
 
 impl<'a> Writing<'a> {
-    const fn new(node: &'a Node, right: Right) -> Self {
-        Self { node, right, wait: 0, patience: RECEIPTS_TIMEOUT, written: Vec::new(), receipts: Vec::new() }
+    fn new(node: &'a Node, right: Right) -> Self {
+        Self {
+            node,
+            right,
+            wait: 0,
+            patience: RECEIPTS_TIMEOUT,
+            ids: Ids::default(),
+            written: Vec::new(),
+            receipts: Vec::new(),
+        }
     }
 
     /// Takes a query parameter. `known` lists those of the route.
@@ -140,7 +149,7 @@ impl<'a> Writing<'a> {
             self.receipts.push(receipts);
             id
         };
-        self.written.push(Written { topic, id: id.to_string(), receipts: Vec::new() });
+        self.written.push(Written { topic, id: self.ids.text(id), receipts: Vec::new() });
         Ok(())
     }
 

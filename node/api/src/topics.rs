@@ -18,7 +18,7 @@ use banyan_proto::views::{
 };
 use banyan_runtime::{Node, unstable::NodeExt};
 use banyan_system::text::{self, percent_decode};
-use banyan_topics::TopicError;
+use banyan_topics::{MessageId, TopicError};
 use data_encoding::BASE64;
 use futures::{Stream, StreamExt, stream};
 
@@ -75,6 +75,24 @@ pub(super) fn view(node: &Node) -> TopicsView {
         answered: stats.answered,
         responders: stats.responders,
         mqtt_clients: clients::connected(node),
+    }
+}
+
+/// Writes the ids of messages. It keeps the text of the last writer, whose Base58 costs a third of all work on a small message.
+#[derive(Default)]
+pub(super) struct Ids {
+    writer: Option<PeerId>,
+    writer_text: String,
+}
+
+impl Ids {
+    /// The same as `id.to_string()`.
+    pub(super) fn text(&mut self, id: MessageId) -> String {
+        if self.writer != Some(id.writer) {
+            self.writer = Some(id.writer);
+            self.writer_text = id.writer.to_string();
+        }
+        format!("{}:{}:{}", self.writer_text, id.epoch, id.number)
     }
 }
 
@@ -218,5 +236,23 @@ impl From<TopicError> for ApiError {
             _ => (StatusCode::SERVICE_UNAVAILABLE, "shutting_down", "start it again with `banyan run`"),
         };
         Self::new(status, code, error.to_string(), hint)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use banyan_topics::{Draft, Message, Topic};
+
+    use super::*;
+
+    #[test]
+    fn the_text_of_an_id_does_not_depend_on_the_ids_before() {
+        let mut id = Message::unlogged(Draft::new(Topic::new("a").expect("valid"), "".into())).id();
+        let mut ids = Ids::default();
+        for (number, writer) in (0..).zip([1, 1, 2, 1]) {
+            id.writer = PeerId::from_key_bytes([writer; 32]);
+            id.number = number;
+            assert_eq!(ids.text(id), id.to_string());
+        }
     }
 }
