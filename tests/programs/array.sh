@@ -3,8 +3,9 @@
 #
 #   tests/programs/array.sh [path to banyan] [MEGABYTES] [MBIT] [RECEIVERS]        default: 1000 100 11
 #
-# It fails if an array differs. It prints the time beside that of one copy (the goal is 1.25 times), and the peak memory beside the
-# array's size (the goal is twice). Needs root, a release build, idle cores, and the Python that node/python/check makes.
+# It fails if an array differs. It prints the time beside that of one copy (the goal is 1.25 times), and the peak memory of programs
+# and of nodes beside the array's size (the goal is twice).
+# Needs root, a release build, idle cores, and the Python that node/python/check makes.
 set -euo pipefail
 here=$(realpath "$(dirname "$0")")
 source "$here/../netns/hosts.sh"
@@ -31,6 +32,15 @@ for host in $(seq 2 $((receivers + 1))); do
     [[ $got == "$sum" ]] || fail "the array of host $host differs"
     ((peak < memory)) || memory=$peak
 done
-awk -v s="$seconds" -v mb="$megabytes" -v mbit="$mbit" -v memory="$memory" 'BEGIN {
-    printf "%.1f s, %.2f times one copy; at most %d MB in a Python process, %.2f times the array\n", s, s * mbit / 8 / mb, memory, memory / mb
+node_memory=0
+for host in $(seq $((receivers + 1))); do
+    for process in $(ip netns pids "h$host"); do
+        [[ /proc/$process/exe -ef $banyan ]] || continue
+        peak=$(awk '/^VmHWM/ { print int($2 * 1024 / 1e6) }' "/proc/$process/status")
+        ((peak < node_memory)) || node_memory=$peak
+    done
+done
+awk -v s="$seconds" -v mb="$megabytes" -v mbit="$mbit" -v program="$memory" -v node="$node_memory" 'BEGIN {
+    printf "%.1f s, %.2f times one copy\n", s, s * mbit / 8 / mb
+    printf "at most %d MB in a Python process, %.2f times the array; %d MB in a node, %.2f times\n", program, program / mb, node, node / mb
 }'

@@ -11,7 +11,7 @@ PART_BYTES = 256 * 1024
 
 
 def report(array: bytearray, *more: object) -> None:
-    print(zlib.crc32(array), resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1000, *more, flush=True)
+    print(zlib.crc32(array), resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024 // 10**6, *more, flush=True)
 
 
 def send(megabytes: int, receivers: int) -> None:

@@ -1,4 +1,4 @@
-"""Messages of 100 bytes from one Python process to another, by a track, by a topic, and by nats-py.
+"""Messages of 100 bytes from one Python process to another, by a track, by a topic, and by both ways of nats-py.
 
     target/python/bin/python tests/programs/rates.py [path to banyan] [MESSAGES]
 
@@ -18,6 +18,7 @@ from collections.abc import Iterator
 
 import banyan
 import nats
+from nats.aio.msg import Msg
 
 PAYLOAD = bytes(range(128, 228))
 
@@ -37,7 +38,7 @@ def running(*words: str, output: int = subprocess.DEVNULL) -> Iterator[subproces
 
 
 async def send(kind: str, address: str, count: int) -> None:
-    if kind == "nats-py":
+    if kind.startswith("nats-py"):
         client = await nats.connect(address)
         print(time.time())
         for _ in range(count):
@@ -56,16 +57,30 @@ async def send(kind: str, address: str, count: int) -> None:
                     await publisher.send(PAYLOAD)
 
 
+async def receive_by_nats(has_callback: bool, address: str, count: int) -> None:
+    is_done = asyncio.Event()
+
+    async def take(message: Msg) -> None:
+        nonlocal count
+        if message.data == PAYLOAD and (count := count - 1) == 0:
+            print(time.time(), flush=True)
+            is_done.set()
+
+    client = await nats.connect(address)
+    subscription = await client.subscribe("rate", cb=take if has_callback else None, pending_msgs_limit=count)
+    await client.flush()
+    print("ready", flush=True)
+    if not has_callback:
+        async for message in subscription.messages:
+            await take(message)
+            if is_done.is_set():
+                break
+    await is_done.wait()
+
+
 async def receive(kind: str, address: str, count: int) -> None:
-    if kind == "nats-py":
-        client = await nats.connect(address)
-        subscription = await client.subscribe("rate", pending_msgs_limit=count)
-        await client.flush()
-        print("ready", flush=True)
-        async for _ in subscription.messages:
-            if (count := count - 1) == 0:
-                return print(time.time(), flush=True)
-        return
+    if kind.startswith("nats-py"):
+        return await receive_by_nats(kind.endswith("callback"), address, count)
     async with (
         banyan.AsyncNode(address) as node,
         node.listen("rate") if kind == "topic" else node.follow("rate") as items,
@@ -95,7 +110,8 @@ def main(program: str = "target/release/banyan", count: str = "200000") -> None:
         subprocess.run([program, "wait", "peers=1", "--socket", b, "--timeout", "30"], check=True)
         server = f"nats://127.0.0.1:{nats_port}"
         print("| by | messages a second |\n|---|---|")
-        for kind, sender, receiver in (("nats-py", server, server), ("track", a, b), ("topic", a, b)):
+        for kind in ("nats-py, a loop", "nats-py, a callback", "track", "topic"):
+            sender, receiver = (server, server) if kind.startswith("nats-py") else (a, b)
             print(f"| {kind} | {measure(kind, sender, receiver, int(count)):,.0f} |", flush=True)
 
 
