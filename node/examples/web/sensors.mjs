@@ -3,16 +3,25 @@
 //   node sensors.mjs                                                            on the machine's socket
 //   BANYAN_URL=http://localhost:7070 BANYAN_TOKEN=… node sensors.mjs            on an HTTP port
 
+import { existsSync } from 'node:fs';
 import http from 'node:http';
 import { json } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-const { BANYAN_URL, BANYAN_TOKEN, BANYAN_SOCKET, XDG_RUNTIME_DIR } = process.env;
-const socketPath = BANYAN_URL ? undefined : BANYAN_SOCKET || `${XDG_RUNTIME_DIR}/banyan/default.sock`;
+const { BANYAN_URL, BANYAN_TOKEN, BANYAN_SOCKET, BANYAN_MESH, XDG_RUNTIME_DIR } = process.env;
+
+/** The socket of the user's own node, or else that of the service. */
+function findSocket() {
+  const name = `${BANYAN_MESH || 'default'}.sock`;
+  const runtime = [XDG_RUNTIME_DIR, `/run/user/${process.geteuid()}`].find((folder) => folder && existsSync(folder));
+  const own = runtime ? `${runtime}/banyan/${name}` : `/tmp/banyan-${process.geteuid()}/${name}`;
+  return existsSync(own) ? own : `/run/banyan/${name}`;
+}
 
 class Refusal extends Error {}
 
 async function request(method, path, headers, body) {
+  const socketPath = BANYAN_URL ? undefined : BANYAN_SOCKET || findSocket();
   if (BANYAN_TOKEN) headers = { ...headers, authorization: `Bearer ${BANYAN_TOKEN}` };
   const response = await new Promise((resolve, reject) => {
     // A stream has a heartbeat, so silence means that the node is gone.
@@ -52,5 +61,5 @@ await json(await request('POST', '/v1/topics', {}, JSON.stringify({ messages }))
 
 for await (const [name, data] of events('/v1/topics?filter=sensors/+/temperature')) {
   if (name === 'message') console.log(`${data.topic} = ${data.payload}`);
-  if (name === 'gap') console.error(`messages of ${data.writer.label} may be missing`);
+  if (name === 'gap') console.error(`messages of ${data.writer.label} ${data.doubt ? 'may be' : 'are'} missing`);
 }

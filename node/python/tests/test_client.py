@@ -3,14 +3,11 @@
 import asyncio
 import itertools
 import os
-import subprocess
-import sys
 import threading
-from pathlib import Path
 
 import banyan
 import pytest
-from lab import ENVIRONMENT, FULL, READ_ONLY, Mesh, until
+from lab import FULL, READ_ONLY, Mesh, until
 
 
 def test_any_name_and_payload_comes_through_a_topic(mesh: Mesh) -> None:
@@ -70,7 +67,7 @@ def test_a_batch_says_how_far_it_has_come(mesh: Mesh) -> None:
     assert b'"topic":"a b/c"' in client.getresponse().read()
 
 
-def test_a_gap_is_raised_in_its_place_and_a_position_file_goes_on(mesh: Mesh) -> None:
+def test_a_doubt_is_told_in_its_place_and_a_position_file_goes_on(mesh: Mesh, caplog: pytest.LogCaptureFixture) -> None:
     a = mesh.add("a")
     file = mesh.folder / "position"
     with banyan.Node(a.socket) as node:
@@ -86,13 +83,34 @@ def test_a_gap_is_raised_in_its_place_and_a_position_file_goes_on(mesh: Mesh) ->
         with node.publish("t", keep="10m") as publisher, node.follow("t", position_file=file) as objects:
             publisher.send(bytearray(b"d"))
             assert [next(objects).text, next(objects).text] == ["b", "c"]
-            with pytest.raises(banyan.Gap, match="broken_off"):
-                next(objects)
+            assert "broken_off" not in caplog.text
             assert next(objects).text == "d"
+            assert "something may be missing from t" in caplog.text and "broken_off" in caplog.text
+            gaps: list[banyan.Gap] = []
+            with node.follow("t", start="oldest", on_gap=gaps.append) as again:
+                assert [each.text for each in itertools.islice(again, 4)] == ["a", "b", "c", "d"]
+            assert [(gap.reason, gap.doubt) for gap in gaps] == [("broken_off", True)]
         file.write_text("my notes\n")
         with pytest.raises(banyan.Error, match="no position"):
             node.follow("t", position_file=file)
         assert file.read_text() == "my notes\n"
+
+
+def test_a_loss_is_raised_at_one_start_only(mesh: Mesh) -> None:
+    a = mesh.add("a")
+    file = mesh.folder / "position"
+    with banyan.Node(a.socket) as node:
+        with node.publish("t", keep="10m") as publisher, node.follow("t", start="oldest", position_file=file) as first:
+            publisher.send("a")
+            assert next(first).text == "a"
+        with node.publish("t", keep="1k") as publisher:
+            # More than any ring holds.
+            for _ in range(80):
+                publisher.send(bytes(2**20))
+        with pytest.raises(banyan.Gap) as lost, node.follow("t", position_file=file) as objects:
+            next(objects)
+        assert lost.value.count and not lost.value.doubt
+        assert next(node.follow("t", position_file=file)).id == lost.value.count
 
 
 def test_asyncio_publishes_follows_asks_and_answers(mesh: Mesh) -> None:
@@ -143,15 +161,3 @@ def test_a_responder_outlives_its_node_and_ends_with_close(mesh: Mesh) -> None:
         a.restart(kill=True)
         until("it answers again", lambda: node.ask("echo", "2", to="a")[0].payload == b"2")
     thread.join()
-
-
-def test_a_script_finds_its_node_and_sends_all_before_it_ends(mesh: Mesh) -> None:
-    a = mesh.add("a")
-    (mesh.folder / "banyan").mkdir()
-    Path(mesh.folder / "banyan/lab.sock").symlink_to(a.socket)
-    environment = ENVIRONMENT | {"XDG_RUNTIME_DIR": str(mesh.folder), "BANYAN_MESH": "lab"}
-    script = "import banyan; banyan.Node().put('a', 'last words', retain=True)"
-    ended = subprocess.run([sys.executable, "-c", script], env=environment, capture_output=True, timeout=90)
-    assert (ended.returncode, ended.stderr) == (0, b"")
-    with banyan.Node(a.socket) as node:
-        assert next(node.listen("a", once=True)).text == "last words"

@@ -65,6 +65,18 @@ def test_systemd_understands_the_units(tmp_path: Path) -> None:
     assert str(tmp_path) not in said
 
 
+def test_pip_installs_the_package_from_a_git_url(tmp_path: Path) -> None:
+    needs("git")
+    shutil.copytree(ROOT / "node/python", tmp_path / "repository/node/python")
+    author = ("-c", "user.name=test", "-c", "user.email=test@example.org", "-c", "commit.gpgsign=false")
+    for words in (("init",), ("add", "."), (*author, "commit", "--message", "All")):
+        run("git", *words, folder=tmp_path / "repository")
+    url = f"git+file://{tmp_path}/repository#subdirectory=node/python"
+    run("pip", "install", "--no-index", "--no-deps", "--no-build-isolation", "--target", tmp_path / "site", url)
+    said = run(sys.executable, "-c", "import banyan; print(banyan.__file__)", folder=tmp_path / "site")
+    assert said.startswith(f"{tmp_path}/site/") and (tmp_path / "site/banyan/py.typed").exists()
+
+
 def test_the_package_has_the_version_of_the_node() -> None:
     project = tomllib.loads((ROOT / "node/python/pyproject.toml").read_text())["project"]
     assert project["version"] == tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]

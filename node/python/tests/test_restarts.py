@@ -10,6 +10,7 @@ import threading
 import time
 
 import banyan
+import pytest
 from lab import FULL, Mesh, example, until
 
 KILLS = int(os.environ.get("BANYAN_KILLS") or 4)
@@ -89,6 +90,29 @@ def test_a_listener_gets_each_message_and_last_value_once(mesh: Mesh, rng: rando
             writer.put("t/end", "end")
             heard += itertools.takewhile(lambda text: text != "end", (message.text for message in messages))
         assert heard == written
+
+
+@pytest.mark.parametrize("cuts_both", [False])
+def test_a_supervised_listener_goes_on_after_a_power_cut(mesh: Mesh, cuts_both: bool) -> None:
+    a, b = mesh.add("a"), mesh.add("b")
+    file = mesh.folder / "position"
+    with banyan.Node(a.socket) as writer, banyan.Node(b.socket) as reader:
+        with reader.listen("t", position_file=file) as messages:
+            writer.put("t", "before", wait=1, timeout=60)
+            assert next(messages).text == "before"
+        a.restart(kill=True, meanwhile=lambda: b.restart(kill=True) if cuts_both else None)
+        b.wait("peers=1")
+        raised = 0
+        for text in map(str, range(3)):
+            writer.put("t", text, wait=0)
+            while True:
+                try:
+                    with reader.listen("t", position_file=file) as messages:
+                        assert next(messages).text == text
+                    break
+                except banyan.Gap as gap:
+                    raised += 1
+                    assert raised == 1 and not gap.doubt
 
 
 def test_a_client_that_cannot_read_while_it_writes_resumes_its_publication(mesh: Mesh) -> None:

@@ -3,6 +3,7 @@
 import http.client
 import json
 import os
+import random
 import re
 import signal
 import subprocess
@@ -117,6 +118,44 @@ def test_tokens_follow_their_file_and_streams_end_with_them(mesh: Mesh) -> None:
     # An answer that is under way at that moment would be cut off.
     until("no token is left", lambda: "tokens=0" in a.log.read_text())
     assert status(tcp(a), "GET /v1/status", bearer(FULL)) == 401
+
+
+def test_a_publisher_and_a_follower_move_to_a_new_token_without_a_gap(
+    mesh: Mesh, rng: random.Random, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    a = mesh.add("a")
+    file, new = mesh.folder / "token", "new-0123456789abcdef"
+    file.write_text(FULL)
+    monkeypatch.delenv("BANYAN_TOKEN", raising=False)
+    monkeypatch.setenv("BANYAN_TOKEN_FILE", str(file))
+    gaps: list[banyan.Gap] = []
+    mode, keep = rng.choice(["live", "reliable"]), rng.choice([None, "10m"])
+    with (
+        banyan.Node(a.url) as node,
+        node.follow("t", start="oldest", on_gap=gaps.append) as objects,
+        node.publish("t", mode="live" if mode == "live" else "reliable", keep=keep) as publisher,
+    ):
+
+        def exchange() -> str:
+            """Passes some objects, and returns their publication."""
+            payloads = [rng.randbytes(rng.randrange(3000)) for _ in range(rng.randrange(1, 20))]
+            for payload in payloads:
+                publisher.send(payload)
+            got = [next(objects) for _ in payloads]
+            assert [each.payload for each in got] == payloads
+            return got[-1].position.partition(":")[0]
+
+        first = exchange()
+        file.write_text("")
+        node.put("a", "while the file is rewritten", wait=0)
+        # As where one secret is mounted for both, the program has the new token before its node.
+        file.write_text(new)
+        a.tokens.write_text(f"{FULL}\n{new}\n")
+        until("the publisher has moved", lambda: exchange() != first)
+        a.tokens.write_text(f"{new}\n")
+        until("the old token is gone", lambda: "tokens=1" in a.log.read_text())
+        exchange()
+    assert gaps == []
 
 
 @pytest.mark.parametrize(("text", "mode"), [("short\n", 0o600), (f"{FULL}\n{FULL} read-only\n", 0o600), (FULL, 0o644)])

@@ -1,5 +1,6 @@
-"""A slow reader of a live track skips, however small the objects are."""
+"""A slow reader of a live track skips, whatever the size of the objects."""
 
+import json
 import random
 import struct
 import threading
@@ -21,9 +22,17 @@ def raw_ids(node: Process, route: str) -> Iterator[int]:
             yield number
 
 
+def event_ids(node: Process) -> Iterator[int]:
+    client = node.connect()
+    client.request("GET", "/v1/tracks/pose/follow", headers={"Accept": "text/event-stream"})
+    for line in client.getresponse():
+        if line.startswith(b'data: {"schema":"banyan.object/'):
+            yield json.loads(line[6:])["data"]["id"]
+
+
 def test_each_kind_of_slow_reader_skips_long_before_its_buffers_are_full(mesh: Mesh, rng: random.Random) -> None:
     a = mesh.add("a", "--max-delay", "500ms")
-    size, is_done = rng.randrange(200), threading.Event()
+    size, is_done = rng.randrange(rng.choice([200, 5000, 100_000])), threading.Event()
     gaps: list[banyan.Gap] = []
     read: dict[str, list[int]] = {}
 
@@ -36,7 +45,7 @@ def test_each_kind_of_slow_reader_skips_long_before_its_buffers_are_full(mesh: M
 
     def publish(publisher: banyan.Publisher) -> None:
         while not is_done.wait(0.02):
-            publisher.send(bytes(size))
+            publisher.send(b"x" * size)
 
     with (
         banyan.Node(a.socket) as node,
@@ -46,6 +55,7 @@ def test_each_kind_of_slow_reader_skips_long_before_its_buffers_are_full(mesh: M
         readers = {
             "subscribe": raw_ids(a, "subscribe?framing=length"),
             "follow": raw_ids(a, "follow"),
+            "events": event_ids(a),
             "the package over TCP": (each.id for each in remote.follow("pose", on_gap=gaps.append)),
         }
         threads = [threading.Thread(target=read_slowly, args=reader) for reader in readers.items()]

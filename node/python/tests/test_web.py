@@ -14,7 +14,7 @@ from typing import Any
 
 import banyan
 import pytest
-from lab import FULL, READ_ONLY, ROOT, Mesh, free_port, needs, until
+from lab import ENVIRONMENT, FULL, READ_ONLY, ROOT, Mesh, free_port, needs, until
 
 EXAMPLES = ROOT / "node/examples/web"
 
@@ -93,11 +93,23 @@ def test_a_dashboard_of_another_site_has_each_event_once_through_restarts(
             assert browser.texts("#notices li") == []
 
 
+def test_quiet_events_have_heartbeats(mesh: Mesh) -> None:
+    a = mesh.add("a")
+    clients = {path: a.connect() for path in ("/v1/topics?filter=quiet", "/v1/tracks/quiet/follow")}
+    for path, client in clients.items():
+        client.request("GET", path, headers={"Accept": "text/event-stream"})
+    for client in clients.values():
+        assert b":\n" in client.getresponse()
+
+
 def test_the_program_for_node_js_writes_and_reads_on_after_a_restart(mesh: Mesh) -> None:
     needs("node")
     a = mesh.add("a")
-    for count, way in enumerate(({}, {"BANYAN_URL": a.url, "BANYAN_TOKEN": FULL}), 1):
-        program = mesh.run(["node", str(EXAMPLES / "sensors.mjs")], a.environment | way)
+    (mesh.folder / "banyan").mkdir()
+    (mesh.folder / "banyan/lab.sock").symlink_to(a.socket)
+    by_socket = {"XDG_RUNTIME_DIR": str(mesh.folder), "BANYAN_MESH": "lab"}
+    for count, way in enumerate((by_socket, {"BANYAN_URL": a.url, "BANYAN_TOKEN": FULL}), 1):
+        program = mesh.run(["node", str(EXAMPLES / "sensors.mjs")], ENVIRONMENT | way)
         assert program.stdout
         assert len(list(itertools.islice(program.stdout, count + 1))) == count + 1
         if count == 1:

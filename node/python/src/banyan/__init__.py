@@ -5,6 +5,7 @@
 
 from ._async import AsyncNode, AsyncPublisher, AsyncStream
 from ._blocking import Node, Publisher, Stream
+from ._durations import Duration
 from ._types import Answer, Error, Gap, Message, Object, Payload, Published, Question, Unreachable
 
 __all__ = [
@@ -12,6 +13,7 @@ __all__ = [
     "AsyncNode",
     "AsyncPublisher",
     "AsyncStream",
+    "Duration",
     "Error",
     "Gap",
     "Message",
@@ -24,3 +26,6 @@ __all__ = [
     "Stream",
     "Unreachable",
 ]
+
+# Tracebacks then show the names by which a program catches them.
+Error.__module__ = Gap.__module__ = Unreachable.__module__ = __name__

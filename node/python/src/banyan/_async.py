@@ -3,17 +3,22 @@
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Generic, Never, Self, TypeVar
 
 from . import _publish, _put
+from ._address import Address
+from ._background import Background
 from ._client import Client
+from ._durations import Duration
 from ._follow import Follower
+from ._habits import refuse_attribute, refuse_message
 from ._listen import Listener
-from ._questions import Responder, ask
+from ._questions import Responder, ask, to_answer
 from ._reader import Reader
-from ._types import Answer, File, Message, Mode, Object, OnGap, Payload, Published, Question, Start, to_bytes
+from ._types import Answer, File, Message, Mode, Object, OnGap, Payload, Published, Question, Start
 
 T = TypeVar("T")
+Handler = Callable[[Question], Payload | None | Awaitable[Payload | None]]
 
 
 class AsyncStream(Generic[T]):
@@ -81,10 +86,15 @@ class AsyncPublisher:
 
 
 class AsyncNode:
-    """As `Node`, for `asyncio`. Use it with `async with`, so that queued messages are sent before the loop ends."""
+    """As `Node`, for `asyncio`. Use it with `async with`, or call `close`."""
 
-    def __init__(self, address: File | None = None, *, token: str | None = None, patience: float | None = None) -> None:
-        self._client = Client(address, token, patience)
+    def __init__(
+        self, address: File | None = None, *, token: str | None = None, patience: Duration | None = None
+    ) -> None:
+        self._address, self._patience = Address(address, token), patience
+        self._client = Client(self._address, patience)
+        # Messages are sent from a thread. On the program's loop they would be cancelled when its main task returns.
+        self._writing: Background | None = None
 
     async def __aenter__(self) -> Self:
         return self
@@ -92,9 +102,19 @@ class AsyncNode:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
+    if not TYPE_CHECKING:
+        __getattr__ = refuse_attribute
+
     def publish(
-        self, track: str, *, mode: Mode | None = None, keep: str | None = None, receivers: int = 0, timeout: float = 30
+        self,
+        track: str,
+        *_: Never,
+        mode: Mode | None = None,
+        keep: Duration | None = None,
+        receivers: int = 0,
+        timeout: Duration = 30,
     ) -> AsyncPublisher:
+        refuse_message(_)
         return AsyncPublisher(lambda: self._client.publish(track, mode, keep, receivers, timeout))
 
     def follow(
@@ -110,22 +130,29 @@ class AsyncNode:
         return AsyncStream(self._client.keep(follower))
 
     async def put(
-        self, topic: str, payload: Payload, *, retain: bool = False, wait: int | None = None, timeout: float = 10
+        self, topic: str, payload: Payload, *, retain: bool = False, wait: int | None = None, timeout: Duration = 10
     ) -> None:
         message = _put.encode(topic, payload, retain)
-        writer = self._client.writer or await self._client.start_writer()
+        if self._writing is None:
+            self._client.connection.check_open()
+            self._writing = Background(self._address, self._patience)
+        writing = self._writing
+        writer = writing.client.writer or await writing.run_async(writing.client.start_writer())
         if wait is not None:
-            return await writer.write_now(message, wait, timeout)
+            return await writing.run_async(writer.write_now(message, wait, timeout))
+        if not writer.has_written and await writing.run_async(writer.write_first(message)):
+            return
         while not writer.offer(message):
-            await writer.outbox.wait_for_room()
+            await writing.run_async(writer.outbox.wait_for_room())
 
     async def flush(self) -> None:
-        await self._client.flush()
+        if self._writing is not None:
+            await self._writing.run_async(self._writing.client.flush())
 
     def listen(
         self,
         *filters: str,
-        since: float = 0,
+        since: Duration = 0,
         once: bool = False,
         position: str | None = None,
         position_file: File | None = None,
@@ -135,11 +162,11 @@ class AsyncNode:
         return AsyncStream(self._client.keep(listener))
 
     async def ask(
-        self, name: str, payload: Payload = b"", *, to: str | Sequence[str] = (), timeout: float = 5
+        self, name: str, payload: Payload = b"", *, to: str | Sequence[str] = (), timeout: Duration = 5
     ) -> list[Answer]:
         return await ask(self._client.connection, name, payload, to, timeout)
 
-    async def answer(self, name: str, handler: Callable[[Question], Payload | Awaitable[Payload]]) -> None:
+    async def answer(self, name: str, handler: Handler) -> None:
         """As `Node.answer`, until it is cancelled. Each question has a task of its own."""
         responder = self._client.keep(Responder(self._client.connection, name))
         running: set[asyncio.Task[None]] = set()
@@ -154,16 +181,18 @@ class AsyncNode:
             await responder.close()
 
     async def close(self) -> None:
-        await self._client.close()
+        try:
+            if self._writing is not None:
+                await self._writing.close_async()
+        finally:
+            await self._client.close()
 
 
-async def _answer_one(
-    responder: Responder, handler: Callable[[Question], Payload | Awaitable[Payload]], question: Question
-) -> None:
+async def _answer_one(responder: Responder, handler: Handler, question: Question) -> None:
     result: bytes | Exception
     try:
         payload = handler(question)
-        result = to_bytes(await payload if inspect.isawaitable(payload) else payload)
+        result = to_answer(await payload if inspect.isawaitable(payload) else payload)
     except Exception as error:
         result = error
     await responder.reply(question, result)

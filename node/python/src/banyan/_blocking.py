@@ -1,74 +1,33 @@
 """The client for plain code. Its connections are served by an event loop on a thread of its own."""
 
-import asyncio
-import atexit
-import contextlib
-import threading
-from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Generic, Self, TypeVar
+import inspect
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Generic, Never, Self, TypeVar
 
 from . import _publish, _put
-from ._client import Client
+from ._address import Address
+from ._background import Background
+from ._durations import Duration
 from ._follow import Follower
+from ._habits import refuse_attribute, refuse_message
 from ._listen import Listener
-from ._questions import Responder, ask
+from ._questions import Responder, ask, to_answer
 from ._reader import Reader
-from ._types import Answer, File, Message, Mode, Object, OnGap, Payload, Published, Question, Start, to_bytes
+from ._types import Answer, File, Message, Mode, Object, OnGap, Payload, Published, Question, Start
 
 T = TypeVar("T")
 
 
-class _Loop:
-    """An event loop on its thread."""
-
-    def __init__(self) -> None:
-        self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="banyan", daemon=True)
-        self._thread.start()
-        self._lock = threading.Lock()
-        self.is_closed = False
-
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
-        with self._lock:
-            # After a fork the thread is gone too.
-            if self.is_closed or not self._thread.is_alive():
-                work.close()
-                raise ValueError("this Node is closed, or belongs to another process")
-            future = asyncio.run_coroutine_threadsafe(work, self._loop)
-        try:
-            return future.result()
-        finally:
-            future.cancel()
-
-    def close(self) -> None:
-        with self._lock:
-            self.is_closed = True
-        if self._thread.is_alive():
-            asyncio.run_coroutine_threadsafe(self._end_tasks(), self._loop).result()
-            self._loop.call_soon_threadsafe(self._loop.stop)
-            self._thread.join()
-            self._loop.close()
-
-    async def _end_tasks(self) -> None:
-        """Wakes the threads that still wait."""
-        others = asyncio.all_tasks() - {asyncio.current_task()}
-        for task in others:
-            task.cancel()
-        await asyncio.gather(*others, return_exceptions=True)
-
-    def call_soon(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        with contextlib.suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(lambda: self._loop.create_task(work()))
-
-
 class Stream(Generic[T]):
-    """Objects or messages, for one thread's `for` loop. A gap raises `Gap`, unless the stream has `on_gap`.
+    """Objects or messages, for one thread's `for` loop.
+
+    Each `Gap` goes to `on_gap`. Without that, a known loss is raised, and a mere doubt is logged as a warning.
 
     An item counts as handled when the loop asks for the next, or leaves a `with` block without an exception. `with` also
     connects at once; otherwise the first item that is asked for does.
     """
 
-    def __init__(self, loop: _Loop, reader: Reader[T]) -> None:
+    def __init__(self, loop: Background, reader: Reader[T]) -> None:
         self._loop = loop
         self._reader = reader
 
@@ -111,7 +70,7 @@ class Stream(Generic[T]):
 class Publisher:
     """One publication. Leaving its `with` block ends it; an exception there tells followers that it has broken off."""
 
-    def __init__(self, loop: _Loop, publication: _publish.Publication) -> None:
+    def __init__(self, loop: Background, publication: _publish.Publication) -> None:
         self._loop = loop
         self._publication = publication
 
@@ -138,15 +97,17 @@ class Publisher:
 class Node:
     """A client of a node, which threads may share.
 
-    `address` is the path of a socket, or the URL of an HTTP port, which needs a `token`. By default they come from
+    `address` is the path of a socket, or the URL or HOST:PORT of an HTTP port, which needs a `token`. By default they come from
     BANYAN_URL, BANYAN_SOCKET, BANYAN_TOKEN and BANYAN_TOKEN_FILE; without these it is the node of this machine.
-    Calls wait for a node that is away, for ever or for `patience` seconds. Refusals raise `Error`.
+    Calls wait for a node that is away, for ever or for `patience`. Refusals raise `Error`.
+    All times are seconds, a timedelta, or text such as "10m".
     """
 
-    def __init__(self, address: File | None = None, *, token: str | None = None, patience: float | None = None) -> None:
-        self._client = Client(address, token, patience)
-        self._loop = _Loop()
-        atexit.register(self.close)
+    def __init__(
+        self, address: File | None = None, *, token: str | None = None, patience: Duration | None = None
+    ) -> None:
+        self._loop = Background(Address(address, token), patience)
+        self._client = self._loop.client
 
     def __enter__(self) -> Self:
         return self
@@ -154,15 +115,25 @@ class Node:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    if not TYPE_CHECKING:
+        __getattr__ = refuse_attribute
+
     def publish(
-        self, track: str, *, mode: Mode | None = None, keep: str | None = None, receivers: int = 0, timeout: float = 30
+        self,
+        track: str,
+        *_: Never,
+        mode: Mode | None = None,
+        keep: Duration | None = None,
+        receivers: int = 0,
+        timeout: Duration = 30,
     ) -> Publisher:
         """Begins a publication, which goes on through restarts of the node.
 
         A slow follower skips in the `mode` "live", the default, and makes `send` wait in "reliable". `keep` is how much
         the nodes keep for followers that come back, such as "10m" or "100MB". With `receivers` it waits up to `timeout`
-        seconds for so many following nodes, is reliable, fails unless they get everything, and ends with its node.
+        for so many following nodes, is reliable, fails unless they get everything, and ends with its node.
         """
+        refuse_message(_)
         return Publisher(self._loop, self._loop.run(self._client.publish(track, mode, keep, receivers, timeout)))
 
     def follow(
@@ -183,17 +154,20 @@ class Node:
         return Stream(self._loop, self._client.keep(follower))
 
     def put(
-        self, topic: str, payload: Payload, *, retain: bool = False, wait: int | None = None, timeout: float = 10
+        self, topic: str, payload: Payload, *, retain: bool = False, wait: int | None = None, timeout: Duration = 10
     ) -> None:
         """Writes a message of up to 1 MiB. `retain` makes it the topic's last value; an empty one removes that.
 
-        The message is only queued, and a refusal is raised by a later `put`, `flush` or `close`. With `wait=0` the call
-        returns when the node has it, and with `wait=N` when N other nodes have confirmed it within `timeout` seconds.
+        Once the node has taken a first message, `put` only queues, and a refusal is raised by a later `put`, `flush` or
+        `close`. With `wait=0` it returns when the node has the message, and with `wait=N` when N other nodes have confirmed
+        it within `timeout`. Only nodes with a matching listener confirm.
         """
         message = _put.encode(topic, payload, retain)
         writer = self._client.writer or self._loop.run(self._client.start_writer())
         if wait is not None:
             return self._loop.run(writer.write_now(message, wait, timeout))
+        if not writer.has_written and self._loop.run(writer.write_first(message)):
+            return
         while not writer.offer(message):
             self._loop.run(writer.outbox.wait_for_room())
 
@@ -204,43 +178,43 @@ class Node:
     def listen(
         self,
         *filters: str,
-        since: float = 0,
+        since: Duration = 0,
         once: bool = False,
         position: str | None = None,
         position_file: File | None = None,
         on_gap: OnGap = None,
     ) -> Stream[Message]:
-        """The last values of the topics that match, the messages of the last `since` seconds, and then all new ones.
+        """The last values of the topics that match, the messages of the time `since`, and then all new ones.
 
+        In a filter `+` stands for one level between slashes, and a last `#` for all the rest.
         With `once` it ends before the new ones. Positions are as for `follow`, and hold for the same filters.
         """
         listener = Listener(self._client.connection, filters, since, once, position, position_file, on_gap)
         return Stream(self._loop, self._client.keep(listener))
 
     def ask(
-        self, name: str, payload: Payload = b"", *, to: str | Sequence[str] = (), timeout: float = 5
+        self, name: str, payload: Payload = b"", *, to: str | Sequence[str] = (), timeout: Duration = 5
     ) -> list[Answer]:
         """Asks all nodes, or the labels and tags in `to`. Each has an entry in the result, also if it has not answered."""
         return self._loop.run(ask(self._client.connection, name, payload, to, timeout))
 
-    def answer(self, name: str, handler: Callable[[Question], Payload]) -> None:
-        """Answers each question of this name with what `handler` returns, until `close`. An exception fails the question."""
+    def answer(self, name: str, handler: Callable[[Question], Payload | None]) -> None:
+        """Answers each question of this name with what `handler` returns, until `close`. An exception fails the question.
+
+        It takes one question at a time. Several threads or programs that answer one name take turns.
+        """
+        if inspect.iscoroutinefunction(handler):
+            raise TypeError("a handler with `async` needs AsyncNode")
         responder = self._client.keep(Responder(self._client.connection, name))
         with Stream(self._loop, responder) as questions:
             for question in questions:
                 result: bytes | Exception
                 try:
-                    result = to_bytes(handler(question))
+                    result = to_answer(handler(question))
                 except Exception as error:
                     result = error
                 self._loop.run(responder.reply(question, result))
 
     def close(self) -> None:
         """Sends the queued messages, ends all streams, and breaks off open publications. The program's end does so too."""
-        atexit.unregister(self.close)
-        if self._loop.is_closed:
-            return
-        try:
-            self._loop.run(self._client.close())
-        finally:
-            self._loop.close()
+        self._loop.close()

@@ -4,11 +4,13 @@ import asyncio
 import weakref
 from typing import Any, TypeVar
 
+from ._address import Address
 from ._connection import Connection
+from ._durations import Duration
 from ._publish import Publication
 from ._put import Writer
 from ._reader import Reader
-from ._types import File, Mode
+from ._types import Mode
 
 R = TypeVar("R", bound=Reader[Any])
 
@@ -16,8 +18,8 @@ R = TypeVar("R", bound=Reader[Any])
 class Client:
     """The part of `Node` and `AsyncNode` that lives on the event loop."""
 
-    def __init__(self, address: File | None, token: str | None, patience: float | None) -> None:
-        self.connection = Connection(address, token, patience)
+    def __init__(self, address: Address, patience: Duration | None) -> None:
+        self.connection = Connection(address, patience)
         self.writer: Writer | None = None
         self._readers: weakref.WeakSet[Reader[Any]] = weakref.WeakSet()
         self._publications: set[Publication] = set()
@@ -33,7 +35,7 @@ class Client:
         return self.writer
 
     async def publish(
-        self, track: str, mode: Mode | None, keep: str | None, receivers: int, timeout: float
+        self, track: str, mode: Mode | None, keep: Duration | None, receivers: int, timeout: Duration
     ) -> Publication:
         mode = mode or ("reliable" if receivers else "live")
         publication = Publication(self.connection, track, mode, keep, receivers, timeout)

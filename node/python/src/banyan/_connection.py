@@ -1,21 +1,21 @@
-"""Finding the node, sending it requests, and waiting for it."""
+"""Sending the node requests, and waiting for it."""
 
 import asyncio
 import contextlib
 import json
 import logging
-import os
 import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from pathlib import Path
 from typing import TypeVar
 from urllib.parse import quote, urlencode
 
 import aiohttp
 from yarl import URL
 
-from ._types import Error, File, Json, Unreachable
+from ._address import Address
+from ._durations import Duration, to_seconds
+from ._types import Error, Json, Unreachable
 
 T = TypeVar("T")
 Query = Sequence[tuple[str, object]]
@@ -31,41 +31,8 @@ class NotSent(Unreachable):
     """No node has seen the request."""
 
 
-def default_address() -> str:
-    """The node that the environment names, or else the one that the `banyan` command would talk to."""
-    if named := os.environ.get("BANYAN_URL") or os.environ.get("BANYAN_SOCKET"):
-        return os.path.expanduser(named)
-    name = f"{os.environ.get('BANYAN_MESH') or 'default'}.sock"
-    own = Path(f"/tmp/banyan-{os.geteuid()}", name)
-    for runtime in (os.environ.get("XDG_RUNTIME_DIR", ""), f"/run/user/{os.geteuid()}"):
-        if os.path.isabs(runtime) and os.path.isdir(runtime):
-            own = Path(runtime, "banyan", name)
-            break
-    service = Path("/run/banyan", name)
-    try:
-        return str(service if not os.path.exists(own) and service.exists() else own)
-    except PermissionError:
-        # The attempt to connect then says that access is denied.
-        return str(service)
-
-
-def default_token() -> str | None:
-    """The token of the environment. Its file is read for each request, so that it can be replaced."""
-    if token := os.environ.get("BANYAN_TOKEN"):
-        return token.strip()
-    if file := os.environ.get("BANYAN_TOKEN_FILE"):
-        for line in Path(file).read_text().splitlines():
-            if words := line.partition("#")[0].split():
-                return words[0]
-    return None
-
-
 def path_of(route: str, name: str, action: str = "") -> str:
     return f"/v1/{route}/{quote(name, safe='')}{action}"
-
-
-def seconds(time: float) -> str:
-    return f"{round(time * 1000)}ms"
 
 
 def unwrap(document: bytes) -> Json:
@@ -86,12 +53,6 @@ def losses() -> Iterator[None]:
     """Turns the failures of a connection into Unreachable."""
     try:
         yield
-    except aiohttp.ClientConnectorError as error:
-        if isinstance(error, aiohttp.ClientSSLError):
-            raise Error("denied", str(error)) from None
-        if isinstance(error.os_error, PermissionError):
-            raise Error("denied", str(error), "run as the node's user, or in its --socket-group") from None
-        raise NotSent("unreachable", str(error), "does `banyan run` run?") from None
     except (aiohttp.ClientError, OSError) as error:
         raise Unreachable("unreachable", f"the connection to the node broke: {error}") from None
 
@@ -108,10 +69,9 @@ def tcp_socket(found: aiohttp.AddrInfoType) -> socket.socket:
 class Connection:
     """The way to one node."""
 
-    def __init__(self, address: File | None, token: str | None, patience: float | None) -> None:
-        self._address = None if address is None else os.fspath(address)
-        self._token = token
-        self._patience = patience
+    def __init__(self, address: Address, patience: Duration | None) -> None:
+        self.address = address
+        self._patience = None if patience is None else to_seconds(patience)
         self._sessions: dict[str, aiohttp.ClientSession] = {}
         self._is_away = False
         self._is_closed = False
@@ -119,13 +79,17 @@ class Connection:
     def _session(self, address: str) -> aiohttp.ClientSession:
         if address not in self._sessions:
             connector: aiohttp.BaseConnector
-            if "://" in address:
+            if self.address.is_url:
                 connector = aiohttp.TCPConnector(limit=0, use_dns_cache=False, socket_factory=tcp_socket)
             else:
                 connector = aiohttp.UnixConnector(address, limit=0)
             timeout = aiohttp.ClientTimeout(total=None, sock_connect=5)
             self._sessions[address] = aiohttp.ClientSession(connector=connector, timeout=timeout)
         return self._sessions[address]
+
+    def check_open(self) -> None:
+        if self._is_closed:
+            raise ValueError("the node's client is closed")
 
     async def open(
         self,
@@ -136,18 +100,18 @@ class Connection:
         headers: dict[str, str] | None = None,
     ) -> aiohttp.ClientResponse:
         """Sends one request. The caller closes the response. Parameters that are None are left out."""
-        if self._is_closed:
-            raise ValueError("the node's client is closed")
-        address = self._address or default_address()
-        base, headers = "http://banyan", dict(headers or {})
-        if "://" in address:
-            base = address.rstrip("/")
-            if token := self._token or default_token():
-                headers["Authorization"] = f"Bearer {token}"
+        self.check_open()
+        place, headers = self.address.find(), dict(headers or {})
+        base = place if self.address.is_url else "http://banyan"
+        if token := self.address.token():
+            headers["Authorization"] = f"Bearer {token}"
         given = urlencode([(key, value) for key, value in query if value is not None], quote_via=quote)
         url = URL(f"{base}{path}?{given}", encoded=True)
         with losses():
-            response = await self._session(address).request(method, url, data=body, headers=headers)
+            try:
+                response = await self._session(place).request(method, url, data=body, headers=headers)
+            except aiohttp.ClientConnectorError as error:
+                raise self._not_connected(place, error) from None
             if response.status != 200:
                 with contextlib.closing(response):
                     if response.status >= 500 and response.content_type != "application/json":
@@ -158,6 +122,15 @@ class Connection:
             self._is_away = False
             log.info("the node is back")
         return response
+
+    def _not_connected(self, place: str, error: aiohttp.ClientConnectorError) -> Error:
+        if isinstance(error, aiohttp.ClientSSLError):
+            return Error("denied", str(error))
+        if isinstance(error.os_error, PermissionError) and not self.address.is_url:
+            return Error("denied", f"this user may not use {place}", "run as the node's user, or in its --socket-group")
+        is_absent = isinstance(error.os_error, FileNotFoundError | ConnectionRefusedError)
+        reason = "" if is_absent else f": {error.os_error}"
+        return NotSent("unreachable", f"no node answers at {self.address}{reason}", self.address.hint())
 
     async def call(
         self,
@@ -172,6 +145,10 @@ class Connection:
             with losses():
                 return unwrap(await response.read())
 
+    async def known_tracks(self) -> list[Json]:
+        """The tracks that the node knows of without asking others."""
+        return list((await self.call("GET", "/v1/tracks", headers={"Cache-Control": "only-if-cached"}))["tracks"])
+
     async def retry(self, attempt: Callable[[], Awaitable[T]], on: type[Unreachable] = Unreachable) -> T:
         """Repeats `attempt` while the node is away."""
         since: float | None = None
@@ -184,7 +161,7 @@ class Connection:
                     raise
                 if not self._is_away:
                     self._is_away = True
-                    log.warning("waiting for the node: %s", error.message)
+                    log.warning("waiting for the node: %s", error)
             await asyncio.sleep(RETRY_PAUSE_S)
 
     async def close(self) -> None:

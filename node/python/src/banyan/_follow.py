@@ -7,13 +7,15 @@ import time
 
 import aiohttp
 
-from ._connection import Connection, path_of
+from ._connection import Connection, log, path_of
+from ._habits import warn_of_topic
 from ._reader import Reader
 from ._types import File, Gap, Json, Object, OnGap, Start, Unreachable
 
 HEAD = struct.Struct(">QI")
 NOTICE_ID = 2**64 - 1
-UNCOUNTED_GAPS = ("broken_off", "forgotten", "passed_over")
+# The notices that are gaps even if a node gives them no severity.
+GAPS = ("gap", "broken_off", "forgotten", "passed_over")
 # The interval at which a follower with a backlog asks how far a live track has come: half of a node's default `max-delay`.
 LOOK_INTERVAL_S = 1.0
 
@@ -55,6 +57,9 @@ class Follower(Reader[Object]):
             query = [("position", self._position)] if self._position else [("from", str(self._start))]
         return await self._connection.open("GET", path_of("tracks", self._track, "/follow"), query)
 
+    async def _explain_silence(self) -> None:
+        await warn_of_topic(self._connection, self._track)
+
     def _parse(self) -> None:
         at, size = 0, len(self._buffer)
         with memoryview(self._buffer) as view:
@@ -75,6 +80,11 @@ class Follower(Reader[Object]):
         del self._buffer[:at]
 
     def _notice(self, notice: Json) -> None:
+        kind, severity = notice["notice"], notice.get("severity")
+        # A lost origin may come back with all that it had.
+        is_gap = kind != "origin_lost" and (severity is not None or kind in GAPS)
+        # The position must pass a gap, or each start would meet it again.
+        self._awaits_oldest &= not is_gap
         if position := notice.get("position"):
             epoch, _, number = position.partition(":")
             if int(epoch) != self._epoch:
@@ -82,13 +92,12 @@ class Follower(Reader[Object]):
             self._epoch, self._next_id = int(epoch), 0 if number == "end" else int(number)
             if not (self._awaits_oldest and self._epoch):
                 self._position = position
-        if notice["notice"] == "gap" and not self._skipping:
-            self._gap(notice["to"] - notice["from"], "gap")
-        elif notice["notice"] in UNCOUNTED_GAPS:
-            self._gap(None, notice["notice"])
+        if kind == "origin_lost":
+            log.warning("waiting for the publisher of %s, whose node is gone", self._track)
+        elif is_gap and not (kind == "gap" and self._skipping):
+            self._gap(notice["to"] - notice["from"] if kind == "gap" else None, kind, doubt=severity == "doubt")
 
-    def _gap(self, count: int | None, reason: str) -> None:
-        doubt = reason in ("broken_off", "forgotten")
+    def _gap(self, count: int | None, reason: str, doubt: bool = False) -> None:
         self._queue.append((Gap(self._track, count, reason, self._position, doubt), self._position))
 
     def take(self) -> Object | None:
@@ -116,10 +125,10 @@ class Follower(Reader[Object]):
     async def _stays_behind(self, first: Object) -> bool:
         """Whether the track is live, and the follower has neither reached its end of the last look nor come closer."""
         try:
-            known = await self._connection.call("GET", "/v1/tracks", headers={"Cache-Control": "only-if-cached"})
+            known = await self._connection.known_tracks()
         except Unreachable:
             return False
-        for track in known["tracks"]:
+        for track in known:
             here = track.get("here") or {}
             is_same = track["track"] == self._track and first.position.startswith(f"{track['epoch']}:")
             if is_same and here.get("mode") == "live":

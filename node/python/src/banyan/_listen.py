@@ -5,9 +5,14 @@ from collections.abc import Sequence
 
 import aiohttp
 
-from ._connection import Connection, log, seconds
+from ._connection import Connection, log
+from ._durations import Duration, for_node
+from ._habits import check_filters, warn_of_tracks
 from ._reader import Reader
 from ._types import File, Gap, Json, Message, OnGap, name_of, payload_of
+
+# It takes a third less time than `json.loads` of a slice.
+decode_at = json.JSONDecoder().raw_decode
 
 
 class Listener(Reader[Message]):
@@ -17,19 +22,24 @@ class Listener(Reader[Message]):
         self,
         connection: Connection,
         filters: Sequence[str],
-        since: float,
+        since: Duration,
         once: bool,
         position: str | None,
         position_file: File | None,
         on_gap: OnGap,
     ) -> None:
+        check_filters(filters)
+        self._query = [*(("filter", each) for each in filters), ("since", for_node(since))]
         super().__init__(connection, "#topics", position, position_file, on_gap)
-        self._query = [*(("filter", each) for each in filters), ("since", seconds(since))]
+        self._filters = filters
         self._once = once
 
     async def _request(self) -> aiohttp.ClientResponse:
         query = [*self._query, ("position", self._position)]
         return await self._connection.open("GET", "/v1/topics", query, headers={"Accept": "text/event-stream"})
+
+    async def _explain_silence(self) -> None:
+        await warn_of_tracks(self._connection, self._filters)
 
     def _parse(self) -> None:
         end = self._buffer.rfind(b"\n\n")
@@ -40,7 +50,7 @@ class Listener(Reader[Message]):
             if line.startswith("id: "):
                 self._position = line[4:]
             elif line.startswith("data: "):
-                self._hear(json.loads(line[6:])["data"])
+                self._hear(decode_at(line, 6)[0]["data"])
                 if self._is_complete:
                     return self._disconnect()
         del self._buffer[: end + 2]

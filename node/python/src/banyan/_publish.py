@@ -1,4 +1,8 @@
-"""Publishing a track: one long request, which is continued on the node's next run."""
+"""Publishing a track: one long request, which is continued on the node's next run.
+
+A request ends with its token. So when the program is given a new token, the publication is paused in order, and another one
+begins with that token. Followers go from one to the next without a gap.
+"""
 
 import asyncio
 import contextlib
@@ -11,7 +15,8 @@ from typing import NamedTuple
 
 import aiohttp
 
-from ._connection import RETRY_PAUSE_S, Connection, NotSent, log, losses, path_of, seconds, unwrap
+from ._connection import RETRY_PAUSE_S, Connection, NotSent, log, losses, path_of, unwrap
+from ._durations import NUMBER, Duration, for_node, to_seconds
 from ._outbox import Outbox
 from ._types import Error, Json, Mode, Payload, Published, Unreachable, name_of, to_bytes
 
@@ -26,8 +31,12 @@ HELD_BYTES_MAX = 256 * 1024 * 1024
 # The mesh may take a killed node for the track's publisher for a while.
 CONFLICT_PATIENCE_S = 30
 ABORT_PATIENCE_S = 1
-SECONDS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
+# A node reads its own file of tokens once a second, so this is soon enough for a change in two steps.
+TOKEN_INTERVAL_S = 0.25
+SIZE = re.compile(rf" *({NUMBER}) *(B|[kKMG](?:i?B)?) *")
 BYTES = {"B": 1, "k": 2**10, "K": 2**10, "M": 2**20, "G": 2**30}
+# The last chunk of a body, with a trailer. aiohttp cannot write one.
+PAUSE = b"0\r\nbanyan-end: paused\r\n\r\n"
 
 
 def encode(payload: Payload) -> bytes:
@@ -52,12 +61,10 @@ class Replay:
         self.end = 0
         self._bytes = 0
         self._keep_s, self._keep_bytes = math.inf, 0.0
-        # The node refuses a `keep` that is none.
-        if found := re.fullmatch(r"(\d+(?:\.\d+)?) *([A-Za-z]+)", keep or ""):
-            if found[2] in SECONDS:
-                self._keep_s, self._keep_bytes = float(found[1]) * SECONDS[found[2]], HELD_BYTES_MAX
-            else:
-                self._keep_bytes = min(float(found[1]) * BYTES.get(found[2][0], math.inf), HELD_BYTES_MAX)
+        if size := SIZE.fullmatch(keep or ""):
+            self._keep_bytes = min(float(size[1]) * BYTES[size[2][0]], HELD_BYTES_MAX)
+        elif keep:
+            self._keep_s, self._keep_bytes = to_seconds(keep), HELD_BYTES_MAX
 
     def add(self, content: bytes, objects: int) -> None:
         now = time.monotonic()
@@ -78,22 +85,28 @@ class Publication:
     """One publication, and the task that sends it."""
 
     def __init__(
-        self, connection: Connection, track: str, mode: Mode, keep: str | None, receivers: int, timeout: float
+        self, connection: Connection, track: str, mode: Mode, keep: Duration | None, receivers: int, timeout: Duration
     ) -> None:
         self._connection = connection
         self._track = track
+        if keep is not None and not (isinstance(keep, str) and SIZE.fullmatch(keep)):
+            keep = for_node(keep)
         self._keep = keep
         self._query: list[tuple[str, object]] = [("framing", "length"), ("mode", mode), ("keep", keep)]
         # A node cannot resume a publication that counts its receivers.
         self._is_resumable = not receivers
         self._query += (
-            [("receivers", receivers), ("timeout", seconds(timeout))] if receivers else [("reconnect", "true")]
+            [("receivers", receivers), ("timeout", for_node(timeout))] if receivers else [("reconnect", "true")]
         )
         self.outbox = Outbox(asyncio.get_running_loop())
         self._replay = Replay(keep)
         # The epoch and the start of the publication, once a node has accepted it.
         self._begun: tuple[str, float] | None = None
         self._has_broken_off = False
+        # Whether the body of the current request has ended as complete, or as paused.
+        self._has_body_ended = self._is_paused = False
+        # The token of the current request.
+        self._token: str | None = None
         # Set when the current request may carry new objects. Each request has an event of its own.
         self._accepted = asyncio.Event()
         self.task = asyncio.create_task(self._run())
@@ -122,7 +135,8 @@ class Publication:
         self.outbox.close()
         answer = await self.task
         if self._has_broken_off:
-            raise Error("partial", "the connection broke once while the node ran on, and objects may be missing")
+            hint = "a proxy or the network has cut it, or its token was removed before the program had the new one"
+            raise Error("partial", "the connection broke once while the node ran on, and objects may be missing", hint)
         return Published(
             self.outbox.offered, [(name_of(node), node["state"]) for node in answer.get("receivers") or []]
         )
@@ -140,12 +154,33 @@ class Publication:
     async def _run(self) -> Json:
         while True:
             with contextlib.closing(await self._connect()) as response:
+                watch = asyncio.create_task(self._pause_for_new_token(response))
                 try:
                     with losses():
-                        return unwrap(await response.read())
+                        answer = unwrap(await response.read())
+                    if not self._is_paused:
+                        return answer
+                    self._begun, self._replay = None, Replay(self._keep)
                 except Unreachable:
                     if not self._is_resumable:
                         raise
+                finally:
+                    watch.cancel()
+
+    async def _pause_for_new_token(self, response: aiohttp.ClientResponse) -> None:
+        address = self._connection.address
+        if not (address.token_file and self._is_resumable):
+            return
+        while True:
+            await asyncio.sleep(TOKEN_INTERVAL_S)
+            # The program may have got the token before its node.
+            with contextlib.suppress(Error):
+                if address.token() != self._token and await self._connection.call("GET", "/v1/status"):
+                    break
+        if not self._has_body_ended and response.connection and (transport := response.connection.transport):
+            # aiohttp gives each chunk whole to the transport, so this comes between two.
+            transport.write(PAUSE)
+            self._is_paused = True
 
     async def _connect(self) -> aiohttp.ClientResponse:
         refused_at: float | None = None
@@ -167,8 +202,10 @@ class Publication:
         if self._begun:
             epoch, began = self._begun
             stretch = f"{self._replay.first}:{self._replay.end - self._replay.first}"
-            query += [("resume", epoch), ("replay", stretch), ("age", seconds(time.monotonic() - began + 0.001))]
+            query += [("resume", epoch), ("replay", stretch), ("age", for_node(time.monotonic() - began + 0.001))]
         self._accepted = accepted = asyncio.Event()
+        self._token = self._connection.address.token()
+        self._has_body_ended = self._is_paused = False
         if not self._is_resumable:
             accepted.set()
         body = self._body(list(self._replay.chunks), accepted)
@@ -189,11 +226,15 @@ class Publication:
         await accepted.wait()
         while True:
             await self.outbox.wait_for_items()
+            if self._is_paused:
+                # The end of the response cancels this.
+                await asyncio.Future()
             # The body of a failed request must not take objects that the next one does not replay.
             if accepted is not self._accepted:
                 raise ConnectionAbortedError
             items = self.outbox.take(CHUNK_BYTES, CHUNK_BYTES)
             if not items:
+                self._has_body_ended = True
                 return
             content = b"".join(items)
             if self._is_resumable:

@@ -5,9 +5,10 @@ import binascii
 import functools
 import json
 
-from ._connection import Connection, Query, log, seconds
+from ._connection import Connection, Query, log
+from ._durations import Duration, for_node
 from ._outbox import Outbox
-from ._types import Error, Json, Payload, to_bytes
+from ._types import Error, Payload, to_bytes
 
 PAYLOAD_BYTES_MAX = 1024 * 1024
 BATCH_MESSAGES_MAX = 1000
@@ -34,6 +35,8 @@ class Writer:
         self.outbox = Outbox(asyncio.get_running_loop())
         # The number of messages that are written or refused.
         self._done = 0
+        self.has_written = False
+        self._first_turn = asyncio.Lock()
         self._error: Exception | None = None
         self._task = asyncio.create_task(self._run())
 
@@ -55,13 +58,22 @@ class Writer:
             await self.outbox.changed()
         self._check()
 
-    async def write_now(self, message: bytes, wait: int, timeout: float) -> None:
-        await self.flush()
-        await self._post([message], [("wait", wait), ("timeout", seconds(timeout))])
+    async def write_first(self, message: bytes) -> bool:
+        """Writes `message` if the node has taken none yet. So even the shortest program meets a wrong address or token."""
+        async with self._first_turn:
+            if self.has_written:
+                return False
+            await self._post([message])
+            return True
 
-    async def _post(self, messages: list[bytes], query: Query = ()) -> Json:
+    async def write_now(self, message: bytes, wait: int, timeout: Duration) -> None:
+        await self.flush()
+        await self._post([message], [("wait", wait), ("timeout", for_node(timeout))])
+
+    async def _post(self, messages: list[bytes], query: Query = ()) -> None:
         body = b'{"messages":[' + b",".join(messages) + b"]}"
-        return await self._connection.retry(lambda: self._connection.call("POST", "/v1/topics", query, body))
+        await self._connection.retry(lambda: self._connection.call("POST", "/v1/topics", query, body))
+        self.has_written = True
 
     async def _run(self) -> None:
         while True:

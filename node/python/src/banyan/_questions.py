@@ -5,23 +5,34 @@ from collections.abc import Sequence
 
 import aiohttp
 
-from ._connection import Connection, NotSent, log, losses, path_of, seconds
+from ._connection import Connection, NotSent, log, losses, path_of
+from ._durations import Duration, for_node
 from ._reader import Reader
 from ._types import Answer, Error, Payload, Question, Unreachable, name_of, payload_of, to_bytes
 
 
 async def ask(
-    connection: Connection, name: str, payload: Payload, to: str | Sequence[str], timeout: float
+    connection: Connection, name: str, payload: Payload, to: str | Sequence[str], timeout: Duration
 ) -> list[Answer]:
-    query = [*(("to", target) for target in ([to] if isinstance(to, str) else to)), ("timeout", seconds(timeout))]
+    query = [*(("to", target) for target in ([to] if isinstance(to, str) else to)), ("timeout", for_node(timeout))]
     # A question runs at most once, so it is repeated only if no node has seen it.
     path, body = path_of("questions", name), to_bytes(payload)
-    async with await connection.retry(lambda: connection.open("POST", path, query, body), NotSent) as response:
+    try:
+        response = await connection.retry(lambda: connection.open("POST", path, query, body), NotSent)
+    except Error as error:
+        if error.code == "unknown_peer" and not to:
+            raise Error(error.code, f"nobody answers {name}: the node has no responder for it, and no peers") from None
+        raise
+    async with response:
         with losses():
             views = [json.loads(line)["data"] for line in (await response.read()).splitlines()]
     if not views or views[-1]["remaining"]:
         raise Unreachable("shutting_down", "the node has stopped before all had answered")
     return [Answer(payload_of(view), name_of(view["node"]), view["outcome"], view.get("reason")) for view in views]
+
+
+def to_answer(result: Payload | None) -> bytes:
+    return b"" if result is None else to_bytes(result)
 
 
 class Responder(Reader[Question]):

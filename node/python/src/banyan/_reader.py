@@ -1,17 +1,21 @@
 """What all streams from the node share: a queue, a position, gaps, and connecting again."""
 
 import asyncio
+import contextlib
 from abc import ABC, abstractmethod
 from collections import deque
 from typing import Generic, TypeVar
 
 import aiohttp
 
-from ._connection import RETRY_PAUSE_S, Connection, losses
+from ._connection import RETRY_PAUSE_S, Connection, log, losses
 from ._position import PositionFile
-from ._types import File, Gap, OnGap, Unreachable
+from ._types import Error, File, Gap, OnGap, Unreachable
 
 T = TypeVar("T")
+
+# A stream that has had nothing for so long may wait in the wrong place. Gossip has long told the node of all names by then.
+SILENCE_S = 2.0
 
 
 class Reader(ABC, Generic[T]):
@@ -41,6 +45,7 @@ class Reader(ABC, Generic[T]):
         self._response: aiohttp.ClientResponse | None = None
         self._buffer = bytearray()
         self._is_complete = False
+        self._advice: asyncio.Task[None] | None = None
 
     @abstractmethod
     async def _request(self) -> aiohttp.ClientResponse:
@@ -49,6 +54,10 @@ class Reader(ABC, Generic[T]):
     @abstractmethod
     def _parse(self) -> None:
         """Moves the whole items of the buffer into the queue."""
+
+    async def _explain_silence(self) -> None:
+        """Warns if the stream's name is that of another kind of thing."""
+        return
 
     @property
     def has_ended(self) -> bool:
@@ -63,11 +72,14 @@ class Reader(ABC, Generic[T]):
             item, self._handed = self._queue.popleft()
             if not isinstance(item, Gap):
                 return item
-            if self._on_gap is None:
+            if self._on_gap is not None:
+                self._on_gap(item)
+            elif item.doubt:
+                log.warning("%s", item)
+            else:
                 # A program that this ends would otherwise end here at each start.
                 self.confirm()
                 raise item
-            self._on_gap(item)
 
     def confirm(self) -> None:
         """Notes in the file that the program is done with all that it has taken."""
@@ -78,7 +90,17 @@ class Reader(ABC, Generic[T]):
         if self._response is None:
             self._buffer.clear()
             self._response = await self._connection.retry(self._request)
+            self._advice = self._advice or asyncio.create_task(self._advise())
         return self._response
+
+    async def _advise(self) -> None:
+        await asyncio.sleep(SILENCE_S)
+        with contextlib.suppress(Error):
+            await self._explain_silence()
+
+    def _end_advice(self) -> None:
+        if self._advice is not None:
+            self._advice.cancel()
 
     async def fill(self) -> None:
         """Waits for one chunk, or for the end of a connection. Cancelling it loses nothing."""
@@ -91,6 +113,8 @@ class Reader(ABC, Generic[T]):
         if chunk:
             self._buffer += chunk
             self._parse()
+            if self._queue:
+                self._end_advice()
         else:
             self._disconnect()
             await asyncio.sleep(RETRY_PAUSE_S)
@@ -103,6 +127,7 @@ class Reader(ABC, Generic[T]):
     async def close(self) -> None:
         self._is_complete = True
         self._queue.clear()
+        self._end_advice()
         self._disconnect()
         self.release_file()
 

@@ -13,6 +13,18 @@ Start = Literal["latest", "newest", "oldest"] | int
 File = str | os.PathLike[str]
 Json = dict[str, Any]
 
+REASONS = {
+    "gap": "no node has these objects any more",
+    "broken_off": "its publisher has stopped without ending the publication",
+    "forgotten": "no node knows the position any more",
+    "passed_over": "a publication was out of reach",
+    "slow": "this reader was too slow",
+    "expired": "no node has these messages any more",
+    "writer_lost": "that node has stopped, and no other is known to have its last messages",
+    "full": "the node has no room for more last values",
+    "damaged": "that node's file of last values was damaged",
+}
+
 
 class Error(Exception):
     """The node has refused something. `code` is that of the API, and does not change between versions."""
@@ -33,10 +45,10 @@ class Unreachable(Error):
 
 
 class Gap(Exception):
-    """Something is missing from a stream at this place. The stream can be read on.
+    """Something is missing from a stream at this place, or with `doubt` may be. The stream can be read on.
 
-    `count` is the number of missing objects or messages. If it is None, the number is unknown and may be 0.
-    `source` is the track, or the node that wrote the messages. With `doubt`, nothing is known to be missing.
+    `count` is the number of missing objects or messages, or None if that is unknown. `source` is the track, or the node
+    that wrote the messages. `position` is the place after the gap.
     """
 
     def __init__(self, source: str, count: int | None, reason: str, position: str | None, doubt: bool = False) -> None:
@@ -48,8 +60,8 @@ class Gap(Exception):
         self.position = position
 
     def __str__(self) -> str:
-        amount = "something may be" if self.count is None else str(self.count)
-        return f"{amount} missing from {self.source}: {self.reason}"
+        amount = "something may be" if self.doubt else "something is" if self.count is None else str(self.count)
+        return f"{amount} missing from {self.source}: {REASONS.get(self.reason, 'the node says')} ({self.reason})"
 
 
 OnGap = Callable[[Gap], object] | None
@@ -121,8 +133,12 @@ def to_bytes(payload: Payload) -> bytes:
         return payload
     if isinstance(payload, str):
         return payload.encode()
-    # `bytes(7)` would be seven zeros.
-    return memoryview(payload).tobytes()
+    try:
+        # `bytes(7)` would be seven zeros.
+        return memoryview(payload).tobytes()
+    except TypeError:
+        hint = "write str(value) or json.dumps(value)"
+        raise TypeError(f"a payload is text or bytes, not {type(payload).__name__}: {hint}") from None
 
 
 def payload_of(view: Json) -> bytes:
