@@ -4,8 +4,12 @@
 //!
 //! While the request's body is open, a publication counts as delivered only when the client has answered its end with a chunk.
 //! A chunk that is a number and a newline is no such answer: it says how many objects of this response the client has written.
+//! A named follower has come only that far.
 
-use std::convert::Infallible;
+use std::{
+    convert::Infallible,
+    sync::{Arc, Mutex},
+};
 
 use axum::{
     body::Body,
@@ -13,7 +17,12 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use banyan_gossip::{Label, TrackName};
-use banyan_runtime::{Followed, Follower, Node, delivery::ledger::Written, unstable::FollowerExt};
+use banyan_runtime::{
+    Followed, Follower, Node,
+    delivery::ledger::Written,
+    unstable::{FollowerExt, WrittenPosition},
+};
+use banyan_system::lock;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{StreamExt, stream};
 use http_body_util::BodyExt;
@@ -27,6 +36,7 @@ use super::{
     query,
     records::{MEDIA_TYPE, Notice, NoticeKind},
     subscribe::{BATCH_BYTES, written_objects},
+    unwritten::Unwritten,
 };
 
 /// Follows a track. A follower that `is_named` leaves a trace in the mesh, so reading alone gives no right to that.
@@ -44,16 +54,18 @@ pub(super) async fn follow(
         name = Some(Label::new(&status.label.unwrap_or(status.peer_id))?);
     }
     let mut follower = node.follow(track, from).await?;
+    let mut progress = None;
     if let Some(name) = name {
         follower.set_name(name);
+        progress = Some(Arc::new(Progress::new(&follower)));
     }
     follower.need_confirmation();
     let gone = CancellationToken::new();
     let (confirm, confirmations) = mpsc::channel(1);
-    tokio::spawn(read_confirmations(request, follower.written(), confirm, gone.clone()));
+    tokio::spawn(read_confirmations(request, follower.written(), progress.clone(), confirm, gone.clone()));
     let mut start = BytesMut::new();
     write_notice(&mut start, NoticeKind::Start, &follower);
-    let feed = Feed { follower, pace, confirmations, gone: gone.clone(), is_at_end: false };
+    let feed = Feed { follower, pace, progress, confirmations, gone: gone.clone(), is_at_end: false };
     let batches = stream::unfold(feed, async |mut feed| Some((feed.next_batch().await?, feed)));
     let body =
         stream::iter([start.freeze()]).chain(batches).take_until(gone.cancelled_owned()).map(Ok::<_, Infallible>);
@@ -62,13 +74,53 @@ pub(super) async fn follow(
 }
 
 /// Passes on each chunk of `request` as a confirmation. Cancels `gone` if the body breaks off.
-async fn read_confirmations(mut request: Body, written: Written, confirm: mpsc::Sender<()>, gone: CancellationToken) {
+async fn read_confirmations(
+    mut request: Body,
+    written: Written,
+    progress: Option<Arc<Progress>>,
+    confirm: mpsc::Sender<()>,
+    gone: CancellationToken,
+) {
+    let advance = |objects| {
+        if let Some(progress) = &progress {
+            progress.change(|unwritten| unwritten.confirm(objects));
+        }
+    };
     while let Some(frame) = request.frame().await {
         let Ok(frame) = frame else { return gone.cancel() };
         match written_objects(&frame) {
-            Some(objects) => written.set(objects),
+            Some(objects) => {
+                written.set(objects);
+                advance(objects);
+            }
             // Only one end is unanswered at a time.
             None => drop(confirm.try_send(())),
+        }
+    }
+    // A client without an open body has what it is given.
+    advance(u64::MAX);
+}
+
+/// How far the client of a named follower has written.
+struct Progress {
+    unwritten: Mutex<Unwritten>,
+    position: WrittenPosition,
+}
+
+impl Progress {
+    fn new(follower: &Follower) -> Self {
+        let position = follower.written_position();
+        position.set(follower.position());
+        Self { unwritten: Mutex::new(Unwritten::new(follower.position())), position }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Unwritten)) {
+        let mut unwritten = lock(&self.unwritten);
+        let before = unwritten.position();
+        change(&mut unwritten);
+        let after = unwritten.position();
+        if after != before {
+            self.position.set(after);
         }
     }
 }
@@ -76,6 +128,7 @@ async fn read_confirmations(mut request: Body, written: Written, confirm: mpsc::
 struct Feed {
     follower: Follower,
     pace: Pace,
+    progress: Option<Arc<Progress>>,
     /// Closed if the client confirms nothing.
     confirmations: mpsc::Receiver<()>,
     gone: CancellationToken,
@@ -97,8 +150,13 @@ impl Feed {
         let mut followed = self.follower.next().await.ok()?;
         loop {
             self.is_at_end = matches!(followed, Followed::Complete | Followed::BrokenOff);
-            if matches!(followed, Followed::Object { .. }) {
+            let mut object = None;
+            if let Followed::Object { id, .. } = followed {
+                object = Some(id);
                 self.pace.count();
+            }
+            if let Some(progress) = &self.progress {
+                progress.change(|unwritten| unwritten.give(object, self.follower.position()));
             }
             write(&mut batch, followed, &self.follower);
             if self.is_at_end || batch.len() >= BATCH_BYTES || !self.pace.has_room() {

@@ -105,8 +105,10 @@ pub mod subscribe;
 pub mod tokens;
 mod topics;
 mod track_path;
+pub mod troubles;
 #[doc(hidden)]
 pub mod unstable;
+mod unwritten;
 pub mod wait;
 
 use axum::{
@@ -244,6 +246,9 @@ async fn track(
         (Action::Publish, Method::PUT | Method::POST) => {
             Ok(publish::publish(&shared.node, track, &uri, &headers, body).await)
         }
+        (Action::Problem, Method::POST) => troubles::raise(&shared.node, &track, &uri, shared.stopping),
+        (Action::Pause, Method::POST) => troubles::pause(&shared.node, &track, &uri).await,
+        (Action::Problem | Action::Pause, _) => Ok(not_allowed("POST")),
         (Action::Tree | Action::Offload | Action::Lag | Action::Sites | Action::Subscribe, _) => Ok(not_allowed("GET")),
         (Action::Follow, _) => Ok(not_allowed("GET, POST")),
         (Action::Publish, _) => Ok(not_allowed("PUT, POST")),

@@ -324,6 +324,21 @@ pub(super) fn subject(uri: &Uri) -> Result<Option<String>, ApiError> {
     Ok(subject)
 }
 
+/// The values of a query that has all of `keys`, and no others.
+pub(super) fn all_of<const N: usize>(uri: &Uri, keys: [&str; N]) -> Result<[String; N], ApiError> {
+    let mut values = keys.map(|_| String::new());
+    for (key, value) in pairs(uri)? {
+        match keys.iter().position(|known| *known == key) {
+            Some(index) => values[index] = value,
+            None => return Err(unknown_parameter(&key, &keys.join(", "))),
+        }
+    }
+    match values.iter().position(String::is_empty) {
+        Some(index) => Err(invalid_value(format!("{} is missing", keys[index]), &keys.join(", "))),
+        None => Ok(values),
+    }
+}
+
 /// Rejects a request that has any query parameter.
 pub(super) fn expect_none(uri: &Uri) -> Result<(), ApiError> {
     match pairs(uri)?.first() {

@@ -216,6 +216,20 @@ pub(crate) const ROUTES: &[Route] = &[
         ("name", "the follower's name: that of the node unless it is given"),
     ])
     .needs(Right::Use),
+    post(
+        "/v1/tracks/{*track}/pause",
+        "Pauses a stored publication, and tells what its named followers lack",
+        View("banyan.lag/v1"),
+    )
+    .query(&[("epoch", "the publication"), ("objects", "how many objects its publisher has")])
+    .needs(Right::Use),
+    post("/v1/tracks/{*track}/problem", "Lists a problem of a feed's files while the answer is read", Answer::Bytes)
+        .query(&[
+            ("kind", "feed_stuck, log_missing, or feed_mishap, which is answered at once and stays"),
+            ("text", "what is wrong"),
+            ("remedy", "what to do"),
+        ])
+        .needs(Right::Use),
     get("/v1/events", "What happens", Events("banyan.event/v1"))
         .query(&[
             ("since", "an event's number, or how long ago: 10m, or all"),

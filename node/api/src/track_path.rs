@@ -28,6 +28,10 @@ pub(super) enum Action {
     Subscribe,
     /// Follow the track through all its publications.
     Follow,
+    /// Raise a problem of the track.
+    Problem,
+    /// Pause the track's stored publication.
+    Pause,
 }
 
 /// Splits a raw request path into track and action.
@@ -43,6 +47,8 @@ pub(super) fn parse(path: &str) -> Result<(TrackName, Action), ApiError> {
         "publish" => Action::Publish,
         "subscribe" => Action::Subscribe,
         "follow" => Action::Follow,
+        "problem" => Action::Problem,
+        "pause" => Action::Pause,
         _ => return Err(unknown()),
     };
     let track = percent_decode(track).ok_or_else(|| ApiError::bad_encoding(track))?;

@@ -23,6 +23,8 @@ READ = {f"GET {path}" for path in READING.split() if path in PATHS}
 USE = READ | {
     "PUT /v1/tracks/{track}/publish",
     "POST /v1/tracks/{track}/follow",
+    "POST /v1/tracks/{track}/pause",
+    "POST /v1/tracks/{track}/problem",
     "POST /v1/topics",
     "POST /v1/topics/{topic}",
     "DELETE /v1/topics/{topic}",

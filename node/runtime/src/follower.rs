@@ -3,7 +3,10 @@
 use std::{sync::Arc, time::Instant};
 
 use banyan_gossip::Label;
-use banyan_proto::unstable::history::{self, Follow, Position};
+use banyan_proto::{
+    relay::epochs::PlaceId,
+    unstable::history::{self, Follow, Position},
+};
 use banyan_system::now_ms;
 use bytes::Bytes;
 
@@ -150,6 +153,11 @@ impl Follower {
         self.account.written()
     }
 
+    /// A handle by which a named follower tells how far it has written.
+    pub(crate) fn written_position(&self) -> WrittenPosition {
+        WrittenPosition { shared: Arc::clone(&self.shared), place: self.follow.place() }
+    }
+
     /// Confirms that the publication which has just ended has reached its final destination.
     pub(crate) fn confirm(&self) {
         self.account.close();
@@ -214,6 +222,21 @@ impl Follower {
             history::Followed::PassedOver => Followed::PassedOver,
             history::Followed::Placed => Followed::Placed,
         }
+    }
+}
+
+/// Tells how far a named follower has written. The origin then hears of that, and not of what the follower was given.
+#[derive(Debug)]
+pub struct WrittenPosition {
+    shared: Arc<SharedTrack>,
+    place: PlaceId,
+}
+
+impl WrittenPosition {
+    /// Records that everything before `position` is written.
+    pub fn set(&self, position: Position) {
+        self.shared.lock().epochs.set_written(self.place, position);
+        self.shared.changed.ring();
     }
 }
 

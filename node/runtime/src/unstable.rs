@@ -47,6 +47,14 @@ pub trait NodeExt {
     /// The members that were last found to hold up this node's publication. No node is queried.
     fn known_holders(&self, track: &TrackName) -> impl Future<Output = Result<Lag, NodeError>> + Send;
 
+    /// Pauses the stored publication `epoch`, which has `objects`. Returns what its named followers lack of them.
+    fn pause_stored(
+        &self,
+        track: &TrackName,
+        epoch: u64,
+        objects: u64,
+    ) -> impl Future<Output = Result<Lag, NodeError>> + Send;
+
     /// The node's topics.
     fn hub(&self) -> &Arc<Hub>;
 
@@ -123,6 +131,15 @@ impl NodeExt for Node {
 
     fn known_holders(&self, track: &TrackName) -> impl Future<Output = Result<Lag, NodeError>> + Send {
         Self::known_holders(self, track)
+    }
+
+    fn pause_stored(
+        &self,
+        track: &TrackName,
+        epoch: u64,
+        objects: u64,
+    ) -> impl Future<Output = Result<Lag, NodeError>> + Send {
+        Self::pause_stored(self, track, epoch, objects)
     }
 
     fn hub(&self) -> &Arc<Hub> {
@@ -359,6 +376,8 @@ impl SubscriberExt for Subscriber {
     }
 }
 
+pub use crate::follower::WrittenPosition;
+
 /// More methods of [`Follower`].
 pub trait FollowerExt {
     /// How far it may fall behind the current publication before it skips; `None` if it never does.
@@ -366,6 +385,9 @@ pub trait FollowerExt {
 
     /// A handle by which the follower tells how many objects have reached their destination.
     fn written(&self) -> crate::delivery::ledger::Written;
+
+    /// A handle by which a named follower tells how far it has written.
+    fn written_position(&self) -> WrittenPosition;
 
     /// Makes each publication count as undelivered until `Follower::confirm` is called after its end.
     fn need_confirmation(&mut self);
@@ -388,6 +410,10 @@ impl FollowerExt for Follower {
 
     fn need_confirmation(&mut self) {
         Self::need_confirmation(self);
+    }
+
+    fn written_position(&self) -> WrittenPosition {
+        Self::written_position(self)
     }
 
     fn confirm(&self) {

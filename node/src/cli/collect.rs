@@ -2,23 +2,24 @@
 //!
 //! Each track has a [follower](super::follow) of its own, so none holds up another.
 
-use std::{collections::BTreeSet, fs, path::Path, time::Duration};
+use std::{cmp::Reverse, collections::BTreeSet, fs, io::Read, path::Path, time::Duration};
 
 use banyan_api::framing::Framing;
 use banyan_gossip::TrackName;
-use banyan_system::platform::process;
+use banyan_system::platform::{files::open_plain, process};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     client::Client,
-    exit::{Exit, Failure, Outcome, one_line},
+    exit::{Exit, Failure, Outcome},
     follow::{Follower, Stops},
     output::{FileTarget, Output, StdoutTarget, file_stem},
     position::{PositionFile, cannot_use},
     reconnect::Absence,
     subscribe::Subscribe,
+    troubles::Troubles,
 };
 use crate::views::Tracks;
 
@@ -27,6 +28,10 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(400);
 const ASK_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of tracks. Each takes one of the connections of the node's socket, and other commands need some too.
 const TRACKS_MAX: usize = 1024;
+/// Maximum number of tracks that are followed only for their position file. Retired machines must leave room for new ones.
+const REMEMBERED_MAX: usize = TRACKS_MAX / 2;
+/// A position file of either form names its track within so many bytes.
+const POSITION_BYTES_MAX: u64 = 16 * 1024;
 
 /// Follows the tracks below `prefix` until a signal comes, or until one cannot be written.
 pub(super) async fn collect(args: &Subscribe, client: &Client, prefix: &TrackName) -> Outcome {
@@ -37,7 +42,8 @@ pub(super) async fn collect(args: &Subscribe, client: &Client, prefix: &TrackNam
     }
     let end = CancellationToken::new();
     let mut stops = Stops::new(args, &end)?;
-    let mut finder = Finder::new(client, prefix);
+    let troubles = Troubles::new(client);
+    let mut finder = Finder::new(client, prefix, remembered(args, prefix));
     let mut followed = BTreeSet::new();
     let mut refused = BTreeSet::new();
     let mut followers = FuturesUnordered::new();
@@ -56,9 +62,10 @@ pub(super) async fn collect(args: &Subscribe, client: &Client, prefix: &TrackNam
             if followed.contains(&track) {
                 continue;
             }
-            match open(args, client, prefix, &track, followed.len()) {
+            match open(args, client, &troubles, prefix, &track, followed.len()) {
                 Ok(follower) => match Stops::new(args, &end) {
                     Ok(stops) => {
+                        troubles.end(&track);
                         followers.push(follower.run(stops));
                         followed.insert(track);
                     }
@@ -68,7 +75,8 @@ pub(super) async fn collect(args: &Subscribe, client: &Client, prefix: &TrackNam
                 Err(failure) if failure.exit == Exit::Conflict => break 'collecting Err(failure),
                 Err(failure) => {
                     if refused.len() < TRACKS_MAX && refused.insert(track.clone()) {
-                        eprintln!("warning: {track} is not followed for now: {}", one_line(&failure.view.message));
+                        let text = format!("{track} is not followed for now: {}", failure.view.message);
+                        troubles.stuck(&track, &text, "check the folder and its disk; the track is tried again");
                     }
                 }
             }
@@ -83,16 +91,42 @@ pub(super) async fn collect(args: &Subscribe, client: &Client, prefix: &TrackNam
         Some(track) => {
             Err(Failure::new(Exit::Partial, format!("{track} was not followed"), "the warnings above say why"))
         }
-        None => Ok(()),
+        None => troubles.verdict(args.strict),
     }
+}
+
+/// The tracks that have a position file, the most recent first. Another member may have their last lines, though no publisher.
+fn remembered(args: &Subscribe, prefix: &TrackName) -> Vec<TrackName> {
+    let (folder, before, after) = match (&args.position, &args.output) {
+        (Some(folder), _) => (folder, "", ".position"),
+        (None, Some(folder)) => (folder, ".", ".log.position"),
+        (None, None) => return Vec::new(),
+    };
+    let mut found = Vec::new();
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        if let Some(stem) = name.to_str().and_then(|name| name.strip_prefix(before)?.strip_suffix(after))
+            && let Ok(track) = TrackName::new(&format!("{prefix}/{}", stem.replace('+', "/")))
+            && is_position_of(&entry.path(), &track)
+        {
+            found.push((Reverse(entry.metadata().and_then(|about| about.modified()).ok()), track));
+        }
+    }
+    found.sort();
+    found.into_iter().take(REMEMBERED_MAX).map(|(_, track)| track).collect()
+}
+
+/// Whether the file at `path` names `track`. A collector of another prefix may share the folder.
+fn is_position_of(path: &Path, track: &TrackName) -> bool {
+    let mut bytes = Vec::new();
+    open_plain(path).and_then(|file| file.take(POSITION_BYTES_MAX).read_to_end(&mut bytes)).is_ok()
+        && bytes.split(u8::is_ascii_whitespace).any(|word| word == track.as_str().as_bytes())
 }
 
 fn check(args: &Subscribe) -> Outcome {
     if !args.program.is_empty() || args.timeout.is_some() {
-        return Err(Failure::usage(
-            "a program and --timeout are for one track",
-            "name the track, without a last slash",
-        ));
+        let what = if args.program.is_empty() { "--timeout is for" } else { "a program takes" };
+        return Err(Failure::usage(format!("{what} one track"), "name the track, without a last slash"));
     }
     if args.output.is_none() && args.framing() != Framing::Lines {
         return Err(Failure::usage(
@@ -107,6 +141,7 @@ fn check(args: &Subscribe) -> Outcome {
 fn open<'a>(
     args: &'a Subscribe,
     client: &'a Client,
+    troubles: &'a Troubles,
     prefix: &TrackName,
     track: &TrackName,
     others: usize,
@@ -119,17 +154,16 @@ fn open<'a>(
     let (output, position) = match &args.output {
         Some(folder) => {
             let path = output_path(folder, &stem)?;
-            let target = FileTarget::open(&path, position.as_deref(), track, args.framing())?;
-            let position = target.position();
+            let (target, position) = FileTarget::open(&path, position.as_deref(), track, args, troubles)?;
             (Output::new(args.framing(), target)?, position)
         }
         None => {
-            let (file, position) = PositionFile::open_if_named(position.as_deref(), track)?;
+            let (file, position) = PositionFile::open_if_named(position.as_deref(), track, troubles)?;
             let output = Output::new(Framing::Lines, StdoutTarget::new(file, true)?)?;
-            (output.labelled(format!("{track} ")), position.at())
+            (output.labelled(format!("{track} ")), position)
         }
     };
-    Ok(Follower::new(args, client, track.clone(), output, position).one_of_many())
+    Ok(Follower::new(args, client, troubles, track.clone(), output, position).one_of_many())
 }
 
 /// The file of a track in `folder`. A link is refused: whoever names the track would choose where it leads.
@@ -150,6 +184,7 @@ fn below<'a>(prefix: &TrackName, track: &'a str) -> Option<&'a str> {
 struct Finder<'a> {
     client: &'a Client,
     prefix: &'a TrackName,
+    remembered: Vec<TrackName>,
     absence: Absence,
     /// When the mesh was last asked; `None` before the first look.
     asked: Option<Instant>,
@@ -157,8 +192,8 @@ struct Finder<'a> {
 }
 
 impl<'a> Finder<'a> {
-    fn new(client: &'a Client, prefix: &'a TrackName) -> Self {
-        Self { client, prefix, absence: Absence::default(), asked: None, is_empty_told: false }
+    fn new(client: &'a Client, prefix: &'a TrackName, remembered: Vec<TrackName>) -> Self {
+        Self { client, prefix, remembered, absence: Absence::default(), asked: None, is_empty_told: false }
     }
 
     /// The tracks below the prefix that have had a publisher, at the next look.
@@ -188,6 +223,7 @@ impl<'a> Finder<'a> {
         {
             found.extend(TrackName::new(&track.track));
         }
+        found.extend_from_slice(&self.remembered);
         if (is_due || !found.is_empty()) && !std::mem::replace(&mut self.is_empty_told, true) && found.is_empty() {
             eprintln!("waiting for tracks below {}/, which nobody publishes yet", self.prefix);
         }

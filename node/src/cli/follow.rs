@@ -24,6 +24,7 @@ use super::{
     reconnect::Absence,
     signals::Signals,
     subscribe::{Subscribe, from_name},
+    troubles::Troubles,
     waiting,
 };
 use crate::{From, Position};
@@ -35,24 +36,25 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn follow(args: &Subscribe, client: &Client, track: &TrackName) -> Outcome {
     let stops = Stops::new(args, &CancellationToken::new())?;
     let framing = args.framing();
+    let troubles = Troubles::new(client);
     let (output, position) = match &args.output {
         Some(path) => {
-            let target = FileTarget::open(path, args.position.as_deref(), track, framing)?;
-            let position = target.position();
+            let (target, position) = FileTarget::open(path, args.position.as_deref(), track, args, &troubles)?;
             (Output::new(framing, target)?, position)
         }
         None => {
-            let (file, found) = PositionFile::open_if_named(args.position.as_deref(), track)?;
+            let (file, position) = PositionFile::open_if_named(args.position.as_deref(), track, &troubles)?;
             let output = match args.program.split_first() {
                 Some((name, arguments)) => Output::new(framing, ProgramTarget::start(name, arguments, file)?)?,
                 None => Output::new(framing, StdoutTarget::new(file, false)?)?,
             };
-            (output, found.at())
+            (output, position)
         }
     };
-    let mut follower = Follower::new(args, client, track.clone(), output, position);
+    let mut follower = Follower::new(args, client, &troubles, track.clone(), output, position);
     follower.hint = Some(AbortOnDropHandle::new(tokio::spawn(waiting::print_hint(client.clone(), track.to_string()))));
-    follower.run(stops).await
+    follower.run(stops).await?;
+    troubles.verdict(args.strict)
 }
 
 /// What ends a follower: a signal, or the end of the other followers of its command.
@@ -88,6 +90,7 @@ impl Stops {
 pub(super) struct Follower<'a> {
     args: &'a Subscribe,
     client: &'a Client,
+    troubles: &'a Troubles,
     track: TrackName,
     /// The position to continue from; `None` as long as `from` says where to begin.
     position: Option<Position>,
@@ -96,6 +99,8 @@ pub(super) struct Follower<'a> {
     reached: Option<Position>,
     /// Whether `--from oldest` counts, and no object has come yet.
     awaits_oldest: bool,
+    /// Whether the output is a new file, which its user takes for the whole feed.
+    is_new_file: bool,
     output: Output,
     notices: Notices,
     absence: Absence,
@@ -108,15 +113,19 @@ impl<'a> Follower<'a> {
     pub(super) fn new(
         args: &'a Subscribe,
         client: &'a Client,
+        troubles: &'a Troubles,
         track: TrackName,
         output: Output,
         position: Option<Position>,
     ) -> Self {
+        let is_new_file = args.output.is_some() && position != Some(Position::FIRST);
         let (position, from) =
             if position == Some(Position::FIRST) { (None, From::Oldest) } else { (position, args.start()) };
         Self {
             args,
             client,
+            troubles,
+            is_new_file,
             position,
             from,
             reached: position,
@@ -196,6 +205,10 @@ impl Follower<'_> {
     }
 
     async fn follow_node(&mut self) -> Outcome {
+        // The next node takes all before the position for written.
+        if self.args.output.is_some() {
+            self.output.written().await;
+        }
         let mut query = match self.position {
             Some(position) => format!("position={position}"),
             None => format!("from={}", from_name(self.from)),
@@ -251,8 +264,9 @@ impl Follower<'_> {
         match record {
             Record::Object { id, payload } => {
                 self.output.write(id, payload).await;
-                if std::mem::take(&mut self.awaits_oldest) && id > 0 && self.args.output.is_some() {
-                    eprintln!("warning: the first {id} objects of {} are no longer kept", self.track);
+                if std::mem::take(&mut self.awaits_oldest) && id > 0 && self.is_new_file {
+                    let text = format!("the first {id} objects of {} are no longer kept", self.track);
+                    self.troubles.mishap(&self.track, &text);
                 }
                 // The header of a video has smaller ids than the position.
                 let Some(reached) = self.reached else { return };

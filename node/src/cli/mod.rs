@@ -49,6 +49,7 @@ mod subscribe;
 mod tail;
 mod top;
 mod topics;
+mod troubles;
 mod uplink;
 mod usage;
 mod wait;

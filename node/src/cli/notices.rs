@@ -87,8 +87,8 @@ impl Notices {
 
     /// The outcome of a follower, by what its node has told. Doubt is a failure only if it `is_strict`.
     pub(super) fn verdict(&self, is_strict: bool) -> Outcome {
-        const KEEP: &str = "publish with a longer --keep, or for a slow link with --mode reliable; \
-            only running nodes that have a subscriber keep a track";
+        const KEEP: &str = "publish with a longer --keep, or for a slow link with --mode reliable. \
+            Only running nodes keep a track; after a reboot a log has only the rotated files that are left";
         const WARNINGS: &str = "the warnings above say where";
         let track = &self.track;
         let (message, hint) = match self.missing {

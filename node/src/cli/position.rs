@@ -7,9 +7,13 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
+use banyan_runtime::logfile::keep_damaged;
 use banyan_system::platform::files::identity;
 
-use super::exit::{Exit, Failure, Outcome};
+use super::{
+    exit::{Exit, Failure, Outcome},
+    troubles::Troubles,
+};
 use crate::Position;
 
 /// A longer file is no position file.
@@ -25,34 +29,32 @@ pub(super) struct PositionFile {
 }
 
 /// What a position file held when it was opened.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Found {
+#[derive(Debug, PartialEq, Eq)]
+enum Found {
     Nothing,
     At(Position),
-    Damage,
-}
-
-impl Found {
-    /// Where to go on; `None` if `--from` says. After damage that is before everything, since a line twice is the lesser harm.
-    pub(super) const fn at(self) -> Option<Position> {
-        match self {
-            Self::Nothing => None,
-            Self::At(position) => Some(position),
-            Self::Damage => Some(Position::FIRST),
-        }
-    }
+    /// Holds the path of the copy that has the file's content.
+    Damage(PathBuf),
 }
 
 impl PositionFile {
-    /// As [`PositionFile::open`], if there is a path.
-    pub(super) fn open_if_named(path: Option<&Path>, track: &TrackName) -> Outcome<(Option<Self>, Found)> {
-        match path {
-            Some(path) => Self::open(path, track).map(|(file, found)| (Some(file), found)),
-            None => Ok((None, Found::Nothing)),
-        }
+    /// Opens the file, if there is a path. Also returns where to go on; `None` if `--from` says.
+    pub(super) fn open_if_named(
+        path: Option<&Path>,
+        track: &TrackName,
+        troubles: &Troubles,
+    ) -> Outcome<(Option<Self>, Option<Position>)> {
+        let Some(path) = path else { return Ok((None, None)) };
+        let (file, found) = Self::open(path, track)?;
+        let position = match found {
+            Found::Nothing => None,
+            Found::At(position) => Some(position),
+            Found::Damage(copy) => Some(after_damage(path, &copy, track, troubles)),
+        };
+        Ok((Some(file), position))
     }
 
-    /// Opens or creates the file. Damage is told, and the file's content is kept beside it.
+    /// Opens or creates the file. The content of a damaged one is kept beside it.
     fn open(path: &Path, track: &TrackName) -> Outcome<(Self, Found)> {
         let name = path.display();
         let cannot = |error: io::Error| cannot_use(path, "a position file", &error);
@@ -74,16 +76,7 @@ impl PositionFile {
                 return Err(Failure::usage(format!("{name} is no position file; it is left as it is"), hint));
             }
             None if text.trim().is_empty() => Found::Nothing,
-            None => {
-                let mut copy = path.as_os_str().to_owned();
-                copy.push(".damaged");
-                std::fs::write(&copy, &bytes).map_err(cannot)?;
-                eprintln!(
-                    "warning: {name} is damaged, and kept as {}; {track} is followed from its oldest object, so objects may come twice",
-                    copy.display()
-                );
-                Found::Damage
-            }
+            None => Found::Damage(keep_damaged(path, &bytes).map_err(cannot)?),
         };
         Ok((Self { file, path: path.to_owned(), track: track.clone(), length: bytes.len() }, found))
     }
@@ -117,6 +110,16 @@ impl PositionFile {
         self.file = file;
         Ok(())
     }
+}
+
+/// Tells of a damaged position file. Returns where to go on: before everything, since an object twice is the lesser harm.
+pub(super) fn after_damage(path: &Path, copy: &Path, track: &TrackName, troubles: &Troubles) -> Position {
+    let (path, copy) = (path.display(), copy.display());
+    let text = format!(
+        "{path} is damaged, and kept as {copy}; the follower begins at the oldest object, so objects may come twice"
+    );
+    troubles.mishap(track, &text);
+    Position::FIRST
 }
 
 /// The failure for a path that cannot be used as `what`.
@@ -181,7 +184,7 @@ mod tests {
             assert_eq!(open(&track).expect("is read").1, Found::At(position));
         }
         std::fs::write(&path, "my notes\n").expect("is written");
-        assert_eq!(open(&track).expect("it goes on").1, Found::Damage);
+        assert_eq!(open(&track).expect("it goes on").1, Found::Damage(path.with_extension("damaged")));
         assert_eq!(std::fs::read_to_string(path.with_extension("damaged")).expect("is there"), "my notes\n");
         let long = "my notes\n".repeat(200);
         std::fs::write(&path, &long).expect("is written");

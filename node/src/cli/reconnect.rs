@@ -78,6 +78,10 @@ impl Standby {
         }
     }
 
+    pub(super) const fn is_waiting(&self) -> bool {
+        self.is_waiting
+    }
+
     pub(super) fn end(&mut self) {
         if std::mem::take(&mut self.is_waiting) {
             eprintln!("the standby takes over");

@@ -13,6 +13,7 @@ use std::{
 };
 
 use banyan_api::subscribe::PAUSED;
+use banyan_gossip::TrackName;
 use banyan_runtime::{
     logfile::{DiskFile, DiskFolder, Folder, History, Publication, Tail},
     retrying::{Conflict, RETRY_PAUSE},
@@ -21,6 +22,7 @@ use banyan_system::{
     lock, now_ms,
     platform::{files::make_private_dir, folders},
 };
+use bytes::Bytes;
 use hyper::body::Frame;
 use tokio::{
     sync::mpsc,
@@ -37,8 +39,12 @@ use super::{
     publish::Publish,
     reconnect::{Absence, BodySender, Standby},
     signals::Signals,
+    troubles::Troubles,
 };
-use crate::{Keep, views::delivery::Delivered};
+use crate::{
+    Keep,
+    views::{delivery::Delivered, lag::Lag},
+};
 
 /// The interval at which a log is looked at. It also bounds how often the disk is synced.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
@@ -46,25 +52,40 @@ const POLL_INTERVAL: Duration = Duration::from_millis(40);
 const BUSY_BYTES: usize = 64 * 1024;
 /// The pause after the log or the position has failed, and between two tries at a track or a position that another has.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
-/// After a signal, the node has this long to take the pause. What it has not taken stays in the file.
-const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// After a signal, the followers have this long to report that they have the last line. A report takes up to 2 s.
+const FAREWELL_TIMEOUT: Duration = Duration::from_secs(4);
+/// Then the node has this long to end the request. What it has not taken stays in the file.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 type SharedTail = Arc<Mutex<Tail<DiskFolder>>>;
+
+/// The steps of an orderly stop.
+#[derive(Clone, Default)]
+struct Stopping {
+    /// A signal has come.
+    asked: CancellationToken,
+    /// The lines that the log had then are sent.
+    drained: CancellationToken,
+    /// The followers have them, or are not waited for any longer.
+    over: CancellationToken,
+}
 
 /// Publishes the log at `path` until a signal comes. `target` is the request's path with its query.
 pub(super) async fn publish_log(client: &Client, args: &Publish, path: &Path, target: String) -> Outcome {
     let mut signals = Signals::listen_for_end()?;
+    let troubles = Troubles::new(client);
     let tail = tokio::select! {
-        tail = open(args, path) => Arc::new(Mutex::new(tail?)),
+        tail = open(args, path, &troubles) => Arc::new(Mutex::new(tail?)),
         () = signals.next() => return Ok(()),
     };
-    let stop = CancellationToken::new();
+    let stop = Stopping::default();
     let mut log = Log {
         client,
         args,
         path,
         target,
-        tail,
+        tail: Arc::clone(&tail),
+        troubles: troubles.clone(),
         stop: stop.clone(),
         absence: Absence::default(),
         conflict: Conflict::default(),
@@ -74,18 +95,76 @@ pub(super) async fn publish_log(client: &Client, args: &Publish, path: &Path, ta
     tokio::pin!(running);
     tokio::select! {
         outcome = &mut running => return outcome,
-        () = signals.next() => stop.cancel(),
+        () = signals.next() => stop.asked.cancel(),
     }
-    let _ = timeout(PAUSE_TIMEOUT, running).await;
-    Ok(())
+    let farewell = farewell(client, args, &tail, &stop);
+    tokio::pin!(farewell);
+    let lacking = tokio::select! {
+        _ = &mut running => farewell.await,
+        lacking = &mut farewell => {
+            stop.over.cancel();
+            let _ = timeout(PAUSE_TIMEOUT, running).await;
+            lacking
+        }
+    };
+    if let Some(lacking) = lacking {
+        let hint = format!("they wait in {} for the next run", path.display());
+        if args.strict {
+            return Err(Failure::new(Exit::Partial, lacking, hint));
+        }
+        eprintln!("{}", one_line(&format!("{lacking}; {hint}")));
+    }
+    troubles.verdict(args.strict)
+}
+
+/// Pauses the publication, and waits until the named followers have all lines. Returns what they lack, if they do not.
+async fn farewell(client: &Client, args: &Publish, tail: &SharedTail, stop: &Stopping) -> Option<String> {
+    let track = &args.track;
+    let epoch = lock(tail).publication()?.epoch;
+    let mut lacking = Some(format!("the node cannot say whether the last lines of {track} have reached a follower"));
+    let asking = async {
+        loop {
+            let is_drained = stop.drained.is_cancelled();
+            let path = format!("/v1/tracks/{track}/pause?epoch={epoch}&objects={}", lock(tail).next_id());
+            match client.post::<Lag>(&path, Bytes::new(), Duration::ZERO).await {
+                Ok(lag) => lacking = undelivered(&lag, is_drained),
+                // Another publisher has the track.
+                Err(failure) if args.standby && failure.exit == Exit::NotFound => lacking = None,
+                Err(_) => return,
+            }
+            if lacking.is_none() {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    let _ = timeout(FAREWELL_TIMEOUT, asking).await;
+    lacking
+}
+
+/// Says which lines have not arrived. Unless the log `is_drained`, it has more than `lag` counts.
+fn undelivered(lag: &Lag, is_drained: bool) -> Option<String> {
+    let track = &lag.track;
+    let behind: Vec<_> = lag.followers.iter().filter(|follower| follower.behind_objects > 0).collect();
+    let Some(most) = behind.iter().map(|follower| follower.behind_objects).max() else {
+        let has_all = is_drained && !lag.publisher_waits;
+        return if has_all { None } else { Some(format!("the last lines of {track} have reached no follower")) };
+    };
+    let names: Vec<&str> = behind.iter().map(|follower| follower.name.as_str()).collect();
+    let lines = match (most, is_drained) {
+        (1, true) => format!("1 line of {track} has"),
+        (_, true) => format!("{most} lines of {track} have"),
+        (_, false) => format!("{most} or more lines of {track} have"),
+    };
+    Some(format!("{lines} not reached {}", names.join(", ")))
 }
 
 /// Opens the log and its position. A standby waits while another publisher has the position.
-async fn open(args: &Publish, path: &Path) -> Outcome<Tail<DiskFolder>> {
+async fn open(args: &Publish, path: &Path, troubles: &Troubles) -> Outcome<Tail<DiskFolder>> {
     let unusable = |error: io::Error| cannot_use(path, "a log", &error);
     let (folder, name) = DiskFolder::of(path).map_err(unusable)?;
     if folder.open(&name).map_err(unusable)?.is_none() {
-        eprintln!("waiting for {}, which is not there yet", path.display());
+        troubles.missing(&args.track, &format!("waiting for {}, which is not there yet", path.display()));
     }
     let position = match &args.position {
         Some(position) => position.clone(),
@@ -134,8 +213,8 @@ struct Log<'a> {
     path: &'a Path,
     target: String,
     tail: SharedTail,
-    /// Cancelled by a signal.
-    stop: CancellationToken,
+    troubles: Troubles,
+    stop: Stopping,
     absence: Absence,
     conflict: Conflict,
     standby: Standby,
@@ -143,7 +222,7 @@ struct Log<'a> {
 
 impl Log<'_> {
     async fn run(&mut self) -> Outcome {
-        while !self.stop.is_cancelled() {
+        while !self.stop.asked.is_cancelled() {
             let Err(failure) = self.publish_on_node().await else { continue };
             let is_resumed = lock(&self.tail).publication().is_some();
             match (failure.view.code.as_str(), failure.exit) {
@@ -159,13 +238,13 @@ impl Log<'_> {
                 {
                     if self.args.standby {
                         self.standby.begin(&failure);
-                        self.stop.run_until_cancelled(Standby::wait(self.client, &self.args.track)).await;
+                        self.stop.asked.run_until_cancelled(Standby::wait(self.client, &self.args.track)).await;
                     }
-                    self.stop.run_until_cancelled(sleep(FAILURE_PAUSE)).await;
+                    self.stop.asked.run_until_cancelled(sleep(FAILURE_PAUSE)).await;
                 }
                 _ => return Err(failure),
             }
-            self.stop.run_until_cancelled(sleep(RETRY_PAUSE)).await;
+            self.stop.asked.run_until_cancelled(sleep(RETRY_PAUSE)).await;
         }
         Ok(())
     }
@@ -191,7 +270,8 @@ impl Log<'_> {
         let (epoch, stream) = tokio::select! {
             biased;
             Ok(Err(error)) = replay => {
-                eprintln!("warning: the history of {} cannot be read again: {error}", self.path.display());
+                let text = format!("the history of {} cannot be read again: {error}", self.path.display());
+                self.troubles.mishap(&self.args.track, &text);
                 lock(&self.tail).forget_history();
                 return Ok(());
             }
@@ -199,15 +279,26 @@ impl Log<'_> {
         };
         if publication.is_none() {
             self.with_tail(move |tail| tail.begin(Publication { epoch, began_ms: now_ms() })).await?;
+            if self.standby.is_waiting() {
+                let text = "the standby does not share the former publisher's --position; if it has the same log, lines come twice";
+                self.troubles.mishap(&self.args.track, text);
+            }
         }
         self.conflict = Conflict::default();
         self.absence.end();
         self.standby.end();
-        let over = self.stop.child_token();
-        let _guard = over.clone().drop_guard();
-        let (tail, lines, path) = (Arc::clone(&self.tail), body.clone(), self.path.to_owned());
+        let reader = Reader {
+            tail: Arc::clone(&self.tail),
+            path: self.path.to_owned(),
+            track: self.args.track.clone(),
+            troubles: self.troubles.clone(),
+            stop: Stopping { over: self.stop.over.child_token(), ..self.stop.clone() },
+        };
+        let _guard = reader.stop.over.clone().drop_guard();
+        let lines = body.clone();
         let sending = async {
-            let _ = spawn_blocking(move || send_lines(&tail, &path, &lines, &over)).await;
+            let _ = spawn_blocking(move || reader.send_lines(&lines)).await;
+            self.stop.over.cancelled().await;
             let _ = body.send(Ok(end_trailer(PAUSED))).await;
             std::future::pending().await
         };
@@ -236,38 +327,58 @@ fn send_history(mut history: History<DiskFile>, body: &BodySender) -> io::Result
     Ok(())
 }
 
-/// Sends the log's new lines until the request is `over`.
-fn send_lines(tail: &SharedTail, path: &Path, body: &BodySender, over: &CancellationToken) {
-    let mut has_failed = false;
-    loop {
-        let mut locked = lock(tail);
-        // Under the lock, so that no line is taken after the next request has read the history.
-        if over.is_cancelled() {
-            return;
-        }
-        let read = locked.read(Instant::now());
-        let warnings = locked.take_warnings();
-        drop(locked);
-        for warning in warnings {
-            eprintln!("warning: {}", one_line(&warning));
-        }
-        let lines = match read {
-            Ok(lines) => lines.unwrap_or_default(),
-            Err(error) => {
-                if !std::mem::replace(&mut has_failed, true) {
-                    eprintln!("warning: cannot read {}, or note its position: {error}; trying again", path.display());
-                }
-                park_timeout(FAILURE_PAUSE);
-                continue;
+/// Reads the log for one request.
+struct Reader {
+    tail: SharedTail,
+    path: PathBuf,
+    track: TrackName,
+    troubles: Troubles,
+    /// The end of the request also counts as `over`.
+    stop: Stopping,
+}
+
+impl Reader {
+    /// Sends the log's new lines until it is drained after a signal, or the request is over.
+    fn send_lines(&self, body: &BodySender) {
+        let mut may_be_troubled = true;
+        loop {
+            let is_last = self.stop.asked.is_cancelled();
+            let mut tail = lock(&self.tail);
+            // Under the lock, so that no line is taken after the next request has read the history.
+            if self.stop.over.is_cancelled() {
+                return;
             }
-        };
-        has_failed &= lines.is_empty();
-        let is_busy = lines.len() >= BUSY_BYTES;
-        if !lines.is_empty() && body.blocking_send(Ok(Frame::data(lines.into()))).is_err() {
-            return;
-        }
-        if !is_busy {
-            park_timeout(POLL_INTERVAL);
+            let read = tail.read(Instant::now());
+            let warnings = tail.take_warnings();
+            drop(tail);
+            for warning in warnings {
+                self.troubles.mishap(&self.track, &warning);
+            }
+            let lines = match read {
+                Ok(lines) => lines.unwrap_or_default(),
+                Err(error) => {
+                    let text =
+                        format!("cannot read {}, or note its position: {error}; trying again", self.path.display());
+                    self.troubles.stuck(&self.track, &text, "check the permissions and the disks of both files");
+                    may_be_troubled = true;
+                    park_timeout(FAILURE_PAUSE);
+                    continue;
+                }
+            };
+            if may_be_troubled && (!lines.is_empty() || self.path.exists()) {
+                self.troubles.end(&self.track);
+                may_be_troubled = false;
+            }
+            let is_busy = lines.len() >= BUSY_BYTES;
+            if !lines.is_empty() && body.blocking_send(Ok(Frame::data(lines.into()))).is_err() {
+                return;
+            }
+            if is_last && !is_busy {
+                return self.stop.drained.cancel();
+            }
+            if !is_busy {
+                park_timeout(POLL_INTERVAL);
+            }
         }
     }
 }

@@ -36,6 +36,8 @@ pub(crate) enum LagRequest {
     Members(TrackName, Reply),
     /// Asks nobody: the members that were last found to hold up this node's publication.
     Holders(TrackName, Reply),
+    /// Pauses a stored publication of so many objects, and tells what its named followers lack.
+    Pause { track: TrackName, epoch: u64, objects: u64, reply: Reply },
     /// The tracks that this node is publishing to others.
     Publications(oneshot::Sender<Vec<TrackName>>),
 }
@@ -85,6 +87,9 @@ impl Core {
             LagRequest::Holders(track, reply) => {
                 drop(reply.send(self.known_holders(&track).ok_or(NodeError::UnknownTrack(track))));
             }
+            LagRequest::Pause { track, epoch, objects, reply } => {
+                drop(reply.send(self.pause_stored(&track, epoch, objects).ok_or(NodeError::UnknownTrack(track))));
+            }
             LagRequest::Publications(reply) => drop(reply.send(self.running_publications())),
         }
     }
@@ -125,7 +130,7 @@ impl Core {
     pub(super) fn on_lag_found(&mut self, now: Instant, track: TrackName, epoch: u64, answers: &Answers) {
         let mut lag = judge_lag(&self.mesh, &track, epoch, answers);
         lag.publisher_is_gone = self.is_publisher_gone(&track, epoch);
-        lag.followers = self.follower_lags(now, &track);
+        lag.followers = self.follower_lags(now, &track, 0);
         self.report_holders(now, &track, &lag);
         let key = (track, epoch);
         for reply in self.lag.pending.remove(&key).unwrap_or_default() {

@@ -20,4 +20,9 @@ impl Node {
     pub(crate) async fn known_holders(&self, track: &TrackName) -> Result<Lag, NodeError> {
         self.ask(|reply| Request::Lag(LagRequest::Holders(track.clone(), reply))).await?
     }
+
+    /// Pauses the stored publication `epoch`, which has `objects`. Returns what its named followers lack of them.
+    pub(crate) async fn pause_stored(&self, track: &TrackName, epoch: u64, objects: u64) -> Result<Lag, NodeError> {
+        self.ask(|reply| Request::Lag(LagRequest::Pause { track: track.clone(), epoch, objects, reply })).await?
+    }
 }

@@ -10,7 +10,7 @@ use std::{
 use banyan_system::platform::files::{identity, open_plain};
 use flate2::read::MultiGzDecoder;
 
-use super::{About, File, Folder};
+use super::{About, File, Folder, hash};
 
 /// A folder on the disk.
 #[derive(Debug, Clone)]
@@ -28,10 +28,11 @@ impl DiskFolder {
 
     /// Opens a regular file, and makes sure that its name outlasts a power cut.
     fn open_lasting(&self, name: &str, options: &mut OpenOptions) -> io::Result<DiskFile> {
-        let file = regular(options.read(true).create(true).open(self.0.join(name))?)?;
+        let path = self.0.join(name);
+        let file = regular(options.read(true).create(true).open(&path)?)?;
         // Not every system can sync a folder.
         let _ = fs::File::open(&self.0).and_then(|folder| folder.sync_all());
-        Ok(DiskFile { file, is_own: true, packed: None })
+        Ok(DiskFile { file, path, is_own: true, packed: None })
     }
 }
 
@@ -39,12 +40,13 @@ impl Folder for DiskFolder {
     type File = DiskFile;
 
     fn open(&self, name: &str) -> io::Result<Option<DiskFile>> {
-        let file = match open_plain(&self.0.join(name)) {
+        let path = self.0.join(name);
+        let file = match open_plain(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => regular(file?)?,
         };
         let packed = if name.ends_with(".gz") { Some(Packed::new(&file)?) } else { None };
-        Ok(Some(DiskFile { file, is_own: false, packed }))
+        Ok(Some(DiskFile { file, path, is_own: false, packed }))
     }
 
     fn create(&self, name: &str) -> io::Result<DiskFile> {
@@ -80,6 +82,7 @@ impl Folder for DiskFolder {
 #[derive(Debug)]
 pub struct DiskFile {
     file: fs::File,
+    path: PathBuf,
     /// Whether the file is open for writing.
     is_own: bool,
     packed: Option<Packed>,
@@ -89,16 +92,10 @@ impl DiskFile {
     /// Opens or creates a position file, and locks it. Fails with [`io::ErrorKind::WouldBlock`] if another process has it.
     pub fn lock(path: &Path) -> io::Result<Self> {
         let (folder, name) = DiskFolder::of(path)?;
-        let mut opened = folder.open_lasting(&name, OpenOptions::new().write(true).truncate(false))?;
+        let opened = folder.open_lasting(&name, OpenOptions::new().write(true).truncate(false))?;
         // A file system without locks is no reason to refuse.
         if let Err(fs::TryLockError::WouldBlock) = opened.file.try_lock() {
             return Err(io::ErrorKind::WouldBlock.into());
-        }
-        // A position file has its full size. A shorter one may be a user's file that was named by mistake.
-        let full = 2 * super::note::SLOT_BYTES;
-        let bytes = opened.read_at(0, full)?;
-        if bytes.len() < full && !bytes.trim_ascii().is_empty() {
-            fs::write(folder.0.join(format!("{name}.before")), bytes)?;
         }
         Ok(opened)
     }
@@ -139,6 +136,24 @@ impl File for DiskFile {
     fn about(&self) -> io::Result<About> {
         Ok(about(&self.file.metadata()?))
     }
+
+    fn set_aside(&self, bytes: &[u8]) -> io::Result<String> {
+        keep_damaged(&self.path, bytes).map(|copy| copy.display().to_string())
+    }
+}
+
+/// Keeps `bytes`, the content of the damaged position file at `path`, as `PATH.damaged`: it may be a user's file that was named
+/// by mistake. If that name has other content, the copy's name gets a hash. Returns the copy's path.
+pub fn keep_damaged(path: &Path, bytes: &[u8]) -> io::Result<PathBuf> {
+    let mut copy = path.as_os_str().to_owned();
+    copy.push(".damaged");
+    let mut held = Vec::new();
+    let read = open_plain(Path::new(&copy)).and_then(|file| file.take(bytes.len() as u64 + 1).read_to_end(&mut held));
+    if Path::new(&copy).symlink_metadata().is_ok() && (read.is_err() || held != bytes) {
+        copy.push(format!("-{:016x}", hash(bytes)));
+    }
+    fs::write(&copy, bytes)?;
+    Ok(copy.into())
 }
 
 /// The reader of a gzip file. Going back by more than the last read means unpacking from the start.

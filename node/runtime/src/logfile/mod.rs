@@ -9,6 +9,7 @@
 //! rotation may rename, copy or pack it. Every call blocks.
 
 mod disk;
+mod drift;
 mod lines;
 mod note;
 mod output;
@@ -22,7 +23,7 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    disk::{DiskFile, DiskFolder},
+    disk::{DiskFile, DiskFolder, keep_damaged},
     lines::{CUT_LINE_BYTES, CUT_MARK},
     output::OutputFile,
     tail::{History, Publication, Tail},
@@ -55,6 +56,8 @@ pub trait File {
     fn sync(&mut self) -> io::Result<()>;
     /// The facts about the file.
     fn about(&self) -> io::Result<About>;
+    /// Keeps `bytes`, which the file has held, in a copy beside it. Returns the copy's path.
+    fn set_aside(&self, bytes: &[u8]) -> io::Result<String>;
 }
 
 /// The facts about a file.

@@ -6,19 +6,22 @@
 use std::io;
 
 use banyan_gossip::TrackName;
+use banyan_proto::unstable::history::Position;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{File, hash};
 
 /// The size of a slot, in bytes. Only its first line is written.
-pub(super) const SLOT_BYTES: usize = 8 * 1024;
+const SLOT_BYTES: usize = 8 * 1024;
 
 /// What a position file held when it was opened.
 #[derive(Debug)]
 pub(super) enum Found<T> {
     Nothing,
     Note(T),
-    /// No slot is whole. Holds the file's text.
+    /// The line of a follower that has written to standard output so far.
+    Plain(Position),
+    /// No slot is whole. Holds the path of the copy that has the file's content.
     Damage(String),
 }
 
@@ -43,10 +46,13 @@ impl<F: File> Notes<F> {
             }
             Some((number, _, json)) => match serde_json::from_str(json) {
                 Ok(note) => (number, Found::Note(note)),
-                Err(_) => (number, Found::Damage(json.to_owned())),
+                Err(_) => (number, Found::Damage(file.set_aside(&bytes)?)),
             },
             None if bytes.trim_ascii().is_empty() => (0, Found::Nothing),
-            None => (0, Found::Damage(String::from_utf8_lossy(bytes.trim_ascii()).into_owned())),
+            None => match parse_plain(&bytes, track) {
+                Some(position) => (0, Found::Plain(position)),
+                None => (0, Found::Damage(file.set_aside(&bytes)?)),
+            },
         };
         file.write_at(bytes.len() as u64, &vec![b'\n'; 2 * SLOT_BYTES - bytes.len()])?;
         Ok((Self { file, track: track.clone(), number }, found))
@@ -66,6 +72,11 @@ impl<F: File> Notes<F> {
         self.number = number;
         Ok(())
     }
+}
+
+fn parse_plain(bytes: &[u8], track: &TrackName) -> Option<Position> {
+    let rest = str::from_utf8(bytes).ok()?.trim_start().strip_prefix(track.as_str())?.strip_prefix(' ')?;
+    rest.split_ascii_whitespace().next()?.parse().ok()
 }
 
 /// The number, the track and the JSON of a slot, if it is whole.

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     File, Folder, Print,
+    drift::Drift,
     note::{Found, Notes},
     rotated,
 };
@@ -42,8 +43,9 @@ pub struct OutputFile<D: Folder> {
     noted_length: Option<u64>,
     /// What the output has beyond the position.
     ahead: Vec<u8>,
-    /// Whether the position was lost, so that the feed may begin anywhere within `ahead`.
-    is_adrift: bool,
+    /// Set if there are lines and no position, until the feed has passed them.
+    drift: Option<Drift>,
+    damaged_copy: Option<String>,
 }
 
 impl<D: Folder> OutputFile<D> {
@@ -62,23 +64,21 @@ impl<D: Folder> OutputFile<D> {
             position: None,
             noted_length: None,
             ahead: Vec::new(),
-            is_adrift: false,
+            drift: None,
+            damaged_copy: None,
         };
         match found {
             Found::Note(note) => {
                 output.position = note.position.as_ref().and_then(|position| position.parse().ok());
                 output.recover(&note, has_lines)?;
             }
-            Found::Nothing => {}
-            Found::Damage(text) => {
-                // The line of a follower that has written to standard output so far.
-                let plain = text.strip_prefix(track.as_str()).and_then(|rest| rest.split_ascii_whitespace().next());
-                output.position = plain.and_then(|position| position.parse().ok());
-                output.is_adrift = output.position.is_none();
-                if output.is_adrift && has_lines {
-                    output.ahead =
-                        output.file.read_at(length.saturating_sub(AHEAD_BYTES_MAX as u64), AHEAD_BYTES_MAX)?;
-                    output.ahead.truncate(whole_lines(&output.ahead));
+            Found::Plain(position) => output.position = Some(position),
+            Found::Nothing | Found::Damage(_) => {
+                if has_lines {
+                    output.drift = Drift::read(&output.folder, &output.name)?;
+                }
+                if let Found::Damage(copy) = found {
+                    output.damaged_copy = Some(copy);
                 }
             }
         }
@@ -146,35 +146,40 @@ impl<D: Folder> OutputFile<D> {
         self.position
     }
 
-    /// Whether the position file was damaged, and nothing has come since.
+    /// Whether the output has lines and no position. The feed should then begin at its oldest line.
     pub const fn is_adrift(&self) -> bool {
-        self.is_adrift
+        self.drift.is_some()
+    }
+
+    /// Where the content of the position file is kept, if that was damaged.
+    pub fn damaged_copy(&self) -> Option<&str> {
+        self.damaged_copy.as_deref()
+    }
+
+    /// Takes all that comes for new, because the feed does not begin at its oldest line.
+    pub fn expect_only_new(&mut self) -> io::Result<()> {
+        if self.drift.take().is_some() { self.note() } else { Ok(()) }
     }
 
     /// Appends whole objects, after which the follower is at `position`. After an error the call may be repeated.
     pub fn append(&mut self, bytes: &[u8], position: Option<Position>) -> io::Result<()> {
-        if !bytes.is_empty() && std::mem::take(&mut self.is_adrift) {
-            self.find_in_ahead(bytes);
-        }
-        let same = bytes.iter().zip(&self.ahead).take_while(|(new, old)| new == old).count();
-        if same == bytes.len() {
-            self.ahead.drain(..same);
-        } else {
+        let (same, next_line) = match &self.drift {
+            Some(drift) => drift.compare(bytes),
+            None => (bytes.iter().zip(&self.ahead).take_while(|(new, old)| new == old).count(), 0),
+        };
+        if same < bytes.len() {
             self.reopen_if_moved()?;
             self.write(&bytes[whole_lines(&bytes[..same])..])?;
             self.ahead = Vec::new();
+            self.drift = None;
+        } else if self.drift.is_none() {
+            self.ahead.drain(..same);
+        } else if same > 0 {
+            self.drift = self.drift.take().and_then(|drift| drift.advance(next_line));
         }
         self.noted_length.get_or_insert(self.length);
         self.position = position.or(self.position);
         Ok(())
-    }
-
-    /// Drops what `ahead` has before the first line of `bytes`.
-    fn find_in_ahead(&mut self, bytes: &[u8]) {
-        let first = bytes.split_inclusive(|byte| *byte == b'\n').next();
-        let before = self.ahead.split_inclusive(|byte| *byte == b'\n').take_while(|line| Some(*line) != first);
-        let length: usize = before.map(<[u8]>::len).sum();
-        self.ahead.drain(..length);
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -203,7 +208,7 @@ impl<D: Folder> OutputFile<D> {
 
     /// Whether there is anything for [`OutputFile::note`] to do.
     pub const fn is_unnoted(&self) -> bool {
-        self.noted_length.is_some() && self.ahead.is_empty()
+        self.noted_length.is_some() && self.ahead.is_empty() && self.drift.is_none()
     }
 
     /// Whether the note should not wait. An empty file has no print by which a later run would find it after a rotation.
@@ -218,7 +223,7 @@ impl<D: Folder> OutputFile<D> {
     /// Brings the output to the disk, and then the position.
     pub fn note(&mut self) -> io::Result<()> {
         // The file's end is not the position's place yet, so the former note must stay.
-        if !self.ahead.is_empty() {
+        if !self.ahead.is_empty() || self.drift.is_some() {
             return Ok(());
         }
         self.file.sync()?;

@@ -24,6 +24,8 @@ const STRETCHES: u64 = 8;
 const STRETCHES_MAX: usize = 28;
 /// How long a renamed log must have been quiet before the next file is begun. Its writers do not all reopen it at once.
 const RENAME_QUIET: Duration = Duration::from_secs(1);
+/// A log that was not looked at for so long may have been rotated more than once.
+const UNWATCHED: Duration = Duration::from_secs(5);
 /// The first and the further intervals at which the folder is searched while nothing shows that it has changed.
 const SEARCH_INTERVALS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
@@ -93,6 +95,10 @@ pub struct Tail<D: Folder> {
     grew_at: Option<Instant>,
     /// The log as the last search of the folder found it, and the time for the next search if it stays so.
     searched: Option<(Option<About>, Instant)>,
+    /// When it was last checked which file has the log's name.
+    looked_at: Option<Instant>,
+    /// Whether files may have come and gone unseen since the open one had that name.
+    was_unwatched: bool,
     has_told_loss: bool,
     warnings: Vec<String>,
 }
@@ -102,13 +108,14 @@ impl<D: Folder> Tail<D> {
     pub fn open(folder: D, name: &str, position: D::File, track: &TrackName, reach: u64) -> io::Result<Self> {
         let (mut notes, found) = Notes::open(position, track)?;
         let mut warnings = Vec::new();
-        if matches!(found, Found::Damage(_)) {
+        if let Found::Damage(copy) = &found {
             warnings.push(format!(
-                "the position is damaged; {name} is published from its first line, so lines may come twice"
+                "the position is damaged, and kept as {copy}; {name} is published from its first line, so lines may come twice"
             ));
         }
         let journal = match found {
             Found::Note(journal) => journal,
+            Found::Plain(_) => return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is a subscriber's")),
             Found::Nothing | Found::Damage(_) => {
                 let modified_ns = rotated::list(&folder, name)?.iter().map(|file| file.about.modified_ns).max();
                 let inode = folder.about(name)?.map_or(0, |about| about.inode);
@@ -127,6 +134,8 @@ impl<D: Folder> Tail<D> {
             scanned: 0,
             grew_at: None,
             searched: None,
+            looked_at: None,
+            was_unwatched: false,
             has_told_loss: false,
             warnings,
         })
@@ -135,6 +144,11 @@ impl<D: Folder> Tail<D> {
     /// The publication to resume, if one has begun.
     pub const fn publication(&self) -> Option<Publication> {
         self.journal.publication
+    }
+
+    /// The id of the next line.
+    pub const fn next_id(&self) -> u64 {
+        self.journal.next
     }
 
     /// Notes the publication that a node has begun. Call it before [`Tail::read`].
@@ -184,16 +198,24 @@ impl<D: Folder> Tail<D> {
             Some(Next::Rest(_)) | None => {}
         }
         let current = self.folder.about(&self.name)?;
-        if self.is_reading(current)? || self.searched.is_some_and(|(then, until)| then == current && now < until) {
+        let is_reading = self.is_reading(current)?;
+        self.note_look(now, is_reading);
+        if is_reading || self.searched.is_some_and(|(then, until)| then == current && now < until) {
             return Ok(None);
         }
         let is_repeated = self.searched.is_some_and(|(then, _)| then == current);
         self.searched = Some((current, now + if is_repeated { SEARCH_INTERVALS.1 } else { SEARCH_INTERVALS.0 }));
-        let lines = self.search(now)?;
-        if lines.is_some() {
+        let lines = self.search(now);
+        if !matches!(lines, Ok(None)) {
             self.searched = None;
         }
-        Ok(lines)
+        lines
+    }
+
+    /// Notes a look at the log's name. `is_reading`: whether the open file has it.
+    fn note_look(&mut self, now: Instant, is_reading: bool) {
+        let is_late = self.looked_at.replace(now).is_some_and(|at| now >= at + UNWATCHED);
+        self.was_unwatched = !is_reading && (self.was_unwatched || is_late);
     }
 
     fn read_on(&mut self) -> io::Result<Option<Next>> {
@@ -237,7 +259,8 @@ impl<D: Folder> Tail<D> {
                 }
                 None => match self.short_copy(&last, &rotated) {
                     Some(index) if was_truncated => unread = index + 1,
-                    _ if self.file.is_none() => self.tell_loss(),
+                    // An open file is read to its end, but the files after it may have gone the same way.
+                    _ if self.file.is_none() || self.was_unwatched => self.tell_loss(),
                     _ => {}
                 },
             }
@@ -326,8 +349,7 @@ impl<D: Folder> Tail<D> {
     fn tell_loss(&mut self) {
         if !std::mem::replace(&mut self.has_told_loss, true) {
             let name = &self.name;
-            self.warnings
-                .push(format!("{name} was rotated, and the former file is gone; its last lines may be missing"));
+            self.warnings.push(format!("{name} was rotated, and the former file is gone; lines may be missing"));
         }
     }
 
@@ -392,6 +414,7 @@ impl<D: Folder> Tail<D> {
         journal.modified_ns = about.modified_ns;
         if self.folder.about(&self.name)?.is_some_and(|current| current.inode == about.inode) {
             journal.inode = about.inode;
+            self.note_look(now, true);
             self.grew_at = Some(now);
         } else if self.grew_at.is_some() {
             self.grew_at = Some(now);

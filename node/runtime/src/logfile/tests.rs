@@ -97,6 +97,10 @@ impl File for Handle {
         let content = self.content.borrow();
         Ok(About { inode: content.inode, length: content.bytes.len() as u64, modified_ns: content.modified_ns })
     }
+
+    fn set_aside(&self, _: &[u8]) -> io::Result<String> {
+        Ok("copy".to_owned())
+    }
 }
 
 impl Disk {
@@ -328,6 +332,69 @@ fn a_damaged_position_stops_neither_end_and_another_tracks_is_refused() {
     disk.append("plain", b"logs/app 7:5\n");
     let output = OutputFile::open(disk.clone(), "log", disk.file("plain"), &track(), true).expect("it opens");
     assert_eq!(output.position(), Some(Position::new(7, 5)));
+}
+
+#[test]
+fn an_output_without_a_position_skips_what_it_and_its_rotated_files_end_with() {
+    for seed in seeds() {
+        println!("seed {seed}");
+        let (mut rng, disk) = (Rng::with_seed(seed), Disk::default());
+        let text = |ids: std::ops::Range<u64>| ids.map(|id| format!("line {id}\n")).collect::<String>();
+        let mut had = 0;
+        for _ in 0..rng.usize(1..5) {
+            let count = rng.u64(1..20);
+            disk.append("log", text(had..had + count).as_bytes());
+            had += count;
+            if rng.bool() {
+                disk.rotate(rng.bool(), rng.bool());
+            }
+        }
+        let mut output = OutputFile::open(disk.clone(), "log", disk.file("new"), &track(), true).expect("it opens");
+        assert!(output.is_adrift());
+        let mut next = rng.u64(..=had);
+        while next <= had {
+            let end = next + rng.u64(..6);
+            disk.is_full.set(rng.bool());
+            if output.append(text(next..end).as_bytes(), Some(Position::new(7, end))).is_ok() {
+                next = end;
+            }
+        }
+        assert_eq!(String::from_utf8_lossy(&disk.all()), text(0..next));
+    }
+}
+
+#[test]
+fn a_file_that_is_deleted_is_told_only_if_the_log_was_not_watched() {
+    for is_watched in [true, false] {
+        let (disk, mut now) = (Disk::default(), Instant::now());
+        disk.append("log", b"1\n");
+        let mut tail = open_tail(&disk, 1 << 20);
+        let mut got = drain(&mut tail, &mut now);
+        for line in [b"2\n", b"3\n"] {
+            disk.files.borrow_mut().remove("log");
+            disk.append("log", line);
+            if is_watched {
+                got.extend(drain(&mut tail, &mut now));
+            } else {
+                now += Duration::from_secs(60);
+            }
+        }
+        got.extend(drain(&mut tail, &mut now));
+        assert_eq!((got.len(), tail.take_warnings().len()), if is_watched { (3, 0) } else { (2, 1) });
+    }
+}
+
+#[test]
+fn no_copy_of_a_damaged_position_is_overwritten() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (path, (log, name)) = (folder.path().join("at"), DiskFolder::of(&folder.path().join("log")).expect("a name"));
+    for text in ["my notes\n", "my other notes\n"] {
+        std::fs::write(&path, text).expect("it is written");
+        let position = DiskFile::lock(&path).expect("it is free");
+        let output = OutputFile::open(log.clone(), &name, position, &track(), true).expect("it opens");
+        assert_eq!(std::fs::read_to_string(output.damaged_copy().expect("it is told")).expect("it is there"), text);
+    }
+    assert_eq!(std::fs::read_to_string(path.with_extension("damaged")).expect("it is there"), "my notes\n");
 }
 
 #[test]

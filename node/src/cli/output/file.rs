@@ -11,10 +11,12 @@ use banyan_runtime::logfile::{DiskFile, DiskFolder, OutputFile};
 
 use super::{Batch, Reports, Target, Writes};
 use crate::{
-    Position,
+    From, Position,
     cli::{
         exit::{Failure, Outcome},
-        position::{cannot_use, in_use},
+        position::{after_damage, cannot_use, in_use},
+        subscribe::Subscribe,
+        troubles::Troubles,
     },
 };
 
@@ -22,17 +24,21 @@ use crate::{
 pub(in crate::cli) struct FileTarget {
     file: OutputFile<DiskFolder>,
     path: PathBuf,
+    track: TrackName,
+    troubles: Troubles,
     is_full: bool,
 }
 
 impl FileTarget {
     /// Opens the output at `path`. Its position lies beside it, hidden from the patterns of logrotate, unless it is named.
+    /// Also returns where to go on; `None` if `--from` says.
     pub(in crate::cli) fn open(
         path: &Path,
         position: Option<&Path>,
         track: &TrackName,
-        framing: Framing,
-    ) -> Outcome<Self> {
+        args: &Subscribe,
+        troubles: &Troubles,
+    ) -> Outcome<(Self, Option<Position>)> {
         let unusable = |error: io::Error| cannot_use(path, "an output", &error);
         if path.is_dir() {
             let hint =
@@ -45,20 +51,26 @@ impl FileTarget {
             io::ErrorKind::WouldBlock => in_use(&position),
             _ => cannot_use(&position, "a position file", &error),
         })?;
-        let file = OutputFile::open(folder, &name, notes, track, framing == Framing::Lines).map_err(|error| {
-            cannot_use(path, &format!("an output with the position {}", position.display()), &error)
-        })?;
-        if file.is_adrift() {
-            let position = position.display();
-            eprintln!(
-                "warning: {position} is damaged; {track} is followed from its oldest line, so lines may come twice"
+        let mut file =
+            OutputFile::open(folder, &name, notes, track, args.framing() == Framing::Lines).map_err(|error| {
+                cannot_use(path, &format!("an output with the position {}", position.display()), &error)
+            })?;
+        let mut start = file.position();
+        if let Some(copy) = file.damaged_copy() {
+            start = Some(after_damage(&position, Path::new(copy), track, troubles));
+        } else if args.start() != From::Oldest {
+            file.expect_only_new().map_err(unusable)?;
+        } else if file.is_adrift() {
+            let (path, position) = (path.display(), position.display());
+            let text = format!(
+                "{path} has lines, and no position in {position}; those that it ends with are skipped, others may come twice"
             );
+            troubles.mishap(track, &text);
+            start = Some(Position::FIRST);
         }
-        Ok(Self { file, path: path.to_owned(), is_full: false })
-    }
-
-    pub(in crate::cli) const fn position(&self) -> Option<Position> {
-        self.file.position()
+        let target =
+            Self { file, path: path.to_owned(), track: track.clone(), troubles: troubles.clone(), is_full: false };
+        Ok((target, start))
     }
 
     /// Returns whether `result` is a success. A full disk is no error, and is told when it begins and ends.
@@ -67,9 +79,9 @@ impl FileTarget {
         match result {
             Ok(()) => Ok(true),
             Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge) => {
-                if !std::mem::replace(&mut self.is_full, true) {
-                    eprintln!("warning: cannot write {}: {error}; waiting for room", self.path.display());
-                }
+                self.is_full = true;
+                let text = format!("cannot write {}: {error}; waiting for room", self.path.display());
+                self.troubles.stuck(&self.track, &text, "make room on that disk; the lines wait in the feed's history");
                 Ok(false)
             }
             Err(error) => Err(error),
@@ -88,6 +100,7 @@ impl Target for FileTarget {
             return Ok(false);
         }
         if !batch.bytes.is_empty() && std::mem::take(&mut self.is_full) {
+            self.troubles.end(&self.track);
             eprintln!("{} has room again", self.path.display());
         }
         if self.file.is_note_due() {

@@ -246,6 +246,12 @@ impl Output {
         self.flush().await && self.orders.send(Order::Settle(waiter)).await.is_ok() && settled.await.is_ok()
     }
 
+    /// Waits until everything that was queued is written, or writing has failed.
+    pub(super) async fn written(&self) {
+        let mut written = self.reports.written.subscribe();
+        self.reports.ended.run_until_cancelled(written.wait_for(|objects| *objects >= self.queued)).await;
+    }
+
     /// Waits until writing has failed. Cancel-safe.
     pub(super) async fn failed(&self) {
         self.reports.ended.cancelled().await;

@@ -290,3 +290,105 @@ fn a_position_advances_only_for_what_the_program_has_answered() {
     }
     assert_eq!(fs::read_to_string(folder.path().join("done")).expect("it is text"), lines(0..4));
 }
+
+/// The text of the node's problem of this kind, if it lists one.
+fn problem(node: &Process, kind: &str) -> Option<String> {
+    let status = node.json(&["status"])?;
+    let found = status["problem_list"].as_array()?.iter().find(|problem| problem["kind"] == kind)?;
+    found["text"].as_str().map(str::to_owned)
+}
+
+/// How many lines the node's first named follower lacks.
+fn behind(node: &Process) -> Option<u64> {
+    node.json(&["tree", "logs/web/app", "--lag"])?["followers"][0]["behind_objects"].as_u64()
+}
+
+fn until_it_has(output: &Path, text: &str) {
+    until(&format!("{} is whole", output.display()), || fs::read_to_string(output).is_ok_and(|got| got == text));
+}
+
+#[test]
+fn a_collector_with_a_full_disk_is_behind_and_its_node_names_the_file() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let source = Process::start(folder.path(), "source", &[]);
+    let sink = join(folder.path(), "sink", &source);
+    let (log, output) = (Log::new(folder.path().join("app.log")), folder.path().join("out.log"));
+    log.append(&lines(0..200));
+    let _publisher = Running::named(&source, "publisher", PUBLISH);
+    let collector = Running::named(&sink, "collector", "subscribe logs/web/app --output out.log");
+    until_it_has(&output, &lines(0..200));
+    collector.limit_files(Some(lines(0..200).len() as u64));
+    log.append(&lines(200..203));
+    until("the file is named", || problem(&sink, "feed_stuck").is_some_and(|text| text.contains("out.log")));
+    until("the unwritten lines count", || behind(&source) == Some(3));
+    collector.limit_files(None);
+    until("all is well", || problem(&sink, "feed_stuck").is_none() && behind(&source) == Some(0));
+}
+
+#[test]
+fn a_publisher_that_stops_before_its_collector_has_all_is_told_and_so_is_its_node() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Process::start(folder.path(), "node", &[]);
+    let (log, output) = (Log::new(folder.path().join("app.log")), folder.path().join("out.log"));
+    let collect = || Running::named(&node, "collector", "subscribe logs/web/app --output out.log --name vault");
+    log.append(&lines(0..2));
+    let (mut publisher, mut collector) = (Running::named(&node, "publisher", PUBLISH), collect());
+    until_it_has(&output, &lines(0..2));
+    until("the node knows that", || behind(&node) == Some(0));
+    assert_eq!(collector.stop(), Some(0));
+    log.append(&lines(2..5));
+    assert_eq!(publisher.stop(), Some(0));
+    assert!(publisher.said().contains("3 lines of logs/web/app have not reached vault"), "{}", publisher.said());
+    until("the node remembers", || problem(&node, "follower_away").is_some_and(|text| text.contains("stopped")));
+
+    let (mut publisher, _collector) = (Running::named(&node, "next", &format!("{PUBLISH} --strict")), collect());
+    until_it_has(&output, &lines(0..5));
+    until("the doubt is over", || problem(&node, "follower_away").is_none());
+    assert_eq!((publisher.stop(), publisher.said()), (Some(0), String::new()));
+}
+
+#[test]
+fn a_killed_publisher_and_a_log_that_is_gone_are_problems_of_their_own_node() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Process::start(folder.path(), "node", &[]);
+    let log = Log::new(folder.path().join("app.log"));
+    log.append("1\n");
+    let publisher = Running::named(&node, "publisher", PUBLISH);
+    let mut collector = Running::named(&node, "collector", "subscribe logs/web/app --output out.log");
+    until_it_has(&folder.path().join("out.log"), "1\n");
+    assert_eq!(collector.stop(), Some(0));
+    drop(publisher);
+    until("the publisher is missed", || problem(&node, "publisher_lost").is_some());
+    fs::remove_file(&log.path).expect("it is there");
+    log.append("new\n");
+    let _publisher = Running::named(&node, "publisher", PUBLISH);
+    until("only doubt is left", || {
+        problem(&node, "publisher_lost").is_none() && problem(&node, "feed_mishap").is_some()
+    });
+}
+
+#[test]
+fn a_collector_gets_the_last_lines_of_a_retired_machine_from_another_collector() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut nodes = three_nodes(folder.path());
+    let log = Log::new(folder.path().join("app.log"));
+    let output = |at: usize| folder.path().join(NAMES[at]).with_extension("logs").join("web+app.log");
+    let collect =
+        |node, at: usize| Running::named(node, NAMES[at], &format!("subscribe logs/ --output {}.logs", NAMES[at]));
+    log.append("1\n");
+    let mut publisher = Running::named(&nodes[0], "publisher", PUBLISH);
+    let (_staying, mut leaving) = (collect(&nodes[1], 1), collect(&nodes[2], 2));
+    until_it_has(&output(2), "1\n");
+    assert_eq!(leaving.stop(), Some(0));
+    nodes[2].signal("TERM");
+    log.append("2\n");
+    until_it_has(&output(1), "1\n2\n");
+    assert_eq!(publisher.stop(), Some(0));
+    nodes[0].signal("TERM");
+    for at in [0, 2] {
+        nodes[at].ended();
+    }
+    let back = join(folder.path(), NAMES[2], &nodes[1]);
+    let _back = Running::named(&back, "back", "subscribe logs/ --output c.logs");
+    until_it_has(&output(2), "1\n2\n");
+}

@@ -193,3 +193,22 @@ fn a_signal_interrupts_what_may_be_a_file() {
     got_up_to(&node, 10);
     assert_eq!(publisher.stop(), Some(9));
 }
+
+#[test]
+fn a_publisher_that_is_killed_after_the_orderly_stop_of_its_node_has_broken_off() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let sink = Process::start(folder.path(), "sink", &[]);
+    let mut source = join(folder.path(), "source", &sink);
+    let follower = Running::subscribe(&sink, "--follow");
+    let mut publisher = Running::start(&source, "publish feed --mode reliable --keep 10m --reconnect", Stdio::null());
+    let mut input = publisher.input();
+    input.write_all(lines(0..10).as_bytes()).expect("it is taken");
+    got_up_to(&sink, 10);
+    source.signal("TERM");
+    source.ended();
+    drop(publisher);
+    let source = join(folder.path(), "source", &sink);
+    publish(&source, "--keep 10m", 20..30);
+    got_up_to(&sink, 30);
+    assert!(follower.said().contains("broke off"), "{}", follower.said());
+}

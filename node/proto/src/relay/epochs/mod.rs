@@ -106,8 +106,8 @@ pub struct Epochs<L> {
     /// The memory for the track's rings: the ordinary share, and the extra for kept publications.
     room: (usize, usize),
     places: BTreeMap<PlaceId, LocalSubscriber<L>>,
-    /// The names of those followers that have one.
-    names: BTreeMap<PlaceId, Label>,
+    /// The names of those followers that have one, and how far they have written, if they tell that.
+    names: BTreeMap<PlaceId, (Label, Option<Position>)>,
     next_place: u64,
 }
 
@@ -389,14 +389,22 @@ impl<L: Line> Epochs<L> {
     /// Gives a follower a name, under which the origin remembers it.
     #[doc(hidden)]
     pub fn set_name(&mut self, id: PlaceId, name: Label) {
-        self.names.insert(id, name);
+        self.names.insert(id, (name, None));
+    }
+
+    /// Sets how far a named follower has written. That is reported to the origin, in place of what it was given.
+    #[doc(hidden)]
+    pub fn set_written(&mut self, id: PlaceId, position: Position) {
+        if let Some((_, written)) = self.names.get_mut(&id) {
+            *written = Some(position);
+        }
     }
 
     /// The position of each named follower. Of several with one name, the last counts.
     pub(crate) fn named_positions(&self) -> BTreeMap<Label, Position> {
         let mut positions = BTreeMap::new();
-        for (id, name) in &self.names {
-            if let Some(position) = self.archive.position(*id) {
+        for (id, (name, written)) in &self.names {
+            if let Some(position) = written.or(self.archive.position(*id)) {
                 let least = positions.entry(name.clone()).or_insert(position);
                 *least = position.min(*least);
             }
@@ -449,7 +457,7 @@ impl<L: Line> Epochs<L> {
         if let Some(place) = self.places.get_mut(&id)
             && let Some((line, reader)) = place.lines.pop_front()
         {
-            place.cut_short += u64::from(line.with(|track| track.end().is_none() && !track.is_resting()));
+            place.cut_short += u64::from(line.with(|track| track.end().is_none() && !track.waits_in_store()));
             line.close(now, reader);
         }
     }

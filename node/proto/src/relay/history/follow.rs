@@ -339,7 +339,7 @@ impl<L: Line> Follow<L> {
             }
             // Another member may have further objects, or the end.
             None if !epochs.archive.is_answered(self.place, at) => return Step::Wait(Some(Need::Hole)),
-            None if line.is_some_and(|line| line.with(|track| track.is_resting() && track.newest() == at.id)) => {
+            None if line.is_some_and(|line| line.with(|track| track.waits_in_store() && track.newest() == at.id)) => {
                 Followed::Complete
             }
             None => Followed::BrokenOff,

@@ -51,6 +51,12 @@ impl Track {
         self.paused && self.end.is_none()
     }
 
+    /// Whether the publication rests, and loses nothing if it never goes on. A publisher without a store may have died with
+    /// objects while its node was stopped.
+    pub(in crate::relay) fn waits_in_store(&self) -> bool {
+        self.is_resting() && self.is_stored()
+    }
+
     /// Ends a rest. A parent says anew on each stream whether the publication rests.
     #[doc(hidden)]
     pub const fn wake(&mut self) {

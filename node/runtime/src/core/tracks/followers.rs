@@ -1,4 +1,6 @@
 //! The named followers of this node's publications: their file, their lag, and the problems that they cause.
+//!
+//! A publication with a store is not over when its publisher stops, so it is judged until somebody publishes the track again.
 
 use std::{
     collections::BTreeMap,
@@ -9,7 +11,7 @@ use std::{
 use banyan_gossip::{Label, TrackName};
 use banyan_proto::{
     unstable::history::{NamedFollowers, Position},
-    views::lag::FollowerLag,
+    views::lag::{FollowerLag, Lag},
 };
 use banyan_system::{
     lock, logging,
@@ -36,11 +38,23 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 const BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Maximum number of tracks that a problem names.
 const TRACKS_NAMED_MAX: usize = 4;
+/// Maximum number of stopped publications that are remembered, of about 200 bytes each. Further ones cause no problem.
+const STOPS_MAX: usize = 4096;
+
+/// How the publisher of a publication with a store has stopped.
+#[derive(Debug)]
+pub(super) struct Stop {
+    pub(super) epoch: u64,
+    /// The number of objects in the store, as far as the node knows.
+    pub(super) objects: u64,
+    pub(super) is_orderly: bool,
+}
 
 /// The named followers, and the file `followers` of the data directory.
 #[derive(Debug)]
 pub(in crate::core) struct Followers {
     named: NamedFollowers,
+    stops: BTreeMap<TrackName, Stop>,
     file: Option<StateFile>,
     /// When the file is to be written; `None` while it is up to date.
     save_at: Option<Instant>,
@@ -65,7 +79,31 @@ impl Followers {
             let dismissed = Arc::clone(&dismissed);
             problems.on_dismiss(kind, move |name| lock(&dismissed).extend(Label::new(name)));
         }
-        Self { named, file, save_at: None, saving: None, judge_at: now, dismissed }
+        Self { named, stops: BTreeMap::new(), file, save_at: None, saving: None, judge_at: now, dismissed }
+    }
+
+    pub(super) fn note_stop(&mut self, track: &TrackName, stop: Stop) {
+        if self.stops.len() < STOPS_MAX {
+            self.stops.insert(track.clone(), stop);
+        }
+    }
+
+    /// The tracks whose publisher at this node was killed, or has failed.
+    pub(super) fn without_publisher(&self) -> impl Iterator<Item = &TrackName> {
+        self.stops.iter().filter(|(_, stop)| !stop.is_orderly).map(|(track, _)| track)
+    }
+
+    /// For each follower, the stopped publications that it had not read to their end.
+    fn left_behind(&self, now: Instant) -> BTreeMap<Label, Vec<String>> {
+        let mut left: BTreeMap<Label, Vec<String>> = BTreeMap::new();
+        for (track, stop) in self.stops.iter().filter(|(_, stop)| stop.is_orderly) {
+            for reached in self.named.reached(now, track, stop.epoch) {
+                if reached.next < stop.objects {
+                    left.entry(reached.name).or_default().push(track.to_string());
+                }
+            }
+        }
+        left
     }
 
     fn save_if_due(&mut self, now: Instant) {
@@ -114,6 +152,10 @@ impl Core {
             self.followers.save_at = Some(now);
         }
         self.followers.save_if_due(now);
+        self.followers.stops.retain(|track, _| {
+            let is_published = self.tracks.get(track).is_some_and(|local| local.published.is_some());
+            !is_published && self.mesh.other_origin(track).is_none()
+        });
         let mut away: BTreeMap<Label, Vec<String>> = BTreeMap::new();
         let mut behind: BTreeMap<Label, Vec<String>> = BTreeMap::new();
         for (track, local) in &self.tracks {
@@ -128,19 +170,38 @@ impl Core {
             }
         }
         away.retain(|name, _| !behind.contains_key(name));
+        let mut left = self.followers.left_behind(now);
+        left.retain(|name, _| !away.contains_key(name) && !behind.contains_key(name));
         let away = away
             .iter()
             .map(|(name, tracks)| report(FOLLOWER_AWAY, name, tracks, "is away or stalls, and lacks objects of"));
-        self.problems.replace(FOLLOWER_AWAY, away);
+        self.problems.replace(FOLLOWER_AWAY, away.chain(left.iter().map(|(name, tracks)| report_left(name, tracks))));
         let behind =
             behind.iter().map(|(name, tracks)| report(FOLLOWER_BEHIND, name, tracks, "is about to lose objects of"));
         self.problems.replace(FOLLOWER_BEHIND, behind);
     }
 
-    /// The lag of the named followers of `track`, if this node publishes it.
-    pub(in crate::core) fn follower_lags(&self, now: Instant, track: &TrackName) -> Vec<FollowerLag> {
+    /// Lets the publication `epoch` rest, whose store has `objects`. Returns what the named followers lack of them; `None` if
+    /// this node has no such publication.
+    pub(in crate::core) fn pause_stored(&mut self, track: &TrackName, epoch: u64, objects: u64) -> Option<Lag> {
+        let now = Instant::now();
+        let local = self.tracks.get_mut(track)?;
+        let line = local.published.as_ref().filter(|line| line.epoch == epoch && line.lock().is_stored())?;
+        line.lock().rest();
+        line.announce(now);
+        let mut lag = Lag::default();
+        lag.track = track.to_string();
+        lag.epoch = epoch;
+        lag.publisher_waits = line.lock().newest() < objects;
+        local.stored_objects = objects;
+        lag.followers = self.follower_lags(now, track, objects);
+        Some(lag)
+    }
+
+    /// The lag of the named followers of `track`, if this node publishes it. The publication has at least `objects`.
+    pub(in crate::core) fn follower_lags(&self, now: Instant, track: &TrackName, objects: u64) -> Vec<FollowerLag> {
         let Some(line) = self.published(track) else { return Vec::new() };
-        let newest = line.lock().newest();
+        let newest = line.lock().newest().max(objects);
         let mut lags = Vec::new();
         for reached in self.followers.named.reached(now, track, line.epoch) {
             let mut lag = FollowerLag::default();
@@ -183,5 +244,12 @@ fn report(kind: Kind, name: &Label, tracks: &[String], what: &str) -> Report {
     let text = format!("the follower {name} {what} {}", some_of(tracks, TRACKS_NAMED_MAX, ", "));
     let remedy =
         format!("check its machine and its disk. If it is gone for good: banyan dismiss {} {name}", kind.name());
+    Report::new(name, text, remedy)
+}
+
+fn report_left(name: &Label, tracks: &[String]) -> Report {
+    let tracks = some_of(tracks, TRACKS_NAMED_MAX, ", ");
+    let text = format!("the follower {name} lacked objects of {tracks} when the publisher stopped");
+    let remedy = format!("start the publisher again, or else: banyan dismiss {} {name}", FOLLOWER_AWAY.name());
     Report::new(name, text, remedy)
 }

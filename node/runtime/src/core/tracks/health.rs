@@ -128,6 +128,11 @@ impl Core {
     /// Raises and clears the problems of all tracks. If the node `is_cut_off`, that is the problem, and not what it lacks.
     pub(in crate::core) fn review_tracks(&mut self, now: Instant, is_cut_off: bool) {
         let mut found = if is_cut_off { Vec::new() } else { self.supply_problems() };
+        self.judge_followers(now, false);
+        for track in self.followers.without_publisher() {
+            let text = format!("{track}: its publisher at this node was killed, or has failed");
+            found.push((PUBLISHER_LOST, Report::new(track, text, publisher_remedy(PUBLISHER_LOST, track))));
+        }
         for (track, local) in &mut self.tracks {
             if let lately @ 1.. = local.health.missed(now)
                 && local.health.is_skipping
@@ -173,8 +178,8 @@ impl Core {
                 TrackFault::AwaitsHolder => FOLLOWER_WAITS,
                 TrackFault::Seeking | TrackFault::NotFed(_) => NOT_FED,
             };
-            let remedy = match kind {
-                PUBLISHER_LOST => format!("start the publisher again, or check its machine; see `banyan why {track}`"),
+            let remedy = match fault {
+                TrackFault::OriginGone => publisher_remedy(kind, &track),
                 _ => format!("see `banyan why {track}`"),
             };
             found.push((kind, Report::new(&track, format!("{track}: {fault}"), remedy)));
@@ -189,6 +194,11 @@ impl Core {
         let is_fed = self.mesh.tree(track).is_some_and(|tree| matches!(tree.state(), State::Attached | State::Origin));
         is_fed && !self.awaits_holder(track) && !local.shared.line().is_some_and(|line| line.lock().is_interrupted())
     }
+}
+
+fn publisher_remedy(kind: Kind, track: &TrackName) -> String {
+    let kind = kind.name();
+    format!("start the publisher again, or check its machine. If it is gone for good: banyan dismiss {kind} {track}")
 }
 
 fn skipping(track: &TrackName, objects: u64) -> Report {

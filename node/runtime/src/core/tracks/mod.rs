@@ -73,6 +73,8 @@ pub(super) struct LocalTrack {
     is_resumable: bool,
     /// When a publisher with a store was found to have gone.
     detached: Option<Instant>,
+    /// The number of objects in that store, as a publisher has told it that stops in order; otherwise 0.
+    stored_objects: u64,
     /// How long the publication is served after its end.
     served_for: Duration,
     /// When this node began to take part in the track.
@@ -144,6 +146,7 @@ impl LocalTrack {
             resumed: None,
             is_resumable: false,
             detached: None,
+            stored_objects: 0,
             served_for: ENDED_LINGER,
             joined: now,
             newest_search: None,
@@ -193,6 +196,7 @@ impl LocalTrack {
         self.resumed = resumed;
         self.is_resumable = is_resumable;
         self.detached = None;
+        self.stored_objects = 0;
         self.ended = None;
         self.served_for = ENDED_LINGER.max(kept_for);
         self.leaving = false;

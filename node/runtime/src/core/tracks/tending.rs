@@ -19,7 +19,7 @@ use banyan_proto::{
 use banyan_system::logging;
 use banyan_tree::{Tree, unstable::LIGHT_BYTES_PER_S};
 
-use super::{GOSSIP_DELAY, IdleState, LocalTrack, Memory, REPUBLISH_WAIT_MAX, Repair};
+use super::{GOSSIP_DELAY, IdleState, LocalTrack, Memory, REPUBLISH_WAIT_MAX, Repair, followers::Stop};
 use crate::{
     core::{Core, QUIET_TICK, TRACK_TICK},
     data::line::Line,
@@ -321,7 +321,10 @@ impl Core {
             return;
         }
         if let Some(line) = local.published.take() {
-            line.lock().resign();
+            let mut state = line.lock();
+            let objects = local.stored_objects.max(state.newest());
+            self.followers.note_stop(track, Stop { epoch: line.epoch, objects, is_orderly: state.is_resting() });
+            state.resign();
         }
         local.detached = None;
         local.leaving = true;

@@ -1,0 +1,63 @@
+//! What only the program at one end of a feed knows: `POST /v1/tracks/{track}/problem` and `…/pause`.
+
+use std::{convert::Infallible, time::Duration};
+
+use axum::{
+    body::Body,
+    http::Uri,
+    response::{IntoResponse, Response},
+};
+use banyan_gossip::TrackName;
+use banyan_runtime::{Node, unstable::NodeExt};
+use banyan_system::problems::{Kind, RESTART};
+use futures::{StreamExt, stream};
+use tokio_util::sync::CancellationToken;
+
+use super::{error::ApiError, json_view, query};
+
+/// A file of the feed cannot be read or written. A rotation may cause that for a moment.
+pub const FEED_STUCK: Kind = Kind::harm("feed_stuck").after(Duration::from_secs(5));
+/// The log has never been there.
+pub const LOG_MISSING: Kind = Kind::doubt("log_missing").after(RESTART);
+/// Lines may be missing, or may have come twice.
+pub const FEED_MISHAP: Kind = Kind::doubt("feed_mishap").past();
+
+/// The interval at which the client of a lasting problem gets a space. Only a write shows for sure that it has gone.
+const HEARTBEAT: Duration = Duration::from_secs(1);
+
+/// Lists a problem of `track` while the client reads the response. A mishap stays without that.
+pub(super) fn raise(
+    node: &Node,
+    track: &TrackName,
+    uri: &Uri,
+    stopping: CancellationToken,
+) -> Result<Response, ApiError> {
+    let [kind, text, remedy] = query::all_of(uri, ["kind", "text", "remedy"])?;
+    let Some(kind) = [FEED_STUCK, LOG_MISSING, FEED_MISHAP].into_iter().find(|known| known.name() == kind) else {
+        return Err(ApiError::bad_argument(
+            "a program cannot raise that kind",
+            "write feed_stuck, log_missing or feed_mishap",
+        ));
+    };
+    let alarm = node.problems().alarm(kind, track);
+    alarm.raise(&text, &remedy);
+    if kind == FEED_MISHAP {
+        return Ok(Body::empty().into_response());
+    }
+    let beats = stream::unfold((alarm, text, remedy), async |(alarm, text, remedy)| {
+        tokio::time::sleep(HEARTBEAT).await;
+        // Another client may have ended its problem of the same kind and track.
+        alarm.raise(&text, &remedy);
+        Some((Ok::<_, Infallible>(" "), (alarm, text, remedy)))
+    });
+    Ok(Body::from_stream(beats.take_until(stopping.cancelled_owned())).into_response())
+}
+
+/// Pauses a stored publication. Its body cannot say that while the node waits for a follower, and reads nothing.
+pub(super) async fn pause(node: &Node, track: &TrackName, uri: &Uri) -> Result<Response, ApiError> {
+    let [epoch, objects] = query::all_of(uri, ["epoch", "objects"])?;
+    let (Ok(epoch), Ok(objects)) = (epoch.parse(), objects.parse()) else {
+        return Err(ApiError::bad_argument("epoch and objects are numbers", "write epoch=EPOCH&objects=COUNT"));
+    };
+    Ok(json_view(node.pause_stored(track, epoch, objects).await?))
+}

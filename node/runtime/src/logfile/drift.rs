@@ -1,0 +1,65 @@
+//! An output that has lost its position. The feed begins anew at its oldest line, and what the files end with is skipped.
+
+use std::io;
+
+use super::{File, Folder, hash, rotated};
+
+/// How far back the files are read, in bytes: twice the usual history, whose oldest line must be among them.
+const REACH_BYTES: usize = 64 * 1024 * 1024;
+
+/// The last lines of an output and its rotated files, which the feed is expected to bring again.
+#[derive(Debug)]
+pub(super) struct Drift {
+    /// The hashes of the lines. A collector may have lost the positions of hundreds of tracks at once.
+    lines: Vec<u64>,
+    /// The index of the line that the feed brings next; `None` before its first.
+    next: Option<usize>,
+}
+
+impl Drift {
+    /// Reads the end of the output `name`; `None` if it has no lines.
+    pub(super) fn read(folder: &impl Folder, name: &str) -> io::Result<Option<Self>> {
+        let rotated = rotated::list(folder, name)?;
+        let earlier = rotated.iter().rev().filter(|file| file.is_usual).map(|file| file.name.as_str());
+        let (mut lines, mut room) = (Vec::new(), REACH_BYTES);
+        for name in std::iter::once(name).chain(earlier) {
+            let Ok(Some(mut file)) = folder.open(name) else { break };
+            let is_packed = name.ends_with(".gz");
+            let start = if is_packed { 0 } else { file.about()?.length.saturating_sub(room as u64) };
+            let bytes = file.read_at(start, room)?;
+            // The end of such a file was not reached.
+            if is_packed && bytes.len() == room {
+                break;
+            }
+            let whole = bytes.split_inclusive(|byte| *byte == b'\n').filter(|line| line.ends_with(b"\n"));
+            lines.extend(whole.rev().map(hash));
+            room -= bytes.len();
+            if room == 0 {
+                break;
+            }
+        }
+        lines.reverse();
+        Ok(if lines.is_empty() { None } else { Some(Self { lines, next: None }) })
+    }
+
+    /// Compares the feed's next `bytes`. Returns how many of them the files have, and the index of the line after those.
+    pub(super) fn compare(&self, bytes: &[u8]) -> (usize, usize) {
+        let mut new = bytes.split_inclusive(|byte| *byte == b'\n').map(|line| (line.len(), hash(line))).peekable();
+        let first = new.peek().map(|(_, hash)| *hash);
+        let found = self.next.or_else(|| self.lines.iter().position(|line| Some(*line) == first));
+        let (mut known, mut next) = (0, found.unwrap_or(self.lines.len()));
+        for (length, hash) in new {
+            if self.lines.get(next) != Some(&hash) {
+                break;
+            }
+            known += length;
+            next += 1;
+        }
+        (known, next)
+    }
+
+    /// Goes on at the line `next`; `None` if that is beyond the last.
+    pub(super) fn advance(self, next: usize) -> Option<Self> {
+        if next < self.lines.len() { Some(Self { next: Some(next), ..self }) } else { None }
+    }
+}

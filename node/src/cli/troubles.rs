@@ -1,0 +1,139 @@
+//! What only a feed's command knows of its files. It is said on standard error, and entered into the node's list of problems.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use banyan_api::troubles::{FEED_MISHAP, FEED_STUCK, LOG_MISSING};
+use banyan_gossip::TrackName;
+use banyan_system::problems::Kind;
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use tokio::{sync::watch, time::sleep};
+
+use super::{
+    client::Client,
+    exit::{Exit, Failure, Outcome, one_line},
+    library::percent_encode,
+};
+
+/// The pause before a node is tried again.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// A node shows no more characters of a text.
+const TEXT_CHARS_MAX: usize = 600;
+
+/// For each track, the request that raises its problem.
+type Requests = BTreeMap<TrackName, String>;
+
+/// The troubles of one command. Clones share them, and no call waits.
+#[derive(Debug, Clone)]
+pub(super) struct Troubles {
+    lasting: watch::Sender<Requests>,
+    /// The mishaps that no node has heard of yet.
+    mishaps: watch::Sender<Requests>,
+    had_mishap: watch::Sender<bool>,
+}
+
+impl Troubles {
+    /// Troubles that are told to the node of `client`, and to its successors, for as long as the command runs.
+    pub(super) fn new(client: &Client) -> Self {
+        let troubles = Self {
+            lasting: watch::Sender::default(),
+            mishaps: watch::Sender::default(),
+            had_mishap: watch::Sender::default(),
+        };
+        tokio::spawn(tell_lasting(client.clone(), troubles.lasting.clone()));
+        tokio::spawn(tell_mishaps(client.clone(), troubles.mishaps.clone()));
+        troubles
+    }
+
+    /// Says that a file of `track` cannot be used, until [`Troubles::end`]. The same words are said only once.
+    pub(super) fn stuck(&self, track: &TrackName, text: &str, remedy: &str) {
+        if enter(&self.lasting, track, request(track, FEED_STUCK, text, remedy)) {
+            eprintln!("warning: {}", one_line(text));
+        }
+    }
+
+    /// Says that the log of `track` is not there, until [`Troubles::end`].
+    pub(super) fn missing(&self, track: &TrackName, text: &str) {
+        eprintln!("{}", one_line(text));
+        enter(&self.lasting, track, request(track, LOG_MISSING, text, "check the path"));
+    }
+
+    /// Ends the lasting trouble of `track`.
+    pub(super) fn end(&self, track: &TrackName) {
+        self.lasting.send_if_modified(|requests| requests.remove(track).is_some());
+    }
+
+    /// Says that lines of `track` may be missing, or may come twice.
+    pub(super) fn mishap(&self, track: &TrackName, text: &str) {
+        eprintln!("warning: {}", one_line(text));
+        enter(&self.mishaps, track, request(track, FEED_MISHAP, text, "compare the collected lines with the log"));
+        self.had_mishap.send_replace(true);
+    }
+
+    /// A mishap is doubt, and so a failure only if the command `is_strict`.
+    pub(super) fn verdict(&self, is_strict: bool) -> Outcome {
+        if is_strict && *self.had_mishap.borrow() {
+            return Err(Failure::new(
+                Exit::Partial,
+                "lines may be missing or repeated",
+                "the warnings above say where",
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn request(track: &TrackName, kind: Kind, text: &str, remedy: &str) -> String {
+    let text: String = format!("{track}: {text}").chars().take(TEXT_CHARS_MAX).collect();
+    let (text, remedy) = (percent_encode(&text), percent_encode(remedy));
+    format!("/v1/tracks/{track}/problem?kind={}&text={text}&remedy={remedy}", kind.name())
+}
+
+/// Returns whether the request is new.
+fn enter(requests: &watch::Sender<Requests>, track: &TrackName, request: String) -> bool {
+    requests.send_if_modified(|requests| requests.insert(track.clone(), request.clone()) != Some(request))
+}
+
+/// Waits until there is a request, and returns the first.
+async fn first(requests: &watch::Sender<Requests>) -> (TrackName, String) {
+    loop {
+        let _ = requests.subscribe().wait_for(|requests| !requests.is_empty()).await;
+        if let Some((track, request)) = requests.borrow().first_key_value() {
+            return (track.clone(), request.clone());
+        }
+    }
+}
+
+/// Holds one problem open at a time: a full disk stops all tracks of a collector, and each request takes a connection.
+async fn tell_lasting(client: Client, requests: watch::Sender<Requests>) {
+    loop {
+        let (track, request) = first(&requests).await;
+        let ended = async {
+            let _ = requests.subscribe().wait_for(|requests| requests.get(&track) != Some(&request)).await;
+        };
+        tokio::select! {
+            () = ended => {}
+            () = hold(&client, &request) => {}
+        }
+    }
+}
+
+/// Holds a problem open for as long as one node runs.
+async fn hold(client: &Client, request: &str) {
+    if let Ok(mut answer) = client.post_for_stream(request, Bytes::new()).await {
+        while let Some(Ok(_)) = answer.body.frame().await {}
+    }
+    sleep(RETRY_PAUSE).await;
+}
+
+async fn tell_mishaps(client: Client, requests: watch::Sender<Requests>) {
+    loop {
+        let (_, request) = first(&requests).await;
+        let answer = client.post_for_stream(&request, Bytes::new()).await;
+        if answer.is_err_and(|failure| failure.exit == Exit::Unreachable) {
+            sleep(RETRY_PAUSE).await;
+        } else {
+            requests.send_modify(|requests| requests.retain(|_, other| *other != request));
+        }
+    }
+}
