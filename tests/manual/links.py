@@ -58,7 +58,8 @@ def unlisted_problems() -> Iterator[str]:
         if (ROOT / name).exists():
             found = re.findall(r'Kind::(harm|doubt|loss)\("(?!test_)(\w+)"', (ROOT / name).read_text())
             declared.update((kind, level) for level, kind in found)
-    listed = set(re.findall(r"^\| `(\w+)` \| (harm|doubt|loss) \|", PROBLEMS.read_text(), re.MULTILINE))
+    rows = re.findall(r"^\| `(\w+)` \| ([a-z, ]+) \|", PROBLEMS.read_text(), re.MULTILINE)
+    listed = {(kind, level) for kind, levels in rows for level in levels.split(", ")}
     for kind, level in sorted(declared - listed):
         yield f"{PROBLEMS.relative_to(ROOT)} needs a row: | `{kind}` | {level} | … |"
     for kind, level in sorted(listed - declared):

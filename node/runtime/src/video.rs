@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) const NOT_RECORDING: Kind = Kind::harm("not_recording");
 pub(crate) const STREAM_LEFT_OUT: Kind = Kind::harm("stream_left_out");
 pub(crate) const RECORDING_GAP: Kind = Kind::loss("recording_gap");
-pub(crate) const RECORDING_MISHAP: Kind = Kind::doubt("recording_mishap").past();
+pub(crate) const RECORDING_MISHAP: Kind = Kind::doubt("recording_gap").past();
 
 /// How long a recorder's warning is shown.
 const WARNING_LIFE: Duration = Duration::from_secs(24 * 3600);

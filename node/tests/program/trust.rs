@@ -50,6 +50,13 @@ fn complains(node: &Process, complaint: &str) -> bool {
     complaints(node).iter().any(|found| found == complaint)
 }
 
+/// Succeeds if the node has `problem`, which is `LEVEL KIND`.
+fn lists(node: &Process, problem: &str) -> Option<()> {
+    let status = node.json(&["status"])?;
+    let (level, kind) = problem.split_once(' ')?;
+    status["problem_list"].as_array()?.iter().any(|it| it["severity"] == level && it["kind"] == kind).then_some(())
+}
+
 /// Publishes a line on `track`, which stays open until the publisher's input is dropped.
 fn publish(node: &Process, track: &str) -> Child {
     let mut command = banyan(&["publish", track, "--framing", "lines", "--socket"]);
@@ -126,12 +133,9 @@ fn losing_one_last_peer_is_doubt_and_losing_several_at_once_is_harm() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let [desk, hub] = ["desk", "hub"].map(|name| Process::start(folder.path(), name, &[]));
     drop([joined(folder.path(), "laptop", &desk), joined(folder.path(), "b", &hub), joined(folder.path(), "c", &hub)]);
-    let lists = |node: &Process, kind: &str| {
-        (node.json(&["status"])?["problem_list"].as_array()?.iter().any(|it| it["kind"] == kind)).then_some(())
-    };
-    eventually("the doubt", || lists(&desk, "alone"));
+    eventually("the doubt", || lists(&desk, "doubt cut_off"));
     assert_eq!([code(&desk, "doctor"), code(&desk, "doctor --strict")], [Some(0), DEGRADED]);
-    eventually("the harm", || lists(&hub, "cut_off"));
+    eventually("the harm", || lists(&hub, "harm cut_off"));
     assert!(complains(&hub, "fail peers") && text(&hub, "status").contains("2 were lost at once"));
 }
 

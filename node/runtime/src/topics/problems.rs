@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::{Hub, State};
 
-const WRITER_ABSENT: Kind = Kind::doubt("writer_absent").after(RESTART);
+const WRITER_ABSENT: Kind = Kind::doubt("writer_absent").after(RESTART).remote();
 const VALUES_LOST: Kind = Kind::harm("values_lost");
 /// The interval at which the list is brought up to date.
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_proto::views::problems::Problem;
+use banyan_proto::views::problems::{Problem, Severity};
 
 use super::{Kind, Report};
 
@@ -26,8 +26,10 @@ pub(super) enum News {
 
 #[derive(Debug, Default)]
 pub(super) struct List {
-    /// By the name of the kind, and then by the subject.
-    entries: BTreeMap<&'static str, BTreeMap<String, Entry>>,
+    /// By the kind, and then by the subject.
+    entries: BTreeMap<(&'static str, Severity), BTreeMap<String, Entry>>,
+    /// The problem of the node that explains the remote ones.
+    cause: Option<Kind>,
     news: Vec<News>,
 }
 
@@ -43,31 +45,46 @@ struct Entry {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// The delay of its kind has not passed.
-    Pending,
+    /// It is listed at this time.
+    Pending(Instant),
     Listed,
     Dismissed,
 }
 
+const fn key(kind: Kind) -> (&'static str, Severity) {
+    (kind.name, kind.severity)
+}
+
 impl List {
+    pub(super) const fn set_cause(&mut self, cause: Option<Kind>) {
+        self.cause = cause;
+    }
+
+    fn has_cause(&self) -> bool {
+        let Some(entries) = self.cause.and_then(|cause| self.entries.get(&key(cause))) else { return false };
+        entries.values().any(|entry| entry.state != State::Dismissed)
+    }
+
     pub(super) fn raise(&mut self, now: Instant, kind: Kind, report: Report) {
-        let entries = self.entries.entry(kind.name).or_default();
+        let has_cause = self.has_cause();
+        let entries = self.entries.entry(key(kind)).or_default();
         if entries.len() >= KEPT_MAX && !entries.contains_key(&report.subject) {
             return;
         }
-        let fresh = || Entry { kind, report: report.clone(), since: now, raised: now, state: State::Pending };
+        let state = State::Pending(now + kind.delay);
+        let fresh = || Entry { kind, report: report.clone(), since: now, raised: now, state };
         let entry = entries.entry(report.subject.clone()).or_insert_with(fresh);
         entry.report = report;
         entry.raised = now;
         if kind.is_past {
             // Each further loss is news.
-            entry.state = State::Pending;
+            entry.state = State::Pending(entry.since + kind.delay);
         }
-        self.news.extend(entry.list_if_due(now));
+        self.news.extend(entry.list_if_due(now, has_cause));
     }
 
     pub(super) fn clear(&mut self, now: Instant, kind: Kind, subject: &str) {
-        if let Some(entry) = self.entries.get_mut(kind.name).and_then(|entries| entries.remove(subject))
+        if let Some(entry) = self.entries.get_mut(&key(kind)).and_then(|entries| entries.remove(subject))
             && entry.state == State::Listed
         {
             self.news.push(News::Ended(entry.view(now)));
@@ -76,7 +93,7 @@ impl List {
 
     pub(super) fn replace(&mut self, now: Instant, kind: Kind, reports: Vec<Report>) {
         let lasting: BTreeSet<&String> = reports.iter().map(|report| &report.subject).collect();
-        let known = self.entries.get(kind.name).into_iter().flat_map(BTreeMap::keys);
+        let known = self.entries.get(&key(kind)).into_iter().flat_map(BTreeMap::keys);
         let ended: Vec<String> = known.filter(|subject| !lasting.contains(subject)).cloned().collect();
         for subject in ended {
             self.clear(now, kind, &subject);
@@ -88,23 +105,25 @@ impl List {
 
     pub(super) fn dismiss(&mut self, now: Instant, kind: &str, subject: Option<&str>) -> Vec<Problem> {
         self.handle_time(now);
-        let Some(entries) = self.entries.get_mut(kind) else { return Vec::new() };
         let mut dismissed = Vec::new();
-        for entry in entries.values_mut() {
-            if entry.state == State::Listed && subject.is_none_or(|subject| subject == entry.report.subject) {
-                entry.state = State::Dismissed;
-                dismissed.push(entry.view(now));
+        for (_, entries) in self.entries.iter_mut().filter(|((name, _), _)| *name == kind) {
+            for entry in entries.values_mut() {
+                if entry.state == State::Listed && subject.is_none_or(|subject| subject == entry.report.subject) {
+                    entry.state = State::Dismissed;
+                    dismissed.push(entry.view(now));
+                }
             }
+            entries.retain(|_, entry| !(entry.kind.is_past && entry.state == State::Dismissed));
         }
-        entries.retain(|_, entry| !(entry.kind.is_past && entry.state == State::Dismissed));
         self.news.extend(dismissed.iter().cloned().map(News::Dismissed));
         dismissed
     }
 
     pub(super) fn handle_time(&mut self, now: Instant) {
+        let has_cause = self.has_cause();
         for entries in self.entries.values_mut() {
             entries.retain(|_, entry| !entry.kind.is_past || now < entry.raised + LOSS_LIFE);
-            self.news.extend(entries.values_mut().filter_map(|entry| entry.list_if_due(now)));
+            self.news.extend(entries.values_mut().filter_map(|entry| entry.list_if_due(now, has_cause)));
         }
     }
 
@@ -127,8 +146,12 @@ impl List {
     pub(super) fn unlisted(&self, now: Instant) -> Vec<Problem> {
         let mut problems = Vec::new();
         for entries in self.entries.values() {
-            let unlisted = entries.values().filter(|entry| entry.state != State::Listed);
-            problems.extend(unlisted.take(SHOWN_MAX).map(|entry| entry.view(now)));
+            for entry in entries.values().filter(|entry| entry.state != State::Listed).take(SHOWN_MAX) {
+                let mut problem = entry.view(now);
+                let why = if entry.state == State::Dismissed { "dismissed" } else { "not listed" };
+                problem.text += &format!(" (for {} s; {why})", problem.since_s);
+                problems.push(problem);
+            }
         }
         problems
     }
@@ -139,8 +162,14 @@ impl List {
 }
 
 impl Entry {
-    fn list_if_due(&mut self, now: Instant) -> Option<News> {
-        if self.state != State::Pending || now < self.since + self.kind.delay {
+    fn list_if_due(&mut self, now: Instant, has_cause: bool) -> Option<News> {
+        let State::Pending(due) = self.state else { return None };
+        if has_cause && self.kind.is_remote {
+            // After the repair it has its whole delay to end as well.
+            self.state = State::Pending(now + self.kind.delay);
+            return None;
+        }
+        if now < due {
             return None;
         }
         self.state = State::Listed;
@@ -212,6 +241,42 @@ mod tests {
         list.clear(now, MAYBE, "test_maybe");
         list.raise(now, MAYBE, report("test_maybe"));
         assert_eq!(subjects(&mut list, now), ["test_lost", "test_maybe"], "harm comes first");
+    }
+
+    #[test]
+    fn a_cause_hides_what_begins_after_it_until_it_has_ended_or_is_dismissed() {
+        const CUT: Kind = Kind::harm("test_cut");
+        for is_dismissed in [false, true] {
+            let (start, mut list) = (Instant::now(), List::default());
+            let at = |seconds: u32| start + SECOND * seconds;
+            list.raise(start, DOWN.remote(), report("earlier"));
+            list.handle_time(at(10));
+            list.raise(at(11), DOWN.remote(), report("consequence"));
+            list.raise(at(12), CUT, report("cut"));
+            list.set_cause(Some(CUT));
+            list.raise(at(13), MAYBE, report("local"));
+            assert_eq!(subjects(&mut list, at(60)), ["earlier", "cut", "local"]);
+            if is_dismissed {
+                list.dismiss(at(60), "test_cut", None);
+                assert!(list.unlisted(at(60)).iter().any(|problem| problem.text.ends_with("dismissed)")));
+            } else {
+                list.clear(at(60), CUT, "cut");
+            }
+            assert_eq!(subjects(&mut list, at(69)), ["earlier", "local"]);
+            assert_eq!(subjects(&mut list, at(70)), ["earlier", "consequence", "local"]);
+        }
+    }
+
+    #[test]
+    fn a_dismissed_doubt_is_listed_again_as_harm() {
+        const WORSE: Kind = Kind::harm("test_maybe");
+        let (now, mut list) = (Instant::now(), List::default());
+        list.raise(now, MAYBE, report("a"));
+        list.dismiss(now, "test_maybe", None);
+        list.replace(now, WORSE, vec![report("a")]);
+        list.replace(now, MAYBE, vec![report("b")]);
+        assert_eq!(subjects(&mut list, now), ["a", "b"]);
+        assert_eq!(list.dismiss(now, "test_maybe", None).len(), 2);
     }
 
     #[test]

@@ -26,13 +26,15 @@ pub const RESTART: Duration = Duration::from_secs(20);
 /// Maximum length of a text and of a remedy, in characters.
 const TEXT_CHARS_MAX: usize = 600;
 
-/// A kind of problem.
+/// A kind of problem, at one level. Harm and doubt of the same matter share a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Kind {
     name: &'static str,
     severity: Severity,
     /// Whether it has happened, so that no repair ends it.
     is_past: bool,
+    /// Whether it blames another machine.
+    is_remote: bool,
     /// How long it must last before it is listed.
     delay: Duration,
 }
@@ -40,7 +42,7 @@ pub struct Kind {
 impl Kind {
     /// Something that should run does not. It ends with its cause.
     pub const fn harm(name: &'static str) -> Self {
-        Self { name, severity: Severity::Harm, is_past: false, delay: Duration::ZERO }
+        Self { name, severity: Severity::Harm, is_past: false, is_remote: false, delay: Duration::ZERO }
     }
 
     /// Harm is possible, but there is no evidence of it. It ends with its cause.
@@ -63,6 +65,12 @@ impl Kind {
     #[must_use]
     pub const fn after(self, delay: Duration) -> Self {
         Self { delay, ..self }
+    }
+
+    /// The same kind, for what blames another machine. Its delay does not run while the [cause is here](Problems::set_cause).
+    #[must_use]
+    pub const fn remote(self) -> Self {
+        Self { is_remote: true, ..self }
     }
 
     /// The name that users see.
@@ -131,6 +139,12 @@ impl Problems {
         }
     }
 
+    /// Names the node's problem that keeps it from all other machines, if it has one. Until that ends or is dismissed, no
+    /// further [remote](Kind::remote) problem is listed.
+    pub fn set_cause(&self, cause: Option<Kind>) {
+        self.change(|list, _| list.set_cause(cause));
+    }
+
     /// A guard for one problem, which is not raised yet.
     pub fn alarm(&self, kind: Kind, subject: impl fmt::Display) -> Alarm {
         Alarm { problems: self.clone(), kind, subject: subject.to_string() }
@@ -162,7 +176,7 @@ impl Problems {
         })
     }
 
-    /// The problems that are not listed, because their delay has not passed or they were dismissed. No check has passed for them.
+    /// The problems that are not listed, because their delay has not passed or they were dismissed. Their texts say which.
     pub fn unlisted(&self) -> Vec<Problem> {
         self.change(|list, now| list.unlisted(now))
     }

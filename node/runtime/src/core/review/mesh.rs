@@ -14,9 +14,9 @@ use banyan_transport::host::Stranger;
 
 pub(crate) const NOT_LISTENING: Kind = Kind::harm("not_listening").after(RESTART);
 pub(crate) const CUT_OFF: Kind = Kind::harm("cut_off").after(RESTART);
-pub(crate) const ALONE: Kind = Kind::doubt("alone").after(RESTART);
+pub(crate) const ALONE: Kind = Kind::doubt("cut_off").after(RESTART);
 pub(crate) const NOT_ADMITTED: Kind = Kind::harm("not_admitted");
-pub(crate) const NODES_REFUSED: Kind = Kind::doubt("nodes_refused");
+pub(crate) const NODES_REFUSED: Kind = Kind::doubt("not_admitted");
 pub(crate) const IDENTITY_COPIED: Kind = Kind::harm("identity_copied");
 
 /// Maximum number of peers that a text names.
@@ -73,6 +73,8 @@ impl Company<'_> {
         }
         found.extend(self.copies().into_iter().map(|report| (IDENTITY_COPIED, report)));
         problems.replace_all(&[NOT_LISTENING, CUT_OFF, ALONE, NOT_ADMITTED, NODES_REFUSED, IDENTITY_COPIED], found);
+        let has_cause_here = self.solitude.as_ref().is_some_and(Solitude::has_cause_here);
+        problems.set_cause(has_cause_here.then_some(CUT_OFF));
     }
 
     fn refusal(&self) -> Option<(Kind, Report)> {
@@ -133,7 +135,7 @@ fn kind_of(stranger: &Stranger, known: &[ListedPeer], is_alone: bool) -> Option<
 
 impl Solitude {
     /// Whether the cause is at this node's end, so that its peers and their tracks are not to blame.
-    pub(super) const fn has_cause_here(&self) -> bool {
+    const fn has_cause_here(&self) -> bool {
         self.unplugged.is_some() || !self.was_left && self.vanished.len() > 1
     }
 

@@ -45,7 +45,7 @@ impl Core {
             data_dir: self.data_dir.as_ref().map(|dir| dir.path().to_owned()),
         };
         company.judge(&self.problems);
-        self.review_tracks(now, company.solitude.as_ref().is_some_and(Solitude::has_cause_here));
+        self.review_tracks(now);
         self.problems.tend();
     }
 

@@ -25,7 +25,7 @@ use crate::{core::Core, data::line::Line, state::data_dir::DataDir};
 
 /// A follower that returns, or comes for the oldest objects, is far behind for a moment.
 const CATCHING_UP: Duration = Duration::from_secs(5);
-const FOLLOWER_AWAY: Kind = Kind::doubt("follower_away").after(CATCHING_UP);
+const FOLLOWER_AWAY: Kind = Kind::doubt("follower_away").after(CATCHING_UP).remote();
 const FOLLOWER_BEHIND: Kind = Kind::harm("follower_behind").after(CATCHING_UP);
 
 /// An absence of this length is harm if the objects wait in the publisher's store: nobody knows when that loses them. A

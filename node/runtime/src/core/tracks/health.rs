@@ -17,16 +17,16 @@ use super::LocalTrack;
 use crate::core::{Core, standing::TrackFault};
 
 /// A supervisor restarts a publisher sooner. The death of its node has taken some seconds to show, so this is less than a restart.
-pub(crate) const PUBLISHER_LOST: Kind = Kind::harm("publisher_lost").after(Duration::from_secs(10));
-pub(crate) const NOT_FED: Kind = Kind::harm("not_fed").after(RESTART);
-pub(crate) const FOLLOWER_WAITS: Kind = Kind::doubt("follower_waits").after(RESTART);
+pub(crate) const PUBLISHER_LOST: Kind = Kind::harm("publisher_lost").after(Duration::from_secs(10)).remote();
+pub(crate) const NOT_FED: Kind = Kind::harm("not_fed").after(RESTART).remote();
+pub(crate) const FOLLOWER_WAITS: Kind = Kind::doubt("follower_waits").after(RESTART).remote();
 pub(crate) const OBJECTS_MISSING: Kind = Kind::loss("objects_missing");
 pub(crate) const SKIPPING: Kind = Kind::harm("skipping");
 pub(crate) const TOO_MUCH: Kind = Kind::harm("too_much");
 /// With the 3 s that a holdup takes to be found, these two leave 20 s to act before a reader is cut off.
-pub(crate) const HELD_UP: Kind = Kind::harm("held_up").after(Duration::from_secs(5));
+pub(crate) const HELD_UP: Kind = Kind::harm("held_up").after(Duration::from_secs(5)).remote();
 pub(crate) const READER_STALLED: Kind = Kind::harm("reader_stalled").after(Duration::from_secs(8));
-pub(crate) const SLOWED_DOWN: Kind = Kind::doubt("slowed_down").after(RESTART);
+pub(crate) const SLOWED_DOWN: Kind = Kind::doubt("held_up").after(RESTART);
 
 /// A live track counts as skipping for this long after its last gap: longer than the usual interval between scrapes.
 const SKIPPING_FOR: Duration = Duration::from_secs(20);
@@ -125,9 +125,9 @@ impl Core {
         self.problems.raise(OBJECTS_MISSING, Report::new(track, text, remedy));
     }
 
-    /// Raises and clears the problems of all tracks. If the node `is_cut_off`, that is the problem, and not what it lacks.
-    pub(in crate::core) fn review_tracks(&mut self, now: Instant, is_cut_off: bool) {
-        let mut found = if is_cut_off { Vec::new() } else { self.supply_problems() };
+    /// Raises and clears the problems of all tracks.
+    pub(in crate::core) fn review_tracks(&mut self, now: Instant) {
+        let mut found = self.supply_problems();
         self.judge_followers(now, false);
         for track in self.followers.without_publisher() {
             let text = format!("{track}: its publisher at this node was killed, or has failed");

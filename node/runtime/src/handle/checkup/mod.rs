@@ -168,8 +168,7 @@ fn listed(problem: Problem) -> Finding {
 
 /// What is too young for the list, or was dismissed, is no alarm. But neither has its check passed.
 fn unlisted(problem: Problem) -> Finding {
-    let text = format!("{} (for {} s; not listed)", problem.text, problem.since_s);
-    Finding { level: Level::Skipped, ..listed(Problem { text, ..problem }) }
+    Finding { level: Level::Skipped, ..listed(problem) }
 }
 
 fn node(Facts { standing, .. }: &Facts) -> Finding {
