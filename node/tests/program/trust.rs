@@ -132,11 +132,21 @@ fn lost_peers_are_counted_and_named() {
 fn losing_one_last_peer_is_doubt_and_losing_several_at_once_is_harm() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let [desk, hub] = ["desk", "hub"].map(|name| Process::start(folder.path(), name, &[]));
+    // The first machine in the morning: its bootstrap node was stopped in order, and so was it.
+    let server = Process::start(folder.path(), "server", &[]);
+    let (address, early) = (server.address(), joined(folder.path(), "early", &server));
+    for mut node in [server, early] {
+        node.signal("TERM");
+        assert_eq!(node.ended(), Some(0));
+    }
+    let [early, new] = ["early", "new"].map(|name| Process::start(folder.path(), name, &["--bootstrap", &address]));
     drop([joined(folder.path(), "laptop", &desk), joined(folder.path(), "b", &hub), joined(folder.path(), "c", &hub)]);
     eventually("the doubt", || lists(&desk, "doubt cut_off"));
     assert_eq!([code(&desk, "doctor"), code(&desk, "doctor --strict")], [Some(0), DEGRADED]);
     eventually("the harm", || lists(&hub, "harm cut_off"));
     assert!(complains(&hub, "fail peers") && text(&hub, "status").contains("2 were lost at once"));
+    eventually("the doubt of a former member", || lists(&early, "doubt cut_off"));
+    eventually("the harm of a node that has never joined", || lists(&new, "harm cut_off"));
 }
 
 #[test]

@@ -71,6 +71,12 @@ impl Roster {
         self.gone.get(peer).is_some_and(|gone| gone.has_left)
     }
 
+    /// Whether the last peer with this label that went has left in order, and is not back.
+    pub(super) fn has_label_left(&self, label: &str) -> bool {
+        let named = self.gone.values().filter(|gone| gone.view.label.as_deref() == Some(label));
+        named.max_by_key(|gone| gone.since).is_some_and(|gone| gone.has_left)
+    }
+
     /// When the last peer went that is still gone, and whether it left in order.
     pub(super) fn last_gone(&self) -> Option<(Instant, bool)> {
         self.gone.values().map(|gone| (gone.since, gone.has_left)).max()

@@ -112,6 +112,8 @@ struct State {
     /// The deadline until which the timer task sleeps.
     timer: Instant,
     pulse: Pulse,
+    /// When the last stall of the process has ended.
+    woken: Option<Instant>,
 }
 
 fn now() -> Now {
@@ -192,6 +194,7 @@ impl Hub {
             advert: None,
             timer: Instant::now(),
             pulse: Pulse::new(now()),
+            woken: None,
         };
         if has_lost_values && !state.topics.has_lost_values() {
             logging::info!(
@@ -249,6 +252,7 @@ impl Hub {
         // Before the call, which may be a request that has waited through the stall.
         if state.pulse.stall_start(now, 2 * PULSE).is_some() {
             state.topics.note_stall(now);
+            state.woken = Some(now.at);
         }
         let result = call(&mut state, now);
         let mut opened = Vec::new();
@@ -287,6 +291,11 @@ impl Hub {
             self.spawn(streams::open(Arc::clone(self), stream, end));
         }
         result
+    }
+
+    /// Whether the process was stalled, as by the machine's sleep, until less than `time` ago.
+    pub(crate) fn has_woken_within(self: &Arc<Self>, time: Duration) -> bool {
+        self.with_state(|state, now| state.woken.is_some_and(|woken| now.at < woken + time))
     }
 
     /// Passes the peer table and this node's `tags` to the state machine.

@@ -13,9 +13,10 @@ use serde_json::Value;
 /// The timeout of every wait in these tests.
 pub(crate) const LIMIT: Duration = Duration::from_secs(30);
 
-/// The program's command, with a clean environment.
+/// The program's command, with a clean environment. `BANYAN_PROGRAM` names another build than the tests' own.
 pub(crate) fn banyan(words: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_banyan"));
+    let program = std::env::var_os("BANYAN_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_banyan").into());
+    let mut command = Command::new(program);
     command.args(words).stdin(Stdio::null());
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("BANYAN_") || name == "NOTIFY_SOCKET") {
         command.env_remove(name);

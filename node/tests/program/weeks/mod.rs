@@ -1,7 +1,8 @@
 //! Weeks in the life of a small mesh, drawn from seeds. A quiet week raises no alarm. In a bad one, a real fault is named by all
 //! views alike, and is gone after its repair.
 //!
-//! `BANYAN_SEED` is the first seed, and `BANYAN_WEEKS` the number of weeks of each kind.
+//! `BANYAN_SEED` is the first seed, and `BANYAN_WEEKS` the number of weeks of each kind. Several runs with other seeds can go
+//! side by side, and `BANYAN_PROGRAM` names another build of the program.
 
 #![cfg(all(feature = "video", feature = "mqtt"))]
 
@@ -79,11 +80,7 @@ fn live_through(school: &mut School, routine: Routine) {
         }
         Routine::RestartPublisher => school.restart_publisher(),
         Routine::RestartFollower => school.restart_follower(),
-        Routine::LaptopSleeps => {
-            school.node(LAPTOP).signal("STOP");
-            school.wait_for_death(LAPTOP);
-            school.node(LAPTOP).signal("CONT");
-        }
+        Routine::LaptopSleeps => school.sleep_while_watching(),
         Routine::StandbyLosesPower => {
             school.kill(STANDBY);
             school.wait_for_death(STANDBY);

@@ -234,6 +234,25 @@ impl School {
         self.follower = Some(self.spawn(SINK, &words, self.append_to("feed.txt").into()));
     }
 
+    /// The laptop watches the camera, sleeps until the others have given it up, and watches on.
+    pub(super) fn sleep_while_watching(&self) {
+        /// About two seconds of the camera.
+        const SOME_BYTES: u64 = 50_000;
+        let file = self.append_to("watched.ts");
+        let _viewer = self.spawn(LAPTOP, &["subscribe", "cam/door"], self.append_to("watched.ts").into());
+        let watch = |bytes: u64| {
+            let length = || file.metadata().expect("it is open").len();
+            let before = length();
+            eventually("the laptop shows the camera", || (length() >= before + bytes).then_some(()));
+        };
+        watch(1);
+        self.node(LAPTOP).signal("STOP");
+        self.wait_for_death(LAPTOP);
+        self.node(LAPTOP).signal("CONT");
+        self.wait_for_mesh();
+        watch(SOME_BYTES);
+    }
+
     /// The laptop publishes video until the hub records it, and ends.
     pub(super) fn hold_lesson(&self) {
         let mut teacher = self.spawn(LAPTOP, &["publish", "lesson"], Stdio::null());

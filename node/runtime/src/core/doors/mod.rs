@@ -84,6 +84,11 @@ impl Doors {
         self.sessions.is_needed(peer)
     }
 
+    /// Whether the process was stalled until less than `time` ago. Topics watch for that.
+    pub(super) fn has_woken_within(&self, time: std::time::Duration) -> bool {
+        self.topics.hub.has_woken_within(time)
+    }
+
     /// Passes on the node's new access rules.
     pub(super) fn set_rules(&self, rules: &Arc<Rules>) {
         self.topics.hub.with(|topics, _| topics.set_rules(Arc::clone(rules)));

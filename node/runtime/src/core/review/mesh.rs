@@ -153,7 +153,9 @@ impl Solitude {
             let text = format!("no other node is left: {} were lost at once ({names})", self.vanished.len());
             (CUT_OFF, text, "check the network between this machine and the others".to_owned())
         } else if let Some(failure) = &self.bootstrap_failure {
-            (CUT_OFF, format!("the node has no mesh: {failure}"), ASK.to_owned())
+            // Some machine is the first to be up in the morning. But one that has never joined was told to, and cannot.
+            let has_had_peers = self.former > 0 || !self.vanished.is_empty();
+            (if has_had_peers { ALONE } else { CUT_OFF }, format!("the node has no mesh: {failure}"), ASK.to_owned())
         } else if !self.vanished.is_empty() {
             (ALONE, format!("no other node is left: {names} is off, or the network between is down"), ASK.to_owned())
         } else if self.former > 0 {
@@ -210,7 +212,9 @@ mod tests {
         assert_eq!(judged(Solitude { former: 3, ..lost(0) }), (Some(ALONE), false));
         assert_eq!(judged(lost(1)), (Some(ALONE), false));
         assert_eq!(judged(lost(2)), (Some(CUT_OFF), true));
-        assert_eq!(judged(Solitude { bootstrap_failure: failure(), ..lost(1) }), (Some(CUT_OFF), false));
+        assert_eq!(judged(Solitude { bootstrap_failure: failure(), ..lost(0) }), (Some(CUT_OFF), false));
+        assert_eq!(judged(Solitude { bootstrap_failure: failure(), ..lost(1) }), (Some(ALONE), false));
+        assert_eq!(judged(Solitude { bootstrap_failure: failure(), former: 3, ..lost(0) }), (Some(ALONE), false));
         assert_eq!(judged(Solitude { unplugged: Some([10, 0, 0, 1].into()), ..lost(1) }), (Some(CUT_OFF), true));
         assert_eq!(judged(Solitude { was_left: true, bootstrap_failure: failure(), ..lost(2) }), (None, false));
     }

@@ -49,7 +49,7 @@ impl Core {
         self.problems.tend();
     }
 
-    fn name_of(&self, peer: &PeerId) -> String {
+    pub(super) fn name_of(&self, peer: &PeerId) -> String {
         let name = inspect::name(&self.mesh, peer);
         name.label.unwrap_or(name.peer_id)
     }

@@ -169,7 +169,8 @@ impl Core {
                 }
             }
         }
-        away.retain(|name, _| !behind.contains_key(name));
+        // A follower is named after its node by default. One that was stopped in order is missed only when it is about to lose.
+        away.retain(|name, _| !behind.contains_key(name) && !self.roster.has_label_left(name.as_str()));
         let mut left = self.followers.left_behind(now);
         left.retain(|name, _| !away.contains_key(name) && !behind.contains_key(name));
         let away = away

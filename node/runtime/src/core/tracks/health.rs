@@ -114,9 +114,14 @@ impl Core {
         if objects == 0 {
             return;
         }
+        let is_skipping = !local.wants_every_object();
+        // A machine that has slept goes on with the newest objects, as a live track should. It is back like after a restart.
+        if is_skipping && self.doors.has_woken_within(RESTART) {
+            return;
+        }
         let lately = local.health.missed(now).saturating_add(objects);
         local.health.missed = Some((now, lately));
-        local.health.is_skipping = !local.wants_every_object();
+        local.health.is_skipping = is_skipping;
         if local.health.is_skipping {
             return self.problems.raise(SKIPPING, skipping(track, lately));
         }
@@ -131,7 +136,7 @@ impl Core {
         self.judge_followers(now, false);
         for track in self.followers.without_publisher() {
             let text = format!("{track}: its publisher at this node was killed, or has failed");
-            found.push((PUBLISHER_LOST, Report::new(track, text, publisher_remedy(PUBLISHER_LOST, track))));
+            found.push((PUBLISHER_LOST, Report::new(track, text, publisher_remedy(PUBLISHER_LOST, track, None))));
         }
         for (track, local) in &mut self.tracks {
             if let lately @ 1.. = local.health.missed(now)
@@ -179,7 +184,9 @@ impl Core {
                 TrackFault::Seeking | TrackFault::NotFed(_) => NOT_FED,
             };
             let remedy = match fault {
-                TrackFault::OriginGone => publisher_remedy(kind, &track),
+                TrackFault::OriginGone => {
+                    publisher_remedy(kind, &track, local.health.origin.map(|origin| self.name_of(&origin)).as_deref())
+                }
                 _ => format!("see `banyan why {track}`"),
             };
             found.push((kind, Report::new(&track, format!("{track}: {fault}"), remedy)));
@@ -196,9 +203,9 @@ impl Core {
     }
 }
 
-fn publisher_remedy(kind: Kind, track: &TrackName) -> String {
-    let kind = kind.name();
-    format!("start the publisher again, or check its machine. If it is gone for good: banyan dismiss {kind} {track}")
+fn publisher_remedy(kind: Kind, track: &TrackName, machine: Option<&str>) -> String {
+    let (kind, machine) = (kind.name(), machine.unwrap_or("its machine"));
+    format!("start the publisher again, or check {machine}. If it is gone for good: banyan dismiss {kind} {track}")
 }
 
 fn skipping(track: &TrackName, objects: u64) -> Report {
