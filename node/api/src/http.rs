@@ -21,6 +21,7 @@ use axum::{
     middleware::{self, Next},
     response::{IntoResponse, Response},
 };
+use banyan_runtime::unstable::NodeExt;
 use banyan_system::{guessing::WRONG_SECRET_DELAY, logging};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
@@ -147,7 +148,8 @@ impl Listener for Http {
 
     fn on_start(&self, shared: &Shared) {
         if let Some(tokens) = self.tokens.clone() {
-            tokio::spawn(shared.stopping.clone().run_until_cancelled_owned(tokens.keep_current()));
+            let following = tokens.keep_current(shared.node.problems().clone());
+            tokio::spawn(shared.stopping.clone().run_until_cancelled_owned(following));
         }
     }
 

@@ -19,7 +19,8 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use banyan_system::{lock, logging, platform::files::open_secret, text::percent_decode};
+use banyan_runtime::settings_file::note_reading;
+use banyan_system::{lock, logging, platform::files::open_secret, problems::Problems, text::percent_decode};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 use tokio::{task::spawn_blocking, time::sleep};
@@ -94,22 +95,22 @@ impl Tokens {
             return true;
         }
         let mut state = lock(&self.state);
-        match &listed {
-            Ok(tokens) => {
-                logging::info!(tokens = tokens.len(), "the file of tokens has changed");
-                state.replace(tokens);
-            }
-            Err(reason) => logging::error!(path = %self.path.display(), reason, "the tokens stay as they are"),
+        if let Ok(tokens) = &listed {
+            logging::info!(tokens = tokens.len(), "the file of tokens has changed");
+            state.replace(tokens);
         }
         state.listed = listed;
         true
     }
 
-    /// Follows the file for ever.
-    pub(super) async fn keep_current(self) {
+    /// Follows the file for ever, and lists its error among `problems`.
+    pub(super) async fn keep_current(self, problems: Problems) {
         loop {
             sleep(READ_INTERVAL).await;
             self.reload().await;
+            let error = lock(&self.state).listed.clone().err();
+            let error = error.map(|reason| format!("cannot use {}: {reason}", self.path.display()));
+            note_reading(&problems, "http-token-file", error.as_deref());
         }
     }
 

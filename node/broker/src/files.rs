@@ -10,7 +10,8 @@ use std::{
 };
 
 use banyan_mqtt::unstable::{Access, Acl, LineError, Passwords};
-use banyan_system::logging;
+use banyan_runtime::settings_file::note_reading;
+use banyan_system::{logging, problems::Problems};
 use banyan_transport::tls::Certificate;
 use tokio::{task::spawn_blocking, time::sleep};
 
@@ -35,9 +36,9 @@ pub struct Files {
 /// What the last looks at one file have found.
 #[derive(Debug)]
 struct Watched<T> {
+    /// The setting that names the file.
+    setting: &'static str,
     last: Option<Result<T, String>>,
-    /// The error that was logged last.
-    logged: Option<String>,
 }
 
 impl Files {
@@ -61,23 +62,25 @@ impl Files {
     }
 
     /// Applies changes of the files, of each by itself. `access` is in force at the beginning. A file that cannot be used
-    /// changes nothing.
+    /// changes nothing, and is a problem of the node.
     pub(super) async fn watch(self, port: &Port, mut access: Access) -> Infallible {
-        let mut passwords = Watched::new();
-        let mut acl = Watched::new();
-        let mut certificate_error = None;
+        let problems = &port.hub.problems;
+        let mut passwords = Watched::new("mqtt-password-file");
+        let mut acl = Watched::new("mqtt-acl-file");
+        let mut certificate = Watched::new("mqtt-cert-file");
         self.log_skipped(&access);
         while self.passwords.is_some() || self.acl.is_some() || self.certificate.is_some() {
             sleep(INTERVAL).await;
             let files = self.clone();
             let work = spawn_blocking(move || (files.read_passwords(), files.read_acl(), files.reload_certificate()));
             let Ok((read_passwords, read_acl, reloaded)) = work.await else { break };
-            log_once(&mut certificate_error, reloaded.as_ref().err());
             if reloaded == Ok(true) {
                 logging::info!("MQTT: the certificate has changed");
             }
-            let has_new_users = passwords.update(read_passwords, &mut access.users);
-            let has_new_rights = acl.update(read_acl, &mut access.acl);
+            // The certificate has replaced itself.
+            certificate.update(problems, reloaded.map(drop), &mut ());
+            let has_new_users = passwords.update(problems, read_passwords, &mut access.users);
+            let has_new_rights = acl.update(problems, read_acl, &mut access.acl);
             if has_new_users {
                 self.log_skipped(&access);
             }
@@ -99,33 +102,27 @@ impl Files {
 }
 
 impl<T: Clone + PartialEq> Watched<T> {
-    const fn new() -> Self {
-        Self { last: None, logged: None }
+    const fn new(setting: &'static str) -> Self {
+        Self { setting, last: None }
     }
 
     /// Takes the result of another look. Returns whether it has replaced what is `in_force`.
-    fn update(&mut self, read: Result<T, String>, in_force: &mut T) -> bool {
-        log_once(&mut self.logged, read.as_ref().err());
+    fn update(&mut self, problems: &Problems, read: Result<T, String>, in_force: &mut T) -> bool {
         // A file that is being written may be empty or cut off, so it counts when it has been read alike twice.
         let is_steady = self.last.as_ref() == Some(&read);
-        match self.last.insert(read) {
-            Ok(contents) if is_steady && contents != in_force => {
+        let read = self.last.insert(read);
+        if !is_steady {
+            return false;
+        }
+        note_reading(problems, self.setting, read.as_ref().err().map(String::as_str));
+        match read {
+            Ok(contents) if contents != in_force => {
                 in_force.clone_from(contents);
                 true
             }
             _ => false,
         }
     }
-}
-
-/// Logs the `error` of a file, unless it is the one that was `logged` at the last look.
-fn log_once(logged: &mut Option<String>, error: Option<&String>) {
-    if let Some(error) = error
-        && logged.as_ref() != Some(error)
-    {
-        logging::warn!("MQTT: {error}; what was read before from this file stays in force");
-    }
-    *logged = error.cloned();
 }
 
 fn parse<T>(path: &Path, parse: fn(&str) -> Result<T, LineError>) -> Result<T, String> {

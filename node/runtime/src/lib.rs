@@ -22,6 +22,7 @@ pub mod retrying;
 mod seeds;
 #[doc(hidden)]
 pub mod service;
+pub mod settings_file;
 mod state;
 pub mod streams;
 mod subscriber;

@@ -175,3 +175,35 @@ fn a_track_that_has_ended_or_lost_its_publisher_is_not_there() {
         child.wait().expect("it ends");
     }
 }
+
+#[test]
+#[cfg(feature = "mqtt")]
+fn a_file_of_settings_that_cannot_be_used_is_harm_until_it_is_mended() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let files = [
+        ("config", "capacity = 5\n", "http-password = hunter2\n"),
+        ("http-token-file", "0123456789abcdef\n", "hunter2 readonly\n"),
+        ("mqtt-acl-file", "topic read a\n", "topc read hunter2\n"),
+    ];
+    let node = Process::spawn(folder.path(), "a", |command| {
+        command.args(["--http", "127.0.0.1:0", "--mqtt", "127.0.0.1:0"]);
+        for (setting, good, _) in files {
+            let path = folder.path().join(setting);
+            fs::write(&path, good).expect("it is written");
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("it is ours");
+            command.arg(format!("--{setting}")).arg(path);
+        }
+    });
+    for is_broken in [true, false] {
+        for (setting, good, bad) in files {
+            fs::write(folder.path().join(setting), if is_broken { bad } else { good }).expect("it is written");
+        }
+        node.signal("HUP");
+        let expected = if is_broken { files.len() } else { 0 };
+        until("the list follows the files", || text(&node, "status").matches("not_in_force").count() == expected);
+        assert_eq!(complains(&node, "fail not_in_force"), is_broken);
+        assert!(!text(&node, "status").contains("hunter2"));
+    }
+}

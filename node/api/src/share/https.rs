@@ -9,11 +9,8 @@ use std::{
 };
 
 use axum::Router;
-use banyan_runtime::{Node, service::Service};
-use banyan_system::{
-    logging,
-    platform::{files::write_private, network::host_name},
-};
+use banyan_runtime::{Node, service::Service, settings_file::note_reading, unstable::NodeExt};
+use banyan_system::platform::{files::write_private, network::host_name};
 use banyan_transport::tls::Certificate;
 use futures::future::BoxFuture;
 use futures_rustls::server::TlsStream;
@@ -78,14 +75,14 @@ impl fmt::Debug for Https {
 impl Https {
     /// Serves the page until `stop` is cancelled.
     async fn serve(self, node: Node, stop: CancellationToken) {
-        let certificate = Arc::clone(&self.certificate);
+        let (certificate, problems) = (Arc::clone(&self.certificate), node.problems().clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             loop {
                 sleep(RELOAD_INTERVAL).await;
                 let certificate = Arc::clone(&certificate);
-                if let Ok(Err(error)) = spawn_blocking(move || certificate.reload()).await {
-                    logging::warn!("the certificate stays as it is: {error}");
-                }
+                let Ok(reloaded) = spawn_blocking(move || certificate.reload()).await else { return };
+                let error = reloaded.err().map(|error| error.to_string());
+                note_reading(&problems, "share-certificate", error.as_deref());
             }
         }));
         let audience = self.audience.clone();

@@ -7,7 +7,10 @@ use std::{
 };
 
 use banyan_api::{control::LogControl, tokens::Tokens};
-use banyan_runtime::unstable::AdmissionExt;
+use banyan_runtime::{
+    settings_file::note_reading,
+    unstable::{AdmissionExt, NodeExt},
+};
 
 use super::{
     args::Run,
@@ -69,9 +72,12 @@ impl Reload {
             Err(failure) => {
                 let hint = failure.view.hint.unwrap_or_default();
                 tracing::error!(reason = failure.view.message, hint, "the settings stay as they are");
-                return;
+                // The reason may quote a line with a password, and the HTTP port shows problems.
+                let error = "cannot use the settings that were reloaded: the log says why";
+                return note_reading(self.node.problems(), "config", Some(error));
             }
         };
+        note_reading(self.node.problems(), "config", None);
         let before = self.config.read().expect("nobody panics while writing it").clone();
         let mut in_force = before.clone();
         in_force.file.clone_from(&new.file);
@@ -102,6 +108,8 @@ impl Reload {
     fn reload_keys(&self) -> bool {
         let admission = self.node.admission();
         let reloaded = admission.reload().inspect_err(|error| tracing::error!(%error, "the keys stay as they are"));
+        let error = reloaded.is_err().then_some("cannot use the key file that was reloaded: the log says why");
+        note_reading(self.node.problems(), "key-file", error);
         let changed = reloaded.unwrap_or(false);
         if changed {
             let keys: Vec<String> = admission.view().keys.into_iter().map(|key| key.key).collect();
