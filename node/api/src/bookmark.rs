@@ -4,7 +4,8 @@
 //! a *time* before which the listener has had everything, and the last message of each writer that was heard since. A listener
 //! that comes back reads the logs from that time on, and drops what it has had.
 //!
-//! Its text is `TIME`, then `v` if the listener has had the last values, then `_WRITER-EPOCH-NUMBER` for each such writer.
+//! Its text is `TIME`, then `v` if the listener has had the last values, then `_WRITER-EPOCH-NUMBER` for each such writer,
+//! then `_WRITER-EPOCH` for each writer whose crash the listener was told of since.
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
@@ -24,6 +25,8 @@ pub(super) struct Bookmark {
     pub(super) since_ms: u64,
     pub(super) has_values: bool,
     heard: BTreeMap<u64, Last>,
+    /// For each writer the last epoch whose end was told as a gap. The number is not used.
+    told: BTreeMap<u64, Last>,
     /// Since when no writer has been lost or late.
     calm_since_ms: Option<u64>,
 }
@@ -45,7 +48,7 @@ fn key(writer: &PeerId) -> u64 {
 impl Bookmark {
     /// The position of a listener that wants the messages from `since_ms` on.
     pub(super) const fn new(since_ms: u64) -> Self {
-        Self { since_ms, has_values: false, heard: BTreeMap::new(), calm_since_ms: None }
+        Self { since_ms, has_values: false, heard: BTreeMap::new(), told: BTreeMap::new(), calm_since_ms: None }
     }
 
     /// Whether the listener has lately had a message of `writer`.
@@ -75,6 +78,23 @@ impl Bookmark {
         }
     }
 
+    /// Whether the listener has had a message of this epoch, or of a later one.
+    pub(super) fn has_read(&self, writer: &PeerId, epoch: u64) -> bool {
+        self.heard.get(&key(writer)).is_some_and(|last| epoch <= last.epoch)
+    }
+
+    /// Whether the listener was told of the gap at the end of this epoch.
+    pub(super) fn was_told(&self, writer: &PeerId, epoch: u64) -> bool {
+        self.told.get(&key(writer)).is_some_and(|last| epoch <= last.epoch)
+    }
+
+    /// Notes that the listener gets the gap at the end of an epoch. Beyond the limit of writers it may get that twice.
+    pub(super) fn tell(&mut self, writer: &PeerId, epoch: u64, now_ms: u64) {
+        if self.told.len() < WRITERS_MAX && !self.was_told(writer, epoch) {
+            self.told.insert(key(writer), Last { epoch, number: 0, at_ms: Some(now_ms) });
+        }
+    }
+
     /// Moves the time on, for a listener that has had all that has come. `is_calm` says that no writer is lost or late.
     pub(super) fn advance(&mut self, now_ms: u64, is_calm: bool) {
         match self.calm_since_ms {
@@ -88,7 +108,9 @@ impl Bookmark {
         self.since_ms = self.since_ms.max(now_ms.saturating_sub(WAIT_MS_MAX));
         // A writer finds the time in its log only as exactly as the nodes know each other's clocks, hence the margin.
         let since_ms = self.since_ms;
-        self.heard.retain(|_, last| *last.at_ms.get_or_insert(now_ms) + MARGIN_MS > since_ms);
+        for writers in [&mut self.heard, &mut self.told] {
+            writers.retain(|_, last| *last.at_ms.get_or_insert(now_ms) + MARGIN_MS > since_ms);
+        }
     }
 }
 
@@ -97,6 +119,9 @@ impl fmt::Display for Bookmark {
         write!(f, "{}{}", self.since_ms, if self.has_values { "v" } else { "" })?;
         for (writer, last) in &self.heard {
             write!(f, "_{writer:x}-{:x}-{:x}", last.epoch, last.number)?;
+        }
+        for (writer, last) in &self.told {
+            write!(f, "_{writer:x}-{:x}", last.epoch)?;
         }
         Ok(())
     }
@@ -112,10 +137,15 @@ impl FromStr for Bookmark {
         bookmark.has_values = time.ends_with('v');
         for part in parts {
             let numbers: Vec<_> = part.splitn(3, '-').map(|number| u64::from_str_radix(number, 16)).collect();
-            let [Ok(writer), Ok(epoch), Ok(number)] = numbers[..] else { return Err(()) };
-            bookmark.heard.insert(writer, Last { epoch, number, at_ms: None });
+            match numbers[..] {
+                [Ok(writer), Ok(epoch), Ok(number)] => {
+                    bookmark.heard.insert(writer, Last { epoch, number, at_ms: None })
+                }
+                [Ok(writer), Ok(epoch)] => bookmark.told.insert(writer, Last { epoch, number: 0, at_ms: None }),
+                _ => return Err(()),
+            };
         }
-        if bookmark.heard.len() > WRITERS_MAX { Err(()) } else { Ok(bookmark) }
+        if bookmark.heard.len().max(bookmark.told.len()) > WRITERS_MAX { Err(()) } else { Ok(bookmark) }
     }
 }
 
@@ -168,7 +198,7 @@ mod tests {
     #[test]
     fn other_texts_are_no_bookmarks() {
         let crowd: String = (0..=WRITERS_MAX).map(|writer| format!("_{writer:x}-1-1")).collect();
-        for text in ["", "v", "7:3", "7_", "7_a-b", "7_a-b-c-d", "7vv", &format!("7{crowd}")] {
+        for text in ["", "v", "7:3", "7_", "7_a", "7_a-b-c-d", "7vv", &format!("7{crowd}")] {
             assert_eq!(text.parse::<Bookmark>(), Err(()), "{text}");
         }
     }

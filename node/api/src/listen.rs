@@ -18,7 +18,7 @@ use banyan_runtime::{
     unstable::NodeExt,
 };
 use banyan_system::now_ms;
-use banyan_topics::{Filter, GapReason, Item, Message, Topic};
+use banyan_topics::{Filter, Gap, GapReason, Item, Message, Topic};
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, timeout_at};
 
@@ -94,6 +94,7 @@ pub(super) async fn listen(
         labels: Labels::default(),
         has_events,
         once,
+        earlier: bookmark.clone(),
         bookmark,
         resumption,
         missed: Vec::new(),
@@ -145,6 +146,8 @@ struct Listening {
     has_events: bool,
     once: bool,
     bookmark: Bookmark,
+    /// What the listener has had before this connection.
+    earlier: Bookmark,
     resumption: Option<Resumption>,
     /// The writers that `synced` has named, and that are not back. The bookmark stays before what they may have saved.
     missed: Vec<PeerId>,
@@ -201,7 +204,7 @@ impl Listening {
                 Some(resumption) if gap.reason == GapReason::Expired && self.bookmark.knows(&gap.writer) => {
                     resumption.expired.insert(gap.writer);
                 }
-                _ => self.write_gap(gap.writer, gap.count, gap.reason, gap.is_certain).await,
+                _ => self.handle_gap(gap).await,
             },
             Some(Item::Refused(writer)) => {
                 let writer = self.labels.name(&self.node, writer).await;
@@ -213,6 +216,22 @@ impl Listening {
                 self.write("shutdown", Heard::Shutdown);
             }
         }
+    }
+
+    /// A listener that comes back reads the past again, and so meets the crashes of writers again.
+    async fn handle_gap(&mut self, gap: Gap) {
+        let mut is_certain = gap.is_certain;
+        if let Some(epoch) = gap.ended_epoch() {
+            if self.earlier.was_told(&gap.writer, epoch) {
+                return;
+            }
+            // The writer knows that it has written since the bookmark's time, but the listener may have had all of that.
+            if gap.is_of_past() && self.earlier.has_read(&gap.writer, epoch) {
+                is_certain = false;
+            }
+            self.bookmark.tell(&gap.writer, epoch, now_ms());
+        }
+        self.write_gap(gap.writer, gap.count, gap.reason, is_certain).await;
     }
 
     async fn handle_message(&mut self, message: Arc<Message>) {

@@ -2,17 +2,19 @@
 
 use std::{
     fs::{self, File},
-    io::Write,
+    io::{BufRead, BufReader, Write},
     net::TcpListener,
+    os::unix::net::UnixStream,
     path::Path,
     process::{Child, Stdio},
+    time::{Instant, SystemTime},
 };
 
 use serde_json::Value;
 
 use crate::kit::{
     fleet::eventually,
-    process::{Process, banyan, until},
+    process::{LIMIT, Process, banyan, next, until},
 };
 
 const DEGRADED: Option<i32> = Some(10);
@@ -206,4 +208,63 @@ fn a_file_of_settings_that_cannot_be_used_is_harm_until_it_is_mended() {
         assert_eq!(complains(&node, "fail not_in_force"), is_broken);
         assert!(!text(&node, "status").contains("hunter2"));
     }
+}
+
+/// Listens to `w` by server-sent events until the message `payload`. Returns the position then, and whether each gap was a doubt.
+fn listen_until(node: &Process, position: &str, payload: &str) -> (String, Vec<bool>) {
+    let mut stream = UnixStream::connect(&node.socket).expect("it listens");
+    stream.set_read_timeout(Some(LIMIT)).expect("it is not zero");
+    let request = format!("GET /v1/topics?filter=w&position={position} HTTP/1.0\r\nhost: banyan\r\n");
+    write!(stream, "{request}accept: text/event-stream\r\n\r\n").expect("it is taken");
+    let (started, mut position, mut gaps, mut has_message) = (Instant::now(), String::new(), Vec::new(), false);
+    for line in BufReader::new(stream).lines() {
+        let line = line.expect("it is text");
+        if let Some(id) = line.strip_prefix("id:") {
+            id.trim().clone_into(&mut position);
+        } else if let Some(data) = line.strip_prefix("data:") {
+            let heard = serde_json::from_str::<Value>(data).expect("it is JSON")["data"].take();
+            has_message |= heard["payload"] == payload;
+            if heard["kind"] == "gap" {
+                gaps.push(heard["doubt"] == true);
+            }
+        } else if line.is_empty() && has_message {
+            break;
+        }
+        assert!(started.elapsed() < LIMIT, "never: {payload}");
+    }
+    (position, gaps)
+}
+
+#[test]
+fn a_listener_with_a_position_is_told_of_a_crash_once_and_as_a_doubt() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut position = SystemTime::UNIX_EPOCH.elapsed().expect("it is later").as_millis().to_string();
+    let mut node = Process::start(folder.path(), "a", &[]);
+    for (number, expected) in [vec![], vec![true], vec![], vec![]].into_iter().enumerate() {
+        if number % 2 == 1 {
+            node.signal(if number == 1 { "KILL" } else { "TERM" });
+            node.ended();
+            node = Process::start(folder.path(), "a", &[]);
+        }
+        assert_eq!(code(&node, &format!("put w {number}")), Some(0));
+        let (reached, gaps) = listen_until(&node, &position, &number.to_string());
+        assert_eq!(gaps, expected, "message {number}");
+        position = reached;
+    }
+}
+
+#[test]
+fn a_gap_of_a_running_listener_is_a_problem_of_its_node() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let reader = Process::start(folder.path(), "reader", &[]);
+    let writer = joined(folder.path(), "writer", &reader);
+    let (mut listener, mut lines) = reader.follow(&["listen", "w", "--format", "jsonl"]);
+    next(&mut lines, |line| line["data"]["kind"] == "synced");
+    assert_eq!(code(&writer, "put w 1 --wait 1"), Some(0));
+    drop(writer);
+    let _writer = joined(folder.path(), "writer", &reader);
+    eventually("the doubt", || lists(&reader, "doubt messages_missing"));
+    assert_eq!(code(&reader, "dismiss messages_missing writer"), Some(0));
+    let _ = listener.kill();
+    listener.wait().expect("it ends");
 }

@@ -7,12 +7,14 @@ use std::{
 
 use banyan_gossip::PeerId;
 
-use crate::{Handle, Message, Micros, TIME_MAX, Topic, scope::Scope};
+use crate::{Handle, Message, Micros, TIME_MAX, Topic, message::Source, scope::Scope};
 
 /// Memory per queue entry, including the queue's spare capacity.
 const ENTRY_BYTES: usize = 96;
 /// Capacity that an empty queue keeps until the next sweep, so that it need not grow again for each burst.
 const SPARE_ENTRIES_MAX: usize = 512;
+/// Most writers whose gaps wait to become problems of the node.
+const LOSSES_MAX: usize = 1024;
 
 /// An item delivered to a listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,21 +49,43 @@ pub struct Gap {
     pub reason: GapReason,
     /// Whether something of the writer is known to be lost. Otherwise the gap is a doubt: nobody knows what the writer wrote last.
     pub is_certain: bool,
+    /// The epoch of a lost writer, if it is known to have ended.
+    pub(crate) ended: Option<u64>,
+    /// Whether the listener has asked for the past, and has got nothing of that epoch.
+    pub(crate) is_of_past: bool,
 }
 
 impl Gap {
     pub(crate) const fn certain(writer: PeerId, count: Option<u64>, reason: GapReason) -> Self {
-        Self { writer, count, reason, is_certain: true }
+        Self { writer, count, reason, is_certain: true, ended: None, is_of_past: false }
     }
 
-    pub(crate) const fn of_lost_writer(writer: PeerId, is_certain: bool) -> Self {
-        Self { writer, count: None, reason: GapReason::WriterLost, is_certain }
+    /// The gap at the end of the epoch `source`.
+    pub(crate) fn of_lost_writer(source: Source, has_ended: bool, is_of_past: bool, is_certain: bool) -> Self {
+        let ended = has_ended.then_some(source.epoch);
+        Self { writer: source.writer, count: None, reason: GapReason::WriterLost, is_certain, ended, is_of_past }
+    }
+
+    /// The epoch of a lost writer, if it is known to have ended.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn ended_epoch(&self) -> Option<u64> {
+        self.ended
+    }
+
+    /// Whether the listener has asked for the past, and has got nothing of that epoch. It may have had it all before.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_of_past(&self) -> bool {
+        self.is_of_past
     }
 
     /// Adds a gap with the same writer and reason.
     fn absorb(&mut self, other: Self) {
         self.count = self.count.zip(other.count).map(|(own, other)| own.saturating_add(other));
         self.is_certain |= other.is_certain;
+        self.ended = self.ended.zip(other.ended).map(|(own, other)| own.max(other));
+        self.is_of_past &= other.is_of_past;
     }
 }
 
@@ -146,6 +170,8 @@ pub(crate) struct Queue {
     /// Whether a message for a reliable subscription was lost.
     pub(crate) broken: bool,
     pub(crate) doubt: Doubt,
+    /// Whether gaps concern this listener alone, and not its node: while it reads the past, or if it reads only records.
+    pub(crate) keeps_gaps: bool,
 }
 
 /// Which messages a listener's client may have got in another session; see `machine/mqtt/roll.rs`.
@@ -173,6 +199,8 @@ pub(crate) struct Inbox {
     /// The number of certain gaps reported to listeners. `missed` is the sum of their known message counts.
     pub(crate) gaps: u64,
     pub(crate) missed: u64,
+    /// For each writer the worst gap that a listener has got, until the driver takes them.
+    pub(crate) losses: BTreeMap<PeerId, Gap>,
 }
 
 impl Inbox {
@@ -222,6 +250,17 @@ impl Inbox {
         if let Entry::Gap(gap) = &entry {
             self.gaps += u64::from(gap.is_certain);
             self.missed = self.missed.saturating_add(gap.count.unwrap_or(0));
+            // A damaged file is a problem of the writer's node.
+            let is_loss = !queue.keeps_gaps && !gap.is_of_past && gap.reason != GapReason::Damaged;
+            if is_loss && self.losses.len() < LOSSES_MAX {
+                let worst = self.losses.entry(gap.writer).or_insert(**gap);
+                if !worst.is_certain {
+                    *worst = **gap;
+                }
+            }
+        }
+        if matches!(&entry, Entry::Note(note) if matches!(**note, Item::Synced { .. })) {
+            queue.keeps_gaps = false;
         }
         Some(entry)
     }

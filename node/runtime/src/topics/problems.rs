@@ -1,17 +1,25 @@
-//! What topics add to the node's list of problems: dead writers, and last values that this node has lost.
+//! What topics add to the node's list of problems: dead writers, and messages and last values that this node has lost.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use banyan_gossip::PeerId;
 use banyan_system::problems::{Kind, RESTART, Report};
+use banyan_topics::{Gap, GapReason};
 use tokio::time::sleep;
 
 use super::{Hub, State};
 
 const WRITER_ABSENT: Kind = Kind::doubt("writer_absent").after(RESTART).remote();
-const VALUES_LOST: Kind = Kind::harm("values_lost");
+/// The subject is the writer, or empty for the node's own last values.
+const MESSAGES_MISSING: Kind = Kind::loss("messages_missing");
+const MESSAGES_IN_DOUBT: Kind = Kind::doubt("messages_missing").past();
 /// The interval at which the list is brought up to date.
 const INTERVAL: Duration = Duration::from_secs(2);
+/// Each report of a loss is a line in the log, and a slow listener loses all the time.
+const LOSS_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Keeps the problems listed, and lets their dismissal reach the listeners too.
 pub(super) async fn keep_listed(hub: Arc<Hub>) {
@@ -27,11 +35,17 @@ pub(super) async fn keep_listed(hub: Arc<Hub>) {
         });
     });
     let weak = Arc::downgrade(&hub);
-    hub.problems.on_dismiss(VALUES_LOST, move |_| {
-        if let Some(hub) = weak.upgrade() {
+    hub.problems.on_dismiss(MESSAGES_MISSING, move |subject| {
+        if subject.is_empty()
+            && let Some(hub) = weak.upgrade()
+        {
             hub.with(|topics, _| topics.dismiss_lost_values());
         }
     });
+    if hub.with(|topics, _| topics.has_lost_values()) {
+        hub.problems.raise(MESSAGES_MISSING, lost_values());
+    }
+    let mut losses_due = Instant::now();
     loop {
         let (dead, has_lost_values) = hub.with_state(|state, _| {
             let dead: Vec<String> =
@@ -39,7 +53,15 @@ pub(super) async fn keep_listed(hub: Arc<Hub>) {
             (dead, state.topics.has_lost_values())
         });
         hub.problems.replace(WRITER_ABSENT, dead.iter().map(|name| absent(name)));
-        hub.problems.replace(VALUES_LOST, has_lost_values.then(lost));
+        if !has_lost_values {
+            hub.problems.clear(MESSAGES_MISSING, "");
+        }
+        if Instant::now() >= losses_due {
+            for (kind, report) in hub.with_state(|state, _| state.take_losses()) {
+                hub.problems.raise(kind, report);
+                losses_due = Instant::now() + LOSS_INTERVAL;
+            }
+        }
         sleep(INTERVAL).await;
     }
 }
@@ -52,15 +74,29 @@ fn absent(name: &str) -> Report {
     )
 }
 
-fn lost() -> Report {
-    Report::new(
-        "",
-        "last values are missing from the file `values`, so listeners may get old ones or none",
-        "write them again, then `banyan dismiss values_lost`",
-    )
+fn lost_values() -> Report {
+    let text = "last values are missing from the file `values`, so listeners may get old ones or none";
+    Report::new("", text, "write them again")
+}
+
+/// The problem for a `gap` in the messages of the writer `name`.
+fn missing(name: &str, gap: &Gap) -> (Kind, Report) {
+    let (why, remedy) = match gap.reason {
+        GapReason::Expired => ("they had left its log", "a log holds 10 minutes within 32 MiB"),
+        GapReason::Slow => ("a listener was too slow", "read faster, or raise `topics-queue`"),
+        GapReason::Full => ("this node has no room for more last values", "listen to fewer topics"),
+        _ => ("it has crashed, or stopped out of reach", "with `banyan put --wait 1` a message outlives its writer"),
+    };
+    let (kind, verb) = if gap.is_certain { (MESSAGES_MISSING, "are") } else { (MESSAGES_IN_DOUBT, "may be") };
+    (kind, Report::new(name, format!("messages of {name} {verb} missing here: {why}"), remedy))
 }
 
 impl State {
+    fn take_losses(&mut self) -> Vec<(Kind, Report)> {
+        let gaps = self.topics.take_losses();
+        gaps.iter().map(|gap| missing(&self.subject(gap.writer), gap)).collect()
+    }
+
     fn subject(&self, writer: PeerId) -> String {
         self.names.get(&writer).label.unwrap_or_else(|| writer.to_string())
     }

@@ -154,7 +154,7 @@ fn explain(reason: &str) -> (&'static str, &'static str) {
         }
         "damaged" => (
             "its file of last values was damaged",
-            "write the values again, then run `banyan dismiss values_lost` on that node",
+            "write the values again, then run `banyan dismiss messages_missing` on that node",
         ),
         _ => ("this node has no room for more last values", "listen to fewer topics"),
     }

@@ -29,9 +29,12 @@ use crate::{
 impl Topics {
     /// This node's reports on the absent writers that `filters` may concern.
     pub(super) fn absences(&self, filters: &[Filter]) -> Vec<Absence> {
-        let levels = Levels::matching_any(filters).without_records();
+        let levels = Levels::matching_any(filters);
         let mut absences = Vec::new();
-        for (source, note) in self.absent_notes().filter(|(_, note)| note.keeps.with(note.writes).overlaps(levels)) {
+        for (source, note) in self.absent_notes() {
+            if !note.keeps.overlaps(levels.without_records()) && !self.has_written(source, note, levels) {
+                continue;
+            }
             let is_covered = |filter: &Filter| self.has_values(source, note, filter);
             let gone = note.gone.unwrap_or(self.now);
             let ended = if note.has_left { gone } else { TIME_MAX };
@@ -46,6 +49,12 @@ impl Topics {
             });
         }
         absences
+    }
+
+    /// Whether `source` has written other messages than records below `levels`. A node's notes on itself have no records, so
+    /// there a first level that shares their bit is not mistaken for them.
+    pub(super) fn has_written(&self, source: Source, note: &Note, levels: Levels) -> bool {
+        note.writes.overlaps(if source.writer == self.me.writer { levels } else { levels.without_records() })
     }
 
     /// Whether this node has every value that the writer of `source` has had for `filter`.
@@ -149,12 +158,13 @@ impl Topics {
     #[doc(hidden)]
     pub fn lost_writers(&mut self, now: Now, filters: &[Filter], time: Duration) -> Vec<PeerId> {
         self.advance(now);
-        let levels = Levels::matching_any(filters).without_records();
+        let levels = Levels::matching_any(filters);
         let start = self.now - micros(time);
         let mut lost = self.unheard_peers();
         for (source, note) in self.absent_notes() {
             let is_recent = self.is_dead(&source.writer) || note.gone > Some(start);
-            if is_recent && !note.has_left && note.writes.overlaps(levels) && !self.is_asked(source, levels) {
+            let is_asked = self.is_asked(source, levels.without_records());
+            if is_recent && !note.has_left && self.has_written(source, note, levels) && !is_asked {
                 lost.push(source.writer);
             }
         }

@@ -39,7 +39,7 @@ pub(super) struct Place {
     pub(super) span: Option<Span>,
     /// When the writer became unavailable. `over` is when this node learned that the epoch has ended.
     pub(super) lost: Option<Micros>,
-    over: Option<Micros>,
+    pub(super) over: Option<Micros>,
     /// When a provider was asked for this epoch, or could have been; `None` while an earlier epoch is being read.
     asked: Option<Micros>,
     /// Whether the listener has been notified that the messages after this position may be lost.
@@ -329,7 +329,7 @@ impl Topics {
             if interest.asked.reliable && interest.offered_log(source).is_some() {
                 self.set_broken(interest.listener);
             }
-            self.report_gap(interest, Gap::of_lost_writer(source.writer, is_certain));
+            self.report_gap(interest, Gap::of_lost_writer(source, true, interest.has_history(), is_certain));
         }
     }
 
@@ -415,7 +415,8 @@ impl Topics {
             if was_cut_by_stop && interest.asked.reliable {
                 self.set_broken(interest.listener);
             }
-            self.report_gap(interest, Gap::of_lost_writer(source.writer, is_short && !has_copies));
+            let is_of_past = span.is_none() && interest.has_history();
+            self.report_gap(interest, Gap::of_lost_writer(source, over.is_some(), is_of_past, is_short && !has_copies));
         }
         // The writer may return with its saved log, until a later epoch begins. An MQTT session has been broken by then instead.
         let is_closed = is_settled && (is_followed || !interest.asked.synced);

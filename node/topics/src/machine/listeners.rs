@@ -127,6 +127,7 @@ impl Topics {
         let queue = self.inbox.queues.get_mut(&listener).ok_or(TopicError::Shutdown)?;
         queue.subscriptions.insert(id);
         queue.holding += 1;
+        queue.keeps_gaps |= asked.synced && !asked.since.is_zero();
         asked.filters.iter().for_each(|filter| self.trie.insert(filter, id));
         self.filters += asked.filters.len();
         self.due.streams |= asked.synced || self.wanted.with(levels) != self.wanted;

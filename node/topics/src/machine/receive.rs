@@ -232,7 +232,7 @@ impl Topics {
         let gap = if asked == State::Asked || place.recalls_log {
             Gap::certain(source.writer, None, GapReason::Expired)
         } else {
-            Gap::of_lost_writer(source.writer, has_skipped)
+            Gap::of_lost_writer(source, place.over.is_some(), !has_skipped && interest.has_history(), has_skipped)
         };
         if has_hole {
             let (listener, reliable) = (interest.listener, interest.asked.reliable);

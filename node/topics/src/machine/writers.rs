@@ -14,7 +14,7 @@ use super::{
     peers::Peer,
 };
 use crate::{
-    Message, Micros, SECOND, TIME_MAX, Topic,
+    Gap, Message, Micros, SECOND, TIME_MAX, Topic,
     advert::{Advert, Levels},
     message::Source,
     micros,
@@ -260,6 +260,20 @@ impl Topics {
             }
         }
         dead
+    }
+
+    /// For each writer the worst gap that a running listener or MQTT client has got since the last call. A doubt counts only if
+    /// the epoch has ended, since the messages may still come otherwise, and if it has written more than records.
+    #[doc(hidden)]
+    pub fn take_losses(&mut self) -> Vec<Gap> {
+        let mut losses = Vec::new();
+        for (writer, gap) in std::mem::take(&mut self.inbox.losses) {
+            let note = gap.ended.and_then(|epoch| self.writers.notes.get_key_value(&Source { writer, epoch }));
+            if gap.is_certain || note.is_some_and(|(source, note)| self.has_written(*source, note, Levels::ALL)) {
+                losses.push(gap);
+            }
+        }
+        losses
     }
 
     /// Stops missing the absent `writer`: its notes stay, but name no level. It is noted anew if it returns.

@@ -544,6 +544,46 @@ fn a_gap_after_a_crash_is_certain_exactly_if_the_listener_lacks_a_message() {
         let listener = &world.listeners[listener];
         let is_certain = listener.gaps().iter().any(|gap| gap.is_certain);
         assert_eq!(is_certain, listener.messages().len() < world.written.len(), "seed {seed}");
+        let has_gap = !listener.gaps().is_empty();
+        let losses = world.with(1, |topics, _| topics.take_losses());
+        assert_eq!(losses.iter().any(|gap| gap.is_certain), is_certain, "seed {seed}");
+        assert!(has_gap || losses.is_empty(), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_crash_is_a_loss_of_the_node_only_for_a_running_listener_of_more_than_records() {
+    let mut world = World::new(1, 3, Config::default());
+    let losses = |world: &mut World| -> Vec<PeerId> {
+        world.with(0, |topics, _| topics.take_losses()).iter().map(|gap| gap.writer).collect()
+    };
+    (0..2).for_each(|node| _ = world.with(node, |topics, now| topics.keep_all(now, false)));
+    world.listen(0, filters(&["#"]));
+    retain(&mut world, 2, "a", "x");
+    for node in [1, 2] {
+        world.kill(node);
+        world.start(node);
+    }
+    world.run(20 * S);
+    assert_eq!(losses(&mut world), [peer(2)]);
+    let asked = Subscription { since: Duration::from_secs(300), ..filters(&["a"]) };
+    assert_eq!(once(&mut world, 0, asked).1, [peer(2)]);
+    assert_eq!(losses(&mut world), []);
+}
+
+#[test]
+fn a_crashed_writer_names_itself_to_a_wildcard_below_any_first_level() {
+    // The second has the same hash as the first level of records.
+    for topic in ["a", "room234"] {
+        let mut world = World::new(1, 2, Config::default());
+        world.isolate(1, 1);
+        world.put(0, draft(topic, "lost", false)).expect("it is written");
+        world.kill(0);
+        world.start(0);
+        world.isolate(1, 0);
+        world.run(10 * S);
+        let asked = Subscription { since: Duration::from_secs(300), ..filters(&["#"]) };
+        assert_eq!(once(&mut world, 1, asked).1, [peer(0)], "{topic}");
     }
 }
 

@@ -57,6 +57,7 @@ impl Topics {
         }
         self.advance(now);
         let listener = self.add_listener();
+        self.inbox.queues.entry(listener).or_default().keeps_gaps = true;
         let expects_peers =
             expects_peers || self.values.below("", None).any(|entry| entry.message.id.writer != self.me.writer);
         self.mqtt.keeper = Some(Keeper {
