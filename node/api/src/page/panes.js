@@ -42,6 +42,8 @@ class Table {
 
 const STATES = { alive: 'good', live: 'good', suspect: 'dim', waiting: 'dim', dead: 'dim', left: 'dim', ended: 'dim' };
 const count = (number, one, many) => `${number} ${number === 1 ? one : many}`;
+/** A node's place in a tree. The reason for a search is among the events: here it would push the figures out of the pane. */
+const place = ({ role, state }) => (role === state ? role : `${role}, ${state.split(':')[0]}`);
 
 export class Panes {
   constructor(choose) {
@@ -54,8 +56,8 @@ export class Panes {
     };
     this.tracksTable = new Table(at('tracks'), (track) => track.track,
       ({ track, state, members, here, rates }) => [
-        [button(track)], [state, STATES[state] ?? ''], [`${members}`, 'n'],
-        [here ? (here.role === here.state ? here.role : `${here.role}, ${here.state}`) : '–', here ? '' : 'dim'],
+        [button(track)], this.away.has(track) ? ['away', 'dim'] : [state, STATES[state] ?? ''], [`${members}`, 'n'],
+        [here ? place(here) : '–', here ? '' : 'dim'],
         [rates ? rate(rates.bytes) : '', 'n'], [rates ? rate(rates.sent_bytes) : '', 'n'],
         [here?.needs_bytes_per_s ? mbit(here.needs_bytes_per_s) : '', 'n'],
         [here ? `${here.missing}` : '', here?.missing ? 'n' : 'n dim'],
@@ -64,7 +66,7 @@ export class Panes {
     this.peersTable = new Table(at('peers'), (peer) => peer.peer_id,
       (peer) => [
         [peer.label ?? shortId(peer.peer_id), peer.label ? '' : 'mono'], [peer.state, STATES[peer.state] ?? ''],
-        [`${peer.capacity - peer.slots_free} of ${peer.capacity}`, 'n'],
+        [['dead', 'left'].includes(peer.state) ? '' : `${peer.capacity - peer.slots_free} of ${peer.capacity}`, 'n'],
         [peer.rtt_ms === null ? '' : `${peer.rtt_ms.toFixed(1)} ms`, 'n'],
         [peer.addresses[0] ?? '', 'mono dim'], [this.siteOf.get(peer.peer_id) ?? '', 'of-sites'],
       ]);
@@ -81,6 +83,7 @@ export class Panes {
         [track], file && !trouble ? ['recording', 'good'] : [trouble ? 'stands still' : 'waits for the track', 'dim'], [bytes(written), 'n'],
       ]);
     this.viewers = {};
+    this.away = new Set();
     this.siteOf = new Map();
     this.topicsTable = new Table(at('topics'), ([name]) => name, ([name, value, kind = '']) => [[name, 'dim'], [value, `n ${kind}`]]);
     this.clientsTable = new Table(at('clients'), (client) => client.id, (client) =>
@@ -121,6 +124,7 @@ export class Panes {
     document.querySelector('.cameras').hidden = cameras.length === 0;
     this.at('cameras-sum').textContent = `${cameras.filter(([, sends]) => sends).length} of ${cameras.length} send`;
     this.camerasTable.show(cameras);
+    this.away = new Set(cameras.filter(([, sends]) => !sends).map(([track]) => track));
   }
 
   recorders(recorders) {
@@ -167,8 +171,8 @@ export class Panes {
   }
 
   topics(view) {
-    // The nodes keep streams to each other also where no program uses topics.
-    const uses = ['written', 'received', 'listeners', 'mqtt_clients', 'stored_values', 'asked', 'answered', 'responders'];
+    // The nodes keep streams to each other, and ask each other about viewers, also where no program uses topics.
+    const uses = ['written', 'received', 'listeners', 'mqtt_clients', 'stored_values'];
     document.querySelector('.topics').hidden = !uses.some((name) => view[name]);
     this.topicsTable.show([
       ['Messages', `${view.written} written, ${view.received} received`],

@@ -88,10 +88,9 @@ fn site_lines(sites: &Sites) -> Vec<(String, String)> {
     sites.sites.iter().filter(|_| sites.are_several()).map(line).collect()
 }
 
-/// Whether programs use topics here. The nodes keep streams to each other also if none does.
+/// Whether programs use topics here. The nodes keep streams to each other, and ask each other about viewers, also if none does.
 const fn are_topics_used(view: &TopicsView) -> bool {
-    view.written + view.received + view.asked + view.answered > 0
-        || view.listeners + view.mqtt_clients + view.stored_values + view.responders > 0
+    view.written + view.received > 0 || view.listeners + view.mqtt_clients + view.stored_values > 0
 }
 
 /// The cameras, viewers and recordings of the node, as far as it has any.
@@ -351,7 +350,7 @@ impl Canvas<'_, '_> {
             let rates = &self.app.rates;
             let rates = if what == "out" { &rates.bytes_out } else { &rates.bytes_in };
             let now = rates.back().copied().unwrap_or_default();
-            let [text, chart] = Layout::horizontal([Constraint::Length(15), Constraint::Min(0)]).areas(row);
+            let [text, chart] = Layout::horizontal([Constraint::Length(16), Constraint::Min(0)]).areas(row);
             let skip = rates.len().saturating_sub(usize::from(chart.width));
             let points: Vec<u64> = rates.iter().skip(skip).copied().collect();
             let label = Line::from(vec![Span::styled(format!(" {what} "), self.dim()), Span::raw(rate(now))]);
@@ -368,9 +367,11 @@ impl Canvas<'_, '_> {
             let shown = if Some(&*track.track) == canvas.app.track() { "▪" } else { " " };
             let paint = if track.state == "live" { canvas.colour(Color::Green) } else { canvas.dim() };
             let missing = track.here.as_ref().map_or(0, |here| here.missing);
+            let sends = canvas.app.snapshot.as_ref().and_then(|snapshot| snapshot.cameras.get(&track.track));
+            let state = if sends == Some(&false) { "away" } else { &track.state };
             let mut line = vec![
                 Span::raw(format!("{shown}{} ", track.track)),
-                Span::styled(track.state.clone(), paint),
+                Span::styled(state.to_owned(), paint),
                 Span::styled(format!(" {}", track.members), canvas.dim()),
             ];
             if let Some(snapshot) = &canvas.app.snapshot {
@@ -437,7 +438,7 @@ impl Canvas<'_, '_> {
     fn events(&mut self, area: Rect) {
         let inner = self.pane(area, Some(Pane::Events), "Events", "");
         if self.app.events.is_empty() {
-            self.frame.render_widget(Line::styled("  Nothing has happened since.", self.dim()), inner);
+            self.frame.render_widget(Line::styled("  Nothing has happened yet.", self.dim()), inner);
         }
         self.list(inner, Pane::Events, self.app.events.len(), |canvas, at| {
             let told = &canvas.app.events[at];

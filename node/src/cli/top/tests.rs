@@ -215,10 +215,10 @@ fn all_panes_fit_80_by_24() {
     let text = screen(&mut app, now + Duration::from_secs(7), 80, 24);
     let expected = "\u{20}● hall  mesh lab · 4 peers · 3 links · slots 2/3 · up 1 min 1 s · 1.2.3
 ▸ cam/front 5/5 · depth 2 · 58 % offload ───────  Rates 10.0 objects/s ─────────
- ● hall 2/3 · this node                                         █
- ├─ ◉ attic 2/3                                   in  1.0 KiB/s █
- │  ├─ ○ cellar                                                 █
- │  └─ ○ lab                                      out 2.0 KiB/s █
+ ● hall 2/3 · this node                                          █
+ ├─ ◉ attic 2/3                                   in  1.0 KiB/s  █
+ │  ├─ ○ cellar                                                  █
+ │  └─ ○ lab                                      out 2.0 KiB/s  █
  └─ ○ porch                                       Tracks 2 ─────────────────────
                                                  ▪cam/front live 4
                                                   logs live 4
