@@ -137,6 +137,38 @@ fn a_viewer_that_loses_objects_is_named_at_the_publisher() {
 }
 
 #[test]
+fn what_a_viewer_has_slept_through_is_no_problem() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let source = Process::start(folder.path(), "source", &[]);
+    let laptop = Process::start(folder.path(), "laptop", &["--bootstrap", &source.address()]);
+    let _viewer = start(&laptop, &["subscribe", "feed"], Stdio::null(), Stdio::null());
+    let mut publisher = start(&source, &["publish", "feed", "--framing", "lines"], Stdio::null(), Stdio::null());
+    let mut input = publisher.0.stdin.take().expect("it is piped");
+    let mut write = |lines: usize| {
+        let line = "x".repeat(60_000) + "\n";
+        for _ in 0..lines {
+            input.write_all(line.as_bytes()).expect("it is taken");
+        }
+    };
+    let here = |field: &str| laptop.json(&["tracks"])?["tracks"][0]["here"][field].as_u64().filter(|count| *count > 0);
+    eventually("the first object", || {
+        write(1);
+        here("ring_next")
+    });
+    laptop.signal("STOP");
+    eventually("the laptop is given up", || (source.json(&["status"])?["peers_lost"] == 1).then_some(()));
+    // More than a ring holds.
+    write(500);
+    laptop.signal("CONT");
+    eventually("the gap", || {
+        write(1);
+        here("missing")
+    });
+    assert!(!text(&laptop, &["status"]).contains("skipping"));
+    assert!(members(&source).iter().all(|member| member["state"] != "losing"));
+}
+
+#[test]
 fn page_marks_the_member_that_holds_up_a_track() {
     if !has("chromedriver") || !has("chromium") {
         return;

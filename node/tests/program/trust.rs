@@ -134,10 +134,10 @@ fn lost_peers_are_counted_and_named() {
 fn losing_one_last_peer_is_doubt_and_losing_several_at_once_is_harm() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let [desk, hub] = ["desk", "hub"].map(|name| Process::start(folder.path(), name, &[]));
-    // The first machine in the morning: its bootstrap node was stopped in order, and so was it.
+    // The first machine in the morning: it was stopped in order, and then its bootstrap node.
     let server = Process::start(folder.path(), "server", &[]);
     let (address, early) = (server.address(), joined(folder.path(), "early", &server));
-    for mut node in [server, early] {
+    for mut node in [early, server] {
         node.signal("TERM");
         assert_eq!(node.ended(), Some(0));
     }

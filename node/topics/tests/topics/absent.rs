@@ -567,7 +567,8 @@ fn a_crash_is_a_loss_of_the_node_only_for_a_running_listener_of_more_than_record
     world.run(20 * S);
     assert_eq!(losses(&mut world), [peer(2)]);
     let asked = Subscription { since: Duration::from_secs(300), ..filters(&["a"]) };
-    assert_eq!(once(&mut world, 0, asked).1, [peer(2)]);
+    let (listener, _) = once(&mut world, 0, asked);
+    assert!(world.listeners[listener].gaps().iter().any(|gap| gap.writer == peer(2)));
     assert_eq!(losses(&mut world), []);
 }
 
