@@ -49,6 +49,7 @@ mod wishes;
 #[doc(hidden)]
 pub mod unstable {
     pub use crate::changes::{Change, Changes, Doubt, Estimate, REFUSAL_PREFIX, Refusal, Removal, Terms};
+    pub use crate::download::ring::FOLLOWED;
     pub use crate::download::seeders::{CongestedSeeders, Swarm};
     pub use crate::download::surroundings::{Position, Surroundings};
     pub use crate::excludes::{Excludes, NameRules, TooManyRules};

@@ -15,7 +15,7 @@ use banyan_library::{
 };
 use tokio::{
     sync::mpsc,
-    time::{MissedTickBehavior, interval},
+    time::{MissedTickBehavior, interval, sleep},
 };
 
 use super::{Shared, lock, pushed::IncomingPush};
@@ -24,6 +24,8 @@ use super::{Shared, lock, pushed::IncomingPush};
 const FOLLOWS_MAX: usize = 256;
 /// The interval between notifications of new pieces to the followers of a download.
 const NOTIFY_INTERVAL: Duration = Duration::from_millis(100);
+/// The least time between two notifications. The pieces of many small files are told together.
+const NOTIFY_PAUSE: Duration = Duration::from_millis(4);
 
 impl Shared {
     /// Periodically notifies `peer` of new pieces, removed packages, and the state of its pushes.
@@ -61,6 +63,7 @@ impl Shared {
             if !out.is_empty() && answers.send(out).await.is_err() {
                 return;
             }
+            sleep(NOTIFY_PAUSE).await;
         }
     }
 }
@@ -89,7 +92,7 @@ impl Follows {
 
 /// Appends to `out` the `Has` messages for the pieces in `have` that are not in `announced`, and updates `announced`.
 pub(super) fn put_new_pieces(id: u64, announced: &mut PieceSet, have: PieceSet, out: &mut Vec<u8>) {
-    if have.len() != announced.len() || have.count() == announced.count() {
+    if have.len() != announced.len() || have == *announced {
         return;
     }
     let mut ranges: Vec<(u32, u32)> = Vec::new();

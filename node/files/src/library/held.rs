@@ -188,6 +188,26 @@ impl Held {
 }
 
 impl Shared {
+    /// The pieces that peers may ask for: those of `held`, and those that are [passing](super::passing).
+    pub(super) fn promised_pieces(&self, held: &Held) -> PieceSet {
+        // In this order: a piece is on the disk before it ceases to pass.
+        let passing = self.serving.passing(held.manifest().id()).map(|passing| passing.pieces());
+        let mut pieces = held.pieces();
+        for piece in passing.unwrap_or_default() {
+            pieces.insert(piece);
+        }
+        pieces
+    }
+
+    /// Whether all of `pieces` are among the [promised](Self::promised_pieces) ones.
+    pub(super) fn promises(&self, held: &Held, mut pieces: Range<u32>) -> bool {
+        if held.has(pieces.clone()) {
+            return true;
+        }
+        let promised = self.promised_pieces(held);
+        pieces.end <= promised.len() && pieces.all(|piece| promised.contains(Piece(piece)))
+    }
+
     /// Waits briefly while a commit moves the file of `piece`. A failed read would waste what the peer has of that piece.
     pub(super) async fn wait_while_moving(&self, package: PackageId, piece: Piece) {
         let is_finished = |held: &Held| matches!(held, Held::Partial(partial) if lock(&partial.have).is_full());

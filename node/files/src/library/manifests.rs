@@ -6,7 +6,7 @@ use banyan_gossip::PeerId;
 use banyan_library::{
     catalog::Holding,
     manifest::{Manifest, PackageId},
-    unstable::Question,
+    unstable::{FOLLOWED, Question},
 };
 use banyan_system::logging;
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -65,6 +65,11 @@ impl Shared {
                 self.check_unchanged(job)?;
             }
             fastrand::shuffle(&mut holders);
+            // Few targets of a push have the manifest yet, and asking them all would link each to every other.
+            if let Some(pushed) = &job.pushed {
+                let is_followed = |peer: &PeerId| pushed.peers.iter().take(FOLLOWED).any(|other| other == peer);
+                holders.sort_by_key(|peer| (!is_followed(peer), *peer != pushed.by));
+            }
             let ask = async {
                 let found = self.manifest_of_any(holders, job.package, &mut liars).await;
                 if found.is_none() {

@@ -22,6 +22,7 @@ mod jobs;
 pub mod liars;
 mod manifests;
 mod operations;
+mod passing;
 mod placing;
 pub mod port;
 mod push;

@@ -33,6 +33,7 @@ use super::{
     follows::{Follow, Follows, send_blob},
     held::{Held, Opened},
     lock,
+    passing::{Beginning, Passing},
     port::Asking,
     send::Parcel,
 };
@@ -65,6 +66,14 @@ pub(super) struct Serving {
     reads: Semaphore,
     /// The bytes of pieces sent to each peer since the last report to the core task.
     pub(super) served: Mutex<BTreeMap<PeerId, u64>>,
+    /// The pieces that are handed on while they arrive, by download.
+    pub(super) passing: Mutex<BTreeMap<PackageId, Arc<Passing>>>,
+}
+
+impl Serving {
+    pub(super) fn passing(&self, package: PackageId) -> Option<Arc<Passing>> {
+        lock(&self.passing).get(&package).cloned()
+    }
 }
 
 impl Default for Serving {
@@ -75,6 +84,7 @@ impl Default for Serving {
             next: AtomicU64::new(0),
             reads: Semaphore::new(READS_MAX),
             served: Mutex::default(),
+            passing: Mutex::default(),
         }
     }
 }
@@ -136,6 +146,13 @@ impl SendQueue {
 enum Part {
     Block { request: u64, manifest: Arc<Manifest>, piece: Piece, offset: u32, bytes: u32 },
     End(u64),
+}
+
+/// The [passing](super::passing) piece that a session has begun to send.
+struct Begun {
+    request: u64,
+    piece: Piece,
+    bytes: Beginning,
 }
 
 /// A batch of blocks that were read.
@@ -275,6 +292,8 @@ impl Shared {
                     if send_queue.has_room() {
                         serve.handle_ready(session.peer, true);
                     }
+                    // The session may be waiting for this piece to arrive.
+                    session.wake.notify_one();
                 }
             }
             self.schedule();
@@ -292,7 +311,7 @@ impl Shared {
         pieces: Range<u32>,
         out: &mut Vec<u8>,
     ) -> Result<(), SessionError> {
-        let Some(held) = self.held(package).filter(|held| held.has(pieces.clone())) else {
+        let Some(held) = self.held(package).filter(|held| self.promises(held, pieces.clone())) else {
             Answer::Gone(id).put(out);
             return Ok(());
         };
@@ -341,13 +360,18 @@ impl Shared {
         session: &Arc<PeerSession>,
         blocks: &mpsc::Sender<Blocks>,
     ) -> Result<(), SessionError> {
+        let mut begun: Option<Begun> = None;
         loop {
             if lock(&self.serving.sessions).get(&session.peer).is_none_or(|current| current.number != session.number) {
                 return Err(SessionError::Replaced);
             }
-            let (parts, bytes) = session.take_batch();
+            let (parts, bytes) = self.take_batch(session, begun.as_ref());
             if parts.is_empty() {
-                session.wake.notified().await;
+                if let Some(passed) = self.pass_on(session, &mut begun).await
+                    && blocks.send(passed).await.is_err()
+                {
+                    return Ok(());
+                }
                 continue;
             }
             let mut parcel = None;
@@ -371,6 +395,102 @@ impl Shared {
                 return Ok(());
             }
         }
+    }
+
+    /// Dequeues the parts of the next batch, up to the first block that is not to be read from the disk. Returns them with
+    /// their size in bytes.
+    fn take_batch(&self, session: &PeerSession, begun: Option<&Begun>) -> (Vec<Part>, u64) {
+        let mut send_queue = lock(&session.send_queue);
+        let (mut parts, mut bytes, mut held) = (Vec::new(), 0, None::<Held>);
+        while bytes < send_queue.batch_bytes
+            && let Some(part) = send_queue.parts.front()
+        {
+            if let Part::Block { request, manifest, piece, bytes: block, .. } = part {
+                if held.as_ref().is_none_or(|held| held.manifest().id() != manifest.id()) {
+                    held = self.held(manifest.id());
+                }
+                // What is on the disk by now may have come from another source than the piece's beginning.
+                let is_begun = begun.is_some_and(|begun| (begun.request, begun.piece) == (*request, *piece));
+                if is_begun || held.as_ref().is_some_and(|held| !held.has(piece.0..piece.0 + 1)) {
+                    break;
+                }
+                bytes += u64::from(*block);
+            }
+            parts.extend(send_queue.parts.pop_front());
+        }
+        (parts, bytes)
+    }
+
+    /// Dequeues what has arrived of the next block, which is of a passing piece. `None` if there was nothing to take; by
+    /// then that may have changed.
+    async fn pass_on(&self, session: &PeerSession, begun: &mut Option<Begun>) -> Option<Blocks> {
+        let is_idle = lock(&session.send_queue).parts.is_empty();
+        if is_idle {
+            session.wake.notified().await;
+            return None;
+        }
+        let Some(waiting) = self.take_passed(session, begun) else {
+            if let Some(begun) = begun {
+                tokio::select! {
+                    _ = begun.bytes.changed() => {}
+                    () = session.wake.notified() => {}
+                }
+            }
+            return None;
+        };
+        Some(waiting)
+    }
+
+    /// As [`pass_on`](Self::pass_on), but does not wait. Afterwards `begun` is the piece to wait for, if there is one.
+    fn take_passed(&self, session: &PeerSession, begun: &mut Option<Begun>) -> Option<Blocks> {
+        let mut send_queue = lock(&session.send_queue);
+        let before = begun.take();
+        let Part::Block { request, manifest, piece, offset, bytes } = send_queue.parts.front_mut()? else {
+            return None;
+        };
+        *begun = before.filter(|it| (it.request, it.piece) == (*request, *piece));
+        if begun.is_none() {
+            let beginning = self.serving.passing(manifest.id()).and_then(|passing| passing.beginning(*piece));
+            *begun = beginning.map(|bytes| Begun { request: *request, piece: *piece, bytes });
+            if begun.is_none() && self.held(manifest.id()).is_none_or(|held| held.has(piece.0..piece.0 + 1)) {
+                return None;
+            }
+        }
+        let (mut batch, mut gone) = (Batch::new(&self.buffers), lock(&session.gone));
+        let size = manifest.locate(*piece).map_or(0, |at| at.bytes as usize);
+        let mut taken = None;
+        if let Some(begun) = begun.as_mut().filter(|_| !gone.contains(request)) {
+            let is_over = begun.bytes.has_changed().is_err();
+            let arrived = begun.bytes.borrow_and_update();
+            if !is_over || arrived.len() == size {
+                let rest = arrived.get(*offset as usize..).unwrap_or_default();
+                let block = &rest[..rest.len().min(*bytes as usize)];
+                if block.is_empty() {
+                    self.buffers.give(batch.bytes);
+                    return None;
+                }
+                let (at, length) = (Block { id: *request, piece: piece.0, offset: *offset }, block.len() as u32);
+                if is_zero(block) {
+                    batch.put(|head| at.put_zeros(head, length));
+                } else {
+                    batch.put(|head| at.put(head, length));
+                    batch.room(block.len()).copy_from_slice(block);
+                }
+                taken = Some(block.len() as u32);
+            }
+        }
+        if taken.is_none() && gone.insert(*request) {
+            batch.put(|head| Answer::Gone(*request).put(head));
+        }
+        let taken = taken.unwrap_or(*bytes);
+        (*offset, *bytes) = (*offset + taken, *bytes - taken);
+        if *offset as usize == size {
+            *begun = None;
+        }
+        if *bytes == 0 {
+            send_queue.parts.pop_front();
+        }
+        Some(Blocks { batch, bytes: taken.into(), parcel: None })
     }
 
     /// Reads `parts` from disk into a batch, blocking the thread. If a block cannot be read, its request is answered
@@ -466,22 +586,5 @@ impl Shared {
                 }
             }
         }
-    }
-}
-
-impl PeerSession {
-    /// Dequeues the parts of the next batch, and returns them with their size in bytes.
-    fn take_batch(&self) -> (Vec<Part>, u64) {
-        let mut send_queue = lock(&self.send_queue);
-        let (mut parts, mut bytes) = (Vec::new(), 0);
-        while bytes < send_queue.batch_bytes
-            && let Some(part) = send_queue.parts.pop_front()
-        {
-            if let Part::Block { bytes: block, .. } = &part {
-                bytes += u64::from(*block);
-            }
-            parts.push(part);
-        }
-        (parts, bytes)
     }
 }

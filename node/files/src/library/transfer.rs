@@ -26,6 +26,7 @@ use super::{
     held::Partial,
     jobs::Job,
     lock,
+    passing::Passing,
     source::{Attachment, Command, EVENT_QUEUE_MAX, SourceEvent},
 };
 
@@ -50,10 +51,13 @@ impl Shared {
         let (now, have) = (Instant::now(), download.have().clone());
         let mut planner = Download::new(manifest.piece_sizes(), have, Config::default(), fastrand::Rng::new(), now);
         planner.set_own_id(self.me);
+        planner.join_ring(job.pushed.as_ref().map(|pushed| pushed.peers.clone()).unwrap_or_default());
         liars.into_iter().for_each(|source| planner.handle_input(now, Input::Misbehaved { source }));
         let is_alone = job.pushed.as_ref().is_some_and(|pushed| pushed.peers.is_empty());
         let (disk, mut written) = Disk::start(self, download, Arc::clone(partial), is_alone);
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
+        let passing = Arc::new(Passing::new(Arc::clone(&manifest), self.news.clone()));
+        lock(&self.serving.passing).insert(job.package, Arc::clone(&passing));
         let mut transfer = Transfer {
             shared: Arc::clone(self),
             job: Arc::clone(job),
@@ -65,6 +69,7 @@ impl Shared {
             left_out: BTreeSet::new(),
             congested: CongestedSeeders::default(),
             pieces: BTreeMap::new(),
+            passing,
         };
         let gone =
             || LibraryError::BadRoot(format!("{} was removed, replaced or emptied", partial.root.path.display()));
@@ -72,6 +77,8 @@ impl Shared {
         let outcome = outcome.unwrap_or_else(|| Err(gone()));
         // Drop the receivers, so that no sender blocks on a full queue.
         drop((inbox, written));
+        transfer.passing.set_in_ring(false);
+        lock(&self.serving.passing).remove(&job.package);
         let peers: Vec<PeerId> = transfer.sources.keys().copied().collect();
         for peer in peers {
             transfer.detach(&peer, Command::Detach(job.id));
@@ -96,6 +103,7 @@ struct Transfer {
     congested: CongestedSeeders,
     /// Received pieces that wait for the planner to store or discard them.
     pieces: BTreeMap<(PeerId, RequestId, Piece), Vec<u8>>,
+    passing: Arc<Passing>,
 }
 
 impl Transfer {
@@ -142,8 +150,8 @@ impl Transfer {
                     let swarm = self.swarm();
                     let around = self.surroundings(&swarm).await;
                     now = Instant::now();
+                    self.planner.set_surroundings(now, around.clone());
                     self.look_for_sources(now, &swarm, around.as_ref());
-                    self.planner.set_surroundings(now, around);
                     // Sources that were asked a moment ago are no reason to say that the job waits.
                     if !std::mem::take(&mut is_first_look) || self.sources.is_empty() {
                         self.report_progress();
@@ -200,12 +208,14 @@ impl Transfer {
         while let Some(output) = self.planner.poll_output(now) {
             match output {
                 Output::Request { source, request, pieces } => {
+                    self.passing.on_requested(source, pieces.clone());
                     if !self.send_command(source, Command::Pieces(self.job.id, request, pieces)) {
                         let end = End::Busy(Duration::ZERO);
                         self.planner.handle_input(now, Input::Ended { source, request, end });
                     }
                 }
                 Output::Cancel { source, request, piece } => {
+                    self.passing.end(source, |other| other == piece);
                     // If the cancellation cannot be queued, the only harm is that an unneeded piece arrives.
                     self.send_command(source, Command::Cancel(self.job.id, request, piece));
                 }
@@ -214,6 +224,7 @@ impl Transfer {
                     None => self.planner.handle_input(now, Input::Corrupt { source, piece }),
                 },
                 Output::Discard { source, request, piece } => {
+                    self.passing.end(source, |other| other == piece);
                     let bytes = self.pieces.remove(&(source, request, piece));
                     self.shared.buffers.give(bytes.unwrap_or_default());
                 }
@@ -240,7 +251,12 @@ impl Transfer {
 
     fn on_written(&mut self, now: Instant, written: Written) -> Result<(), LibraryError> {
         match written {
-            Written::Input(input) => self.planner.handle_input(now, input),
+            Written::Input(input) => {
+                if let Input::Stored { source, piece } | Input::Corrupt { source, piece } = input {
+                    self.passing.end(source, |other| other == piece);
+                }
+                self.planner.handle_input(now, input);
+            }
             Written::Failed(error) => return Err(error),
         }
         Ok(())
@@ -281,9 +297,22 @@ impl Transfer {
         }
     }
 
-    /// Chooses the peers to fetch from. Current sources are kept, unless the selection by site prefers other peers.
-    fn choose_sources(&self, swarm: &Swarm, around: Option<&Surroundings>) -> BTreeSet<PeerId> {
+    /// Chooses the peers to fetch from. Current sources are kept, unless the ring or the selection by site prefers others.
+    fn choose_sources(&mut self, now: Instant, swarm: &Swarm, around: Option<&Surroundings>) -> BTreeSet<PeerId> {
         let mut holders: Vec<PeerId> = self.shared.holders(&self.job).difference(&self.left_out).copied().collect();
+        let followed = self.planner.ring_sources(now);
+        self.passing.set_in_ring(followed.is_some());
+        if let (Some(followed), Some(pushed)) = (followed, &self.job.pushed) {
+            // Whoever has the package without being in the ring helps as in any download.
+            let offered_by = lock(&self.job.offered_by);
+            let helps = |peer: &PeerId| {
+                !pushed.peers.contains(peer) && (swarm.seeders.contains(peer) || offered_by.contains(peer))
+            };
+            let is_needed = |peer: &PeerId| *peer == pushed.by || followed.contains(peer);
+            holders.retain(|peer| is_needed(peer) || helps(peer));
+            holders.sort_by_key(|peer| (!is_needed(peer), !self.sources.contains_key(peer)));
+            return holders.into_iter().take(SOURCES_ASKED_MAX.max(followed.len() + 1)).collect();
+        }
         fastrand::shuffle(&mut holders);
         holders.sort_by_key(|peer| !self.sources.contains_key(peer));
         let room = SOURCES_ASKED_MAX.min(SOURCES_MAX - self.left_out.len().min(SOURCES_MAX));
@@ -295,7 +324,7 @@ impl Transfer {
         self.leave_out_misstated(now);
         // Carry out the planner's quarantine outputs before choosing sources.
         self.carry_out(now);
-        let holders = self.choose_sources(swarm, around);
+        let holders = self.choose_sources(now, swarm, around);
         let gone: Vec<PeerId> = self.sources.keys().filter(|peer| !holders.contains(peer)).copied().collect();
         for peer in gone {
             self.detach(&peer, Command::Detach(self.job.id));
@@ -304,7 +333,8 @@ impl Transfer {
         let new: Vec<PeerId> = holders.into_iter().filter(|peer| !self.sources.contains_key(peer)).collect();
         for peer in new {
             let commands = self.shared.source(peer);
-            let attach = Command::Attach(self.job.id, Attachment::new(Arc::clone(&self.manifest), self.events.clone()));
+            let attachment = Attachment::new(Arc::clone(&self.manifest), self.events.clone());
+            let attach = Command::Attach(self.job.id, attachment.passing_on(Arc::clone(&self.passing)));
             if commands.try_send(attach).is_ok() {
                 self.sources.insert(peer, commands);
             }
@@ -324,6 +354,7 @@ impl Transfer {
 
     fn detach(&mut self, peer: &PeerId, command: Command) {
         self.pieces.retain(|(source, ..), _| source != peer);
+        self.passing.end(*peer, |_| true);
         if let Some(commands) = self.sources.remove(peer) {
             let _ = commands.try_send(command);
         }

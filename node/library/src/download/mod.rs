@@ -13,6 +13,7 @@
 //! until one of its pieces has been verified. The stall timeout depends on the source's own rate. The outstanding
 //! pieces of a stalled source are requested from other sources.
 //!
+//! The targets of a push form a ring, in which each fetches from the one before it (`ring.rs`).
 //! In a mesh with several sites, the nodes of a site divide among themselves the pieces to fetch from outside (`site.rs`).
 //! A congested source with a complete copy counts as being outside too (`seeders.rs`).
 //! Until the sites can be known, a download asks few sources at once (`start.rs`).
@@ -29,6 +30,7 @@ mod io;
 mod pieces;
 mod plan;
 mod progress;
+pub(crate) mod ring;
 pub(crate) mod seeders;
 mod site;
 mod source;
@@ -51,6 +53,7 @@ use banyan_gossip::PeerId;
 use self::{
     goodput::Goodput,
     pieces::Pieces,
+    ring::Ring,
     site::Site,
     source::{BackoffReason, Record, Slot, Source},
 };
@@ -87,6 +90,8 @@ pub struct Download {
     goodput: Goodput,
     /// The state for sharing the download within this node's site. Set if the site has other nodes and there are other sites.
     site: Option<Site>,
+    /// It has no members unless the package is pushed to several nodes.
+    ring: Ring,
     next_request: u64,
     paused: bool,
     complete: bool,
@@ -122,6 +127,7 @@ impl Download {
             duplicate_bytes: 0,
             goodput: Goodput::default(),
             site: None,
+            ring: Ring::default(),
             next_request: 0,
             paused: false,
             complete: false,
@@ -220,11 +226,13 @@ impl Download {
             return None;
         }
         let tick = (self.requested_bytes > 0).then_some(self.last_tick + self.config.tick);
-        self.sources.values().filter_map(|source| source.backoff).chain(tick).chain(self.review_at()).min()
+        let backoffs = self.sources.values().filter_map(|source| source.backoff);
+        backoffs.chain(tick).chain(self.review_at()).chain(self.ring.due()).min()
     }
 
     /// The next action. `now` is the time of the preceding input.
     pub fn poll_output(&mut self, now: Instant) -> Option<Output> {
+        self.release_held_back(now);
         if std::mem::take(&mut self.stale) {
             self.plan(now);
         }
@@ -240,6 +248,13 @@ impl Download {
         if self.sources.len() >= SOURCES_MAX || self.gone.len() >= SOURCES_MAX {
             return;
         }
+        if self.ring.on_up(peer, have.len()) {
+            self.add_source(now, peer, PieceSet::empty(have.len()));
+            for piece in have.iter() {
+                self.ring.hold_back(now, &peer, piece);
+            }
+            return;
+        }
         have.iter().for_each(|piece| self.pieces.on_holder(piece, true));
         self.add_source(now, peer, have);
     }
@@ -251,18 +266,25 @@ impl Download {
 
     fn on_source_has(&mut self, now: Instant, peer: PeerId, pieces: Range<u32>) {
         for piece in (pieces.start..pieces.end.min(self.pieces.stored().len())).map(Piece) {
-            self.credit(now, &peer, piece.0);
-            let Some(source) = self.sources.get_mut(&peer).filter(|source| source.fault.is_none()) else { return };
-            if source.have.insert(piece) {
-                self.pieces.on_holder(piece, true);
-                self.stale |= self.pieces.pool().contains(piece);
+            if !self.ring.hold_back(now, &peer, piece) {
+                self.on_source_piece(now, &peer, piece);
             }
+        }
+    }
+
+    fn on_source_piece(&mut self, now: Instant, peer: &PeerId, piece: Piece) {
+        self.credit(now, peer, piece.0);
+        let Some(source) = self.sources.get_mut(peer).filter(|source| source.fault.is_none()) else { return };
+        if source.have.insert(piece) {
+            self.pieces.on_holder(piece, true);
+            self.stale |= self.pieces.pool().contains(piece);
         }
     }
 
     /// Removes a source and drops its partly received pieces. Keeps its quarantine, or a record that may lead to quarantine.
     fn on_source_down(&mut self, now: Instant, peer: PeerId) {
         self.give_up_all(now, peer);
+        self.ring.on_down(now, peer);
         if let Some(source) = self.sources.get_mut(&peer) {
             std::mem::replace(&mut source.have, PieceSet::empty(0))
                 .iter()

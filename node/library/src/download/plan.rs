@@ -84,6 +84,8 @@ impl Download {
         let due = (target - source.outstanding).min(target.div_ceil(self.config.pipeline.into()));
         let picked = if self.is_outside(&peer) {
             self.pick_outside(now, peer, due, room)
+        } else if let Some(oldest) = self.pick_oldest(peer, due, room) {
+            Some(oldest)
         } else {
             self.pick(now, peer, due, room)
         };

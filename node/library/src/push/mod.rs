@@ -1,7 +1,7 @@
 //! Pushing a package to many peers: the source hands different pieces to different peers, which fetch the rest from
-//! each other ("super-seeding").
+//! each other ("super-seeding"). One peer at a time is *fed* (`turns.rs`), and passes the pieces around the ring of targets.
 //!
-//! The source offers each peer a few pieces that no other peer was offered, and more once the peer has fetched those. A
+//! The source offers a fed peer a few pieces that no other peer was offered, and more once it has fetched those. A
 //! piece is offered a second time in two cases only: the peer that was offered it is much slower than the others, or a
 //! peer gets nothing from other peers. So every piece leaves the source once before any piece leaves it twice.
 //!
@@ -9,18 +9,20 @@
 //! they were the only targets to get a piece, that piece would have to cross the link between the sites a second time.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Range,
     time::{Duration, Instant},
 };
 
 use banyan_gossip::PeerId;
 
+use self::turns::Turn;
 use super::{bitfield::PieceSet, piece::Piece};
 pub(crate) use policy::is_like;
 pub use policy::{Accept, NoTarget, Targets};
 
 mod policy;
+mod turns;
 
 /// Maximum number of peers in one push. Each peer takes two bits of memory per piece.
 pub const PEERS_MAX: usize = 4096;
@@ -60,6 +62,9 @@ pub struct Offers {
     /// Targets that see all pieces and are offered none. Their pieces count neither in `copies` nor in `had`.
     exempt: BTreeSet<PeerId>,
     none: PieceSet,
+    /// Whether the targets form a ring. Otherwise all of them are fed at once.
+    is_ring: bool,
+    turn: Option<Turn>,
 }
 
 #[derive(Debug)]
@@ -74,6 +79,8 @@ struct Peer {
     waiting_since: Instant,
     /// Time at which the peer last got a piece from another peer.
     last_from_peer_at: Instant,
+    /// The pieces that it has fetched from the source, from the oldest one on that no second peer has.
+    unspread: VecDeque<Piece>,
 }
 
 impl Peer {
@@ -116,7 +123,18 @@ impl Offers {
             peers: BTreeMap::new(),
             meant: meant.into_iter().collect(),
             exempt: BTreeSet::new(),
+            is_ring: false,
+            turn: None,
         }
+    }
+
+    /// Creates the state of a push to targets that form a ring.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_ring(sizes: impl IntoIterator<Item = u32>, meant: impl IntoIterator<Item = PeerId>) -> Self {
+        let offers = Self::new(sizes, u64::MAX, meant);
+        // A single target is offered everything at once.
+        Self { is_ring: offers.meant.len() != 1, ..offers }
     }
 
     /// Lets the target `peer` see all pieces for the rest of the push. The pieces that it was offered are offered to others.
@@ -146,7 +164,15 @@ impl Offers {
         let have_bytes = have.iter().map(|piece| u64::from(self.sizes[piece.0 as usize])).sum();
         self.peers.insert(
             peer,
-            Peer { known: have.clone(), have, have_bytes, open_bytes: 0, waiting_since: now, last_from_peer_at: now },
+            Peer {
+                known: have.clone(),
+                have,
+                have_bytes,
+                open_bytes: 0,
+                waiting_since: now,
+                last_from_peer_at: now,
+                unspread: VecDeque::new(),
+            },
         );
         true
     }
@@ -154,6 +180,7 @@ impl Offers {
     /// Records that `peer` has announced more pieces.
     pub fn handle_has(&mut self, now: Instant, peer: &PeerId, pieces: Range<u32>) {
         let (late, is_exempt) = (self.late(), self.exempt.contains(peer));
+        let mut turn = self.turn.as_mut().filter(|turn| turn.is_of(peer));
         let Some(peer) = self.peers.get_mut(peer) else { return };
         for piece in (pieces.start..pieces.end.min(peer.have.len())).map(Piece) {
             if !peer.have.insert(piece) {
@@ -170,6 +197,10 @@ impl Offers {
                 peer.last_from_peer_at = now;
             } else {
                 peer.open_bytes -= bytes;
+                if let Some(turn) = &mut turn {
+                    turn.fetched_bytes += bytes;
+                    peer.unspread.push_back(piece);
+                }
                 let took = now.saturating_duration_since(peer.waiting_since).min(late);
                 self.time = (self.time * 7 + took) / 8;
                 peer.waiting_since = now;
@@ -221,6 +252,10 @@ impl Offers {
     pub fn poll_offer(&mut self, now: Instant) -> Option<(PeerId, Range<u32>)> {
         let fresh = self.copies.iter().position(|copies| *copies == 0);
         let (id, first, most) = match fresh {
+            Some(first) if self.is_ring => {
+                let (id, bytes) = self.next_fed(now)?;
+                (id, first as u32, bytes)
+            }
             Some(first) => {
                 let ahead_bytes = if self.is_scarce() { 1 } else { self.ahead_bytes };
                 let open = self.offered().filter(|(_, peer)| peer.open_bytes < ahead_bytes);

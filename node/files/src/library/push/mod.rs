@@ -16,7 +16,7 @@ use banyan_library::{
     catalog::Holding,
     manifest::Manifest,
     path::PATH_BYTES_MAX,
-    push::{Offers, Targets, ahead_bytes},
+    push::{Offers, Targets},
     unstable::{Place, Question, Subject, Surroundings},
     wire::{OFFER_PEERS_MAX, Offer, PushState},
 };
@@ -121,7 +121,7 @@ impl Shared {
         let offers = state.pushes.get(&held.manifest().id());
         let known = offers.and_then(|offers| offers.known(peer)).cloned();
         drop(state);
-        known.unwrap_or_else(|| held.pieces())
+        known.unwrap_or_else(|| self.promised_pieces(held))
     }
 }
 
@@ -174,12 +174,7 @@ impl Push {
     async fn round(&mut self) -> Result<(), LibraryError> {
         let (bytes, done) = (self.manifest.bytes(), self.targets.values().filter(|target| target.is_done()).count());
         self.job.set_bytes(bytes * done as u64, bytes * (done + self.pending().count()) as u64);
-        let ahead_bytes = match self.pending().count() {
-            // A single target has nobody to divide the pieces with.
-            1 => u64::MAX,
-            targets => ahead_bytes(bytes, targets),
-        };
-        let offers = Offers::new(self.manifest.piece_sizes(), ahead_bytes, self.pending());
+        let offers = Offers::for_ring(self.manifest.piece_sizes(), self.pending());
         lock(&self.shared.state).pushes.insert(self.manifest.id(), offers);
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
         let result = self.follow(&events, &mut inbox).await;
@@ -234,8 +229,7 @@ impl Push {
 
     /// Offers the package to the target `peer`.
     fn attach(&mut self, peer: PeerId, events: &mpsc::Sender<(PeerId, SourceEvent)>) {
-        // List the targets that follow this one, wrapping around.
-        // Each target then appears in about the same number of offers.
+        // The ring is in the order of the ids: the next target is the nearest upstream.
         let others = self.targets.range(peer..).skip(1).chain(self.targets.range(..peer));
         let offer = Offer {
             package: self.manifest.id(),

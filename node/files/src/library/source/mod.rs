@@ -32,7 +32,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Shared, buffers::Buffers, lock};
+use super::{Shared, buffers::Buffers, lock, passing::Passing};
 use table::Table;
 
 /// Capacity of the command queue for one peer.
@@ -165,11 +165,17 @@ pub(super) struct Attachment {
     events: mpsc::Sender<(PeerId, SourceEvent)>,
     /// Set if the job pushes the package to the peer instead of fetching it.
     offer: Option<Arc<Offer>>,
+    /// Set if the job may hand pieces on while they arrive.
+    passing: Option<Arc<Passing>>,
 }
 
 impl Attachment {
     pub(super) const fn new(manifest: Arc<Manifest>, events: mpsc::Sender<(PeerId, SourceEvent)>) -> Self {
-        Self { manifest, events, offer: None }
+        Self { manifest, events, offer: None, passing: None }
+    }
+
+    pub(super) fn passing_on(self, passing: Arc<Passing>) -> Self {
+        Self { passing: Some(passing), ..self }
     }
 
     pub(super) fn pushing(self, offer: Arc<Offer>) -> Self {
@@ -359,7 +365,7 @@ async fn read(
         let head = Head::decode(head)?;
         activity.note();
         let told = if matches!(head.kind, Frame::Block | Frame::Zeros) {
-            Some(read_block(&mut stream, head, table, &mut current, buffers).await?)
+            Some(read_block(peer, &mut stream, head, table, &mut current, buffers).await?)
         } else {
             frame.resize(head.bytes as usize, 0);
             stream.read_exact(&mut frame).await?;
@@ -377,6 +383,7 @@ async fn read(
 
 /// Reads one block into the buffer of the `current` piece. Pieces arrive in order, so only one is incomplete at a time.
 async fn read_block(
+    peer: PeerId,
     stream: &mut (impl AsyncRead + Unpin),
     Head { kind, bytes }: Head,
     table: &Mutex<Table>,
@@ -400,18 +407,31 @@ async fn read_block(
         buffers.give(std::mem::take(&mut current.bytes));
         *current = PartialPiece { id, piece, bytes: buffers.take(at.bytes as usize), filled: 0 };
     }
-    let start = current.filled;
-    if (current.id, current.piece, start) != (id, piece, offset as usize) {
+    if (current.id, current.piece, current.filled) != (id, piece, offset as usize) {
         return Err(WireError::Unasked("bytes of a piece out of order").into());
     }
-    let room = current.bytes.get_mut(start..start + bytes as usize);
-    let room = room.ok_or(WireError::Unasked("more bytes than a piece has"))?;
-    if kind == Frame::Zeros {
-        room.fill(0);
-    } else {
-        stream.read_exact(room).await?;
+    let end = current.filled + bytes as usize;
+    if end > current.bytes.len() {
+        return Err(WireError::Unasked("more bytes than a piece has").into());
     }
-    current.filled += bytes as usize;
+    if let Some(passing) = attached.passing.as_ref().filter(|_| offset == 0) {
+        passing.on_begun(peer, Piece(piece));
+    }
+    while current.filled < end {
+        let room = &mut current.bytes[current.filled..end];
+        current.filled += if kind == Frame::Zeros {
+            room.fill(0);
+            room.len()
+        } else {
+            match stream.read(room).await? {
+                0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+                read => read,
+            }
+        };
+        if let Some(passing) = &attached.passing {
+            passing.grow(peer, Piece(piece), &current.bytes[..current.filled]);
+        }
+    }
     let whole = (current.filled == at.bytes as usize).then(|| std::mem::take(current).bytes);
     Ok((attached, SourceEvent::Block { request, piece: Piece(piece), bytes, whole }))
 }

@@ -1,5 +1,6 @@
 mod faults;
 mod random;
+mod ring;
 mod sim;
 mod sites;
 mod speed;

@@ -137,7 +137,7 @@ pub(super) fn peer(node: usize) -> PeerId {
     PeerId::from_key_bytes([node as u8; 32])
 }
 
-fn index(peer: PeerId) -> usize {
+pub(super) fn index(peer: PeerId) -> usize {
     peer.key_bytes()[0].into()
 }
 

@@ -1,0 +1,164 @@
+//! The targets of a push pass its pieces around a *ring*.
+//!
+//! Each target fetches from the one before it, in the order in which that one got the pieces. So every link carries one
+//! stream in each direction, and a target's work does not depend on the size of the room.
+//!
+//! A target also follows the next few before that one, but sees their pieces later, by [`PATIENCE`] for each one between. While its
+//! neighbour keeps up, it has them by then. A neighbour that is slow, silent or gone is thus passed over without being judged.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+
+use super::Download;
+use crate::{bitfield::PieceSet, piece::Piece};
+
+/// The number of the ring's members that a target follows.
+pub const FOLLOWED: usize = 3;
+/// The time that a member gets to pass a piece on, or to answer at all. A piece takes a second at 10 Mbit/s.
+pub(super) const PATIENCE: Duration = Duration::from_secs(3);
+
+/// A target's view of the ring. Takes up to 28 bytes a piece for each member that is a source.
+#[derive(Debug, Default)]
+pub(super) struct Ring {
+    /// The other members, the nearest upstream first.
+    members: Vec<PeerId>,
+    /// When each member was first chosen to be followed, or last went down.
+    awaited_since: BTreeMap<PeerId, Instant>,
+    upstreams: BTreeMap<PeerId, Upstream>,
+}
+
+/// A member that is a source.
+#[derive(Debug)]
+struct Upstream {
+    /// The pieces that it has announced and that are not yet seen, each with the time of that.
+    held_back: VecDeque<(Instant, Piece)>,
+    /// The pieces of `held_back`.
+    is_held_back: PieceSet,
+    /// The pieces that are seen and may be wanted, the oldest first.
+    seen: VecDeque<Piece>,
+}
+
+impl Ring {
+    /// Notes that `peer` is a source for a package of `pieces`. Returns whether it is a member.
+    pub(super) fn on_up(&mut self, peer: PeerId, pieces: u32) -> bool {
+        if !self.members.contains(&peer) {
+            return false;
+        }
+        let is_held_back = PieceSet::empty(pieces);
+        self.upstreams.insert(peer, Upstream { held_back: VecDeque::new(), is_held_back, seen: VecDeque::new() });
+        true
+    }
+
+    pub(super) fn on_down(&mut self, now: Instant, peer: PeerId) {
+        if self.upstreams.remove(&peer).is_some() {
+            self.awaited_since.insert(peer, now);
+        }
+    }
+
+    /// Holds back a piece that `peer` has announced. Returns whether `peer` is a member.
+    pub(super) fn hold_back(&mut self, now: Instant, peer: &PeerId, piece: Piece) -> bool {
+        let Some(upstream) = self.upstreams.get_mut(peer) else { return false };
+        if upstream.is_held_back.insert(piece) {
+            upstream.held_back.push_back((now, piece));
+        }
+        true
+    }
+
+    /// When the next piece that is held back will be seen.
+    pub(super) fn due(&self) -> Option<Instant> {
+        let due = |(peer, delay)| Some(self.upstreams.get(&peer)?.held_back.front()?.0 + delay);
+        self.delays().filter_map(due).min()
+    }
+
+    /// The members that are sources, each with the time for which its pieces are held back. With one time for all, two
+    /// targets would pass over a slow one together, and halve the rate of the one before it.
+    fn delays(&self) -> impl Iterator<Item = (PeerId, Duration)> {
+        let sources = self.members.iter().filter(|member| self.upstreams.contains_key(member));
+        sources.take(self.upstreams.len()).zip(0..).map(|(peer, between)| (*peer, PATIENCE * between))
+    }
+
+    /// Whether `member` is a source, or may still become one in time.
+    fn counts(&self, now: Instant, member: &PeerId) -> bool {
+        self.upstreams.contains_key(member)
+            || self.awaited_since.get(member).is_none_or(|since| now < *since + PATIENCE)
+    }
+}
+
+impl Download {
+    /// Makes this node a member of a ring. `members` are the others, the nearest upstream first. Call it before any input.
+    #[doc(hidden)]
+    pub fn join_ring(&mut self, members: Vec<PeerId>) {
+        self.ring.members = members;
+    }
+
+    /// The members of the ring to follow now. `None` without a ring, and among sites: a ring knows nothing of them, and
+    /// would cross their links many times.
+    #[doc(hidden)]
+    pub fn ring_sources(&mut self, now: Instant) -> Option<Vec<PeerId>> {
+        if self.ring.members.is_empty() || self.site.is_some() {
+            return None;
+        }
+        let (mut followed, mut counted) = (Vec::new(), 0);
+        for member in &self.ring.members {
+            followed.push(*member);
+            counted += usize::from(self.ring.counts(now, member));
+            if counted == FOLLOWED {
+                break;
+            }
+        }
+        for member in &followed {
+            self.ring.awaited_since.entry(*member).or_insert(now);
+        }
+        Some(followed)
+    }
+
+    /// Lets the planner see the pieces of the nearest member that is a source, and those of the others that are due.
+    pub(super) fn release_held_back(&mut self, now: Instant) {
+        let mut released = Vec::new();
+        for (peer, delay) in &self.ring.delays().collect::<Vec<_>>() {
+            let Some(upstream) = self.ring.upstreams.get_mut(peer) else { continue };
+            while let Some((at, piece)) = upstream.held_back.front().copied()
+                && (at + *delay <= now || self.site.is_some())
+            {
+                upstream.held_back.pop_front();
+                upstream.is_held_back.remove(piece);
+                let is_known = self.sources.get(peer).is_none_or(|source| source.have.contains(piece));
+                if self.pieces.pool().contains(piece) && !is_known {
+                    upstream.seen.push_back(piece);
+                }
+                released.push((*peer, piece));
+            }
+        }
+        for (peer, piece) in released {
+            self.on_source_piece(now, &peer, piece);
+        }
+    }
+
+    /// The oldest pieces of the member `peer` that are still wanted: a run of at most `due` bytes, or else a single piece
+    /// of at most `room` bytes. The newest piece may still be arriving there, and would leave the link half idle.
+    pub(super) fn pick_oldest(&mut self, peer: PeerId, due: u64, room: u64) -> Option<Range<u32>> {
+        if self.site.is_some() {
+            return None;
+        }
+        let (seen, have) = (&mut self.ring.upstreams.get_mut(&peer)?.seen, &self.sources.get(&peer)?.have);
+        let is_wanted = |piece: &Piece| self.pieces.pool().contains(*piece) && have.contains(*piece);
+        while seen.front().is_some_and(|piece| !is_wanted(piece)) {
+            seen.pop_front();
+        }
+        let first = seen.front()?.0;
+        let (mut end, mut bytes) = (first, 0);
+        for piece in seen.iter() {
+            bytes += u64::from(self.pieces.size(piece.0));
+            if piece.0 != end || !is_wanted(piece) || bytes > room || (bytes > due && end > first) {
+                break;
+            }
+            end += 1;
+        }
+        (end > first).then_some(first..end)
+    }
+}

@@ -1,0 +1,81 @@
+//! The source feeds the ring of targets at one place at a time.
+//!
+//! Two streams would share the uplink unevenly, and the whole ring would wait behind the pieces of the slower one. But one
+//! target alone cannot be told to be slow, so the targets take *turns*, each four times as long as the one before.
+
+use std::time::{Duration, Instant};
+
+use banyan_gossip::PeerId;
+
+use super::{AHEAD_BYTES, Offers, PEER_AHEAD_BYTES_MIN, Peer};
+
+/// The length of the first turn, and the time that a target gets after its turn to fetch and pass on what it was offered.
+const FIRST_TURN: Duration = Duration::from_secs(3);
+/// A target is offered what it fetches in this time.
+const AHEAD_TIME: Duration = Duration::from_millis(500);
+
+/// The turn of one target.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Turn {
+    peer: PeerId,
+    begun: Instant,
+    length: Duration,
+    pub(super) fetched_bytes: u64,
+}
+
+impl Turn {
+    pub(super) fn is_of(&self, peer: &PeerId) -> bool {
+        self.peer == *peer
+    }
+
+    fn ahead_bytes(&self, now: Instant) -> u64 {
+        let times = now.saturating_duration_since(self.begun).div_duration_f64(AHEAD_TIME);
+        ((self.fetched_bytes as f64 / times.max(0.5)) as u64).clamp(PEER_AHEAD_BYTES_MIN, AHEAD_BYTES)
+    }
+}
+
+impl Offers {
+    /// The target that is to get pieces that were never offered, and how many bytes of them.
+    pub(super) fn next_fed(&mut self, now: Instant) -> Option<(PeerId, u64)> {
+        for peer in self.peers.values_mut() {
+            while peer.unspread.front().is_some_and(|piece| self.had[piece.0 as usize] > 1) {
+                peer.unspread.pop_front();
+            }
+        }
+        let mut length = FIRST_TURN;
+        if let Some(turn) = self.turn
+            && let Some((_, peer)) = self.offered().find(|(id, _)| turn.is_of(id))
+            && !self.is_late(now, peer)
+        {
+            let (ahead_bytes, spent) = (turn.ahead_bytes(now), now.saturating_duration_since(turn.begun));
+            let is_alone = self.offered().nth(1).is_none();
+            let hoarded_bytes = self.hoarded_bytes(peer);
+            let is_hoarding = hoarded_bytes > 2 * ahead_bytes;
+            if is_alone || (spent < turn.length && !is_hoarding) {
+                // Half, so that the next offer arrives before the peer has fetched this one.
+                return (peer.open_bytes < ahead_bytes).then_some((turn.peer, ahead_bytes / 2));
+            }
+            // The next target is to have all that went before, or two streams would meet there.
+            if (peer.open_bytes > 0 || (hoarded_bytes > 0 && !is_hoarding)) && spent < turn.length + FIRST_TURN {
+                return None;
+            }
+            length = if spent < turn.length { turn.length } else { turn.length.saturating_mul(4) };
+        }
+        // Pieces flow towards the lower ids.
+        let before = self.turn.map(|turn| turn.peer);
+        let able = self.offered().filter(|(_, peer)| !self.is_late(now, peer)).map(|(id, _)| *id);
+        let peer = able.max_by_key(|id| (before.is_some_and(|before| *id < before), *id))?;
+        self.turn = Some(Turn { peer, begun: now, length, fetched_bytes: 0 });
+        (self.peers[&peer].open_bytes < PEER_AHEAD_BYTES_MIN).then_some((peer, PEER_AHEAD_BYTES_MIN / 2))
+    }
+
+    fn is_late(&self, now: Instant, peer: &Peer) -> bool {
+        peer.open_bytes > 0 && now.saturating_duration_since(peer.waiting_since) >= self.late()
+    }
+
+    /// The bytes that `peer` has fetched and has not passed on. They pile up if its uplink is slow.
+    fn hoarded_bytes(&self, peer: &Peer) -> u64 {
+        let alone = peer.unspread.iter().filter(|piece| self.had[piece.0 as usize] == 1);
+        alone.map(|piece| u64::from(self.sizes[piece.0 as usize])).sum()
+    }
+}
