@@ -92,7 +92,7 @@ def test_a_listener_gets_each_message_and_last_value_once(mesh: Mesh, rng: rando
         assert heard == written
 
 
-@pytest.mark.parametrize("cuts_both", [False])
+@pytest.mark.parametrize("cuts_both", [False, True])
 def test_a_supervised_listener_goes_on_after_a_power_cut(mesh: Mesh, cuts_both: bool) -> None:
     a, b = mesh.add("a"), mesh.add("b")
     file = mesh.folder / "position"
