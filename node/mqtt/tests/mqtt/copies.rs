@@ -1,6 +1,13 @@
 //! A lasting session outlives the crash of its node, of the others, or of all.
 
+use std::sync::Arc;
+
+use banyan_mqtt::{
+    Limits, Server,
+    unstable::{Access, Acl},
+};
 use banyan_topics::Config;
+use banyan_tree::Rules;
 use mqtt_proto::QoS;
 
 use crate::{
@@ -112,4 +119,98 @@ fn the_copies_of_a_long_queue_are_spaced() {
         stamps.extend(stamp.flatten());
     }
     assert!((4..=7).contains(&stamps.len()), "{stamps:?}");
+}
+
+/// The number of copies that `node` stores.
+fn copies(mesh: &mut Mesh, node: usize) -> usize {
+    let count = mesh.with(node, |own, _| {
+        own.topics.values_below("$banyan/sessions/").filter(|copy| !copy.payload().is_empty()).count()
+    });
+    count.expect("it runs")
+}
+
+#[test]
+fn the_copy_of_a_session_whose_node_is_gone_for_good_is_removed_when_the_session_expires() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let reader = mesh.add(true, &DATA);
+    mesh.devices[reader].hello.properties.session_expiry_interval = Some(60);
+    mesh.send_to(reader, Some(0), true);
+    mesh.run(3 * S);
+    mesh.kill(0);
+    mesh.run(40 * S);
+    assert_eq!(copies(&mut mesh, 1), 1);
+    mesh.run(40 * S);
+    assert_eq!(copies(&mut mesh, 1), 0);
+}
+
+#[test]
+fn the_copy_of_a_session_that_has_ended_behind_a_cut_is_removed_at_the_return() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let reader = mesh.plug(0, true, &DATA);
+    mesh.run(2 * S);
+    mesh.isolate(0, 1);
+    mesh.devices[reader].hello = crate::kit::connect("d0", 0);
+    mesh.send_to(reader, Some(1), true);
+    mesh.run(10 * S);
+    mesh.send_to(reader, None, true);
+    write(&mut mesh, 0, "renews the copy");
+    assert_eq!(copies(&mut mesh, 0), 1);
+    mesh.isolate(0, 0);
+    mesh.run(10 * S);
+    assert_eq!([0, 1].map(|node| copies(&mut mesh, node)), [0, 0]);
+}
+
+#[test]
+fn a_spare_collects_by_the_rights_of_the_moment() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    let reader = mesh.plug(0, true, &DATA);
+    mesh.send_to(reader, None, true);
+    mesh.run(2 * S);
+    mesh.kill(0);
+    for (acl, payload) in [("topic #", "first"), ("topic write #", "withheld"), ("topic #", "last")] {
+        let access = Access { acl: Acl::parse(acl).ok(), ..Access::default() };
+        mesh.with(1, |own, now| own.server.set_access(&mut own.topics, now, access));
+        write(&mut mesh, 1, payload);
+    }
+    mesh.send_to(reader, Some(1), true);
+    mesh.run(10 * S);
+    assert_eq!(mesh.devices[reader].payloads("data/"), ["first", "last"]);
+}
+
+#[test]
+fn a_server_without_failover_takes_no_copy() {
+    let mut mesh = Mesh::new(1, 1, Config::default());
+    let reader = mesh.plug(0, true, &DATA);
+    mesh.send_to(reader, None, true);
+    write(&mut mesh, 0, "old command");
+    mesh.kill(0);
+    mesh.start(0);
+    mesh.with(0, |own, _| own.server = Server::new(None, Limits::default()));
+    assert_eq!(copies(&mut mesh, 0), 1);
+    mesh.send_to(reader, Some(0), true);
+    mesh.run(10 * S);
+    assert_eq!((mesh.devices[reader].payloads("data/"), &mesh.devices[reader].resumed[..]), (vec![], &[false; 2][..]));
+}
+
+#[test]
+fn a_delivery_that_a_rule_keeps_out_of_the_copy_breaks_only_a_session_that_goes_on_from_there() {
+    for crashes in [false, true] {
+        let mut mesh = Mesh::new(1, 1, Config::default());
+        mesh.with(0, |own, _| {
+            let rule = format!("data/*: subscribe={}", own.topics.me().0).parse().expect("a rule");
+            own.topics.set_rules(Arc::new(Rules::new(vec![rule]).expect("few")));
+        });
+        let (reader, writer) = (mesh.plug(0, true, &DATA), mesh.plug(0, false, &[]));
+        mesh.devices[reader].hangs = true;
+        mesh.publish(writer, "data/a", "secret", 1, false);
+        mesh.run(2 * S);
+        if crashes {
+            mesh.kill(0);
+            mesh.start(0);
+        }
+        mesh.devices[reader].hangs = false;
+        mesh.run(15 * S);
+        let device = &mesh.devices[reader];
+        assert_eq!((device.payloads("data/").len(), device.began.len()), if crashes { (0, 2) } else { (1, 1) });
+    }
 }

@@ -229,7 +229,9 @@ impl Topics {
     }
 
     pub(super) fn mark_owed(&mut self, listener: Handle, topic: &Topic, due: Micros) {
-        if let Some(queue) = self.inbox.queues.get_mut(&listener) {
+        if let Some(queue) = self.inbox.queues.get_mut(&listener)
+            && queue.is_in_scope(topic)
+        {
             queue.owed.insert(topic.clone(), due);
             self.due.owed.insert(listener);
             self.schedule_tick();

@@ -126,7 +126,7 @@ impl Server {
             failover.remove_client(&topic);
             // A record that cannot be written was reported when it was claimed.
             let _ = record::write(topics, now, &topic, None, session.claimed + ENDED);
-            copies::remove(topics, now, &topic);
+            copies::remove(topics, now, &topic, true);
         }
     }
 

@@ -113,7 +113,7 @@ impl Server {
             if is_own && adopted.is_none() {
                 lost += usize::from(found.lasts && found.holder != topics.me());
                 let _ = record::write(topics, now, &topic, None, (claim + GUESSED_ENDED).max(stamp.saturating_add(1)));
-                copies::remove(topics, now, &topic);
+                copies::remove(topics, now, &topic, true);
             } else if found.is_open {
                 let closed = Record { is_open: false, will: None, ..found };
                 let _ =

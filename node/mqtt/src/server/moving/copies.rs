@@ -3,6 +3,7 @@
 //! **When a session's node has lost it, or cannot be asked for it, the session goes on from its copy.** The copy has positions in
 //! the writers' logs, which supply what was written later. Logs are short, so one server keeps a *spare* of each such session: it
 //! collects the messages and renews the copy. A spare claims nothing, since the session's node may only be cut off.
+//! Any server removes a copy whose session it knows to be over.
 
 use std::{
     collections::BTreeMap,
@@ -17,13 +18,14 @@ use bytes::Bytes;
 use super::parcel::Unpacked;
 use crate::{
     Server,
+    access::User,
     record::{self, Record, claim_of},
     server::{clients::FREE_SHARE, shared::Backlogs},
     session::{Session, visits::Horizon},
 };
 
 /// The version of the format, and its first number.
-const VERSION: u64 = 1;
+const VERSION: u64 = 2;
 /// The least time between two rounds of copies. The file of last values is synced as often.
 const ROUND: Duration = Duration::from_secs(1);
 /// The age at which an unchanged copy is renewed, so that the writers still know what has followed its positions.
@@ -46,6 +48,12 @@ pub(crate) struct Copies {
     spares: BTreeMap<Topic, Spare>,
 }
 
+impl Copies {
+    pub(crate) fn spare_sessions(&mut self) -> impl Iterator<Item = &mut Session> {
+        self.spares.values_mut().map(|spare| &mut spare.unpacked.session)
+    }
+}
+
 #[derive(Debug)]
 struct Spare {
     unpacked: Unpacked,
@@ -64,14 +72,23 @@ pub(crate) fn record_of(topic: &Topic) -> Option<Topic> {
     Topic::new(&(record::prefix() + topic.as_str().strip_prefix(SESSION_COPIES)?)).ok()
 }
 
-/// Removes the copy of the session that has `record`, if there is one.
-pub(crate) fn remove(topics: &mut Topics, now: Now, record: &Topic) {
+/// Removes the copy of the session that has `record`, if there is one. Unless that `is_fact`, any later copy of the
+/// session's own node wins.
+pub(crate) fn remove(topics: &mut Topics, now: Now, record: &Topic, is_fact: bool) {
     if let Some(topic) = topic_of(record)
         && topics.value(&topic).is_some_and(|copy| !copy.payload().is_empty())
     {
         // Where records cannot be written there is no copy either.
-        let _ = topics.put_copy(now, topic, Bytes::new(), true);
+        let _ = topics.put_copy(now, topic, Bytes::new(), is_fact);
     }
+}
+
+/// Whether `record` says that the session in the copy `topic` no longer lasts. A new session's copy may be ahead of its record.
+fn is_left_over(topics: &Topics, record: &Topic, topic: &Topic) -> bool {
+    let (Some(value), Some(copy)) = (topics.value(record), topics.value(topic)) else { return false };
+    let mut input = Unpacker::new(copy.payload(), Duration::ZERO);
+    let claimed = if input.number() == Some(VERSION) { input.number() } else { None };
+    claimed.unwrap_or(0) <= value.unix_us() && Record::decode(value).is_none_or(|found| !found.lasts)
 }
 
 impl Server {
@@ -114,9 +131,12 @@ impl Server {
         bytes
     }
 
-    /// Makes or drops the spare of the session that has `record`.
+    /// Makes or drops the spare of the session that has `record`, and removes its copy if the session is over.
     pub(crate) fn review_spare(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
         let Some(topic) = topic_of(record) else { return };
+        if is_left_over(topics, record, &topic) {
+            remove(topics, now, record, false);
+        }
         let me = topics.me().0;
         let found = topics.value(record).and_then(|value| Record::decode(value));
         // A newer copy may be on its way.
@@ -144,8 +164,12 @@ impl Server {
         {
             *spent = Horizon::at(now.at);
         }
+        let has_expired = spare.unpacked.session.deadlines()[1].is_some_and(|expiry| expiry <= now.at);
+        if has_expired {
+            remove(topics, now, record, false);
+        }
         let (free, limit) = topics.free_filters();
-        if free < limit / FREE_SHARE || spare.unpacked.session.deadlines()[1].is_some_and(|expiry| expiry <= now.at) {
+        if has_expired || free < limit / FREE_SHARE {
             return topics.remove_listener(now, spare.unpacked.session.listener);
         }
         self.copies.spares.insert(record.clone(), spare);
@@ -178,12 +202,15 @@ impl Server {
         let copy = Arc::clone(topics.value(&topic_of(record)?)?);
         let (age, holder) = (topics.age(&copy), found.holder.0);
         let mut input = Unpacker::of_copy(copy.payload(), age);
+        input.number().filter(|version: &u64| *version == VERSION)?;
+        let claimed: u64 = input.number()?;
         // The session may have moved on since, to a node that writes no copies.
-        if input.number() != Some(VERSION) || input.bytes()? != holder.key_bytes() {
-            return None;
-        }
-        let was_connected = input.flag()?;
+        input.bytes().filter(|node| *node == holder.key_bytes())?;
+        let (was_connected, lacks_deliveries) = (input.flag()?, input.flag()?);
         let client = Arc::<str>::from(input.text().filter(|client| record::topic(client) == *record)?);
+        // The copy's positions lie before the messages that the client's rights have kept out of its queue since.
+        let rights = self.access.rights(&client, &User::unpack(&mut input)?);
+        input.set_scopes(rights.read_scope().map(|scope| vec![scope]));
         let mut unpacked = Unpacked::read(topics, now, (&client, copy.id().writer), age, &mut input)?;
         let session = &mut unpacked.session;
         if unpacked.refused > 0 {
@@ -191,7 +218,10 @@ impl Server {
             return None;
         }
         session.set_user(topics, &self.access, session.user.clone());
-        if was_connected || session.claimed < claim {
+        if lacks_deliveries {
+            topics.set_broken(session.listener);
+        }
+        if was_connected || claimed < claim {
             session.note_later_use(topics, now, age);
         }
         session.claimed = claim;
@@ -208,7 +238,7 @@ impl Session {
             return self.write_copy(topics, now, &record, None).map_or(0, |copy| copy.payload().len());
         }
         self.copied = None;
-        remove(topics, now, &record);
+        remove(topics, now, &record, true);
         0
     }
 
@@ -228,27 +258,20 @@ impl Session {
             return None;
         }
         self.copied = Some((now.at, version));
+        // Every server gets the copy, so it has only what the rules let a node without tags or rights read.
+        let nobody = PeerId::from_key_bytes([0; 32]);
+        let lacks_deliveries = self.in_flight.iter().any(|sent| sent.qos > 0 && !sent.travels(topics, nobody));
         for queue_bytes_max in [QUEUE_BYTES_MAX, 0] {
             let mut out = Packer::for_copy(queue_bytes_max);
-            out.number(VERSION).bytes(holder.unwrap_or(me).key_bytes()).number(self.connection.is_some());
-            out.bytes(&*self.client);
-            // Every server gets the copy, so it has only what the rules let a node without tags or rights read.
-            let nobody = PeerId::from_key_bytes([0; 32]);
-            // Deliveries that not every node may read are left out, so a session that goes on from the copy is broken.
-            let mut sent = self.in_flight.iter().filter(|sent| sent.qos > 0).filter_map(|sent| sent.message.as_ref());
-            let lacks = !topics.is_broken(self.listener) && sent.any(|sent| !topics.may_read(nobody, sent.topic()));
-            if lacks {
-                topics.set_broken(self.listener);
-            }
+            out.number(VERSION).number(self.claimed).bytes(holder.unwrap_or(me).key_bytes());
+            out.number(self.connection.is_some()).number(lacks_deliveries).bytes(&*self.client);
+            self.user.pack(&mut out);
             self.pack(topics, now, nobody, &Backlogs::new(), &mut out);
-            if lacks {
-                topics.take_broken(self.listener);
-            }
             if topics.put_copy(now, topic.clone(), out.finish().into(), holder.is_none()).is_ok() {
                 return topics.value(&topic).cloned();
             }
         }
-        remove(topics, now, record);
+        remove(topics, now, record, true);
         None
     }
 

@@ -276,7 +276,7 @@ impl Session {
 
 impl Delivery {
     /// Whether the delivery goes with its session to the node `to`.
-    fn travels(&self, topics: &Topics, to: PeerId) -> bool {
+    pub(super) fn travels(&self, topics: &Topics, to: PeerId) -> bool {
         self.qos > 0 && self.message.as_ref().is_none_or(|message| topics.may_read(to, message.topic()))
     }
 }

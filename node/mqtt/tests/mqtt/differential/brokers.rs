@@ -128,7 +128,9 @@ impl Broker for Nodes {
         let mut got = Vec::new();
         for (client, (node, id)) in &self.links {
             let own = self.mesh.nodes[*node].running.as_mut().expect("the node runs");
-            let bytes = std::mem::take(own.connections.get_mut(id).expect("no client is thrown out"));
+            // A client that is thrown out shows as a difference.
+            let bytes = own.connections.get_mut(id).map(std::mem::take).or_else(|| own.closed.remove(id));
+            let bytes = bytes.unwrap_or_default();
             got.extend(packets(&bytes).into_iter().map(|packet| (*client, packet)));
         }
         got

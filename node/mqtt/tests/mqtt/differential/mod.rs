@@ -24,7 +24,7 @@ use self::brokers::{Broker, Mosquitto, Nodes};
 use crate::kit::{connect, publish};
 
 /// Seeds that have shown faults.
-const KNOWN: [u64; 3] = [20, 90, 92];
+const KNOWN: [u64; 6] = [20, 90, 92, 181, 219, 283];
 /// A wildcard in an id costs the rights of all patterns.
 const CLIENT_IDS: [&str; 5] = ["c0", "c1", "c2", "c+3", "c/4"];
 const CLIENTS: usize = CLIENT_IDS.len();
@@ -172,6 +172,7 @@ fn draw_steps(rng: &mut fastrand::Rng, nodes: usize) -> Vec<Step> {
 fn react(packet: &Packet) -> (Option<String>, Option<Packet>) {
     match packet {
         Packet::Connack(ack) => (Some(format!("CONNACK {:?} {}", ack.reason_code, ack.session_present)), None),
+        Packet::Disconnect(end) => (Some(format!("DISCONNECT {:?}", end.reason_code)), None),
         Packet::Suback(ack) => (Some(format!("SUBACK {:?}", ack.topics)), None),
         Packet::Unsuback(ack) => (Some(format!("UNSUBACK {:?}", ack.topics)), None),
         Packet::Publish(message) => {

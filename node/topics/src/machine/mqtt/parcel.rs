@@ -22,6 +22,7 @@ use crate::{
     },
     message::Source,
     micros,
+    scope::Scope,
     wire::{Field, put_slice, take_slice},
 };
 
@@ -102,13 +103,16 @@ pub struct Unpacker<'a> {
     /// Whether the parcel has only the indexes of its messages.
     has_messages_apart: bool,
     is_copy: bool,
+    /// The scopes of the listener in the parcel.
+    scopes: Option<Vec<Arc<Scope>>>,
 }
 
 impl<'a> Unpacker<'a> {
     /// Reads `input`, which was packed `age` ago.
     #[must_use]
     pub fn new(input: &'a [u8], age: Duration) -> Self {
-        Self { input, age: micros(age), read: SharedMessages::default(), has_messages_apart: false, is_copy: false }
+        let read = SharedMessages::default();
+        Self { input, age: micros(age), read, has_messages_apart: false, is_copy: false, scopes: None }
     }
 
     /// Reads a parcel of [`Packer::for_copy`].
@@ -116,6 +120,12 @@ impl<'a> Unpacker<'a> {
     #[must_use]
     pub fn of_copy(input: &'a [u8], age: Duration) -> Self {
         Self { is_copy: true, ..Self::new(input, age) }
+    }
+
+    /// Gives the listener in the parcel its [scopes](Topics::set_scopes) before it catches up.
+    #[doc(hidden)]
+    pub fn set_scopes(&mut self, scopes: Option<Vec<Arc<Scope>>>) {
+        self.scopes = scopes;
     }
 
     /// Reads a parcel of [`Packer::with_messages_apart`].
@@ -417,6 +427,7 @@ impl Topics {
         }
         let queue = self.inbox.queues.get_mut(&listener)?;
         (queue.broken, queue.stale, queue.away, queue.doubt) = (broken, stale, true, doubt);
+        queue.scopes = parcel.scopes.take();
         Some(())
     }
 

@@ -99,7 +99,7 @@ impl Topics {
     }
 
     /// Limits the messages that are queued for `listener` from now on to those in any of `scopes`; `None` lifts the limit.
-    /// Other messages are left out without a gap. Last values are not concerned.
+    /// Other messages are left out without a gap. So are changes of last values, but not the values that begin a subscription.
     #[doc(hidden)]
     pub fn set_scopes(&mut self, listener: Handle, scopes: Option<Vec<Arc<Scope>>>) {
         if let Some(queue) = self.inbox.queues.get_mut(&listener) {
