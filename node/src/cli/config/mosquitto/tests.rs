@@ -107,6 +107,12 @@ fn only_what_has_served_mqtt_becomes_a_port() {
 }
 
 #[test]
+fn an_option_of_a_bridge_is_a_fault_without_one() {
+    assert!(faults(&translated("keepalive_interval 60", &[])).contains("mosquitto does not start"));
+    assert_eq!(faults(&translated("connection cloud\naddress a:1\nkeepalive_interval 60", &[])), "");
+}
+
+#[test]
 fn the_password_of_a_bridge_is_not_repeated() {
     let text = format!("{:?}", translated("connection cloud\naddress a:1\nremote_password secret", &[]));
     assert!(text.contains("opens no bridge") && !text.contains("secret"), "{text}");

@@ -289,11 +289,16 @@ impl Translation {
             self.note(Weight::Advice, format!("{named} does not exist here; {found} is taken for it"));
         }
         let mut irrelevant = Vec::new();
+        let has_bridge = conf.broker.line("connection").is_some();
         for line in
             [&conf.broker, &conf.default_listener].into_iter().chain(&conf.listeners).flat_map(|section| &section.0)
         {
             let note = |how| format!("{}: {} is not carried over: {how}", line.place, line.name);
             match line.fate {
+                Fate::Bridge if !has_bridge => {
+                    let why = "it belongs to no bridge, so mosquitto does not start with this file, and uses another";
+                    self.note(Weight::Fault, note(why));
+                }
                 Fate::Lacks(how) => self.note(Weight::Advice, note(how)),
                 Fate::Differs(how) | Fate::Restricts(how) => self.note(Weight::Detail, note(how)),
                 Fate::Irrelevant if !irrelevant.contains(&line.name.as_str()) => irrelevant.push(line.name.as_str()),
