@@ -72,6 +72,16 @@ fn it_says_when_it_is_ready_alive_and_stopping() {
 }
 
 #[test]
+fn the_banner_is_printed_before_the_node_answers() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let output = folder.path().join("output");
+    let _node = Process::spawn(folder.path(), "a", |command| {
+        command.args(["--http", "127.0.0.1:0"]).stdout(std::fs::File::create(&output).expect("it is writable"));
+    });
+    assert!(std::fs::read_to_string(&output).expect("it is there").contains("http://127.0.0.1:"));
+}
+
+#[test]
 fn the_signal_of_a_file_size_limit_does_not_end_it() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let mut node = Process::start(folder.path(), "a", &[]);

@@ -8,12 +8,12 @@ use std::{
 };
 
 use banyan_api::socket;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::args::Run;
 use crate::{Node, views::Status};
 
-/// How long the banner waits for the listeners' addresses.
+/// How long the banner waits for the listeners' addresses, and then for standard output.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The listeners report their addresses one by one, and nothing marks the last. The list counts as whole after this much silence.
 const ADDRESS_SILENCE: Duration = Duration::from_millis(50);
@@ -34,7 +34,8 @@ pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, ports: [Option
     let default = socket == socket::default_path(&args.at.mesh) && args.at.mesh.as_str() == "default";
     let banner = banner(&status, socket, ports, default);
     // Write on a blocking thread and ignore errors, so that a closed or stalled standard output cannot block the node.
-    let _ = tokio::task::spawn_blocking(move || io::stdout().write_all(banner.as_bytes())).await;
+    let writing = tokio::task::spawn_blocking(move || io::stdout().write_all(banner.as_bytes()));
+    let _ = timeout(ADDRESS_TIMEOUT, writing).await;
 }
 
 fn banner(status: &Status, socket: &Path, [page, metrics, mqtt]: [Option<SocketAddr>; 3], default: bool) -> String {

@@ -106,8 +106,6 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     let controls = Controls { log: Some(Arc::clone(&log)), config: Some(Arc::clone(&config)) };
     // `feeding` stops before the node leaves, so that its last messages get out. `ports` answer until it has left.
     let (feeding, ports) = (Services::default(), Services::default());
-    let api = LocalApi { socket, controls, audience, data_dir };
-    ports.start(&node, api);
     if let Some(http) = http {
         ports.start(&node, http);
     }
@@ -126,14 +124,13 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     if args.exit_with_stdin {
         watch_stdin(orphaned.clone());
     }
+    // The socket answers only after the banner, so a script can read the ports there once `banyan wait ready` has ended.
+    greet(&node, &args, &socket_path, [page, metrics, broker]).await;
+    ports.start(&node, LocalApi { socket, controls, audience, data_dir });
     supervisor.tell("READY=1");
 
     let reload = Reload { flags, node: node.clone(), log, config, tokens, secrets: Secrets::of(&args) };
     tokio::select! {
-        () = async {
-            greet(&node, &args, &socket_path, [page, metrics, broker]).await;
-            std::future::pending().await
-        } => {}
         () = wait_for_signal(&mut signals, &reload) => {}
         () = orphaned.cancelled() => {}
         () = node.closed() => {}
