@@ -183,21 +183,50 @@ fn open_stream(address: &str, path: &str) -> TcpStream {
     stream
 }
 
+/// The port for sharing, and the header that admits to it.
+fn enter(desk: &Stage) -> (String, String) {
+    let page = page_of(desk);
+    let (port, ticket) = page["http://".len()..].split_once("/?track=room/1#").expect("it has a track and a ticket");
+    let redeemed = ask(port, "POST /session", "", format!(r#"{{"ticket":"{ticket}"}}"#).as_bytes()).1;
+    let token = redeemed.split("\"token\":\"").nth(1).and_then(|rest| rest.split('"').next()).expect("a token");
+    (port.to_owned(), format!("authorization: Bearer {token}\r\n"))
+}
+
+/// A film as a page sends it: without the file's header and its first tag, which is metadata.
+fn tags() -> &'static [u8] {
+    let file = &include_bytes!("../media/h264-aac.flv")[13..];
+    &file[15 + usize::from(u16::from_be_bytes([file[2], file[3]]))..]
+}
+
+#[test]
+fn lesson_clears_the_segments_of_what_its_name_has_shown_before() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let desk = Stage::start(folder.path(), "a", &[]);
+    let address = desk.address("http");
+    let (port, bearer) = enter(&desk);
+    let camera = Source::start(&desk.node, "t");
+    let playlist = ask(&address, "GET /live/t.m3u8", "", b"").1;
+    let segment = playlist.lines().rev().find_map(|line| line.strip_prefix("..")).expect("it lists a segment");
+    let is_there = || ask(&address, &format!("HEAD {segment}"), "", b"").0 == 200;
+    drop(camera);
+    until("the name is free", || ask(&port, "GET /sharing?track=t", &bearer, b"").1.contains(r#""is_taken":false"#));
+    assert!(is_there());
+    // The lesson must go on meanwhile, since its end would clear the segments too.
+    until("the segment is gone", || {
+        assert_eq!(ask(&port, "POST /sharing/t?session=1&number=0", &bearer, tags()).0, 204);
+        !is_there()
+    });
+}
+
 #[test]
 fn stopped_share_leaves_players_black_and_no_node_a_picture() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let desk = Stage::start(folder.path(), "a", &[]);
     let other = Stage::start(folder.path(), "b", &["--bootstrap", &desk.node.address()]);
     until("the nodes have met", || other.node.run(&["wait", "peers=1"]).status.success());
-    let page = page_of(&desk);
-    let (port, ticket) = page["http://".len()..].split_once("/?track=room/1#").expect("it has a track and a ticket");
-    let redeemed = ask(port, "POST /session", "", format!(r#"{{"ticket":"{ticket}"}}"#).as_bytes()).1;
-    let token = redeemed.split("\"token\":\"").nth(1).and_then(|rest| rest.split('"').next()).expect("a token");
-    let bearer = format!("authorization: Bearer {token}\r\n");
-    // The file's header and its first tag, which is metadata, are left out.
-    let file = &include_bytes!("../media/h264-aac.flv")[13..];
-    let tags = &file[15 + usize::from(u16::from_be_bytes([file[2], file[3]]))..];
-    assert_eq!(ask(port, "POST /sharing/t?session=1&number=0", &bearer, tags).0, 204);
+    let (port, bearer) = enter(&desk);
+    let port = port.as_str();
+    assert_eq!(ask(port, "POST /sharing/t?session=1&number=0", &bearer, tags()).0, 204);
 
     let addresses = [desk.address("http"), other.address("http")];
     let mut watching = Vec::new();
