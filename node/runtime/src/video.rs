@@ -251,6 +251,14 @@ impl RecorderStatus {
         }
     }
 
+    /// Takes back a [warning](Self::warn) that has these `words`, because its cost is known now.
+    pub fn withdraw(&self, words: &str) {
+        self.change(|recorder| drop(recorder.warning.take_if(|warning| warning.contains(words))));
+        if self.0.problems.list().iter().any(|problem| problem.subject == self.1 && problem.text.contains(words)) {
+            self.0.problems.clear(RECORDING_MISHAP, &self.1);
+        }
+    }
+
     /// Makes `warning` the recorder's last one. Returns whether it is news.
     fn note(&self, warning: String) -> bool {
         let recorders = &mut lock(&self.0.state).recorders;

@@ -270,3 +270,31 @@ fn recorder_that_loses_the_publisher_warns_that_the_end_may_be_missing() {
     drop(origin);
     until("the status tells", || says("may end early"));
 }
+
+#[test]
+fn killed_recorder_doubts_each_track_until_that_goes_on_without_a_gap() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let disk = folder.path().join("disk");
+    let origin = Process::start(folder.path(), "a", &[]);
+    let _sources = ["cam/1", "cam/2"].map(|track| Source::start(&origin, track));
+    let start = |tracks| {
+        let settings =
+            ["--record", tracks, "--record-quota", "9MiB", "--record-dir", disk.to_str().expect("it is text")];
+        let recorder = Process::start(folder.path(), "b", &settings);
+        recorder.json(&["join", &origin.address()]).expect("it joins");
+        recorder
+    };
+    let status = |node: &Process| String::from_utf8_lossy(&node.run(&["status"]).stdout).into_owned();
+    let has = |number: usize, pictures: usize| {
+        let file = recordings(&disk).get(number).and_then(|file| fs::read(file).ok());
+        file.is_some_and(|file| read(&file, Kind::Video).1.len() > pictures)
+    };
+    let recorder = start("cam/*");
+    until("both are recorded", || status(&recorder).contains("cam/2 goes into") && has(0, 20));
+    drop(recorder);
+
+    let recorder = start("cam/1");
+    until("it has gone on for long enough to tell a gap", || has(1, 80));
+    let text = status(&recorder);
+    assert!(text.contains("cam/2: cam-2_") && !text.contains("cam/1: "), "{text}");
+}

@@ -37,6 +37,8 @@ pub struct Source {
     pub end: &'static str,
     /// The one publication that may be passed on, if the viewer is a guest.
     only_epoch: Option<u64>,
+    /// The id of the newest object.
+    pub(crate) id: u64,
     _reading: Reading,
 }
 
@@ -98,6 +100,7 @@ impl Source {
             is_cleared: false,
             end: "shutdown",
             only_epoch: None,
+            id: 0,
             _reading: reading,
         })
     }
@@ -173,7 +176,8 @@ impl Source {
                         return self.clear();
                     }
                 }
-                Item::Object { payload, .. } => {
+                Item::Object { id, payload } => {
+                    self.id = id;
                     match self.only_epoch {
                         Some(epoch) if self.epoch() < epoch => continue,
                         Some(epoch) if self.epoch() > epoch => {

@@ -37,6 +37,9 @@ pub struct Reel {
     /// Whether the streams have changed during a file, and no key frame has begun the next one yet.
     is_changing: bool,
     has_dropped: bool,
+    has_key: bool,
+    /// The time of the newest sample, in ticks.
+    newest: i64,
 }
 
 #[derive(Debug)]
@@ -90,6 +93,8 @@ impl Reel {
             sound_end: None,
             is_changing: false,
             has_dropped: false,
+            has_key: false,
+            newest: 0,
         }
     }
 
@@ -124,6 +129,17 @@ impl Reel {
     /// Whether samples were dropped since the last call, because the streams changed between two key frames.
     pub const fn take_dropped(&mut self) -> bool {
         std::mem::replace(&mut self.has_dropped, false)
+    }
+
+    /// Whether a sample with which a file can begin has come since the last call.
+    pub const fn take_key(&mut self) -> bool {
+        std::mem::replace(&mut self.has_key, false)
+    }
+
+    /// The playing time of all samples so far.
+    #[must_use]
+    pub const fn played(&self) -> Duration {
+        Duration::from_millis(self.newest.unsigned_abs() / 90)
     }
 
     /// Ends the current file, if there is one. The next key frame begins another.
@@ -163,6 +179,8 @@ impl Reel {
             |file: &File| sample.time.saturating_sub(file.begun) >= self.length_ticks || file.bytes >= self.bytes_max;
         let mut out = Vec::new();
         let can_begin = sample.key && (sample.kind == Kind::Video || self.streams.video.is_none());
+        self.has_key |= can_begin;
+        self.newest = self.newest.max(sample.time);
         if can_begin && (self.is_changing || self.file.as_ref().is_none_or(is_full)) {
             self.end(cuts);
             self.is_changing = false;

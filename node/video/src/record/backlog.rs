@@ -26,10 +26,17 @@ pub(super) enum Notice {
     Numbering(usize),
 }
 
+/// An object's place in its track.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct ObjectId {
+    pub(super) epoch: u64,
+    pub(super) id: u64,
+}
+
 #[derive(Debug)]
 pub(super) enum Item {
-    /// An object and its epoch. It takes room in the buffer until the permit is dropped.
-    Object(Bytes, u64, OwnedSemaphorePermit),
+    /// An object takes room in the buffer until the permit is dropped.
+    Object(Bytes, ObjectId, OwnedSemaphorePermit),
     Notice(Notice),
 }
 
@@ -59,7 +66,7 @@ impl Backlog {
     }
 
     /// Queues an object. If the buffer is full, queues a gap in its place and returns `false`.
-    pub(super) fn push(&mut self, payload: &[u8], epoch: u64, now_ms: u64) -> bool {
+    pub(super) fn push(&mut self, payload: &[u8], object: ObjectId, now_ms: u64) -> bool {
         let bytes = u32::try_from(payload.len() + OVERHEAD_BYTES).unwrap_or(u32::MAX);
         self.is_dropping &= self.room.available_permits() < self.resume_bytes;
         let (false, Ok(permit)) = (self.is_dropping, Arc::clone(&self.room).try_acquire_many_owned(bytes)) else {
@@ -69,7 +76,7 @@ impl Backlog {
         };
         self.notices.clear();
         // Without the copy, the payload would keep a whole read buffer alive.
-        let _ = self.queue.send((Item::Object(Bytes::copy_from_slice(payload), epoch, permit), now_ms));
+        let _ = self.queue.send((Item::Object(Bytes::copy_from_slice(payload), object, permit), now_ms));
         true
     }
 
@@ -89,15 +96,15 @@ mod tests {
     fn full_buffer_queues_one_gap_and_takes_objects_again_when_the_disk_catches_up() {
         let room_bytes = 3 * (100 + OVERHEAD_BYTES);
         let (mut backlog, mut exit) = Backlog::new(Arc::new(Semaphore::new(room_bytes)), room_bytes);
-        assert_eq!([0; 4].map(|_| backlog.push(&[7; 100], 1, 0)), [true, true, true, false]);
+        assert_eq!([0; 4].map(|_| backlog.push(&[7; 100], ObjectId::default(), 0)), [true, true, true, false]);
         drop(exit.try_recv());
-        assert!(!backlog.push(&[7; 100], 1, 0), "less than half is free");
+        assert!(!backlog.push(&[7; 100], ObjectId::default(), 0), "less than half is free");
         (0..1000).for_each(|_| backlog.notify(Notice::Pause, 0));
         let queued = std::iter::from_fn(|| exit.try_recv().ok()).map(|(item, _)| match item {
             Item::Object(..) => None,
             Item::Notice(notice) => Some(notice),
         });
         assert_eq!(queued.collect::<Vec<_>>(), [None, None, Some(Notice::Gap(Backlog::FULL)), Some(Notice::Pause)]);
-        assert!(backlog.push(&[7; 100], 1, 0));
+        assert!(backlog.push(&[7; 100], ObjectId::default(), 0));
     }
 }

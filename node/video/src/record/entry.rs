@@ -28,9 +28,6 @@ pub(super) struct Entry {
     pub(super) source: Option<(String, u64)>,
     /// The lesson's title, as the sentinel has it.
     title: Option<String>,
-    /// Whether its publication ended in order, with this recording.
-    #[serde(default)]
-    pub(super) has_meant_end: bool,
     pub(super) bytes: u64,
     /// The time of the last write, which for a crash lies before `modified`.
     pub(super) written: Option<SystemTime>,
@@ -187,7 +184,7 @@ pub(super) fn name(track: &TrackName, now_s: u64) -> String {
 }
 
 /// A Unix time as `2026-03-01_08-15-00Z`.
-fn utc(seconds: u64) -> String {
+pub(super) fn utc(seconds: u64) -> String {
     let is_leap = |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
     let (mut year, mut month, mut day) = (1970, 1, seconds / 86_400);
     loop {

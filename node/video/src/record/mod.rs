@@ -5,7 +5,8 @@
 //! ```
 //!
 //! The [reader] tells an end in order from a loss. The [backlog] bridges a slow or absent disk. The [writer] cuts a track into
-//! files, and accounts for what they lack. The [shelf] keeps the files within their quota and age.
+//! files, and accounts for what they lack. The [shelf] keeps the files within their quota and age, and knows how far each
+//! track is recorded. So a recorder that starts again reads all that the mesh still has, and goes on where it has left off.
 
 mod backlog;
 mod entry;
@@ -38,7 +39,7 @@ use tokio_util::sync::CancellationToken;
 use self::{
     backlog::{BUFFER_BYTES, Backlog},
     reader::Reader,
-    writer::{INTERRUPTION_MS, Writer},
+    writer::{INTERRUPTION_MS, MAY_END_EARLY, Writer},
 };
 pub use self::{
     entry::SENTINEL,
@@ -98,15 +99,26 @@ impl Recorders {
 
     /// Records until `stop` is cancelled, and then writes what is buffered.
     async fn record(mut self, node: Node, stop: CancellationToken) {
+        let (mut named, mut prefixes) = (Vec::new(), Vec::new());
+        // No task holds the shelf yet, so its lock does not wait for a disk.
+        let unfinished = std::mem::take(&mut lock(&self.shelf).unfinished);
+        for pattern in &self.patterns {
+            match pattern {
+                Pattern::Track(track) => {
+                    let broke_off = lock(&self.shelf).left_off(track).is_some_and(|left_off| !left_off.is_meant);
+                    named.push((track.clone(), if broke_off { Start::Oldest } else { Start::Latest }));
+                }
+                Pattern::Prefix(prefix) => prefixes.push((prefix.clone(), node.video().add_recorder(pattern))),
+            }
+        }
+        for (track, from) in named {
+            self.start(&node, track, from, None, &stop);
+        }
+        for (track, name) in unfinished {
+            self.warn(&node, &track, format!("{name} {MAY_END_EARLY}, because the node or the disk has failed"));
+        }
         if let Some(age) = self.age {
             tokio::spawn(stop.clone().run_until_cancelled_owned(expire(Arc::clone(&self.shelf), age)));
-        }
-        let mut prefixes = Vec::new();
-        for pattern in std::mem::take(&mut self.patterns) {
-            match &pattern {
-                Pattern::Track(track) => self.start(&node, track.clone(), None, &stop),
-                Pattern::Prefix(prefix) => prefixes.push((prefix.clone(), node.video().add_recorder(&pattern))),
-            }
         }
         while !prefixes.is_empty() && !stop.is_cancelled() {
             self.search(&node, &prefixes, &stop).await;
@@ -119,6 +131,16 @@ impl Recorders {
         }
     }
 
+    /// Reports a mishap of `track`, whether or not that is being recorded.
+    fn warn(&self, node: &Node, track: &str, warning: String) {
+        if let Some((_, running)) = self.running.iter().find(|(name, _)| name.as_str() == track) {
+            return running.status.warn(warning);
+        }
+        let status = node.video().add_recorder(&track);
+        status.warn(warning);
+        status.retire();
+    }
+
     /// Starts a recorder for each track that is on, and begins with one of the `prefixes`.
     async fn search(&mut self, node: &Node, prefixes: &[(String, RecorderStatus)], stop: &CancellationToken) {
         let Ok(known) = node.known_tracks().await else { return };
@@ -129,7 +151,8 @@ impl Recorders {
                 if let Some(running) = self.running.get_mut(&track) {
                     running.seen = running.seen.map(|_| Instant::now());
                 } else if self.running.len() < TRACKS_MAX {
-                    self.start(node, track, Some(Instant::now()), stop);
+                    // A pattern finds its track only after that has begun.
+                    self.start(node, track, Start::Oldest, Some(Instant::now()), stop);
                 } else {
                     left_out = Some(track);
                 }
@@ -155,15 +178,13 @@ impl Recorders {
         });
     }
 
-    fn start(&mut self, node: &Node, track: TrackName, seen: Option<Instant>, stop: &CancellationToken) {
+    fn start(&mut self, node: &Node, track: TrackName, from: Start, seen: Option<Instant>, stop: &CancellationToken) {
         let status = node.video().add_recorder(&track);
         let (backlog, queue) = Backlog::new(Arc::clone(&self.room), BUFFER_BYTES);
         // Each file gets its greatest size when it begins.
         let reel = Reel::new(self.length, u64::MAX);
         let writer = Writer::new(track.clone(), Arc::clone(&self.shelf), reel, status.clone(), stop.clone());
         let release = stop.child_token();
-        // A pattern finds its track only after that has begun.
-        let from = if seen.is_some() { Start::Oldest } else { Start::Latest };
         let reader = Reader { track: track.clone(), backlog, status: status.clone() };
         tokio::spawn(reader.run(node.clone(), from, release.clone()));
         self.running.insert(track, Running { release, writing: tokio::spawn(writer.run(queue)), status, seen });

@@ -8,7 +8,7 @@ use banyan_system::now_ms;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::backlog::{Backlog, Notice};
+use super::backlog::{Backlog, Notice, ObjectId};
 use crate::source::{Source, SourceEvent};
 
 /// The pause before a track that cannot be followed is tried again.
@@ -62,7 +62,7 @@ impl Reader {
                     if epoch.replace(source.epoch()) != Some(source.epoch()) {
                         self.backlog.notify(Notice::Numbering(first_number(node, &self.track).await), now_ms());
                     }
-                    self.push(&payload, source.epoch());
+                    self.push(&payload, ObjectId { epoch: source.epoch(), id: source.id });
                 }
                 SourceEvent::Gap => {
                     last = Last::Trouble;
@@ -100,10 +100,10 @@ impl Reader {
         Ok(())
     }
 
-    fn push(&mut self, payload: &[u8], epoch: u64) {
+    fn push(&mut self, payload: &[u8], object: ObjectId) {
         // The count comes first, because the writer may take the object at once.
         self.status.change(|recorder| recorder.buffered_bytes += payload.len() as u64);
-        let is_queued = self.backlog.push(payload, epoch, now_ms());
+        let is_queued = self.backlog.push(payload, object, now_ms());
         self.status.set_dropping(!is_queued);
         if !is_queued {
             self.status.change(|recorder| recorder.buffered_bytes -= payload.len() as u64);

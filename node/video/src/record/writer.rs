@@ -16,7 +16,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Shelf,
-    backlog::{Item, Notice, Timed},
+    backlog::{Item, Notice, ObjectId, Timed},
+    entry::utc,
     shelf::LeftOff,
 };
 
@@ -30,6 +31,8 @@ const UNREADABLE_MS: u64 = 20_000;
 pub(super) const INTERRUPTION_MS: u64 = 120_000;
 /// If a source ends within this time after a silence of this length, its last objects have only waited in a buffer.
 const SILENCE_MS: u64 = 2000;
+/// The words of a doubt that ends when the track goes on, since that shows what is missing.
+pub(super) const MAY_END_EARLY: &str = "may end early";
 const INTERRUPTED: &str = "the source or this node was away";
 const NO_END: &str = "the end of a publication did not arrive";
 const UNREADABLE: &str = "it has no key frame, or no codec that MP4 carries";
@@ -42,6 +45,8 @@ struct Gap {
     from_ms: Option<u64>,
     /// Since when recording works again.
     until_ms: Option<u64>,
+    /// Whether it lies before the writer's first object. That may have waited in a ring, and so be older than its arrival.
+    is_first: bool,
 }
 
 #[derive(Debug)]
@@ -58,11 +63,14 @@ pub(super) struct Writer {
     gap: Option<Gap>,
     /// The last time between two recorded objects that was longer than [`SILENCE_MS`].
     silence_ms: Option<Range<u64>>,
-    /// The epoch of the newest object.
-    epoch: u64,
+    newest: ObjectId,
+    /// The object of that publication which has completed the last recorded key frame.
+    key_id: Option<u64>,
+    /// The time for the name of the next file, if that continues an earlier one.
+    begins_ms: Option<u64>,
     /// The title of the lesson in that publication, if it has one.
     title: Option<String>,
-    /// Set from a loss of the source or a stop of this node until the next object.
+    /// Set from an end of the source or a stop of this node until the next object that is not recorded yet.
     left_off: Option<LeftOff>,
     /// See [`Notice::Numbering`].
     first_number: usize,
@@ -88,7 +96,9 @@ impl Writer {
             recorded_ms: None,
             gap: None,
             silence_ms: None,
-            epoch: 0,
+            newest: ObjectId::default(),
+            key_id: None,
+            begins_ms: None,
             title: None,
             left_off: None,
             first_number: 1,
@@ -101,8 +111,12 @@ impl Writer {
         self.left_off = self.on_shelf(|shelf, track| Ok(shelf.left_off(track))).await.unwrap_or_default();
         while let Some((item, at_ms)) = queue.recv().await {
             match item {
-                Item::Object(payload, epoch, _room) => {
-                    if std::mem::replace(&mut self.epoch, epoch) != epoch || is_share(&payload) {
+                Item::Object(payload, object, _room) => {
+                    let is_other = std::mem::replace(&mut self.newest, object).epoch != object.epoch;
+                    if is_other {
+                        self.key_id = None;
+                    }
+                    if is_other || is_share(&payload) {
                         self.title = share_title(&payload).map(str::to_owned);
                     }
                     self.on_object(&payload, at_ms).await;
@@ -124,20 +138,58 @@ impl Writer {
     }
 
     async fn on_object(&mut self, payload: &[u8], at_ms: u64) {
-        if let Some(LeftOff { epoch, at_ms: from_ms }) = self.left_off.take()
-            && (epoch == self.epoch || at_ms.saturating_sub(from_ms) < INTERRUPTION_MS)
-        {
-            self.gap = Some(Gap { reason: INTERRUPTED.to_owned(), from_ms: Some(from_ms), until_ms: None });
+        let object = self.newest;
+        if let Some(left_off) = self.left_off {
+            if left_off.epoch == object.epoch && left_off.next_id.is_some_and(|next| object.id < next) {
+                return self.pass_over(payload);
+            }
+            self.go_on(left_off, at_ms);
         }
         let recorded_ms = *self.recorded_ms.get_or_insert(at_ms);
+        // A key frame that a pause has released belongs to no object.
+        self.reel.take_key();
         let pushed = self.follower.push(payload);
         self.cut(at_ms).await;
+        if self.reel.take_key() && self.has_file {
+            self.key_id = Some(object.id);
+            self.note(move |shelf, track| shelf.note_key(track, object)).await;
+        }
         if let Err(error) = pushed {
             self.fail(error.to_string());
         } else if self.reel.is_whole() {
             self.on_recorded(at_ms).await;
         } else if !self.has_failed() && at_ms.saturating_sub(recorded_ms) > UNREADABLE_MS {
             self.fail(UNREADABLE.to_owned());
+        }
+    }
+
+    /// Reads an object that is recorded already. The demuxer needs its headers, and the beginning of the next key frame.
+    fn pass_over(&mut self, payload: &[u8]) {
+        // What did not arrive before this object is recorded too.
+        self.gap = None;
+        let _ = self.follower.push(payload);
+        self.reel.take_from(&mut self.follower, &mut Vec::new());
+    }
+
+    /// Goes on recording with the newest object. If that is not where recording has `left_off`, there may be a gap.
+    fn go_on(&mut self, left_off: LeftOff, at_ms: u64) {
+        self.left_off = None;
+        let is_first = self.reel.played().is_zero();
+        // What was passed over goes into no file.
+        self.reel.take_from(&mut self.follower, &mut Vec::new());
+        self.reel.end(&mut Vec::new());
+        self.reel.take_dropped();
+        let is_same = left_off.epoch == self.newest.epoch;
+        if left_off.is_meant || !(is_same || at_ms.saturating_sub(left_off.at_ms) < INTERRUPTION_MS) {
+            return;
+        }
+        self.status.withdraw(MAY_END_EARLY);
+        if is_same && left_off.next_id == Some(self.newest.id) {
+            self.gap = None;
+            self.begins_ms = Some(left_off.at_ms.min(at_ms));
+        } else {
+            let from_ms = Some(left_off.at_ms);
+            self.gap = Some(Gap { reason: INTERRUPTED.to_owned(), from_ms, until_ms: None, is_first });
         }
     }
 
@@ -148,6 +200,7 @@ impl Writer {
         self.begin_gap(reason.to_owned());
         // Soon after a pause, the gap reaches back to the last recorded object.
         if let (Some(gap), Some(left_off)) = (&mut self.gap, self.left_off)
+            && !left_off.is_meant
             && at_ms.saturating_sub(left_off.at_ms) < INTERRUPTION_MS
         {
             gap.from_ms.get_or_insert(left_off.at_ms);
@@ -159,18 +212,17 @@ impl Writer {
         if self.recorded_ms.is_some() {
             self.on_gap(NO_END, at_ms).await;
         } else {
-            self.status.warn(format!("the recording may end early: {NO_END}"));
+            self.status.warn(format!("the recording {MAY_END_EARLY}: {NO_END}"));
         }
     }
 
     async fn on_meant_end(&mut self) {
-        self.left_off = None;
-        let epoch = self.epoch;
-        let noted = self.on_shelf(move |shelf, track| {
-            shelf.note_meant_end(track, epoch);
-            Ok(())
-        });
-        let _ = noted.await;
+        let next = ObjectId { id: self.newest.id.saturating_add(1), ..self.newest };
+        if let Some(left_off) = &mut self.left_off {
+            left_off.next_id = Some(next.id);
+            left_off.is_meant = true;
+        }
+        self.note(move |shelf, track| shelf.note_meant_end(track, next)).await;
     }
 
     async fn on_recorded(&mut self, at_ms: u64) {
@@ -211,7 +263,9 @@ impl Writer {
             (_, Some(silence_ms)) if recorded_ms.saturating_sub(silence_ms.end) < SILENCE_MS => silence_ms.start,
             _ => recorded_ms,
         };
-        self.left_off = Some(LeftOff { epoch: self.epoch, at_ms: told_ms });
+        self.left_off =
+            Some(LeftOff { epoch: self.newest.epoch, next_id: self.key_id, at_ms: told_ms, is_meant: false });
+        self.begins_ms = None;
         if self.has_file && self.stop.is_cancelled() {
             // What this costs is known, and told, when the node is back.
             logging::info!(track = %self.track, "the recording ends, because the node stops");
@@ -261,7 +315,8 @@ impl Writer {
 
     /// Creates a file. Waits for a disk that is away, until the node stops.
     async fn begin_file(&mut self, at_ms: u64) -> io::Result<()> {
-        let (epoch, number) = (self.epoch, self.first_number);
+        let (epoch, number) = (self.newest.epoch, self.first_number);
+        let at_ms = self.begins_ms.take().unwrap_or(at_ms);
         loop {
             let title = self.title.clone();
             let begun = self.on_shelf(move |shelf, track| {
@@ -315,6 +370,16 @@ impl Writer {
         result
     }
 
+    /// Like [`Self::on_shelf`], for `work` that cannot fail.
+    async fn note(&self, work: impl FnOnce(&mut Shelf, &TrackName) + Send + 'static) {
+        let noted = self.on_shelf(move |shelf, track| {
+            work(shelf, track);
+            Ok(())
+        });
+        // A panic has been logged.
+        let _ = noted.await;
+    }
+
     /// Whether there is a gap for another reason than an interruption that is over.
     fn has_failed(&self) -> bool {
         self.gap.as_ref().is_some_and(|gap| gap.reason != INTERRUPTED)
@@ -333,31 +398,37 @@ impl Writer {
                     gap.reason = format!("{INTERRUPTED}, and then {reason}");
                 }
             }
-            None => self.gap = Some(Gap { reason, from_ms: self.recorded_ms, until_ms: None }),
+            None => self.gap = Some(Gap { reason, from_ms: self.recorded_ms, until_ms: None, is_first: false }),
         }
     }
 
     /// Tells of the gap, if there is one, and notes it in the open recording.
     async fn end_gap(&mut self, at_ms: u64) {
-        let Some(Gap { reason, from_ms, until_ms }) = self.gap.take() else { return };
-        let until_ms = until_ms.unwrap_or(at_ms);
+        let Some(Gap { reason, from_ms, until_ms, is_first }) = self.gap.take() else { return };
+        let mut until_ms = until_ms.unwrap_or(at_ms);
+        if is_first {
+            until_ms = until_ms.min(at_ms.saturating_sub(self.reel.played().as_millis() as u64));
+        }
         let missing_s = until_ms.saturating_sub(from_ms.unwrap_or(until_ms)).div_ceil(1000).max(1);
         let warning = match from_ms {
             Some(_) => format!("about {missing_s} s are missing in the recording: {reason}"),
             None => format!("the beginning is missing in the recording, and may be most of it: {reason}"),
         };
         self.status.miss(missing_s, warning);
-        let noted = self.on_shelf(move |shelf, track| {
-            shelf.note_missing(track, missing_s);
-            Ok(())
-        });
-        let _ = noted.await;
+        let from = from_ms.map_or_else(|| "the beginning".to_owned(), |from_ms| utc(from_ms / 1000));
+        let until = utc(until_ms.max(from_ms.unwrap_or(0)) / 1000);
+        logging::info!(track = %self.track, "the recording lacks the time from {from} to {until}");
+        self.note(move |shelf, track| shelf.note_missing(track, missing_s)).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, path::Path};
+    use std::{
+        fs,
+        path::Path,
+        sync::atomic::{AtomicU64, Ordering},
+    };
 
     use banyan_media::remux::{Event, Kind, Reader};
     use banyan_runtime::video::VideoStatus;
@@ -378,6 +449,12 @@ mod tests {
         (backlog, Writer::new(track, Arc::new(Mutex::new(shelf)), reel, status, CancellationToken::new()).run(queue))
     }
 
+    /// A later object of the publication `epoch`.
+    fn later(epoch: u64) -> ObjectId {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        ObjectId { epoch, id: NEXT.fetch_add(1, Ordering::Relaxed) }
+    }
+
     fn count_pictures(stream: &[u8]) -> usize {
         let mut reader = Reader::default();
         reader.push(stream).expect("it is known");
@@ -394,7 +471,7 @@ mod tests {
         let (folder, video) = (tempfile::tempdir().expect("a temporary folder"), VideoStatus::default());
         let (mut backlog, writing) = start(folder.path(), &video);
         fs::remove_dir(folder.path().join("library")).expect("it is empty");
-        FILM.chunks(1880).for_each(|object| assert!(backlog.push(object, 1, 0)));
+        FILM.chunks(1880).for_each(|object| assert!(backlog.push(object, later(1), 0)));
         backlog.notify(Notice::Pause, 0);
         drop(backlog);
         let comes_back = async {
@@ -414,9 +491,9 @@ mod tests {
         let (folder, video) = (tempfile::tempdir().expect("a temporary folder"), VideoStatus::default());
         let (mut backlog, writing) = start(folder.path(), &video);
         let (before, after) = FILM.split_at(FILM.len() / 188 / 2 * 188);
-        backlog.push(before, 1, 0);
+        backlog.push(before, later(1), 0);
         backlog.notify(Notice::Gap("the test"), 1000);
-        backlog.push(after, 1, 7000);
+        backlog.push(after, later(1), 7000);
         backlog.notify(Notice::Pause, 8000);
         drop(backlog);
         writing.await;
@@ -437,7 +514,7 @@ mod tests {
                 let now_ms = banyan_system::now_ms();
                 let (mut backlog, writing) = start(folder.path(), &video);
                 let mut writing = tokio::spawn(writing);
-                backlog.push(FILM, 1, now_ms);
+                backlog.push(FILM, later(1), now_ms);
                 backlog.notify(Notice::Restart, now_ms);
                 if is_meant {
                     backlog.notify(Notice::MeantEnd, now_ms);
@@ -453,12 +530,14 @@ mod tests {
                     backlog = restarted.0;
                     writing = tokio::spawn(restarted.1);
                 }
-                backlog.push(FILM, epoch, back_ms);
+                backlog.push(FILM, later(epoch), back_ms);
                 backlog.notify(Notice::Restart, back_ms);
                 drop(backlog);
                 writing.await.expect("it ends");
                 let missing_s = if is_gap { away_s } else { 0 };
-                assert_eq!(video.recorders()[0].missing_s, missing_s, "{restarts} {epoch} {away_s} {is_meant}");
+                // To a recorder that starts, three seconds that come at once have waited in a ring.
+                let expected = if is_gap && restarts { missing_s - 3..=missing_s - 2 } else { missing_s..=missing_s };
+                assert!(expected.contains(&video.recorders()[0].missing_s), "{restarts} {epoch} {away_s} {is_meant}");
             }
         }
     }
@@ -468,11 +547,11 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let video = VideoStatus::default();
         let (mut backlog, writing) = start(folder.path(), &video);
-        backlog.push(FILM, 1, 0);
+        backlog.push(FILM, later(1), 0);
         backlog.notify(Notice::Pause, 1_000);
         backlog.notify(Notice::LostEnd, 17_000);
         backlog.notify(Notice::Restart, 17_000);
-        backlog.push(FILM, 2, 18_000);
+        backlog.push(FILM, later(2), 18_000);
         backlog.notify(Notice::Restart, 18_000);
         drop(backlog);
         writing.await;
@@ -485,7 +564,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let video = VideoStatus::default();
         let (mut backlog, writing) = start(folder.path(), &video);
-        backlog.push(FILM, 1, 0);
+        backlog.push(FILM, later(1), 0);
         backlog.notify(Notice::Pause, 1_000);
         backlog.notify(Notice::Gap("the test"), 9_000);
         backlog.notify(Notice::Restart, 9_000);
@@ -496,11 +575,49 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn recorder_that_starts_again_repeats_no_more_than_the_pictures_since_its_last_key_frame() {
+        let objects: Vec<&[u8]> = FILM.chunks(188 * 7).collect();
+        for (stop, is_meant) in
+            (objects.len() / 2..objects.len()).map(|stop| (stop, false)).chain([(objects.len(), true)])
+        {
+            let (folder, video) = (tempfile::tempdir().expect("a temporary folder"), VideoStatus::default());
+            let mut pictures = Vec::new();
+            for (end, has_end) in [(stop, is_meant), (objects.len(), true)] {
+                let (mut backlog, writing) = start(folder.path(), &video);
+                // A reliable track tells a late reader of what it no longer has.
+                if !pictures.is_empty() {
+                    backlog.notify(Notice::Gap("the test"), 0);
+                }
+                for (id, object) in (1..).zip(&objects[..end]) {
+                    backlog.push(object, ObjectId { epoch: 1, id }, banyan_system::now_ms());
+                }
+                backlog.notify(Notice::Restart, banyan_system::now_ms());
+                if has_end {
+                    backlog.notify(Notice::MeantEnd, banyan_system::now_ms());
+                }
+                drop(backlog);
+                writing.await;
+                let mut count = 0;
+                for recording in fs::read_dir(folder.path().join("library")).expect("it is there").flatten() {
+                    let file = recording.path().join(recording.file_name()).with_extension("mp4");
+                    count += count_pictures(&fs::read(file).expect("it is there"));
+                    fs::remove_dir_all(recording.path()).expect("it is removed");
+                }
+                pictures.push(count);
+            }
+            let expected = if is_meant { 30..=30 } else { 30..=41 };
+            assert!(expected.contains(&(pictures[0] + pictures[1])), "{stop}: {pictures:?}");
+            let recorder = &video.recorders()[0];
+            assert_eq!((recorder.gaps, &recorder.trouble), (0, &None), "{stop}");
+        }
+    }
+
+    #[tokio::test]
     async fn missing_beginning_is_told_without_a_length() {
         let (folder, video) = (tempfile::tempdir().expect("a temporary folder"), VideoStatus::default());
         let (mut backlog, writing) = start(folder.path(), &video);
         backlog.notify(Notice::Gap("the test"), 0);
-        backlog.push(FILM, 1, 0);
+        backlog.push(FILM, later(1), 0);
         backlog.notify(Notice::Restart, 0);
         drop(backlog);
         writing.await;
@@ -515,10 +632,10 @@ mod tests {
         let video = VideoStatus::default();
         let (mut backlog, writing) = start(folder.path(), &video);
         let (before, waiting) = FILM.split_at(FILM.len() - 188);
-        backlog.push(before, 1, 0);
-        backlog.push(waiting, 1, 20_000);
+        backlog.push(before, later(1), 0);
+        backlog.push(waiting, later(1), 20_000);
         backlog.notify(Notice::Restart, 20_000);
-        backlog.push(FILM, 2, 21_000);
+        backlog.push(FILM, later(2), 21_000);
         backlog.notify(Notice::Restart, 21_000);
         drop(backlog);
         writing.await;
@@ -529,7 +646,7 @@ mod tests {
     async fn video_that_mp4_cannot_carry_is_named() {
         let (folder, video) = (tempfile::tempdir().expect("a temporary folder"), VideoStatus::default());
         let (mut backlog, writing) = start(folder.path(), &video);
-        backlog.push(include_bytes!("../../tests/media/mpeg2.ts"), 1, 0);
+        backlog.push(include_bytes!("../../tests/media/mpeg2.ts"), later(1), 0);
         drop(backlog);
         writing.await;
         assert!(video.recorders()[0].left_out.iter().any(|name| name.contains("MPEG-2")));

@@ -5,6 +5,7 @@
 //! has written. A recording leaves the ledger as soon as somebody has changed it. One that is absent stays listed but takes no
 //! room, so it counts again when its disk comes back.
 
+mod positions;
 mod shares;
 #[cfg(test)]
 mod tests;
@@ -14,7 +15,7 @@ use std::{
     fs::{self, File},
     io::{self, Seek, SeekFrom, Write},
     path::{Path, PathBuf},
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime},
 };
 
 use banyan_gossip::TrackName;
@@ -24,8 +25,15 @@ use banyan_system::{
     state_file::{Loss, StateFile},
 };
 
-use self::shares::{Choice, Limit};
-use super::entry::{self, Entry, State};
+pub(super) use self::positions::LeftOff;
+use self::{
+    positions::Positions,
+    shares::{Choice, Limit},
+};
+use super::{
+    backlog::ObjectId,
+    entry::{self, Entry, State},
+};
 
 /// Maximum number of recordings. Beyond it one is deleted, as beyond the quota. A library lists at most 16,384 packages.
 /// As many absent ones are remembered besides.
@@ -46,14 +54,6 @@ const QUOTA_FULL: &str = "the quota is full, so the oldest recordings are delete
 const RECENT_DELETED: &str = "also a recent one, which may be the beginning of the running recording";
 const LAST_DELETED: &str = "also the last one of a track, which was larger than that track's share";
 
-/// Where the recording of a track has left off.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct LeftOff {
-    pub(super) epoch: u64,
-    /// A Unix time.
-    pub(super) at_ms: u64,
-}
-
 /// The recordings of a node.
 #[derive(Debug)]
 pub struct Shelf {
@@ -68,6 +68,9 @@ pub struct Shelf {
     /// The oldest first.
     entries: VecDeque<Entry>,
     open: BTreeMap<TrackName, OpenFile>,
+    positions: Positions,
+    /// The names of the recordings that a crash has left open, by their tracks.
+    pub(super) unfinished: BTreeMap<String, String>,
     /// The bytes that were deleted for a full disk since the last write that succeeded.
     futile_bytes: u64,
     warning: Option<String>,
@@ -80,6 +83,8 @@ struct OpenFile {
     file: File,
     begun: Instant,
     synced: Instant,
+    /// The object that has completed the file's last key frame.
+    key: Option<ObjectId>,
 }
 
 impl OpenFile {
@@ -118,12 +123,14 @@ impl Shelf {
             length: Duration::ZERO,
             entries: entries.unwrap_or_default(),
             open: BTreeMap::new(),
+            positions: Positions::open(data_dir),
+            unfinished: BTreeMap::new(),
             futile_bytes: 0,
             warning,
         };
-        let unfinished = shelf.entries.iter().rfind(|entry| entry.modified.is_none() && entry.file().exists());
-        if let Some(entry) = unfinished {
-            shelf.warning = Some(format!("{} ends early, because the node or the disk has failed", entry.name()));
+        for entry in shelf.entries.iter().filter(|entry| entry.modified.is_none() && entry.file().exists()) {
+            let track = entry.source.as_ref().map_or(entry.stem(), |(track, _)| track.as_str());
+            shelf.unfinished.insert(track.to_owned(), entry.name());
         }
         shelf.review();
         // The disk may be gone for good, so this is no reason not to record.
@@ -152,14 +159,9 @@ impl Shelf {
         self.quota_bytes.min(disk_bytes) / ROOM_PARTS / tracks
     }
 
-    /// The end of the newest recording of `track`, unless its publication ended there in order.
+    /// How far `track` is recorded.
     pub(super) fn left_off(&self, track: &TrackName) -> Option<LeftOff> {
-        let entry = self.entries.iter().rfind(|entry| entry.epoch_of(track).is_some())?;
-        if entry.has_meant_end {
-            return None;
-        }
-        let at_ms = entry.written?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64;
-        Some(LeftOff { epoch: entry.epoch_of(track)?, at_ms })
+        self.positions.of(track)
     }
 
     /// What has gone wrong since the last call without failing an operation.
@@ -199,7 +201,8 @@ impl Shelf {
         })?;
         let name = entry.name();
         self.entries.push_back(entry);
-        self.open.insert(track.clone(), OpenFile { folder, file, begun: Instant::now(), synced: Instant::now() });
+        let now = Instant::now();
+        self.open.insert(track.clone(), OpenFile { folder, file, begun: now, synced: now, key: None });
         self.save();
         Ok(name)
     }
@@ -226,12 +229,19 @@ impl Shelf {
         }
     }
 
-    /// Notes that the publication `epoch` of `track` has ended in order.
-    pub(super) fn note_meant_end(&mut self, track: &TrackName, epoch: u64) {
-        if let Some(entry) = self.entries.iter_mut().rfind(|entry| entry.epoch_of(track) == Some(epoch)) {
-            entry.has_meant_end = true;
-            self.save();
+    /// Notes that `object` has completed a key frame in the open recording of `track`.
+    pub(super) fn note_key(&mut self, track: &TrackName, object: ObjectId) {
+        // All before a file's first key frame is on the disk. Later ones count when the file is synced.
+        if self.open.get_mut(track).is_some_and(|open| open.key.replace(object).is_none()) {
+            self.positions.advance(track, object, false);
+            self.save_positions();
         }
+    }
+
+    /// Notes that a publication of `track` has ended in order, before the object `next`.
+    pub(super) fn note_meant_end(&mut self, track: &TrackName, next: ObjectId) {
+        self.positions.advance(track, next, true);
+        self.save_positions();
     }
 
     /// Deletes the recording in `folder` at the user's wish. Returns `false` if that is no untouched recording of this node.
@@ -268,9 +278,13 @@ impl Shelf {
 
     /// Completes the recording of `track`, if one is open. After an error, a later [`Self::begin`] tries again.
     pub(super) fn end(&mut self, track: &TrackName) -> io::Result<()> {
-        let Some(OpenFile { folder, .. }) = self.open.remove(track) else { return Ok(()) };
+        let Some(OpenFile { folder, key, .. }) = self.open.remove(track) else { return Ok(()) };
         let Some(at) = self.entries.iter().rposition(|entry| entry.folder == folder) else { return Ok(()) };
         let completed = if self.entries[at].close()? {
+            if let Some(key) = key {
+                self.positions.advance(track, key, false);
+                self.save_positions();
+            }
             // While the entry is out of the ledger, it cannot be deleted to make room for its own sentinel.
             let mut entry = self.entries.remove(at).expect("it has just been found");
             let written = self.with_disk_space(track, |_| entry.write_sentinel());
@@ -296,11 +310,19 @@ impl Shelf {
         open.check(entry)?;
         open.file.seek(SeekFrom::Start(entry.bytes))?;
         open.file.write_all(bytes)?;
+        let mut synced_key = None;
         if open.synced.elapsed() >= SYNC_INTERVAL {
             open.file.sync_data()?;
             open.synced = Instant::now();
+            synced_key = open.key;
         }
         entry.bytes += bytes.len() as u64;
+        if let Some(key) = synced_key {
+            self.positions.advance(track, key, false);
+        }
+        if self.positions.is_due() {
+            self.save_positions();
+        }
         Ok(())
     }
 
@@ -414,6 +436,12 @@ impl Shelf {
         };
         self.entries.remove(at);
         Ok(deleted_bytes)
+    }
+
+    fn save_positions(&mut self) {
+        if let Err(error) = self.positions.save() {
+            self.warning = Some(format!("{} cannot be written: {error}", self.positions.path().display()));
+        }
     }
 
     /// Writes the ledger. Recording goes on without it, and the next file tries again.

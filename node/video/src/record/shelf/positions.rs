@@ -1,0 +1,73 @@
+//! How far each track is recorded. That outlives the recordings, so one that was deleted is not made again. Every call blocks.
+
+use std::{collections::BTreeMap, io, path::Path, time::Instant};
+
+use banyan_gossip::TrackName;
+use banyan_system::{now_ms, state_file::StateFile};
+use serde::{Deserialize, Serialize};
+
+use super::SYNC_INTERVAL;
+use crate::record::{TRACKS_MAX, backlog::ObjectId};
+
+/// Maximum number of positions. A pattern meets ever new names, so the oldest position is forgotten.
+const POSITIONS_MAX: usize = 4 * TRACKS_MAX;
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// Where the recording of a track has left off.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(in crate::record) struct LeftOff {
+    pub(in crate::record) epoch: u64,
+    /// The object with which recording goes on: the one that has completed the last key frame, since a file must begin with one.
+    /// After an end in order it is the one behind that end.
+    pub(in crate::record) next_id: Option<u64>,
+    /// A Unix time.
+    pub(in crate::record) at_ms: u64,
+    /// Whether the publication has ended there in order.
+    pub(in crate::record) is_meant: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Positions {
+    file: StateFile,
+    by_track: BTreeMap<String, LeftOff>,
+    saved: Instant,
+}
+
+impl Positions {
+    pub(super) fn open(data_dir: &Path) -> Self {
+        let file = StateFile::new(data_dir.join("record-positions.json"), FILE_BYTES_MAX);
+        // The file reports its own loss.
+        let by_track = file.read(|bytes| serde_json::from_slice(bytes)).ok().flatten().unwrap_or_default();
+        Self { file, by_track, saved: Instant::now() }
+    }
+
+    pub(super) fn of(&self, track: &TrackName) -> Option<LeftOff> {
+        self.by_track.get(track.as_str()).copied()
+    }
+
+    /// Notes that all of `track` before `next` is on the disk.
+    pub(super) fn advance(&mut self, track: &TrackName, next: ObjectId, is_meant: bool) {
+        let left_off = LeftOff { epoch: next.epoch, next_id: Some(next.id), at_ms: now_ms(), is_meant };
+        self.by_track.remove(track.as_str());
+        if self.by_track.len() >= POSITIONS_MAX
+            && let Some((oldest, _)) = self.by_track.iter().min_by_key(|(_, left_off)| left_off.at_ms)
+        {
+            self.by_track.remove(&oldest.clone());
+        }
+        self.by_track.insert(track.to_string(), left_off);
+    }
+
+    /// Whether the file is due to be written. One write serves all tracks.
+    pub(super) fn is_due(&self) -> bool {
+        self.saved.elapsed() >= SYNC_INTERVAL
+    }
+
+    pub(super) fn save(&mut self) -> io::Result<()> {
+        self.saved = Instant::now();
+        self.file.write(&serde_json::to_vec(&self.by_track)?)
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        self.file.path()
+    }
+}
