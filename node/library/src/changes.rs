@@ -14,6 +14,7 @@ use crate::{
     manifest::Manifest,
     path::PackagePath,
     piece::Hash,
+    repositories::is_bookkeeping,
     sentinel::SENTINEL,
 };
 
@@ -146,6 +147,8 @@ pub(crate) struct Plan {
     pub(crate) leftovers: BTreeMap<String, Item>,
     /// The number of folders that go.
     removed_folders: u32,
+    /// The number of files that go, apart from [bookkeeping](crate::repositories), which counts in none of the following.
+    removed_files: u32,
     /// The number of files of the last sending, and of those whose content the new one lacks.
     sent: u32,
     lost: u32,
@@ -243,12 +246,12 @@ impl Plan {
         for (path, (item, mode)) in coming {
             let before = earlier.get(path).filter(|before| is_same_kind(&before.item, item));
             plan.count_coming(before, item, *mode);
-            if before.is_none() && !earlier.is_empty() {
+            if before.is_none() && !earlier.is_empty() && !is_bookkeeping(path) {
                 *newcomers.entry(item).or_default() += 1;
             }
         }
         for (path, before) in earlier {
-            let is_sent_file = before.item != Item::Folder && !before.is_leftover;
+            let is_sent_file = before.item != Item::Folder && !before.is_leftover && !is_bookkeeping(path);
             if is_sent_file {
                 plan.sent += 1;
                 plan.sent_bytes += before.item.bytes();
@@ -309,7 +312,10 @@ impl Plan {
                 self.removed_folders += 1;
                 self.changes.folders += 1;
             }
-            Found::Intact(_) => self.changes.removed += 1,
+            Found::Intact(_) => {
+                self.changes.removed += 1;
+                self.removed_files += u32::from(!is_bookkeeping(path));
+            }
         }
     }
 
@@ -324,7 +330,9 @@ impl Plan {
         let doubt = if !self.removes() {
             return None;
         } else if self.is_empty {
-            Doubt::Empty
+            return Some(Refusal { files: self.changes.removed, doubt: Doubt::Empty });
+        } else if self.removed_files == 0 && self.changes.removed > 0 {
+            return None;
         } else if is_other_source {
             Doubt::OtherSource
         } else if self.lost > self.sent / 2 {
@@ -334,7 +342,7 @@ impl Plan {
         } else {
             return None;
         };
-        Some(Refusal { files: self.changes.removed, doubt })
+        Some(Refusal { files: self.removed_files, doubt })
     }
 }
 
@@ -421,6 +429,8 @@ mod tests {
             ("old/a=1 old/b=2 c=3", "new/a=1 new/b=2 c=3", [2, 0, 2, 0], None),
             ("a= b= c=", "marker=", [1, 0, 3, 0], most(3)),
             ("a=1", "a/b=2", [1, 0, 1, 0], most(1)),
+            ("a=1 b=2 .git/x=3 .git/y=4 .git/z=5", ".git/x=3 .git/y=4 .git/z=5", [0, 0, 2, 0], most(2)),
+            ("a=1 d/.git/x=3 d/.git/y=4", "a=1 d/.git/pack=5", [1, 0, 2, 0], None),
             ("a/b=1 c=2", "a=3 c>a", [1, 1, 1, 0], None),
         ] {
             let plan = Plan::new(&held(before), &parsed(after), Removal::Guarded);

@@ -3,8 +3,9 @@
 //! The first release knows only packages, catalogs and manifests, and closes a stream on any other message. So:
 //! - A sending is a package whose version names its sender. Version 0.1.1 wrote the Unix time there; such a sending is
 //!   recognised by its sentinel, and its sender is its author.
-//! - A question is a request for a catalog or a manifest that cannot exist: a sentence in place of the digest, or a
-//!   package's id with each byte XORed with a mask. A node that does not know the question answers `Gone`.
+//! - A question to a node of version 0.3.0 or older is a request for a catalog or a manifest that cannot exist:
+//!   a sentence in place of the digest, or a package's id with each byte XORed with a mask.
+//!   A node that does not know the question answers `Gone`.
 
 use crate::{
     author::Author,
@@ -22,6 +23,7 @@ const DRY_RUN: &str = "-dry-run";
 /// Number of digits of a Unix time, from 2001 to 2286.
 const TIME_DIGITS: usize = 10;
 
+const KNOWS_QUESTIONS: [u8; 32] = *b"banyan: are questions plain?  1.";
 const KNOWS_LINKS: [u8; 32] = *b"banyan: are link lists known? 1.";
 const KNOWS_MIRRORS: [u8; 32] = *b"banyan: are mirrors in place? 1.";
 // The masks in requests for catalogs.
@@ -115,10 +117,11 @@ fn is_time(version: &str) -> bool {
 }
 
 impl Question {
-    /// The request with the number `id` that asks this.
-    #[must_use]
-    pub fn ask(self, id: u64) -> Ask {
-        match self {
+    /// The request with the number `id` that asks this. `None` if no release knows the question.
+    pub(crate) fn disguised(self, id: u64) -> Option<Ask> {
+        Some(match self {
+            Self::Sendings => return None,
+            Self::KnowsQuestions => Ask::Catalog(id, KNOWS_QUESTIONS),
             Self::Catalog(digest) => Ask::Catalog(id, digest),
             Self::KnowsLinks => Ask::Catalog(id, KNOWS_LINKS),
             Self::KnowsMirrors => Ask::Catalog(id, KNOWS_MIRRORS),
@@ -131,14 +134,14 @@ impl Question {
             Self::ExactAttributes(package) => Ask::Manifest(id, masked(package, EXACT_ATTRIBUTES)),
             Self::Wishes(package) => Ask::Manifest(id, masked(package, WISHES)),
             Self::Outcome(package) => Ask::Manifest(id, masked(package, OUTCOME)),
-        }
+        })
     }
 
     /// The questions that `ask` may be. Only a node that knows the package can tell which it is: the others name a package
     /// that does not exist.
-    #[must_use]
-    pub fn readings(ask: &Ask) -> Vec<Self> {
+    pub(crate) fn readings(ask: &Ask) -> Vec<Self> {
         match *ask {
+            Ask::Catalog(_, KNOWS_QUESTIONS) => vec![Self::KnowsQuestions],
             Ask::Catalog(_, KNOWS_LINKS) => vec![Self::KnowsLinks],
             Ask::Catalog(_, KNOWS_MIRRORS) => vec![Self::KnowsMirrors],
             Ask::Catalog(_, digest) => vec![
@@ -212,7 +215,10 @@ mod tests {
             (Question::Wishes(package), Ask::Manifest(7, PackageId([0xbc; 32]))),
             (Question::Outcome(package), Ask::Manifest(7, PackageId([0xe6; 32]))),
         ] {
-            assert!(question.ask(7) == ask && Question::readings(&ask).contains(&question), "{question:?}");
+            assert!(
+                question.disguised(7).as_ref() == Some(&ask) && Question::readings(&ask).contains(&question),
+                "{question:?}"
+            );
         }
     }
 

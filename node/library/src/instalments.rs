@@ -19,7 +19,7 @@ pub struct Need {
 /// Files that free at least what they take go first, the smallest first: each makes the next more likely to fit. The others
 /// follow by what they free, the most first. If any order fits, this one does.
 #[must_use]
-pub fn deferred(mut needs: Vec<Need>, room: u64, margin: u64) -> Option<BTreeSet<usize>> {
+pub(crate) fn deferred(mut needs: Vec<Need>, room: u64, margin: u64) -> Option<BTreeSet<usize>> {
     needs.sort_by_key(|need| {
         if need.frees >= need.bytes { (false, need.bytes, Reverse(0)) } else { (true, 0, Reverse(need.frees)) }
     });

@@ -33,6 +33,7 @@ pub mod path;
 pub mod piece;
 pub mod push;
 mod question;
+mod repositories;
 pub mod scan;
 mod sending;
 pub mod sentinel;
@@ -53,12 +54,20 @@ pub mod unstable {
     pub use crate::download::seeders::{CongestedSeeders, Swarm};
     pub use crate::download::surroundings::{Position, Surroundings};
     pub use crate::excludes::{Excludes, NameRules, TooManyRules};
-    pub use crate::instalments::{Need, deferred};
+    pub use crate::instalments::Need;
     pub use crate::link_list::{LINK_LIST, LINKS_DIR, Link, LinkList, is_taken, nested_path, substitute};
     pub use crate::path::fold;
     pub use crate::piece::{hash_piece, hashes_of_pieces};
-    pub use crate::question::{Place, Question};
-    pub use crate::sending::{Heading, Sender, Subject};
+    pub use crate::question::{Dialect, Place, Question, Request};
+    pub use crate::sending::{
+        Heading, Sender, Subject,
+        audience::{Audience, Known, Names, Standing},
+        reception::{Demand, Opening, Reception, Room, Sequel, Unfinished, Work},
+        recipient::{NO_LIBRARY, Outcome, Recipient, SUPERSEDED},
+        roll::{Respondents, Roll, Signal, TARGETS_MAX},
+        rounds::{Condition, Ending, Rounds, Step},
+        summary::{SUMMARIES_MAX, Summary},
+    };
     pub use crate::shift::{ANCHOR_BYTES, Versions, anchor, search};
     pub use crate::store::{
         Status, checked_path,

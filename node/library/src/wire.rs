@@ -179,7 +179,7 @@ fn put_head(out: &mut Vec<u8>, kind: Kind, bytes: usize) {
     out.extend_from_slice(&u32::try_from(bytes).expect("frames are small").to_be_bytes());
 }
 
-fn put_control(out: &mut Vec<u8>, message: &impl Serialize) {
+pub(crate) fn put_control(out: &mut Vec<u8>, message: &impl Serialize) {
     let start = out.len();
     put_head(out, Kind::Control, 0);
     ciborium::into_writer(message, &mut *out).expect("writing to memory does not fail");
@@ -187,7 +187,7 @@ fn put_control(out: &mut Vec<u8>, message: &impl Serialize) {
     out[start + 1..start + HEAD_BYTES].copy_from_slice(&bytes.to_be_bytes());
 }
 
-fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, WireError> {
+pub(crate) fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, WireError> {
     let message = ciborium::de::from_reader_with_recursion_limit(&mut bytes, 8)
         .map_err(|error| WireError::Malformed(error.to_string()))?;
     if bytes.is_empty() { Ok(message) } else { Err(WireError::Malformed("bytes follow it".to_owned())) }

@@ -1,5 +1,6 @@
 //! A sender's *wishes*: where a sending goes at its receivers, and what it leaves alone there.
 
+use banyan_gossip::PeerId;
 use serde::{Deserialize, Serialize};
 
 use crate::{excludes::Excludes, store::parent};
@@ -15,6 +16,10 @@ pub struct Wishes {
     pub name: String,
     /// The folder to put it into: a path from a library, or an absolute one within a library.
     pub into: Option<String>,
+    /// The names in `into` that a folder above the source has too. The sending is a part of a mirror with such a name.
+    pub part_of: Vec<String>,
+    /// The nodes that are meant, unless all are. A receiver passes the sending on to these alone.
+    pub meant: Vec<PeerId>,
     /// Whether a folder is updated although it has little in common with the source.
     pub adopt: bool,
     /// Whether files that were changed at the receiver are replaced without an old copy.

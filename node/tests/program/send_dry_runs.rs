@@ -130,8 +130,9 @@ fn steps_that_the_node_may_not_take_are_foretold_and_not_counted() {
     for path in ["run/a", "run/theirs/changed"] {
         lab.write(path, "new");
     }
+    // The node may not set the mode of this one, and replaces it.
     lab.set_mode("run/tool", 0o755);
-    lab.foretell(&["run"], 9, "0 added, 1 changed, 0 removed");
+    lab.foretell(&["run"], 9, "0 added, 2 changed, 0 removed");
     // A file that has moved to where it cannot arrive stays where it was.
     fs::rename(lab.at("run/b"), lab.at("run/theirs/b")).expect("renames");
     lab.foretell(&["run"], 9, "0 added, 0 changed, 0 removed, 2 kept");
@@ -139,7 +140,7 @@ fn steps_that_the_node_may_not_take_are_foretold_and_not_counted() {
     for path in ["home/lib/run/theirs", "home/lib/run/tool"] {
         chown(lab.at(path), Some(NOBODY), None).expect("gives it back");
     }
-    lab.foretell(&["run"], 0, "1 added, 2 changed, 2 removed");
+    lab.foretell(&["run"], 0, "1 added, 1 changed, 2 removed");
 
     // The node need not be able to list the folders above.
     lab.foretell(&["run", "--into", "drop/box"], 0, "4 added");

@@ -60,3 +60,17 @@ fn whole_removes_nothing_of_a_sending_that_it_never_had() {
     lab.expect(&["course"], 0, "1 added");
     lab.expect(&["course"], 0, "0 added");
 }
+
+#[test]
+fn part_that_came_from_the_whole_goes_when_the_whole_lacks_it() {
+    let lab = Lab::new();
+    let _pc = lab.taker("pc");
+    lab.fill("course", &["a", "b"]);
+    lab.expect(&["course"], 0, "2 added");
+    lab.fill("course", &["week9/x", "c"]);
+    lab.expect(&["course/week9", "course/c", "--into", "course"], 0, "1 added");
+    lab.expect(&["course/week9/", "--into", "course/week9"], 0, "so this makes: course/week9/week9");
+    fs::rename(lab.at("course/week9"), lab.at("course/week09")).expect("renames");
+    lab.foretell(&["course"], 0, "1 added, 0 changed, 2 removed");
+    assert_eq!(lab.names("pc.lib/course"), ["a", "b", "c", "week09"]);
+}

@@ -195,3 +195,39 @@ fn nothing_is_removed_while_its_successor_may_be_left_out() {
     lab.expect(&["model", "--copy-links"], 9, "1 added, 0 changed, 0 removed, 1 kept");
     lab.expect(&["model", "--copy-links", "--exclude", "b"], 9, "0 added, 0 changed, 1 removed");
 }
+
+#[test]
+fn bookkeeping_of_a_repository_neither_hides_a_loss_nor_counts_as_one() {
+    let lab = Lab::new();
+    let (_pc, colleague) = (lab.taker("pc"), lab.colleague("pc"));
+    let records = [".git/HEAD", ".git/index", ".git/hooks/a", ".git/hooks/b", ".git/refs/heads/index"];
+    lab.fill("code", &["a", "b"]);
+    lab.fill("code", &records);
+    lab.expect(&["code"], 0, "7 added");
+    lab.fill("other/code", &["x"]);
+    lab.fill("other/code", &records);
+    let (code, text) = lab.send_from(&colleague, &["other/code"]);
+    assert!(code == Some(9) && text.contains("has little in common"), "{code:?} {text}");
+    lab.expect(&["other/code"], 9, "it would remove 2 files of 2");
+
+    lab.write("pc.lib/code/.git/index", "after git status");
+    lab.write("pc.lib/code/.git/refs/heads/index", "a commit");
+    lab.foretell(&["code"], 0, "is now .git/refs/heads/index.old\n");
+    fs::remove_dir_all(lab.at("code/.git")).expect("removes");
+    lab.fill("code", &[".git/pack"]);
+    lab.expect(&["code"], 0, "1 added, 0 changed, 5 removed");
+}
+
+#[test]
+fn what_was_sent_before_it_was_excluded_is_named_once_and_can_be_taken_back() {
+    let lab = Lab::new();
+    let _pc = lab.taker("pc");
+    lab.fill("course", &["a", "b", "solutions/a"]);
+    lab.expect(&["course"], 0, "3 added");
+    lab.fill("pc.lib/course", &["solutions/mine"]);
+    let words = ["course", "--exclude", "solutions", "--delete-excluded"];
+    lab.foretell(&words[..3], 0, "it keeps what it got earlier: solutions/a");
+    assert!(!lab.send(&words[..3]).1.contains("earlier"));
+    lab.foretell(&words, 0, "0 added, 0 changed, 1 removed");
+    assert_eq!(lab.names("pc.lib/course/solutions"), ["mine"]);
+}

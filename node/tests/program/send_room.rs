@@ -140,3 +140,30 @@ else: assert entry(2, 5, 4300) in os.getxattr(sys.argv[2], 'system.posix_acl_acc
     assert_eq!(groups, [NOBODY, STUDENTS, STUDENTS]);
     assert_eq!(lab.names("home/lib/course/week"), ["deep", "sheet", "x"]);
 }
+
+#[test]
+fn groups_at_the_receiver_stay_without_the_set_group_id_bit_or_the_sender_is_told() {
+    let lab = Lab::new();
+    if !lab.is_roots() {
+        return println!("SKIPPED: only root can give a folder to any group");
+    }
+    let (_ordinary, _root) = (lab.ordinary_taker(), lab.taker("root"));
+    lab.fill("course", &["sheet", "week/x"]);
+    lab.expect(&["course"], 0, "2 added");
+    for library in ["home/lib", "root.lib"] {
+        for path in ["course/sheet", "course/week"] {
+            chown(lab.at(library).join(path), None, Some(STUDENTS)).expect("gives it");
+        }
+    }
+    lab.write("course/sheet", "corrected");
+    lab.set_mode("course/sheet", 0o640);
+    lab.fill("course", &["plain", "week/deep/y"]);
+    lab.foretell(
+        &["course"],
+        0,
+        "pc: its node is not in the group of the folder or the old file, which so cannot read sheet\n",
+    );
+    let groups = ["sheet", "week/deep", "week/deep/y", "plain"]
+        .map(|path| lab.at("root.lib/course").join(path).metadata().expect("looks").gid());
+    assert_eq!(groups, [STUDENTS, STUDENTS, STUDENTS, 0]);
+}

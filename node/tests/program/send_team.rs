@@ -31,6 +31,12 @@ fn stop(node: &mut Process) {
     node.ended();
 }
 
+/// What `banyan library update` prints.
+fn update(node: &Process, name: &str) -> String {
+    let output = node.run(&["library", "update", name]);
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
 #[test]
 fn two_desks_update_one_folder_and_neither_counts_the_other() {
     let lab = Lab::new();
@@ -154,18 +160,61 @@ fn machine_that_was_off_catches_up_from_a_peer_and_never_falls_back() {
     let flags =
         ["--library", library.to_str().expect("it is text"), "--library-accept", "all", "--bootstrap", &on.address()];
     let late = Process::start(lab.folder.path(), "pc2", &flags);
-    let knows_both = |node: &Process| {
-        let titles = node.json(&["library", "list", "course"]).unwrap_or_default()["titles"].take();
-        titles.as_array().is_some_and(|titles| titles.len() == 2)
-    };
-    until("each knows what the other has", || knows_both(&on) && knows_both(&late));
+    until("it has caught up by itself", || newest_job(&late)["state"] == "done");
     for node in [&on, &late] {
-        assert!(node.run(&["library", "update", "course"]).status.success());
+        until("it knows that it has the newest", || update(node, "course").contains("is the newest sending"));
     }
     for pc in ["pc1.lib", "pc2.lib"] {
         assert_eq!(lab.names(&format!("{pc}/term/course")), ["a", "b", "c", "cache"]);
         assert_eq!(lab.read(&format!("{pc}/term/course/a")), "tuesday");
     }
+}
+
+#[test]
+fn only_a_machine_that_was_meant_catches_up_and_update_claims_no_more_than_it_knows() {
+    let lab = Lab::new();
+    let (_on, mut meant, other) = (lab.taker("pc1"), lab.taker("pc2"), lab.taker("other"));
+    lab.fill("course", &["a", "b"]);
+    lab.expect(&["course", "--to", "pc*,other"], 0, "2 added");
+    stop(&mut meant);
+    lab.write("course/a", "exam");
+    lab.expect(&["course", "--to", "pc*"], 9, "1 changed");
+    lab.fill("course", &["week/x", "c"]);
+    lab.expect(&["course/week", "course/c", "--into", "course", "--to", "pc*"], 9, "1 added");
+    let meant = lab.start("pc2");
+    until("it has the whole and both parts", || {
+        update(&meant, "course");
+        lab.holds("pc2.lib/course", &["week/x", "c"]) && lab.read("pc2.lib/course/a") == "exam"
+    });
+    assert_eq!(lab.read("pc2.lib/course/c"), "c");
+
+    assert!(update(&other, "course").contains("cannot tell whether course is the newest"));
+    assert_eq!(other.run(&["library", "get", "week"]).status.code(), Some(3));
+    assert!(lab.names("other.lib/course") == ["a", "b"] && lab.read("other.lib/course/a") == "a");
+
+    fs::remove_dir_all(lab.at("pc2.lib/course")).expect("removes");
+    let text = update(&meant, "course");
+    assert!(text.contains("nothing of course is here to update; `banyan library get` fetches it"), "{text}");
+    assert!(meant.run(&["library", "get", "course"]).status.success());
+    assert_eq!(lab.read("pc2.lib/course/a"), "exam");
+}
+
+#[test]
+fn offer_waits_for_a_source_that_is_gone_and_does_not_end_unsaid() {
+    let lab = Lab::new();
+    let mut late = lab.taker("pc");
+    stop(&mut late);
+    lab.fill("course", &["a"]);
+    lab.expect(&["course", "--keep-offering", "1h", "--detach"], 0, "has begun");
+    until("it waits", || newest_job(&lab.desk)["state"] == "waiting");
+    fs::rename(lab.at("course"), lab.at("share")).and_then(|()| fs::create_dir(lab.at("course"))).expect("unmounts");
+    let _late = lab.start("pc");
+    let is_stalled = || lab.desk.json(&["status"]).unwrap_or_default().to_string().contains("waits for its source");
+    until("it is a problem", is_stalled);
+    fs::rename(lab.at("share"), lab.at("course")).expect("mounts");
+    until("it has arrived", || lab.holds("pc.lib/course", &["a"]) && !is_stalled());
+    lab.expect(&["course", "--to", "pc"], 7, "is kept on offer");
+    lab.expect(&["course"], 0, "this has ended the offer of job");
 }
 
 #[test]

@@ -24,7 +24,7 @@ use banyan_system::{logging, platform::files::is_hole};
 use rustix::{
     fs::{self, AtFlags, Dir, FileType, FlockOperation, Mode, OFlags, RawMode, Timespec, Timestamps, UTIME_OMIT},
     io::Errno,
-    process::{Uid, geteuid},
+    process::{Gid, Uid, getegid, geteuid, getgroups},
 };
 
 use super::{disk_sync::DiskSync, sync_together};
@@ -142,6 +142,7 @@ impl FsStore {
             stored_bytes: u64::try_from(stat.st_blocks).unwrap_or(0).saturating_mul(512),
             is_linked: stat.st_nlink > 1,
             is_own: self.user.is_root() || self.user.as_raw() == stat.st_uid,
+            group: Some(stat.st_gid),
         }
     }
 
@@ -367,6 +368,23 @@ impl Store for FsStore {
 
     fn bequeath_alike(&self, one: &str, other: &str) -> bool {
         one == other || self.bequest(one) == self.bequest(other)
+    }
+
+    fn can_give_group(&self, dir: &str, group: u32) -> bool {
+        self.user.is_root()
+            || getegid().as_raw() == group
+            || getgroups().is_ok_and(|groups| groups.iter().any(|it| it.as_raw() == group))
+            || self.bequest(dir).is_some_and(|(given, _)| given == Some(group))
+    }
+
+    fn set_group(&self, path: &str, group: u32) {
+        let set = self.open_parent(path).and_then(|(dir, name)| {
+            fs::chownat(&dir, name, None, Some(Gid::from_raw(group)), AtFlags::SYMLINK_NOFOLLOW)
+                .map_err(to_store_error(path))
+        });
+        if let Err(error) = set {
+            logging::debug!(%error, "cannot set the group of a file or folder");
+        }
     }
 
     fn restrict(&self, path: &str, allowed: u32) -> Result<(), StoreError> {

@@ -15,7 +15,7 @@ use banyan_library::{
     manifest::PackageId,
     sentinel::Title,
     transaction::Cancel,
-    unstable::{Sender, Subject, Wishes},
+    unstable::{Outcome, Sender, Subject, Wishes},
 };
 use banyan_proto::views::{
     Event,
@@ -25,7 +25,7 @@ use banyan_proto::views::{
 use banyan_system::logging;
 use tokio_util::sync::CancellationToken;
 
-use super::{LibraryError, lock, port::Port, receiving::Outcome};
+use super::{LibraryError, lock, port::Port};
 
 /// Maximum number of running or waiting jobs, apart from the sendings of this node.
 const RUNNING_MAX: usize = 64;

@@ -185,6 +185,10 @@ impl Shared {
             self.spawn(Arc::clone(self).follow_catalogs());
             self.spawn(Arc::clone(self).restore_receipts());
             self.spawn(Arc::clone(self).follow_folders());
+            let catching_up = self.stop.clone().run_until_cancelled_owned(Arc::clone(self).catch_up_after_absences());
+            self.spawn(async move {
+                catching_up.await;
+            });
         }
     }
 
@@ -338,8 +342,13 @@ impl Library {
     /// [`LibraryError::Unavailable`]. Later failures are reported in the job.
     pub async fn get(&self, package: &Selector, install: bool) -> Result<JobView, LibraryError> {
         drop(self.state()?);
-        if !install && let Some(newer) = self.shared.look_for_newer(package.as_str()).await.newest {
-            return self.shared.catch_up(Kind::Get, newer);
+        if !install {
+            let mut sendings = self.shared.look_for_newer(package.as_str()).await;
+            let mut newer = sendings.take_updates();
+            newer.extend(sendings.take_lacking(package.as_str()));
+            if !newer.is_empty() {
+                return self.shared.catch_up(Kind::Get, newer);
+            }
         }
         self.shared.get(Kind::Get, package, install)
     }

@@ -8,15 +8,13 @@ use banyan_library::{
     catalog::Holding,
     manifest::PackageId,
     sentinel::Title,
-    unstable::{Place, Subject},
+    unstable::{NO_LIBRARY, Place, Subject},
     wire::{Answer, Offer, PushState},
 };
 use banyan_system::logging;
 
 use super::{Job, Kind, LibraryError, Selector, Shared, follows::put_new_pieces, held::Held, jobs::Pushed, lock};
 
-/// The reason for which a node without a library refuses.
-pub(super) const NO_LIBRARY: &str = "it has no library";
 /// Maximum length of a reason sent to the pushing peer, in bytes. It may name many files.
 const REASON_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of peers that a job learns of from further offers of its package.
@@ -92,7 +90,7 @@ impl Shared {
             }
             // A new sending takes the place of the sender's earlier one of that name.
             if let Some(earlier) = state.jobs.on_subject(&subject)
-                && earlier.kind == Kind::Get
+                && matches!(earlier.kind, Kind::Get | Kind::Update)
                 && !earlier.cancelled.is_cancelled()
                 && earlier.is_sent_by(peer)
             {

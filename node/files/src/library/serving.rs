@@ -17,7 +17,7 @@ use banyan_library::{
     manifest::{Manifest, PackageId},
     piece::Piece,
     serve::{Output, Refused, Serve},
-    unstable::is_zero,
+    unstable::{Request, is_zero},
     wire::{Answer, Ask, Block, HEAD_BYTES, Head, Kind, WireError},
 };
 use banyan_system::logging;
@@ -243,11 +243,16 @@ impl Shared {
             stream.read_exact(&mut frame).await?;
             activity.note();
             let mut out = Vec::new();
-            match Ask::decode(&frame)? {
-                ask @ (Ask::Catalog(id, _) | Ask::Manifest(id, _)) => match self.answer(&session.peer, &ask).await {
-                    Some(bytes) => send_blob(id, &bytes, answers).await,
-                    None => Answer::Gone(id).put(&mut out),
-                },
+            let ask = match Request::decode(&frame)? {
+                Request::Ask(ask) => ask,
+                Request::Question(id, readings) => {
+                    self.answer(&session.peer, id, readings, answers).await;
+                    continue;
+                }
+            };
+            match ask {
+                // These are read as questions.
+                Ask::Catalog(..) | Ask::Manifest(..) => {}
                 Ask::Follow(id, package) => match self.held(package) {
                     Some(held) if !lock(follows).is_full() => {
                         let announced = self.advertised_pieces(&session.peer, &held);

@@ -74,8 +74,9 @@ impl Shared {
     }
 
     pub(super) async fn update(self: &Arc<Self>, name: &str) -> Result<JobView, LibraryError> {
-        let sendings = self.look_for_newer(name).await;
-        if let Some(newer) = sendings.newest.filter(|newer| newer.is_update) {
+        let mut sendings = self.look_for_newer(name).await;
+        let newer = sendings.take_updates();
+        if !newer.is_empty() {
             return self.catch_up(Kind::Update, newer);
         }
         let mut titles = lock(&self.state).titles();
@@ -95,8 +96,9 @@ impl Shared {
         let is_in_place = |version: &&ListedVersion| version.here > Some(Holding::Partial);
         let Some(here) = versions.iter().find(is_in_place) else {
             let fetching = versions.iter().find(|version| version.here.is_some());
+            let cure = if sendings.take_lacking(name).is_some() { "; `banyan library get` fetches it" } else { "" };
             let fetching =
-                fetching.ok_or_else(|| LibraryError::NotFound(format!("nothing of {name} is here to update")))?;
+                fetching.ok_or_else(|| LibraryError::NotFound(format!("nothing of {name} is here to update{cure}")))?;
             return self.get_found(Kind::Update, &found(fetching), false);
         };
         // Peers of version 0.3.0 do not tell which of two sendings is the newer.
@@ -124,7 +126,16 @@ impl Shared {
             let subject = Subject::of_title(name, &here.version);
             let job = lock(&self.state).jobs.begin(Kind::Update, here.package, subject, &self.port, None)?;
             job.set_bytes(here.bytes, here.bytes);
-            job.note([format!("{name} {} is here already", here.version)].into_iter().chain(refused).chain(damage));
+            let finding = if !is_sent {
+                format!("{name} {} is here already", here.version)
+            } else if sendings.outdated.contains(&here.package) {
+                format!("{name} is the newest sending that the peers in reach have")
+            } else {
+                format!(
+                    "cannot tell whether {name} is the newest: no peer in reach has this or a later sending for this node"
+                )
+            };
+            job.note([finding].into_iter().chain(refused).chain(damage));
             job.end(Ok(()));
             return Ok(job.view());
         };

@@ -74,6 +74,8 @@ pub struct Status {
     pub is_linked: bool,
     /// Whether this process has the owner's rights, such as to set the mode.
     pub is_own: bool,
+    /// The id of the owning group.
+    pub group: Option<u32>,
 }
 
 /// One name in a folder.
@@ -300,6 +302,7 @@ pub trait Store {
             stored_bytes: found.size,
             is_linked: false,
             is_own: true,
+            group: None,
         }))
     }
 
@@ -318,6 +321,19 @@ pub trait Store {
     fn bequeath_alike(&self, one: &str, other: &str) -> bool {
         let _ = (one, other);
         true
+    }
+
+    /// Whether what this process makes in the folder `dir` gets `group`, or can be given it.
+    #[doc(hidden)]
+    fn can_give_group(&self, dir: &str, group: u32) -> bool {
+        let _ = (dir, group);
+        true
+    }
+
+    /// Gives a file or folder `group`, as far as this process may.
+    #[doc(hidden)]
+    fn set_group(&self, path: &str, group: u32) {
+        let _ = (path, group);
     }
 
     /// The status of many `paths` below `dir`, faster than one by one if they are sorted. This is only

@@ -72,7 +72,7 @@ pub(crate) struct Send {
     #[arg(long)]
     adopt: bool,
     /// List what would change at the receivers, and change nothing
-    #[arg(long, conflicts_with_all = ["detach", "keep_offering"])]
+    #[arg(short = 'n', long, conflicts_with_all = ["detach", "keep_offering"])]
     dry_run: bool,
     #[command(flatten)]
     exclusions: Exclusions,
@@ -94,6 +94,9 @@ pub(crate) struct Send {
     /// Remove sent files that the source lacks, even if it is empty or has lost most of its files or bytes
     #[arg(long)]
     delete: bool,
+    /// Also remove sent files that are now excluded
+    #[arg(long, conflicts_with_all = ["no_delete", "keep_offering"])]
+    delete_excluded: bool,
     /// Remove nothing at the receivers
     #[arg(long, conflicts_with = "delete")]
     no_delete: bool,
@@ -154,6 +157,12 @@ pub(crate) async fn send(args: Send) -> Outcome {
     };
     // All are listed first, so that a mistyped path sends nothing. A signal still ends the process here.
     let listings = list_all((&args.paths, args.name.as_deref()), links, &excludes)?;
+    if let Some(into) = &args.into {
+        let doubled = listings.iter().filter(|(listing, _)| Path::new(into).ends_with(&listing.name));
+        let doubled: Vec<String> =
+            doubled.map(|(listing, _)| Path::new(into).join(&listing.name).display().to_string()).collect();
+        warn("--into names the folder above what is sent, also after a slash, so this makes", &doubled);
+    }
     // A program that reads JSON expects one document.
     let is_one_document = args.show.format == Format::Json && listings.len() > 1;
     let mut output = Output { format: args.show.format, gathered: is_one_document.then(Vec::new) };
@@ -327,7 +336,11 @@ async fn send_one(
     let begin = async |listing: Listing, can_copy_links| {
         warn("symbolic links arrive as copies of what they lead to", &listing.copied_links);
         warn("these links lead out of the folder, and --copy-links sends what they lead to", &listing.stray_links);
-        let (to, wishes) = (args.to.clone(), wishes.clone());
+        let (to, mut wishes) = (args.to.clone(), wishes.clone());
+        if args.delete_excluded {
+            // Receivers spare only what they know to be excluded. An offer would list its source by the same patterns.
+            wishes.excludes = Excludes::default();
+        }
         let order = Order {
             listing,
             to,

@@ -1,7 +1,6 @@
 //! Pushing a package: offers it to the targets, tracks their progress, and lets them install it together.
 
 mod sending;
-mod target;
 mod verdict;
 
 use std::{
@@ -17,7 +16,7 @@ use banyan_library::{
     manifest::Manifest,
     path::PATH_BYTES_MAX,
     push::{Offers, Targets},
-    unstable::{Place, Question, Subject, Surroundings},
+    unstable::{Place, Question, Recipient, Respondents, Roll, Signal, Standing, Subject, Surroundings, TARGETS_MAX},
     wire::{OFFER_PEERS_MAX, Offer, PushState},
 };
 use banyan_proto::views::library::{JobView, SourceView};
@@ -32,7 +31,6 @@ use tokio::{
     time::{MissedTickBehavior, interval, timeout},
 };
 
-use self::target::{State, Target};
 use super::{
     Job, Kind, LibraryError, Selector, Shared, lock,
     operations::find,
@@ -41,10 +39,6 @@ use super::{
     targets::{self, Absence, Absent},
 };
 
-/// Maximum number of targets of one push; each needs a link.
-const TARGETS_MAX: usize = 256;
-/// A target that is unreachable for this long counts as lost.
-const LOST_AFTER: Duration = Duration::from_secs(20);
 /// The interval between progress reports.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for a target to report the path at which it stored the package.
@@ -95,8 +89,13 @@ impl Shared {
         let job = state.jobs.begin(Kind::Push, package, subject, &self.port, None)?;
         job.set_bytes(0, manifest.bytes() * peers.len() as u64);
         drop(state);
-        let missed = missed.into_iter().map(|absent| (absent.peer, Target::absent(absent)));
-        let targets = peers.into_iter().map(|peer| (peer, Target::new(State::Offered, None))).chain(missed).collect();
+        let mut targets = Roll::new(activate_when);
+        for peer in peers {
+            targets.add(peer, Standing::Able, None);
+        }
+        for Absent { peer, label, why } in missed {
+            targets.add(peer, if why == Absence::NoLibrary { Standing::NoLibrary } else { Standing::Gone }, label);
+        }
         let (shared, job_running) = (Arc::clone(self), Arc::clone(&job));
         let push = Push {
             shared,
@@ -105,11 +104,10 @@ impl Shared {
             activate_when,
             targets,
             excused,
-            unknown: Vec::new(),
+            commands: BTreeMap::new(),
             left_out: BTreeMap::new(),
             sending: None,
             asks_for_paths: root.is_outbox,
-            barrier_open: false,
         };
         self.spawn(push.run());
         Ok(job.view())
@@ -138,19 +136,17 @@ struct Push {
     manifest: Arc<Manifest>,
     /// The percentage of targets that must have the package before any installs it; `None`: no installation.
     activate_when: Option<u8>,
-    targets: BTreeMap<PeerId, Target>,
+    targets: Roll,
+    /// The queues of the targets that have an offer of the present round.
+    commands: BTreeMap<PeerId, mpsc::Sender<Command>>,
     /// Selected nodes that cannot receive the package. They are reported, but do not count as failures.
     excused: Vec<Absent>,
-    /// The choices of a sending that select no known node. They count as failures.
-    unknown: Vec<String>,
     /// The paths that some target of a sending has not got with the rest, each with the reason.
     left_out: BTreeMap<String, String>,
     /// Set if this is the push of something that this node sends.
     sending: Option<Arc<Sending>>,
     /// Whether to ask each target at the end for the path at which it stored the package.
     asks_for_paths: bool,
-    /// Whether enough targets have the package; from then on each target installs it as soon as it is ready.
-    barrier_open: bool,
 }
 
 impl Push {
@@ -161,7 +157,7 @@ impl Push {
 
     /// The targets that are still expected to get the package.
     fn pending(&self) -> impl Iterator<Item = PeerId> {
-        self.targets.iter().filter(|(_, target)| target.is_pending()).map(|(peer, _)| *peer)
+        self.targets.pending()
     }
 
     fn end(&self, result: Result<(), LibraryError>) {
@@ -179,22 +175,9 @@ impl Push {
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
         let result = self.follow(&events, &mut inbox).await;
         drop(inbox);
-        let mut served = Vec::new();
-        let mut answered = Vec::new();
-        for (peer, target) in self.targets.iter_mut().filter(|(_, target)| target.commands.is_some()) {
-            if result.is_err() && target.can_succeed() {
-                target.send_command(Command::Withdraw(self.job.id));
-            }
-            target.send_command(Command::Detach(self.job.id));
-            target.commands = None;
-            served.extend(target.is_done().then_some(*peer));
-            // One that has failed may have changed some files.
-            if target.caveat.is_none()
-                && matches!(target.state, State::Reported(PushState::Done | PushState::Failed(_)))
-            {
-                answered.push(*peer);
-            }
-        }
+        let Respondents { served, answered } = self.targets.end_round(result.is_err());
+        self.send_signals();
+        self.commands.clear();
         if let Some(offers) = lock(&self.shared.state).pushes.remove(&self.manifest.id()) {
             self.targets.iter_mut().for_each(|(peer, target)| target.bytes = offers.have_bytes(peer));
         }
@@ -240,10 +223,24 @@ impl Push {
         };
         let attached = Attachment::new(Arc::clone(&self.manifest), events.clone()).pushing(Arc::new(offer));
         let commands = self.shared.source(peer);
-        if commands.try_send(Command::Attach(self.job.id, attached)).is_ok()
-            && let Some(target) = self.targets.get_mut(&peer)
-        {
-            target.commands = Some(commands);
+        if commands.try_send(Command::Attach(self.job.id, attached)).is_ok() {
+            self.targets.handle_attached(peer);
+            self.commands.insert(peer, commands);
+        }
+    }
+
+    /// Tells the targets what the roll has for them.
+    fn send_signals(&mut self) {
+        while let Some((peer, signal)) = self.targets.poll_signal() {
+            let command = match signal {
+                Signal::Install => Command::Install(self.job.id),
+                Signal::Withdraw => Command::Withdraw(self.job.id),
+                Signal::Detach => Command::Detach(self.job.id),
+            };
+            if let Some(commands) = self.commands.get(&peer) {
+                // A failed send means that the target is unreachable.
+                let _ = commands.try_send(command);
+            }
         }
     }
 
@@ -252,6 +249,7 @@ impl Push {
         events: &mpsc::Sender<(PeerId, SourceEvent)>,
         inbox: &mut mpsc::Receiver<(PeerId, SourceEvent)>,
     ) -> Result<(), LibraryError> {
+        self.targets.begin_round(Instant::now());
         // A sending is offered to each target as soon as that one is cleared, so that a silent one delays no other.
         let mut clearing = FuturesUnordered::new();
         for peer in self.pending().collect::<Vec<_>>() {
@@ -288,8 +286,10 @@ impl Push {
                     self.report_progress();
                 }
             }
-            if let Some(result) = self.decide() {
-                return result;
+            let decided = self.targets.decide();
+            self.send_signals();
+            if let Some(result) = decided {
+                return result.map_err(|count| self.failure_error(count));
             }
         }
     }
@@ -306,14 +306,9 @@ impl Push {
     }
 
     fn give_up_lost(&mut self) {
-        let mut state = lock(&self.shared.state);
-        let mut offers = state.pushes.get_mut(&self.manifest.id());
-        for (peer, target) in self.targets.iter_mut().filter(|(_, target)| target.is_pending()) {
-            if target.away_since.is_some_and(|since| since.elapsed() > LOST_AFTER) {
-                target.state = State::Lost;
-                if let Some(offers) = &mut offers {
-                    offers.handle_out(peer);
-                }
+        for peer in &self.targets.handle_timeout(Instant::now()) {
+            if let Some(offers) = lock(&self.shared.state).pushes.get_mut(&self.manifest.id()) {
+                offers.handle_out(peer);
             }
         }
     }
@@ -329,22 +324,20 @@ impl Push {
     }
 
     fn on_event(&mut self, peer: PeerId, event: SourceEvent) {
-        let Some(target) = self.targets.get_mut(&peer) else { return };
+        if !self.targets.contains_key(&peer) {
+            return;
+        }
         let mut state = lock(&self.shared.state);
         let Some(offers) = state.pushes.get_mut(&self.manifest.id()) else { return };
         let now = Instant::now();
         match event {
             SourceEvent::Push(said) => {
-                target.away_since = None;
                 if matches!(said, PushState::Refused(_) | PushState::Failed(_)) {
                     offers.handle_out(&peer);
                 } else if !offers.is_up(&peer) {
                     offers.handle_up(now, peer, PieceSet::empty(self.manifest.piece_count()));
                 }
-                if said == PushState::Ready && self.barrier_open {
-                    target.send_command(Command::Install(self.job.id));
-                }
-                target.state = State::Reported(said);
+                self.targets.handle_state(peer, said);
             }
             SourceEvent::Has(ranges) => {
                 if !offers.is_up(&peer) {
@@ -353,41 +346,16 @@ impl Push {
                 ranges.into_iter().for_each(|(first, end)| offers.handle_has(now, &peer, first..end));
             }
             SourceEvent::Down => {
-                target.away_since.get_or_insert_with(Instant::now);
+                self.targets.handle_down(now, peer);
                 offers.handle_down(&peer);
             }
             SourceEvent::Misbehaved(reason) => {
-                target.state = State::Misbehaved(reason);
-                target.send_command(Command::Detach(self.job.id));
+                self.targets.handle_misbehaved(peer, reason);
                 offers.handle_out(&peer);
             }
             // A push fetches nothing, so it ignores these events.
             SourceEvent::Up(_) | SourceEvent::Block { .. } | SourceEvent::Ended(..) => {}
         }
-    }
-
-    /// Lets the targets install once enough of them have the package. Returns the result if the push has ended.
-    fn decide(&mut self) -> Option<Result<(), LibraryError>> {
-        let all = self.targets.len();
-        let count = |is: fn(&Target) -> bool| self.targets.values().filter(|target| is(target)).count();
-        let needed = self.activate_when.map_or(all, |percent| (all * usize::from(percent)).div_ceil(100).max(1));
-        let (with_us, done) = (count(Target::can_succeed), count(Target::is_done));
-        if self.activate_when.is_some() && !self.barrier_open {
-            if with_us < needed {
-                let text = format!("only {with_us} of {all} can have it, {needed} must: nobody installs it");
-                return Some(Err(self.failure_error(text)));
-            }
-            if count(Target::is_ready) >= needed {
-                self.barrier_open = true;
-                for target in self.targets.values().filter(|target| target.is_ready()) {
-                    target.send_command(Command::Install(self.job.id));
-                }
-            }
-        }
-        if with_us > done {
-            return None;
-        }
-        Some(if done >= needed { Ok(()) } else { Err(self.failure_error(format!("{done} of {all} have it"))) })
     }
 
     fn failure_error(&self, what: String) -> LibraryError {
@@ -406,7 +374,7 @@ impl Push {
             let name = target.label.clone().unwrap_or_else(|| peer.to_string());
             (!said.is_empty()).then(|| format!("{name}: {}", said.join(", and ")))
         });
-        let clauses: Vec<String> = pushed.into_iter().chain(remarks).collect();
+        let clauses: Vec<String> = pushed.into_iter().chain(remarks).chain(self.job.view().note).collect();
         if !clauses.is_empty() {
             self.job.note([some_of(&clauses, NAMED_MAX, "; ")]);
         }
@@ -419,7 +387,7 @@ impl Push {
             let peer = peer.to_string();
             format!("{}: {}", state.labels.get(&peer).or(target.label.as_ref()).unwrap_or(&peer), target.state_text())
         });
-        let unknown = self.unknown.iter().map(|choice| format!("{choice} is not known"));
+        let unknown = self.targets.unknown().iter().map(|choice| format!("{choice} is not known"));
         join_clauses(failed.chain(self.excused.iter().map(Absent::describe)).chain(unknown))
     }
 
@@ -427,7 +395,7 @@ impl Push {
         let state = lock(&self.shared.state);
         let offers = state.pushes.get(&self.manifest.id());
         let whole = self.manifest.bytes();
-        let view = |(peer, target): (&PeerId, &Target)| {
+        let view = |(peer, target): (&PeerId, &Recipient)| {
             let peer_id = peer.to_string();
             SourceView {
                 label: state.labels.get(&peer_id).or(target.label.as_ref()).cloned(),
@@ -448,7 +416,8 @@ impl Push {
             rate: 0.0,
             state: "lost".to_owned(),
         };
-        let targets: Vec<SourceView> = self.targets.iter().map(view).chain(self.unknown.iter().map(unknown)).collect();
+        let targets: Vec<SourceView> =
+            self.targets.iter().map(view).chain(self.targets.unknown().iter().map(unknown)).collect();
         drop(state);
         self.report_receivers(&targets);
         // While a round of a sending runs, targets that have dropped out do not count.

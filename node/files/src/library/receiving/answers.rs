@@ -6,9 +6,10 @@ use banyan_gossip::PeerId;
 use banyan_library::{
     attributes::Attributes,
     manifest::PackageId,
-    unstable::{Change, Changes, LINK_LIST_TOLD_BYTES_MAX, Question, Wishes},
+    transaction::Receipt,
+    unstable::{LINK_LIST_TOLD_BYTES_MAX, Mirror, Outcome, Question, SUMMARIES_MAX, Sender, Summary, Wishes},
 };
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{sleep, timeout};
 
 use crate::library::{
@@ -16,30 +17,13 @@ use crate::library::{
     held::Held,
     lock,
     placing::Paused,
-    root::{Content, now_ms},
+    root::{Content, Local, now_ms},
 };
 
 /// Delay before peers are asked again for the attributes of a resumed sending.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Timeout for the wishes and for an outcome.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// What a sending has done at one receiver.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(in crate::library) struct Outcome {
-    /// The serial of the sending.
-    pub(in crate::library) serial: u32,
-    pub(in crate::library) changes: Changes,
-    /// The absolute path of the file or folder.
-    pub(in crate::library) path: String,
-    /// The absolute path of the mirror's top.
-    pub(in crate::library) top: String,
-    /// How the program for arrivals has failed, while it is still owed.
-    pub(in crate::library) program_failure: Option<String>,
-    /// Of a dry run: the first of the paths that would change.
-    pub(in crate::library) listed: Vec<(Change, String)>,
-}
 
 impl Shared {
     /// The attributes for the `paused` download of a sending. If the node stopped before they were saved, waits for
@@ -100,17 +84,15 @@ impl Shared {
         ciborium::de::from_reader_with_recursion_limit(&bytes[..], 8).ok()
     }
 
-    /// The wishes for the sending `package`, with its serial: as its sender, or as a receiver of what was for all nodes.
-    pub(in crate::library) fn wishes_blob(&self, package: PackageId) -> Option<Vec<u8>> {
+    /// The wishes for the sending `package`, with its serial: as its sender, or as a receiver if it was meant for `peer` too.
+    pub(in crate::library) fn wishes_blob(&self, peer: &PeerId, package: PackageId) -> Option<Vec<u8>> {
         let sending = lock(&self.state).sendings.get(&package).cloned();
         if let Some(sending) = sending {
             return encode(&(sending.parcel.terms.serial, sending.parcel.wishes.clone().told(now_ms())));
         }
-        let Held::Complete { local, .. } = self.held(package).filter(Held::is_for_all)? else { return None };
+        let Held::Complete { local, .. } = self.held(package)? else { return None };
         let Content::Sent(mirror, _) = &local.content else { return None };
-        // Without the patterns, a peer would remove what the sender has left out. After this clock was set back, the
-        // sending would pass for the newest.
-        if mirror.wishes.name.is_empty() || mirror.begun_ms > now_ms() {
+        if !may_pass_on(mirror, peer) {
             return None;
         }
         let mut wishes = Wishes { begun_ms: Some(mirror.begun_ms), ..mirror.wishes.clone() };
@@ -120,11 +102,60 @@ impl Shared {
         encode(&(mirror.receipt.attributes.as_ref()?.terms()?.serial, wishes.told(now_ms())))
     }
 
+    /// The summaries of the sendings here that may be passed on to `peer`, the newest first.
+    pub(in crate::library) fn summaries_blob(&self, peer: &PeerId) -> Option<Vec<u8>> {
+        let mut summaries = Vec::new();
+        for local in self.sent_here() {
+            if let Content::Sent(mirror, _) = &local.content
+                && may_pass_on(mirror, peer)
+                && self.allow.permits(&local.entry())
+                && let Some(sender) = author_of(&mirror.receipt)
+                && let Some(terms) = mirror.receipt.attributes.as_ref().and_then(Attributes::terms)
+            {
+                summaries.push(Summary {
+                    package: local.package(),
+                    name: local.title.name.clone(),
+                    into: mirror.wishes.into.clone(),
+                    sender,
+                    serial: terms.serial,
+                    age_ms: now_ms().abs_diff(mirror.begun_ms),
+                    is_whole: local.intact_manifest().is_some(),
+                });
+            }
+        }
+        summaries.sort_by_key(|summary| summary.age_ms);
+        summaries.truncate(SUMMARIES_MAX);
+        encode(&summaries)
+    }
+
+    /// The mirrors of all libraries, as they were last scanned.
+    pub(super) fn sent_here(&self) -> Vec<Local> {
+        let mut sent = Vec::new();
+        for root in lock(&self.state).roots() {
+            sent.extend(root.packages().values().filter(|local| matches!(local.content, Content::Sent(..))).cloned());
+        }
+        sent
+    }
+
     /// What the sending `package` has done here.
     pub(in crate::library) fn outcome_blob(&self, package: PackageId) -> Option<Vec<u8>> {
         let job = lock(&self.state).jobs.last_on_package(package).cloned()?;
         encode(lock(&job.outcome).as_ref()?)
     }
+}
+
+/// Whether the sender of what `mirror` holds has meant `peer` too, and the record has all that `peer` needs.
+fn may_pass_on(mirror: &Mirror, peer: &PeerId) -> bool {
+    let is_for_all = mirror.receipt.attributes.as_ref().is_some_and(Attributes::is_for_all);
+    // Without the patterns, a peer would remove what the sender has left out. After this clock was set back, the
+    // sending would pass for the newest.
+    (is_for_all || mirror.wishes.meant.contains(peer)) && !mirror.wishes.name.is_empty() && mirror.begun_ms <= now_ms()
+}
+
+/// The id of the node that has made the sending with `receipt`.
+pub(super) fn author_of(receipt: &Receipt) -> Option<PeerId> {
+    let sender = Sender::of_version(&receipt.title.as_ref()?.version)?;
+    receipt.authors.iter().map(|author| author.peer).find(|peer| Sender::of_peer(*peer) == sender)
 }
 
 fn encode(answer: &impl Serialize) -> Option<Vec<u8>> {

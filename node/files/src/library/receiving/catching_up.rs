@@ -1,46 +1,66 @@
-//! Lets a machine that was off *catch up*: finds the newest sending of a name that any peer has, and fetches it from there.
+//! Lets a machine that was off *catch up*: asks its peers which sendings were meant for it, and fetches the newest from them.
+//!
+//! A node does that by itself for the folders that it has, and only from peers whose own sendings it would take.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use banyan_gossip::PeerId;
 use banyan_library::{
     attributes::Attributes,
-    catalog::{Holding, merged::ListedVersion},
     manifest::PackageId,
-    unstable::{Heading, Mirror, Question, Sender, Subject, Wishes},
+    sentinel::Title,
+    unstable::{Heading, Mirror, Question, SUMMARIES_MAX, Sender, Subject, Summary, Wishes},
 };
 use banyan_proto::views::library::JobView;
+use banyan_system::logging;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use super::site::{held_for, sender_of};
-use crate::library::{Kind, LibraryError, Shared, lock, root::now_ms};
+use super::site::{held_for, mirror_around, sender_of};
+use crate::library::{
+    Job, Kind, LibraryError, Root, Selector, Shared, lock,
+    operations::find,
+    root::{Content, now_ms},
+};
 
-/// Maximum number of sendings of one name that are compared: those that most peers have.
-const SENDINGS_MAX: usize = 16;
-/// Number of peers that are asked about each.
-const ASKED_MAX: usize = 3;
-/// The time that they have for it.
+/// Maximum number of peers that are asked for one command, or after one absence. Each needs a link.
+const PEERS_MAX: usize = 16;
+/// Number of holders that are asked for the wishes of a sending.
+const HOLDERS_MAX: usize = 3;
+/// The time that peers have to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of sendings that are caught up with at a time: half of the jobs that may run.
+const SENDINGS_MAX: usize = 32;
+/// The interval at which new peers are asked. A sender that still offers something comes first.
+const LOOK_INTERVAL: Duration = Duration::from_secs(3);
+/// A machine has slept if an interval takes this long. A sender gives a target up after the same time.
+const SLEPT_MS: i64 = 20_000;
 
-/// A sending that a peer has.
+/// A sending that peers have told of.
 #[derive(Debug)]
 pub(in crate::library) struct Candidate {
-    heading: Heading,
-    version: ListedVersion,
-    serial: u32,
-    /// They have a time.
-    wishes: Wishes,
-    /// Whether this node has an older sending in its place.
-    pub(in crate::library) is_update: bool,
+    summary: Summary,
+    /// When it began, by this node's clock.
+    begun_ms: i64,
+    /// The peers that have it whole.
+    holders: Vec<PeerId>,
 }
 
-/// What peers have under a name.
+/// The newest sendings that peers have for each place, and that this node would take from their senders.
 #[derive(Debug, Default)]
 pub(in crate::library) struct Sendings {
-    /// The newest of the sendings that this node should have.
-    pub(in crate::library) newest: Option<Candidate>,
-    /// Those that are known to be no newer than what is here.
+    /// Those for which this node has an older one, the newest first.
+    updates: Vec<Candidate>,
+    /// Those that it lacks within one of its mirrors.
+    parts: Vec<Candidate>,
+    /// Those that it lacks elsewhere.
+    lacking: Vec<Candidate>,
+    /// The ids of those that are no newer than what is here, or than another of them.
     pub(in crate::library) outdated: BTreeSet<PackageId>,
 }
 
@@ -48,89 +68,232 @@ impl Candidate {
     fn is_newer_than(&self, mirror: &Mirror) -> bool {
         let terms = mirror.receipt.attributes.as_ref().and_then(Attributes::terms);
         // A time that has not come yet says nothing: the clock was set back.
-        terms.is_none_or(|terms| terms.serial != self.serial)
-            && (self.wishes.begun_ms > Some(mirror.begun_ms) || mirror.begun_ms > now_ms())
+        mirror.receipt.manifest.id() != self.summary.package
+            && terms.is_none_or(|terms| terms.serial != self.summary.serial)
+            && (self.begun_ms > mirror.begun_ms || mirror.begun_ms > now_ms())
+    }
+
+    /// Whether it is called `name`, or was sent into a folder of that name.
+    fn concerns(&self, name: &str) -> bool {
+        self.summary.name == name || self.summary.into.iter().flat_map(|into| into.split('/')).any(|it| it == name)
+    }
+}
+
+impl Sendings {
+    /// Takes the sendings that bring what is here up to date.
+    pub(in crate::library) fn take_updates(&mut self) -> Vec<Candidate> {
+        self.updates.drain(..).chain(self.parts.drain(..)).collect()
+    }
+
+    /// Takes the newest sending called `name` that this node has no place for yet.
+    pub(in crate::library) fn take_lacking(&mut self, name: &str) -> Option<Candidate> {
+        self.lacking.drain(..).find(|candidate| candidate.summary.name == name)
     }
 }
 
 impl Shared {
-    /// Asks the peers about their sendings called `name`. The result is empty if an author shares a package of that name.
+    /// Asks peers about the sendings called `name`, and those into it. The result is empty if `name` means a package.
     pub(in crate::library) async fn look_for_newer(self: &Arc<Self>, name: &str) -> Sendings {
-        let mut sendings = Sendings::default();
-        let titles = lock(&self.state).titles();
-        let (mut elsewhere, mut is_here) = (Vec::new(), false);
-        for (sender, title) in titles.into_iter().filter(|(_, title)| title.name == name) {
-            let Some(sender) = sender else { return sendings };
-            for version in title.versions {
-                if version.here > Some(Holding::Partial) {
-                    is_here = true;
-                } else if !version.peers.is_empty() {
-                    elsewhere
-                        .push((Heading { name: name.to_owned(), sender: sender.clone(), is_dry_run: false }, version));
-                }
+        let mut peers: Vec<PeerId> = {
+            let state = lock(&self.state);
+            let mut titles = state.titles();
+            titles.retain(|(_, title)| title.name == name);
+            if titles.iter().any(|(sender, _)| sender.is_none())
+                || find(&state, &Selector::from(name), |_| true).is_ok_and(|found| found.name != name)
+            {
+                return Sendings::default();
             }
-        }
-        elsewhere.sort_by_key(|(_, version)| std::cmp::Reverse(version.peers.len()));
-        let asked = elsewhere.into_iter().take(SENDINGS_MAX).map(|(heading, version)| self.candidate(heading, version));
-        for mut candidate in join_all(asked).await.into_iter().flatten() {
-            let Ok(roots) = self.writable_roots() else { break };
-            let (name, into) = (name.to_owned(), candidate.wishes.into.clone());
-            match self.blocking(move || Ok(held_for(&roots, &name, into.as_deref()))).await.ok().flatten() {
-                Some((_, mirror)) if !candidate.is_newer_than(&mirror) => {
-                    sendings.outdated.insert(candidate.version.package);
-                    continue;
-                }
-                Some((_, mirror)) if self.may_update(&candidate, &mirror).await => candidate.is_update = true,
-                None if !is_here && self.is_accepted(&candidate).await => {}
-                Some(_) | None => continue,
-            }
-            if sendings.newest.as_ref().is_none_or(|newest| newest.wishes.begun_ms < candidate.wishes.begun_ms) {
-                sendings.newest = Some(candidate);
-            }
+            let mut peers: Vec<PeerId> = state.members.iter().copied().collect();
+            fastrand::shuffle(&mut peers);
+            // Catalogs list only what was sent to all. The holders of what is not here come first.
+            let listed = titles.iter().flat_map(|(_, title)| &title.versions).filter(|it| it.here.is_none());
+            let holders: BTreeSet<&PeerId> = listed.flat_map(|version| &version.peers).collect();
+            peers.sort_by_key(|peer| !holders.contains(peer));
+            peers
+        };
+        peers.truncate(PEERS_MAX);
+        let mut candidates = self.candidates(&peers).await;
+        candidates.retain(|candidate| candidate.concerns(name));
+        self.audit_sent(name).await;
+        let mut sendings = self.compare(candidates).await;
+        if self.sent_here().iter().any(|local| local.title.name == name) {
+            sendings.lacking.clear();
         }
         sendings
     }
 
-    /// Begins the job that fetches `newer`.
+    /// Until the node stops, updates its mirrors from the first peers that it meets after each absence.
+    pub(in crate::library) async fn catch_up_after_absences(self: Arc<Self>) {
+        let (mut asked, mut tried, mut back_ms) = (BTreeSet::new(), BTreeSet::new(), now_ms());
+        loop {
+            let before_ms = now_ms();
+            sleep(LOOK_INTERVAL).await;
+            let mut peers: Vec<PeerId> = lock(&self.state).members.iter().copied().collect();
+            if peers.is_empty() || now_ms() - before_ms > SLEPT_MS {
+                (asked, tried, back_ms) = (BTreeSet::new(), BTreeSet::new(), now_ms());
+                // The peer table of a machine that has just woken is stale.
+                continue;
+            }
+            peers.retain(|peer| !asked.contains(peer) && self.accept.permits(peer));
+            fastrand::shuffle(&mut peers);
+            peers.truncate(PEERS_MAX - asked.len());
+            if peers.is_empty() || !self.has_mirror_before(back_ms) {
+                continue;
+            }
+            asked.extend(peers.iter().copied());
+            let candidates = self.candidates(&peers).await;
+            let mut updates = self.compare(candidates).await.updates;
+            updates.retain(|it| !it.holders.is_empty() && !tried.contains(&it.summary.package));
+            for update in updates.into_iter().take(SENDINGS_MAX) {
+                tried.insert(update.summary.package);
+                if let Err(error) = self.catch_up(Kind::Update, vec![update]) {
+                    logging::info!(%error, "does not catch up with a sending");
+                }
+            }
+        }
+    }
+
+    /// Begins the jobs that fetch the `newer` sendings, the oldest first. Returns the last, which fails if any does.
     pub(in crate::library) fn catch_up(
         self: &Arc<Self>,
         kind: Kind,
-        newer: Candidate,
+        mut newer: Vec<Candidate>,
     ) -> Result<JobView, LibraryError> {
-        let subject = Subject::Sending(newer.heading);
-        let job = lock(&self.state).jobs.begin(kind, newer.version.package, subject, &self.port, None)?;
-        job.wishes.get_or_init(|| newer.wishes);
-        self.run_fetch(&job, false);
-        Ok(job.view())
-    }
-
-    /// The sending `version` with its wishes. `None` if its holders do not tell its age, as version 0.3.0 does not.
-    async fn candidate(self: &Arc<Self>, heading: Heading, version: ListedVersion) -> Option<Candidate> {
-        let mut peers = version.peers.clone();
-        fastrand::shuffle(&mut peers);
-        let question = Question::Wishes(version.package);
-        let ask = |peer: PeerId| timeout(TIMEOUT, self.ask::<(u32, Wishes)>(peer, question));
-        let mut answers: FuturesUnordered<_> = peers.into_iter().take(ASKED_MAX).map(ask).collect();
-        while let Some(answer) = answers.next().await {
-            if let Ok(Some((serial, told @ Wishes { age_ms: Some(_), .. }))) = answer {
-                let told = told.heard(now_ms());
-                // A peer passes on neither what the sender has allowed, nor another name than the user has asked for.
-                let wishes = Wishes { name: heading.name.clone(), adopt: false, overwrite: false, ..told };
-                return Some(Candidate { heading, version, serial, wishes, is_update: false });
+        newer.sort_by_key(|candidate| candidate.begun_ms);
+        let (mut jobs, mut joined, mut failure) = (Vec::new(), None, None);
+        let mut state = lock(&self.state);
+        for candidate in newer.into_iter().take(SENDINGS_MAX) {
+            let Summary { package, name, sender, .. } = candidate.summary.clone();
+            if let Some(job) = state.jobs.on_package(package) {
+                lock(&job.offered_by).extend(&candidate.holders);
+                joined = Some(job.view());
+                continue;
+            }
+            let subject = Subject::Sending(Heading { name, sender: Sender::of_peer(sender), is_dry_run: false });
+            match state.jobs.begin(kind, package, subject, &self.port, None) {
+                Ok(job) => {
+                    lock(&job.offered_by).extend(&candidate.holders);
+                    jobs.push((job, candidate));
+                }
+                Err(error) => failure = Some(error),
             }
         }
-        None
+        drop(state);
+        let Some(last) = jobs.last().map(|(job, _)| job.view()) else {
+            return joined.ok_or(failure.unwrap_or(LibraryError::Unavailable));
+        };
+        let (shared, last_id) = (Arc::clone(self), last.id);
+        self.spawn(async move {
+            for (job, candidate) in jobs {
+                let mut result = shared.fetch_missed(&job, candidate).await;
+                if let Err(error) = &result {
+                    logging::info!(job = job.id, name = job.name, %error, "cannot catch up with a sending");
+                    failure.get_or_insert_with(|| error.clone());
+                }
+                if job.id == last_id
+                    && let Some(error) = failure.take()
+                {
+                    result = Err(error);
+                }
+                job.end(result);
+                shared.news.send_replace(());
+            }
+        });
+        Ok(last)
     }
 
-    /// Whether the sender of `candidate` could have sent it here itself, or has sent what `mirror` holds.
-    async fn may_update(self: &Arc<Self>, candidate: &Candidate, mirror: &Mirror) -> bool {
-        sender_of(mirror).as_ref() == Some(&candidate.heading.sender) || self.is_accepted(candidate).await
+    /// Carries out the `job` for `candidate`, with the wishes that one of its holders tells.
+    async fn fetch_missed(self: &Arc<Self>, job: &Arc<Job>, candidate: Candidate) -> Result<(), LibraryError> {
+        let Candidate { summary: Summary { package, name, into, .. }, begun_ms, holders } = candidate;
+        let mut answers = FuturesUnordered::new();
+        for peer in holders.into_iter().take(HOLDERS_MAX) {
+            answers.push(timeout(TIMEOUT, self.ask::<(u32, Wishes)>(peer, Question::Wishes(package))));
+        }
+        let told = loop {
+            match answers.next().await {
+                Some(Ok(Some((_, told)))) => break told,
+                Some(_) => {}
+                None => return Err(LibraryError::NoSource(format!("an unchanged copy of the newest {name}"))),
+            }
+        };
+        drop(answers);
+        // A peer passes on neither what the sender has allowed, nor another place than it has told of.
+        let wishes =
+            Wishes { name, into, adopt: false, overwrite: false, begun_ms: Some(begun_ms), age_ms: None, ..told };
+        job.wishes.get_or_init(|| wishes);
+        self.fetch_or_repair(job, false).await
     }
 
-    /// Whether this library would take `candidate` from its sender.
-    async fn is_accepted(self: &Arc<Self>, candidate: &Candidate) -> bool {
-        let sender = &candidate.heading.sender;
-        let (authors, _) = self.ask_authors(candidate.version.package, &candidate.version.peers).await;
-        authors.iter().any(|author| Sender::of_peer(author.peer) == *sender && self.accept.permits(&author.peer))
+    /// What `peers` have that was meant for this node, the newest first. Those of version 0.3.0 or older tell nothing.
+    async fn candidates(self: &Arc<Self>, peers: &[PeerId]) -> Vec<Candidate> {
+        let ask = |peer: PeerId| async move {
+            let told = timeout(TIMEOUT, self.ask::<Vec<Summary>>(peer, Question::Sendings)).await;
+            (peer, now_ms(), told.ok().flatten().unwrap_or_default())
+        };
+        let mut found: BTreeMap<(PackageId, Option<String>), Candidate> = BTreeMap::new();
+        for (peer, heard_ms, summaries) in join_all(peers.iter().copied().map(ask)).await {
+            for summary in summaries.into_iter().take(SUMMARIES_MAX).filter(|it| Title::new(&it.name, "0").is_ok()) {
+                let begun_ms = heard_ms.saturating_sub_unsigned(summary.age_ms).max(0);
+                let first = Candidate { summary: summary.clone(), begun_ms, holders: Vec::new() };
+                let candidate = found.entry((summary.package, summary.into.clone())).or_insert(first);
+                if summary.is_whole {
+                    candidate.holders.push(peer);
+                }
+                // The same content may have been sent twice.
+                if begun_ms > candidate.begun_ms {
+                    (candidate.summary, candidate.begun_ms) = (summary, begun_ms);
+                }
+            }
+        }
+        let mut candidates: Vec<Candidate> = found.into_values().collect();
+        candidates.sort_by_key(|candidate| Reverse(candidate.begun_ms));
+        candidates
+    }
+
+    /// Compares `candidates`, of which the newest is the first, with the mirrors here.
+    async fn compare(self: &Arc<Self>, candidates: Vec<Candidate>) -> Sendings {
+        let shared = Arc::clone(self);
+        let compare = move || {
+            let roots = shared.writable_roots()?;
+            let (mut sendings, mut places) = (Sendings::default(), BTreeSet::new());
+            for candidate in candidates {
+                let Summary { package, name, into, sender, .. } = candidate.summary.clone();
+                let held = held_for(&roots, &name, into.as_deref()).map(|(_, mirror)| mirror);
+                let here = held.clone().or_else(|| mirror_around(&roots, into.as_deref()?));
+                let is_same_sender = held.as_deref().and_then(sender_of) == Some(Sender::of_peer(sender));
+                if !is_same_sender && !shared.accept.permits(&sender) {
+                    continue;
+                }
+                if !places.insert((name, into)) || here.as_ref().is_some_and(|here| !candidate.is_newer_than(here)) {
+                    sendings.outdated.insert(package);
+                } else if held.is_some() {
+                    sendings.updates.push(candidate);
+                } else if here.is_some() {
+                    sendings.parts.push(candidate);
+                } else {
+                    sendings.lacking.push(candidate);
+                }
+            }
+            Ok(sendings)
+        };
+        self.blocking(compare).await.unwrap_or_default()
+    }
+
+    /// Compares the mirrors called `name` with the disk, which the user may have changed a moment ago.
+    async fn audit_sent(self: &Arc<Self>, name: &str) {
+        for local in self.sent_here().into_iter().filter(|local| local.title.name == name) {
+            let Ok((root, top, _)) = self.find_local(local.package()) else { continue };
+            let audit = move |root: &Root| match root.mirror(&top) {
+                Some(mirror) => root.set_mirror(mirror, false).is_some(),
+                None => root.forget_if_gone(&top),
+            };
+            root.operate(self, audit).await;
+        }
+        self.refresh();
+    }
+
+    /// Whether a mirror here has had no sending since the Unix time `since_ms`.
+    fn has_mirror_before(&self, since_ms: i64) -> bool {
+        self.sent_here().iter().any(|it| matches!(&it.content, Content::Sent(mirror, _) if mirror.begun_ms < since_ms))
     }
 }

@@ -4,12 +4,12 @@ use std::{path::PathBuf, sync::Arc};
 
 use banyan_library::{
     transaction::{Listing, TransactionError},
-    unstable::{Applied, Changes, Effects, Made, Refusal, Removal, Survey, Unfetched, Update, Wishes},
+    unstable::{Applied, Changes, Effects, Made, Outcome, Refusal, Removal, Sequel, Survey, Unfetched, Update, Wishes},
 };
 use banyan_system::logging;
 use tokio::sync::OwnedMutexGuard;
 
-use super::{Attempt, Coming, Destination, Fetched, Outcome, Progress, SharedProgress, site::superseded};
+use super::{Coming, Destination, Fetched, Progress, SharedProgress, answers::author_of, site::superseded};
 use crate::library::{
     Job, LibraryError, Phase, Root, Shared,
     arrival::Debt,
@@ -20,9 +20,8 @@ use crate::library::{
 /// The end of a commit.
 enum Committed {
     All(Destination),
-    Part,
-    /// Nothing: the mirror has changed during the download.
-    Overtaken,
+    /// A part, or nothing if the mirror has changed during the download.
+    Less(Sequel),
 }
 
 /// Plans the update of the mirror at `to`. `None` if a file that the download has left out has changed. Blocks.
@@ -55,12 +54,10 @@ fn refused(refusal: Refusal, coming: &Coming) -> LibraryError {
     })
 }
 
-/// Remarks on removals that wait.
+/// Passes the remarks of `update` on to the sender.
 pub(super) fn remark_on(job: &Job, update: &Update) {
-    if update.postpones_removals() {
-        job.add_remark(
-            "what the source has lost stays until the paths that are left out arrive or are excluded".to_owned(),
-        );
+    for remark in update.remarks() {
+        job.add_remark(remark.clone());
     }
 }
 
@@ -139,7 +136,7 @@ impl Shared {
         (coming, planned): (Coming, Destination),
         unfetched: Unfetched,
         progress: &SharedProgress,
-    ) -> Result<Attempt, LibraryError> {
+    ) -> Result<Sequel, LibraryError> {
         let _turn = self.turn_for(job, (&planned.root, &planned.site.top)).await?;
         let (shared, job, progress) = (Arc::clone(self), Arc::clone(job), Arc::clone(progress));
         let root = Arc::clone(&planned.root);
@@ -151,11 +148,9 @@ impl Shared {
                 && let Some(update) = plan(&coming, &to, made, (&mut progress.survey, None), &keep_going)?
             {
                 let changes = root.library.clear_away(update, &unfetched)?;
-                progress.effects.add(Effects { changes, ..Effects::default() });
-                progress.has_cleared = true;
-                return Ok(Attempt::Partly);
+                return Ok(progress.reception.handle_cleared(changes));
             }
-            Ok(Attempt::Overtaken)
+            Ok(progress.reception.handle_overtaken())
         };
         root.operate(self, clear).await
     }
@@ -167,7 +162,7 @@ impl Shared {
         (coming, planned): (Coming, Destination),
         fetched: Fetched,
         progress: &SharedProgress,
-    ) -> Result<Attempt, LibraryError> {
+    ) -> Result<Sequel, LibraryError> {
         let turn = self.turn_for(job, (&planned.root, &planned.site.top)).await?;
         job.set_running(Phase::Committing);
         let (shared, running, known, so_far) =
@@ -176,14 +171,13 @@ impl Shared {
         let commit = move |_: &Root| shared.commit_download(&running, (known, &planned), fetched, &mut lock(&so_far));
         let to = match root.operate(self, commit).await? {
             Committed::All(to) => to,
-            Committed::Part => return Ok(Attempt::Partly),
-            Committed::Overtaken => return Ok(Attempt::Overtaken),
+            Committed::Less(sequel) => return Ok(sequel),
         };
         lock(&self.state).partials.remove(&job.package);
-        let effects = std::mem::take(&mut lock(progress).effects);
+        let effects = lock(progress).reception.take_effects();
         let Changes { added, changed, removed, .. } = effects.changes;
         job.note([format!("received {}: {added} added, {changed} changed, {removed} removed", job.name)]);
-        self.conclude(job, (&coming, &to), effects, turn).await.map(|()| Attempt::Done)
+        self.conclude(job, (&coming, &to), effects, turn).await.map(|()| Sequel::Done)
     }
 
     /// The part of [`Self::commit`] during which nothing else changes the root. Blocks.
@@ -197,41 +191,40 @@ impl Shared {
         if job.first_offer.get().is_some() {
             download.set_attributes(coming.attributes())?;
         }
-        let Some(to) = planned.chosen_again(&self.writable_roots()?, &coming)? else { return Ok(Committed::Overtaken) };
+        let Some(to) = planned.chosen_again(&self.writable_roots()?, &coming)? else {
+            return Ok(Committed::Less(progress.reception.handle_overtaken()));
+        };
         to.check_users_folder(&coming, &unfetched)?;
         let made = download.seal()?;
         let keep_going = || !job.cancel.is_cancelled() && !self.stop.is_cancelled();
         let coming = self.without_hidden_copies(coming, &to);
         let Some(update) = plan(&coming, &to, made, (&mut progress.survey, Some(&unfetched)), &keep_going)? else {
-            return Ok(Committed::Overtaken);
+            return Ok(Committed::Less(progress.reception.handle_overtaken()));
         };
         if !keep_going() {
             return Err(LibraryError::Cancelled);
         }
-        let is_last = unfetched.deferred.is_subset(&progress.tried);
+        let is_last = progress.reception.is_last(&unfetched);
         if is_last {
-            if update.changes().is_any() || progress.has_begun() || !to.has_had(&coming) {
+            if update.changes().is_any() || progress.reception.has_begun() || !to.has_had(&coming) {
                 self.owe_for(job, &coming, &to)?;
             }
             remark_on(job, &update);
         }
         to.root.forget_mirrors_in(update.record(), update.overlaps())?;
         let applied = match download.commit_update(update) {
-            Err(TransactionError::Incomplete(_)) => return Ok(Committed::Overtaken),
+            Err(TransactionError::Incomplete(_)) => return Ok(Committed::Less(progress.reception.handle_overtaken())),
             applied => applied?,
         };
-        progress.effects.add(record(&to.root, applied, unfetched.deferred.is_empty()));
+        let effects = record(&to.root, applied, unfetched.deferred.is_empty());
         if let Err(error) = to.root.save_purpose(&work, None) {
             logging::warn!(name = job.name, %error, "cannot note that a download has ended");
         }
-        if is_last {
-            return Ok(Committed::All(to));
-        }
-        let files = 0..coming.receipt.manifest.files().len();
-        progress.tried.extend(files.filter(|file| {
-            !unfetched.deferred.contains(file) && !unfetched.found.contains_key(file) && coming.is_from_source(*file)
-        }));
-        Ok(Committed::Part)
+        let files = (0..coming.receipt.manifest.files().len()).filter(|file| coming.is_from_source(*file));
+        Ok(match progress.reception.handle_committed(&unfetched, files, effects) {
+            Sequel::Done => Committed::All(to),
+            sequel => Committed::Less(sequel),
+        })
     }
 
     /// Lets a single file be replaced without an old copy if the inbox shares it. The user's changes stay there.
@@ -243,9 +236,10 @@ impl Shared {
         coming
     }
 
-    /// Records that the program for arrivals is owed for `coming`, if that was pushed. Blocks.
+    /// Records that the program for arrivals is owed for `coming`, if that was pushed or is caught up with. Blocks.
     fn owe_for(&self, job: &Job, coming: &Coming, to: &Destination) -> Result<(), LibraryError> {
-        match coming.pushed_by {
+        let missed = if job.wishes.get().is_some() { author_of(&coming.receipt) } else { None };
+        match coming.pushed_by.or(missed) {
             Some(sender) => self.owe(&to.root, Debt::new(job, &to.site.top, sender)),
             None => Ok(()),
         }

@@ -1,9 +1,9 @@
 //! A dry run: tells the sender what its sending would do here, and where it would be refused or fail.
 
-use banyan_library::unstable::{Effects, raw_names::shown};
+use banyan_library::unstable::{Effects, Outcome, raw_names::shown};
 
 use super::{
-    Coming, Destination, Leeway, Outcome, Progress,
+    Coming, Destination, Leeway, Progress,
     commit::{failure, plan, remark_on},
 };
 use crate::library::{Job, LibraryError, Shared};

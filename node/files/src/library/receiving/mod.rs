@@ -1,4 +1,5 @@
 //! The job that receives a sending: chooses its place, fetches the files that its mirror lacks, and commits the update.
+//! Its [`Reception`](banyan_library::unstable::Reception) decides on the order.
 
 mod answers;
 mod catching_up;
@@ -20,12 +21,11 @@ use banyan_library::{
     sentinel::{SENTINEL, Title},
     store::StoreError,
     transaction::{Receipt, TransactionError},
-    unstable::{LINK_LIST, Made, Mirror, Sender, Unfetched, Wishes},
+    unstable::{LINK_LIST, Made, Mirror, Opening, Sender, Sequel, Unfetched, Unfinished, Wishes, Work},
 };
 
-pub(super) use self::answers::Outcome;
 use self::{
-    preparing::{Leeway, Progress, Step},
+    preparing::{Leeway, Progress},
     site::Destination,
 };
 use super::{
@@ -37,9 +37,6 @@ use super::{
     reuse::{self, Places},
     root::{Content, Purpose, now_ms},
 };
-
-/// Maximum number of downloads for one commit. A further one is needed if a file that was in place changes meanwhile.
-const ATTEMPTS_MAX: usize = 3;
 
 /// A sending, as far as it is known before its pieces arrive.
 #[derive(Debug, Clone)]
@@ -61,15 +58,6 @@ struct Fetched {
 
 /// The progress of a sending, which its steps on blocking threads take turns with.
 type SharedProgress = Arc<Mutex<Progress>>;
-
-/// The end of one attempt.
-enum Attempt {
-    Done,
-    /// Room was short, and a part is done.
-    Partly,
-    /// The mirror has changed during the download.
-    Overtaken,
-}
 
 impl Coming {
     fn title(&self) -> &Title {
@@ -138,13 +126,11 @@ impl Shared {
             return Err(LibraryError::NotFound(text));
         }
         let progress = SharedProgress::default();
-        let mut attempts = 0;
-        while attempts < ATTEMPTS_MAX {
+        loop {
             match self.try_receive(job, &progress).await {
-                Ok(Attempt::Done) => return Ok(()),
-                // The removals come only once, and each instalment has files that none has had.
-                Ok(Attempt::Partly) => attempts = 0,
-                Ok(Attempt::Overtaken) => attempts += 1,
+                Ok(Sequel::Done) => return Ok(()),
+                Ok(Sequel::Again) => {}
+                Ok(Sequel::GiveUp) => break,
                 Err(error) => return self.clear_up(job, error).await,
             }
         }
@@ -171,7 +157,7 @@ impl Shared {
         Err(error)
     }
 
-    async fn try_receive(self: &Arc<Self>, job: &Arc<Job>, progress: &SharedProgress) -> Result<Attempt, LibraryError> {
+    async fn try_receive(self: &Arc<Self>, job: &Arc<Job>, progress: &SharedProgress) -> Result<Sequel, LibraryError> {
         let roots = self.writable_roots()?;
         let paused = self.paused_download(job, roots.clone()).await?;
         let (mut coming, liars) = self.learn(job, paused.as_ref()).await?;
@@ -188,20 +174,23 @@ impl Shared {
         let to = self.blocking(choose).await?;
         if is_dry_run {
             let (shared, job) = (Arc::clone(self), Arc::clone(job));
-            return self.blocking(move || shared.dry_run(&job, coming, &to)).await.map(|()| Attempt::Done);
+            return self.blocking(move || shared.dry_run(&job, coming, &to)).await.map(|()| Sequel::Done);
         }
-        let is_resumed = paused.as_ref().is_some_and(|paused| Arc::ptr_eq(&paused.root, &to.root));
-        let has_begun = lock(progress).has_begun();
-        match paused {
-            Some(paused) if !Arc::ptr_eq(&paused.root, &to.root) => self.abandon(&paused.root, paused.folder).await?,
-            Some(_) => {}
-            None if !has_begun && self.commit_shallow(job, &coming, &to).await? => return Ok(Attempt::Done),
-            None => {}
-        }
-        let unfetched = match self.next_step(job, (&coming, &to), progress, is_resumed).await? {
-            Step::ClearAway(unfetched) => return self.clear_away(job, (coming, to), unfetched, progress).await,
-            Step::Fetch(unfetched) => unfetched,
+        let download = match &paused {
+            None => Unfinished::Nowhere,
+            Some(paused) if Arc::ptr_eq(&paused.root, &to.root) => Unfinished::Here,
+            Some(_) => Unfinished::Elsewhere,
         };
+        let opening = lock(progress).reception.open(download);
+        match (opening, paused) {
+            (Opening::Abandon, Some(paused)) => self.abandon(&paused.root, paused.folder).await?,
+            (Opening::TouchUp, _) if self.commit_shallow(job, &coming, &to).await? => return Ok(Sequel::Done),
+            _ => {}
+        }
+        let (work, unfetched) = self.next_step(job, (&coming, &to), progress, download == Unfinished::Here).await?;
+        if work == Work::ClearAway {
+            return self.clear_away(job, (coming, to), unfetched, progress).await;
+        }
         let mut fetched = self.open_for_mirror(job, &mut coming, &to, unfetched).await?;
         if !fetched.download.have().is_full()
             && coming.pushed_by.is_none()
@@ -298,7 +287,7 @@ impl Shared {
         (coming, to): (&Coming, &Destination),
         progress: &SharedProgress,
         is_resumed: bool,
-    ) -> Result<Step, LibraryError> {
+    ) -> Result<(Work, Unfetched), LibraryError> {
         let (shared, job, progress) = (Arc::clone(self), Arc::clone(job), Arc::clone(progress));
         let (coming, to) = (coming.clone(), to.clone());
         self.blocking(move || {

@@ -1,11 +1,8 @@
-//! Decides what one attempt at a sending does, before anything is written: what is at hand, and what there is room for.
+//! Finds out what one attempt at a sending depends on, before anything is written: what is at hand, and what there is room for.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
-};
+use std::{collections::BTreeMap, path::Path};
 
-use banyan_library::unstable::{Effects, Gains, Need, Survey, Unfetched, Update, deferred};
+use banyan_library::unstable::{Demand, Gains, Need, Reception, Room, Survey, Unfetched, Update, Work};
 use banyan_system::platform::files::{free_bytes, identity};
 
 use super::{Coming, Destination, commit::plan};
@@ -20,21 +17,9 @@ const RECORDS_BYTES: (u64, u64, u64) = (64 * 1024, 768, 128);
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     pub(super) survey: Survey,
-    pub(super) effects: Effects,
-    /// Whether the removals have come first.
-    pub(super) has_cleared: bool,
-    /// The files that an instalment has had its turn with, by index. One that has failed is not tried again.
-    pub(super) tried: BTreeSet<usize>,
+    pub(super) reception: Reception,
     /// The room that each file takes, as far as that was worked out.
     needed_bytes: BTreeMap<usize, u64>,
-}
-
-/// The next step of a sending.
-pub(super) enum Step {
-    /// Carry out the removals, to make room. The files that have moved stay.
-    ClearAway(Unfetched),
-    /// Download and commit all files but these.
-    Fetch(Unfetched),
 }
 
 /// What the room for a download depends on, beside the disk.
@@ -49,18 +34,13 @@ pub(super) struct Leeway {
 }
 
 impl Progress {
-    /// Whether the sending has changed the mirror already.
-    pub(super) fn has_begun(&self) -> bool {
-        self.has_cleared || !self.tried.is_empty()
-    }
-
-    /// Chooses the next step for `coming` at `to`. Fails if the sending is refused, or cannot fit in any way. Blocks.
+    /// Chooses the work for `coming` at `to`, and the files that it leaves out. Fails if the sending is refused, or cannot fit in any way. Blocks.
     pub(super) fn next_step(
         &mut self,
         (coming, to): (&Coming, &Destination),
         leeway: Leeway,
         keep_going: &dyn Fn() -> bool,
-    ) -> Result<Step, LibraryError> {
+    ) -> Result<(Work, Unfetched), LibraryError> {
         let mut unfetched =
             to.root.library.files_at_hand(to.at(), &coming.receipt, &mut self.survey, &mut |_| keep_going())?;
         to.check_users_folder(coming, &unfetched)?;
@@ -69,50 +49,46 @@ impl Progress {
             Some(made) if !to.is_new() => plan(coming, to, made, (&mut self.survey, None), keep_going)?,
             _ => None,
         };
-        unfetched.deferred = self.tried.iter().copied().filter(|file| !unfetched.found.contains_key(file)).collect();
         let manifest = &coming.receipt.manifest;
         let files = manifest.files().len() as u64;
         let margin = RECORDS_BYTES.0 + RECORDS_BYTES.1 * files + RECORDS_BYTES.2 * u64::from(manifest.piece_count());
         let free = free_bytes(&to.root.path).unwrap_or(u64::MAX).saturating_add(leeway.paused_bytes);
         // The sender knows of the holes that are smaller than a piece too.
         let whole_bytes = coming.attributes().stored_bytes().unwrap_or(u64::MAX).min(manifest.bytes());
-        if whole_bytes + BLOCK_BYTES * files + margin <= free {
-            return Ok(Step::Fetch(unfetched));
+        let slack = BLOCK_BYTES * files;
+        let room = Room { free, margin, whole: whole_bytes, slack, is_resumed: leeway.is_resumed };
+        let work = self.reception.plan(&mut unfetched, room, |unfetched| {
+            // Room on another disk is of no use to the download.
+            let update = if is_on_disk_of(&to.root.path, &to.site.top) { update.as_ref() } else { None };
+            demand(coming, unfetched, update, &mut self.needed_bytes)
+        });
+        if let Work::NoRoom(needed, free) = work {
+            room::refuse(&to.root, manifest.id(), (needed, free), leeway.may_insist)?;
+            return Ok((Work::Fetch, unfetched));
         }
-
-        // Room on another disk is of no use to the download.
-        let update = update.filter(|_| is_on_disk_of(&to.root.path, &to.site.top));
-        let Gains { removed, replaced } = update.as_ref().map(|it| it.gains(&unfetched)).unwrap_or_default();
-        let needs = self.needs(coming, &unfetched, &replaced);
-        let needed: u64 = needs.iter().map(|need| need.bytes).sum();
-        if needed + margin <= free {
-            return Ok(Step::Fetch(unfetched));
-        }
-        let clears = !self.has_cleared && update.as_ref().is_some_and(Update::removes);
-        let room = if clears { free + removed } else { free };
-        match deferred(needs, room, margin) {
-            Some(_) if clears => return Ok(Step::ClearAway(unfetched)),
-            Some(later) => unfetched.deferred.extend(later),
-            None if whole_bytes <= free || leeway.is_resumed => {}
-            None => room::refuse(&to.root, manifest.id(), (needed, room), leeway.may_insist)?,
-        }
-        Ok(Step::Fetch(unfetched))
+        Ok((work, unfetched))
     }
+}
 
-    /// What it takes to put each of the sender's files in place that is to be downloaded.
-    fn needs(&mut self, coming: &Coming, unfetched: &Unfetched, replaced: &BTreeMap<usize, u64>) -> Vec<Need> {
-        let manifest = &coming.receipt.manifest;
-        let mut needs = Vec::new();
-        for file in (0..manifest.files().len()).filter(|file| coming.is_from_source(*file)) {
-            if unfetched.found.contains_key(&file) || unfetched.deferred.contains(&file) {
-                continue;
-            }
-            let bytes = *self.needed_bytes.entry(file).or_insert_with(|| room::written_bytes(manifest, file));
-            let frees = replaced.get(&file).copied().unwrap_or(0);
-            needs.push(Need { file, bytes: bytes.next_multiple_of(BLOCK_BYTES), frees });
+/// What it takes to put each of the sender's files in place that is to be downloaded, and what `update` frees.
+fn demand(
+    coming: &Coming,
+    unfetched: &Unfetched,
+    update: Option<&Update>,
+    needed_bytes: &mut BTreeMap<usize, u64>,
+) -> Demand {
+    let Gains { removed, replaced } = update.map(|it| it.gains(unfetched)).unwrap_or_default();
+    let manifest = &coming.receipt.manifest;
+    let mut needs = Vec::new();
+    for file in (0..manifest.files().len()).filter(|file| coming.is_from_source(*file)) {
+        if unfetched.found.contains_key(&file) || unfetched.deferred.contains(&file) {
+            continue;
         }
-        needs
+        let bytes = *needed_bytes.entry(file).or_insert_with(|| room::written_bytes(manifest, file));
+        let frees = replaced.get(&file).copied().unwrap_or(0);
+        needs.push(Need { file, bytes: bytes.next_multiple_of(BLOCK_BYTES), frees });
     }
+    Demand { needs, removed: update.is_some_and(Update::removes).then_some(removed) }
 }
 
 /// Whether `top` in the library at `root` is on the library's own disk. Blocks.

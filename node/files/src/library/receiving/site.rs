@@ -8,7 +8,7 @@ use banyan_library::{
     path::{OWN_PREFIX, PART_BYTES_MAX, PackagePath},
     sentinel::{SENTINEL, is_called},
     store::{Kind, Store, parts, path_of},
-    unstable::{Inner, Mirror, Sender, Site, Unfetched, fold},
+    unstable::{Inner, Mirror, SUPERSEDED, Sender, Site, Unfetched, fold},
 };
 use banyan_system::platform::files::canonical;
 
@@ -76,10 +76,11 @@ impl Destination {
     /// Fails if one of the inner mirrors at `tops` is something else from another sender.
     pub(super) fn check_parts(&self, coming: &Coming, tops: &[String]) -> Result<(), LibraryError> {
         for top in tops {
-            if coming.wishes().adopt || self.earlier.as_ref().is_some_and(|earlier| earlier.has(top)) {
+            let part = &self.inner[top];
+            let is_part = self.earlier.as_ref().is_some_and(|earlier| earlier.has(top)) || part.came_from(&self.site);
+            if coming.wishes().adopt || is_part {
                 continue;
             }
-            let part = &self.inner[top];
             let site = Site { top: part.site.top.clone(), inner: path_of(&self.site.inner, top) };
             if sender_of(part).as_ref() != Some(&coming.sender) && !part.is_akin(&site, &coming.receipt.manifest) {
                 return Err(Self { site, ..self.clone() }.stranger(coming));
@@ -89,7 +90,7 @@ impl Destination {
     }
 
     /// The place of a sending that this node's user has asked for: the mirror that holds it, or an older sending of it, or
-    /// else its name. A peer that passes it on cannot name a new folder.
+    /// else its name. A peer that passes it on can name a new folder only within a mirror.
     fn of_fetched(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
         for root in roots {
             if let Some(held) = root.all_mirrors().into_iter().find(|it| it.receipt.manifest == coming.receipt.manifest)
@@ -97,9 +98,11 @@ impl Destination {
                 return Ok(Self { site: held.site.clone(), ..Self::at_path(root, held.site.top.clone(), coming)? });
             }
         }
-        match held_for(roots, coming.name(), coming.wishes().into.as_deref()) {
-            Some((root, held)) => Self::at_path(&root, held.site.top.clone(), coming),
-            None => Self::by_name(roots, coming),
+        let into = coming.wishes().into.as_deref();
+        match (held_for(roots, coming.name(), into), into) {
+            (Some((root, held)), _) => Self::at_path(&root, held.site.top.clone(), coming),
+            (None, Some(into)) if mirror_around(roots, into).is_some() => Self::within(roots, into, coming),
+            (None, _) => Self::by_name(roots, coming),
         }
     }
 
@@ -158,7 +161,9 @@ impl Destination {
         let mut inner = coming.attributes().source_in_package(coming.name());
         // A single file has a folder of its own unless its sender names one. A folder stays where version 0.2.0 has put it.
         let is_put_into = coming.wishes().into.is_some()
-            && (coming.attributes().was_pushed() || earlier.as_ref().is_some_and(|it| !it.site.inner.is_empty()));
+            && (coming.attributes().was_pushed()
+                || top.contains('/')
+                || earlier.as_ref().is_some_and(|it| !it.site.inner.is_empty()));
         let has_own_folder = coming.attributes().is_single_file() && !is_put_into;
         if has_own_folder || earlier.as_ref().is_some_and(|earlier| earlier.is_nested_at(&inner)) {
             inner.clear();
@@ -195,7 +200,15 @@ impl Destination {
 /// The error for a sending that began before that of `newer`.
 pub(super) fn superseded(root: &Root, newer: &Mirror) -> LibraryError {
     let path = root.path.join(&newer.site.top);
-    LibraryError::Changed(format!("{} has been updated by a newer sending", path.display()))
+    let whose = sender_of(newer).map(|sender| format!(", {}", sender.version())).unwrap_or_default();
+    LibraryError::Changed(format!("{} {SUPERSEDED}{whose}", path.display()))
+}
+
+/// The innermost mirror that is the folder `into`, or holds it. Blocks.
+pub(super) fn mirror_around(roots: &[Arc<Root>], into: &str) -> Option<Arc<Mirror>> {
+    let (roots, folder) = resolve(roots, into).ok()?;
+    let inside = format!("{folder}/");
+    inside.rmatch_indices('/').find_map(|(at, _)| roots.iter().find_map(|root| root.mirror(&inside[..at])))
 }
 
 /// The mirror for sendings called `name` into the folder `into`: at that path, or where this node has fetched one. Blocks.

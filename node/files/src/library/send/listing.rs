@@ -174,6 +174,12 @@ impl Listing {
         u64::from_be_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
     }
 
+    /// The names in the path `into` that the source or a folder above it has too.
+    pub(super) fn folders_above_among(&self, into: &str) -> Vec<String> {
+        let names = into.split(std::path::is_separator);
+        names.filter(|name| self.source.iter().any(|above| above == *name)).map(str::to_owned).collect()
+    }
+
     /// The absolute path of the file with the index `file`.
     pub(super) fn path_of(&self, file: usize) -> PathBuf {
         let parts = self.files.get(file).into_iter().flat_map(|file| file.path.split_terminator('/'));

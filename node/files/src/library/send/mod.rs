@@ -1,6 +1,5 @@
 //! The sender's side of `banyan send`: makes a package of a file or folder where it lies, and begins to push it.
 
-mod audience;
 mod hashing;
 mod listing;
 mod parcel;
@@ -21,7 +20,7 @@ use std::{
 use banyan_gossip::PeerId;
 use banyan_library::{
     catalog::{Entry, Holding},
-    unstable::{Question, Removal, Sender, Subject, Terms, Wishes},
+    unstable::{Audience, Known, Names, Question, Removal, Sender, Standing, Subject, Terms, Wishes},
 };
 use banyan_proto::views::library::JobView;
 use banyan_system::logging;
@@ -34,7 +33,6 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::{
-    audience::{Audience, Known, Names, Standing},
     hashing::Hashes,
     parcel::{Parcel, ParcelFile},
     roster::Roster,
@@ -58,6 +56,8 @@ const MEETING_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for the question whether a node carries out link lists.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of nodes that can catch up with a sending that is not for all: as many as a sender remembers.
+const MEANT_MAX: usize = 1024;
 /// Maximum length of any time in an [`Order`].
 const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 
@@ -111,6 +111,11 @@ pub(super) struct Sending {
 }
 
 impl Sending {
+    /// Whether the time for the sending is up.
+    pub(super) fn is_late(&self) -> bool {
+        self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
+    }
+
     /// Whether this sending is for the same nodes and the same place as the `earlier` one of its name.
     fn repeats(&self, earlier: &Self) -> bool {
         self.audience == earlier.audience && self.parcel.wishes.into == earlier.parcel.wishes.into
@@ -135,6 +140,10 @@ impl Library {
         let known = shared.known_nodes().await?;
         let able = audience.select(&known).filter(|(.., standing)| *standing == Standing::Able);
         let able: Vec<PeerId> = able.map(|(peer, ..)| peer).collect();
+        if !audience.is_everybody() {
+            order.wishes.meant = audience.select(&known).map(|(peer, ..)| peer).take(MEANT_MAX).collect();
+        }
+        order.wishes.part_of = order.listing.folders_above_among(order.wishes.into.as_deref().unwrap_or_default());
         if order.can_copy_links && order.listing.has_links() && !shared.without_links(able.clone()).await.is_empty() {
             return Err(LibraryError::NoLinks);
         }
@@ -169,7 +178,7 @@ impl Library {
         let audience = Audience::new(choices);
         let unmatched = audience.unmatched(&gone);
         if !unmatched.is_empty() {
-            return Err(LibraryError::NotFound(format!("no node that is off is known as {}", unmatched.join(" or "))));
+            return Err(LibraryError::NoTarget(format!("no node that is off is known as {}", unmatched.join(" or "))));
         }
         let shared = Arc::clone(&self.shared);
         let retire = move || {
@@ -279,6 +288,7 @@ impl Shared {
         let subject = Subject::Sending(heading.clone());
         let data_dir = if heading.is_dry_run { None } else { self.data_dir.as_deref() };
         let files = data_dir.map(|dir| Saved::new(dir, &sending.parcel.listing().name));
+        let mut ended_offer = None;
         loop {
             {
                 let mut state = lock(&self.state);
@@ -290,15 +300,31 @@ impl Shared {
                 let earlier = state.sendings.values().find(|earlier| earlier.parcel.heading == *heading);
                 match (running, earlier) {
                     (Some(job), None) => job.cancel(),
-                    (Some(job), Some(earlier)) if sending.repeats(earlier) => job.cancel(),
+                    (Some(job), Some(earlier)) if sending.repeats(earlier) => {
+                        if earlier.offered_until.is_some() && sending.offered_until.is_none() {
+                            ended_offer = Some(job.id);
+                        }
+                        job.cancel();
+                    }
                     (Some(_), Some(earlier)) if earlier.offered_until.is_none() => {
-                        if sending.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                        if sending.is_late() {
                             let text = format!("the time was up while {} was being sent to others", title.name);
                             return Err(LibraryError::TimedOut(text));
                         }
                     }
-                    _ => {
+                    (Some(job), Some(_)) => {
+                        return Err(LibraryError::Busy(format!(
+                            "{0} is kept on offer for other nodes or another place by job {1}; `banyan library cancel {1}` ends that",
+                            title.name, job.id
+                        )));
+                    }
+                    (None, _) => {
                         let job = state.jobs.begin(Kind::Push, manifest.id(), subject, &self.port, None)?;
+                        if let Some(id) = ended_offer {
+                            job.note([format!(
+                                "this has ended the offer of job {id}: --keep-offering makes a new one"
+                            )]);
+                        }
                         state.sendings.insert(manifest.id(), Arc::clone(sending));
                         if let Some(waiting) = waiting {
                             state.resumable.remove(waiting.file());

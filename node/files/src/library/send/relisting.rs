@@ -18,9 +18,9 @@ impl Listing {
         let Some(links) = self.treatment else { return Ok(self.clone()) };
         let source = self.source.display();
         let again = Self::of(self.source.clone(), self.name.clone(), (links, excludes))
-            .map_err(|problems| LibraryError::Changed(format!("{source} can no longer be sent: {problems}")))?;
+            .map_err(|problems| LibraryError::BadSource(format!("{source} can no longer be sent: {problems}")))?;
         if again.file_count() == 0 && self.file_count() > 0 {
-            return Err(LibraryError::Changed(format!("{source} has no file any more")));
+            return Err(LibraryError::BadSource(format!("{source} has no file any more")));
         }
         let paths: BTreeSet<&str> = again.files.iter().map(|file| file.path.as_str()).collect();
         if *removal == Removal::Allowed && !self.files.iter().all(|file| paths.contains(file.path.as_str())) {

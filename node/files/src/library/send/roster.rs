@@ -10,9 +10,8 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
+use banyan_library::unstable::Names;
 use banyan_system::state_file::{Loss, StateFile};
-
-use super::audience::Names;
 
 const FILE: &str = "receivers";
 /// Bound of the file; enough for a full roster of rows of the largest size.

@@ -261,7 +261,15 @@ impl Store for SimStore {
             }
             Node::Dir { .. } => 0,
         };
-        Ok(Some(Status { found, mode: None, changed_ns, stored_bytes: found.size, is_linked: false, is_own: true }))
+        Ok(Some(Status {
+            found,
+            mode: None,
+            changed_ns,
+            stored_bytes: found.size,
+            is_linked: false,
+            is_own: true,
+            group: None,
+        }))
     }
 
     /// Never with a work folder, so that the crashes also meet the folders that are staged by way of their mirror.

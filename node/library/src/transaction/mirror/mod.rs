@@ -17,6 +17,7 @@ mod audit;
 mod effects;
 mod forecast;
 mod former;
+mod groups;
 mod kinship;
 mod moves;
 mod old_copies;

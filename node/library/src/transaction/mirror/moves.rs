@@ -71,7 +71,9 @@ impl<S: Store> Look<'_, S> {
                 continue;
             }
             // A disk without inode numbers has no hard links. Another name of the file must not get its new mode and date.
-            let Some(seen) = see(self.store, &place)?.filter(|it| it.found.inode != 0 && !it.is_linked) else {
+            // Another user's file could get neither.
+            let Some(seen) = see(self.store, &place)?.filter(|it| it.found.inode != 0 && !it.is_linked && it.is_own)
+            else {
                 continue;
             };
             let to = site.place(site.path(manifest.files()[file].path.as_str()).unwrap_or_default());

@@ -1,7 +1,8 @@
 //! Mirrors within mirrors. A path is on the record of the newest sending that has reached it.
 //!
 //! A sending into a *part* of a mirror starts from the outer record's entries there, and leaves a record of its own. The next
-//! sending of the whole takes that back. An inner mirror that the outer one never had, and does not reach, stays separate.
+//! sending of the whole takes that back. A part is what the whole has had, or what [came from](Wishes::part_of) a folder of its
+//! name. Any other inner mirror stays separate, unless the outer one reaches it.
 
 use std::{
     borrow::Cow,
@@ -38,6 +39,12 @@ impl Mirror {
         Some(Self { entries: entries.collect(), ..self.blank_at(site, self.receipt.clone()) })
     }
 
+    /// Whether this was sent from within a folder that has the name of the mirror at `whole`.
+    #[must_use]
+    pub fn came_from(&self, whole: &Site) -> bool {
+        self.wishes.part_of.contains(&whole.shown(""))
+    }
+
     /// A record without entries, of the same time and disk as this one.
     fn blank_at(&self, site: Site, receipt: Receipt) -> Self {
         Self {
@@ -64,7 +71,7 @@ pub(super) fn join<'a>(
     let mut joined = Joined { record: earlier.map(Cow::Borrowed), taken: Vec::new(), separate: BTreeSet::new() };
     // A mirror sorts before those within it.
     for (top, mirror) in inner {
-        let is_part = joined.record.as_ref().is_some_and(|record| record.has(top));
+        let is_part = joined.record.as_ref().is_some_and(|record| record.has(top)) || mirror.came_from(site);
         let is_folder = mirror.entries.get("").is_some_and(|entry| entry.item == Item::Folder);
         let is_lost = is_part && !is_spared(top, is_folder) && inner_mirror_of(&joined.separate, top).is_none();
         if !tree.reaches(top) && !is_lost {

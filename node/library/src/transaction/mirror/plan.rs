@@ -16,8 +16,9 @@ use super::{
 use crate::{
     attributes::is_private,
     changes::{Change, Changes, Item, Refusal},
+    repositories::is_status_cache,
     store::{Kind, Status, Store, parent},
-    transaction::modified_ns,
+    transaction::{Listing, modified_ns},
     unpack::UnpackError,
     wishes::Wishes,
 };
@@ -35,6 +36,8 @@ pub struct Update {
     overlaps: Vec<String>,
     /// The room that each file frees which is removed or replaced, by path.
     freed: BTreeMap<String, u64>,
+    /// What the sender should know, although nothing fails.
+    remarks: Vec<String>,
 }
 
 /// The room that an update frees, in bytes.
@@ -63,6 +66,9 @@ pub(super) struct Steps {
     pub(super) asides: BTreeMap<String, String>,
     /// What comes, each folder before its content.
     pub(super) puts: Vec<(String, Replaces)>,
+    /// The [group](super::groups) that each of the puts is to have. Plans of version 0.3.0 have none.
+    #[serde(default)]
+    pub(super) groups: Vec<Option<u32>>,
     /// The files that stay, and get another mode or date.
     pub(super) touched: Vec<String>,
     /// The rights for the top, which may be fewer than were sent.
@@ -130,10 +136,10 @@ impl Update {
         &self.overlaps
     }
 
-    /// Whether something that the source has lost stays for now, because what replaces it may have been left out.
+    /// What the sender should know of the update, although nothing fails.
     #[must_use]
-    pub const fn postpones_removals(&self) -> bool {
-        self.steps.postpones
+    pub fn remarks(&self) -> &[String] {
+        &self.remarks
     }
 
     /// Whether the update removes anything.
@@ -189,6 +195,8 @@ pub(super) struct Planner<'a, S> {
     pub(super) inner: &'a BTreeSet<String>,
     pub(super) entries: BTreeMap<String, Entry>,
     pub(super) steps: Steps,
+    /// The files that were sent, and stay because the sender now excludes them.
+    pub(super) excluded: Listing,
 }
 
 impl<S: Store> Library<S> {
@@ -230,6 +238,7 @@ impl<S: Store> Library<S> {
             seen: seen.filter_map(|(path, seen)| Some((*path, seen?))).collect(),
             inner: &separate,
             entries: BTreeMap::new(),
+            excluded: Listing::default(),
             steps: Steps {
                 has_markers: earlier.is_some_and(|mirror| mirror.is_former),
                 is_sentinel_edited: earlier.is_some_and(|mirror| mirror.is_former && mirror.made.sentinel.is_empty()),
@@ -246,7 +255,17 @@ impl<S: Store> Library<S> {
         let moves = planner.plan_moves(unfetched)?;
         planner.plan_openings();
         let freed = planner.freed();
-        let Planner { entries, steps, has_modes, .. } = planner;
+        let closed = planner.plan_groups();
+        let Planner { entries, steps, has_modes, excluded, .. } = planner;
+        let mut remarks = Vec::new();
+        if steps.postpones {
+            remarks.push(
+                "what the source has lost stays until the paths that are left out arrive or are excluded".to_owned(),
+            );
+        }
+        remarks.extend(excluded.after("without --delete-excluded it keeps what it got earlier:"));
+        remarks
+            .extend(closed.after("its node is not in the group of the folder or the old file, which so cannot read"));
         let lasting = wishes.lasting();
         let is_recorded = earlier.is_some_and(|earlier| {
             overlaps.is_empty()
@@ -263,7 +282,7 @@ impl<S: Store> Library<S> {
         let site = site.clone();
         let mirror =
             Mirror { site, receipt, wishes: lasting, begun_ms, made, entries, names, has_modes, is_former: false };
-        Ok(Ok(Update { mirror, tree, steps, is_recorded, moves, overlaps, freed }))
+        Ok(Ok(Update { mirror, tree, steps, is_recorded, moves, overlaps, freed, remarks }))
     }
 }
 
@@ -358,6 +377,7 @@ impl<S: Store> Planner<'_, S> {
                 continue;
             }
             if let Some(seen) = self.seen.get(name.as_str()).copied()
+                && self.look.can_have(&seen, tree.wanted[name].rights)
                 && self.look.holds(name, &seen, &tree.wanted[name].item)?
                 && (seen.found.inode == 0 || inodes.insert(Stamp::of(&seen)))
             {
@@ -445,7 +465,7 @@ impl<S: Store> Planner<'_, S> {
         if let Some(change) = change {
             self.count(change, path, &wanted.item);
         }
-        if self.wishes.overwrite && !is_folder && seen.is_some() {
+        if (self.wishes.overwrite || is_status_cache(path)) && !is_folder && seen.is_some() {
             replaces = Replaces::Any(before);
         }
         self.steps.puts.push((path.to_owned(), replaces));

@@ -27,6 +27,11 @@ impl<S: Store> Planner<'_, S> {
         let left_subfolder = self.left_subfolder(mirror, attributes);
         let is_other_source = left_subfolder.is_some();
         let source = left_subfolder.unwrap_or_else(|| attributes.source_in_package(&self.wishes.name));
+        // The sender is told once. Version 0.3.0 has recorded no patterns, and skipped paths are named anyway.
+        let is_newly_excluded = !is_repair
+            && !mirror.wishes.name.is_empty()
+            && mirror.wishes.excludes != self.wishes.excludes
+            && self.wishes.skipped.is_empty();
         let mut earlier = BTreeMap::new();
         let mut has_lost = false;
         for (path, entry) in &mirror.entries {
@@ -43,6 +48,9 @@ impl<S: Store> Planner<'_, S> {
             {
                 if self.seen.contains_key(path.as_str()) || self.is_hidden(path) {
                     self.entries.insert(path.clone(), entry.clone());
+                    if is_newly_excluded && !is_folder {
+                        self.excluded.push(path.clone());
+                    }
                 }
             } else {
                 let found = self.state_of_lost(path, entry, removal)?;

@@ -1,4 +1,6 @@
-//! The last stage of an update: gives files, links and folders their modes and dates, and notes the files' stamps.
+//! The last stage of an update: gives files, links and folders their groups, modes and dates, and notes the files' stamps.
+
+use std::collections::BTreeMap;
 
 use super::{
     Stamp,
@@ -33,12 +35,22 @@ impl<S: Store> Run<'_, S> {
                 self.tally.note(path, restored);
             }
         }
+        let groups: BTreeMap<&str, u32> =
+            steps.puts.iter().zip(&steps.groups).filter_map(|((path, _), group)| Some((&**path, (*group)?))).collect();
         let mut changed = Vec::new();
         for (path, seen) in paths.iter().zip(see_all(self.store, &self.mirror.site, &paths)?) {
             let wanted = &tree.wanted[*path];
             let rights = if path.is_empty() { steps.top_rights.unwrap_or(wanted.rights) } else { wanted.rights };
             match self.check(path, wanted, seen) {
                 Some(seen) => {
+                    if let Some(&group) = groups.get(*path)
+                        && seen.group != Some(group)
+                    {
+                        let place = self.mirror.site.place(path);
+                        self.store.set_group(&place, group);
+                        self.stirred.insert(seen.found.inode);
+                        changed.push((place, seen.found.kind));
+                    }
                     let set = self.set(path, (wanted, rights), seen, &mut changed);
                     self.tally.note(path, set);
                 }

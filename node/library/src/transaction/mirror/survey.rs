@@ -5,8 +5,12 @@ use std::{
     io,
 };
 
-use super::{Entry, Inner, Library, Mirror, Receipt, Site, Stamp, TransactionError, tree::below};
+use super::{
+    Entry, Inner, Library, Mirror, Receipt, Site, Stamp, TransactionError,
+    tree::{self, Rights, below},
+};
 use crate::{
+    attributes::Attributes,
     changes::Item,
     link_list::{LINKS_DIR, substitute},
     piece::Hash,
@@ -142,6 +146,13 @@ impl<S: Store> Look<'_, S> {
         }
     }
 
+    /// Whether the file `seen` has `rights`, or can be given them. Another user's copy is replaced if it lacks them.
+    pub(super) fn can_have(&self, seen: &Status, rights: Rights) -> bool {
+        seen.is_own
+            || self.earlier.is_none_or(|mirror| !mirror.has_modes)
+            || seen.mode.is_none_or(|mode| rights.applied_to(mode) == mode)
+    }
+
     /// Whether `seen`, which is at `path`, may be `item`, but cannot be read. The steps then go by the recorded stamp.
     pub(super) fn is_unreadable(&self, path: &str, seen: &Status, item: &Item) -> bool {
         check_readable(self.store, &self.site.place(path), seen, item).is_err()
@@ -217,11 +228,13 @@ impl<S: Store> Library<S> {
         }
         let seen = see_all(&self.store, site, &files.iter().map(|(_, path, _)| *path).collect::<Vec<_>>())?;
         let mut look = Look { store: &self.store, site, earlier, survey, progress };
+        let wanted = tree::files(receipt, receipt.attributes.as_ref().unwrap_or(&Attributes::default()));
         let mut in_place = BTreeMap::new();
         let mut inodes = BTreeSet::new();
         for ((index, path, item), seen) in files.into_iter().zip(seen) {
             // Two files of the sending must not stay one file here.
             if let Some(seen) = seen
+                && look.can_have(&seen, wanted[index].rights)
                 && look.holds(path, &seen, &item)?
                 && (seen.found.inode == 0 || inodes.insert(Stamp::of(&seen)))
             {

@@ -220,7 +220,7 @@ pub(super) fn build(site: &Site, receipt: &Receipt, made: &Made) -> Option<Tree>
 }
 
 /// The entry for each file of the manifest.
-fn files(receipt: &Receipt, attributes: &Attributes) -> Vec<Wanted> {
+pub(super) fn files(receipt: &Receipt, attributes: &Attributes) -> Vec<Wanted> {
     let private: BTreeMap<u32, u32> = attributes.private_files.iter().copied().collect();
     let mut exact = attributes.exact_modes();
     let mut files = Vec::new();

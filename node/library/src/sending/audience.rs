@@ -1,38 +1,45 @@
-//! The *audience* of a sending: the nodes that are meant, also those that are switched off. No IO.
+//! The *audience* of a sending: the nodes that are meant, also those that are switched off.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use banyan_gossip::PeerId;
-use banyan_library::unstable::Target;
 use serde::{Deserialize, Serialize};
+
+use crate::target::Target;
 
 /// The names that select a node, apart from its id.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::library) struct Names {
-    pub(in crate::library) label: Option<String>,
-    pub(in crate::library) tags: BTreeMap<String, String>,
-    pub(in crate::library) site: Option<String>,
+pub struct Names {
+    /// Its label.
+    pub label: Option<String>,
+    /// Its tags.
+    pub tags: BTreeMap<String, String>,
+    /// The name of its site.
+    pub site: Option<String>,
     /// Whether another node has had the same label at the same time, as cloned machines do.
-    pub(in crate::library) has_twin: bool,
+    pub has_twin: bool,
     /// Whether the node is on the roster.
     #[serde(skip)]
-    pub(in crate::library) has_taken: bool,
+    pub has_taken: bool,
     /// Whether it had no library when it was last heard of.
     #[serde(skip)]
-    pub(in crate::library) lacks_library: bool,
+    pub lacks_library: bool,
 }
 
 /// Whether a node can be sent something now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::library) enum Standing {
+pub enum Standing {
+    /// It is on, and has a library.
     Able,
+    /// It is on, and has none.
     NoLibrary,
+    /// It is off, or out of reach.
     Gone,
 }
 
 /// The nodes that this one knows or remembers.
-pub(in crate::library) type Known = BTreeMap<PeerId, (Names, Standing)>;
+pub type Known = BTreeMap<PeerId, (Names, Standing)>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Choice {
@@ -42,7 +49,7 @@ enum Choice {
 
 /// The nodes that any of several choices selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::library) struct Audience(Vec<Choice>);
+pub struct Audience(Vec<Choice>);
 
 impl Choice {
     fn matches(&self, peer: &PeerId, names: &Names) -> bool {
@@ -91,7 +98,7 @@ impl Choice {
 
 impl Audience {
     /// Parses choices: `all`, a label or a pattern, `label=GLOB`, `tag:KEY`, `tag:KEY=VALUE`, `site=NAME` or a peer id.
-    pub(super) fn new(choices: &[String]) -> Self {
+    pub fn new(choices: &[String]) -> Self {
         let choice = |text: &String| match (text.strip_prefix("site="), text.parse()) {
             (Some(site), _) => Choice::Site(site.to_owned()),
             (None, Ok(target)) => Choice::Nodes(target),
@@ -99,21 +106,19 @@ impl Audience {
         Self(choices.iter().map(choice).collect())
     }
 
-    pub(super) fn is_everybody(&self) -> bool {
+    /// Whether `all` is among the choices.
+    pub fn is_everybody(&self) -> bool {
         self.0.contains(&Choice::Nodes(Target::All))
     }
 
     /// Whether each choice names a single node.
-    pub(in crate::library) fn is_closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.0.iter().all(Choice::is_one_node)
     }
 
     /// The `known` nodes that are meant. A node that is gone is not meant by its label if a live one has that label:
     /// the machine was set up anew. That does not hold for twins.
-    pub(in crate::library) fn select<'a>(
-        &'a self,
-        known: &'a Known,
-    ) -> impl Iterator<Item = (PeerId, &'a Names, Standing)> {
+    pub fn select<'a>(&'a self, known: &'a Known) -> impl Iterator<Item = (PeerId, &'a Names, Standing)> {
         let live = known.values().filter(|(_, standing)| *standing != Standing::Gone);
         let live: BTreeSet<&String> = live.filter_map(|(names, _)| names.label.as_ref()).collect();
         let chosen: BTreeSet<PeerId> = self.0.iter().flat_map(|choice| choice.selects(known)).collect();
@@ -129,7 +134,7 @@ impl Audience {
     }
 
     /// The choices that select none of the `known` nodes, as the user would write them.
-    pub(in crate::library) fn unmatched(&self, known: &Known) -> Vec<String> {
+    pub fn unmatched(&self, known: &Known) -> Vec<String> {
         let is_unmatched = |choice: &&Choice| choice.selects(known).is_empty();
         let text = |choice: &Choice| match choice {
             Choice::Nodes(Target::Label(label)) => label.clone(),

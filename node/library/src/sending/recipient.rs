@@ -1,39 +1,59 @@
-//! One target of a push, and how far it has come.
+//! A *recipient*: one target of a push, and how far it has come.
 
 use std::time::Instant;
 
-use banyan_library::{
-    unstable::{Place, REFUSAL_PREFIX},
+use serde::{Deserialize, Serialize};
+
+use super::audience::Standing;
+use crate::{
+    changes::{Change, Changes, REFUSAL_PREFIX},
+    question::Place,
     wire::PushState,
 };
-use tokio::sync::mpsc;
 
-use crate::library::{
-    pushed::NO_LIBRARY,
-    receiving::Outcome,
-    source::Command,
-    targets::{Absence, Absent},
-};
+/// The reason for which a node without a library refuses.
+pub const NO_LIBRARY: &str = "it has no library";
+/// The words in the reason of a receiver whose folder a later sending has reached.
+pub const SUPERSEDED: &str = "has been updated by a newer sending";
 
+/// A target of a push. Only its [`Roll`](super::roll::Roll) changes its state.
 #[derive(Debug)]
-pub(super) struct Target {
-    /// `None` unless the target takes part in the present round.
-    pub(super) commands: Option<mpsc::Sender<Command>>,
+pub struct Recipient {
     pub(super) state: State,
-    /// Since when there has been no stream to the target; `None` while it is connected.
+    /// Whether the target has an offer of the present round.
+    pub(super) is_attached: bool,
+    /// Since when a round has had no stream to the target.
     pub(super) away_since: Option<Instant>,
     /// The target's label, for the time when it is not in the peer table.
-    pub(super) label: Option<String>,
+    pub label: Option<String>,
     /// The bytes that the target had at the end of its round.
-    pub(super) bytes: u64,
+    pub bytes: u64,
     /// The path at which the target stored the package.
-    pub(super) place: Option<Place>,
+    pub place: Option<Place>,
     /// The target's remark on files that had to make way.
-    pub(super) remark: Option<String>,
+    pub remark: Option<String>,
     /// What a sending has done at the target, if the target has told it.
-    pub(super) outcome: Option<Outcome>,
+    pub outcome: Option<Outcome>,
     /// Set if the target of a sending cannot guard its files: what the user has to know of that.
-    pub(super) caveat: Option<&'static str>,
+    pub caveat: Option<&'static str>,
+}
+
+/// What a sending has done at one receiver.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Outcome {
+    /// The serial of the sending.
+    pub serial: u32,
+    /// The counts.
+    pub changes: Changes,
+    /// The absolute path of the file or folder.
+    pub path: String,
+    /// The absolute path of the mirror's top.
+    pub top: String,
+    /// How the program for arrivals has failed, while it is still owed.
+    pub program_failure: Option<String>,
+    /// Of a dry run: the first of the paths that would change.
+    pub listed: Vec<(Change, String)>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,18 +64,17 @@ pub(super) enum State {
     Misbehaved(String),
 }
 
-impl State {
-    pub(super) fn no_library() -> Self {
-        Self::Reported(PushState::Refused(NO_LIBRARY.to_owned()))
-    }
-}
-
-impl Target {
-    pub(super) fn new(state: State, label: Option<String>) -> Self {
+impl Recipient {
+    pub(super) fn new(standing: Standing, label: Option<String>) -> Self {
+        let state = match standing {
+            Standing::Able => State::Offered,
+            Standing::NoLibrary => State::Reported(PushState::Refused(NO_LIBRARY.to_owned())),
+            Standing::Gone => State::Lost,
+        };
         Self {
-            commands: None,
             state,
-            away_since: Some(Instant::now()),
+            is_attached: false,
+            away_since: None,
             label,
             bytes: 0,
             place: None,
@@ -65,45 +84,53 @@ impl Target {
         }
     }
 
-    pub(super) fn absent(Absent { label, why, .. }: Absent) -> Self {
-        Self::new(if why == Absence::NoLibrary { State::no_library() } else { State::Lost }, label)
-    }
-
     /// Whether the target has the package or is still expected to get it.
-    pub(super) const fn can_succeed(&self) -> bool {
+    pub const fn can_succeed(&self) -> bool {
         matches!(self.state, State::Offered | State::Reported(PushState::Fetching | PushState::Ready | PushState::Done))
     }
 
     /// Whether the target is still expected to get the package.
-    pub(super) const fn is_pending(&self) -> bool {
+    pub const fn is_pending(&self) -> bool {
         self.can_succeed() && !self.is_done()
     }
 
     /// Whether the target could not be asked, or was lost on the way.
-    pub(super) fn is_absent(&self) -> bool {
-        self.state == State::Lost || self.state == State::no_library()
+    pub fn is_absent(&self) -> bool {
+        self.state == State::Lost || self.lacks_library()
     }
 
-    pub(super) const fn has_refused(&self) -> bool {
+    pub(super) fn lacks_library(&self) -> bool {
+        matches!(&self.state, State::Reported(PushState::Refused(reason)) if reason == NO_LIBRARY)
+    }
+
+    /// Whether a later sending has reached the target first.
+    pub(super) fn is_superseded(&self) -> bool {
+        matches!(&self.state, State::Reported(PushState::Failed(reason)) if reason.contains(SUPERSEDED))
+    }
+
+    /// Whether the target takes nothing from this node.
+    pub const fn has_refused(&self) -> bool {
         matches!(self.state, State::Reported(PushState::Refused(_)))
     }
 
     /// Whether a sending was refused because of what it would remove. That travels as a failure: the target takes other
     /// things, and older senders would advise `--library-accept`.
-    pub(super) fn needs_delete(&self) -> bool {
+    pub fn needs_delete(&self) -> bool {
         matches!(&self.state, State::Reported(PushState::Failed(reason)) if reason.starts_with(REFUSAL_PREFIX))
     }
 
-    pub(super) const fn is_done(&self) -> bool {
+    /// Whether the package is in place there.
+    pub const fn is_done(&self) -> bool {
         matches!(self.state, State::Reported(PushState::Done))
     }
 
-    pub(super) const fn is_ready(&self) -> bool {
+    /// Whether the target has all pieces.
+    pub const fn is_ready(&self) -> bool {
         matches!(self.state, State::Reported(PushState::Ready | PushState::Done))
     }
 
     /// The target's state as one word.
-    pub(super) fn state_word(&self) -> &'static str {
+    pub fn state_word(&self) -> &'static str {
         match &self.state {
             State::Offered | State::Reported(PushState::Fetching | PushState::Ready) => "pending",
             State::Reported(PushState::Done) => "done",
@@ -115,7 +142,7 @@ impl Target {
     }
 
     /// The reason of a refusal or a failure.
-    pub(super) fn reason(&self) -> Option<&String> {
+    pub fn reason(&self) -> Option<&String> {
         match &self.state {
             State::Reported(PushState::Refused(reason) | PushState::Failed(reason)) | State::Misbehaved(reason) => {
                 Some(reason)
@@ -125,7 +152,7 @@ impl Target {
     }
 
     /// The path at the target of what was sent, which lies at `inner` in its package.
-    pub(super) fn path(&self, inner: &str) -> Option<String> {
+    pub fn path(&self, inner: &str) -> Option<String> {
         if let Some(outcome) = &self.outcome {
             return Some(outcome.path.clone());
         }
@@ -138,7 +165,8 @@ impl Target {
         Some(inner.split_terminator('/').fold(place.to_owned(), |path, name| path + separator + name))
     }
 
-    pub(super) fn state_text(&self) -> String {
+    /// The target's state, with its reason or its path.
+    pub fn state_text(&self) -> String {
         match &self.state {
             State::Offered => "asked".to_owned(),
             State::Reported(PushState::Fetching) => "fetching".to_owned(),
@@ -153,13 +181,6 @@ impl Target {
             State::Reported(PushState::Failed(reason)) => format!("failed: {reason}"),
             State::Lost => "lost".to_owned(),
             State::Misbehaved(reason) => format!("quarantined: {reason}"),
-        }
-    }
-
-    pub(super) fn send_command(&self, command: Command) {
-        if let Some(commands) = &self.commands {
-            // A failed send means that the target is unreachable.
-            let _ = commands.try_send(command);
         }
     }
 }

@@ -1,0 +1,17 @@
+//! The *bookkeeping* of version control within a folder that is sent, such as `.git`.
+//!
+//! It travels like any other file. But its tool adds, packs and removes files there at will, and all repositories have
+//! some in common. So it is no evidence of what a source is, or has lost.
+
+/// The folders in which Git, Mercurial, Subversion, Jujutsu and Bazaar keep their records.
+const FOLDERS: [&str; 5] = [".git", ".hg", ".svn", ".jj", ".bzr"];
+
+/// Whether `path` is such a folder, or lies in one.
+pub(crate) fn is_bookkeeping(path: &str) -> bool {
+    path.split('/').any(|name| FOLDERS.contains(&name))
+}
+
+/// Whether `path` is the cache of a working tree's state, which even `git status` rewrites. A branch may have such a name.
+pub(crate) fn is_status_cache(path: &str) -> bool {
+    (path.ends_with("/index") || path.ends_with("/dirstate")) && is_bookkeeping(path) && !path.contains("/refs/")
+}

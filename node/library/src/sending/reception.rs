@@ -1,0 +1,173 @@
+//! The receiver of a sending. It goes in *attempts*: each looks at the mirror, and then removes, or fetches and commits.
+//! There are further attempts where room is short, and if the mirror changes under one.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    changes::Changes,
+    instalments::{Need, deferred},
+    transaction::mirror::{Effects, Unfetched},
+};
+
+/// Maximum number of downloads for one commit. A further one is needed if a file that was in place changes meanwhile.
+pub(super) const ATTEMPTS_MAX: usize = 3;
+
+/// Decides what a receiver does next. An attempt is [`open`](Self::open), [`plan`](Self::plan), and the `handle_*` method
+/// for its end. Nothing of this is saved: after a restart the mirror shows what is done.
+#[derive(Debug, Default)]
+pub struct Reception {
+    /// The attempts in a row that were overtaken.
+    overtaken: usize,
+    /// Whether the removals have come first.
+    has_cleared: bool,
+    /// The files that an instalment has had its turn with, by index. One that has failed is not tried again.
+    tried: BTreeSet<usize>,
+    effects: Effects,
+}
+
+/// Where an unfinished download of the sending lies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unfinished {
+    /// There is none.
+    Nowhere,
+    /// In the library to which the sending goes.
+    Here,
+    /// In another one.
+    Elsewhere,
+}
+
+/// What comes before the plan of an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Opening {
+    /// Nothing.
+    Plan,
+    /// Delete the unfinished download.
+    Abandon,
+    /// End the sending if the mirror lacks at most its modes and dates.
+    TouchUp,
+}
+
+/// The room for a sending, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct Room {
+    /// What the disk has free, with what an unfinished download would reuse or free.
+    pub free: u64,
+    /// What the records of an update take.
+    pub margin: u64,
+    /// The content of all files.
+    pub whole: u64,
+    /// The most that the ends of their last blocks take.
+    pub slack: u64,
+    /// Whether a download of this very sending is under way, and so has passed the check before.
+    pub is_resumed: bool,
+}
+
+/// What an update takes and frees.
+#[derive(Debug)]
+pub struct Demand {
+    /// Each file that is to be fetched.
+    pub needs: Vec<Need>,
+    /// The bytes that its removals free; `None` if it has none.
+    pub removed: Option<u64>,
+}
+
+/// The work of an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Work {
+    /// Carry out the removals, to make room.
+    ClearAway,
+    /// Download and commit all files but the unfetched ones.
+    Fetch,
+    /// None: the files fit in no order. (bytes that are needed, bytes of room)
+    NoRoom(u64, u64),
+}
+
+/// What follows an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sequel {
+    /// Nothing: the sending is in place.
+    Done,
+    /// Another attempt.
+    Again,
+    /// Failure: the mirror keeps changing.
+    GiveUp,
+}
+
+impl Reception {
+    /// Whether the sending has changed the mirror already.
+    pub fn has_begun(&self) -> bool {
+        self.has_cleared || !self.tried.is_empty()
+    }
+
+    /// Begins an attempt.
+    pub fn open(&self, download: Unfinished) -> Opening {
+        match download {
+            Unfinished::Elsewhere => Opening::Abandon,
+            Unfinished::Nowhere if !self.has_begun() => Opening::TouchUp,
+            Unfinished::Nowhere | Unfinished::Here => Opening::Plan,
+        }
+    }
+
+    /// Chooses the work of the attempt, and the files that it defers. `unfetched` has those that are at hand. `demand` is
+    /// costly, and is called only if room may be short.
+    pub fn plan(&self, unfetched: &mut Unfetched, room: Room, demand: impl FnOnce(&Unfetched) -> Demand) -> Work {
+        unfetched.deferred = self.tried.iter().copied().filter(|file| !unfetched.found.contains_key(file)).collect();
+        if room.whole + room.slack + room.margin <= room.free {
+            return Work::Fetch;
+        }
+        let Demand { needs, removed } = demand(unfetched);
+        let needed: u64 = needs.iter().map(|need| need.bytes).sum();
+        if needed + room.margin <= room.free {
+            return Work::Fetch;
+        }
+        let removed = if self.has_cleared { None } else { removed };
+        let free = room.free + removed.unwrap_or(0);
+        match deferred(needs, free, room.margin) {
+            Some(_) if removed.is_some() => return Work::ClearAway,
+            Some(later) => unfetched.deferred.extend(later),
+            None if room.whole <= room.free || room.is_resumed => {}
+            None => return Work::NoRoom(needed, free),
+        }
+        Work::Fetch
+    }
+
+    /// Whether the commit of a download without the `unfetched` files is the last.
+    pub fn is_last(&self, unfetched: &Unfetched) -> bool {
+        unfetched.deferred.is_subset(&self.tried)
+    }
+
+    /// The removals have come first, with these `changes`.
+    pub fn handle_cleared(&mut self, changes: Changes) -> Sequel {
+        self.effects.add(Effects { changes, ..Effects::default() });
+        (self.has_cleared, self.overtaken) = (true, 0);
+        Sequel::Again
+    }
+
+    /// A download is committed, with these `effects`. It had the source's `files` but the `unfetched` ones.
+    pub fn handle_committed(
+        &mut self,
+        unfetched: &Unfetched,
+        files: impl Iterator<Item = usize>,
+        effects: Effects,
+    ) -> Sequel {
+        self.effects.add(effects);
+        if self.is_last(unfetched) {
+            return Sequel::Done;
+        }
+        // Each instalment has files that none has had, so they come to an end.
+        self.tried.extend(files.filter(|it| !unfetched.deferred.contains(it) && !unfetched.found.contains_key(it)));
+        self.overtaken = 0;
+        Sequel::Again
+    }
+
+    /// The mirror has changed since the plan, and the attempt has done nothing.
+    pub const fn handle_overtaken(&mut self) -> Sequel {
+        self.overtaken += 1;
+        if self.overtaken < ATTEMPTS_MAX { Sequel::Again } else { Sequel::GiveUp }
+    }
+
+    /// Takes what all attempts have done.
+    pub fn take_effects(&mut self) -> Effects {
+        std::mem::take(&mut self.effects)
+    }
+}

@@ -1,0 +1,251 @@
+//! The *roll* of a push: its targets, what each has said, and when a *round* with them has ended.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Deref,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+
+use super::{
+    audience::Standing,
+    recipient::{Recipient, State},
+};
+use crate::wire::PushState;
+
+/// Maximum number of targets of one round; each needs a link.
+pub const TARGETS_MAX: usize = 256;
+/// A target that is unreachable for this long counts as lost.
+pub(super) const LOST_AFTER: Duration = Duration::from_secs(20);
+
+/// The targets of a push, which it reads like a map.
+///
+/// A round is [`begin_round`](Self::begin_round), then the `handle_*` methods until [`decide`](Self::decide) has a result,
+/// and then [`end_round`](Self::end_round). After each of these, [`poll_signal`](Self::poll_signal) has what to tell the targets.
+#[derive(Debug, Default)]
+pub struct Roll {
+    pub(super) recipients: BTreeMap<PeerId, Recipient>,
+    /// The choices of a sending that select no known node. They count as failures.
+    pub(super) unknown: Vec<String>,
+    /// The percentage of targets that must have the package before any installs it; `None`: no installation.
+    activate_when: Option<u8>,
+    /// Whether enough targets have the package; from then on each target installs it as soon as it is ready.
+    is_barrier_open: bool,
+    signals: VecDeque<(PeerId, Signal)>,
+}
+
+/// What a target is told about its offer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Signal {
+    /// It may install the package.
+    Install,
+    /// It is to stop fetching.
+    Withdraw,
+    /// The offer has ended.
+    Detach,
+}
+
+/// The targets to ask after a round.
+#[derive(Debug, Default)]
+pub struct Respondents {
+    /// Those that have got the package, and know its path.
+    pub served: Vec<PeerId>,
+    /// Those that know what a sending has changed.
+    pub answered: Vec<PeerId>,
+}
+
+impl Deref for Roll {
+    type Target = BTreeMap<PeerId, Recipient>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.recipients
+    }
+}
+
+impl Roll {
+    /// An empty roll. With `activate_when`, the targets install the package once this percentage of them has it.
+    pub fn new(activate_when: Option<u8>) -> Self {
+        Self { activate_when, ..Self::default() }
+    }
+
+    /// Adds a target, or begins anew with it.
+    pub fn add(&mut self, peer: PeerId, standing: Standing, label: Option<String>) {
+        self.recipients.insert(peer, Recipient::new(standing, label));
+    }
+
+    /// Adds a target that has got the package before a restart.
+    pub fn add_done(&mut self, peer: PeerId) {
+        let state = State::Reported(PushState::Done);
+        self.recipients.insert(peer, Recipient { state, ..Recipient::new(Standing::Able, None) });
+    }
+
+    /// The target `peer`, to note what it has told.
+    pub fn get_mut(&mut self, peer: &PeerId) -> Option<&mut Recipient> {
+        self.recipients.get_mut(peer)
+    }
+
+    /// All targets, for the same.
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = (&PeerId, &mut Recipient)> {
+        self.recipients.iter_mut()
+    }
+
+    /// The choices of a sending that select no known node.
+    pub fn unknown(&self) -> &[String] {
+        &self.unknown
+    }
+
+    /// The targets that are still expected to get the package.
+    pub fn pending(&self) -> impl Iterator<Item = PeerId> {
+        self.iter().filter(|(_, target)| target.is_pending()).map(|(peer, _)| *peer)
+    }
+
+    /// The number of targets of which `is` holds.
+    pub fn count(&self, is: fn(&Recipient) -> bool) -> usize {
+        self.values().filter(|target| is(target)).count()
+    }
+
+    /// Those of `peers` of which `is` holds.
+    pub fn those_of(&self, peers: &[PeerId], is: fn(&Recipient) -> bool) -> Vec<PeerId> {
+        peers.iter().copied().filter(|peer| self.get(peer).is_some_and(is)).collect()
+    }
+
+    /// Lets `peers` count as failed for `reason`, whatever they have said.
+    pub fn fail(&mut self, peers: &[PeerId], reason: &str) {
+        for peer in peers {
+            if let Some(target) = self.recipients.get_mut(peer) {
+                target.state = State::Reported(PushState::Failed(reason.to_owned()));
+            }
+        }
+    }
+
+    /// Begins a round with the pending targets, whose time to answer runs from `now`.
+    pub fn begin_round(&mut self, now: Instant) {
+        for target in self.recipients.values_mut().filter(|target| target.is_pending()) {
+            target.away_since = Some(now);
+        }
+    }
+
+    /// The offer to `peer` is on its way.
+    pub fn handle_attached(&mut self, peer: PeerId) {
+        if let Some(target) = self.recipients.get_mut(&peer) {
+            target.is_attached = true;
+        }
+    }
+
+    /// `peer` has `said` how far it is.
+    pub fn handle_state(&mut self, peer: PeerId, said: PushState) {
+        let Some(target) = self.recipients.get_mut(&peer) else { return };
+        if said == PushState::Ready && self.is_barrier_open {
+            self.signals.push_back((peer, Signal::Install));
+        }
+        (target.state, target.away_since) = (State::Reported(said), None);
+    }
+
+    /// The stream to `peer` has ended.
+    pub fn handle_down(&mut self, now: Instant, peer: PeerId) {
+        if let Some(target) = self.recipients.get_mut(&peer) {
+            target.away_since.get_or_insert(now);
+        }
+    }
+
+    /// `peer` has broken the protocol.
+    pub fn handle_misbehaved(&mut self, peer: PeerId, reason: String) {
+        if let Some(target) = self.recipients.get_mut(&peer) {
+            target.state = State::Misbehaved(reason);
+            self.signals.push_back((peer, Signal::Detach));
+        }
+    }
+
+    /// Gives up the targets that have been away for too long, and returns them.
+    pub fn handle_timeout(&mut self, now: Instant) -> Vec<PeerId> {
+        let mut lost = Vec::new();
+        for (peer, target) in self.recipients.iter_mut().filter(|(_, target)| target.is_pending()) {
+            if target.away_since.is_some_and(|since| now.saturating_duration_since(since) > LOST_AFTER) {
+                target.state = State::Lost;
+                lost.push(*peer);
+            }
+        }
+        lost
+    }
+
+    /// Lets the targets install once enough of them have the package. Returns the result if the round has ended; an error
+    /// says how many have it.
+    pub fn decide(&mut self) -> Option<Result<(), String>> {
+        let all = self.len();
+        let needed = self.activate_when.map_or(all, |percent| (all * usize::from(percent)).div_ceil(100).max(1));
+        let (with_us, done) = (self.count(Recipient::can_succeed), self.count(Recipient::is_done));
+        if self.activate_when.is_some() && !self.is_barrier_open {
+            if with_us < needed {
+                return Some(Err(format!("only {with_us} of {all} can have it, {needed} must: nobody installs it")));
+            }
+            if self.count(Recipient::is_ready) >= needed {
+                self.is_barrier_open = true;
+                let ready = self.recipients.iter().filter(|(_, target)| target.is_ready());
+                self.signals.extend(ready.map(|(peer, _)| (*peer, Signal::Install)));
+            }
+        }
+        if with_us > done {
+            return None;
+        }
+        Some(if done >= needed { Ok(()) } else { Err(format!("{done} of {all} have it")) })
+    }
+
+    /// Ends the offers of the round, and withdraws them if that `has_failed`.
+    pub fn end_round(&mut self, has_failed: bool) -> Respondents {
+        let mut respondents = Respondents::default();
+        for (peer, target) in self.recipients.iter_mut().filter(|(_, target)| target.is_attached) {
+            if has_failed && target.can_succeed() {
+                self.signals.push_back((*peer, Signal::Withdraw));
+            }
+            self.signals.push_back((*peer, Signal::Detach));
+            target.is_attached = false;
+            if target.is_done() {
+                respondents.served.push(*peer);
+            }
+            // One that has failed may have changed some files.
+            if target.caveat.is_none()
+                && matches!(target.state, State::Reported(PushState::Done | PushState::Failed(_)))
+            {
+                respondents.answered.push(*peer);
+            }
+        }
+        respondents
+    }
+
+    /// The next thing to tell a target.
+    pub fn poll_signal(&mut self) -> Option<(PeerId, Signal)> {
+        self.signals.pop_front()
+    }
+
+    /// What helps with each kind of target that lacks a sending. `are_too_few` says that more nodes were expected.
+    pub fn remedies(&self, are_too_few: bool) -> String {
+        let has_failed = |target: &Recipient| {
+            matches!(target.state, State::Reported(PushState::Failed(_)) | State::Misbehaved(_))
+                && !target.needs_delete()
+                && !target.is_superseded()
+        };
+        let remedies = [
+            (
+                self.count(Recipient::needs_delete) > 0,
+                "if the source is right, --delete removes those files and --no-delete keeps them",
+            ),
+            (self.count(has_failed) > 0, "where it has failed, mend the cause and send it again"),
+            (
+                self.count(Recipient::is_superseded) > 0,
+                "sending it again would replace what the newer sending has brought",
+            ),
+            (
+                self.count(Recipient::has_refused) > 0,
+                "a node takes it if it runs with --library DIR --library-accept all; --to leaves nodes out",
+            ),
+            (!self.unknown.is_empty(), "`banyan peers` shows the names, and --to @FILE reads a list"),
+            (
+                are_too_few || !self.unknown.is_empty() || self.count(|target| target.state == State::Lost) > 0,
+                "--keep-offering 8h waits for nodes that are off, and `banyan send --forget NAME` retires one",
+            ),
+        ];
+        let remedies: Vec<&str> = remedies.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text).collect();
+        if remedies.is_empty() { "send it again".to_owned() } else { remedies.join("; ") }
+    }
+}

@@ -1,0 +1,256 @@
+//! The sender of a sending. It goes in *rounds*: each serves the nodes that are on and lack the package. There are further
+//! rounds while the sending is kept on offer, and after a file has changed under one.
+
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
+
+use banyan_gossip::PeerId;
+
+use super::{
+    audience::{Audience, Known, Standing},
+    recipient::Recipient,
+    roll::{Roll, TARGETS_MAX},
+};
+
+/// The interval between checks for nodes that have come on.
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval between attempts to list a source that is on offer, and is not there.
+const STALL_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum number of times that a sending begins again without files that have changed, until a further node has it.
+const REPACKS_MAX: usize = 16;
+/// Maximum number of further rounds for targets that have the sending, but have not said so of this command.
+pub(super) const CONFIRMATIONS_MAX: usize = 2;
+
+/// Decides what a sender does next. The first step is [`Step::Look`]. Each step names the method that takes its result and
+/// returns the next. `E` is the driver's error, which is only passed on.
+#[derive(Debug)]
+pub struct Rounds<E> {
+    audience: Audience,
+    offered_until: Option<Instant>,
+    /// Whether the source is listed again for nodes that come on later.
+    is_relisted: bool,
+    known: Known,
+    /// The nodes that have said that they have no library, although their rows show one.
+    desks: BTreeSet<PeerId>,
+    is_listing_fresh: bool,
+    /// The targets of the present round.
+    asked: Vec<PeerId>,
+    confirmations_left: usize,
+    /// What has cut the present round short. It counts once the round is recorded.
+    interruption: Option<E>,
+    /// Whether the parcel that is being made is for a new beginning with all that lack the last one.
+    is_beginning_again: bool,
+    /// The new beginnings since the number of targets that have the sending has reached `done`.
+    repacks: usize,
+    done: usize,
+}
+
+/// What the driver does next.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Step<E> {
+    /// Learn which nodes there are. Then [`Rounds::handle_known`].
+    Look,
+    /// List and hash the source as it is now. Then [`Rounds::handle_packed`] or [`Rounds::handle_unlisted`].
+    Relist,
+    /// Make a parcel without the files that have changed. Then [`Rounds::handle_packed`].
+    Repack,
+    /// [Fail](Roll::fail) the pending targets that cannot hold the parcel. Then [`Rounds::handle_checked`].
+    Check,
+    /// Run a round of the [`Roll`], and note the outcomes. Then [`Rounds::handle_offered`].
+    Offer,
+    /// Save what has become of these targets. Then [`Rounds::handle_recorded`].
+    Record(Vec<PeerId>),
+    /// Wait for nodes to come on. Then [`Rounds::handle_waited`].
+    Wait(Duration),
+    /// The same for a source that cannot be listed, with the reason.
+    Stall(Duration, E),
+    /// The sending has ended.
+    End(Ending<E>),
+}
+
+/// How a sending has ended.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Ending<E> {
+    /// Every node that is meant has it.
+    Complete,
+    /// (those that have it, those that are meant)
+    Lacking(usize, usize),
+    /// This many nodes are on and meant, which is more than a round can have.
+    TooMany(usize),
+    /// It was cut short.
+    Failed(E),
+}
+
+/// The state of a sending's parcel and job.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Condition {
+    /// Whether a file was found changed since it was hashed.
+    pub has_changed: bool,
+    /// Whether a file has failed, and the others can be sent without it.
+    pub can_go_on: bool,
+    /// Whether the job is cancelled, or its time is up.
+    pub is_over: bool,
+}
+
+impl<E> Rounds<E> {
+    /// The sender of something for `audience`.
+    pub fn new(audience: Audience, offered_until: Option<Instant>, is_relisted: bool) -> Self {
+        Self {
+            audience,
+            offered_until,
+            is_relisted,
+            known: Known::new(),
+            desks: BTreeSet::new(),
+            is_listing_fresh: true,
+            asked: Vec::new(),
+            confirmations_left: 0,
+            interruption: None,
+            is_beginning_again: false,
+            repacks: 0,
+            done: 0,
+        }
+    }
+
+    /// The nodes of the last look.
+    pub const fn known(&self) -> &Known {
+        &self.known
+    }
+
+    /// Makes the `known` nodes that are meant the targets. One that has answered in an earlier round keeps its outcome.
+    pub fn handle_known(&mut self, roll: &mut Roll, known: Known, condition: Condition) -> Step<E> {
+        self.known = known;
+        self.drop_unmeant(roll);
+        for (peer, names, standing) in self.audience.select(&self.known) {
+            if roll.get(&peer).is_none_or(Recipient::is_absent) {
+                roll.add(peer, standing, names.label.clone());
+            }
+        }
+        roll.unknown = self.audience.unmatched(&self.known);
+        let pending = roll.pending().count();
+        if pending > TARGETS_MAX {
+            return Step::End(Ending::TooMany(pending));
+        }
+        let is_fresh = std::mem::take(&mut self.is_listing_fresh);
+        if self.is_relisted && !is_fresh && (pending > 0 || condition.has_changed) { Step::Relist } else { Step::Check }
+    }
+
+    /// A new parcel has taken the place of the last.
+    pub fn handle_packed(&mut self, roll: &mut Roll) -> Step<E> {
+        if !std::mem::take(&mut self.is_beginning_again) {
+            return Step::Check;
+        }
+        self.repacks += 1;
+        self.is_listing_fresh = true;
+        self.desks.clear();
+        roll.recipients.retain(|_, target| target.is_done());
+        Step::Look
+    }
+
+    /// The source cannot be listed. An offer outlasts that: a share may be mounted again.
+    pub fn handle_unlisted(&mut self, now: Instant, roll: &mut Roll, error: E) -> Step<E> {
+        if !self.is_offered(now) {
+            return Step::End(Ending::Failed(error));
+        }
+        if std::mem::take(&mut self.is_beginning_again) {
+            roll.recipients.retain(|_, target| target.is_done());
+        }
+        Step::Stall(STALL_INTERVAL, error)
+    }
+
+    /// The targets that are still pending can hold the parcel.
+    pub fn handle_checked(&mut self, now: Instant, roll: &mut Roll) -> Step<E> {
+        self.asked = roll.pending().collect();
+        self.confirmations_left = CONFIRMATIONS_MAX;
+        if self.asked.is_empty() { self.conclude(now, roll) } else { Step::Offer }
+    }
+
+    /// A round has run to its end, whoever has failed, or was cut short. A target that tells of another command has joined
+    /// the offer to a job that had already read its terms and wishes, and is asked again.
+    pub fn handle_offered(&mut self, roll: &mut Roll, result: Result<(), E>) -> Step<E> {
+        let unconfirmed = roll.those_of(&self.asked, |it| it.is_done() && it.caveat.is_none() && it.outcome.is_none());
+        if unconfirmed.is_empty() || self.confirmations_left == 0 || result.is_err() {
+            roll.fail(&unconfirmed, "it does not confirm what it has done");
+            self.interruption = result.err();
+            return Step::Record(std::mem::take(&mut self.asked));
+        }
+        self.confirmations_left -= 1;
+        for peer in unconfirmed {
+            let label = roll.get(&peer).and_then(|target| target.label.clone());
+            roll.add(peer, Standing::Able, label);
+        }
+        Step::Offer
+    }
+
+    /// The round is saved.
+    pub fn handle_recorded(&mut self, now: Instant, roll: &mut Roll, condition: Condition) -> Step<E> {
+        match self.interruption.take() {
+            Some(error) => self.recover(roll, error, condition),
+            None => self.conclude(now, roll),
+        }
+    }
+
+    /// A wait has ended. An error is the job's end, or a fault of the parcel.
+    pub fn handle_waited(&mut self, roll: &Roll, result: Result<(), E>, condition: Condition) -> Step<E> {
+        match result {
+            Err(error) if condition.is_over || !(self.is_relisted && condition.has_changed) => {
+                self.recover(roll, error, condition)
+            }
+            _ => Step::Look,
+        }
+    }
+
+    fn is_offered(&self, now: Instant) -> bool {
+        self.offered_until.is_some_and(|until| now < until)
+    }
+
+    /// Ends the sending, unless further nodes may come on while it is offered.
+    fn conclude(&mut self, now: Instant, roll: &mut Roll) -> Step<E> {
+        for (peer, target) in roll.iter() {
+            if target.lacks_library() && self.known.get(peer).is_some_and(|(_, it)| *it == Standing::Able) {
+                self.desks.insert(*peer);
+            }
+        }
+        self.drop_unmeant(roll);
+        let (done, all) = (roll.count(Recipient::is_done), roll.len() + roll.unknown.len());
+        if self.is_offered(now) && !(done == all && self.audience.is_closed()) {
+            return Step::Wait(LOOK_INTERVAL);
+        }
+        Step::End(if done == all { Ending::Complete } else { Ending::Lacking(done, all) })
+    }
+
+    /// Begins again if `error` is about a file. A source that is kept on offer is listed again once. What changes even then
+    /// is being written, and is left out.
+    fn recover(&mut self, roll: &Roll, error: E, condition: Condition) -> Step<E> {
+        let done = roll.count(Recipient::is_done);
+        if done > self.done {
+            (self.repacks, self.done) = (0, done);
+        }
+        self.is_beginning_again = true;
+        if condition.is_over || self.repacks == REPACKS_MAX {
+            Step::End(Ending::Failed(error))
+        } else if self.is_relisted && self.repacks == 0 && condition.has_changed {
+            Step::Relist
+        } else if condition.can_go_on {
+            Step::Repack
+        } else {
+            Step::End(Ending::Failed(error))
+        }
+    }
+
+    /// Drops the absent targets that are no longer meant: a successor has their label, or they have no library.
+    fn drop_unmeant(&mut self, roll: &mut Roll) {
+        for peer in &self.desks {
+            if let Some((names, standing)) = self.known.get_mut(peer) {
+                names.lacks_library = true;
+                if *standing == Standing::Able {
+                    *standing = Standing::NoLibrary;
+                }
+            }
+        }
+        let meant: BTreeSet<PeerId> = self.audience.select(&self.known).map(|(peer, ..)| peer).collect();
+        roll.recipients
+            .retain(|peer, target| !target.is_absent() || meant.contains(peer) || !self.known.contains_key(peer));
+    }
+}
