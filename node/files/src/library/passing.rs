@@ -127,6 +127,11 @@ impl Passing {
         }
     }
 
+    /// Ends a piece that is on the disk. A cancelled request for it may have begun to arrive after the one that has brought it.
+    pub(super) fn on_stored(&self, piece: Piece) {
+        lock(&self.state).pieces.remove(&piece);
+    }
+
     pub(super) fn pieces(&self) -> Vec<Piece> {
         lock(&self.state).pieces.keys().copied().collect()
     }

@@ -252,6 +252,9 @@ impl Transfer {
     fn on_written(&mut self, now: Instant, written: Written) -> Result<(), LibraryError> {
         match written {
             Written::Input(input) => {
+                if let Input::Stored { piece, .. } = input {
+                    self.passing.on_stored(piece);
+                }
                 if let Input::Stored { source, piece } | Input::Corrupt { source, piece } = input {
                     self.passing.end(source, |other| other == piece);
                 }

@@ -103,11 +103,14 @@ impl Download {
         if self.ring.members.is_empty() || self.site.is_some() {
             return None;
         }
+        // Most targets may have refused. Trying three after three would then take long.
+        let is_cut_off = self.ring.upstreams.is_empty()
+            && !self.ring.members.iter().take(FOLLOWED).any(|it| self.ring.counts(now, it));
         let (mut followed, mut counted) = (Vec::new(), 0);
         for member in &self.ring.members {
             followed.push(*member);
             counted += usize::from(self.ring.counts(now, member));
-            if counted == FOLLOWED {
+            if counted == FOLLOWED && !is_cut_off {
                 break;
             }
         }

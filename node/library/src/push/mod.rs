@@ -17,7 +17,10 @@ use std::{
 use banyan_gossip::PeerId;
 
 use self::turns::Turn;
-use super::{bitfield::PieceSet, piece::Piece};
+use super::{
+    bitfield::PieceSet,
+    piece::{PIECE_BYTES, Piece},
+};
 pub(crate) use policy::is_like;
 pub use policy::{Accept, NoTarget, Targets};
 
@@ -265,7 +268,8 @@ impl Offers {
             }
             None => {
                 let (id, piece) = self.second(now)?;
-                (id, piece.0, 1)
+                // The ring's targets have few other ways to a run of small pieces.
+                (id, piece.0, if self.is_ring { PIECE_BYTES.into() } else { 1 })
             }
         };
         let peer = self.peers.get_mut(&id)?;

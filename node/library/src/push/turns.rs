@@ -2,6 +2,7 @@
 //!
 //! Two streams would share the uplink unevenly, and the whole ring would wait behind the pieces of the slower one. But one
 //! target alone cannot be told to be slow, so the targets take *turns*, each four times as long as the one before.
+//! One that is not half as fast as the one before gets only a first turn.
 
 use std::time::{Duration, Instant};
 
@@ -21,6 +22,8 @@ pub(super) struct Turn {
     begun: Instant,
     length: Duration,
     pub(super) fetched_bytes: u64,
+    /// The rate of the turn before, in bytes a second.
+    rate_before: f64,
 }
 
 impl Turn {
@@ -28,9 +31,12 @@ impl Turn {
         self.peer == *peer
     }
 
+    fn rate(&self, now: Instant) -> f64 {
+        self.fetched_bytes as f64 / now.saturating_duration_since(self.begun).max(AHEAD_TIME / 2).as_secs_f64()
+    }
+
     fn ahead_bytes(&self, now: Instant) -> u64 {
-        let times = now.saturating_duration_since(self.begun).div_duration_f64(AHEAD_TIME);
-        ((self.fetched_bytes as f64 / times.max(0.5)) as u64).clamp(PEER_AHEAD_BYTES_MIN, AHEAD_BYTES)
+        ((self.rate(now) * AHEAD_TIME.as_secs_f64()) as u64).clamp(PEER_AHEAD_BYTES_MIN, AHEAD_BYTES)
     }
 }
 
@@ -41,6 +47,12 @@ impl Offers {
             while peer.unspread.front().is_some_and(|piece| self.had[piece.0 as usize] > 1) {
                 peer.unspread.pop_front();
             }
+        }
+        if let Some(turn) = &mut self.turn
+            && now >= turn.begun + FIRST_TURN
+            && turn.rate(now) < turn.rate_before / 2.0
+        {
+            turn.length = FIRST_TURN;
         }
         let mut length = FIRST_TURN;
         if let Some(turn) = self.turn
@@ -65,7 +77,8 @@ impl Offers {
         let before = self.turn.map(|turn| turn.peer);
         let able = self.offered().filter(|(_, peer)| !self.is_late(now, peer)).map(|(id, _)| *id);
         let peer = able.max_by_key(|id| (before.is_some_and(|before| *id < before), *id))?;
-        self.turn = Some(Turn { peer, begun: now, length, fetched_bytes: 0 });
+        let rate_before = self.turn.map_or(0.0, |turn| turn.rate(now));
+        self.turn = Some(Turn { peer, begun: now, length, fetched_bytes: 0, rate_before });
         (self.peers[&peer].open_bytes < PEER_AHEAD_BYTES_MIN).then_some((peer, PEER_AHEAD_BYTES_MIN / 2))
     }
 
