@@ -23,6 +23,8 @@ pub struct Summary {
     pub serial: u32,
     /// The time since it began.
     pub age_ms: u64,
+    /// When it began, by its sender's clock.
+    pub sent_ms: Option<i64>,
     /// Whether the receiver still has all files as they were sent, and so can pass it on.
     pub is_whole: bool,
 }

@@ -119,6 +119,7 @@ impl Shared {
                     sender,
                     serial: terms.serial,
                     age_ms: now_ms().abs_diff(mirror.begun_ms),
+                    sent_ms: mirror.wishes.sent_ms,
                     is_whole: local.intact_manifest().is_some(),
                 });
             }

@@ -26,6 +26,7 @@ use crate::library::{
     Job, Kind, LibraryError, Root, Selector, Shared, lock,
     operations::find,
     root::{Content, now_ms},
+    transfer::TICK_INTERVAL,
 };
 
 /// Maximum number of peers that are asked for one command, or after one absence. Each needs a link.
@@ -67,6 +68,12 @@ pub(in crate::library) struct Sendings {
 impl Candidate {
     fn is_newer_than(&self, mirror: &Mirror) -> bool {
         let terms = mirror.receipt.attributes.as_ref().and_then(Attributes::terms);
+        // The age and the senders' clocks must agree, so that no single wrong clock takes a folder back.
+        if let (Some(sent_ms), Some(here_ms)) = (self.summary.sent_ms, mirror.wishes.sent_ms)
+            && sent_ms < here_ms
+        {
+            return false;
+        }
         // A time that has not come yet says nothing: the clock was set back.
         mirror.receipt.manifest.id() != self.summary.package
             && terms.is_none_or(|terms| terms.serial != self.summary.serial)
@@ -143,12 +150,33 @@ impl Shared {
             asked.extend(peers.iter().copied());
             let candidates = self.candidates(&peers).await;
             let mut updates = self.compare(candidates).await.updates;
-            updates.retain(|it| !it.holders.is_empty() && !tried.contains(&it.summary.package));
-            for update in updates.into_iter().take(SENDINGS_MAX) {
-                tried.insert(update.summary.package);
-                if let Err(error) = self.catch_up(Kind::Update, vec![update]) {
-                    logging::info!(%error, "does not catch up with a sending");
+            updates.retain(|it| !it.holders.is_empty());
+            // A part that came first would make its older whole fail.
+            for update in updates.into_iter().take(SENDINGS_MAX).rev() {
+                if tried.insert((update.summary.package, update.summary.into.clone())) {
+                    self.catch_up_unasked(update).await;
                 }
+            }
+        }
+    }
+
+    /// Fetches `update`, and returns when that has ended. Nobody would cancel the job, so it ends when its holders are gone.
+    async fn catch_up_unasked(self: &Arc<Self>, update: Candidate) {
+        let (package, holders) = (update.summary.package, update.holders.clone());
+        if lock(&self.state).jobs.on_package(package).is_some() {
+            return;
+        }
+        if let Err(error) = self.catch_up(Kind::Update, vec![update]) {
+            logging::info!(%error, "does not catch up with a sending");
+            return;
+        }
+        let Some(job) = lock(&self.state).jobs.on_package(package).cloned() else { return };
+        while !job.is_over() {
+            sleep(TICK_INTERVAL).await;
+            let state = lock(&self.state);
+            // A sender that has offered the same meanwhile may still bring it.
+            if job.pusher().is_none() && !holders.iter().any(|holder| state.members.contains(holder)) {
+                job.withdraw();
             }
         }
     }

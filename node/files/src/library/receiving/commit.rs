@@ -238,7 +238,9 @@ impl Shared {
 
     /// Records that the program for arrivals is owed for `coming`, if that was pushed or is caught up with. Blocks.
     fn owe_for(&self, job: &Job, coming: &Coming, to: &Destination) -> Result<(), LibraryError> {
-        let missed = if job.wishes.get().is_some() { author_of(&coming.receipt) } else { None };
+        // A job that has resumed after a restart has only the wishes that were saved.
+        let is_missed = job.wishes.get().is_some() || (!coming.wishes().name.is_empty() && !to.has_had(coming));
+        let missed = if is_missed { author_of(&coming.receipt) } else { None };
         match coming.pushed_by.or(missed) {
             Some(sender) => self.owe(&to.root, Debt::new(job, &to.site.top, sender)),
             None => Ok(()),

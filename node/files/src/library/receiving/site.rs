@@ -92,6 +92,13 @@ impl Destination {
     /// The place of a sending that this node's user has asked for: the mirror that holds it, or an older sending of it, or
     /// else its name. A peer that passes it on can name a new folder only within a mirror.
     fn of_fetched(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
+        // The same content may lie in another place too.
+        if !coming.wishes().name.is_empty()
+            && let Some((root, held)) = held_for(roots, coming.name(), coming.wishes().into.as_deref())
+            && held.receipt.manifest != coming.receipt.manifest
+        {
+            return Self::at_path(&root, held.site.top.clone(), coming);
+        }
         for root in roots {
             if let Some(held) = root.all_mirrors().into_iter().find(|it| it.receipt.manifest == coming.receipt.manifest)
             {

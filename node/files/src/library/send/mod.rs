@@ -131,6 +131,7 @@ impl Library {
     pub(crate) async fn send(&self, mut order: Order, command: mpsc::Sender<Errand>) -> Result<JobView, LibraryError> {
         drop(self.state()?);
         order.wishes.begun_ms = Some(now_ms());
+        order.wishes.sent_ms = order.wishes.begun_ms;
         let shared = &self.shared;
         let audience = Audience::new(&order.to);
         shared.activate();

@@ -269,7 +269,7 @@ impl<S: Store> Library<S> {
         let lasting = wishes.lasting();
         let is_recorded = earlier.is_some_and(|earlier| {
             overlaps.is_empty()
-                && earlier.wishes == lasting
+                && earlier.wishes == Wishes { sent_ms: earlier.wishes.sent_ms, ..lasting.clone() }
                 && (&earlier.site, &earlier.entries, &earlier.receipt.manifest) == (site, &entries, &receipt.manifest)
                 && earlier.receipt.attributes.as_ref().is_some_and(|before| before.is_repeated_by(&attributes))
         });
