@@ -120,7 +120,9 @@ pub(super) async fn publish_log(client: &Client, args: &Publish, path: &Path, ta
 /// Pauses the publication, and waits until the named followers have all lines. Returns what they lack, if they do not.
 async fn farewell(client: &Client, args: &Publish, tail: &SharedTail, stop: &Stopping) -> Option<String> {
     let track = &args.track;
-    let epoch = lock(tail).publication()?.epoch;
+    let Some(epoch) = lock(tail).publication().map(|publication| publication.epoch) else {
+        return if args.standby { None } else { Some(format!("the lines of {track} have not reached the node")) };
+    };
     let mut lacking = Some(format!("the node cannot say whether the last lines of {track} have reached a follower"));
     let asking = async {
         loop {
@@ -350,6 +352,7 @@ impl Reader {
             }
             let read = tail.read(Instant::now());
             let warnings = tail.take_warnings();
+            let has_later_file = is_last && tail.has_later_file();
             drop(tail);
             for warning in warnings {
                 self.troubles.mishap(&self.track, &warning);
@@ -373,7 +376,7 @@ impl Reader {
             if !lines.is_empty() && body.blocking_send(Ok(Frame::data(lines.into()))).is_err() {
                 return;
             }
-            if is_last && !is_busy {
+            if is_last && !is_busy && !has_later_file {
                 return self.stop.drained.cancel();
             }
             if !is_busy {

@@ -46,7 +46,8 @@ impl Drift {
     pub(super) fn compare(&self, bytes: &[u8]) -> (usize, usize) {
         let mut new = bytes.split_inclusive(|byte| *byte == b'\n').map(|line| (line.len(), hash(line))).peekable();
         let first = new.peek().map(|(_, hash)| *hash);
-        let found = self.next.or_else(|| self.lines.iter().position(|line| Some(*line) == first));
+        // The last equal line: in a feed that repeats itself, an earlier one would make new lines pass for old.
+        let found = self.next.or_else(|| self.lines.iter().rposition(|line| Some(*line) == first));
         let (mut known, mut next) = (0, found.unwrap_or(self.lines.len()));
         for (length, hash) in new {
             if self.lines.get(next) != Some(&hash) {

@@ -225,6 +225,15 @@ impl<D: Folder> Tail<D> {
         }
     }
 
+    /// Whether the log has lines in a file that comes after the open one.
+    #[must_use]
+    pub fn has_later_file(&self) -> bool {
+        match self.folder.about(&self.name) {
+            Ok(Some(log)) if log.length > 0 => matches!(self.is_reading(Some(log)), Ok(false)),
+            _ => false,
+        }
+    }
+
     /// Whether the open file is the one that has the log's name, about which `current` says.
     fn is_reading(&self, current: Option<About>) -> io::Result<bool> {
         let (Some(file), Some(current)) = (&self.file, current) else { return Ok(false) };

@@ -194,8 +194,11 @@ impl Core {
         lag.track = track.to_string();
         lag.epoch = epoch;
         lag.publisher_waits = line.lock().newest() < objects;
+        let is_unread = objects > 0 && line.lock().awaits_follower();
         local.stored_objects = objects;
         lag.followers = self.follower_lags(now, track, objects);
+        // A publisher that has resumed has filled the ring again, although nobody has ever read it.
+        lag.publisher_waits |= is_unread && lag.followers.is_empty();
         Some(lag)
     }
 
