@@ -95,6 +95,8 @@ class AsyncNode:
         self._client = Client(self._address, patience)
         # Messages are sent from a thread. On the program's loop they would be cancelled when its main task returns.
         self._writing: Background | None = None
+        # Keeps the messages of several tasks in order while one of them waits.
+        self._turn = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
         return self
@@ -137,13 +139,14 @@ class AsyncNode:
             self._client.connection.check_open()
             self._writing = Background(self._address, self._patience)
         writing = self._writing
-        writer = writing.client.writer or await writing.run_async(writing.client.start_writer())
-        if wait is not None:
-            return await writing.run_async(writer.write_now(message, wait, timeout))
-        if not writer.has_written and await writing.run_async(writer.write_first(message)):
-            return
-        while not writer.offer(message):
-            await writing.run_async(writer.outbox.wait_for_room())
+        async with self._turn:
+            writer = writing.client.writer or await writing.run_async(writing.client.start_writer())
+            if wait is None:
+                if writer.has_written or not await writing.run_async(writer.write_first(message)):
+                    while not writer.offer(message):
+                        await writing.run_async(writer.outbox.wait_for_room())
+                return
+        await writing.run_async(writer.write_now(message, wait, timeout))
 
     async def flush(self) -> None:
         if self._writing is not None:
