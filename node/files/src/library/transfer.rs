@@ -51,7 +51,6 @@ impl Shared {
         let (now, have) = (Instant::now(), download.have().clone());
         let mut planner = Download::new(manifest.piece_sizes(), have, Config::default(), fastrand::Rng::new(), now);
         planner.set_own_id(self.me);
-        planner.join_ring(job.pushed.as_ref().map(|pushed| pushed.peers.clone()).unwrap_or_default());
         liars.into_iter().for_each(|source| planner.handle_input(now, Input::Misbehaved { source }));
         let is_alone = job.pushed.as_ref().is_some_and(|pushed| pushed.peers.is_empty());
         let (disk, mut written) = Disk::start(self, download, Arc::clone(partial), is_alone);
@@ -150,7 +149,7 @@ impl Transfer {
                     let swarm = self.swarm();
                     let around = self.surroundings(&swarm).await;
                     now = Instant::now();
-                    self.planner.set_surroundings(now, around.clone());
+                    self.take_place(now, around.as_ref());
                     self.look_for_sources(now, &swarm, around.as_ref());
                     // Sources that were asked a moment ago are no reason to say that the job waits.
                     if !std::mem::take(&mut is_first_look) || self.sources.is_empty() {
@@ -196,6 +195,22 @@ impl Transfer {
         }
         let positions = port.positions(self.planner.in_flight_bytes() > 0).await;
         self.congested.put_outside(me, swarm, positions.map(|peers| Surroundings { me, peers, pusher }))
+    }
+
+    /// Tells the planner whether this node is in the ring of a push, or else divides the pieces within its site.
+    fn take_place(&mut self, now: Instant, around: Option<&Surroundings>) {
+        let ring = match (&self.job.pushed, around) {
+            (Some(pushed), Some(around)) => around.ring(&pushed.peers),
+            (Some(pushed), None) => Some(pushed.peers.clone()),
+            (None, _) => None,
+        };
+        match ring {
+            Some(members) if !members.is_empty() => {
+                self.planner.join_ring(members);
+                self.planner.set_surroundings(now, None);
+            }
+            _ => self.planner.set_surroundings(now, around.cloned()),
+        }
     }
 
     fn report_progress(&self) {
@@ -309,7 +324,9 @@ impl Transfer {
             // Whoever has the package without being in the ring helps as in any download.
             let offered_by = lock(&self.job.offered_by);
             let helps = |peer: &PeerId| {
-                !pushed.peers.contains(peer) && (swarm.seeders.contains(peer) || offered_by.contains(peer))
+                around.is_none_or(|around| around.is_near(peer))
+                    && !pushed.peers.contains(peer)
+                    && (swarm.seeders.contains(peer) || offered_by.contains(peer))
             };
             let is_needed = |peer: &PeerId| *peer == pushed.by || followed.contains(peer);
             holders.retain(|peer| is_needed(peer) || helps(peer));

@@ -33,7 +33,9 @@ pub struct Surroundings {
 }
 
 impl Surroundings {
-    pub(super) fn is_near(&self, peer: &PeerId) -> bool {
+    /// Whether `peer` is in this node's site.
+    #[must_use]
+    pub fn is_near(&self, peer: &PeerId) -> bool {
         self.peers.get(peer).is_some_and(|position| position.is_near)
     }
 
@@ -73,15 +75,26 @@ impl Surroundings {
             .collect()
     }
 
-    /// Returns the `targets` of this node's push that are in other sites, and so are to be
-    /// [exempt](crate::push::Offers::exempt) from offers. If every node has a site of its own, sites carry no
-    /// information and no target is exempt.
+    /// Returns the `targets` of this node's push that are together in another site. They are left out of the ring, and
+    /// [exempt](crate::push::Offers::exempt) from offers. One that is alone in its site stays: it has nobody to divide the
+    /// pieces with, and a busy host may be taken for a site.
     #[must_use]
     pub fn exempt(&self, targets: &[PeerId]) -> Vec<PeerId> {
-        let far: Vec<PeerId> =
-            targets.iter().copied().filter(|peer| !self.is_near(peer) && self.site(peer).is_some()).collect();
-        let sites: BTreeSet<&str> = far.iter().filter_map(|peer| self.site(peer)).collect();
-        if sites.len() < far.len() || targets.iter().any(|peer| self.is_near(peer)) { far } else { Vec::new() }
+        let far = targets.iter().filter(|peer| !self.is_near(peer) && self.site(peer).is_some());
+        let has_company = |peer: &&PeerId| targets.iter().any(|it| it != *peer && self.site(it) == self.site(peer));
+        far.filter(has_company).copied().collect()
+    }
+
+    /// Those of the `others` targets of a push that are in a ring with this node. `None` if this node is [exempt](Self::exempt).
+    #[must_use]
+    pub fn ring(&self, others: &[PeerId]) -> Option<Vec<PeerId>> {
+        let pusher = self.pusher?;
+        if !self.is_near(&pusher) && others.iter().any(|peer| self.is_near(peer)) {
+            return None;
+        }
+        let mut outside = self.exempt(others);
+        outside.retain(|peer| self.site(peer) != self.site(&pusher));
+        Some(others.iter().copied().filter(|peer| !outside.contains(peer)).collect())
     }
 
     /// Chooses at most `count` of the `holders` as sources. The pushing peer comes first, then the nodes that fetch for
@@ -108,5 +121,27 @@ impl Surroundings {
             }
         }
         chosen
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ring_has_the_pushers_site_and_those_that_are_alone_in_theirs() {
+        let sites = ["a", "a", "a", "b", "b", "c"];
+        let peer = |node: usize| PeerId::from_key_bytes([node as u8; 32]);
+        let peers = |nodes: &[usize]| -> Vec<PeerId> { nodes.iter().copied().map(peer).collect() };
+        let around = |me: usize| {
+            let position =
+                |it: usize| Position { site: Some(sites[it].into()), is_near: sites[it] == sites[me], queues: None };
+            let peers = (0..sites.len()).filter(|it| *it != me).map(|it| (peer(it), position(it))).collect();
+            Surroundings { me: peer(me), peers, pusher: (me != 0).then_some(peer(0)) }
+        };
+        assert_eq!(around(0).exempt(&peers(&[1, 2, 3, 4, 5])), peers(&[3, 4]));
+        assert_eq!(around(1).ring(&peers(&[2, 3, 4, 5])), Some(peers(&[2, 5])));
+        assert_eq!(around(5).ring(&peers(&[1, 2, 3, 4])), Some(peers(&[1, 2])));
+        assert_eq!(around(3).ring(&peers(&[4, 5, 1, 2])), None);
     }
 }
