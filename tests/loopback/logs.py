@@ -115,6 +115,7 @@ def start_rsyslog(lab: Lab) -> tuple[list[Process], list[Process]]:
         "source": f"""module(load="imfile") module(load="omrelp") template(name="line" type="string" string="%msg%")
             input(type="imfile" file="{work}/in.log" tag="log" ruleset="log")
             ruleset(name="log") {{ action(type="omrelp" target="127.0.0.1" port="{port}" template="line"
+                windowSize="16384" queue.type="LinkedList" queue.size="100000" queue.dequeueBatchSize="4096"
                 action.resumeRetryCount="-1" action.resumeInterval="1" {tls}) }}""",
     }
     started = []
@@ -186,7 +187,7 @@ def hosts(banyan: Path, count: int, seconds: int) -> bool:
         share = (processor_s(costly) - used) / (time.monotonic() - began) / count
         later.sort()
         is_whole = all(filecmp.cmp(output, lab.work / output.name, shallow=False) for output in read)
-        print(f"{count} hosts; whole: {is_whole}; slowest first line: {max(first):.2f} s")
+        print(f"{count} hosts; whole: {is_whole}; first lines: median {sorted(first)[len(first) // 2]:.2f} s, slowest {max(first):.2f} s")
         print(f"later lines: median {later[len(later) // 2] * 1e3:.0f} ms, p99 {later[len(later) * 99 // 100] * 1e3:.0f} ms")
         print(f"a host: {share:.1%} of a processor, {peak_mib(costly) / count:.0f} MiB")
         return is_whole

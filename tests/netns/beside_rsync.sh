@@ -6,6 +6,7 @@
 # small, many   20,000 and 200,000 files of a few kB to one host, and the same again
 # big           1,000 MB to one host
 # nine          100 MB, and 20,000 files, to eight hosts on links of 100 Mbit/s
+# room          30 MB in rooms of 12, 24 and 48 hosts (or ROOMS) on links of 10 Mbit/s
 # changed       200 MB with 100 bytes inserted; a tar of 20,000 files that is rebuilt with one file more
 # trees         the folders in TREES (default: /usr/include) arrive so that `rsync -aHn` finds no difference
 #
@@ -18,7 +19,7 @@ isolate "$@"
 
 banyan=$(realpath "${1:-target/release/banyan}")
 cases=("${@:2}")
-((${#cases[@]})) || cases=(small many big nine changed trees)
+((${#cases[@]})) || cases=(small many big nine room changed trees)
 disk=$(mktemp -d) queue=30ms hosts=()
 trap 'drop_hosts; rm -rf "$disk"' EXIT
 
@@ -135,6 +136,26 @@ to_eight() { # case, command that makes the set
 run_nine() {
     to_eight "100 MB to eight; one copy" big_file 100
     to_eight "20000 files to eight; one copy" small_files 20000 "$disk/set"
+}
+
+busy_ticks() { awk '/^cpu / { print $2 + $3 + $4 + $7 + $8 }' /proc/stat; }
+
+run_room() {
+    local size ticks
+    unset 'seconds[rsync]'
+    for size in ${ROOMS:-12 24 48}; do
+        build "$size" 10mbit
+        big_file 30
+        [[ -n ${seconds[rsync]:-} ]] || only=2 measure rsync
+        ticks=$(busy_ticks)
+        measure banyan
+        ticks=$(($(busy_ticks) - ticks))
+        row "30 MB in a room of $size; one copy" "${seconds[banyan]}" "${seconds[rsync]}" s "times rsync's" "${seconds[banyan]} / ${seconds[rsync]}" 1.4
+        awk "BEGIN { least = 30e6 * ($size - 1); printf \"    %.2f times the least bytes; %.0f processor seconds for each GB\n\",
+            ${bytes[banyan]} / least, $ticks / $(getconf CLK_TCK) * 1e9 / least }"
+        is_same "$disk/set"
+        drop_hosts
+    done
 }
 
 after_change() { # case, command that changes the image

@@ -278,7 +278,11 @@ fn package_is_got_installed_and_removed_by_clicks() {
     });
     assert_eq!(fs::read_to_string(own.join("Song/version.ini")).expect("it is there"), "name=Song\nversion=1\n");
 
-    browser.run("document.getElementById('share-path').value = '/nonexistent'; document.querySelector('#share-form button').click()");
+    let missing = json!(folder.path().join("missing"));
+    browser.run(&format!(
+        "document.getElementById('share-path').value = {missing};
+        document.querySelector('#share-form button').click()"
+    ));
     shows(&mut browser, "#share-error", "No such file or directory");
     browser.size(390, 1500);
     assert_eq!(
