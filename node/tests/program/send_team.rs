@@ -47,6 +47,7 @@ fn two_desks_update_one_folder_and_neither_counts_the_other() {
     lab.fill("copy/course", &["a", "b", "d"]);
     lab.write("copy/course/a", "corrected");
     lab.expect_from(&colleague, &["copy/course"], 0, "1 added, 1 changed, 1 removed");
+    lab.expect(&["course", "--dry-run"], 0, "course was last sent by colleague");
     lab.expect(&["course"], 0, "1 added, 1 changed, 1 removed");
 
     lab.fill("other/course", &["x", "y"]);
@@ -215,6 +216,48 @@ fn offer_waits_for_a_source_that_is_gone_and_does_not_end_unsaid() {
     until("it has arrived", || lab.holds("pc.lib/course", &["a"]) && !is_stalled());
     lab.expect(&["course", "--to", "pc"], 7, "is kept on offer");
     lab.expect(&["course"], 0, "this has ended the offer of job");
+}
+
+#[test]
+fn offer_outlasts_a_start_without_its_source() {
+    let mut lab = Lab::new();
+    let mut late = lab.taker("pc");
+    stop(&mut late);
+    lab.fill("course", &["a"]);
+    lab.expect(&["course", "--keep-offering", "1h", "--detach"], 0, "has begun");
+    stop(&mut lab.desk);
+    fs::rename(lab.at("course"), lab.at("share")).expect("unmounts");
+    lab.desk = Process::start(lab.folder.path(), "desk", &[]);
+    let is_stalled = || lab.desk.json(&["status"]).unwrap_or_default().to_string().contains("waits for its source");
+    until("it waits", || newest_job(&lab.desk)["state"] == "waiting");
+    assert!(!is_stalled(), "no node is due");
+    let _late = lab.start("pc");
+    until("it is a problem", is_stalled);
+    assert!(!lab.at("pc.lib/course").exists());
+    fs::rename(lab.at("share"), lab.at("course")).expect("mounts");
+    until("it has arrived", || lab.holds("pc.lib/course", &["a"]) && !is_stalled());
+}
+
+#[test]
+fn one_update_brings_all_sendings_of_a_name() {
+    let lab = Lab::new();
+    let (_on, mut off) = (lab.taker("pc1"), lab.taker("pc2"));
+    for course in ["algo", "stats"] {
+        lab.fill(course, &["intro"]);
+        lab.expect(&[course], 0, "1 added");
+    }
+    stop(&mut off);
+    // New parts never come unasked.
+    for course in ["algo", "stats"] {
+        lab.fill(course, &[&format!("week/{course}")]);
+        lab.expect(&[&format!("{course}/week"), "--into", course], 9, "1 added");
+    }
+    let late = lab.start("pc2");
+    until("it has both", || {
+        let text = update(&late, "week");
+        assert!(!text.contains("is running"), "{text}");
+        lab.holds("pc2.lib/algo", &["week/algo"]) && lab.holds("pc2.lib/stats", &["week/stats"])
+    });
 }
 
 #[test]

@@ -183,6 +183,8 @@ pub(super) struct Job {
     pub(super) delivered: OnceLock<std::path::PathBuf>,
     /// At a receiver: what the sending has done here.
     pub(super) outcome: Mutex<Option<Outcome>>,
+    /// At a receiver: the node that had made the last sending to the place, before the first instalment of this one.
+    pub(super) earlier_sender: OnceLock<Option<PeerId>>,
     /// At a sender: the nodes that are meant, and what has changed at each.
     pub(super) receivers: Mutex<Vec<ReceiverView>>,
     /// At a sender: the first of the paths that could not be sent.
@@ -470,12 +472,24 @@ impl Jobs {
         port: &Port,
         pushed: Option<Pushed>,
     ) -> Result<Arc<Job>, LibraryError> {
-        let Title { name, version } = subject.title();
-        let running = self.jobs.values().filter(|job| !job.is_over());
-        if let Some(job) = running.clone().find(|job| job.subject.is_like(&subject)) {
-            let (id, kind) = (job.id, job.kind.word());
+        if let Some(job) = self.on_subject(&subject) {
+            let (name, id, kind) = (subject.title().name, job.id, job.kind.word());
             return Err(LibraryError::Busy(format!("{name}: job {id}, {kind}, is running")));
         }
+        self.enqueue(kind, package, subject, port, pushed)
+    }
+
+    /// Registers a job that the caller runs only after those on the same title have ended. Fails if too many jobs are running.
+    pub(super) fn enqueue(
+        &mut self,
+        kind: Kind,
+        package: PackageId,
+        subject: Subject,
+        port: &Port,
+        pushed: Option<Pushed>,
+    ) -> Result<Arc<Job>, LibraryError> {
+        let Title { name, version } = subject.title();
+        let running = self.jobs.values().filter(|job| !job.is_over());
         let is_sent = kind == Kind::Push && subject.sending().is_some();
         let most = if is_sent { SENDINGS_MAX } else { RUNNING_MAX };
         if running.filter(|job| (job.kind == Kind::Push && job.is_sending()) == is_sent).count() >= most {
@@ -521,6 +535,7 @@ impl Jobs {
             first_offer: OnceLock::new(),
             delivered: OnceLock::new(),
             outcome: Mutex::default(),
+            earlier_sender: OnceLock::new(),
             receivers: Mutex::default(),
             skipped: Mutex::default(),
             verdict: OnceLock::new(),

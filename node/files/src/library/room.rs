@@ -36,7 +36,8 @@ pub(super) fn refuse(
     if may_insist && lock(&root.too_large).replace(package) == Some(package) {
         return Ok(());
     }
-    let [needed, free] = [needed, free].map(|bytes| bytes.div_ceil(1_000_000));
+    // Rounded apart, so that the room never seems to suffice.
+    let (needed, free) = (needed.div_ceil(1_000_000), free / 1_000_000);
     let mut text = format!("it needs {needed} MB, and {} has {free} MB of room", root.path.display());
     if let (attic, bytes @ 1_000_000..) = root.library.attic() {
         text += &format!("; old copies take {} MB in {attic} there", bytes / 1_000_000);

@@ -81,6 +81,11 @@ impl Shared {
         }
         let mut titles = lock(&self.state).titles();
         titles.retain(|(_, title)| title.name == name);
+        // Several places may hold a sending of that name.
+        let is_confirmed = titles
+            .iter()
+            .flat_map(|(_, title)| &title.versions)
+            .all(|version| version.here <= Some(Holding::Partial) || sendings.outdated.contains(&version.package));
         // The name means something that was sent only if no author shares a package of that name.
         let is_meant = |(sender, title): &(Option<_>, ListedTitle)| {
             sender.is_none() || title.versions.iter().any(|it| it.here.is_some())
@@ -128,7 +133,7 @@ impl Shared {
             job.set_bytes(here.bytes, here.bytes);
             let finding = if !is_sent {
                 format!("{name} {} is here already", here.version)
-            } else if sendings.outdated.contains(&here.package) {
+            } else if is_confirmed {
                 format!("{name} is the newest sending that the peers in reach have")
             } else {
                 format!(

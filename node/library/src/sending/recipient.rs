@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use banyan_gossip::PeerId;
 use serde::{Deserialize, Serialize};
 
 use super::audience::Standing;
@@ -50,6 +51,8 @@ pub struct Outcome {
     pub path: String,
     /// The absolute path of the mirror's top.
     pub top: String,
+    /// The node that had made the last sending to this place.
+    pub earlier_sender: Option<PeerId>,
     /// How the program for arrivals has failed, while it is still owed.
     pub program_failure: Option<String>,
     /// Of a dry run: the first of the paths that would change.

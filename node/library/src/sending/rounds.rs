@@ -113,6 +113,12 @@ impl<E> Rounds<E> {
         }
     }
 
+    /// The parcel has none of the source's files, and must never be offered. The source is listed when a node is due.
+    pub const fn handle_stand_in(&mut self) {
+        self.is_relisted = true;
+        self.is_listing_fresh = false;
+    }
+
     /// The nodes of the last look.
     pub const fn known(&self) -> &Known {
         &self.known

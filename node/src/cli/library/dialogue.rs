@@ -41,6 +41,9 @@ pub(super) async fn retire(client: &Client, choices: Vec<String>) -> Outcome<Vec
     let mut response = client.converse("/v1/send", body).await?;
     match Frames::new(&mut response.body).next(FRAME_BYTES_MAX).await.and_then(|bytes| decode(&bytes)) {
         Some(Said::Retired(names)) => Ok(names),
+        Some(Said::Refused(error)) if error.code == "not_found" => {
+            Err(Failure::new(Exit::NotFound, error.message, "name a node that a sending lists as gone"))
+        }
         Some(Said::Refused(error)) => Err(error.into()),
         _ => Err(gone()),
     }

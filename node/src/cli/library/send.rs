@@ -166,7 +166,15 @@ pub(crate) async fn send(args: Send) -> Outcome {
     // A program that reads JSON expects one document.
     let is_one_document = args.show.format == Format::Json && listings.len() > 1;
     let mut output = Output { format: args.show.format, gathered: is_one_document.then(Vec::new) };
-    let sent = send_all(&client, &args, listings, &mut output).await;
+    let mut sent = send_all(&client, &args, listings, &mut output).await;
+    // A label may be the name of a file too, so this is said only if no node has it.
+    if let Err(failure) = &mut sent
+        && failure.exit == Exit::NotFound
+        && let Some(file) =
+            args.to.iter().find(|it| failure.view.message.ends_with(it.as_str()) && Path::new(it).is_file())
+    {
+        failure.view.hint = Some(format!("--to @{file} reads the names from that file"));
+    }
     if let Some(jobs) = output.gathered {
         print_view(Format::Json, JobReports::new(jobs), |_, _| String::new())?;
     }
@@ -177,7 +185,12 @@ pub(crate) async fn send(args: Send) -> Outcome {
 async fn send_all(client: &Client, args: &Send, listings: Vec<(Listing, Excludes)>, output: &mut Output) -> Outcome {
     let (mut signals, mut failure) = (Signals::listen()?, None::<Failure>);
     let started = Instant::now();
+    let has_headings = listings.len() > 1 && output.format == Format::Table;
     for (listing, excludes) in listings {
+        if has_headings {
+            // The terminal may be gone.
+            let _ = writeln!(io::stdout(), "{}:", one_line(&listing.name));
+        }
         let wishes = Wishes {
             into: args.into.clone(),
             adopt: args.adopt,

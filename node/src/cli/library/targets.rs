@@ -20,7 +20,7 @@ const SEPARATORS: [char; 3] = [',', ';', '\t'];
 /// Maximum number of characters that a message quotes.
 const QUOTED_MAX: usize = 80;
 
-const NO_NAME: &str = "name nodes by all, labels, 'pc-*', 'pc[01-12]', tag:KEY=VALUE, site=NAME or peer ids";
+const NO_NAME: &str = "name nodes by all, labels, 'pc-*', 'pc[01-12]', tag:KEY=VALUE, site=NAME, peer ids or @FILE";
 const NO_RANGE: &str = "write a range as in pc[01-12], pc[1,3,5-7], pc[01:12] or pc[a:f]";
 const TOO_MANY: &str = "there may be 256 names of 256 bytes each; use a pattern or a tag";
 

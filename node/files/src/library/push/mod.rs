@@ -155,11 +155,6 @@ impl Push {
         self.end(result);
     }
 
-    /// The targets that are still expected to get the package.
-    fn pending(&self) -> impl Iterator<Item = PeerId> {
-        self.targets.pending()
-    }
-
     fn end(&self, result: Result<(), LibraryError>) {
         self.report_progress();
         self.note_outcome(result.is_ok());
@@ -169,8 +164,8 @@ impl Push {
     /// Offers the package to the targets that are expected to get it, and follows them until each has it or has dropped out.
     async fn round(&mut self) -> Result<(), LibraryError> {
         let (bytes, done) = (self.manifest.bytes(), self.targets.values().filter(|target| target.is_done()).count());
-        self.job.set_bytes(bytes * done as u64, bytes * (done + self.pending().count()) as u64);
-        let offers = Offers::for_ring(self.manifest.piece_sizes(), self.pending());
+        self.job.set_bytes(bytes * done as u64, bytes * (done + self.targets.pending().count()) as u64);
+        let offers = Offers::for_ring(self.manifest.piece_sizes(), self.targets.pending());
         lock(&self.shared.state).pushes.insert(self.manifest.id(), offers);
         let (events, mut inbox) = mpsc::channel(EVENT_QUEUE_MAX);
         let result = self.follow(&events, &mut inbox).await;
@@ -252,7 +247,7 @@ impl Push {
         self.targets.begin_round(Instant::now());
         // A sending is offered to each target as soon as that one is cleared, so that a silent one delays no other.
         let mut clearing = FuturesUnordered::new();
-        for peer in self.pending().collect::<Vec<_>>() {
+        for peer in self.targets.pending().collect::<Vec<_>>() {
             match self.sending.clone() {
                 Some(sending) => {
                     let cleared = Arc::clone(&self.shared).clear(peer, sending);
@@ -421,7 +416,7 @@ impl Push {
         drop(state);
         self.report_receivers(&targets);
         // While a round of a sending runs, targets that have dropped out do not count.
-        let is_round = self.sending.is_some() && self.pending().next().is_some();
+        let is_round = self.sending.is_some() && self.targets.pending().next().is_some();
         let counted = || self.targets.values().zip(&targets).filter(|(target, _)| !is_round || target.can_succeed());
         let all = if is_round { counted().count() } else { targets.len() };
         let (bytes, total) = (counted().map(|(_, view)| view.bytes).sum(), whole.saturating_mul(all as u64));

@@ -1,7 +1,7 @@
 //! The push of a sending: carries out the steps of its [`Rounds`].
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -17,11 +17,11 @@ use banyan_proto::views::{
     library::SourceView,
     sending::{ChangeView, FileCounts, ReceiverView, SkippedView},
 };
-use banyan_system::problems::Kind;
+use banyan_system::{problems::Kind, text::some_of};
 use futures::future::join_all;
 use tokio::{sync::mpsc, time::sleep};
 
-use super::Push;
+use super::{NAMED_MAX, Push};
 use crate::library::{
     Job, LibraryError, Phase, Shared, lock,
     send::{Clearance, Sending},
@@ -64,6 +64,7 @@ impl Shared {
             result = self.check_roster().await;
         }
         if result != Err(LibraryError::Unavailable) {
+            push.note_colleagues().await;
             self.forget(sending.saved.clone()).await;
         }
         lock(&self.state).sendings.remove(&push.manifest.id());
@@ -100,6 +101,9 @@ impl Push {
             let sending = self.current();
             Rounds::new(sending.audience.clone(), sending.offered_until, sending.is_relisted)
         };
+        if self.current().parcel.is_stand_in {
+            rounds.handle_stand_in();
+        }
         let alarm = self.shared.port.problems().alarm(OFFER_STALLED, &self.job.name);
         let mut step = Step::Look;
         loop {
@@ -125,7 +129,7 @@ impl Push {
                 }
                 Step::Check => {
                     if sending.parcel.has_links() {
-                        let unable = self.shared.without_links(self.pending().collect()).await;
+                        let unable = self.shared.without_links(self.targets.pending().collect()).await;
                         self.targets
                             .fail(&unable, "it cannot hold links or such names: upgrade it, or use --copy-links");
                     }
@@ -255,6 +259,29 @@ impl Push {
         let mut targets = self.targets.values();
         let inner = &sending.parcel.listing().place;
         *lock(&self.job.receivers) = views.iter().map(|view| receiver_view(view, targets.next(), inner)).collect();
+    }
+
+    /// Notes the other senders whose files this sending replaces or removes. Its source may be the older one.
+    async fn note_colleagues(&self) {
+        let mut senders: BTreeSet<PeerId> = BTreeSet::new();
+        for outcome in self.targets.values().filter_map(|target| target.outcome.as_ref()) {
+            if outcome.changes.changed > 0 || outcome.changes.removed > 0 {
+                senders.extend(outcome.earlier_sender);
+            }
+        }
+        senders.remove(&self.shared.me);
+        if senders.is_empty() {
+            return;
+        }
+        let peers = self.shared.port.peers().await.unwrap_or_default();
+        let mut names = Vec::new();
+        for sender in senders {
+            let id = sender.to_string();
+            let label = peers.iter().find(|peer| peer.peer_id == id).and_then(|peer| peer.label.clone());
+            names.push(label.unwrap_or(id));
+        }
+        let clause = format!("{} was last sent by {}", self.job.name, some_of(&names, NAMED_MAX, ", "));
+        self.job.note(self.job.view().note.into_iter().chain([clause]));
     }
 
     /// Saves which targets have the package, if this is the push of a sending that goes on after a restart.

@@ -188,17 +188,23 @@ impl Shared {
         mut newer: Vec<Candidate>,
     ) -> Result<JobView, LibraryError> {
         newer.sort_by_key(|candidate| candidate.begun_ms);
-        let (mut jobs, mut joined, mut failure) = (Vec::new(), None, None);
+        let mut jobs: Vec<(Arc<Job>, Candidate)> = Vec::new();
+        let (mut joined, mut failure) = (None, None);
         let mut state = lock(&self.state);
         for candidate in newer.into_iter().take(SENDINGS_MAX) {
             let Summary { package, name, sender, .. } = candidate.summary.clone();
-            if let Some(job) = state.jobs.on_package(package) {
+            let subject = Subject::Sending(Heading { name, sender: Sender::of_peer(sender), is_dry_run: false });
+            // One name may have been sent into several folders, also with the same content.
+            let begun = if jobs.iter().any(|(job, _)| job.subject == subject) {
+                state.jobs.enqueue(kind, package, subject, &self.port, None)
+            } else if let Some(job) = state.jobs.on_package(package) {
                 lock(&job.offered_by).extend(&candidate.holders);
                 joined = Some(job.view());
                 continue;
-            }
-            let subject = Subject::Sending(Heading { name, sender: Sender::of_peer(sender), is_dry_run: false });
-            match state.jobs.begin(kind, package, subject, &self.port, None) {
+            } else {
+                state.jobs.begin(kind, package, subject, &self.port, None)
+            };
+            match begun {
                 Ok(job) => {
                     lock(&job.offered_by).extend(&candidate.holders);
                     jobs.push((job, candidate));
@@ -208,7 +214,10 @@ impl Shared {
         }
         drop(state);
         let Some(last) = jobs.last().map(|(job, _)| job.view()) else {
-            return joined.ok_or(failure.unwrap_or(LibraryError::Unavailable));
+            return match failure {
+                Some(error) => Err(error),
+                None => joined.ok_or(LibraryError::Unavailable),
+            };
         };
         let (shared, last_id) = (Arc::clone(self), last.id);
         self.spawn(async move {

@@ -81,7 +81,8 @@ impl Coming {
         let serial = self.attributes().terms().map_or(0, |terms| terms.serial);
         let path = self.path_at(to).display().to_string();
         let top = to.root.path.join(&to.site.top).display().to_string();
-        *lock(&job.outcome) = Some(Outcome { serial, path, top, ..outcome });
+        let earlier_sender = job.earlier_sender.get().copied().flatten();
+        *lock(&job.outcome) = Some(Outcome { serial, path, top, earlier_sender, ..outcome });
     }
 }
 

@@ -92,12 +92,14 @@ impl Destination {
     /// The place of a sending that this node's user has asked for: the mirror that holds it, or an older sending of it, or
     /// else its name. A peer that passes it on can name a new folder only within a mirror.
     fn of_fetched(roots: &[Arc<Root>], coming: &Coming) -> Result<Self, LibraryError> {
+        let into = coming.wishes().into.as_deref();
+        let in_place = held_for(roots, coming.name(), into);
         // The same content may lie in another place too.
         if !coming.wishes().name.is_empty()
-            && let Some((root, held)) = held_for(roots, coming.name(), coming.wishes().into.as_deref())
+            && let Some((root, held)) = &in_place
             && held.receipt.manifest != coming.receipt.manifest
         {
-            return Self::at_path(&root, held.site.top.clone(), coming);
+            return Self::at_path(root, held.site.top.clone(), coming);
         }
         for root in roots {
             if let Some(held) = root.all_mirrors().into_iter().find(|it| it.receipt.manifest == coming.receipt.manifest)
@@ -105,8 +107,7 @@ impl Destination {
                 return Ok(Self { site: held.site.clone(), ..Self::at_path(root, held.site.top.clone(), coming)? });
             }
         }
-        let into = coming.wishes().into.as_deref();
-        match (held_for(roots, coming.name(), into), into) {
+        match (in_place, into) {
             (Some((root, held)), _) => Self::at_path(&root, held.site.top.clone(), coming),
             (None, Some(into)) if mirror_around(roots, into).is_some() => Self::within(roots, into, coming),
             (None, _) => Self::by_name(roots, coming),

@@ -96,6 +96,15 @@ pub struct Order {
     pub expect: Option<usize>,
 }
 
+/// The state of the source when a sending is prepared.
+#[derive(Debug)]
+enum Reading {
+    /// It is as the order lists it. Files that the node cannot open are asked for on the channel, if there is one.
+    Listed(Option<mpsc::Sender<Errand>>),
+    /// It cannot be listed now, and is kept on offer all the same.
+    Missing,
+}
+
 /// A running sending.
 #[derive(Debug, Clone)]
 pub(super) struct Sending {
@@ -152,7 +161,7 @@ impl Library {
         let saved = shared.data_dir.as_deref().filter(|_| is_lasting).map(|dir| Saved::new(dir, &order.listing.name));
         let (saved, copy) = (saved.map(Arc::new), is_lasting.then(|| order.clone()));
         let command = (!order.detach).then_some(command);
-        let sending = Arc::new(shared.prepare(order, command, saved.clone()).await?);
+        let sending = Arc::new(shared.prepare(order, Reading::Listed(command), saved.clone()).await?);
         let job = shared.begin_sending(&sending, false).await?;
         // From here on the job has to run, also if the caller goes away.
         let (starting, running) = (Arc::clone(shared), Arc::clone(&job));
@@ -200,7 +209,7 @@ impl Shared {
     async fn prepare(
         self: &Arc<Self>,
         order: Order,
-        command: Option<mpsc::Sender<Errand>>,
+        reading: Reading,
         saved: Option<Arc<Saved>>,
     ) -> Result<Sending, LibraryError> {
         let after = |time: Duration| Instant::now() + time.min(TIME_MAX);
@@ -214,8 +223,11 @@ impl Shared {
             terms,
             wishes: order.wishes,
         };
-        let is_alone = command.is_none();
-        let parcel = Arc::new(self.pack(Files::new(order.listing, command), manner, deadline).await?);
+        let is_alone = !matches!(reading, Reading::Listed(Some(_)));
+        let parcel = Arc::new(match reading {
+            Reading::Listed(command) => self.pack(Files::new(order.listing, command), manner, deadline).await?,
+            Reading::Missing => Parcel::stand_in(order.listing, manner)?,
+        });
         let packed = Arc::clone(&parcel);
         let is_relisted = order.keep_offering.is_some()
             && (is_alone || self.blocking(move || Ok(packed.listing().is_visible())).await?);

@@ -90,6 +90,8 @@ pub(in crate::library) struct Parcel {
     pub(in crate::library) wishes: Wishes,
     /// The paths from the source that are not sent, each with the reason.
     pub(in crate::library) skipped: Vec<(String, String)>,
+    /// Whether it only [stands in](Self::stand_in) for a source that is missing.
+    pub(in crate::library) is_stand_in: bool,
     manner: Manner,
     /// The paths and contents of the files that lie on no disk: the sentinel, and the link list.
     made: Vec<(&'static str, Bytes)>,
@@ -234,6 +236,7 @@ impl Parcel {
             terms: manner.terms,
             wishes,
             skipped,
+            is_stand_in: false,
             pace: manner.rate.map(|rate| (rate.max(1), Mutex::new(Instant::now()))),
             manner,
             made,
@@ -241,6 +244,13 @@ impl Parcel {
             listed,
             fault: OnceLock::new(),
         })
+    }
+
+    /// A parcel that holds the place of an offer until its source can be listed again. It has no file, and is in no catalog.
+    pub(super) fn stand_in(listing: Listing, manner: Manner) -> Result<Self, LibraryError> {
+        let unlisted = Manner { is_for_all: false, ..manner.clone() };
+        let empty = Self::pack(Files::new(listing.emptied(), None), unlisted, &Hashes::default(), &|| true)?;
+        Ok(Self { is_stand_in: true, manner, files: Files::new(listing, None), ..empty })
     }
 
     /// Whether a file has failed since it was hashed, and the others can be sent without it.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use banyan_library::unstable::{Excludes, Removal};
+use banyan_library::unstable::{Excludes, LinkList, Removal};
 
 use super::{
     Listing, Sending,
@@ -27,6 +27,24 @@ impl Listing {
             *removal = Removal::Guarded;
         }
         Ok(again)
+    }
+
+    /// A listing of this name without any content.
+    pub(super) fn emptied(&self) -> Self {
+        Self {
+            source: self.source.clone(),
+            name: self.name.clone(),
+            place: String::new(),
+            treatment: self.treatment,
+            files: Vec::new(),
+            folders: Vec::new(),
+            links: LinkList::default(),
+            link_times: Vec::new(),
+            hole_bytes: 0,
+            copied_links: Vec::new(),
+            stray_links: Vec::new(),
+            skipped: Vec::new(),
+        }
     }
 
     /// Whether the node sees the files that the command has just listed. As a service it may see none, or others. Blocks.

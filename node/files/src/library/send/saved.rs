@@ -15,7 +15,7 @@ use banyan_system::{logging, platform::files::make_private_dir, state_file::Stat
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::sleep;
 
-use super::{Order, POLL_INTERVAL, Sending, Standing};
+use super::{Order, POLL_INTERVAL, Reading, Sending, Standing};
 use crate::library::{LibraryError, Shared, jobs::SENDINGS_MAX, lock, root::now_s};
 
 const FOLDER: &str = "sendings";
@@ -174,11 +174,19 @@ impl Shared {
         let relist = move || {
             // Only a kept offer follows its source. Any other sending is what the user has seen listed.
             if order.keep_offering.is_some() {
-                order.listing = order.listing.again(&order.wishes.excludes, &mut order.removal)?;
+                match order.listing.again(&order.wishes.excludes, &mut order.removal) {
+                    Ok(listing) => order.listing = listing,
+                    // Its disk may be mounted later. That is a problem only once a node is due.
+                    Err(error) => {
+                        logging::info!(%error, "an offer waits for its source");
+                        return Ok((order, Reading::Missing));
+                    }
+                }
             }
-            Ok(order)
+            Ok((order, Reading::Listed(None)))
         };
-        let sending = Arc::new(self.prepare(self.blocking(relist).await?, None, Some(saved)).await?);
+        let (order, reading) = self.blocking(relist).await?;
+        let sending = Arc::new(self.prepare(order, reading, Some(saved)).await?);
         let job = self.begin_sending(&sending, true).await?;
         logging::info!(job = job.id, name = job.name, "goes on with a sending");
         self.launch(job, sending);

@@ -228,13 +228,18 @@ impl<S: Store> Library<S> {
         }
         let seen = see_all(&self.store, site, &files.iter().map(|(_, path, _)| *path).collect::<Vec<_>>())?;
         let mut look = Look { store: &self.store, site, earlier, survey, progress };
-        let wanted = tree::files(receipt, receipt.attributes.as_ref().unwrap_or(&Attributes::default()));
+        // Only another user's file depends on its rights, and most mirrors have none.
+        let wanted = if seen.iter().flatten().all(|seen| seen.is_own) {
+            Vec::new()
+        } else {
+            tree::files(receipt, receipt.attributes.as_ref().unwrap_or(&Attributes::default()))
+        };
         let mut in_place = BTreeMap::new();
         let mut inodes = BTreeSet::new();
         for ((index, path, item), seen) in files.into_iter().zip(seen) {
             // Two files of the sending must not stay one file here.
             if let Some(seen) = seen
-                && look.can_have(&seen, wanted[index].rights)
+                && (seen.is_own || look.can_have(&seen, wanted[index].rights))
                 && look.holds(path, &seen, &item)?
                 && (seen.found.inode == 0 || inodes.insert(Stamp::of(&seen)))
             {
