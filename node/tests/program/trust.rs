@@ -136,13 +136,18 @@ fn losing_one_last_peer_is_doubt_and_losing_several_at_once_is_harm() {
     let [desk, hub] = ["desk", "hub"].map(|name| Process::start(folder.path(), name, &[]));
     // The first machine in the morning: it was stopped in order, and then its bootstrap node.
     let server = Process::start(folder.path(), "server", &[]);
-    let (address, early) = (server.address(), joined(folder.path(), "early", &server));
+    // Without the id they would join the node of any other test that gets the server's port.
+    let status = server.json(&["status"]).expect("it answers");
+    let address = format!("{}/p2p/{}", server.address(), status["peer_id"].as_str().expect("it is text"));
+    let early = joined(folder.path(), "early", &server);
     for mut node in [early, server] {
         node.signal("TERM");
         assert_eq!(node.ended(), Some(0));
     }
     let [early, new] = ["early", "new"].map(|name| Process::start(folder.path(), name, &["--bootstrap", &address]));
-    drop([joined(folder.path(), "laptop", &desk), joined(folder.path(), "b", &hub), joined(folder.path(), "c", &hub)]);
+    let doomed = [("laptop", &desk), ("b", &hub), ("c", &hub)].map(|(name, first)| joined(folder.path(), name, first));
+    assert_eq!([code(&desk, "wait peers=1 --timeout 30"), code(&hub, "wait peers=2 --timeout 30")], [Some(0); 2]);
+    drop(doomed);
     eventually("the doubt", || lists(&desk, "doubt cut_off"));
     assert_eq!([code(&desk, "doctor"), code(&desk, "doctor --strict")], [Some(0), DEGRADED]);
     eventually("the harm", || lists(&hub, "harm cut_off"));

@@ -11,7 +11,7 @@ use std::{
     os::unix::net::UnixStream,
     process::{Child, Command, Stdio},
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     thread,
@@ -32,6 +32,20 @@ pub(super) const SOURCE: &str = "source";
 pub(super) const SINK: &str = "sink";
 pub(super) const LAPTOP: &str = "laptop";
 pub(super) const STANDBY: &str = "standby";
+
+/// Nodes go on dialling the ports of dead peers, which the system may hand out again, and MQTT warns of such a caller. They all
+/// dial 127.0.0.1. Only Linux has further loopback addresses by itself.
+const MQTT: &str = if cfg!(target_os = "linux") { "127.0.0.2:0" } else { "127.0.0.1:0" };
+
+/// A free port that no other test gets while the hub restarts: it is below those that systems hand out, and given only once.
+fn own_port() -> u16 {
+    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    let is_new = |port: u16| GIVEN.lock().expect("not poisoned").insert(port);
+    let is_free =
+        |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok() && UdpSocket::bind(("127.0.0.1", port)).is_ok();
+    let mut ports = std::iter::repeat_with(|| fastrand::u16(23_000..32_000)).take(1_000);
+    ports.find(|port| is_new(*port) && is_free(*port)).expect("a port is free")
+}
 
 /// A command that is ended when the test is.
 pub(super) struct Running(pub(super) Child);
@@ -82,11 +96,8 @@ pub(super) struct School {
 impl School {
     pub(super) fn open() -> Self {
         let listen = || TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        // Below the ports that systems hand out, so that no other test gets them while the hub restarts.
-        let mut cameras = std::iter::repeat_with(|| SocketAddr::from(([127, 0, 0, 1], fastrand::u16(20_000..22_000))));
-        let camera = cameras.find(|address| UdpSocket::bind(address).is_ok()).expect("a port is free");
-        let mut ports = std::iter::repeat_with(|| fastrand::u16(23_000..32_000));
-        let hub_port = ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).expect("a port is free");
+        let hub_port = own_port();
+        let camera = SocketAddr::from(([127, 0, 0, 1], own_port()));
         let mut school = Self {
             publisher: None,
             follower: None,
@@ -143,12 +154,17 @@ impl School {
     pub(super) fn start(&mut self, name: &'static str) {
         let mut command = banyan(&["run"]);
         match name {
-            HUB => command
-                .args(["--source", &format!("cam/door=udp://{}", self.camera), "--mqtt", "127.0.0.1:0"])
-                .args(["--record", "lesson", "--record-quota", "50MiB", "--record-dir", &self.path("recordings")]),
+            HUB => command.args(["--source", &format!("cam/door=udp://{}", self.camera), "--mqtt", MQTT]).args([
+                "--record",
+                "lesson",
+                "--record-quota",
+                "50MiB",
+                "--record-dir",
+                &self.path("recordings"),
+            ]),
             SINK => command.args(["--library", &self.path("library"), "--library-accept", "all"]),
             LAPTOP => command.args(["--advertise", &self.dead_end.local_addr().expect("it is bound").to_string()]),
-            STANDBY => command.args(["--mqtt", "127.0.0.1:0"]),
+            STANDBY => command.args(["--mqtt", MQTT]),
             _ => &mut command,
         };
         self.start_as(name, command);
