@@ -144,6 +144,26 @@ fn the_copy_of_a_session_whose_node_is_gone_for_good_is_removed_when_the_session
 }
 
 #[test]
+fn a_session_that_has_expired_while_its_node_was_off_is_not_called_lost() {
+    // A member of a group has no copy.
+    for (nodes, filters, off, is_lost) in [(1, DATA, 100 * S, false), (2, DATA, 100 * S, false), (1, GROUP, S, true)] {
+        let mut mesh = Mesh::new(1, nodes, Config::default());
+        let reader = mesh.add(true, &filters);
+        mesh.devices[reader].hello.properties.session_expiry_interval = Some(60);
+        for node in [Some(0), None] {
+            mesh.send_to(reader, node, true);
+            mesh.run(3 * S);
+        }
+        mesh.kill(0);
+        mesh.run(off);
+        mesh.start(0);
+        mesh.run(30 * S);
+        let warnings = &mesh.nodes[0].warnings;
+        assert_eq!(warnings.iter().any(|warning| warning.contains("were lost when")), is_lost, "{nodes}: {warnings:?}");
+    }
+}
+
+#[test]
 fn the_copy_of_a_session_that_has_ended_behind_a_cut_is_removed_at_the_return() {
     let mut mesh = Mesh::new(1, 2, Config::default());
     let reader = mesh.plug(0, true, &DATA);

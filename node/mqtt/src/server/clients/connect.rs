@@ -175,7 +175,7 @@ impl Server {
         }
         if !is_unclaimed && self.adopt_copy(topics, now, &record::topic(client)).is_some() {
             self.claim_moved(topics, now, client, true);
-        } else {
+        } else if !self.copies.has_expired(topics, &record::topic(client)) {
             self.warn(format!("the session of client {client:?} has not come from its node; it gets a new one"));
         }
         false

@@ -97,7 +97,7 @@ impl Server {
             return;
         }
         let live = self.live_will_topics(topics);
-        let mut lost = 0;
+        let mut lost = 0_usize;
         for (topic, orphan) in due {
             let Some((found, stamp)) = self.orphan(topics, &topic) else { continue };
             let claim = claim_of(stamp).min(u64::MAX - STAMP_STEP);
@@ -111,7 +111,9 @@ impl Server {
             let adopted = if is_own { self.adopt_copy(topics, now, &topic) } else { None };
             // A record that cannot be written is closed by the next server.
             if is_own && adopted.is_none() {
-                lost += usize::from(found.lasts && found.holder != topics.me());
+                if found.lasts && found.holder != topics.me() && !self.copies.has_expired(topics, &topic) {
+                    lost += 1;
+                }
                 let _ = record::write(topics, now, &topic, None, (claim + GUESSED_ENDED).max(stamp.saturating_add(1)));
                 copies::remove(topics, now, &topic, true);
             } else if found.is_open {

@@ -6,7 +6,7 @@
 //! Any server removes a copy whose session it knows to be over.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -46,11 +46,24 @@ pub(crate) struct Copies {
     paid: Option<Instant>,
     /// The spares, by the topics of their records.
     spares: BTreeMap<Topic, Spare>,
+    /// The records of the sessions of this node's earlier runs that have expired here.
+    expired: BTreeSet<Topic>,
 }
 
 impl Copies {
     pub(crate) fn spare_sessions(&mut self) -> impl Iterator<Item = &mut Session> {
         self.spares.values_mut().map(|spare| &mut spare.unpacked.session)
+    }
+
+    /// Whether the session that has `record` has no copy because it has expired, and so is not lost. Other nodes than its own
+    /// remove the copy of a lasting session for no other reason.
+    pub(crate) fn has_expired(&self, topics: &Topics, record: &Topic) -> bool {
+        let Some(topic) = topic_of(record) else { return false };
+        let (Some(value), Some(copy)) = (topics.value(record), topics.value(&topic)) else { return false };
+        let Some(found) = Record::decode(value) else { return false };
+        // An older removal is that of an earlier session.
+        let is_removed = copy.payload().is_empty() && copy.unix_us() >= claim_of(value.unix_us());
+        is_removed && (copy.id().writer != found.holder.0 || self.expired.contains(record))
     }
 }
 
@@ -167,6 +180,9 @@ impl Server {
         let has_expired = spare.unpacked.session.deadlines()[1].is_some_and(|expiry| expiry <= now.at);
         if has_expired {
             remove(topics, now, record, false);
+            if spare.holder == me {
+                self.copies.expired.insert(record.clone());
+            }
         }
         let (free, limit) = topics.free_filters();
         if has_expired || free < limit / FREE_SHARE {
