@@ -6,6 +6,7 @@ use std::{cmp::Reverse, collections::BTreeSet, fs, io::Read, path::Path, time::D
 
 use banyan_api::framing::Framing;
 use banyan_gossip::TrackName;
+use banyan_runtime::logfile::track_of_position;
 use banyan_system::platform::{files::open_plain, process};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep};
@@ -120,7 +121,7 @@ fn remembered(args: &Subscribe, prefix: &TrackName) -> Vec<TrackName> {
 fn is_position_of(path: &Path, track: &TrackName) -> bool {
     let mut bytes = Vec::new();
     open_plain(path).and_then(|file| file.take(POSITION_BYTES_MAX).read_to_end(&mut bytes)).is_ok()
-        && bytes.split(u8::is_ascii_whitespace).any(|word| word == track.as_str().as_bytes())
+        && track_of_position(&bytes).as_ref() == Some(track)
 }
 
 fn check(args: &Subscribe) -> Outcome {

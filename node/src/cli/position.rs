@@ -7,7 +7,7 @@ use std::{
 };
 
 use banyan_gossip::TrackName;
-use banyan_runtime::logfile::keep_damaged;
+use banyan_runtime::logfile::{keep_damaged, parse_plain_position};
 use banyan_system::platform::files::identity;
 
 use super::{
@@ -65,9 +65,8 @@ impl PositionFile {
         }
         let mut bytes = Vec::new();
         (&mut file).take(BYTES_MAX).read_to_end(&mut bytes).map_err(cannot)?;
-        let text = String::from_utf8_lossy(&bytes);
         let hint = "name another file, or remove this one to begin anew";
-        let found = match parse(&text) {
+        let found = match parse_plain_position(&bytes) {
             Some((of, position)) if of == *track => Found::At(position),
             Some((of, _)) => {
                 return Err(Failure::usage(format!("{name} has the position of track {of}, not of {track}"), hint));
@@ -75,7 +74,7 @@ impl PositionFile {
             None if bytes.len() as u64 == BYTES_MAX => {
                 return Err(Failure::usage(format!("{name} is no position file; it is left as it is"), hint));
             }
-            None if text.trim().is_empty() => Found::Nothing,
+            None if bytes.trim_ascii().is_empty() => Found::Nothing,
             None => Found::Damage(keep_damaged(path, &bytes).map_err(cannot)?),
         };
         Ok((Self { file, path: path.to_owned(), track: track.clone(), length: bytes.len() }, found))
@@ -145,13 +144,6 @@ pub(super) fn in_use(path: &Path) -> Failure {
 
 fn open_or_create(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)
-}
-
-/// Reads the first line. The end of a longer line may follow it, if the process was killed before it cut the file.
-fn parse(text: &str) -> Option<(TrackName, Position)> {
-    let line = text.trim_start_matches('\u{feff}').trim_start().lines().next()?;
-    let (track, position) = line.trim().split_once(' ')?;
-    Some((track.parse().ok()?, position.trim().parse().ok()?))
 }
 
 #[cfg(test)]

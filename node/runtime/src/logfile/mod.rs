@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     disk::{DiskFile, DiskFolder, keep_damaged},
     lines::{CUT_LINE_BYTES, CUT_MARK},
+    note::{parse_plain_position, track_of_position},
     output::OutputFile,
     tail::{History, Publication, Tail},
 };

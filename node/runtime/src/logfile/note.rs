@@ -40,17 +40,19 @@ impl<F: File> Notes<F> {
         if bytes.len() > 2 * SLOT_BYTES {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no position file, and is left as it is"));
         }
-        let (number, found) = match bytes.chunks(SLOT_BYTES).filter_map(parse).max_by_key(|(number, ..)| *number) {
-            Some((_, of, _)) if of != track.as_str() => {
-                return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("it has the position of track {of}")));
-            }
+        if let Some(of) = track_of_position(&bytes)
+            && of != *track
+        {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("it has the position of track {of}")));
+        }
+        let (number, found) = match newest_slot(&bytes) {
             Some((number, _, json)) => match serde_json::from_str(json) {
                 Ok(note) => (number, Found::Note(note)),
                 Err(_) => (number, Found::Damage(file.set_aside(&bytes)?)),
             },
             None if bytes.trim_ascii().is_empty() => (0, Found::Nothing),
-            None => match parse_plain(&bytes, track) {
-                Some(position) => (0, Found::Plain(position)),
+            None => match parse_plain_position(&bytes) {
+                Some((_, position)) => (0, Found::Plain(position)),
                 None => (0, Found::Damage(file.set_aside(&bytes)?)),
             },
         };
@@ -74,9 +76,25 @@ impl<F: File> Notes<F> {
     }
 }
 
-fn parse_plain(bytes: &[u8], track: &TrackName) -> Option<Position> {
-    let rest = str::from_utf8(bytes).ok()?.trim_start().strip_prefix(track.as_str())?.strip_prefix(' ')?;
-    rest.split_ascii_whitespace().next()?.parse().ok()
+/// The track whose position is in a file with these `bytes`, in either form.
+pub fn track_of_position(bytes: &[u8]) -> Option<TrackName> {
+    match newest_slot(bytes) {
+        Some((_, track, _)) => track.parse().ok(),
+        None => Some(parse_plain_position(bytes)?.0),
+    }
+}
+
+/// Reads the plain form of a position file: the line `TRACK POSITION`. The end of a longer line may follow it, if its writer was
+/// killed before it cut the file.
+pub fn parse_plain_position(bytes: &[u8]) -> Option<(TrackName, Position)> {
+    let text = String::from_utf8_lossy(bytes);
+    let line = text.trim_start_matches('\u{feff}').trim_start().lines().next()?;
+    let (track, position) = line.trim().split_once(' ')?;
+    Some((track.parse().ok()?, position.trim().parse().ok()?))
+}
+
+fn newest_slot(bytes: &[u8]) -> Option<(u64, &str, &str)> {
+    bytes.chunks(SLOT_BYTES).filter_map(parse).max_by_key(|(number, ..)| *number)
 }
 
 /// The number, the track and the JSON of a slot, if it is whole.

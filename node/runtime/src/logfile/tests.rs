@@ -330,6 +330,7 @@ fn a_damaged_position_stops_neither_end_and_another_tracks_is_refused() {
     assert_eq!(disk.all(), b"1\n2\n3\nhalf\n4\n");
 
     disk.append("plain", b"logs/app 7:5\n");
+    assert!(OutputFile::open(disk.clone(), "log", disk.file("plain"), &other, true).is_err());
     let output = OutputFile::open(disk.clone(), "log", disk.file("plain"), &track(), true).expect("it opens");
     assert_eq!(output.position(), Some(Position::new(7, 5)));
 }
