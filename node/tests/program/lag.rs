@@ -156,9 +156,11 @@ fn what_a_viewer_has_slept_through_is_no_problem() {
         here("ring_next")
     });
     laptop.signal("STOP");
+    let frozen = std::time::Instant::now();
     eventually("the laptop is given up", || (source.json(&["status"])?["peers_lost"] == 1).then_some(()));
     // More than a ring holds.
     write(500);
+    eventually("the stall counts as a sleep", || (frozen.elapsed() > Duration::from_secs(6)).then_some(()));
     laptop.signal("CONT");
     eventually("the gap", || {
         write(1);

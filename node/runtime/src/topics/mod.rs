@@ -112,8 +112,6 @@ struct State {
     /// The deadline until which the timer task sleeps.
     timer: Instant,
     pulse: Pulse,
-    /// When the last stall of the process has ended.
-    woken: Option<Instant>,
 }
 
 fn now() -> Now {
@@ -194,7 +192,6 @@ impl Hub {
             advert: None,
             timer: Instant::now(),
             pulse: Pulse::new(now()),
-            woken: None,
         };
         if has_lost_values && !state.topics.has_lost_values() {
             logging::info!(
@@ -252,7 +249,6 @@ impl Hub {
         // Before the call, which may be a request that has waited through the stall.
         if state.pulse.stall_start(now, 2 * PULSE).is_some() {
             state.topics.note_stall(now);
-            state.woken = Some(now.at);
         }
         let result = call(&mut state, now);
         let mut opened = Vec::new();
@@ -293,9 +289,9 @@ impl Hub {
         result
     }
 
-    /// Whether the process was stalled, as by the machine's sleep, until less than `time` ago.
+    /// Whether the machine has slept until less than `time` ago.
     pub(crate) fn has_woken_within(self: &Arc<Self>, time: Duration) -> bool {
-        self.with_state(|state, now| state.woken.is_some_and(|woken| now.at < woken + time))
+        self.with_state(|state, _| state.pulse.has_woken_within(time))
     }
 
     /// Passes the peer table and this node's `tags` to the state machine.

@@ -263,7 +263,9 @@ impl School {
         };
         watch(1);
         self.node(LAPTOP).signal("STOP");
+        let frozen = std::time::Instant::now();
         self.wait_for_death(LAPTOP);
+        eventually("the stall counts as a sleep", || (frozen.elapsed() > Duration::from_secs(6)).then_some(()));
         self.node(LAPTOP).signal("CONT");
         self.wait_for_mesh();
         watch(SOME_BYTES);

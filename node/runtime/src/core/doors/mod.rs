@@ -84,7 +84,7 @@ impl Doors {
         self.sessions.is_needed(peer)
     }
 
-    /// Whether the process was stalled until less than `time` ago. Topics watch for that.
+    /// Whether the machine has slept until less than `time` ago. Topics watch for that.
     pub(super) fn has_woken_within(&self, time: std::time::Duration) -> bool {
         self.topics.hub.has_woken_within(time)
     }
