@@ -10,7 +10,7 @@ use std::{
 };
 
 use banyan_mqtt::unstable::{Access, Acl, LineError, Passwords};
-use banyan_runtime::settings_file::note_reading;
+use banyan_runtime::settings_file::{note_certificate, note_reading};
 use banyan_system::{logging, problems::Problems};
 use banyan_transport::tls::Certificate;
 use tokio::{task::spawn_blocking, time::sleep};
@@ -67,7 +67,6 @@ impl Files {
         let problems = &port.hub.problems;
         let mut passwords = Watched::new("mqtt-password-file");
         let mut acl = Watched::new("mqtt-acl-file");
-        let mut certificate = Watched::new("mqtt-cert-file");
         self.log_skipped(&access);
         while self.passwords.is_some() || self.acl.is_some() || self.certificate.is_some() {
             sleep(INTERVAL).await;
@@ -78,7 +77,7 @@ impl Files {
                 logging::info!("MQTT: the certificate has changed");
             }
             // The certificate has replaced itself.
-            certificate.update(problems, reloaded.map(drop), &mut ());
+            note_certificate(problems, "mqtt-cert-file", reloaded.err().as_deref());
             let has_new_users = passwords.update(problems, read_passwords, &mut access.users);
             let has_new_rights = acl.update(problems, read_acl, &mut access.acl);
             if has_new_users {

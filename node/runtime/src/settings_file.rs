@@ -1,14 +1,39 @@
 //! The one problem of all files of settings that a running node reads again.
 
-use banyan_system::problems::{Kind, Problems, Report};
+use banyan_system::problems::{Kind, Problems, RESTART, Report};
 
 /// The edit may have revoked a right, and the node's next start will fail.
 const NOT_IN_FORCE: Kind = Kind::harm("not_in_force");
 
 /// Notes the outcome of reading the file that `setting` names. An `error` is a sentence that quotes no secret.
 pub fn note_reading(problems: &Problems, setting: &str, error: Option<&str>) {
-    let Some(error) = error else { return problems.clear(NOT_IN_FORCE, setting) };
+    note(problems, NOT_IN_FORCE, setting, error);
+}
+
+/// As [`note_reading`], for a certificate. A renewal writes its two files one after the other, so an error must last.
+pub fn note_certificate(problems: &Problems, setting: &str, error: Option<&str>) {
+    note(problems, NOT_IN_FORCE.after(RESTART), setting, error);
+}
+
+fn note(problems: &Problems, kind: Kind, setting: &str, error: Option<&str>) {
+    let Some(error) = error else { return problems.clear(kind, setting) };
     let text = format!("{error}; what was read before stays in force");
     let remedy = "mend the file, or the node's next start fails; settings and keys are read again on SIGHUP";
-    problems.raise(NOT_IN_FORCE, Report::new(setting, text, remedy));
+    problems.raise(kind, Report::new(setting, text, remedy));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renewal_that_is_half_done_is_not_listed() {
+        let problems = Problems::default();
+        note_reading(&problems, "config", Some("it is broken"));
+        note_certificate(&problems, "certificate", Some("it has another key"));
+        let subjects: Vec<String> = problems.unlisted().into_iter().map(|problem| problem.subject).collect();
+        assert_eq!(subjects, ["certificate"]);
+        note_certificate(&problems, "certificate", None);
+        assert_eq!((problems.list().len(), problems.unlisted().len()), (1, 0));
+    }
 }

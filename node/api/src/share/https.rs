@@ -9,7 +9,7 @@ use std::{
 };
 
 use axum::Router;
-use banyan_runtime::{Node, service::Service, settings_file::note_reading, unstable::NodeExt};
+use banyan_runtime::{Node, service::Service, settings_file::note_certificate, unstable::NodeExt};
 use banyan_system::platform::{files::write_private, network::host_name};
 use banyan_transport::tls::Certificate;
 use futures::future::BoxFuture;
@@ -30,8 +30,8 @@ use super::super::{control::Controls, listener::Listener, live::Audience, server
 /// Maximum number of handshakes in progress, and the time for each. Further connections are closed.
 const HANDSHAKES_MAX: usize = 64;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval at which the files of the certificate are read again.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval at which the files of the certificate are read again: well within the delay of their problem.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 type Stream = Compat<TlsStream<Compat<TcpStream>>>;
 
@@ -82,7 +82,7 @@ impl Https {
                 let certificate = Arc::clone(&certificate);
                 let Ok(reloaded) = spawn_blocking(move || certificate.reload()).await else { return };
                 let error = reloaded.err().map(|error| error.to_string());
-                note_reading(&problems, "share-certificate", error.as_deref());
+                note_certificate(&problems, "share-certificate", error.as_deref());
             }
         }));
         let audience = self.audience.clone();
