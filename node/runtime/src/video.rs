@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 pub(crate) const NOT_RECORDING: Kind = Kind::harm("not_recording");
 pub(crate) const STREAM_LEFT_OUT: Kind = Kind::harm("stream_left_out");
 pub(crate) const RECORDING_GAP: Kind = Kind::loss("recording_gap");
-pub(crate) const RECORDING_MISHAP: Kind = Kind::doubt("recording_gap").past();
+pub(crate) const END_IN_DOUBT: Kind = Kind::doubt("recording_gap").past();
+pub(crate) const RECORDING_MISHAP: Kind = Kind::doubt("recording_mishap").past();
 
 /// How long a recorder's warning is shown.
 const WARNING_LIFE: Duration = Duration::from_secs(24 * 3600);
@@ -51,8 +52,9 @@ struct State {
 #[derive(Debug)]
 struct RecorderState {
     recorder: Recorder,
-    /// The time of the recorder's warning.
+    /// The time and the kind of the recorder's warning.
     warned: Instant,
+    warned_of: Option<Kind>,
     is_dropping: bool,
     /// The seconds that are missing in or just before the present run of the source.
     run_missing_s: u64,
@@ -116,7 +118,7 @@ impl VideoStatus {
         let recorder = Recorder { track: track.clone(), ..Recorder::default() };
         lock(&self.state).recorders.insert(
             track.clone(),
-            RecorderState { recorder, warned: Instant::now(), is_dropping: false, run_missing_s: 0 },
+            RecorderState { recorder, warned: Instant::now(), warned_of: None, is_dropping: false, run_missing_s: 0 },
         );
         RecorderStatus(self.clone(), track)
     }
@@ -240,36 +242,66 @@ impl RecorderStatus {
             *run_missing_s += missing_s;
         }
         self.raise(RECORDING_GAP, format!("{}: {warning}", self.1), "the log has the times");
-        self.note(warning);
+        self.note(RECORDING_GAP, warning);
     }
 
     /// Reports a mishap that is not known to have cost anything.
     pub fn warn(&self, warning: String) {
-        let text = format!("{}: {warning}", self.1);
-        if self.note(warning) {
-            self.raise(RECORDING_MISHAP, text, "look at the last recording");
-        }
+        self.doubt(RECORDING_MISHAP, warning);
     }
 
-    /// Takes back a [warning](Self::warn) that has these `words`, because its cost is known now.
-    pub fn withdraw(&self, words: &str) {
-        self.change(|recorder| drop(recorder.warning.take_if(|warning| warning.contains(words))));
-        if self.0.problems.list().iter().any(|problem| problem.subject == self.1 && problem.text.contains(words)) {
-            self.0.problems.clear(RECORDING_MISHAP, &self.1);
+    /// Reports that the last recording may end early.
+    pub fn doubt_end(&self, warning: String) {
+        self.doubt(END_IN_DOUBT, warning);
+    }
+
+    /// Takes [that doubt](Self::doubt_end) back, because the track goes on and shows what is missing.
+    pub fn settle_end(&self) {
+        if let Some(state) = lock(&self.0.state).recorders.get_mut(&self.1)
+            && state.warned_of == Some(END_IN_DOUBT)
+        {
+            state.recorder.warning = None;
+        }
+        self.0.problems.clear(END_IN_DOUBT, &self.1);
+    }
+
+    fn doubt(&self, kind: Kind, warning: String) {
+        let text = format!("{}: {warning}", self.1);
+        if self.note(kind, warning) {
+            self.raise(kind, text, "look at the last recording");
         }
     }
 
     /// Makes `warning` the recorder's last one. Returns whether it is news.
-    fn note(&self, warning: String) -> bool {
+    fn note(&self, kind: Kind, warning: String) -> bool {
         let recorders = &mut lock(&self.0.state).recorders;
-        let Some(RecorderState { recorder, warned, .. }) = recorders.get_mut(&self.1) else { return false };
+        let Some(RecorderState { recorder, warned, warned_of, .. }) = recorders.get_mut(&self.1) else { return false };
         let is_news = recorder.warning.as_ref() != Some(&warning);
         recorder.warning = Some(warning);
         *warned = Instant::now();
+        *warned_of = Some(kind);
         is_news
     }
 
     fn raise(&self, kind: Kind, text: String, remedy: &str) {
         self.0.problems.raise(kind, Report::new(&self.1, text, remedy));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_track_that_goes_on_ends_only_the_doubt_about_its_end() {
+        let video = VideoStatus::default();
+        let status = video.add_recorder(&"cam");
+        status.warn("the disk is full".to_owned());
+        status.doubt_end("it may end early".to_owned());
+        assert_eq!(video.problems.list().len(), 2);
+        status.settle_end();
+        let texts: Vec<String> = video.problems.list().into_iter().map(|problem| problem.text).collect();
+        assert_eq!(texts, ["cam: the disk is full"]);
+        assert_eq!(video.recorders()[0].warning, None);
     }
 }

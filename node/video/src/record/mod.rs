@@ -39,7 +39,7 @@ use tokio_util::sync::CancellationToken;
 use self::{
     backlog::{BUFFER_BYTES, Backlog},
     reader::Reader,
-    writer::{INTERRUPTION_MS, MAY_END_EARLY, Writer},
+    writer::{INTERRUPTION_MS, Writer},
 };
 pub use self::{
     entry::SENTINEL,
@@ -115,7 +115,7 @@ impl Recorders {
             self.start(&node, track, from, None, &stop);
         }
         for (track, name) in unfinished {
-            self.warn(&node, &track, format!("{name} {MAY_END_EARLY}, because the node or the disk has failed"));
+            self.doubt_end(&node, &track, format!("{name} may end early, because the node or the disk has failed"));
         }
         if let Some(age) = self.age {
             tokio::spawn(stop.clone().run_until_cancelled_owned(expire(Arc::clone(&self.shelf), age)));
@@ -131,13 +131,13 @@ impl Recorders {
         }
     }
 
-    /// Reports a mishap of `track`, whether or not that is being recorded.
-    fn warn(&self, node: &Node, track: &str, warning: String) {
+    /// Reports that a recording of `track` may end early, whether or not that is being recorded.
+    fn doubt_end(&self, node: &Node, track: &str, warning: String) {
         if let Some((_, running)) = self.running.iter().find(|(name, _)| name.as_str() == track) {
-            return running.status.warn(warning);
+            return running.status.doubt_end(warning);
         }
         let status = node.video().add_recorder(&track);
-        status.warn(warning);
+        status.doubt_end(warning);
         status.retire();
     }
 

@@ -31,10 +31,9 @@ const UNREADABLE_MS: u64 = 20_000;
 pub(super) const INTERRUPTION_MS: u64 = 120_000;
 /// If a source ends within this time after a silence of this length, its last objects have only waited in a buffer.
 const SILENCE_MS: u64 = 2000;
-/// The words of a doubt that ends when the track goes on, since that shows what is missing.
-pub(super) const MAY_END_EARLY: &str = "may end early";
 const INTERRUPTED: &str = "the source or this node was away";
 const NO_END: &str = "the end of a publication did not arrive";
+const LATE_KEY: &str = "the recording may lack up to one key interval, where it went on after an interruption";
 const UNREADABLE: &str = "it has no key frame, or no codec that MP4 carries";
 
 /// A stretch of the track that is in no file. Times are Unix times of arrival, in milliseconds.
@@ -139,6 +138,7 @@ impl Writer {
 
     async fn on_object(&mut self, payload: &[u8], at_ms: u64) {
         let object = self.newest;
+        let resumes = self.left_off.is_some();
         if let Some(left_off) = self.left_off {
             if left_off.epoch == object.epoch && left_off.next_id.is_some_and(|next| object.id < next) {
                 return self.pass_over(payload);
@@ -150,6 +150,10 @@ impl Writer {
         self.reel.take_key();
         let pushed = self.follower.push(payload);
         self.cut(at_ms).await;
+        // This object should have begun a file. Either its key frame is lost, or the demuxer holds that until sound comes.
+        if resumes && self.begins_ms.is_some() {
+            self.status.warn(LATE_KEY.to_owned());
+        }
         if self.reel.take_key() && self.has_file {
             self.key_id = Some(object.id);
             self.note(move |shelf, track| shelf.note_key(track, object)).await;
@@ -183,7 +187,7 @@ impl Writer {
         if left_off.is_meant || !(is_same || at_ms.saturating_sub(left_off.at_ms) < INTERRUPTION_MS) {
             return;
         }
-        self.status.withdraw(MAY_END_EARLY);
+        self.status.settle_end();
         if is_same && left_off.next_id == Some(self.newest.id) {
             self.gap = None;
             self.begins_ms = Some(left_off.at_ms.min(at_ms));
@@ -212,7 +216,7 @@ impl Writer {
         if self.recorded_ms.is_some() {
             self.on_gap(NO_END, at_ms).await;
         } else {
-            self.status.warn(format!("the recording {MAY_END_EARLY}: {NO_END}"));
+            self.status.doubt_end(format!("the recording may end early: {NO_END}"));
         }
     }
 
@@ -609,6 +613,31 @@ mod tests {
             assert!(expected.contains(&(pictures[0] + pictures[1])), "{stop}: {pictures:?}");
             let recorder = &video.recorders()[0];
             assert_eq!((recorder.gaps, &recorder.trouble), (0, &None), "{stop}");
+        }
+    }
+
+    #[tokio::test]
+    async fn recorder_that_goes_on_without_the_beginning_of_its_key_frame_says_so() {
+        let objects: Vec<(u64, &[u8])> = (0..).zip(FILM.chunks(188 * 7)).collect();
+        let track = TrackName::new("t").expect("a name");
+        for has_beginning in [true, false] {
+            let (folder, video) = (tempfile::tempdir().expect("a temporary folder"), VideoStatus::default());
+            let mut first = 0;
+            for end in [objects.len() / 2, objects.len()] {
+                let (mut backlog, writing) = start(folder.path(), &video);
+                for &(id, object) in &objects[first..end] {
+                    backlog.push(object, ObjectId { epoch: 1, id }, banyan_system::now_ms());
+                }
+                backlog.notify(Notice::Restart, banyan_system::now_ms());
+                drop(backlog);
+                writing.await;
+                if !has_beginning {
+                    let shelf = Shelf::open(&folder.path().join("library"), folder.path(), 1 << 30).expect("it opens");
+                    let next_id = shelf.left_off(&track).and_then(|left_off| left_off.next_id).expect("it is noted");
+                    first = usize::try_from(next_id).expect("it is small");
+                }
+            }
+            assert_eq!(video.recorders()[0].warning.as_deref() == Some(LATE_KEY), !has_beginning);
         }
     }
 

@@ -62,7 +62,16 @@ const CHECKS: [(&str, &[Kind]); 12] = [
             probes::MEMBER_LOSES,
         ],
     ),
-    ("recording", &[video::NOT_RECORDING, video::STREAM_LEFT_OUT, video::RECORDING_GAP, video::RECORDING_MISHAP]),
+    (
+        "recording",
+        &[
+            video::NOT_RECORDING,
+            video::STREAM_LEFT_OUT,
+            video::RECORDING_GAP,
+            video::END_IN_DOUBT,
+            video::RECORDING_MISHAP,
+        ],
+    ),
     ("open_files", &[machine::FILES_OUT, machine::FILES_LOW]),
     (
         "disk",

@@ -234,14 +234,14 @@ impl Shelf {
         // All before a file's first key frame is on the disk. Later ones count when the file is synced.
         if self.open.get_mut(track).is_some_and(|open| open.key.replace(object).is_none()) {
             self.positions.advance(track, object, false);
-            self.save_positions();
+            self.positions.save(&mut self.warning);
         }
     }
 
     /// Notes that a publication of `track` has ended in order, before the object `next`.
     pub(super) fn note_meant_end(&mut self, track: &TrackName, next: ObjectId) {
         self.positions.advance(track, next, true);
-        self.save_positions();
+        self.positions.save(&mut self.warning);
     }
 
     /// Deletes the recording in `folder` at the user's wish. Returns `false` if that is no untouched recording of this node.
@@ -283,7 +283,7 @@ impl Shelf {
         let completed = if self.entries[at].close()? {
             if let Some(key) = key {
                 self.positions.advance(track, key, false);
-                self.save_positions();
+                self.positions.save(&mut self.warning);
             }
             // While the entry is out of the ledger, it cannot be deleted to make room for its own sentinel.
             let mut entry = self.entries.remove(at).expect("it has just been found");
@@ -317,11 +317,13 @@ impl Shelf {
             synced_key = open.key;
         }
         entry.bytes += bytes.len() as u64;
-        if let Some(key) = synced_key {
+        if let Some(key) = synced_key
+            && self.positions.of(track).is_none_or(|noted| (noted.epoch, noted.next_id) != (key.epoch, Some(key.id)))
+        {
             self.positions.advance(track, key, false);
         }
         if self.positions.is_due() {
-            self.save_positions();
+            self.positions.save(&mut self.warning);
         }
         Ok(())
     }
@@ -438,19 +440,18 @@ impl Shelf {
         Ok(deleted_bytes)
     }
 
-    fn save_positions(&mut self) {
-        if let Err(error) = self.positions.save() {
-            self.warning = Some(format!("{} cannot be written: {error}", self.positions.path().display()));
-        }
-    }
-
     /// Writes the ledger. Recording goes on without it, and the next file tries again.
     fn save(&mut self) {
-        let text = serde_json::to_vec(&self.entries).map_err(io::Error::from);
-        if let Err(error) = text.and_then(|text| self.ledger.write(&text)) {
-            self.warning = Some(format!("{} cannot be written: {error}", self.ledger.path().display()));
-        }
+        save_json(&self.ledger, &self.entries, &mut self.warning);
     }
+}
+
+/// Writes `value` into `file`, and returns whether that has worked. A failure becomes the `warning`.
+fn save_json(file: &StateFile, value: &impl serde::Serialize, warning: &mut Option<String>) -> bool {
+    let text = serde_json::to_vec(value).map_err(io::Error::from);
+    let Err(error) = text.and_then(|text| file.write(&text)) else { return true };
+    *warning = Some(format!("{} cannot be written: {error}", file.path().display()));
+    false
 }
 
 fn is_below(path: &Path, above: &Path) -> bool {

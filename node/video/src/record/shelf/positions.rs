@@ -1,12 +1,12 @@
 //! How far each track is recorded. That outlives the recordings, so one that was deleted is not made again. Every call blocks.
 
-use std::{collections::BTreeMap, io, path::Path, time::Instant};
+use std::{collections::BTreeMap, path::Path, time::Instant};
 
 use banyan_gossip::TrackName;
 use banyan_system::{now_ms, state_file::StateFile};
 use serde::{Deserialize, Serialize};
 
-use super::SYNC_INTERVAL;
+use super::{SYNC_INTERVAL, save_json};
 use crate::record::{TRACKS_MAX, backlog::ObjectId};
 
 /// Maximum number of positions. A pattern meets ever new names, so the oldest position is forgotten.
@@ -30,7 +30,8 @@ pub(in crate::record) struct LeftOff {
 pub(super) struct Positions {
     file: StateFile,
     by_track: BTreeMap<String, LeftOff>,
-    saved: Instant,
+    pub(super) saved: Instant,
+    has_unsaved: bool,
 }
 
 impl Positions {
@@ -38,7 +39,7 @@ impl Positions {
         let file = StateFile::new(data_dir.join("record-positions.json"), FILE_BYTES_MAX);
         // The file reports its own loss.
         let by_track = file.read(|bytes| serde_json::from_slice(bytes)).ok().flatten().unwrap_or_default();
-        Self { file, by_track, saved: Instant::now() }
+        Self { file, by_track, saved: Instant::now(), has_unsaved: false }
     }
 
     pub(super) fn of(&self, track: &TrackName) -> Option<LeftOff> {
@@ -55,19 +56,17 @@ impl Positions {
             self.by_track.remove(&oldest.clone());
         }
         self.by_track.insert(track.to_string(), left_off);
+        self.has_unsaved = true;
     }
 
     /// Whether the file is due to be written. One write serves all tracks.
     pub(super) fn is_due(&self) -> bool {
-        self.saved.elapsed() >= SYNC_INTERVAL
+        self.has_unsaved && self.saved.elapsed() >= SYNC_INTERVAL
     }
 
-    pub(super) fn save(&mut self) -> io::Result<()> {
+    /// Writes the file. A failure becomes the `warning`.
+    pub(super) fn save(&mut self, warning: &mut Option<String>) {
         self.saved = Instant::now();
-        self.file.write(&serde_json::to_vec(&self.by_track)?)
-    }
-
-    pub(super) fn path(&self) -> &Path {
-        self.file.path()
+        self.has_unsaved = !save_json(&self.file, &self.by_track, warning);
     }
 }

@@ -237,3 +237,21 @@ fn age_and_removal_take_only_closed_recordings_that_nobody_touched() {
     shelf.expire(before + Duration::from_secs(120));
     assert_eq!([&old, &edited, &open].map(|file| file.exists()), [false, true, true]);
 }
+
+#[test]
+fn position_moves_only_with_a_new_key_frame() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let mut shelf = Shelf::open(folder.path(), folder.path(), 10_000).expect("it opens");
+    shelf.begin(&track(), 1, 0, 1, None).expect("it begins");
+    shelf.note_key(&track(), ObjectId { epoch: 1, id: 1 });
+    let file = folder.path().join("record-positions.json");
+    fs::remove_file(&file).expect("the first key frame is noted at once");
+    for (id, is_written) in [(1, false), (2, true)] {
+        shelf.note_key(&track(), ObjectId { epoch: 1, id });
+        let due = Instant::now().checked_sub(SYNC_INTERVAL).expect("the clock has run for so long");
+        shelf.open.get_mut(&track()).expect("it is open").synced = due;
+        shelf.positions.saved = due;
+        shelf.write(&track(), &fragment()).expect("it is written");
+        assert_eq!(file.exists(), is_written);
+    }
+}
