@@ -3,15 +3,14 @@
 
 use std::{
     fs,
-    path::Path,
     process::Stdio,
     time::{SystemTime, UNIX_EPOCH},
 };
 
 use banyan_node::topics::{Item, ListenOptions};
-use tokio::{process::Command, time::timeout};
+use tokio::time::timeout;
 
-use crate::{LIMIT, Release, opens_whole, start, unpack};
+use crate::{LIMIT, Release, banyan, opens_whole, start, unpack};
 
 const FOURTH: Release = Release {
     packed: include_bytes!("fourth.tar.zst"),
@@ -55,14 +54,6 @@ async fn its_last_values_are_read_and_a_removed_one_stays_away() {
     a.shutdown().await;
 }
 
-/// The program in `dir`, with its socket there and without the settings of this machine.
-fn banyan(dir: &Path, words: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_banyan"));
-    command.args(words.split(' ')).arg("--socket").arg(dir.join("a.sock")).current_dir(dir);
-    command.env_clear().env("XDG_CONFIG_HOME", dir).stdin(Stdio::null()).kill_on_drop(true);
-    command
-}
-
 #[tokio::test]
 async fn a_sending_misses_the_receiver_that_it_has_remembered() {
     let dir = tempfile::tempdir().expect("a folder");
@@ -75,12 +66,13 @@ async fn a_sending_misses_the_receiver_that_it_has_remembered() {
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is set").as_secs();
     fs::write(&file, stored.replace(SENT_AT_S, &now_s.to_string())).expect("writes");
 
-    let mut run = banyan(dir, "run --no-mdns --listen /ip4/127.0.0.1/tcp/0 --data-dir a.state --key-file mesh.key");
+    let mut run =
+        banyan(dir, "a", "run --no-mdns --listen /ip4/127.0.0.1/tcp/0 --data-dir a.state --key-file mesh.key");
     let _node = run.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
-    assert!(banyan(dir, "wait ready --timeout 60").status().await.expect("it runs").success());
+    assert!(banyan(dir, "a", "wait ready --timeout 60").status().await.expect("it runs").success());
 
     fs::write(dir.join("notes.txt"), "hello\n").expect("writes");
-    let sent = timeout(LIMIT, banyan(dir, "send notes.txt").output()).await.expect("in time").expect("it runs");
+    let sent = timeout(LIMIT, banyan(dir, "a", "send notes.txt").output()).await.expect("in time").expect("it runs");
     let table = String::from_utf8_lossy(&sent.stdout);
     assert_eq!(sent.status.code(), Some(9), "{sent:?}");
     assert!(table.lines().any(|line| line.starts_with("b ") && line.contains("is gone")), "{sent:?}");

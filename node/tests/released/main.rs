@@ -7,13 +7,17 @@
 
 #[rustfmt::skip]
 mod api;
+mod fifth;
 mod fourth;
 mod programs;
 
-use std::{fs, io::Read, path::Path, time::Duration};
+use std::{fs, io::Read, path::Path, process::Stdio, time::Duration};
 
 use banyan_node::{Library, Node, views::library::VersionView};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    process::Command,
+    time::{sleep, timeout},
+};
 
 /// Time for anything to happen.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -72,6 +76,14 @@ async fn start(dir: &Path, name: &str, bootstrap: Option<&Node>) -> Node {
         builder = builder.bootstrap(address);
     }
     builder.start().await.expect("it starts")
+}
+
+/// The program in `dir`, with the socket of `node` there and without the settings of this machine.
+fn banyan(dir: &Path, node: &str, words: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_banyan"));
+    command.args(words.split(' ')).arg("--socket").arg(dir.join(format!("{node}.sock"))).current_dir(dir);
+    command.env_clear().env("XDG_CONFIG_HOME", dir).stdin(Stdio::null()).kill_on_drop(true);
+    command
 }
 
 async fn until(what: &str, mut is: impl AsyncFnMut() -> bool) {

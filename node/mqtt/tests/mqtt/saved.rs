@@ -69,6 +69,13 @@ fn the_file_of_version_0_2_0_opens_whole() {
 }
 
 #[test]
+fn the_file_of_version_0_3_0_opens_whole() {
+    let mut bench = Bench::plain();
+    bench.server.restore(&mut bench.topics, bench.now, include_bytes!("sessions-0.3.0.bin")).expect("it is whole");
+    assert_eq!(queue(&mut bench, "meter").expect("it has a session"), "count1 count2 count3");
+}
+
+#[test]
 fn a_session_that_a_limit_forbids_now_costs_no_other() {
     let mut before = Bench::plain();
     before.server.restore(&mut before.topics, before.now, RELEASED).expect("it is whole");
