@@ -15,7 +15,7 @@ use crate::{
     download::{Config, Download, End, Fault, Input, Output, RequestId, surroundings::Surroundings},
     manifest::{FileEntry, MODE_FILE, Manifest},
     path::PackagePath,
-    piece::{FileHashes, Piece, merge},
+    piece::{FileHashes, Piece, hashes_of_pieces},
     push::Offers,
     serve::{self, Refused, Serve},
 };
@@ -29,8 +29,8 @@ const QUEUE: Duration = Duration::from_millis(5);
 
 /// A package of one file with this many whole pieces. Nobody has its bytes.
 pub(super) fn large_file(pieces: u32) -> Arc<Manifest> {
-    let hashes: Box<[_]> = (0..pieces).map(|piece| *blake3::hash(&piece.to_be_bytes()).as_bytes()).collect();
-    let hashes = FileHashes { size: u64::from(pieces) * MIB, root: merge(&hashes), pieces: hashes };
+    let hashes = (0..pieces).map(|piece| *blake3::hash(&piece.to_be_bytes()).as_bytes()).collect();
+    let hashes = hashes_of_pieces(u64::from(pieces) * MIB, hashes);
     manifest(vec![FileEntry::new(PackagePath::new("large").expect("valid"), MODE_FILE, hashes)])
 }
 
