@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
 use banyan_gossip::{LibraryDigest, PeerId};
@@ -28,6 +28,9 @@ use super::{
     root::{Content, Fault, Purpose, Root},
 };
 
+/// The revision of every catalog of this node. No reader orders catalogs by it, but the digest covers it. With one revision,
+/// nodes with the same packages have the same digest, and a room fetches one catalog instead of one from each to each.
+const REVISION: u64 = 0;
 /// The interval between checks of the catalogs that peers advertise.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of concurrent catalog fetches.
@@ -131,10 +134,7 @@ impl Shared {
         if is_known(&state, &entries, &offered) {
             return;
         }
-        let clock = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
-        let revision = clock.max(state.own.revision() + 1);
-        let own = Catalog::new(revision, entries.clone())
-            .unwrap_or_else(|_| self.truncated_catalog(&state, revision, entries));
+        let own = Catalog::new(REVISION, entries.clone()).unwrap_or_else(|_| self.truncated_catalog(&state, entries));
         for root in state.roots() {
             let packages = root.packages();
             let mut left_out = packages.values().filter(|local| own.entry(local.package()).is_none());
@@ -151,7 +151,7 @@ impl Shared {
         if is_known(&state, own.entries(), &offered) {
             return;
         }
-        (state.own, state.announced) = (own, Catalog::fitting(revision, offered));
+        (state.own, state.announced) = (own, Catalog::fitting(REVISION, offered));
         (state.damaged, state.has_announced) = (damaged, true);
         state.has_unreported_change = true;
         drop(state);
@@ -160,12 +160,12 @@ impl Shared {
 
     /// Builds a truncated catalog when not all packages fit. Packages on the allow list have priority, then packages that
     /// the previous catalog listed; ties are ordered by title.
-    fn truncated_catalog(&self, state: &State, revision: u64, mut entries: Vec<Entry>) -> Catalog {
+    fn truncated_catalog(&self, state: &State, mut entries: Vec<Entry>) -> Catalog {
         let all = entries.len();
         entries.sort_by_cached_key(|entry| {
             (!self.allow.permits(entry), state.own.entry(entry.package).is_none(), entry.title.clone())
         });
-        let catalog = Catalog::fitting(revision, entries);
+        let catalog = Catalog::fitting(REVISION, entries);
         logging::warn!(
             packages = all,
             listed = catalog.entries().len(),
