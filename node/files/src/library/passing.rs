@@ -118,18 +118,22 @@ impl Passing {
         }
     }
 
-    /// Ends the pieces from `source` for which `is_over` holds: they are on the disk, or will not get there.
+    /// Ends the pieces from `source` for which `is_over` holds: they will not get to the disk.
     pub(super) fn end(&self, source: PeerId, is_over: impl Fn(Piece) -> bool) {
-        let mut state = lock(&self.state);
-        state.pieces.retain(|piece, arriving| arriving.source != source || !is_over(*piece));
-        if state.is_in_ring {
-            self.news.send_replace(());
-        }
+        self.end_where(|piece, arriving| arriving.source == source && is_over(piece));
     }
 
     /// Ends a piece that is on the disk. A cancelled request for it may have begun to arrive after the one that has brought it.
     pub(super) fn on_stored(&self, piece: Piece) {
-        lock(&self.state).pieces.remove(&piece);
+        self.end_where(|other, _| other == piece);
+    }
+
+    fn end_where(&self, is_over: impl Fn(Piece, &Arriving) -> bool) {
+        let mut state = lock(&self.state);
+        state.pieces.retain(|piece, arriving| !is_over(*piece, arriving));
+        if state.is_in_ring {
+            self.news.send_replace(());
+        }
     }
 
     pub(super) fn pieces(&self) -> Vec<Piece> {

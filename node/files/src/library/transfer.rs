@@ -269,8 +269,7 @@ impl Transfer {
             Written::Input(input) => {
                 if let Input::Stored { piece, .. } = input {
                     self.passing.on_stored(piece);
-                }
-                if let Input::Stored { source, piece } | Input::Corrupt { source, piece } = input {
+                } else if let Input::Corrupt { source, piece } = input {
                     self.passing.end(source, |other| other == piece);
                 }
                 self.planner.handle_input(now, input);

@@ -296,9 +296,8 @@ impl Offers {
     /// A peer and an overdue piece for a second offer.
     fn second(&self, now: Instant) -> Option<(PeerId, Piece)> {
         let late = self.late();
-        let is_late = |since: Instant| now.saturating_duration_since(since) >= late;
         let (had, copies) = (|piece: Piece| self.had[piece.0 as usize], |piece: Piece| self.copies[piece.0 as usize]);
-        let waiting = || self.peers.values().filter(|peer| peer.open_bytes > 0 && is_late(peer.waiting_since));
+        let waiting = || self.peers.values().filter(|peer| self.is_late(now, peer));
         // Find the pieces that no peer has and that were offered only to peers that are late.
         let mut stuck: BTreeMap<Piece, u16> = BTreeMap::new();
         for piece in waiting().flat_map(Peer::open).filter(|piece| had(*piece) == 0) {
@@ -308,7 +307,8 @@ impl Offers {
         let mut idle = self.offered().filter(|(_, peer)| peer.open_bytes == 0 && !peer.known.is_full());
         idle.find_map(|(id, peer)| {
             // If the peer gets nothing from other peers, offer it the pieces that they have and could have sent.
-            let unfed = is_late(peer.last_from_peer_at).then(|| peer.known.missing().filter(|piece| had(*piece) > 0));
+            let is_unfed = now.saturating_duration_since(peer.last_from_peer_at) >= late;
+            let unfed = is_unfed.then(|| peer.known.missing().filter(|piece| had(*piece) > 0));
             let stuck = stuck.keys().copied().filter(|piece| !peer.known.contains(*piece));
             let piece = stuck.chain(unfed.into_iter().flatten()).min_by_key(|piece| (had(*piece), copies(*piece)))?;
             Some((*id, piece))
@@ -318,6 +318,10 @@ impl Offers {
     /// The peers that get offers.
     fn offered(&self) -> impl Iterator<Item = (&PeerId, &Peer)> {
         self.peers.iter().filter(|(id, _)| !self.exempt.contains(id))
+    }
+
+    fn is_late(&self, now: Instant, peer: &Peer) -> bool {
+        peer.open_bytes > 0 && now.saturating_duration_since(peer.waiting_since) >= self.late()
     }
 
     fn late(&self) -> Duration {

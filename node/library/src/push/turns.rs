@@ -82,10 +82,6 @@ impl Offers {
         (self.peers[&peer].open_bytes < PEER_AHEAD_BYTES_MIN).then_some((peer, PEER_AHEAD_BYTES_MIN / 2))
     }
 
-    fn is_late(&self, now: Instant, peer: &Peer) -> bool {
-        peer.open_bytes > 0 && now.saturating_duration_since(peer.waiting_since) >= self.late()
-    }
-
     /// The bytes that `peer` has fetched and has not passed on. They pile up if its uplink is slow.
     fn hoarded_bytes(&self, peer: &Peer) -> u64 {
         let alone = peer.unspread.iter().filter(|piece| self.had[piece.0 as usize] == 1);
