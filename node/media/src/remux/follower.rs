@@ -107,6 +107,12 @@ impl Follower {
         self.events.extend(self.retimer.place(event).map(|event| (event, Geometry::default())));
     }
 
+    /// Whether a whole picture has been read, and waits for the first sound.
+    #[doc(hidden)]
+    pub fn holds_picture(&mut self) -> bool {
+        self.reader.queue().is_some_and(|queue| queue.holds_picture())
+    }
+
     /// The names of the source's streams that are left out.
     #[must_use]
     pub fn left_out(&self) -> &[String] {

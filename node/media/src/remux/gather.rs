@@ -67,6 +67,11 @@ impl EventQueue {
         }
     }
 
+    /// Whether a picture waits for the first sound.
+    pub(super) const fn holds_picture(&self) -> bool {
+        self.first_times[Kind::Video as usize].is_some()
+    }
+
     /// The audio sample rate, in Hz.
     pub(super) fn audio_rate(&self) -> Option<u32> {
         self.streams.sound.as_ref().map(|sound| sound.rate)

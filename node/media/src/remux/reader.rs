@@ -124,7 +124,7 @@ impl Reader {
         }
     }
 
-    fn queue(&mut self) -> Option<&mut EventQueue> {
+    pub(super) fn queue(&mut self) -> Option<&mut EventQueue> {
         Some(match self.container.as_mut()? {
             Demuxer::Ts(reader, _) => &mut reader.queue,
             Demuxer::Mp4(reader) => &mut reader.queue,

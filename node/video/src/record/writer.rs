@@ -150,8 +150,8 @@ impl Writer {
         self.reel.take_key();
         let pushed = self.follower.push(payload);
         self.cut(at_ms).await;
-        // This object should have begun a file. Either its key frame is lost, or the demuxer holds that until sound comes.
-        if resumes && self.begins_ms.is_some() {
+        // This object completes the key frame with which the file was to begin, unless the rest of that frame has not come again.
+        if resumes && self.begins_ms.is_some() && !self.follower.holds_picture() {
             self.status.warn(LATE_KEY.to_owned());
         }
         if self.reel.take_key() && self.has_file {
