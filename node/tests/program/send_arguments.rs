@@ -38,7 +38,7 @@ fn targets_are_understood_before_anything_is_sent() {
     let lab = Lab::new();
     let _pcs = [lab.taker("pc1"), lab.taker("pc2")];
     lab.write("exam", "questions");
-    lab.write("hosts", "[room]\npc1 slots=8\n;pc2\n");
+    lab.write("hosts", "[head]\ndesk\n[room]\npc1 slots=8\n;pc2\n");
     lab.expect(&["exam", "--to", "all,!pc2"], 2, "`!pc2` is not understood");
     lab.expect(&["exam", "--to", "@hosts"], 0, "has it");
     assert!(lab.holds("pc1.lib", &["exam"]) && !lab.holds("pc2.lib", &["exam"]));

@@ -32,6 +32,8 @@ pub struct Rows {
     pub rows: Vec<PeerRow>,
     /// The peers whose last rows have no library, also those that are dead or have left.
     pub without_library: Vec<PeerId>,
+    /// This node's own label.
+    pub label: Option<String>,
 }
 
 /// The fields of a peer's row that the library needs.

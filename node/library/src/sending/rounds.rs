@@ -9,7 +9,7 @@ use std::{
 use banyan_gossip::PeerId;
 
 use super::{
-    audience::{Audience, Known, Standing},
+    audience::{Audience, Known, Names, Standing},
     recipient::Recipient,
     roll::{Roll, TARGETS_MAX},
 };
@@ -32,6 +32,8 @@ pub struct Rounds<E> {
     /// Whether the source is listed again for nodes that come on later.
     is_relisted: bool,
     known: Known,
+    /// The sender itself, which a list of all machines names too.
+    sender: Known,
     /// The nodes that have said that they have no library, although their rows show one.
     desks: BTreeSet<PeerId>,
     is_listing_fresh: bool,
@@ -102,6 +104,7 @@ impl<E> Rounds<E> {
             offered_until,
             is_relisted,
             known: Known::new(),
+            sender: Known::new(),
             desks: BTreeSet::new(),
             is_listing_fresh: true,
             asked: Vec::new(),
@@ -111,6 +114,11 @@ impl<E> Rounds<E> {
             repacks: 0,
             done: 0,
         }
+    }
+
+    /// Names the sender. A choice that selects it is not unknown, and makes it no target.
+    pub fn set_sender(&mut self, peer: PeerId, label: Option<String>) {
+        self.sender = Known::from([(peer, (Names { label, ..Names::default() }, Standing::Able))]);
     }
 
     /// The parcel has none of the source's files, and must never be offered. The source is listed when a node is due.
@@ -133,7 +141,9 @@ impl<E> Rounds<E> {
                 roll.add(peer, standing, names.label.clone());
             }
         }
+        let others = self.audience.unmatched(&self.sender);
         roll.unknown = self.audience.unmatched(&self.known);
+        roll.unknown.retain(|choice| others.contains(choice));
         let pending = roll.pending().count();
         if pending > TARGETS_MAX {
             return Step::End(Ending::TooMany(pending));

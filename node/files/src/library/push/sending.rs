@@ -101,6 +101,8 @@ impl Push {
             let sending = self.current();
             Rounds::new(sending.audience.clone(), sending.offered_until, sending.is_relisted)
         };
+        let rows = self.shared.port.rows(None).await.ok_or(LibraryError::Unavailable)?;
+        rounds.set_sender(self.shared.me, rows.label);
         if self.current().parcel.is_stand_in {
             rounds.handle_stand_in();
         }

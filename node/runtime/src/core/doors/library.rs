@@ -46,7 +46,8 @@ impl Core {
             });
             let without_library =
                 table.iter().filter(|(_, row)| row.library.is_none()).map(|(_, row)| row.peer).collect();
-            Rows { revision, rows: rows.collect(), without_library }
+            let label = self.mesh.config().label.as_ref().map(ToString::to_string);
+            Rows { revision, rows: rows.collect(), without_library, label }
         })
     }
 

@@ -141,7 +141,7 @@ impl Look {
             Ok(free) => {
                 let seen = format!("{shown} has {} MiB free", free >> 20);
                 match free {
-                    ..FREE_BYTES_FULL => (DISK_FULL, seen, "make room: nothing can be stored"),
+                    ..FREE_BYTES_FULL => (DISK_FULL, seen, "make room: the next write may fail"),
                     FREE_BYTES_FULL..FREE_BYTES_LOW => (DISK_LOW, seen, "make room before it is full"),
                     _ => return self.passed.push(Finding::ok("disk", seen)),
                 }
