@@ -273,3 +273,17 @@ fn a_gap_of_a_running_listener_is_a_problem_of_its_node() {
     let _ = listener.kill();
     listener.wait().expect("it ends");
 }
+
+#[test]
+fn a_writer_can_be_dismissed_as_soon_as_a_listener_warns_of_it() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let reader = Process::start(folder.path(), "reader", &[]);
+    let mut writer = joined(folder.path(), "writer", &reader);
+    assert_eq!(code(&writer, "put w 1 --retain"), Some(0));
+    until("the value is there", || text(&reader, "listen w --once") == "w 1\n");
+    writer.signal("KILL");
+    writer.ended();
+    until("the doubt", || code(&reader, "listen w --once --strict") == Some(9));
+    assert_eq!(code(&reader, "dismiss writer_absent writer"), Some(0));
+    assert_eq!(code(&reader, "listen w --once --strict"), Some(0));
+}

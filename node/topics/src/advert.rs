@@ -34,6 +34,11 @@ impl Levels {
         if self == Self::ALL { self.without(Self::hashed(first_level(RECORDS))) } else { self }
     }
 
+    /// Takes out the level of the questions that nodes ask each other about viewers.
+    pub(crate) fn without_viewer_questions(self) -> Self {
+        self.without(Self::hashed("banyan"))
+    }
+
     /// FNV-1a with 32 bits, folded to 8.
     fn hashed(level: &str) -> Self {
         let hash = level.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));

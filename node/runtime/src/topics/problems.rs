@@ -24,10 +24,18 @@ const LOSS_INTERVAL: Duration = Duration::from_secs(20);
 /// Keeps the problems listed, and lets their dismissal reach the listeners too.
 pub(super) async fn keep_listed(hub: Arc<Hub>) {
     let weak = Arc::downgrade(&hub);
+    hub.problems.set_dismissible(WRITER_ABSENT, move || {
+        let Some(hub) = weak.upgrade() else { return Vec::new() };
+        hub.with_state(|state, now| {
+            let writers = state.topics.dismissible_writers(now);
+            writers.into_iter().map(|writer| missed(&state.subject(writer))).collect()
+        })
+    });
+    let weak = Arc::downgrade(&hub);
     hub.problems.on_dismiss(WRITER_ABSENT, move |subject| {
         let Some(hub) = weak.upgrade() else { return };
         hub.with_state(|state, now| {
-            for writer in state.topics.dead_writers() {
+            for writer in state.topics.dismissible_writers(now) {
                 if state.subject(writer) == subject {
                     state.topics.dismiss_writer(now, writer);
                 }
@@ -72,6 +80,11 @@ fn absent(name: &str) -> Report {
         format!("{name} has written topics or answered questions, and is out of reach; it may have newer values"),
         format!("start or reconnect it; if it is gone for good, `banyan dismiss writer_absent {name}`"),
     )
+}
+
+/// What is dismissed. It may also be a writer that has stopped in order, or a former peer of a node that is alone.
+fn missed(name: &str) -> Report {
+    Report::new(name, format!("{name} is out of reach, and is not missed until it returns"), "start or reconnect it")
 }
 
 fn lost_values() -> Report {

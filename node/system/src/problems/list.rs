@@ -103,6 +103,15 @@ impl List {
         }
     }
 
+    /// Lists a problem without its delay, so that it can be dismissed.
+    pub(super) fn list_now(&mut self, now: Instant, kind: Kind, report: Report) {
+        let subject = report.subject.clone();
+        self.raise(now, kind, report);
+        if let Some(entry) = self.entries.get_mut(&key(kind)).and_then(|entries| entries.get_mut(&subject)) {
+            entry.state = State::Listed;
+        }
+    }
+
     pub(super) fn dismiss(&mut self, now: Instant, kind: &str, subject: Option<&str>) -> Vec<Problem> {
         self.handle_time(now);
         let mut dismissed = Vec::new();

@@ -100,12 +100,14 @@ fn shown(text: &str) -> String {
 }
 
 type Hook = Arc<dyn Fn(&str) + Send + Sync>;
+type Finder = Arc<dyn Fn() -> Vec<Report> + Send + Sync>;
 
 /// A handle on the problems of a node. Clones share the list. No call waits.
 #[derive(Clone, Default)]
 pub struct Problems {
     list: Arc<Mutex<List>>,
     hooks: Arc<Mutex<BTreeMap<&'static str, Hook>>>,
+    finders: Arc<Mutex<BTreeMap<&'static str, (Kind, Finder)>>>,
 }
 
 impl fmt::Debug for Problems {
@@ -155,10 +157,28 @@ impl Problems {
         lock(&self.hooks).insert(kind.name, Arc::new(hook));
     }
 
+    /// Lets the user dismiss what `finder` returns at that moment, listed or not. For a kind of which commands warn earlier
+    /// than the list does. Replaces an earlier finder.
+    pub fn set_dismissible(&self, kind: Kind, finder: impl Fn() -> Vec<Report> + Send + Sync + 'static) {
+        let finder: Finder = Arc::new(finder);
+        lock(&self.finders).insert(kind.name, (kind, finder));
+    }
+
     /// Takes the problems of a kind off the list, or only the one about `subject`, and returns them. One whose cause lasts is
     /// listed again only after it has ended and come back.
     pub fn dismiss(&self, kind: &str, subject: Option<&str>) -> Vec<Problem> {
-        let dismissed = self.change(|list, now| list.dismiss(now, kind, subject));
+        let finder = lock(&self.finders).get(kind).cloned();
+        let found = finder.map(|(kind, finder)| (kind, finder()));
+        let dismissed = self.change(|list, now| {
+            if let Some((kind, reports)) = found {
+                for report in reports {
+                    if subject.is_none_or(|subject| subject == report.subject) {
+                        list.list_now(now, kind, report);
+                    }
+                }
+            }
+            list.dismiss(now, kind, subject)
+        });
         let hook = lock(&self.hooks).get(kind).cloned();
         if let Some(hook) = hook {
             for problem in &dismissed {
@@ -254,6 +274,16 @@ mod tests {
         let listed = problems.list().remove(0);
         assert_eq!((&*listed.subject, &*listed.text, listed.remedy.len()), ("a?", "gone?[2J", TEXT_CHARS_MAX));
         drop(alarm);
+        assert_eq!(problems.list(), []);
+    }
+
+    #[test]
+    fn what_a_finder_names_is_dismissed_without_being_listed() {
+        const LATE: Kind = DOWN.after(Duration::from_secs(3600));
+        let problems = Problems::default();
+        problems.set_dismissible(LATE, || Vec::from(["a", "b"].map(|subject| Report::new(subject, "", ""))));
+        assert_eq!(problems.dismiss("test_down", Some("c")), []);
+        assert_eq!(problems.dismiss("test_down", Some("a")).len(), 1);
         assert_eq!(problems.list(), []);
     }
 

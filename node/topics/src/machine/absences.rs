@@ -180,6 +180,7 @@ impl Topics {
                 }
             }
         }
+        self.drop_dismissed(&mut lost);
         lost.sort_unstable();
         lost.dedup();
         lost
@@ -204,7 +205,7 @@ impl Topics {
     fn unheard_peers(&self) -> Vec<PeerId> {
         match self.missed_peers() {
             [] if self.is_alone() => vec![self.me.writer],
-            former => former.to_vec(),
+            former => former.iter().copied().filter(|peer| !self.is_last_dismissed(*peer)).collect(),
         }
     }
 

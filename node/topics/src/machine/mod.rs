@@ -8,6 +8,7 @@
 
 mod absences;
 mod damage;
+mod dismissals;
 mod follow;
 mod io;
 mod last_values;

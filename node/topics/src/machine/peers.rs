@@ -169,6 +169,8 @@ impl Topics {
     /// Updates the known peers from the whole peer table, and sets this node's own tags.
     pub fn set_peers<'a>(&mut self, now: Now, tags: &Tags, rows: impl Iterator<Item = PeerRow<'a>>) {
         self.advance(now);
+        // By the former rows: an old dismissal of a node that has stayed must not cover its death now.
+        self.sweep_missed();
         let me = self.me.writer;
         self.peers.entry(me).or_default().tags.clone_from(tags);
         let (mut listed, mut changed) = (BTreeSet::from([me]), false);
@@ -182,6 +184,9 @@ impl Topics {
             if row.presence == Presence::Live {
                 self.live_rows += 1;
                 self.first_met.get_or_insert(self.now);
+                if former.get(&row.peer) != Some(&Presence::Live) {
+                    self.writers.missed.remove(&row.peer);
+                }
             }
             let advert = row.advert.and_then(Advert::decode);
             // The rows that come at this node's start are of earlier times.
@@ -361,6 +366,7 @@ impl Topics {
 
     /// Notes that the writer of `source` has sent its last values and absences for subscription `id`.
     pub(super) fn on_listed(&mut self, source: Source, id: u64) {
+        self.writers.missed.remove(&source.writer);
         if let Some(client) = self.clients.get_mut(&source.writer) {
             client.wants.entry(id).and_modify(|asked| *asked = None);
         }

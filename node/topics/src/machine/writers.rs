@@ -10,6 +10,7 @@ use banyan_gossip::PeerId;
 use super::{
     Now, PeerRow, Presence, Topics,
     damage::Damage,
+    dismissals::Missed,
     follow::{EPOCHS_MAX, epochs},
     peers::Peer,
 };
@@ -48,6 +49,8 @@ pub(super) struct Writers {
     /// The first levels of this node's stored values before its start; `None` without saved notes.
     pub(super) kept_before: Option<Levels>,
     pub(super) damage: Damage,
+    /// The nodes that were missed or dismissed, and have not been seen since.
+    pub(super) missed: BTreeMap<PeerId, Missed>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -132,11 +135,15 @@ impl Topics {
             (note.has_left, note.gone) = (true, Some(self.now));
         }
         self.writers.set(source, note);
+        if known.is_none() && row.presence == Presence::Live {
+            self.writers.missed.remove(&row.peer);
+        }
         known.is_none()
     }
 
     /// Notes which writers have gone or returned.
     pub(super) fn review_writers(&mut self) {
+        self.empty_dismissed_notes();
         let mut changed = Vec::new();
         for (source, note) in self.writers.notes.iter().filter(|(source, _)| source.writer != self.me.writer) {
             let is_up_to_date = |peer: &Peer| note.writes.without(peer.advert.writes) == Levels::NONE;
@@ -255,7 +262,8 @@ impl Topics {
             let is_last =
                 self.writers.notes.range(epochs(source.writer)).next_back().is_some_and(|(last, _)| *last == source);
             let is_here = source.writer == self.me.writer || self.has_live_row(&source.writer);
-            if is_last && !is_here && !note.has_left && note.levels().overlaps(Levels::ALL.without_records()) {
+            let levels = note.keeps.with(note.writes).with(note.answers.without_viewer_questions());
+            if is_last && !is_here && !note.has_left && levels.overlaps(Levels::ALL.without_records()) {
                 dead.push(source.writer);
             }
         }
@@ -276,16 +284,23 @@ impl Topics {
         losses
     }
 
-    /// Stops missing the absent `writer`: its notes stay, but name no level. It is noted anew if it returns.
-    #[doc(hidden)]
-    pub fn dismiss_writer(&mut self, now: Now, writer: PeerId) {
-        self.advance(now);
-        for (_, note) in self.writers.notes.range_mut(epochs(writer)) {
-            *note = Note { gone: note.gone, ..Note::default() };
-            self.writers.is_unsaved = true;
+    /// Lets the notes on dismissed writers name no level. One with a live row keeps its notes, since it may only be slow.
+    fn empty_dismissed_notes(&mut self) {
+        for (writer, missed) in &self.writers.missed {
+            if !missed.is_dismissed || self.rows.get(writer) == Some(&Presence::Live) {
+                continue;
+            }
+            for (_, note) in self.writers.notes.range_mut(epochs(*writer)) {
+                let empty = Note { gone: note.gone, ..Note::default() };
+                self.writers.is_unsaved |= *note != empty;
+                *note = empty;
+            }
         }
-        self.review_writers();
-        self.settle();
+    }
+
+    /// Whether the last noted epoch of `writer` was dismissed.
+    pub(super) fn is_last_dismissed(&self, writer: PeerId) -> bool {
+        self.writers.notes.range(epochs(writer)).next_back().is_some_and(|(last, _)| self.is_dismissed(*last))
     }
 
     /// Whether nothing of `source` is missed here, whatever other nodes say.

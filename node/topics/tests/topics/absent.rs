@@ -488,6 +488,20 @@ fn a_dead_node_that_has_written_only_records_is_not_missed() {
 }
 
 #[test]
+fn a_dead_node_that_has_answered_only_for_its_viewers_is_not_missed() {
+    let mut world = World::new(1, 3, Config::default());
+    for (node, name) in [(1, "banyan/turnout"), (1, "banyan/lesson/a"), (2, "banyan/seats"), (2, "uptime")] {
+        let name = Topic::new(name).expect("a name");
+        world.with(node, |topics, now| topics.add_responder(now, name)).expect("there is room");
+    }
+    world.run(S);
+    world.kill(1);
+    world.kill(2);
+    world.run(20 * S);
+    assert_eq!(world.with(0, |topics, _| topics.dead_writers()), [peer(2)]);
+}
+
+#[test]
 fn a_dismissed_writer_is_not_missed_until_it_is_lost_again() {
     for crashes in [true, false] {
         let mut world = World::new(1, 4, Config::default());
@@ -516,6 +530,60 @@ fn a_dismissed_writer_is_not_missed_until_it_is_lost_again() {
             }
             world.run(10 * S);
         }
+    }
+}
+
+/// Dismisses all that the user of `node` may dismiss, and returns them.
+fn dismiss_all(world: &mut World, node: usize) -> Vec<PeerId> {
+    let writers = world.with(node, Topics::dismissible_writers);
+    for writer in &writers {
+        world.with(node, |topics, now| topics.dismiss_writer(now, *writer));
+    }
+    writers
+}
+
+/// Restarts node 0, which has known only node 1, and does not find it.
+fn restart_alone(world: &mut World) {
+    world.leave(0);
+    world.forget(1);
+    world.start(0);
+    world.with(0, |topics, _| topics.expect_peers(vec![peer(1)]));
+}
+
+#[test]
+fn whoever_a_listener_has_missed_can_be_dismissed_for_good() {
+    for seed in seeds(0..40) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut world = World::new(seed, 2, Config::default());
+        retain(&mut world, 1, "a", "x");
+        if rng.bool() {
+            world.kill(1);
+        } else {
+            world.leave(1);
+        }
+        world.run(10 * S);
+        if rng.bool() {
+            restart_alone(&mut world);
+        }
+        assert_eq!(told(&mut world, 0, "a"), [peer(1)], "seed {seed}");
+        assert_eq!(dismiss_all(&mut world, 0), [peer(1)], "seed {seed}");
+        assert_eq!(told(&mut world, 0, "a"), [], "seed {seed}");
+        restart_alone(&mut world);
+        assert_eq!(told(&mut world, 0, "a"), [], "seed {seed}");
+        assert_eq!(dismiss_all(&mut world, 0), [], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_dismissal_that_comes_before_the_death_is_known_holds_only_if_that_follows() {
+    for (wait, expected) in [(0, vec![]), (HOUR, vec![peer(1)])] {
+        let mut world = World::new(1, 2, Config::default());
+        retain(&mut world, 1, "a", "x");
+        world.with(0, |topics, now| topics.dismiss_writer(now, peer(1)));
+        world.run(wait);
+        world.kill(1);
+        world.run(10 * S);
+        assert_eq!(told(&mut world, 0, "a"), expected);
     }
 }
 
