@@ -191,3 +191,22 @@ async fn cancelled_download_leaves_nothing() {
     assert_eq!(fs::read_dir(target.folder.join(".banyan/get")).expect("it is there").count(), 0);
     target.has("set", "1", None).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn download_that_waits_has_no_rate_and_no_time_to_go() {
+    let [a, b] = folders();
+    package(a.path(), "set", "1", 128 << 20);
+    let source = Shared::start(a.path(), None).await;
+    let target = Shared::start(b.path(), Some(&source)).await;
+    target.sees("set", "1", 1).await;
+    let job = target.library().get(&select("set"), false).await.expect("it begins");
+    target.fetched(&job, 8 << 20).await;
+    source.node.shutdown().await;
+    // On a busy machine the download may have got ahead of the shutdown.
+    let view = until("it waits, or is done", async || {
+        let view = target.library().job(job.id).await.expect("it is known");
+        (view.state != "running").then_some(view)
+    })
+    .await;
+    assert_eq!((view.rate, view.eta_s), (0.0, None), "{view:?}");
+}

@@ -15,16 +15,17 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-/// Answers each request with the next step of a job; the last one again and again.
+/// Answers each request with the next step, which is a job or a whole document; the last one again and again.
 struct Script {
     folder: tempfile::TempDir,
     asked: Arc<AtomicU32>,
 }
 
 fn job(state: &str, bytes: u64) -> Value {
+    let (rate, eta_s) = if state == "waiting" { (0.0, None) } else { (1048576.0, Some(3.0)) };
     json!({
         "id": 7, "kind": "get", "name": "tools", "version": "1.4", "package": "00", "state": state, "phase": "fetching",
-        "bytes": bytes, "bytes_total": 4 << 20, "rate": 1048576.0, "eta_s": 3.0, "took_s": 4.0, "error": null, "sources": [],
+        "bytes": bytes, "bytes_total": 4 << 20, "rate": rate, "eta_s": eta_s, "took_s": 4.0, "error": null, "sources": [],
     })
 }
 
@@ -71,7 +72,7 @@ fn outcome(output: Output) -> (Option<i32>, String, String) {
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
-fn answer(stream: UnixStream, job: &Value) -> std::io::Result<()> {
+fn answer(stream: UnixStream, step: &Value) -> std::io::Result<()> {
     let mut reader = BufReader::new(&stream);
     let mut length = 0;
     loop {
@@ -84,8 +85,10 @@ fn answer(stream: UnixStream, job: &Value) -> std::io::Result<()> {
         }
     }
     reader.take(length).read_to_end(&mut Vec::new())?;
-    let body = json!({ "schema": "banyan.job/v1", "data": job }).to_string();
-    write!(&stream, "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+    let body = if step["schema"].is_null() { json!({ "schema": "banyan.job/v1", "data": step }) } else { step.clone() };
+    let status = if body["schema"] == "banyan.error/v1" { "409 Conflict" } else { "200 OK" };
+    let body = body.to_string();
+    write!(&stream, "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())
 }
 
 #[test]
@@ -93,7 +96,7 @@ fn job_is_waited_for_and_its_outcome_printed() {
     let steps = || vec![job("running", 0), job("running", 1 << 20), job("waiting", 2 << 20), job("done", 4 << 20)];
     let (code, stdout, stderr) = Script::new(steps()).run("get tools");
     assert_eq!((code, stdout.as_str()), (Some(0), "fetched tools 1.4 in 4.0 s, 4.0 MiB, 1.0 MiB/s\n"));
-    assert_eq!(stderr, "get tools 1.4: 50 %, waiting, 2.0 MiB of 4.0 MiB, 1.0 MiB/s, 3.0 s to go\n");
+    assert_eq!(stderr, "get tools 1.4: 50 %, waiting for a peer that has it, 2.0 MiB of 4.0 MiB\n");
     let (code, stdout, stderr) = Script::new(steps()).run("get tools --format json");
     let document: Value = serde_json::from_str(&stdout).expect("one document");
     assert_eq!((code, &document["data"]["state"], stderr.as_str()), (Some(0), &json!("done"), ""));
@@ -130,6 +133,34 @@ fn interrupted_waiting_says_that_the_job_goes_on() {
     let (code, stdout, stderr) = outcome(child.wait_with_output().expect("it ends"));
     assert_eq!((code, stdout.as_str()), (Some(9), ""), "{stderr}");
     assert!(stderr.contains("job 7 goes on") && stderr.contains("banyan library cancel 7"), "{stderr}");
+}
+
+#[test]
+fn repeated_command_waits_for_its_running_job() {
+    let busy = json!({ "schema": "banyan.error/v1", "data": { "code": "busy", "message": "it runs", "hint": null } });
+    let package = |id: &str, here: &str| {
+        let data = json!({
+            "name": "tools", "version": "1.4", "package": id, "bytes": 1, "files": 1, "peers": [], "partial": [],
+            "here": here, "path": null,
+        });
+        json!({ "schema": "banyan.package/v1", "data": data })
+    };
+    let jobs = json!({ "schema": "banyan.jobs/v1", "data": { "jobs": [job("running", 0)] } });
+    let done = job("done", 4 << 20);
+    for (line, id, rest, exit) in [
+        ("get tools", "00", vec![done.clone()], 0),
+        ("get tools --install", "00", vec![done.clone(), package("00", "installed")], 0),
+        ("get tools --install", "00", vec![done.clone(), package("00", "complete"), done.clone()], 0),
+        ("get tools", "00", vec![failed("disk_full")], 9),
+        ("get tools", "11", vec![], 7),
+        ("update tools", "00", vec![], 7),
+    ] {
+        let steps = [vec![busy.clone(), package(id, "fetching"), jobs.clone()], rest].concat();
+        let (count, script) = (steps.len(), Script::new(steps));
+        let (code, stdout, stderr) = script.run(line);
+        assert_eq!((code, stdout.lines().count()), (Some(exit), usize::from(exit == 0)), "{line}: {stderr}");
+        assert_eq!(script.asked.load(Ordering::SeqCst) as usize, count, "{line}");
+    }
 }
 
 #[test]

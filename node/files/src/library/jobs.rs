@@ -223,6 +223,8 @@ impl Job {
     pub(super) fn view(&self) -> JobView {
         let status = lock(&self.status);
         let took = status.ended.unwrap_or_else(Instant::now).saturating_duration_since(self.started);
+        // The last measured rate says nothing of a job that waits.
+        let (rate, eta) = if status.state == State::Waiting { (0.0, None) } else { (status.rate, status.eta) };
         JobView {
             id: self.id,
             kind: self.kind.word().to_owned(),
@@ -234,8 +236,8 @@ impl Job {
             bytes: status.bytes,
             bytes_total: status.bytes_total,
             duplicate_bytes: status.duplicate_bytes,
-            rate: status.rate,
-            eta_s: status.eta.map(|eta| eta.as_secs_f64()),
+            rate,
+            eta_s: eta.map(|eta| eta.as_secs_f64()),
             took_s: took.as_secs_f64(),
             error: status.error.as_ref().map(LibraryError::view),
             note: status.note.clone(),

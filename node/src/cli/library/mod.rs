@@ -13,6 +13,7 @@ use hyper::Method;
 
 use self::args::{Action, Get, Job, Jobs, List, Package, Push, Root, Start};
 use super::{
+    client::Client,
     exit::{Failure, Outcome},
     render::library as render,
     show::{client, items, print_view},
@@ -78,8 +79,7 @@ async fn list(List { name, read }: List) -> Outcome {
 }
 
 async fn package(Package { package, show }: Package) -> Outcome {
-    let path = format!("/v1/library/packages/{}", percent_encode(package.as_str()));
-    let package: PackageView = client(&show)?.view(&path).await?;
+    let package = find_package(&client(&show)?, package.as_str()).await?;
     print_view(show.format, package, render::package)
 }
 
@@ -109,11 +109,40 @@ async fn start_job(verb: &str, args: Start, with: impl FnOnce(StartRequest) -> S
     let request =
         with(StartRequest { package: package.as_str().to_owned(), install: None, to: None, activate_when: None });
     let client = client(&show)?;
-    let job: JobView = client.send(Method::POST, &format!("/v1/library/{verb}"), Some(&request)).await?;
+    let path = format!("/v1/library/{verb}");
+    let job = match client.send::<JobView>(Method::POST, &path, Some(&request)).await {
+        Ok(job) => job,
+        Err(refusal) if refusal.view.code == "busy" && !detach && matches!(verb, "get" | "install" | "update") => {
+            let Some(job) = running_job(&client, verb, &request.package).await else { return Err(refusal) };
+            let job = wait::ended(&client, job, show.format).await?;
+            // The earlier `get` may have been without `--install`.
+            let is_to_install = request.install == Some(true) && job.state == "done";
+            if !is_to_install || is_installed(&client, &request.package).await? {
+                return wait::report_result(job, show.format);
+            }
+            client.send::<JobView>(Method::POST, &path, Some(&request)).await?
+        }
+        Err(failure) => return Err(failure),
+    };
     if !detach {
         return wait::wait(&client, job, show.format).await;
     }
     print_view(show.format, job, |_, job| format!("job {0} has begun: see `banyan library jobs {0}`\n", job.id))
+}
+
+/// The running job of this `kind` on the package that `selector` names: that of the same command, given earlier.
+async fn running_job(client: &Client, kind: &str, selector: &str) -> Option<JobView> {
+    let id = find_package(client, selector).await.ok()?.version.package;
+    let JobsView { jobs } = client.view::<JobsView>("/v1/library/jobs").await.ok()?;
+    jobs.into_iter().find(|job| wait::is_running(job) && job.kind == kind && job.package.as_ref() == Some(&id))
+}
+
+async fn is_installed(client: &Client, selector: &str) -> Outcome<bool> {
+    Ok(find_package(client, selector).await?.version.here.as_deref() == Some("installed"))
+}
+
+async fn find_package(client: &Client, selector: &str) -> Outcome<PackageView> {
+    client.view(&format!("/v1/library/packages/{}", percent_encode(selector))).await
 }
 
 /// Percent-encodes `text` as one segment of a URL path.

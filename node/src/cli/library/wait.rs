@@ -36,9 +36,14 @@ const JSON_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits until a job has ended. A signal stops the waiting, but the job keeps running.
 pub(super) async fn wait(client: &Client, job: JobView, format: Format) -> Outcome {
+    report_result(ended(client, job, format).await?, format)
+}
+
+/// As [`wait`], but returns the ended job instead of reporting it.
+pub(super) async fn ended(client: &Client, job: JobView, format: Format) -> Outcome<JobView> {
     let (mut signals, id) = (Signals::listen()?, job.id);
     tokio::select! {
-        job = follow(client, job, format) => report_result(job?, format),
+        job = follow(client, job, format) => job,
         () = signals.next() => Err(interrupted(id)),
     }
 }
@@ -61,7 +66,7 @@ pub(super) fn is_running(job: &JobView) -> bool {
 }
 
 /// Prints the result of a job that has succeeded, or returns the error of a failed or cancelled job.
-fn report_result(job: JobView, format: Format) -> Outcome {
+pub(super) fn report_result(job: JobView, format: Format) -> Outcome {
     match (job.state.as_str(), job.error) {
         ("done", _) => {
             let job = JobView { error: None, ..job };

@@ -119,7 +119,7 @@ pub(crate) fn jobs(style: Style, jobs: &JobsView) -> String {
             title(job),
             state(job),
             percent(job).map_or("-".to_owned(), |percent| format!("{percent} %")),
-            if is_running(job) { rate(job.rate) } else { "-".to_owned() },
+            if job.state == "running" { rate(job.rate) } else { "-".to_owned() },
             job.eta_s.filter(|_| is_running(job)).map_or("-".to_owned(), duration),
             duration(job.took_s),
         ]
@@ -146,7 +146,7 @@ pub(crate) fn job(style: Style, job: &JobView) -> String {
             ("package", job.package.clone().unwrap_or("-".to_owned())),
             ("state", state(job)),
             ("done", done),
-            ("rate", if is_running(job) { rate(job.rate) } else { "-".to_owned() }),
+            ("rate", if job.state == "running" { rate(job.rate) } else { "-".to_owned() }),
             ("to go", job.eta_s.filter(|_| is_running(job)).map_or("-".to_owned(), duration)),
             ("took", duration(job.took_s)),
         ],
@@ -267,6 +267,9 @@ pub(crate) fn progress(job: &JobView, columns: Option<usize>) -> String {
         let done = job.sources.iter().filter(|target| target.state.starts_with("done")).count();
         parts.push(format!("{done} of {} nodes have it", job.sources.len()));
         parts.extend((job.state == "waiting").then(|| "waiting for more to come on".to_owned()));
+    } else if job.state == "waiting" && job.kind != "push" && columns >= 70 {
+        let whom = if job.phase == "holding" { "the other targets" } else { "a peer that has it" };
+        parts.push(format!("waiting for {whom}"));
     } else if !is_fetching || parts.is_empty() {
         parts.push(state(job));
     }

@@ -187,6 +187,9 @@ fn progress_is_one_line_as_long_as_there_is_room() {
     assert_eq!(progress(&job, Some(40)), "33 %");
     let waiting = JobView { state: "waiting".to_owned(), rate: 0.0, eta_s: None, sources: Vec::new(), ..job.clone() };
     assert_eq!(progress(&waiting, Some(40)), "33 %, waiting");
+    assert_eq!(progress(&waiting, None), "33 %, waiting for a peer that has it, 1.0 GiB of 3.0 GiB");
+    let holding = JobView { phase: "holding".to_owned(), ..waiting.clone() };
+    assert_eq!(progress(&holding, Some(80)), "33 %, waiting for the other targets");
     let first = JobView { phase: "manifest".to_owned(), bytes_total: 0, rate: 0.0, eta_s: None, ..waiting };
     assert_eq!(progress(&JobView { state: "running".to_owned(), ..first }, None), "manifest");
 }
