@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use banyan_node::media::remux::{Codec, Event, Kind, Reader, Streams};
+use banyan_node::{
+    Mark, PublishOptions,
+    media::remux::{Codec, Event, Kind, Reader, Streams},
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UnixStream,
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use crate::kit::served::Served;
@@ -84,6 +87,28 @@ async fn camera_in_mpeg_ts_plays_as_mp4_mpeg_ts_and_hls() {
     }
     assert_eq!(ask(&served, "GET /segments/cam/1/999.ts", b"").await.status, 404);
     served.stop().await;
+}
+
+#[tokio::test]
+async fn new_viewer_gets_the_last_pictures_of_a_stopped_source_and_none_of_a_failed_one() {
+    for (has_failed, status) in [(false, 200), (true, 404)] {
+        let served = Served::start().await;
+        let track = "cam".parse().expect("a name");
+        let mut camera = served.node.publish(track, PublishOptions::default()).await.expect("it is free");
+        camera.send_marked(CAMERA.into(), Mark::Start).await.expect("it is taken");
+        if has_failed {
+            camera.send(Vec::<u8>::new().into()).await.expect("it is taken");
+        }
+        camera.pause().await.expect("it pauses");
+        let has_ended = async {
+            while !String::from_utf8_lossy(&ask(&served, "GET /v1/tracks", b"").await.body).contains("\"ended\"") {
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(LIMIT, has_ended).await.expect("the node lists the end");
+        assert_eq!(ask(&served, "HEAD /live/cam.ts", b"").await.status, status);
+        served.stop().await;
+    }
 }
 
 #[tokio::test]

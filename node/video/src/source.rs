@@ -2,6 +2,8 @@
 //!
 //! The pictures of a share are shown only while it has a publisher. Its node takes them back when it stops, but that node may
 //! be gone or cut off. So every other node takes them back too.
+//!
+//! The last pictures of a source that has failed are not shown to a new viewer, who would take them for the present.
 
 use std::time::Duration;
 
@@ -14,13 +16,15 @@ use banyan_runtime::{
     video::Reading,
 };
 use bytes::Bytes;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// The timeout for the first picture, after which the player gets an error.
 pub const FIRST_PICTURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Once the publisher is gone, a track counts as paused after this long without an object. The delay is needed because the
 /// track's last objects may arrive after the notice that the publisher is gone.
 const PAUSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The longest time by which a look at the end of a publication delays a new viewer.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The objects of a track, with notices of gaps, pauses and new publications.
 #[derive(Debug)]
@@ -37,6 +41,8 @@ pub struct Source {
     pub end: &'static str,
     /// The one publication that may be passed on, if the viewer is a guest.
     only_epoch: Option<u64>,
+    /// The publication whose source had failed before the viewer came. Nothing of it is passed on.
+    failed_epoch: Option<u64>,
     /// The id of the newest object.
     pub(crate) id: u64,
     _reading: Reading,
@@ -100,9 +106,17 @@ impl Source {
             is_cleared: false,
             end: "shutdown",
             only_epoch: None,
+            failed_epoch: None,
             id: 0,
             _reading: reading,
         })
+    }
+
+    /// Subscribes to `track` for a viewer. If its source has failed, the viewer gets nothing until that is back.
+    pub(crate) async fn open_for_viewer(node: &Node, track: TrackName, from: Start) -> Result<Self, NodeError> {
+        let mut source = Self::open(node, track.clone(), from).await?;
+        source.failed_epoch = timeout(LOOK_TIMEOUT, failed_epoch(node, track)).await.unwrap_or(None);
+        Ok(source)
     }
 
     /// With an `epoch`, the subscription shows only that publication, and ends at the first picture of a later one.
@@ -176,6 +190,7 @@ impl Source {
                         return self.clear();
                     }
                 }
+                Item::Object { .. } if self.failed_epoch == Some(self.epoch()) => {}
                 Item::Object { id, payload } => {
                     self.id = id;
                     match self.only_epoch {
@@ -236,5 +251,25 @@ impl Source {
         self.is_cleared = true;
         self.has_new_objects = false;
         SourceEvent::Clear
+    }
+}
+
+/// The newest publication of `track`, if that has ended with the [mark of a lost source](crate::ingest::cutting::Parting::Lost).
+async fn failed_epoch(node: &Node, track: TrackName) -> Option<u64> {
+    let tracks = node.known_tracks().await.ok()?.tracks;
+    let epoch = tracks.iter().find(|known| known.track == track.as_str() && known.state == "ended")?.epoch;
+    // The mark comes after the pictures, so the viewer's own subscription would find it too late.
+    let _reading = node.video().add_reader(&track);
+    let mut subscriber = node.subscribe(track, SubscribeOptions { from: Start::Newest }).await.ok()?;
+    loop {
+        let item = subscriber.next().await;
+        if subscriber.epoch() != Some(epoch) {
+            return None;
+        }
+        match item {
+            Item::Object { id: 1.., payload } if payload.is_empty() => return Some(epoch),
+            Item::Object { .. } | Item::Gap { .. } => {}
+            _ => return None,
+        }
     }
 }

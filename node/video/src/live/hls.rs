@@ -190,7 +190,7 @@ async fn open(playlists: &Playlists, track: &TrackName) -> Result<Arc<Playlist>,
         playlist.lock().last_request = Instant::now();
         return Ok(playlist);
     }
-    let source = Source::open(&playlists.node, track.clone(), Start::Oldest).await?;
+    let source = Source::open_for_viewer(&playlists.node, track.clone(), Start::Oldest).await?;
     let mut inner = playlists.lock();
     if let Some(playlist) = known(&inner) {
         return Ok(playlist);

@@ -79,7 +79,7 @@ impl Progressive {
         only_epoch: Option<u64>,
     ) -> Result<Self, PlayError> {
         let mut pour = Self {
-            source: Source::open(node, track.clone(), Start::Newest).await?.only(only_epoch),
+            source: Source::open_for_viewer(node, track.clone(), Start::Newest).await?.only(only_epoch),
             writer: match form {
                 Form::Mp4 => Writer::Converted(form, Box::new(Converter::to_mp4())),
                 Form::MuteMp4 => Writer::Converted(form, Box::new(Converter::to_mute_mp4())),

@@ -164,7 +164,7 @@ impl Track {
         let refused = |error| {
             if matches!(error, NodeError::Forbidden { .. }) { "403 Forbidden" } else { "503 Service Unavailable" }
         };
-        let mut source = Source::open(node, name.clone(), Start::Latest).await.map_err(refused)?;
+        let mut source = Source::open_for_viewer(node, name.clone(), Start::Latest).await.map_err(refused)?;
         let mut follower = Follower::default();
         loop {
             let event = source.next().await;
