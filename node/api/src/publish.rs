@@ -7,6 +7,8 @@
 //! rest is missing. The trailer `banyan-end: interrupted` has the same effect, except that live video or audio is paused.
 //! With `banyan-end: paused` the client says that its source was stopped in order. An unfinished line is dropped in all cases.
 //!
+//! The node's shutdown breaks a publication off too. A live one with the header `banyan-show` is paused instead.
+//!
 //! With `reconnect`, the response begins as soon as the publication has, and names its epoch. The node's shutdown then leaves
 //! the publication open, and the client continues it on the next node with `resume`. With `stored` the client's own end
 //! leaves it open too, unless the body is complete.
@@ -32,9 +34,10 @@ use banyan_proto::{
     },
 };
 use banyan_runtime::{
-    Node, Publisher,
+    Node, NodeError, Publisher,
     resumable::{Publishing, Resumption},
     unstable::NodeExt,
+    video::Show,
 };
 use banyan_system::logging;
 use banyan_video::ingest::cutting::{Cut, Inlet};
@@ -51,6 +54,9 @@ use super::{
 
 /// The response header with the epoch of a publication that its client may resume.
 pub const EPOCH_HEADER: HeaderName = HeaderName::from_static("banyan-epoch");
+
+/// The request header which says that a live publication, such as a film, is to end in order when the node stops.
+pub const SHOW_HEADER: HeaderName = HeaderName::from_static("banyan-show");
 
 /// The trailer which says that an interrupted source has not failed, but was stopped by its user.
 pub const STOPPED_TRAILER: HeaderName = HeaderName::from_static("banyan-stopped");
@@ -79,8 +85,10 @@ pub(super) async fn publish(node: &Node, track: TrackName, uri: &Uri, headers: &
     let epoch = publisher.epoch();
     let objects = arguments.resume.as_ref().map_or(0, query::Resume::end);
     let published = Published { track: track.to_string(), epoch, objects, bytes: 0 };
+    let is_show = source.live && headers.get(SHOW_HEADER).is_some_and(|value| value == "true");
+    let show = if is_show { Some(node.video().add_show()) } else { None };
     let delivered = async move {
-        let delivered = deliver(publisher, report, &mut source, published).await;
+        let delivered = deliver(publisher, report, &mut source, published, show).await;
         delivered.map_err(|error| refuse(source.body, error))
     };
     if !arguments.reconnect {
@@ -149,9 +157,20 @@ async fn deliver(
     report: Report,
     source: &mut Source,
     mut published: Published,
+    show: Option<Show>,
 ) -> Result<Delivered, ApiError> {
     let mut inlet = Inlet::new(publisher);
-    let mut sent = source.publish(&mut inlet).await;
+    let sent = match &show {
+        Some(show) => show.stopping.run_until_cancelled(source.publish(&mut inlet)).await,
+        None => Some(source.publish(&mut inlet).await),
+    };
+    let Some(mut sent) = sent else {
+        let objects = published.objects + inlet.objects;
+        inlet.publisher.pause().await?;
+        return Err(ApiError::from(NodeError::Shutdown).with_objects(objects));
+    };
+    // The node's stop need not wait for the receivers' answers.
+    drop(show);
     if sent.is_ok() && source.end == Some(BodyEnd::Failed) && source.may_come_back() {
         sent = inlet.mark_source_lost().await.map_err(ApiError::from);
     }

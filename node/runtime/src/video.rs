@@ -1,4 +1,5 @@
 //! Who watches at this node, and what it records. Viewers and recorders write here; the status and the metrics read.
+//! The node's stop finds the running [shows](Show) here.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +14,10 @@ use banyan_system::{
     lock,
     problems::{Kind, Problems, Report},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{
+    sync::CancellationToken,
+    task::{TaskTracker, task_tracker::TaskTrackerToken},
+};
 
 pub(crate) const NOT_RECORDING: Kind = Kind::harm("not_recording");
 pub(crate) const STREAM_LEFT_OUT: Kind = Kind::harm("stream_left_out");
@@ -27,6 +31,8 @@ const WARNING_LIFE: Duration = Duration::from_secs(24 * 3600);
 const POLLER_LIFE: Duration = Duration::from_secs(25);
 /// Maximum number of players of HLS that are counted.
 const POLLERS_MAX: usize = 4096;
+/// The longest wait of a stopping node for its shows. A share waits up to 2 s for its receivers.
+const SHOWS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A handle on the viewers and recorders of a node.
 #[derive(Debug, Clone, Default)]
@@ -34,6 +40,9 @@ pub struct VideoStatus {
     state: Arc<Mutex<State>>,
     /// Cancelled when the first viewer or recorder comes.
     used: CancellationToken,
+    shows: TaskTracker,
+    /// Cancelled when the node is about to stop.
+    stopping: CancellationToken,
     problems: Problems,
 }
 
@@ -72,9 +81,31 @@ pub struct RecorderStatus(VideoStatus, String);
 #[derive(Debug)]
 pub struct Reading(VideoStatus, String);
 
+/// A film or a shared screen that is being published. Unlike a camera or a log, it is not meant to outlast its node, so it
+/// ends in order when that stops. The stop waits until this is dropped.
+#[derive(Debug)]
+pub struct Show {
+    /// Cancelled when the publication is to end.
+    pub stopping: CancellationToken,
+    _running: TaskTrackerToken,
+}
+
 impl VideoStatus {
     pub(crate) fn new(problems: Problems) -> Self {
         Self { problems, ..Self::default() }
+    }
+
+    /// Counts a show, until the result is dropped.
+    pub fn add_show(&self) -> Show {
+        Show { stopping: self.stopping.clone(), _running: self.shows.token() }
+    }
+
+    /// Ends all shows, because the node is about to stop.
+    pub async fn end_shows(&self) {
+        self.stopping.cancel();
+        self.shows.close();
+        // A show that takes longer is broken off by the stop.
+        let _ = tokio::time::timeout(SHOWS_TIMEOUT, self.shows.wait()).await;
     }
 
     /// Waits until the node has had a viewer or a recorder.

@@ -3,7 +3,7 @@
 use std::{io, path::PathBuf, time::Duration};
 
 use banyan_api::{
-    publish::{EPOCH_HEADER, STOPPED_TRAILER},
+    publish::{EPOCH_HEADER, SHOW_HEADER, STOPPED_TRAILER},
     receivers::{PREFER, PREFER_RECEIVERS},
     records, socket,
     subscribe::{END_TRAILER, INTERRUPTED, PAUSED},
@@ -380,8 +380,14 @@ impl Client {
     }
 
     /// Like `publish`, but asks the node to list the receivers in its response. A node may omit the list.
-    pub(crate) fn deliver(&self, path: &str, chunks: mpsc::Receiver<Bytes>) -> Publication<Delivered> {
-        self.publish_with(path, chunks, HeaderMap::from_iter([(PREFER, HeaderValue::from_static(PREFER_RECEIVERS))]))
+    /// With `is_show`, the node's stop ends the publication in order.
+    pub(crate) fn deliver(&self, path: &str, chunks: mpsc::Receiver<Bytes>, is_show: bool) -> Publication<Delivered> {
+        let mut headers = HeaderMap::new();
+        headers.insert(PREFER, HeaderValue::from_static(PREFER_RECEIVERS));
+        if is_show {
+            headers.insert(SHOW_HEADER, HeaderValue::from_static("true"));
+        }
+        self.publish_with(path, chunks, headers)
     }
 
     fn publish_with<T>(&self, path: &str, chunks: mpsc::Receiver<Bytes>, headers: HeaderMap) -> Publication<T>

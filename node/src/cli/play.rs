@@ -35,6 +35,11 @@ pub(super) struct Film {
 }
 
 impl Play {
+    /// Whether a file is played in real time.
+    pub(super) const fn is_film(&self) -> bool {
+        self.play
+    }
+
     /// Applies these flags to `source`.
     pub(super) fn apply(&self, source: Source) -> Outcome<Source> {
         match (source, self.service) {

@@ -237,7 +237,8 @@ fn begin(client: &Client, args: &Publish, chunks: mpsc::Receiver<Bytes>) -> Publ
         );
     }
     let object_size = args.object_size.map_or_else(String::new, |bytes| format!("&object_size={bytes}"));
-    client.deliver(&format!("{path}&framing={}{object_size}{}", args.framing, args.delivery.query()), chunks)
+    let is_show = args.play.is_film() && args.is_endless() && !args.is_feed();
+    client.deliver(&format!("{path}&framing={}{object_size}{}", args.framing, args.delivery.query()), chunks, is_show)
 }
 
 /// Publishes a source, restarting it after each failure if it is restartable. Unless `may_resume` is set, a failure

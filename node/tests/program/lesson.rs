@@ -406,6 +406,25 @@ fn lessons_of_a_pattern_are_recorded_with_their_titles_and_only_a_lost_source_le
 }
 
 #[test]
+fn lesson_that_ends_with_its_node_leaves_no_doubt_and_no_gap_in_the_next() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let kept = folder.path().join("kept").display().to_string();
+    let server = Stage::start(folder.path(), "a", &["--record", "t", "--record-quota", "99MiB", "--record-dir", &kept]);
+    for title in ["&title=Fractions", "&title=Verbs"] {
+        let mut laptop = Stage::start(folder.path(), "b", &["--bootstrap", &server.node.address()]);
+        until("the nodes have met", || laptop.node.run(&["wait", "peers=1"]).status.success());
+        let mut teacher = Teacher::at(&laptop);
+        teacher.share("t", title);
+        until("it is recorded", || teacher.report()["recording"] == 1);
+        laptop.node.signal("TERM");
+        laptop.node.ended();
+        until("the file ends", || printed(&server, &["status"]).contains("t is recorded when it is on"));
+        let status = printed(&server, &["status"]);
+        assert!(!status.contains("recording_gap"), "{status}");
+    }
+}
+
+#[test]
 fn viewers_page_says_that_it_waits_and_tries_a_black_screen_again_without_sound() {
     if !has_browser() {
         return;

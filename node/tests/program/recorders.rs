@@ -272,6 +272,28 @@ fn recorder_that_loses_the_publisher_warns_that_the_end_may_be_missing() {
 }
 
 #[test]
+fn film_that_ends_with_its_node_leaves_no_doubt_and_no_gap() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let disk = folder.path().join("disk");
+    let settings = ["--record", "cam/1", "--record-quota", "9MiB", "--record-dir", disk.to_str().expect("it is text")];
+    let recorder = Process::start(folder.path(), "b", &settings);
+    let status = || String::from_utf8_lossy(&recorder.run(&["status"]).stdout).into_owned();
+    let film = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/media/h264-aac.ts");
+    for _ in 0..2 {
+        let mut origin = Process::start(folder.path(), "a", &["--bootstrap", &recorder.address()]);
+        until("the nodes have met", || origin.run(&["wait", "peers=1"]).status.success());
+        let (mut player, _output) = origin.follow(&["publish", "cam/1", film, "--play", "--loop"]);
+        until("it records", || status().contains("cam/1 goes into cam-1_"));
+        origin.signal("TERM");
+        origin.ended();
+        assert!(!player.wait().expect("it is ours").success(), "the film was not played to its end");
+        until("the file ends", || status().contains("cam/1 is recorded when it is on"));
+        let text = status();
+        assert!(!text.contains("recording_gap"), "{text}");
+    }
+}
+
+#[test]
 fn killed_recorder_doubts_each_track_until_that_goes_on_without_a_gap() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let disk = folder.path().join("disk");

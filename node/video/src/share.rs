@@ -12,7 +12,7 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_media::remux::Kind;
-use banyan_runtime::{Node, NodeError};
+use banyan_runtime::{Node, NodeError, unstable::NodeExt};
 use banyan_system::{lock, logging};
 use bytes::{Buf, Bytes};
 use tokio::{
@@ -144,6 +144,7 @@ async fn publish(
     published: watch::Sender<Option<KeyFrame>>,
     mut stopped: watch::Receiver<Parting>,
 ) {
+    let show = node.video().add_show();
     let mut begun = match Publication::begin(&node, track.clone()).await {
         Ok(publication) => Ok(publication.into_share(&lesson.title)),
         Err(error) => Err(ShareError::Node(error)),
@@ -158,6 +159,8 @@ async fn publish(
             // Requests that wait behind the stop are not published any more.
             biased;
             _ = stopped.changed() => break,
+            // This counts as a lost source, because the lesson may go on without the node.
+            () = show.stopping.cancelled() => break,
             delivery = timeout(SILENCE_TIMEOUT, deliveries.recv()) => delivery,
         };
         let Ok(Some((number, tags, reply))) = delivery else { break };

@@ -142,6 +142,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
         left = async {
             feeding.stopping.cancel();
             let _ = feeds.await;
+            node.video().end_shows().await;
             video.stop().await;
             feeding.stop().await;
             let left = node.leave().await;

@@ -111,10 +111,17 @@ impl Writer {
         while let Some((item, at_ms)) = queue.recv().await {
             match item {
                 Item::Object(payload, object, _room) => {
-                    let is_other = std::mem::replace(&mut self.newest, object).epoch != object.epoch;
+                    let is_other = self.newest.epoch != object.epoch;
                     if is_other {
                         self.key_id = None;
+                        // The time between two lessons is missing in neither, however the first has ended.
+                        if self.has_other_title(&payload)
+                            && let Some(left_off) = &mut self.left_off
+                        {
+                            left_off.is_meant = true;
+                        }
                     }
+                    self.newest = object;
                     if is_other || is_share(&payload) {
                         self.title = share_title(&payload).map(str::to_owned);
                     }
@@ -134,6 +141,12 @@ impl Writer {
                 }
             }
         }
+    }
+
+    /// Whether `payload` has a title that the last publication had not. A writer that has just started cannot tell.
+    fn has_other_title(&self, payload: &[u8]) -> bool {
+        let Some(title) = share_title(payload) else { return false };
+        self.newest.epoch != 0 && !title.is_empty() && self.title.as_deref() != Some(title)
     }
 
     async fn on_object(&mut self, payload: &[u8], at_ms: u64) {
