@@ -64,6 +64,10 @@ impl Passing {
         lock(&self.state).is_in_ring = is_in_ring;
     }
 
+    pub(super) fn is_in_ring(&self) -> bool {
+        lock(&self.state).is_in_ring
+    }
+
     /// Notes a request. The next target hears of its pieces at once, so that no link waits for a round trip. That holds only
     /// for a piece's first request: a later one may go to a peer that waits for this node.
     pub(super) fn on_requested(&self, source: PeerId, pieces: Range<u32>) {

@@ -193,7 +193,8 @@ impl Transfer {
         if pusher.is_none() {
             self.congested.update(swarm, &port.watch_paths(CongestedSeeders::candidates(swarm)).await);
         }
-        let positions = port.positions(self.planner.in_flight_bytes() > 0).await;
+        // A ring fills every link, so its members would take each other's queues for narrow links. Its source surveys for them.
+        let positions = port.positions(self.planner.in_flight_bytes() > 0 && !self.passing.is_in_ring()).await;
         self.congested.put_outside(me, swarm, positions.map(|peers| Surroundings { me, peers, pusher }))
     }
 
