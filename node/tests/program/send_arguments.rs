@@ -42,6 +42,7 @@ fn targets_are_understood_before_anything_is_sent() {
     lab.expect(&["exam", "--to", "all,!pc2"], 2, "`!pc2` is not understood");
     lab.expect(&["exam", "--to", "@hosts"], 0, "has it");
     assert!(lab.holds("pc1.lib", &["exam"]) && !lab.holds("pc2.lib", &["exam"]));
+    lab.expect(&["exam", "--to", "desk", "--keep-offering", "1s"], 9, "desk");
     lab.expect(&["exam", "--to", "pc[1,2]"], 0, "has it");
     assert!(lab.holds("pc2.lib", &["exam"]));
 }

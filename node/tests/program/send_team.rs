@@ -240,6 +240,16 @@ fn offer_outlasts_a_start_without_its_source() {
 
 #[test]
 fn one_update_brings_all_sendings_of_a_name() {
+    update_of_two_weeks(["week/algo", "week/stats"]);
+}
+
+#[test]
+fn one_update_brings_the_same_content_to_each_of_its_folders() {
+    update_of_two_weeks(["week/notes", "week/notes"]);
+}
+
+/// Sends a folder `week` with one of the `files` into each of two courses, while a machine is off.
+fn update_of_two_weeks(files: [&str; 2]) {
     let lab = Lab::new();
     let (_on, mut off) = (lab.taker("pc1"), lab.taker("pc2"));
     for course in ["algo", "stats"] {
@@ -248,15 +258,15 @@ fn one_update_brings_all_sendings_of_a_name() {
     }
     stop(&mut off);
     // New parts never come unasked.
-    for course in ["algo", "stats"] {
-        lab.fill(course, &[&format!("week/{course}")]);
+    for (course, file) in ["algo", "stats"].into_iter().zip(files) {
+        lab.fill(course, &[file]);
         lab.expect(&[&format!("{course}/week"), "--into", course], 9, "1 added");
     }
     let late = lab.start("pc2");
     until("it has both", || {
         let text = update(&late, "week");
         assert!(!text.contains("is running"), "{text}");
-        lab.holds("pc2.lib/algo", &["week/algo"]) && lab.holds("pc2.lib/stats", &["week/stats"])
+        lab.holds("pc2.lib/algo", &[files[0]]) && lab.holds("pc2.lib/stats", &[files[1]])
     });
 }
 

@@ -141,9 +141,12 @@ impl<E> Rounds<E> {
                 roll.add(peer, standing, names.label.clone());
             }
         }
-        let others = self.audience.unmatched(&self.sender);
         roll.unknown = self.audience.unmatched(&self.known);
-        roll.unknown.retain(|choice| others.contains(choice));
+        // A sending that is meant for nobody else has not succeeded.
+        if roll.len() > 0 {
+            let others = self.audience.unmatched(&self.sender);
+            roll.unknown.retain(|choice| others.contains(choice));
+        }
         let pending = roll.pending().count();
         if pending > TARGETS_MAX {
             return Step::End(Ending::TooMany(pending));

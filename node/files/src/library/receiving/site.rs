@@ -95,11 +95,14 @@ impl Destination {
         let into = coming.wishes().into.as_deref();
         let in_place = held_for(roots, coming.name(), into);
         // The same content may lie in another place too.
-        if !coming.wishes().name.is_empty()
-            && let Some((root, held)) = &in_place
-            && held.receipt.manifest != coming.receipt.manifest
-        {
-            return Self::at_path(root, held.site.top.clone(), coming);
+        if !coming.wishes().name.is_empty() {
+            match (&in_place, into) {
+                (Some((root, held)), _) if held.receipt.manifest != coming.receipt.manifest => {
+                    return Self::at_path(root, held.site.top.clone(), coming);
+                }
+                (None, Some(into)) if mirror_around(roots, into).is_some() => return Self::within(roots, into, coming),
+                _ => {}
+            }
         }
         for root in roots {
             if let Some(held) = root.all_mirrors().into_iter().find(|it| it.receipt.manifest == coming.receipt.manifest)
