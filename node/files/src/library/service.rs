@@ -191,7 +191,7 @@ impl Shared {
         let mut tick = interval(POLL_INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (done, mut fetched) = mpsc::channel::<([u8; 32], bool)>(FETCHES_MAX);
-        let (mut revision, mut known) = (None, BTreeSet::<PeerId>::new());
+        let (mut revision, mut known) = (None, BTreeMap::<PeerId, LibraryDigest>::new());
         let mut fetching = BTreeSet::new();
         let mut failed: BTreeMap<[u8; 32], Instant> = BTreeMap::new();
         loop {
@@ -213,12 +213,14 @@ impl Shared {
             self.port.served(served).await;
             if let Some(rows) = self.port.rows(revision).await {
                 revision = Some(rows.revision);
-                let now: BTreeSet<PeerId> = rows.rows.iter().map(|row| row.peer).collect();
+                let now: BTreeMap<PeerId, LibraryDigest> =
+                    rows.rows.iter().filter_map(|row| Some((row.peer, row.library.clone()?))).collect();
                 let mut state = lock(&self.state);
-                for gone in known.difference(&now) {
+                for gone in known.keys().filter(|peer| !now.contains_key(*peer)) {
                     state.merged.handle_row(*gone, None);
-                    state.has_unreported_change = true;
                 }
+                // A catalog that another peer has too is taken without a fetch.
+                state.has_unreported_change |= now != known;
                 state.labels.clear();
                 state.members.clear();
                 for row in rows.rows {

@@ -105,7 +105,7 @@ impl Entry {
 }
 
 impl Catalog {
-    /// The catalog with these packages, in any order. `revision` grows with each change of a node's catalog.
+    /// The catalog with these packages, in any order. The digest covers `revision`; nothing else depends on it.
     ///
     /// # Errors
     /// [`CatalogError`] if there are too many entries, or a package appears twice.
@@ -182,7 +182,7 @@ impl Catalog {
         LibraryDigest { revision: self.revision, digest: digest(&self.encode()) }
     }
 
-    /// The revision, which increases with each change.
+    /// The revision that the catalog was made with.
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
