@@ -9,6 +9,7 @@ mod targets;
 mod wait;
 mod watch;
 
+use banyan_library::unstable::Sender;
 use hyper::Method;
 
 use self::args::{Action, Get, Job, Jobs, List, Package, Push, Root, Start};
@@ -134,7 +135,15 @@ async fn start_job(verb: &str, args: Start, with: impl FnOnce(StartRequest) -> S
 async fn running_job(client: &Client, kind: &str, selector: &str) -> Option<JobView> {
     let id = find_package(client, selector).await.ok()?.version.package;
     let JobsView { jobs } = client.view::<JobsView>("/v1/library/jobs").await.ok()?;
-    jobs.into_iter().find(|job| wait::is_running(job) && job.kind == kind && job.package.as_ref() == Some(&id))
+    let job = jobs.into_iter().find(|job| wait::is_running(job) && job.package.as_ref() == Some(&id))?;
+    let is_same = match kind {
+        // A restart of the node makes `get --install` a job of the kind `install`.
+        "get" => job.kind == "get" || job.kind == "install",
+        // The node itself joins the updates of sendings, and refuses only if one of them cannot begin.
+        "update" => job.kind == kind && job.version.as_deref().and_then(Sender::of_version).is_none(),
+        _ => job.kind == kind,
+    };
+    if is_same { Some(job) } else { None }
 }
 
 async fn is_installed(client: &Client, selector: &str) -> Outcome<bool> {
