@@ -126,7 +126,7 @@ impl Topics {
         if row.presence != Presence::Live && self.is_dismissed(source) {
             return false;
         }
-        let known = self.writers.notes.get(&source).copied();
+        let (known, was_noted) = (self.writers.notes.get(&source).copied(), self.has_noted(row.peer));
         let mut note = known.unwrap_or_default();
         (note.keeps, note.writes) = (note.keeps.with(advert.keeps), note.writes.with(advert.writes));
         if row.presence != Presence::Left {
@@ -135,7 +135,8 @@ impl Topics {
             (note.has_left, note.gone) = (true, Some(self.now));
         }
         self.writers.set(source, note);
-        if known.is_none() && row.presence == Presence::Live {
+        // A new epoch ends a dismissal, even if the writer has gone again before this node hears of it.
+        if known.is_none() && (was_noted || row.presence == Presence::Live) {
             self.writers.missed.remove(&row.peer);
         }
         known.is_none()
