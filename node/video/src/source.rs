@@ -257,17 +257,24 @@ impl Source {
 /// The newest publication of `track`, if that has ended with the [mark of a lost source](crate::ingest::cutting::Parting::Lost).
 async fn failed_epoch(node: &Node, track: TrackName) -> Option<u64> {
     let tracks = node.known_tracks().await.ok()?.tracks;
-    let epoch = tracks.iter().find(|known| known.track == track.as_str() && known.state == "ended")?.epoch;
+    let known = tracks.iter().find(|known| known.track == track.as_str())?;
+    let mut epoch = match known.state.as_str() {
+        "ended" => Some(known.epoch),
+        // The origin has withdrawn since, but a subscriber here holds the last pictures.
+        "waiting" if known.here.as_ref().is_some_and(|here| here.mode.is_some()) => None,
+        _ => return None,
+    };
     // The mark comes after the pictures, so the viewer's own subscription would find it too late.
     let _reading = node.video().add_reader(&track);
     let mut subscriber = node.subscribe(track, SubscribeOptions { from: Start::Newest }).await.ok()?;
     loop {
         let item = subscriber.next().await;
-        if subscriber.epoch() != Some(epoch) {
+        let current = subscriber.epoch()?;
+        if *epoch.get_or_insert(current) != current {
             return None;
         }
         match item {
-            Item::Object { id: 1.., payload } if payload.is_empty() => return Some(epoch),
+            Item::Object { id: 1.., payload } if payload.is_empty() => return Some(current),
             Item::Object { .. } | Item::Gap { .. } => {}
             _ => return None,
         }

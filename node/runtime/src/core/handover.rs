@@ -81,7 +81,8 @@ impl Core {
 /// The error that lists the receivers that still lack objects; `None` if there are no such receivers.
 fn undelivered_error(watches: &[Arc<Watch>]) -> Option<NodeError> {
     let mut names = Vec::new();
-    for watch in watches {
+    // A viewer that is out of reach misses pictures anyway, and a paused source has no end that it must get.
+    for watch in watches.iter().filter(|watch| !watch.is_paused_live()) {
         let short = watch.tally().short_of(Instant::now(), HANDOVER.goal);
         names.extend(short.iter().map(|receiver| format!("{} to {}", watch.track, receiver.name())));
     }

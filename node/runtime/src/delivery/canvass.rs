@@ -72,6 +72,13 @@ impl Watch {
         Arc::new(Self { track, line, follows_up, tally })
     }
 
+    /// Whether this is a live publication that has paused.
+    pub(crate) fn is_paused_live(&self) -> bool {
+        let Some(line) = &self.line else { return false };
+        let state = line.lock();
+        state.mode() == Mode::Live && state.is_paused()
+    }
+
     pub(crate) fn tally(&self) -> MutexGuard<'_, Tally> {
         lock(&self.tally)
     }
