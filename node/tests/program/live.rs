@@ -106,7 +106,13 @@ async fn new_viewer_gets_the_last_pictures_of_a_stopped_source_and_none_of_a_fai
             }
         };
         timeout(LIMIT, has_ended).await.expect("the node lists the end");
-        assert_eq!(ask(&served, "HEAD /live/cam.ts", b"").await.status, status);
+        // The response to a paused source stays open.
+        let mut stream = UnixStream::connect(&served.path).await.expect("the node listens");
+        stream.write_all(b"GET /live/cam.ts HTTP/1.0\r\nhost: banyan\r\n\r\n").await.expect("it is taken");
+        let mut head = [0; 12];
+        timeout(LIMIT, stream.read_exact(&mut head)).await.expect("it is in time").expect("it is answered");
+        assert_eq!(String::from_utf8_lossy(&head), format!("HTTP/1.0 {status}"));
+        drop(stream);
         served.stop().await;
     }
 }
