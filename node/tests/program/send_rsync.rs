@@ -204,7 +204,7 @@ impl Case<'_> {
         for _ in 0..self.rng.u8(..20) {
             change(&mut self.rng, &source, b"sent");
         }
-        let adopts = self.rng.u8(..4) == 0 && !source.join("version.ini").exists();
+        let adopts = self.rng.u8(..4) == 0 && source.join("version.ini").symlink_metadata().is_err();
         // The copy of rsync has the source's group.
         self.is_groups = self.rng.bool() && !adopts && self.lab.is_roots();
         if self.is_groups {
