@@ -29,6 +29,33 @@ fn part_and_whole_take_turns_without_old_copies() {
 }
 
 #[test]
+fn corrected_part_is_no_damage_and_is_verified_with_its_whole() {
+    let lab = Lab::new();
+    let pc = lab.taker("pc");
+    lab.fill("course", &["a", "b", "week/x", "week/y", "week/z"]);
+    lab.expect(&["course"], 0, "5 added");
+    lab.write("course/week/x", "corrected");
+    fs::remove_file(lab.at("course/week/z")).expect("removes");
+    lab.expect(&["course/week", "--into", "course"], 0, "1 changed, 1 removed");
+    lab.write("course/a", "corrected");
+    lab.expect(&["course/a", "--into", "course"], 0, "1 changed");
+    for command in ["verify", "get", "update"] {
+        let output = pc.run(&["library", command, "course"]);
+        assert!(output.status.success(), "{command}: {output:?}");
+    }
+    let listed = pc.json(&["library"]).expect("it answers").to_string();
+    assert!(listed.contains("complete") && !listed.contains("damaged") && !listed.contains("mends"), "{listed}");
+    assert_eq!([lab.read("pc.lib/course/a"), lab.read("pc.lib/course/week/x")], ["corrected"; 2]);
+
+    for (path, named) in [("week/x", "in its part week: changed"), ("b", "is not what it was: changed")] {
+        lab.write(&format!("pc.lib/course/{path}"), "spoilt");
+        let output = pc.run(&["library", "verify", "course"]);
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(8) && text.contains(named), "{text}");
+    }
+}
+
+#[test]
 fn whole_leaves_a_part_alone_that_it_excludes_and_so_does_its_removal() {
     let lab = Lab::new();
     let pc = lab.taker("pc");

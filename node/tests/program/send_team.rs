@@ -201,6 +201,28 @@ fn only_a_machine_that_was_meant_catches_up_and_update_claims_no_more_than_it_kn
 }
 
 #[test]
+fn catch_up_fails_visibly_if_a_part_has_changed_the_whole_at_every_peer() {
+    let lab = Lab::new();
+    let (on, mut off) = (lab.taker("pc1"), lab.taker("pc2"));
+    lab.fill("course", &["a", "b", "week/x"]);
+    lab.expect(&["course"], 0, "3 added");
+    stop(&mut off);
+    lab.write("course/a", "tuesday");
+    lab.expect(&["course"], 9, "1 changed");
+    lab.write("course/week/x", "corrected");
+    lab.expect(&["course/week", "--into", "course"], 9, "1 changed");
+    assert!(on.run(&["library", "verify", "course"]).status.success());
+
+    let late = lab.start("pc2");
+    until("it has the part, and tells that it lacks the whole", || {
+        let jobs = late.json(&["library", "jobs"]).unwrap_or_default().to_string();
+        lab.read("pc2.lib/course/week/x") == "corrected" && jobs.contains("an unchanged copy of the newest course")
+    });
+    lab.expect(&["course"], 0, "1 changed");
+    assert_eq!(lab.read("pc2.lib/course/a"), "tuesday");
+}
+
+#[test]
 fn offer_waits_for_a_source_that_is_gone_and_does_not_end_unsaid() {
     let lab = Lab::new();
     let mut late = lab.taker("pc");

@@ -37,6 +37,12 @@ impl Shared {
         let here = self.find_local(job.package).ok().filter(|(root, folder, _)| !root.forget_if_gone(folder));
         // A sending can be installed only while it lies here as the package that version 0.2.0 has made of it.
         let is_package = here.as_ref().is_some_and(|(_, _, local)| matches!(local.content, Content::Copy(..)));
+        // To fetch the same whole again would take its newer parts back, which only a sender may do.
+        let is_users_request = job.pushed.is_none() && job.wishes.get().is_none();
+        if is_users_request && !install && here.as_ref().is_some_and(|(_, _, local)| local.has_only_newer_parts()) {
+            job.note([format!("{} is here already, with parts that were sent later", job.name)]);
+            return Ok(());
+        }
         if job.is_sending() && !(install && is_package) {
             return self.receive(job, install).await;
         }
@@ -146,7 +152,7 @@ pub(super) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Res
     };
     let in_package = match &local.content {
         Content::Made(manifest, ..) => root.hash_again(folder, &mut progress).map(|found| compare(manifest, &found)),
-        Content::Sent(mirror, _) => verify_mirror(root, mirror, &mut progress),
+        Content::Sent(mirror, _) => verify_with_parts(root, mirror, &mut progress),
         _ => root.audit(folder, job.package, Depth::Content, &mut progress).map(|local| local.damage()),
     };
     if job.cancel.is_cancelled() {
@@ -169,6 +175,23 @@ pub(super) fn verify(root: &Root, folder: &str, local: &Local, job: &Job) -> Res
     let clauses: Vec<String> = [in_package, in_local, edited].into_iter().flatten().collect();
     let text = format!("{} is not what it was: {}", root.path.join(folder).display(), clauses.join("; "));
     Err(if is_authors { LibraryError::BadPackage(text) } else { LibraryError::Damaged(text) })
+}
+
+/// Rereads the files of `whole` and of its parts, and describes those that differ. Blocks.
+fn verify_with_parts(
+    root: &Root,
+    whole: &Mirror,
+    progress: &mut dyn FnMut(u64) -> bool,
+) -> Result<Option<String>, LibraryError> {
+    let mut clauses: Vec<String> = verify_mirror(root, whole, progress)?.into_iter().collect();
+    for (top, part) in root.mirrors_within(&whole.site.top) {
+        if (whole.has(&top) || part.came_from(&whole.site))
+            && let Some(damage) = verify_mirror(root, &part, progress)?
+        {
+            clauses.push(format!("in its part {top}: {damage}"));
+        }
+    }
+    Ok((!clauses.is_empty()).then(|| clauses.join("; ")))
 }
 
 /// Rereads the files of `mirror`, and describes those that differ. Blocks.

@@ -78,14 +78,17 @@ impl Shared {
             let entry = Entry::new(&partial.manifest, partial.title.clone(), Holding::Partial);
             found.insert(*package, (entry, Held::Partial(Arc::clone(partial))));
         }
-        let mut damaged = BTreeMap::new();
+        let (mut withheld, mut damaged) = (BTreeMap::new(), BTreeSet::new());
         for root in state.roots() {
             for (folder, local) in &*root.packages() {
                 let entry = local.entry();
                 let sender = if root.is_outbox { Some(Sender::of_peer(self.me)) } else { local.sender() };
                 senders.extend(sender.map(|sender| (entry.package, sender)));
                 let Some(manifest) = local.intact_manifest().cloned() else {
-                    damaged.insert(entry.package, entry);
+                    if !local.has_only_newer_parts() {
+                        damaged.insert(entry.package);
+                    }
+                    withheld.insert(entry.package, entry);
                     continue;
                 };
                 let is_first = found.get(&entry.package).is_none_or(|(_, known)| match known {
@@ -98,13 +101,15 @@ impl Shared {
                 }
             }
         }
-        damaged.retain(|package, _| found.get(package).is_none_or(|(entry, _)| entry.holding == Holding::Partial));
+        withheld.retain(|package, _| found.get(package).is_none_or(|(entry, _)| entry.holding == Holding::Partial));
+        damaged.retain(|package| withheld.contains_key(package));
         let (mut offered, held): (Vec<Entry>, _) =
             found.into_iter().map(|(package, (entry, held))| (entry, (package, held))).unzip();
         (state.held, state.senders) = (held, senders);
-        // A damaged copy is listed for the node's user, but not offered to peers.
-        let mut entries: Vec<Entry> = offered.iter().filter(|it| !damaged.contains_key(&it.package)).cloned().collect();
-        entries.extend(damaged.values().cloned());
+        // A copy that differs from its manifest is listed for the node's user, but not offered to peers.
+        let mut entries: Vec<Entry> =
+            offered.iter().filter(|it| !withheld.contains_key(&it.package)).cloned().collect();
+        entries.extend(withheld.into_values());
         entries.sort_unstable_by_key(|entry| entry.package);
         offered.retain(|entry| self.allow.permits(entry));
         let is_unlisted = |entry: &Entry| {
@@ -124,7 +129,6 @@ impl Shared {
                 entry.title.version = sender.version();
             }
         }
-        let damaged: BTreeSet<PackageId> = damaged.into_keys().collect();
         let is_known = |state: &State, own: &[Entry], offered: &[Entry]| {
             state.has_announced
                 && state.own.entries() == own

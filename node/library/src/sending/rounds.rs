@@ -143,7 +143,7 @@ impl<E> Rounds<E> {
         }
         roll.unknown = self.audience.unmatched(&self.known);
         // A sending that is meant for nobody else has not succeeded.
-        if roll.len() > 0 {
+        if !roll.is_empty() {
             let others = self.audience.unmatched(&self.sender);
             roll.unknown.retain(|choice| others.contains(choice));
         }

@@ -149,11 +149,11 @@ impl Shared {
             }
             asked.extend(peers.iter().copied());
             let candidates = self.candidates(&peers).await;
-            let mut updates = self.compare(candidates).await.updates;
-            updates.retain(|it| !it.holders.is_empty());
+            let updates = self.compare(candidates).await.updates;
             // A part that came first would make its older whole fail.
             for update in updates.into_iter().take(SENDINGS_MAX).rev() {
-                if tried.insert((update.summary.package, update.summary.into.clone())) {
+                // Without a holder the job fails, which tells that the folder is behind. A later peer may still have it.
+                if tried.insert((update.summary.package, update.summary.into.clone(), update.holders.is_empty())) {
                     self.catch_up_unasked(update).await;
                 }
             }

@@ -38,7 +38,8 @@ pub(in crate::library) enum Content {
     /// Fetched: the *receipt* (the manifest and metadata saved with the download) defines the package. The audit lists
     /// the files that differ from the receipt.
     Copy(Arc<Receipt>, Arc<Audit>),
-    /// Sent: plain files, whose record lies outside of the folder. The audit lists those that differ from the record.
+    /// Sent: plain files, whose record lies outside of the folder. The audit lists those that differ from the record, and
+    /// as `edited` those that a later sending of a part has replaced or removed.
     Sent(Arc<Mirror>, Arc<Audit>),
     /// Fetched without a receipt and modified since. Only a peer that has the package can supply its manifest.
     Unknown(PackageId),
@@ -99,13 +100,17 @@ impl Local {
         Entry { package: self.package(), title: self.title.clone(), bytes, files, holding }
     }
 
-    /// Describes how the folder differs from the package; `None` if it is intact.
+    /// Whether it differs from its manifest only by later sendings of parts. It is as it should be, but cannot be passed on.
+    pub(in crate::library) fn has_only_newer_parts(&self) -> bool {
+        matches!(&self.content, Content::Sent(_, audit) if !audit.is_intact() && !audit.is_damaged())
+    }
+
+    /// Describes how the folder differs from what it should hold; `None` if it does not.
     pub(in crate::library) fn damage(&self) -> Option<String> {
         match &self.content {
             Content::Made(..) => None,
-            Content::Copy(_, audit) | Content::Sent(_, audit) => {
-                differences(&audit.missing, audit.changed.iter().chain(&audit.edited), "")
-            }
+            Content::Copy(_, audit) => differences(&audit.missing, audit.changed.iter().chain(&audit.edited), ""),
+            Content::Sent(_, audit) => differences(&audit.missing, &audit.changed, ""),
             Content::Unknown(_) => Some("files differ, and only a peer that has the package can tell which".to_owned()),
         }
     }

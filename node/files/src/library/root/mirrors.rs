@@ -120,6 +120,12 @@ impl Root {
             Ok(local) => self.set_local(&top, local.clone()),
             Err(_) => self.schedule_scan(&top, Change::Final),
         }
+        // The mirrors around it may have been scanned when it had its new files, but no record yet.
+        for (at, _) in top.match_indices('/') {
+            if lock(&self.mirrors).contains_key(&top[..at]) {
+                self.schedule_scan(&top[..at], Change::Final);
+            }
+        }
         local.ok()
     }
 
@@ -130,9 +136,17 @@ impl Root {
         lock(&self.remarks).remove(top);
     }
 
-    /// Compares `mirror` with the disk. Blocks.
+    /// Compares `mirror` with the disk. What differs within an inner mirror is on the record of that one. Blocks.
     pub(super) fn read_mirror(&self, mirror: Arc<Mirror>) -> Result<Local, TransactionError> {
-        let audit = self.library.audit_mirror(&mirror)?;
+        let mut audit = self.library.audit_mirror(&mirror)?;
+        if audit.is_damaged() {
+            let inner = self.mirrors_within(&mirror.site.top);
+            let is_in_part = |path: &mut String| {
+                inner.contains_key(path) || path.match_indices('/').any(|(at, _)| inner.contains_key(&path[..at]))
+            };
+            audit.edited.extend(audit.missing.extract_if(.., is_in_part));
+            audit.edited.extend(audit.changed.extract_if(.., is_in_part));
+        }
         self.listed(mirror, audit)
     }
 
