@@ -86,7 +86,7 @@ fn no_delete_keeps_files_links_and_private_folders_until_delete_is_given() {
     lab.fill("data", &["turns/folder"]);
     symlink("turns", lab.at("data/latest")).expect("links");
     lab.expect(&["data"], 9, "4 files of 4");
-    lab.expect(&["data", "--no-delete"], 0, "2 added, 0 changed, 0 removed, 4 kept");
+    lab.expect(&["data", "--no-delete"], 0, "2 added, 0 changed, 0 removed, 3 kept");
     lab.expect(&["data"], 0, "0 added, 0 changed, 0 removed, 3 kept");
     lab.fill("data", &["more"]);
     lab.expect(&["data"], 0, "1 added, 0 changed, 0 removed, 3 kept");

@@ -73,7 +73,9 @@ impl<S: Store> Planner<'_, S> {
         {
             return Ok(Some(refusal));
         }
-        self.steps.kept = plan.changes.kept;
+        // What has to make way is told as an old copy. Only so do instalments count what one update would.
+        let displaced = plan.leftovers.iter().filter(|(path, _)| self.tree.displacer(path).is_some());
+        self.steps.kept = plan.changes.kept - displaced.filter(|(_, item)| **item != Item::Folder).count() as u32;
         // What seems lost may have moved to a path that the sender could not read, or have its successor there.
         let must_wait = self.wishes.unread().next().is_some();
         let folded: BTreeMap<String, &str> = self.tree.wanted.keys().map(|path| (fold(path), path.as_str())).collect();
