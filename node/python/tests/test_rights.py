@@ -5,6 +5,7 @@ import json
 import os
 import random
 import re
+import shutil
 import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -185,6 +186,9 @@ def test_the_group_of_the_socket_may_use_and_not_administer(mesh: Mesh) -> None:
     a, b = mesh.add("a", "--socket-group", "4711"), mesh.add("b")
     assert admitted({route: status(connect_as(a, 4711), route, {}) for route in ROUTES}) == USE
     assert status(a.connect(), "GET /v1/keys", {}) == 200
+    # Another user may be unable to reach the checkout.
+    doctor = [shutil.copy(PROGRAM, mesh.folder / "program"), "doctor", "--socket", a.socket]
+    assert subprocess.run(doctor, user=NOBODY, group=4711, cwd="/", capture_output=True).returncode == 5
     for node, group in ((a, NOBODY), (b, 4711)):
         with pytest.raises(PermissionError):
             connect_as(node, group)

@@ -33,6 +33,7 @@ CHECKS:
 
 EXIT CODES:
   0 no harm is known; there may be doubt, which is shown as a warning
+  5 you may use the node, but only its owner may examine it
   10 the node does not answer, or lists harm: something is missing, or does not run";
 
 pub(crate) async fn doctor(args: Args) -> Outcome {
@@ -67,6 +68,8 @@ pub(crate) async fn examine(show: &Show) -> Outcome<Checkup> {
             }
             findings.extend(checkup.findings);
         }
+        // That says nothing about the node's health.
+        Err(failure) if failure.view.code == "forbidden" => return Err(failure),
         Err(failure) => {
             let next = failure.view.hint.unwrap_or_default();
             findings.extend([local::open_files(), Finding::new("node", Level::Fail, failure.view.message, next)]);
