@@ -10,6 +10,8 @@
 //! - No connection is killed whose will would be guessed otherwise than mosquitto sends it: one with a topic that another has too,
 //!   a retained one, which yields to later values, or one of a client with No Local.
 //! - While a node is off, no other stops.
+//! - No will of QoS 2 is in a kill of all nodes after which one stays off: it might come twice, so sessions break instead.
+//! - After a kill, what waits for a returning client with QoS 0 is not compared. Mosquitto keeps none of that.
 
 mod brokers;
 
@@ -119,11 +121,14 @@ fn draw_steps(rng: &mut fastrand::Rng, nodes: usize) -> Vec<Step> {
             4..9 | 100.. if off.is_some() => Step::SwitchOn(off.take().expect("one is off")),
             100.. => {
                 let killed: Vec<usize> = if rng.bool() { vec![node] } else { (0..nodes).collect() };
+                off = rng.bool().then_some(node);
+                let is_return_split = killed.len() > 1 && off.is_some();
                 let mut there = Vec::new();
                 for client in (0..CLIENTS).filter(|client| homes[*client].is_some_and(|home| killed.contains(&home))) {
                     let differs = wills[client].as_ref().is_some_and(|will| {
                         let alike = wills.iter().flatten().filter(|other| other.topic_name == will.topic_name);
-                        will.retain || client == NO_LOCAL || alike.count() > 1
+                        let is_in_doubt = is_return_split && will.qos == QoS::Level2;
+                        will.retain || client == NO_LOCAL || alike.count() > 1 || is_in_doubt
                     });
                     if differs {
                         steps.push(Step::Break(client));
@@ -134,7 +139,6 @@ fn draw_steps(rng: &mut fastrand::Rng, nodes: usize) -> Vec<Step> {
                 for home in &mut homes {
                     home.take_if(|home| killed.contains(home));
                 }
-                off = rng.bool().then_some(node);
                 Step::Kill(killed, there, off)
             }
             4..9 => {
@@ -236,9 +240,18 @@ fn compare(seed: u64) -> Result<usize, String> {
     let mut rng = fastrand::Rng::with_seed(seed);
     let (count, acl) = (rng.usize(2..=3), draw_acl(&mut rng));
     let (mut nodes, mut mosquitto) = (Nodes::start(seed, count, &acl), Mosquitto::start(seed, &acl));
-    let mut messages = 0;
+    let (mut messages, mut was_killed) = (0, false);
     for step in draw_steps(&mut rng, count) {
-        let (here, there) = (take(&mut nodes, &step), take(&mut mosquitto, &step));
+        let (mut here, mut there) = (take(&mut nodes, &step), take(&mut mosquitto, &step));
+        match step {
+            Step::Kill(..) => was_killed = true,
+            Step::Connect(returning, ..) if was_killed => {
+                for seen in [&mut here, &mut there] {
+                    seen.retain(|(client, note)| *client != returning || !note.contains("Level0"));
+                }
+            }
+            _ => {}
+        }
         nodes.mesh.trace(format_args!("STEP {step:?}\n{there:?}"));
         if here != there {
             return Err(format!(
