@@ -115,10 +115,11 @@ impl School {
         let has_power = Arc::downgrade(&school.has_power);
         thread::spawn(move || {
             let socket = UdpSocket::bind("127.0.0.1:0").expect("a port is free");
-            for packets in Source::RECORDED.chunks(7 * 188).cycle() {
-                let Some(has_power) = has_power.upgrade() else { return };
+            // It goes on where it has stopped. The hub would warn of skipped packets, at some time after the alarm's end.
+            let mut datagrams = Source::RECORDED.chunks(7 * 188).cycle();
+            while let Some(has_power) = has_power.upgrade() {
                 if has_power.load(Ordering::Relaxed) {
-                    let _ = socket.send_to(packets, camera);
+                    let _ = socket.send_to(datagrams.next().expect("they have no end"), camera);
                 }
                 thread::park_timeout(Duration::from_millis(50));
             }
