@@ -24,6 +24,18 @@ fn drawn_tree(seed: u64, count: u16, older: RangeInclusive<u16>) -> World {
     world
 }
 
+/// Runs until nodes have stopped moving up. A move beside the demand for a chain outdates a tail, and costs a search.
+fn come_to_rest(world: &mut World) {
+    for _ in 0..30 {
+        world.events.clear();
+        world.run(s(3));
+        if !world.events.iter().any(|(_, _, event)| matches!(event, Event::Attached { .. })) {
+            return;
+        }
+    }
+    panic!("the tree does not come to rest");
+}
+
 fn demand_a_chain(world: &mut World) {
     world.events.clear();
     world.input(0, Input::Load(Load { children_max: Some(1), ..Load::default() }));
@@ -34,6 +46,7 @@ fn each_node_moves_at_most_once_and_asks_only_its_new_parent() {
     let first = fastrand::u64(..1 << 32);
     for (seed, count) in (first..).zip([2, 5, 17, 40, 140]) {
         let mut world = drawn_tree(seed, count, u16::MAX..=u16::MAX);
+        come_to_rest(&mut world);
         world.never_starving = (1..=count).map(peer).collect();
         demand_a_chain(&mut world);
         assert!(world.run_until(s(1), |world| u16::from(world.greatest_depth()) == count), "seed {seed}");
