@@ -146,6 +146,8 @@ pub(crate) enum Entry {
 pub(crate) struct Queue {
     pub(crate) entries: VecDeque<Entry>,
     bytes: usize,
+    /// The number of entries that were ever added.
+    pub(crate) arrivals: u64,
     /// Gaps for the entries that were dropped from the front. They are delivered before `entries`.
     gaps: BTreeMap<(PeerId, GapReason), Gap>,
     notes: VecDeque<Item>,
@@ -213,8 +215,7 @@ impl Inbox {
         let (share, before) = ((listeners.len() > 1).then(Share::default), self.bytes);
         for (listener, reliable) in listeners {
             if let Some(queue) = self.queues.get_mut(&listener).filter(|queue| queue.takes(message, reliable)) {
-                queue.bytes += ENTRY_BYTES + message.weight();
-                queue.entries.push_back(Entry::Message(Arc::clone(message), reliable, share.clone()));
+                queue.add(Entry::Message(Arc::clone(message), reliable, share.clone()), false);
                 self.bytes += ENTRY_BYTES;
             }
         }
@@ -232,9 +233,8 @@ impl Inbox {
 
     pub(crate) fn push(&mut self, listener: Handle, entry: Entry, in_front: bool) {
         let Some(queue) = self.queues.get_mut(&listener) else { return };
-        queue.bytes += entry.weight();
+        queue.add(entry, in_front);
         self.bytes += ENTRY_BYTES;
-        if in_front { queue.entries.push_front(entry) } else { queue.entries.push_back(entry) }
     }
 
     /// The next entry of a listener.
@@ -270,10 +270,7 @@ impl Inbox {
         let mut left = self.bytes;
         let Some(entry) = self.queues.get_mut(&from).and_then(|queue| queue.pop(&mut left)) else { return };
         match to.and_then(|to| self.queues.get_mut(&to)) {
-            Some(queue) => {
-                queue.bytes += entry.weight();
-                queue.entries.push_back(entry);
-            }
+            Some(queue) => queue.add(entry, false),
             None => self.bytes = left,
         }
     }
@@ -323,6 +320,12 @@ impl Inbox {
 }
 
 impl Queue {
+    fn add(&mut self, entry: Entry, in_front: bool) {
+        self.bytes += entry.weight();
+        self.arrivals += 1;
+        if in_front { self.entries.push_front(entry) } else { self.entries.push_back(entry) }
+    }
+
     fn takes(&self, message: &Message, reliable: bool) -> bool {
         (reliable || !self.away) && self.is_in_scope(message.topic())
     }

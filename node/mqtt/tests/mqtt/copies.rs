@@ -8,7 +8,7 @@ use banyan_mqtt::{
 };
 use banyan_topics::Config;
 use banyan_tree::Rules;
-use mqtt_proto::QoS;
+use mqtt_proto::{Pid, QoS, v5};
 
 use crate::{
     handover::{DATA, GROUP},
@@ -67,6 +67,52 @@ fn an_absent_client_gets_every_message_once_after_any_crashes() {
         let (device, replay) = (&mesh.devices[reader], format!("BANYAN_SEEDS={seed}..{}", seed + 1));
         assert_eq!(device.payloads("data/"), written, "{replay}");
         assert_eq!(device.resumed, [false, true], "{replay}");
+    }
+}
+
+#[test]
+fn a_crash_that_the_client_has_come_back_from_costs_nothing_in_the_next() {
+    for returns_before_node in [false, true] {
+        let mut mesh = Mesh::new(1, 2, Config::default());
+        let reader = mesh.plug(0, true, &DATA);
+        mesh.run(2 * S);
+        mesh.kill(0);
+        mesh.send_to(reader, returns_before_node.then_some(1), true);
+        mesh.run(20 * S);
+        mesh.start(0);
+        mesh.run(10 * S);
+        for home in [Some(0), None] {
+            mesh.send_to(reader, home, true);
+            mesh.run(10 * S);
+        }
+        write(&mut mesh, 0, "kept");
+        mesh.kill(0);
+        mesh.run(10 * S);
+        mesh.send_to(reader, Some(1), true);
+        mesh.run(20 * S);
+        assert_eq!(mesh.devices[reader].payloads("data/"), ["kept"], "{returns_before_node}");
+    }
+}
+
+#[test]
+fn a_copy_has_the_message_that_follows_one_which_no_local_drops() {
+    for delay in (0..2 * S).step_by(250) {
+        let mut mesh = Mesh::new(1, 1, Config::default());
+        let (reader, writer) = (mesh.plug(0, true, &[]), mesh.plug(0, false, &[]));
+        let options = v5::SubscriptionOptions { no_local: true, ..v5::SubscriptionOptions::new(QoS::Level1) };
+        let filters = ["up/0", "data/#"].map(|filter| (filter.try_into().expect("a filter"), options));
+        mesh.say(reader, v5::Subscribe::new(Pid::default(), filters.into()));
+        mesh.run(S);
+        // Its own will waits in its queue until the next copy is written.
+        mesh.send_to(reader, None, true);
+        mesh.run(delay);
+        assert!(mesh.publish(writer, "data/a", "kept", 1, false));
+        mesh.run(5 * S);
+        mesh.kill(0);
+        mesh.start(0);
+        mesh.send_to(reader, Some(0), true);
+        mesh.run(20 * S);
+        assert_eq!(mesh.devices[reader].payloads("data/"), ["kept"], "{delay} ms");
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct Mesh {
     config: Config,
     pipes: Vec<Pipe>,
     /// While tracing: the last value that was printed, by node and topic.
-    traced: Option<BTreeMap<(usize, String), MessageId>>,
+    traced: Option<BTreeMap<(usize, String), (MessageId, u64)>>,
     /// When a node next looks at the state of another: (time, observer, subject, whether it may find that one dead).
     looks: BTreeSet<(Time, usize, usize, bool)>,
 }
@@ -128,7 +128,8 @@ impl Mesh {
     fn trace_values(&mut self, node: usize) {
         let Some((traced, own)) = self.traced.as_mut().zip(self.nodes[node].running.as_ref()) else { return };
         for value in own.topics.values_below("") {
-            if traced.insert((node, value.topic().to_string()), value.id()) != Some(value.id()) {
+            let version = (value.id(), value.unix_us());
+            if traced.insert((node, value.topic().to_string()), version) != Some(version) {
                 let (writer, stamp) = (value.id().writer.key_bytes()[0] - 1, value.unix_us() - (1 << 50));
                 let payload =
                     if value.topic().is_record() { "".into() } else { String::from_utf8_lossy(value.payload()) };

@@ -170,10 +170,12 @@ impl Server {
             spare = self.read_copy(topics, now, record);
         }
         let Some(mut spare) = spare else { return };
-        // A peer that is back may bring messages which the client has got on its side of a cut.
-        if let (Some(spent), Some(returned)) = (&mut spare.unpacked.session.spent, topics.since_return())
+        // A peer that is back may bring messages which the client has got on its side of a cut, unless it was heard since.
+        let Session { spent, horizon, .. } = &mut spare.unpacked.session;
+        if let (Some(spent), Some(returned)) = (spent, topics.since_return())
             && spare.holder != me
             && returned < spent.age(now)
+            && horizon.is_none_or(|heard| heard.age(now) >= spent.age(now))
         {
             *spent = Horizon::at(now.at);
         }
@@ -267,8 +269,7 @@ impl Session {
         holder: Option<PeerId>,
     ) -> Option<Arc<Message>> {
         let (topic, me) = (topic_of(record)?, topics.me().0);
-        let queued = topics.queued(self.listener) as u64 + u64::from(topics.is_broken(self.listener));
-        let version = [self.claimed, self.edits, queued];
+        let version = [self.claimed, self.edits, topics.queue_version(self.listener)];
         let is_replaced = holder.is_none() && topics.value(&topic).is_some_and(|copy| copy.id().writer != me);
         if !is_replaced && self.copied.is_some_and(|(at, copied)| copied == version && now.at < at + RENEWAL) {
             return None;

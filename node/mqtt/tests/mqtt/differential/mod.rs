@@ -10,8 +10,8 @@
 //! - No connection is killed whose will would be guessed otherwise than mosquitto sends it: one with a topic that another has too,
 //!   a retained one, which yields to later values, or one of a client with No Local.
 //! - While a node is off, no other stops.
-//! - No will of QoS 2 is in a kill of all nodes after which one stays off: it might come twice, so sessions break instead.
-//! - After a kill, what waits for a returning client with QoS 0 is not compared. Mosquitto keeps none of that.
+//! - A client that was connected to a killed node may lack messages of QoS 2, if it is told so. The seed ends there.
+//! - After a kill, a returning client may get messages of QoS 0 that mosquitto has not kept.
 
 mod brokers;
 
@@ -26,7 +26,7 @@ use self::brokers::{Broker, Mosquitto, Nodes};
 use crate::kit::{connect, publish};
 
 /// Seeds that have shown faults.
-const KNOWN: [u64; 6] = [20, 90, 92, 181, 219, 283];
+const KNOWN: [u64; 8] = [20, 90, 92, 181, 219, 283, 769, 853];
 /// A wildcard in an id costs the rights of all patterns.
 const CLIENT_IDS: [&str; 5] = ["c0", "c1", "c2", "c+3", "c/4"];
 const CLIENTS: usize = CLIENT_IDS.len();
@@ -122,13 +122,11 @@ fn draw_steps(rng: &mut fastrand::Rng, nodes: usize) -> Vec<Step> {
             100.. => {
                 let killed: Vec<usize> = if rng.bool() { vec![node] } else { (0..nodes).collect() };
                 off = rng.bool().then_some(node);
-                let is_return_split = killed.len() > 1 && off.is_some();
                 let mut there = Vec::new();
                 for client in (0..CLIENTS).filter(|client| homes[*client].is_some_and(|home| killed.contains(&home))) {
                     let differs = wills[client].as_ref().is_some_and(|will| {
                         let alike = wills.iter().flatten().filter(|other| other.topic_name == will.topic_name);
-                        let is_in_doubt = is_return_split && will.qos == QoS::Level2;
-                        will.retain || client == NO_LOCAL || alike.count() > 1 || is_in_doubt
+                        will.retain || client == NO_LOCAL || alike.count() > 1
                     });
                     if differs {
                         steps.push(Step::Break(client));
@@ -235,33 +233,52 @@ fn take(broker: &mut impl Broker, step: &Step) -> Vec<(usize, String)> {
     }
 }
 
-/// Returns the number of messages that the clients have got.
-fn compare(seed: u64) -> Result<usize, String> {
+/// Whether the session of `client` has broken `here`, and lacks only messages of QoS 2 that it has got `there`.
+fn lacks_doubtful(client: usize, here: &[(usize, String)], there: &[(usize, String)]) -> bool {
+    let told = (client, "DISCONNECT QuotaExceeded".to_string());
+    let mut lacking = there.iter().filter(|seen| !here.contains(seen));
+    here.contains(&told) && lacking.all(|(to, note)| *to == client && note.contains("Level2"))
+}
+
+/// What the clients of one seed have seen alike on both sides.
+#[derive(Debug, Default)]
+struct Agreement {
+    messages: usize,
+    has_broken_session: bool,
+}
+
+fn compare(seed: u64) -> Result<Agreement, String> {
     let mut rng = fastrand::Rng::with_seed(seed);
     let (count, acl) = (rng.usize(2..=3), draw_acl(&mut rng));
     let (mut nodes, mut mosquitto) = (Nodes::start(seed, count, &acl), Mosquitto::start(seed, &acl));
-    let (mut messages, mut was_killed) = (0, false);
+    let (mut agreed, mut was_killed) = (Agreement::default(), false);
+    // The clients whose last connection has ended with its node.
+    let mut cut_off = BTreeSet::new();
     for step in draw_steps(&mut rng, count) {
-        let (mut here, mut there) = (take(&mut nodes, &step), take(&mut mosquitto, &step));
-        match step {
-            Step::Kill(..) => was_killed = true,
+        let (mut here, there) = (take(&mut nodes, &step), take(&mut mosquitto, &step));
+        nodes.mesh.trace(format_args!("STEP {step:?}\n{there:?}"));
+        match &step {
+            Step::Kill(_, clients, _) => {
+                was_killed = true;
+                cut_off.extend(clients.iter().copied());
+            }
             Step::Connect(returning, ..) if was_killed => {
-                for seen in [&mut here, &mut there] {
-                    seen.retain(|(client, note)| *client != returning || !note.contains("Level0"));
+                if cut_off.remove(returning) && lacks_doubtful(*returning, &here, &there) {
+                    return Ok(Agreement { has_broken_session: true, ..agreed });
                 }
+                here.retain(|seen| seen.0 != *returning || !seen.1.contains("Level0") || there.contains(seen));
             }
             _ => {}
         }
-        nodes.mesh.trace(format_args!("STEP {step:?}\n{there:?}"));
         if here != there {
             return Err(format!(
                 "BANYAN_SEEDS={seed}..{}: after {step:?}\n  nodes:     {here:?}\n  mosquitto: {there:?}",
                 seed + 1
             ));
         }
-        messages += here.iter().filter(|(_, note)| note.starts_with("PUBLISH")).count();
+        agreed.messages += here.iter().filter(|(_, note)| note.starts_with("PUBLISH")).count();
     }
-    Ok(messages)
+    Ok(agreed)
 }
 
 #[test]
@@ -276,14 +293,22 @@ fn the_clients_of_several_nodes_see_what_those_of_one_mosquitto_see() {
         Some(_) => crate::random::seeds().into_iter().collect(),
         None => (0..8).chain(KNOWN).collect(),
     };
-    let (mut messages, mut failed) = (0, Vec::new());
+    let (mut messages, mut broken, mut failed) = (0, Vec::new(), Vec::new());
     for seed in &seeds {
         match compare(*seed) {
-            Ok(count) => messages += count,
+            Ok(agreed) => {
+                messages += agreed.messages;
+                if agreed.has_broken_session {
+                    broken.push(seed);
+                }
+            }
             Err(difference) => failed.push(difference),
         }
     }
-    println!("{} seeds, {messages} messages", seeds.len());
+    println!(
+        "{} seeds, {messages} messages; a session of a killed node has broken with the seeds {broken:?}",
+        seeds.len()
+    );
     assert!(failed.is_empty(), "{} seeds differ:\n{}", failed.len(), failed[..failed.len().min(20)].join("\n"));
     assert!(messages > 0);
 }

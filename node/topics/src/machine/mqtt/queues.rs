@@ -71,6 +71,13 @@ impl Topics {
         self.inbox.queues.get(&listener).map_or(0, |queue| queue.entries.len())
     }
 
+    /// A number that grows whenever the queue of `listener` gets an item, or breaks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn queue_version(&self, listener: Handle) -> u64 {
+        self.inbox.queues.get(&listener).map_or(0, |queue| queue.arrivals + u64::from(queue.broken))
+    }
+
     /// Empties the queue of `from` up to the first message that is younger than `age`. The messages for which `is_kept` returns
     /// `true` go to the listener `to`; all other items are dropped.
     #[doc(hidden)]

@@ -9,7 +9,7 @@
 //!
 //! The doubt ends when that keeper confirms, since its records then show any other session.
 
-use std::time::Instant;
+use std::{ops::Range, time::Instant};
 
 use banyan_gossip::PeerId;
 use bytes::Bytes;
@@ -201,11 +201,14 @@ impl Topics {
         self.advance(now);
         let Some(confirmed) = self.confirmed_until(self.time_of(at)) else { return true };
         let (returned, is_pending) = (self.now + TRANSIT, self.is_roll_pending(at));
+        let Some(earlier) = self.inbox.queues.get(&listener).map(|queue| self.in_doubt(&queue.doubt)) else {
+            return false;
+        };
         let Some(doubt) = self.inbox.queues.get_mut(&listener).map(|queue| &mut queue.doubt) else { return false };
         let from = doubt.sure.max(confirmed);
         // Messages of an earlier absence may still arrive.
-        let is_open = self.now - doubt.written.end < micros(self.config.log_age);
-        doubt.written = if is_open { doubt.written.start.min(from) } else { from }..returned;
+        let is_open = self.now - earlier.end < micros(self.config.log_age);
+        doubt.written = if is_open { earlier.start.min(from) } else { from }..returned;
         if is_pending {
             // The silent peer's stream may have ended unnoticed.
             doubt.disturbed = self.now;
@@ -220,8 +223,17 @@ impl Topics {
         self.inbox.queues.get(&listener).is_some_and(|queue| {
             queue.doubt.written.contains(&message.born)
                 && message.born <= queue.doubt.disturbed.max(self.mqtt.disturbed)
-                && !self.have_all_confirmed(queue.doubt.written.end - TRANSIT)
+                && !self.in_doubt(&queue.doubt).is_empty()
         })
+    }
+
+    /// When the messages were written that are still in doubt. There are none once all keepers have confirmed.
+    fn in_doubt(&self, doubt: &Doubt) -> Range<Micros> {
+        if self.have_all_confirmed(doubt.written.end - TRANSIT) {
+            Doubt::default().written
+        } else {
+            doubt.written.clone()
+        }
     }
 
     /// Whether all keepers have confirmed since `time`, except those that had long been gone by then.
@@ -240,7 +252,7 @@ impl Topics {
         Doubt {
             sure: doubt.sure.max(self.confirmed_until(TIME_MAX).unwrap_or(self.now)),
             disturbed: if ends_streams { self.now } else { doubt.disturbed.max(self.mqtt.disturbed) },
-            written: doubt.written.clone(),
+            written: self.in_doubt(doubt),
         }
     }
 
