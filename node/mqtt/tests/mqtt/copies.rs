@@ -71,6 +71,57 @@ fn an_absent_client_gets_every_message_once_after_any_crashes() {
 }
 
 #[test]
+fn nodes_fail_one_after_the_other_and_return_in_any_order() {
+    let mut failed = Vec::new();
+    for seed in seeds().into_iter().step_by(2) {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let log_age: Time = 40 * S;
+        let config = Config { log_age: std::time::Duration::from_millis(log_age), ..Config::default() };
+        let mut mesh = Mesh::new(seed, 2, config);
+        let reader = mesh.plug(rng.usize(..2), true, &[("data/#", QoS::Level1)]);
+        mesh.send_to(reader, None, true);
+        let mut written = Vec::new();
+        for round in 0..rng.u8(1..3) {
+            let first = rng.usize(..2);
+            let (back, mut visited) = (rng.usize(..2), None);
+            for (step, node) in [first, 1 - first, back, 1 - back].into_iter().enumerate() {
+                if step >= 2 {
+                    mesh.start(node);
+                }
+                written.push(format!("{round}.{step}"));
+                write(&mut mesh, node, &written[written.len() - 1]);
+                if step == 1 {
+                    mesh.run([0, 2 * log_age][rng.usize(..2)]);
+                }
+                // A client that visits both nodes before they have met has two sessions, and is told so.
+                if rng.u8(..4) == 0 && !(step == 2 && visited == Some((1, 1 - node))) {
+                    visited = Some((step, node));
+                    mesh.send_to(reader, Some(node), true);
+                    mesh.run(12 * S);
+                    mesh.send_to(reader, None, true);
+                    mesh.run(2 * S);
+                }
+                match rng.u8(..3) {
+                    _ if step >= 2 => {}
+                    0 => mesh.leave(node),
+                    _ => mesh.kill(node),
+                }
+            }
+            mesh.run(10 * S);
+        }
+        mesh.send_to(reader, Some(rng.usize(..2)), true);
+        mesh.run(20 * S);
+        let device = &mesh.devices[reader];
+        let mut got = device.payloads("data/");
+        got.sort_unstable();
+        if got != written || device.resumed[1..].contains(&false) {
+            failed.push(format!("BANYAN_SEEDS={seed}..{}: {got:?}, resumed: {:?}", seed + 1, device.resumed));
+        }
+    }
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+}
+
+#[test]
 fn a_crash_that_the_client_has_come_back_from_costs_nothing_in_the_next() {
     for returns_before_node in [false, true] {
         let mut mesh = Mesh::new(1, 2, Config::default());

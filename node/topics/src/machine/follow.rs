@@ -381,6 +381,10 @@ impl Topics {
             interest.close(source);
             return true;
         }
+        if over.is_some() && interest.asked.reliable && self.awaits_session_copies() {
+            (review.timed, review.syncing) = (true, true);
+            return false;
+        }
         let writers =
             usize::from(source.writer != self.me.writer && self.peers.get(&source.writer).is_some_and(Peer::is_live));
         let grace = if self.first_met.is_some() && self.live_rows <= writers { OWN_OFFER_GRACE } else { OFFER_GRACE };

@@ -239,7 +239,7 @@ impl Topics {
     }
 
     /// Updates the pending last values of `listener` after the log has delivered a retained message to it.
-    pub(super) fn on_value_delivered(&mut self, listener: Handle, message: &Message) {
+    pub(crate) fn on_value_delivered(&mut self, listener: Handle, message: &Message) {
         if let Some(queue) = self.inbox.queues.get_mut(&listener)
             && let Some(stamp) = queue.ahead.get_mut(message.topic())
             && message.stamp < *stamp

@@ -25,7 +25,10 @@ pub(super) use self::stall::Stall;
 use crate::{
     Server,
     record::{self, DISCONNECTED, Record, claim_of},
-    server::{moving::copies, shared},
+    server::{
+        moving::{asides, copies},
+        shared,
+    },
     session::{Session, visits},
 };
 
@@ -159,6 +162,7 @@ impl Server {
             wills: BTreeMap::new(),
         });
         self.watched.push_back((listener, true));
+        asides::write(topics, now);
         self.offer_sessions(topics, now);
         self.accept_handovers(topics, now);
         self.forget_shares(topics, now);
@@ -188,6 +192,7 @@ impl Server {
                 self.review_visits(topics, now, &record);
             } else if let Some(record) = copies::record_of(&topic) {
                 self.review_spare(topics, now, &record);
+                self.review_asides(topics, now, &record);
             } else {
                 self.review_session(topics, now, &topic);
                 self.review_orphan(topics, now, &topic);

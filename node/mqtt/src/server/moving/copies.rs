@@ -12,13 +12,16 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_topics::{Message, Now, Packer, Topic, Topics, Unpacker, unstable::SESSION_COPIES};
+use banyan_topics::{
+    Message, Now, Packer, Topic, Topics, Unpacker,
+    unstable::{ADOPTED, SESSION_COPIES},
+};
 use bytes::Bytes;
 
-use super::parcel::Unpacked;
+use super::{asides, parcel::Unpacked};
 use crate::{
     Server,
-    access::User,
+    access::{Access, User},
     record::{self, Record, claim_of},
     server::{clients::FREE_SHARE, shared::Backlogs},
     session::{Session, visits::Horizon},
@@ -55,6 +58,10 @@ impl Copies {
         self.spares.values_mut().map(|spare| &mut spare.unpacked.session)
     }
 
+    pub(super) fn spare_of(&mut self, record: &Topic) -> Option<&mut Session> {
+        Some(&mut self.spares.get_mut(record)?.unpacked.session)
+    }
+
     /// Whether the session that has `record` has no copy because it has expired, and so is not lost. Other nodes than its own
     /// remove the copy of a lasting session for no other reason.
     pub(crate) fn has_expired(&self, topics: &Topics, record: &Topic) -> bool {
@@ -76,16 +83,16 @@ struct Spare {
     stamp: u64,
 }
 
-fn topic_of(record: &Topic) -> Option<Topic> {
+pub(super) fn topic_of(record: &Topic) -> Option<Topic> {
     Topic::new(&format!("{SESSION_COPIES}{}", record.as_str().strip_prefix(&record::prefix())?)).ok()
 }
 
-/// The topic of the client's record, if `topic` is that of a copy.
+/// The topic of the client's record, if `topic` is that of a copy or an aside.
 pub(crate) fn record_of(topic: &Topic) -> Option<Topic> {
-    Topic::new(&(record::prefix() + topic.as_str().strip_prefix(SESSION_COPIES)?)).ok()
+    Topic::new(&(record::prefix() + topic.as_str().strip_prefix(SESSION_COPIES)?.split('/').next()?)).ok()
 }
 
-/// Removes the copy of the session that has `record`, if there is one. Unless that `is_fact`, any later copy of the
+/// Removes the copy and the asides of the session that has `record`. Unless that `is_fact`, any later copy of the
 /// session's own node wins.
 pub(crate) fn remove(topics: &mut Topics, now: Now, record: &Topic, is_fact: bool) {
     if let Some(topic) = topic_of(record)
@@ -94,14 +101,14 @@ pub(crate) fn remove(topics: &mut Topics, now: Now, record: &Topic, is_fact: boo
         // Where records cannot be written there is no copy either.
         let _ = topics.put_copy(now, topic, Bytes::new(), is_fact);
     }
+    asides::remove(topics, now, record);
 }
 
-/// Whether `record` says that the session in the copy `topic` no longer lasts. A new session's copy may be ahead of its record.
+/// Whether the copy `topic` is removed, or `record` says that its session no longer lasts. A new session's copy may be ahead of its record.
 fn is_left_over(topics: &Topics, record: &Topic, topic: &Topic) -> bool {
     let (Some(value), Some(copy)) = (topics.value(record), topics.value(topic)) else { return false };
-    let mut input = Unpacker::new(copy.payload(), Duration::ZERO);
-    let claimed = if input.number() == Some(VERSION) { input.number() } else { None };
-    claimed.unwrap_or(0) <= value.unix_us() && Record::decode(value).is_none_or(|found| !found.lasts)
+    let claimed = Stored::of(topics, copy).map_or(0, |copy| copy.claimed);
+    copy.payload().is_empty() || (claimed <= value.unix_us() && Record::decode(value).is_none_or(|found| !found.lasts))
 }
 
 impl Server {
@@ -133,7 +140,15 @@ impl Server {
     pub(crate) fn write_copies(&mut self, topics: &mut Topics, now: Now) -> usize {
         let mut bytes = 0;
         for session in self.sessions.values_mut() {
+            let Some(record) = session.record.clone() else { continue };
+            // Until the peers are heard, the session may have to yield to another node's, which needs the asides.
+            if topics.is_informed() {
+                session.take_from_asides(topics, now, &self.access, &record);
+            }
             bytes += session.update_copy(topics, now);
+            if topics.is_informed() {
+                asides::remove(topics, now, &record);
+            }
         }
         for (record, spare) in &mut self.copies.spares {
             if let Some(copy) = spare.unpacked.session.write_copy(topics, now, record, Some(spare.holder)) {
@@ -216,34 +231,73 @@ impl Server {
 
     fn read_copy(&self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Spare> {
         let value = topics.value(record)?;
-        let (found, claim) = (Record::decode(value).filter(|found| found.lasts)?, claim_of(value.unix_us()));
-        let copy = Arc::clone(topics.value(&topic_of(record)?)?);
-        let (age, holder) = (topics.age(&copy), found.holder.0);
-        let mut input = Unpacker::of_copy(copy.payload(), age);
+        let (holder, claim) = (Record::decode(value).filter(|found| found.lasts)?.holder.0, claim_of(value.unix_us()));
+        let is_handed_over = value.unix_us() == claim + ADOPTED;
+        let value = topics.value(&topic_of(record)?)?;
+        let (stamp, mut copy) = (value.unix_us(), Stored::of(topics, value)?);
+        // The client may have gone on since: at a node whose copy has lost against an older one, or that writes none.
+        if copy.holder != holder && !is_handed_over {
+            copy = asides::all(topics, record).into_iter().find(|it| (it.holder, it.claimed) == (holder, claim))?;
+        }
+        let mut unpacked = copy.unpack(topics, now, &self.access, record)?;
+        let session = &mut unpacked.session;
+        if copy.was_connected || copy.claimed < claim {
+            session.note_later_use(topics, now, copy.age);
+        }
+        session.claimed = claim;
+        session.take_from_asides(topics, now, &self.access, record);
+        Some(Spare { unpacked, holder, stamp })
+    }
+}
+
+/// A copy of which only the beginning has been read.
+#[derive(Debug)]
+pub(super) struct Stored {
+    writer: PeerId,
+    age: Duration,
+    bytes: Bytes,
+    claimed: u64,
+    /// The node that has had the session.
+    holder: PeerId,
+    pub(super) was_connected: bool,
+}
+
+impl Stored {
+    fn of(topics: &Topics, value: &Message) -> Option<Self> {
+        Self::read(value.id().writer, topics.age(value), value.payload().clone())
+    }
+
+    /// Reads what the node `writer` has packed `age` ago.
+    pub(super) fn read(writer: PeerId, age: Duration, bytes: Bytes) -> Option<Self> {
+        let (claimed, holder, was_connected) = Self::read_head(&mut Unpacker::of_copy(&bytes, age))?;
+        Some(Self { writer, age, bytes, claimed, holder, was_connected })
+    }
+
+    fn read_head(input: &mut Unpacker<'_>) -> Option<(u64, PeerId, bool)> {
         input.number().filter(|version: &u64| *version == VERSION)?;
-        let claimed: u64 = input.number()?;
-        // The session may have moved on since, to a node that writes no copies.
-        input.bytes().filter(|node| *node == holder.key_bytes())?;
-        let (was_connected, lacks_deliveries) = (input.flag()?, input.flag()?);
+        Some((input.number()?, PeerId::from_key_bytes(input.bytes()?.try_into().ok()?), input.flag()?))
+    }
+
+    /// Reads the session, if it is that of `record`, and no limit or rule forbids it here.
+    pub(super) fn unpack(&self, topics: &mut Topics, now: Now, access: &Access, record: &Topic) -> Option<Unpacked> {
+        let mut input = Unpacker::of_copy(&self.bytes, self.age);
+        Self::read_head(&mut input)?;
+        let lacks_deliveries = input.flag()?;
         let client = Arc::<str>::from(input.text().filter(|client| record::topic(client) == *record)?);
         // The copy's positions lie before the messages that the client's rights have kept out of its queue since.
-        let rights = self.access.rights(&client, &User::unpack(&mut input)?);
+        let rights = access.rights(&client, &User::unpack(&mut input)?);
         input.set_scopes(rights.read_scope().map(|scope| vec![scope]));
-        let mut unpacked = Unpacked::read(topics, now, (&client, copy.id().writer), age, &mut input)?;
+        let mut unpacked = Unpacked::read(topics, now, (&client, self.writer), self.age, &mut input)?;
         let session = &mut unpacked.session;
         if unpacked.refused > 0 {
             topics.remove_listener(now, session.listener);
             return None;
         }
-        session.set_user(topics, &self.access, session.user.clone());
+        session.set_user(topics, access, session.user.clone());
         if lacks_deliveries {
             topics.set_broken(session.listener);
         }
-        if was_connected || claimed < claim {
-            session.note_later_use(topics, now, age);
-        }
-        session.claimed = claim;
-        Some(Spare { unpacked, holder, stamp: copy.unix_us() })
+        Some(unpacked)
     }
 }
 

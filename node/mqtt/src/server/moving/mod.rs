@@ -4,6 +4,7 @@
 //! gives the session up with the first piece, and keeps the parcel until the other node has claimed the client. So a piece can be
 //! asked for again if its stream breaks. If the holder stays out of reach, the session goes on from its [copy](copies).
 
+pub(super) mod asides;
 pub(super) mod copies;
 mod handover;
 mod parcel;

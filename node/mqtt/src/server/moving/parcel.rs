@@ -240,7 +240,9 @@ impl Session {
                 succession.pack(topics, now, out);
             }
         }
-        pack_horizon(self.spent, now, out);
+        // A node that is out of reach may have served the client until the adoption, and its messages are still to come.
+        let adopted = self.spent.and(self.adopted).filter(|_| topics.misses_keeper());
+        pack_horizon(adopted.map(Horizon::at).or(self.spent), now, out);
     }
 
     fn unpack_numbers(&mut self, age: Duration, input: &mut Unpacker<'_>) -> Option<()> {

@@ -136,9 +136,16 @@ impl Topics {
         if std::mem::take(&mut self.mqtt.is_roll_due) {
             self.mqtt.roll_called = Some(self.now);
         }
-        if std::mem::take(&mut self.mqtt.are_notes_due) {
+        if self.mqtt.are_notes_due && self.awaits_session_copies() {
+            self.schedule_tick();
+        } else if std::mem::take(&mut self.mqtt.are_notes_due) {
             self.review_notes();
         }
+    }
+
+    /// Whether a keeper is back whose copies of sessions have yet to come. They may have what no log has any more.
+    pub(crate) fn awaits_session_copies(&self) -> bool {
+        self.mqtt.keeper.is_some() && self.is_reopening()
     }
 
     /// A number that changes whenever a peer appears, disappears or restarts.

@@ -4,16 +4,17 @@
 //! The listener then has several subscriptions with the same filters, each of which reads from its own positions. A listener gets
 //! a message once, however many of its subscriptions match. A subscription that has met an older one is ended.
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
 
 use super::parcel::{CLOSED, CUT_BY_STOP, Packer, Unpacker};
 use crate::{
-    MessageId, Micros, SECOND, TIME_MAX, TopicError,
+    Message, MessageId, Micros, SECOND, TIME_MAX, TopicError,
+    inbox::Entry,
     machine::{
         Handle, Now, Subscription, Topics,
-        follow::{Place, Span, State},
+        follow::{EPOCHS_MAX, Place, Span, State, epochs},
         listeners::{Interest, Phase},
     },
     message::Source,
@@ -66,6 +67,21 @@ impl Place {
             (None, _) => self.span = other,
             (Some(_), _) => {}
         }
+    }
+}
+
+impl Interest {
+    /// The first unread number of the epoch `source`. `None` if a node is sending that, or the position may be forgotten.
+    fn stranded_at(&self, source: Source) -> Option<u64> {
+        match self.places.get(&source) {
+            Some(Place { state: State::Idle | State::Closed, span, .. }) => Some(span.map_or(0, |span| span.next)),
+            None if self.places.range(epochs(source.writer)).count() < EPOCHS_MAX => Some(0),
+            _ => None,
+        }
+    }
+
+    fn wants(&self, message: &Message) -> bool {
+        message.born >= self.since && self.asked.filters.iter().any(|filter| filter.matches(message.topic()))
     }
 }
 
@@ -203,6 +219,52 @@ impl Topics {
         }
         self.inbox.queues.entry(listener).and_modify(|queue| queue.is_continued = true);
         Ok(())
+    }
+
+    /// Lets `listener` catch up with `other`, which is another version of it: queues the messages of `other` that lie beyond
+    /// its own positions, and goes on behind them.
+    #[doc(hidden)]
+    pub fn take_unread(&mut self, listener: Handle, other: Handle) {
+        let mut unread = Vec::new();
+        for entry in self.inbox.queues.get(&other).into_iter().flat_map(|queue| &queue.entries) {
+            let Entry::Message(message, true, _) = entry else { continue };
+            let mut readers = self.subscriptions_of(listener).filter(|(_, own)| own.wants(message)).peekable();
+            let lacks = |own: &Interest| own.stranded_at(message.id.source()).is_some_and(|at| at <= message.id.number);
+            if readers.peek().is_some() && readers.all(|(_, own)| lacks(own)) {
+                unread.push(Arc::clone(message));
+            }
+        }
+        let mut steps = Vec::new();
+        for (id, own) in self.subscriptions_of(listener) {
+            let alike = self.subscriptions_of(other).filter(|(_, it)| it.asked.filters == own.asked.filters);
+            for (source, place) in alike.flat_map(|(_, it)| &it.places) {
+                if let Some((at, next)) = own.stranded_at(*source).zip(place.position(self.cursor(*source)))
+                    && at < next
+                {
+                    steps.push((id, *source, next));
+                }
+            }
+        }
+        if !steps.is_empty() && self.is_broken(other) {
+            self.set_broken(listener);
+        }
+        for (id, source, next) in steps {
+            let Some(own) = self.interests.get_mut(&id) else { continue };
+            let is_closed =
+                own.has_passed(source) || own.places.get(&source).is_some_and(|it| it.state == State::Closed);
+            own.places.insert(source, Place::inherited(Some(Span { start: next, next, since: self.now }), is_closed));
+            self.due.interests.insert(id);
+        }
+        for message in unread {
+            if !self.admit(&message) {
+                continue;
+            }
+            self.requeue(listener, &message);
+            self.woken.insert(listener);
+            if message.is_retained() {
+                self.on_value_delivered(listener, &message);
+            }
+        }
     }
 
     /// Ends the subscriptions of `listener` that have met its oldest one.

@@ -1,0 +1,82 @@
+//! A node that starts *sets aside* the [copies](super::copies) that it has written, as last values of their own.
+//!
+//! Another node may have started earlier, and have gone on from an older copy. Its next copy then replaces this node's, which
+//! alone has what was written in between. So **a session takes from each aside what it has not read.** Its node then removes them.
+
+use std::{sync::Arc, time::Duration};
+
+use banyan_topics::{Message, Now, Packer, Topic, Topics, Unpacker, unstable::SESSION_COPIES};
+use bytes::Bytes;
+
+use super::copies::{Stored, topic_of};
+use crate::{Server, access::Access, session::Session};
+
+/// Sets aside the copies that this node has written in earlier runs, if there are other servers.
+pub(crate) fn write(topics: &mut Topics, now: Now) {
+    if !topics.misses_keeper() {
+        return;
+    }
+    let me = topics.me().0;
+    let is_own_copy = |value: &&Arc<Message>| {
+        let is_aside = value.topic().as_str()[SESSION_COPIES.len()..].contains('/');
+        value.id().writer == me && !value.payload().is_empty() && !is_aside
+    };
+    for copy in topics.values_below(SESSION_COPIES).filter(is_own_copy).cloned().collect::<Vec<_>>() {
+        let mut out = Packer::default();
+        out.number(u64::try_from(topics.age(&copy).as_micros()).unwrap_or(u64::MAX)).bytes(copy.payload());
+        if let Ok(topic) = Topic::new(&format!("{}/{me}", copy.topic())) {
+            // Without room for it, a session that lacks its messages breaks.
+            let _ = topics.put_copy(now, topic, out.finish().into(), true);
+        }
+    }
+}
+
+fn values(topics: &Topics, record: &Topic) -> Vec<Arc<Message>> {
+    let Some(topic) = topic_of(record) else { return Vec::new() };
+    topics.values_below(&format!("{topic}/")).filter(|value| !value.payload().is_empty()).cloned().collect()
+}
+
+/// The asides of the client that has `record`.
+pub(super) fn all(topics: &Topics, record: &Topic) -> Vec<Stored> {
+    let read = |value: Arc<Message>| {
+        let mut input = Unpacker::new(value.payload(), Duration::ZERO);
+        let age = Duration::from_micros(input.number()?).saturating_add(topics.age(&value));
+        Stored::read(value.id().writer, age, value.payload().slice_ref(input.bytes()?))
+    };
+    values(topics, record).into_iter().filter_map(read).collect()
+}
+
+/// Removes the asides of the client that has `record`.
+pub(super) fn remove(topics: &mut Topics, now: Now, record: &Topic) {
+    for aside in values(topics, record) {
+        // Where records cannot be written there is no aside either.
+        let _ = topics.put_copy(now, aside.topic().clone(), Bytes::new(), false);
+    }
+}
+
+impl Server {
+    /// Lets the session here that has `record`, or else its spare, take from its asides.
+    pub(crate) fn review_asides(&mut self, topics: &mut Topics, now: Now, record: &Topic) {
+        let session = match self.client_of(record) {
+            Some(client) => self.sessions.get_mut(&client),
+            None => self.copies.spare_of(record),
+        };
+        if let Some(session) = session {
+            session.take_from_asides(topics, now, &self.access, record);
+        }
+    }
+}
+
+impl Session {
+    /// Queues the messages of this session's asides that it has not read.
+    pub(super) fn take_from_asides(&self, topics: &mut Topics, now: Now, access: &Access, record: &Topic) {
+        // A client that was connected may have got them.
+        for aside in all(topics, record).into_iter().filter(|aside| !aside.was_connected) {
+            let Some(other) = aside.unpack(topics, now, access, record) else { continue };
+            if other.session.serial == self.serial {
+                topics.take_unread(self.listener, other.session.listener);
+            }
+            topics.remove_listener(now, other.session.listener);
+        }
+    }
+}
