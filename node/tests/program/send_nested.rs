@@ -34,6 +34,9 @@ fn corrected_part_is_no_damage_and_is_verified_with_its_whole() {
     let pc = lab.taker("pc");
     lab.fill("course", &["a", "b", "week/x", "week/y", "week/z"]);
     lab.expect(&["course"], 0, "5 added");
+    lab.fill("course", &["later/x"]);
+    lab.expect(&["course/later", "--into", "course"], 0, "1 added");
+    assert!(pc.run(&["library", "get", "course"]).status.success(), "a new part is no reason to fail");
     lab.write("course/week/x", "corrected");
     fs::remove_file(lab.at("course/week/z")).expect("removes");
     lab.expect(&["course/week", "--into", "course"], 0, "1 changed, 1 removed");

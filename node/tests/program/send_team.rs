@@ -49,6 +49,8 @@ fn two_desks_update_one_folder_and_neither_counts_the_other() {
     lab.expect_from(&colleague, &["copy/course"], 0, "1 added, 1 changed, 1 removed");
     lab.expect(&["course", "--dry-run"], 0, "course was last sent by colleague");
     lab.expect(&["course"], 0, "1 added, 1 changed, 1 removed");
+    lab.expect_from(&colleague, &["copy/course/a", "--into", "course"], 0, "1 changed");
+    lab.expect(&["course"], 0, "course was last sent by colleague");
 
     lab.fill("other/course", &["x", "y"]);
     for flag in ["--delete", "--no-delete"] {

@@ -39,7 +39,12 @@ impl Shared {
         let is_package = here.as_ref().is_some_and(|(_, _, local)| matches!(local.content, Content::Copy(..)));
         // To fetch the same whole again would take its newer parts back, which only a sender may do.
         let is_users_request = job.pushed.is_none() && job.wishes.get().is_none();
-        if is_users_request && !install && here.as_ref().is_some_and(|(_, _, local)| local.has_only_newer_parts()) {
+        if is_users_request
+            && !install
+            && let Some((root, folder, Local { content: Content::Sent(_, audit), .. })) = &here
+            && !audit.is_damaged()
+            && root.has_mirrors_within(folder)
+        {
             job.note([format!("{} is here already, with parts that were sent later", job.name)]);
             return Ok(());
         }
@@ -185,7 +190,7 @@ fn verify_with_parts(
 ) -> Result<Option<String>, LibraryError> {
     let mut clauses: Vec<String> = verify_mirror(root, whole, progress)?.into_iter().collect();
     for (top, part) in root.mirrors_within(&whole.site.top) {
-        if (whole.has(&top) || part.came_from(&whole.site))
+        if part.is_part_of((&whole.site, Some(whole)), &top)
             && let Some(damage) = verify_mirror(root, &part, progress)?
         {
             clauses.push(format!("in its part {top}: {damage}"));

@@ -123,7 +123,7 @@ impl LibraryError {
             Self::NotFound(_) => "banyan library list shows what there is",
             Self::Ambiguous { .. } => "give NAME@VERSION, or the package's id",
             Self::Busy(_) => "wait for it, or cancel it: banyan library jobs",
-            Self::NoSource(_) => "it goes on when a peer that has it is back",
+            Self::NoSource(_) => "start a node that has it unchanged, or have it sent again",
             Self::Changed(_) => "get it again: files that are the same stay",
             Self::DiskFull(_) => "make room and ask for the package again: what was fetched stays",
             Self::NotOwned(_) => "move it away and try again",

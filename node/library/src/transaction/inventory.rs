@@ -66,9 +66,9 @@ pub enum Depth {
 pub struct Audit {
     /// Files that are gone.
     pub missing: Vec<String>,
-    /// Files whose content has changed, except the settings files in `edited`.
+    /// Files whose content has changed, except those in `edited`.
     pub changed: Vec<String>,
-    /// Settings files whose content has changed.
+    /// Files that differ with good reason: settings whose content has changed, or what a later sending of a part has replaced.
     pub edited: Vec<String>,
     /// The modification time that the audit found for each file of the inventory.
     pub modified_ns: Vec<i64>,

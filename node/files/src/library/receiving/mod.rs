@@ -172,7 +172,7 @@ impl Shared {
             Destination::choose(&roots, &choosing)
         };
         let to = self.blocking(choose).await?;
-        job.earlier_sender.get_or_init(|| answers::author_of(&to.earlier.as_ref()?.receipt));
+        job.earlier_sender.get_or_init(|| to.colleague(&coming));
         if is_dry_run {
             let (shared, job) = (Arc::clone(self), Arc::clone(job));
             return self.blocking(move || shared.dry_run(&job, coming, &to)).await.map(|()| Sequel::Done);

@@ -4,6 +4,7 @@
 
 use std::{path::Path, sync::Arc};
 
+use banyan_gossip::PeerId;
 use banyan_library::{
     path::{OWN_PREFIX, PART_BYTES_MAX, PackagePath},
     sentinel::{SENTINEL, is_called},
@@ -12,7 +13,7 @@ use banyan_library::{
 };
 use banyan_system::platform::files::canonical;
 
-use super::Coming;
+use super::{Coming, answers::author_of};
 use crate::library::{LibraryError, Root, root::folder_for};
 
 /// Deepest nesting of the folder that a sender names. The store walks 256 levels, and a source has up to 240.
@@ -43,6 +44,18 @@ impl Destination {
     /// Whether the last sending to this place had the same content as `coming`.
     pub(super) fn has_had(&self, coming: &Coming) -> bool {
         self.earlier.as_ref().is_some_and(|earlier| earlier.receipt.manifest == coming.receipt.manifest)
+    }
+
+    /// Who else than the sender of `coming` has last sent something that is here: the whole, or a part of it.
+    pub(super) fn colleague(&self, coming: &Coming) -> Option<PeerId> {
+        let mut mirrors: Vec<&Arc<Mirror>> = self.earlier.iter().chain(self.parts()).collect();
+        mirrors.retain(|mirror| sender_of(mirror).as_ref() != Some(&coming.sender));
+        author_of(&mirrors.into_iter().max_by_key(|mirror| mirror.begun_ms)?.receipt)
+    }
+
+    fn parts(&self) -> impl Iterator<Item = &Arc<Mirror>> {
+        let whole = (&self.site, self.earlier.as_deref());
+        self.inner.iter().filter(move |(top, inner)| inner.is_part_of(whole, top)).map(|(_, part)| part)
     }
 
     /// Chooses among `roots`, which are not empty. Fails if the place is not open to `coming`. Blocks.
@@ -77,8 +90,7 @@ impl Destination {
     pub(super) fn check_parts(&self, coming: &Coming, tops: &[String]) -> Result<(), LibraryError> {
         for top in tops {
             let part = &self.inner[top];
-            let is_part = self.earlier.as_ref().is_some_and(|earlier| earlier.has(top)) || part.came_from(&self.site);
-            if coming.wishes().adopt || is_part {
+            if coming.wishes().adopt || part.is_part_of((&self.site, self.earlier.as_deref()), top) {
                 continue;
             }
             let site = Site { top: part.site.top.clone(), inner: path_of(&self.site.inner, top) };

@@ -62,6 +62,11 @@ impl Root {
         tops.iter().filter_map(|inner| Some((inner[below.len()..].to_owned(), self.mirror(inner)?))).collect()
     }
 
+    /// Whether a mirror is on record within the folder `top`.
+    pub(in crate::library) fn has_mirrors_within(&self, top: &str) -> bool {
+        !tops_below(&lock(&self.mirrors), &format!("{top}/")).is_empty()
+    }
+
     /// Deletes the records of the mirrors within `outer` that it `overlaps`. Also those of mirrors that are gone, if `outer`
     /// brings their tops back. Blocks.
     pub(in crate::library) fn forget_mirrors_in(&self, outer: &Mirror, overlaps: &[String]) -> Result<(), StoreError> {

@@ -39,10 +39,10 @@ impl Mirror {
         Some(Self { entries: entries.collect(), ..self.blank_at(site, self.receipt.clone()) })
     }
 
-    /// Whether this was sent from within a folder that has the name of the mirror at `whole`.
+    /// Whether this mirror, at `top` within the site `whole`, is a part of what was sent there. `record` is that of `whole`.
     #[must_use]
-    pub fn came_from(&self, whole: &Site) -> bool {
-        self.wishes.part_of.contains(&whole.shown(""))
+    pub fn is_part_of(&self, (whole, record): (&Site, Option<&Self>), top: &str) -> bool {
+        record.is_some_and(|record| record.has(top)) || self.wishes.part_of.contains(&whole.shown(""))
     }
 
     /// A record without entries, of the same time and disk as this one.
@@ -71,7 +71,7 @@ pub(super) fn join<'a>(
     let mut joined = Joined { record: earlier.map(Cow::Borrowed), taken: Vec::new(), separate: BTreeSet::new() };
     // A mirror sorts before those within it.
     for (top, mirror) in inner {
-        let is_part = joined.record.as_ref().is_some_and(|record| record.has(top)) || mirror.came_from(site);
+        let is_part = mirror.is_part_of((site, joined.record.as_deref()), top);
         let is_folder = mirror.entries.get("").is_some_and(|entry| entry.item == Item::Folder);
         let is_lost = is_part && !is_spared(top, is_folder) && inner_mirror_of(&joined.separate, top).is_none();
         if !tree.reaches(top) && !is_lost {
