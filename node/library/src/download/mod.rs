@@ -202,7 +202,8 @@ impl Download {
         let peers: Vec<PeerId> = self.sources.keys().copied().collect();
         let is_starting = self.is_starting(now);
         for peer in peers {
-            let outside = is_starting || self.is_outside(&peer);
+            // A member of a ring pauses whenever one before it does, and a cancelled piece is lost for all behind this node.
+            let outside = is_starting || self.is_outside(&peer) || self.ring.has_source(&peer);
             let Some(source) = self.sources.get_mut(&peer) else { continue };
             source.goodput.settle(now, source.outstanding > 0);
             if late > self.config.tick {
@@ -335,6 +336,7 @@ impl Download {
             source.slots.remove(&(request, piece));
             source.on_piece(now);
             self.stale = true;
+            self.judge_passing_over(now, peer);
             self.on_piece(now, peer, request, piece, given_up);
         }
     }

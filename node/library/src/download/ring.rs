@@ -4,7 +4,10 @@
 //! stream in each direction, and a target's work does not depend on the size of the room.
 //!
 //! A target also follows the next few before that one, but sees their pieces later, by [`PATIENCE`] for each one between. While its
-//! neighbour keeps up, it has them by then. A neighbour that is slow, silent or gone is thus passed over without being judged.
+//! neighbour keeps up, it has them by then. A neighbour that is slow, silent or gone is thus passed over.
+//!
+//! A full link never makes up for a pause. So a target that is late by itself would use several members for good, and their
+//! streams would slow each other all around the ring. Unless another member is twice as fast as the neighbour, the target waits longer.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -30,6 +33,8 @@ pub(super) struct Ring {
     /// When each member was first chosen to be followed, or last went down.
     awaited_since: BTreeMap<PeerId, Instant>,
     upstreams: BTreeMap<PeerId, Upstream>,
+    /// How late this target is without a fault of its neighbour. The other members are held back for this much longer.
+    lateness: Duration,
 }
 
 /// A member that is a source.
@@ -60,6 +65,10 @@ impl Ring {
         }
     }
 
+    pub(super) fn has_source(&self, peer: &PeerId) -> bool {
+        self.upstreams.contains_key(peer)
+    }
+
     /// Holds back a piece that `peer` has announced. Returns whether `peer` is a member.
     pub(super) fn hold_back(&mut self, now: Instant, peer: &PeerId, piece: Piece) -> bool {
         let Some(upstream) = self.upstreams.get_mut(peer) else { return false };
@@ -78,8 +87,9 @@ impl Ring {
     /// The members that are sources, each with the time for which its pieces are held back. With one time for all, two
     /// targets would pass over a slow one together, and halve the rate of the one before it.
     fn delays(&self) -> impl Iterator<Item = (PeerId, Duration)> {
-        let sources = self.members.iter().filter(|member| self.upstreams.contains_key(member));
-        sources.take(self.upstreams.len()).zip(0..).map(|(peer, between)| (*peer, PATIENCE * between))
+        let sources = self.members.iter().filter(|member| self.has_source(member));
+        let delay = |between| if between == 0 { Duration::ZERO } else { self.lateness + PATIENCE * between };
+        sources.take(self.upstreams.len()).zip(0..).map(move |(peer, between)| (*peer, delay(between)))
     }
 
     /// Whether `member` is a source, or may still become one in time.
@@ -138,6 +148,20 @@ impl Download {
         }
         for (peer, piece) in released {
             self.on_source_piece(now, &peer, piece);
+        }
+    }
+
+    /// Handles a whole piece from `peer`. If that has passed over a neighbour which is about as fast, it is not used for a while.
+    pub(super) fn judge_passing_over(&mut self, now: Instant, peer: PeerId) {
+        let Some((_, delay)) = self.ring.delays().skip(1).find(|(other, _)| *other == peer) else { return };
+        let Some(neighbour) = self.ring.delays().next().and_then(|(it, _)| self.sources.get(&it)) else { return };
+        let rates = (neighbour.goodput.rate(), self.sources.get(&peer).and_then(|source| source.goodput.rate()));
+        if let (Some(near), Some(far)) = rates
+            && neighbour.outstanding > 0
+            && near >= far / 2.0
+            && let Some((at, _)) = self.ring.upstreams.get(&peer).and_then(|upstream| upstream.held_back.front())
+        {
+            self.ring.lateness += (now + PATIENCE).saturating_duration_since(*at + delay);
         }
     }
 

@@ -18,7 +18,7 @@ const STALL_TIMEOUT_BOUNDS: (Duration, Duration) = (Duration::from_millis(250), 
 /// The stall timeout of a source that has sent nothing yet. It doubles with each consecutive stall, so that even a very
 /// slow source eventually delivers in time.
 const STALL_TIMEOUT_INITIAL: Duration = Duration::from_secs(1);
-/// Minimum stall timeout of a source outside the site, and of every source during the [start](super::start).
+/// Minimum stall timeout of a source outside the site or in a ring, and of every source during the [start](super::start).
 const STALL_TIMEOUT_OUTSIDE: Duration = Duration::from_secs(2);
 /// Initial and maximum backoff for a stalled or busy source. It doubles with each consecutive failure.
 pub(super) const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));

@@ -244,6 +244,14 @@ impl Offers {
         self.peers.get(peer).map_or(0, |peer| peer.have_bytes)
     }
 
+    /// Whether every target has more than half of what the best one has. No narrow link holds such a ring up.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_keeping_up(&self) -> bool {
+        let best = self.peers.values().map(|peer| peer.have_bytes).max().unwrap_or(0);
+        self.is_ring && self.exempt.is_empty() && best > 0 && self.peers.values().all(|it| it.have_bytes > best / 2)
+    }
+
     /// The number of peers that have the whole package, and the number of all peers.
     #[must_use]
     pub fn complete(&self) -> (usize, usize) {
@@ -304,8 +312,17 @@ impl Offers {
             *stuck.entry(piece).or_default() += 1;
         }
         stuck.retain(|piece, late| *late == copies(*piece));
-        let mut idle = self.offered().filter(|(_, peer)| peer.open_bytes == 0 && !peer.known.is_full());
-        idle.find_map(|(id, peer)| {
+        let mut idle: Vec<_> =
+            self.offered().filter(|(_, peer)| peer.open_bytes == 0 && !peer.known.is_full()).collect();
+        if self.is_ring {
+            // A pause starves all targets behind it. Their pieces would crawl out of the source together, and on around the ring.
+            let served = self.offered().filter(|(_, peer)| peer.open_bytes > 0 && !self.is_late(now, peer)).count();
+            if served > 0 && self.time.saturating_mul(served as u32) >= turns::AHEAD_TIME {
+                return None;
+            }
+            idle.sort_by_key(|(_, peer)| peer.last_from_peer_at);
+        }
+        idle.into_iter().find_map(|(id, peer)| {
             // If the peer gets nothing from other peers, offer it the pieces that they have and could have sent.
             let is_unfed = now.saturating_duration_since(peer.last_from_peer_at) >= late;
             let unfed = is_unfed.then(|| peer.known.missing().filter(|piece| had(*piece) > 0));

@@ -56,6 +56,26 @@ fn what_a_slow_peer_was_offered_goes_to_another_soon_after_what_is_usual() {
 }
 
 #[test]
+fn a_ring_that_has_paused_is_not_fed_everywhere_at_once() {
+    let mut now = Instant::now();
+    let mut offers = Offers::for_ring([PIECE_BYTES; 4], (0..20).map(peer));
+    assert!(offers.handle_up(now, peer(0), PieceSet::full(4)));
+    for number in 1..20 {
+        assert!(offers.handle_up(now, peer(20 - number), PieceSet::empty(4)));
+        now += Duration::from_millis(1);
+    }
+    now += LATE_THRESHOLD.0 * INITIAL_PIECE_TIME;
+    let offered: Vec<PeerId> = std::iter::from_fn(|| offers.poll_offer(now)).map(|(to, _)| to).collect();
+    assert_eq!(offered, [peer(19)], "the one that has waited longest");
+    assert!(!offers.is_keeping_up());
+    // One that does not fetch holds up no other.
+    now += LATE_THRESHOLD.0 * INITIAL_PIECE_TIME;
+    assert_eq!(offers.poll_offer(now).map(|(to, _)| to), Some(peer(18)));
+    (1..20).for_each(|number| offers.handle_has(now, &peer(number), 0..3));
+    assert!(offers.is_keeping_up());
+}
+
+#[test]
 fn who_gets_nothing_from_others_gets_all_from_the_source() {
     let mut now = Instant::now();
     let mut offers = Offers::new([10; 20], 40, []);

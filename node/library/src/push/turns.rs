@@ -13,7 +13,7 @@ use super::{AHEAD_BYTES, Offers, PEER_AHEAD_BYTES_MIN, Peer};
 /// The length of the first turn, and the time that a target gets after its turn to fetch and pass on what it was offered.
 const FIRST_TURN: Duration = Duration::from_secs(3);
 /// A target is offered what it fetches in this time.
-const AHEAD_TIME: Duration = Duration::from_millis(500);
+pub(super) const AHEAD_TIME: Duration = Duration::from_millis(500);
 
 /// The turn of one target.
 #[derive(Debug, Clone, Copy)]

@@ -291,7 +291,9 @@ impl Push {
 
     /// Offers all pieces at once to the targets in other sites.
     async fn exempt_far(&self) {
-        let Some(peers) = self.shared.port.positions(true).await else { return };
+        // Each survey of full links may find a site that is none.
+        let is_keeping_up = lock(&self.shared.state).pushes.get(&self.manifest.id()).is_some_and(Offers::is_keeping_up);
+        let Some(peers) = self.shared.port.positions(!is_keeping_up).await else { return };
         let targets: Vec<PeerId> =
             self.targets.iter().filter(|(_, it)| it.can_succeed()).map(|(peer, _)| *peer).collect();
         let far = Surroundings { me: self.shared.me, peers, pusher: None }.exempt(&targets);

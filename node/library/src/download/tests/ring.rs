@@ -88,6 +88,27 @@ fn a_slow_target_holds_up_no_other_wherever_it_is() {
     }
 }
 
+#[test]
+fn a_target_that_is_late_by_itself_stays_with_its_neighbour() {
+    let link = GBIT / 10.0;
+    let mut sim = Sim::new(large_file(600), 1);
+    let source = sim.add_full(10.0 * link, link);
+    let [neighbour, second, target] = [(); 3].map(|()| sim.add_empty(link, link));
+    for node in [neighbour, second, target] {
+        sim.download(node, Config::default());
+    }
+    sim.nodes[target].download.as_mut().expect("it downloads").join_ring(vec![peer(neighbour), peer(second)]);
+    for (node, from) in [(neighbour, source), (second, source), (target, neighbour), (target, second)] {
+        sim.connect(node, from);
+    }
+    for (down, seconds) in [(link, 2), (link / 4.0, 6), (link, 30)] {
+        sim.nodes[target].down = down;
+        sim.run_until(sim.now + Duration::from_secs(seconds));
+    }
+    let (near, far) = (sim.nodes[neighbour].sent / MIB, sim.nodes[second].sent / MIB);
+    assert!(far < near / 4, "{near} MiB from the neighbour, {far} from the second");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
