@@ -110,7 +110,7 @@ $bench run --seconds 2 --budget 38 --out docs           # one machine, in less t
 ";
 
 const LINKS: &str = "\
-Banyan's rows are single runs on a slower processor, a Xeon of 2 GHz. The first row of zenoh's chain is a median of three. That chain saturates the two processors, so it measures the machine.
+Banyan's rows are single runs on a slower processor, a Xeon of 2 GHz. The first row of zenoh's chain is a median of three. On one switch, that chain and Banyan saturate the two processors, so they measure the machine.
 These links pass 64 kB at once, which hides the [delay of a wire](benchmarks/tracks.md).
 
 The rate of a receiver is its payload until its last object came. Each node is a process, and Banyan runs with its defaults. Zenoh has larger queues and buffers than by default: `tests/bench/src/systems/` has all settings.
@@ -130,8 +130,8 @@ figures are medians where a case was run more than once. Read the ratios.
 `tls-tree` is the reference: a relay tree built by hand over tokio and rustls, which knows its members beforehand,
 finds nobody, repairs nothing and resumes nothing. `tcp-tree` is the same without encryption.
 
-With 16 receivers Banyan reaches 66 to 74 % of the rate of `tls-tree`, and 28 to 35 % of that of `tcp-tree`. It needs 250 to 310 MiB, three to six times
-the memory of `tls-tree`, because each node fills a ring. When a relay is killed, objects pause for 48 ms, and when it is frozen for 69 ms; none is lost.
+With 16 receivers Banyan reaches 69 to 88 % of the rate of `tls-tree`, and 29 to 34 % of that of `tcp-tree`. It needs 250 to 300 MiB, three to five times
+the memory of `tls-tree`, because each node fills a ring. When a relay is killed, objects pause for 73 ms, and when it is frozen for 79 ms; none is lost.
 
 In an earlier run on another machine, zenoh 1.10 reached 46 to 77 % of `tls-tree` with at most 78 MiB, iroh-gossip 0.101 5 to 19 %, and gossipsub 1 to 8 %.
 The last two paused for 14 ms after a kill, and for 92 and 20 ms after a freeze.
