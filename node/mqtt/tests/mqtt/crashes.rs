@@ -6,6 +6,8 @@ use mqtt_proto::QoS;
 use crate::mesh::{Mesh, S};
 
 const DATA: [(&str, QoS); 1] = [("data/a", QoS::Level1)];
+/// A member of a group has no copy, in which a message could outlast its writer's crash.
+const NO_COPY: (&str, QoS) = ("$share/group/unused", QoS::Level1);
 
 /// Whether a device has been given a new session after its first.
 fn is_told(mesh: &Mesh, device: usize) -> bool {
@@ -17,7 +19,8 @@ fn a_crash_behind_a_cut_ends_the_sessions_that_lack_a_message_and_no_others() {
     // With no pause the message is written before the cut is noticed.
     for (pause, is_away) in [(0, false), (0, true), (8 * S, false), (8 * S, true)] {
         let mut mesh = Mesh::new(1, 2, Config::default());
-        let reader = mesh.plug(0, true, &DATA);
+        let reader = mesh.plug(0, true, &[DATA[0], NO_COPY]);
+        let copied = mesh.plug(0, true, &DATA);
         let spared = [("data/b", QoS::Level1), ("data/a", QoS::Level0)].map(|filter| mesh.plug(0, true, &[filter]));
         let writer = mesh.plug(1, false, &[]);
         for topic in ["data/a", "data/b"] {
@@ -40,6 +43,9 @@ fn a_crash_behind_a_cut_ends_the_sessions_that_lack_a_message_and_no_others() {
         mesh.run(15 * S);
         assert_eq!(mesh.devices[reader].payloads("data/"), ["first"]);
         assert_eq!(mesh.devices[reader].began.len(), 2, "{pause} {is_away}: it is told once");
+        let is_in_copy = pause == 0;
+        assert_eq!(mesh.devices[copied].payloads("data/").contains(&"lost"), is_in_copy, "{pause} {is_away}");
+        assert_eq!(is_told(&mesh, copied), !is_in_copy, "{pause} {is_away}");
         assert_eq!([spared[0], spared[1], late].map(|device| is_told(&mesh, device)), [false; 3], "{pause} {is_away}");
     }
 }
@@ -100,7 +106,7 @@ fn nobody_is_told_who_has_caught_up_from_the_writer_or_from_copies() {
 #[test]
 fn beyond_the_limit_of_topics_a_client_is_told_by_the_first_level() {
     let mut mesh = Mesh::new(1, 2, Config::default());
-    let readers = ["data/a", "other/a"].map(|filter| mesh.plug(0, true, &[(filter, QoS::Level1)]));
+    let readers = ["data/a", "other/a"].map(|filter| mesh.plug(0, true, &[(filter, QoS::Level1), NO_COPY]));
     let writer = mesh.plug(1, false, &[]);
     mesh.isolate(0, 1);
     mesh.run(8 * S);

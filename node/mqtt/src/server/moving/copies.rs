@@ -13,7 +13,7 @@ use std::{
 
 use banyan_gossip::PeerId;
 use banyan_topics::{
-    Message, Now, Packer, Topic, Topics, Unpacker,
+    Message, Now, Packer, STAMP_STEP, Topic, Topics, Unpacker,
     unstable::{ADOPTED, SESSION_COPIES},
 };
 use bytes::Bytes;
@@ -232,10 +232,12 @@ impl Server {
     fn read_copy(&self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Spare> {
         let value = topics.value(record)?;
         let (holder, claim) = (Record::decode(value).filter(|found| found.lasts)?.holder.0, claim_of(value.unix_us()));
-        let is_handed_over = value.unix_us() == claim + ADOPTED;
+        let is_adopted = value.unix_us() - claim == ADOPTED;
         let value = topics.value(&topic_of(record)?)?;
         let (stamp, mut copy) = (value.unix_us(), Stored::of(topics, value)?);
-        // The client may have gone on since: at a node whose copy has lost against an older one, or that writes none.
+        // An adoption makes the least claim, so the client has not connected in between.
+        let is_handed_over = is_adopted && claim.saturating_sub(copy.claimed) <= 2 * STAMP_STEP;
+        // Otherwise it may have gone on: at a node whose copy has lost against an older one, or that writes none.
         if copy.holder != holder && !is_handed_over {
             copy = asides::all(topics, record).into_iter().find(|it| (it.holder, it.claimed) == (holder, claim))?;
         }
