@@ -56,6 +56,8 @@ pub struct Offers {
     copies: Box<[u16]>,
     /// For each piece, the number of peers that have it.
     had: Box<[u16]>,
+    /// The pieces that a peer has got after it was offered them.
+    sent: PieceSet,
     ahead_bytes: u64,
     /// The time that a peer waits for a piece from the source, as an exponentially weighted moving average.
     time: Duration,
@@ -119,6 +121,7 @@ impl Offers {
         Self {
             copies: counts.clone(),
             had: counts,
+            sent: PieceSet::empty(sizes.len() as u32),
             none: PieceSet::empty(sizes.len() as u32),
             sizes,
             ahead_bytes: ahead_bytes.max(1),
@@ -200,6 +203,7 @@ impl Offers {
                 peer.last_from_peer_at = now;
             } else {
                 peer.open_bytes -= bytes;
+                self.sent.insert(piece);
                 if let Some(turn) = &mut turn {
                     turn.fetched_bytes += bytes;
                     peer.unspread.push_back(piece);
@@ -244,12 +248,18 @@ impl Offers {
         self.peers.get(peer).map_or(0, |peer| peer.have_bytes)
     }
 
-    /// Whether every target has more than half of what the best one has. No narrow link holds such a ring up.
+    /// Whether every target has more than half of what the best one has, and half of what has left the source. No narrow link
+    /// holds such a ring up. In an update only the latter tells, since all targets begin with most of the package.
     #[doc(hidden)]
     #[must_use]
     pub fn is_keeping_up(&self) -> bool {
         let best = self.peers.values().map(|peer| peer.have_bytes).max().unwrap_or(0);
-        self.is_ring && self.exempt.is_empty() && best > 0 && self.peers.values().all(|it| it.have_bytes > best / 2)
+        let size = |piece: Piece| u64::from(self.sizes[piece.0 as usize]);
+        let sent_bytes: u64 = self.sent.iter().map(size).sum();
+        let keeps_up = |peer: &Peer| {
+            peer.have_bytes > best / 2 && self.sent.without(&peer.have).map(size).sum::<u64>() <= sent_bytes / 2
+        };
+        self.is_ring && self.exempt.is_empty() && best > 0 && self.peers.values().all(keeps_up)
     }
 
     /// The number of peers that have the whole package, and the number of all peers.

@@ -76,6 +76,25 @@ fn a_ring_that_has_paused_is_not_fed_everywhere_at_once() {
 }
 
 #[test]
+fn a_ring_that_is_updated_keeps_up_by_the_new_pieces_alone() {
+    let now = Instant::now();
+    let mut offers = Offers::for_ring([PIECE_BYTES; 100], (0..3).map(peer));
+    for number in 0..3 {
+        assert!(offers.handle_up(now, peer(number), PieceSet::empty(100)));
+        offers.handle_has(now, &peer(number), 0..90);
+    }
+    while let Some((to, pieces)) = offers.poll_offer(now) {
+        assert_eq!(to, peer(2));
+        offers.handle_has(now, &to, pieces);
+    }
+    offers.handle_has(now, &peer(1), 90..100);
+    offers.handle_has(now, &peer(0), 90..93);
+    assert!(!offers.is_keeping_up());
+    offers.handle_has(now, &peer(0), 93..96);
+    assert!(offers.is_keeping_up());
+}
+
+#[test]
 fn who_gets_nothing_from_others_gets_all_from_the_source() {
     let mut now = Instant::now();
     let mut offers = Offers::new([10; 20], 40, []);
