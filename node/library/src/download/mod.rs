@@ -202,8 +202,8 @@ impl Download {
         let peers: Vec<PeerId> = self.sources.keys().copied().collect();
         let is_starting = self.is_starting(now);
         for peer in peers {
-            // A member of a ring pauses whenever one before it does, and a cancelled piece is lost for all behind this node.
-            let outside = is_starting || self.is_outside(&peer) || self.ring.has_source(&peer);
+            // A link between sites may be full, during the start any link may be one, and a ring fills all of its links.
+            let may_be_full = is_starting || self.is_outside(&peer) || self.ring.has_source(&peer);
             let Some(source) = self.sources.get_mut(&peer) else { continue };
             source.goodput.settle(now, source.outstanding > 0);
             if late > self.config.tick {
@@ -212,7 +212,7 @@ impl Download {
             if source.backoff.is_some_and(|until| until <= now) {
                 source.backoff = None;
             }
-            if source.is_stalled(now, outside) {
+            if source.is_stalled(now, may_be_full) {
                 source.back_off(now, BackoffReason::Stalled, Duration::ZERO, &mut self.rng);
                 self.give_up_stalled(now, peer);
             }

@@ -18,8 +18,8 @@ const STALL_TIMEOUT_BOUNDS: (Duration, Duration) = (Duration::from_millis(250), 
 /// The stall timeout of a source that has sent nothing yet. It doubles with each consecutive stall, so that even a very
 /// slow source eventually delivers in time.
 const STALL_TIMEOUT_INITIAL: Duration = Duration::from_secs(1);
-/// Minimum stall timeout of a source outside the site or in a ring, and of every source during the [start](super::start).
-const STALL_TIMEOUT_OUTSIDE: Duration = Duration::from_secs(2);
+/// Minimum stall timeout of a source whose link may be full.
+const STALL_TIMEOUT_CONGESTED: Duration = Duration::from_secs(2);
 /// Initial and maximum backoff for a stalled or busy source. It doubles with each consecutive failure.
 pub(super) const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
 
@@ -197,10 +197,11 @@ impl Source {
         self.failures
     }
 
-    /// Whether the source has outstanding bytes and its stall timeout has expired. A source that may be `outside` the site gets
-    /// more time: a full link loses packets, and a cancelled piece wastes that link's bandwidth.
-    pub(super) fn is_stalled(&self, now: Instant, outside: bool) -> bool {
-        let stall_timeout = if outside { self.stall_timeout.max(STALL_TIMEOUT_OUTSIDE) } else { self.stall_timeout };
+    /// Whether the source has outstanding bytes and its stall timeout has expired. A source whose link `may_be_full` gets
+    /// more time: such a link loses packets, and a cancelled piece wastes its bandwidth.
+    pub(super) fn is_stalled(&self, now: Instant, may_be_full: bool) -> bool {
+        let least = if may_be_full { STALL_TIMEOUT_CONGESTED } else { Duration::ZERO };
+        let stall_timeout = self.stall_timeout.max(least);
         let stall_timeout = backoff((stall_timeout, stall_timeout.saturating_mul(32)), self.failures);
         self.outstanding > 0 && now.saturating_duration_since(self.silent_since) >= stall_timeout
     }

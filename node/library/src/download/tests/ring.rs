@@ -109,6 +109,25 @@ fn a_target_that_is_late_by_itself_stays_with_its_neighbour() {
     assert!(far < near / 4, "{near} MiB from the neighbour, {far} from the second");
 }
 
+#[test]
+fn a_neighbour_that_pauses_for_a_second_sends_nothing_twice() {
+    let link = GBIT / 10.0;
+    let mut sim = Sim::new(large_file(200), 1);
+    let (neighbour, target) = (sim.add_full(link, link), sim.add_empty(link, link));
+    sim.download(target, Config::default());
+    sim.nodes[target].download.as_mut().expect("it downloads").join_ring(vec![peer(neighbour)]);
+    sim.connect(target, neighbour);
+    for _ in 0..3 {
+        sim.run_until(sim.now + Duration::from_millis(4_321));
+        sim.nodes[neighbour].manners = Manners::Stalls;
+        sim.run_until(sim.now + Duration::from_secs(1));
+        sim.nodes[neighbour].manners = Manners::Honest;
+        sim.upload(neighbour);
+    }
+    sim.finish(Duration::from_secs(60));
+    assert_eq!(sim.nodes[neighbour].sent, sim.manifest.bytes());
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 

@@ -400,7 +400,7 @@ impl Sim {
     }
 
     /// Sends the next block, if the uplink is free.
-    fn upload(&mut self, from: usize) {
+    pub(super) fn upload(&mut self, from: usize) {
         let (now, manners) = (self.now, self.nodes[from].manners);
         if self.nodes[from].uplink_busy || !self.nodes[from].alive || manners == Manners::Stalls {
             return;
