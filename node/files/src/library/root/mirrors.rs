@@ -145,12 +145,7 @@ impl Root {
     pub(super) fn read_mirror(&self, mirror: Arc<Mirror>) -> Result<Local, TransactionError> {
         let mut audit = self.library.audit_mirror(&mirror)?;
         if audit.is_damaged() {
-            let inner = self.mirrors_within(&mirror.site.top);
-            let is_in_part = |path: &mut String| {
-                inner.contains_key(path) || path.match_indices('/').any(|(at, _)| inner.contains_key(&path[..at]))
-            };
-            audit.edited.extend(audit.missing.extract_if(.., is_in_part));
-            audit.edited.extend(audit.changed.extract_if(.., is_in_part));
+            audit.excuse_parts(&self.mirrors_within(&mirror.site.top));
         }
         self.listed(mirror, audit)
     }

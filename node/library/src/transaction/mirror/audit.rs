@@ -19,6 +19,17 @@ impl Mirror {
     }
 }
 
+impl Audit {
+    /// Counts what differs within the `inner` mirrors as edited, since it is on their records.
+    #[doc(hidden)]
+    pub fn excuse_parts(&mut self, inner: &Inner) {
+        let tops: BTreeSet<String> = inner.keys().cloned().collect();
+        let is_in_part = |path: &mut String| inner_mirror_of(&tops, path).is_some();
+        self.edited.extend(self.missing.extract_if(.., is_in_part));
+        self.edited.extend(self.changed.extract_if(.., is_in_part));
+    }
+}
+
 impl<S: Store> Library<S> {
     /// The files of the last sending that are missing in `mirror`, or seem changed by their stamps. Reads none.
     ///
