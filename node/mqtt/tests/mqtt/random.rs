@@ -15,7 +15,10 @@ use crate::{
 
 /// Seeds that have shown faults.
 const KNOWN: &[u64] = &[
+    294,
     344,
+    461,
+    493,
     1114,
     1153,
     1195,

@@ -36,6 +36,11 @@ fn values(topics: &Topics, record: &Topic) -> Vec<Arc<Message>> {
     topics.values_below(&format!("{topic}/")).filter(|value| !value.payload().is_empty()).cloned().collect()
 }
 
+/// Whether the client that has `record` has asides.
+pub(super) fn exist(topics: &Topics, record: &Topic) -> bool {
+    !values(topics, record).is_empty()
+}
+
 /// The asides of the client that has `record`.
 pub(super) fn all(topics: &Topics, record: &Topic) -> Vec<Stored> {
     let read = |value: Arc<Message>| {

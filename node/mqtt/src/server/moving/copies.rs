@@ -142,11 +142,13 @@ impl Server {
         for session in self.sessions.values_mut() {
             let Some(record) = session.record.clone() else { continue };
             // Until the peers are heard, the session may have to yield to another node's, which needs the asides.
-            if topics.is_informed() {
+            let has_asides = topics.is_informed() && asides::exist(topics, &record);
+            if has_asides {
+                // They may have come before the session did.
                 session.take_from_asides(topics, now, &self.access, &record);
             }
             bytes += session.update_copy(topics, now);
-            if topics.is_informed() {
+            if has_asides {
                 asides::remove(topics, now, &record);
             }
         }

@@ -26,7 +26,7 @@ use self::brokers::{Broker, Mosquitto, Nodes};
 use crate::kit::{connect, publish};
 
 /// Seeds that have shown faults.
-const KNOWN: [u64; 8] = [20, 90, 92, 181, 219, 283, 769, 853];
+const KNOWN: [u64; 9] = [20, 21, 90, 92, 181, 219, 283, 769, 853];
 /// A wildcard in an id costs the rights of all patterns.
 const CLIENT_IDS: [&str; 5] = ["c0", "c1", "c2", "c+3", "c/4"];
 const CLIENTS: usize = CLIENT_IDS.len();
@@ -233,11 +233,17 @@ fn take(broker: &mut impl Broker, step: &Step) -> Vec<(usize, String)> {
     }
 }
 
-/// Whether the session of `client` has broken `here`, and lacks only messages of QoS 2 that it has got `there`.
+/// Whether the session of `client` has broken `here`, and all else that differs is messages of QoS 2 that it has got only `there`.
 fn lacks_doubtful(client: usize, here: &[(usize, String)], there: &[(usize, String)]) -> bool {
     let told = (client, "DISCONNECT QuotaExceeded".to_string());
-    let mut lacking = there.iter().filter(|seen| !here.contains(seen));
-    here.contains(&told) && lacking.all(|(to, note)| *to == client && note.contains("Level2"))
+    let (mut lacking, mut extra) = (there.to_vec(), Vec::new());
+    for seen in here {
+        match lacking.iter().position(|other| other == seen) {
+            Some(at) => drop(lacking.remove(at)),
+            None => extra.push(seen),
+        }
+    }
+    extra == [&told] && lacking.iter().all(|(to, note)| *to == client && note.contains("Level2"))
 }
 
 /// What the clients of one seed have seen alike on both sides.
@@ -263,10 +269,10 @@ fn compare(seed: u64) -> Result<Agreement, String> {
                 cut_off.extend(clients.iter().copied());
             }
             Step::Connect(returning, ..) if was_killed => {
+                here.retain(|seen| seen.0 != *returning || !seen.1.contains("Level0") || there.contains(seen));
                 if cut_off.remove(returning) && lacks_doubtful(*returning, &here, &there) {
                     return Ok(Agreement { has_broken_session: true, ..agreed });
                 }
-                here.retain(|seen| seen.0 != *returning || !seen.1.contains("Level0") || there.contains(seen));
             }
             _ => {}
         }
