@@ -126,7 +126,8 @@ fn member(bench: &Bench<'_>, deed: Deed) -> Done<Vec<Row>> {
     drop(malicious);
     let (outcome, _lab) = stage.end()?;
     let mut rows = vec![whole(&name, &outcome)];
-    if deed.feeds && !fed {
+    // Nodes close their links to a member that also floods and forges, so that one gets children only by chance.
+    if deed.feeds && deed.named.is_some() && !fed {
         rows.push(Row::new(&name, "it gets children", "none", false));
     } else if let (Some(_), Some(accusation)) = (deed.named, &accusation) {
         let after = accusation.after.unwrap_or(seen_after);
