@@ -128,6 +128,7 @@ const ONE_SITE: &[Scenario] = &[
     sharing::TRACKS,
     sharing::MODES,
     sharing::MEDIUM,
+    sharing::WIDE_MEDIUM,
     long_chain::SCENARIO,
     long_chain::RUSH,
     flat_out::SCENARIO,

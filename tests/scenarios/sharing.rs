@@ -7,7 +7,11 @@ use super::{
     links::{self, Flow},
     setup,
 };
-use crate::{measure::Report, queue::MS, world::World};
+use crate::{
+    measure::Report,
+    queue::{MS, SECOND},
+    world::World,
+};
 
 pub(super) const TRACKS: Scenario = Scenario {
     name: "second-track",
@@ -25,9 +29,16 @@ pub(super) const MODES: Scenario = Scenario {
 
 pub(super) const MEDIUM: Scenario = Scenario {
     name: "shared-medium",
-    claim: "stations whose medium carries a copy for each stay children of the publisher",
+    claim: "stations whose medium carries a copy for each stay children of the publisher, through a bad moment too",
     nodes: 6,
     run: medium,
+};
+
+pub(super) const WIDE_MEDIUM: Scenario = Scenario {
+    name: "wide-medium",
+    claim: "a publisher whose own uplink is the limit sheds stations within seconds",
+    nodes: 8,
+    run: wide_medium,
 };
 
 fn second_track(world: &mut World, params: &Params, report: &mut Report, first: Mode) {
@@ -49,7 +60,22 @@ fn medium(world: &mut World, params: &Params, report: &mut Report) {
     world.share_medium(stations, links::LINK);
     let mut flow = links::begin(world, params).taking(percent);
     flow.settle(world, report);
+    // The uplink of any station is the medium.
+    world.set_rate(1, links::LINK / 2, links::LINK);
+    flow.run(world, SECOND);
+    world.set_rate(1, links::LINK, links::LINK);
+    flow.settle(world, report);
     flow.rest(world, report);
     super::demand(world, report, "depth_max", 1.0);
     super::forbid(world, report, "missed");
+}
+
+fn wide_medium(world: &mut World, params: &Params, report: &mut Report) {
+    links::mesh(world, params, |_| links::EQUAL);
+    world.share_medium(1..world.hosts.len() as u32, 10 * links::LINK);
+    let mut flow = links::begin(world, params).taking(25);
+    flow.run(world, 3 * SECOND);
+    let tree = world.mesh(0).and_then(|mesh| mesh.tree(&setup::track())).expect("host 0 publishes");
+    report.set("origin_children", f64::from(tree.staying()));
+    super::demand(world, report, "origin_children", 3.0);
 }

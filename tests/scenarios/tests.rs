@@ -79,6 +79,7 @@ scenarios! {
     two_live_tracks_share_the_uplinks: "second-track",
     a_reliable_track_makes_room_for_a_live_one: "live-after-reliable",
     stations_of_one_medium_stay_a_star: "shared-medium",
+    stations_relay_for_a_narrow_publisher: "wide-medium",
     a_live_track_passes_a_long_chain: "live-chain",
     a_crowd_gets_a_place_in_a_chain_that_flows: "chain-rush",
     a_reliable_track_fills_the_links: "flat-out",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use banyan_gossip::{PeerId, TrackName, table::PeerTable};
+use banyan_gossip::{PeerId, TrackName, table::PeerTable, unstable::RowExtension};
 use banyan_tree::{Input, Tree};
 
 use super::{Flow, Traffic, gauge::SlowPath};
@@ -49,6 +49,12 @@ impl Context<'_> {
     /// Whether `child` is shed, and gets nothing while a sibling lags.
     pub(super) fn is_waiting(&self, tree: &Tree, child: &PeerId) -> bool {
         tree.is_deferred(child) && self.mode(tree) == Some(Mode::Live)
+    }
+
+    /// Whether all children are on Wi-Fi or behind a tunnel.
+    pub(super) fn are_all_unwired(&self, traffic: &Traffic) -> bool {
+        let mut flows = traffic.tracks.iter().flat_map(|carried| &carried.flows);
+        flows.all(|flow| self.table.extension(&flow.child).is_some_and(RowExtension::is_unwired))
     }
 
     /// The flows of unpaced tracks.

@@ -21,6 +21,10 @@ const FULL_FOR: Duration = Duration::from_millis(750);
 const PROBE_AFTER: Duration = Duration::from_millis(500);
 /// A child that lags for this long while the uplink has spare bandwidth is considered to be on a slow path.
 const SLOW_AFTER: Duration = Duration::from_millis(1_500);
+/// A lag may pass by itself while the children are less behind on average, and none has lagged for [`PASSING_FOR`]. TCP can
+/// starve a single one for a second on a link that carries all.
+const PASSING_BEHIND: Duration = Duration::from_millis(500);
+const PASSING_FOR: Duration = Duration::from_secs(4);
 
 /// Recent samples of bytes, each with its start time.
 type RecentBytes = Recent<u64, 1_200>;
@@ -199,6 +203,17 @@ impl Gauge {
     /// Whether any child is at least half of `LATE` behind, on a track that `counts` selects.
     pub(super) fn is_any_child_behind(&self, counts: impl Fn(&TrackName) -> bool) -> bool {
         self.lags.iter().any(|((track, _), lag)| lag.behind() >= LATE / 2 && counts(track))
+    }
+
+    /// Whether the lags are small and young enough to pass by themselves. A child counts with its latest track.
+    pub(super) fn may_be_passing(&self, now: Instant) -> bool {
+        let mut children: BTreeMap<&PeerId, Duration> = BTreeMap::new();
+        for ((_, child), lag) in &self.lags {
+            let behind = children.entry(child).or_default();
+            *behind = lag.behind().max(*behind);
+        }
+        let mean = children.values().sum::<Duration>() / children.len().max(1) as u32;
+        mean < PASSING_BEHIND && !self.lags.values().any(|lag| lag.has_lasted(now, PASSING_FOR))
     }
 
     /// The bytes sent in the last sample.

@@ -193,7 +193,10 @@ impl Uplink {
             return;
         }
         self.note_places(now, cx);
+        // Such children may share the air, where a probe or a relay makes a passing shortage a lasting one.
+        let is_too_early = cx.are_all_unwired(traffic) && self.gauge.may_be_passing(now);
         let verdict = match self.rate_if_queued(now, cx) {
+            _ if is_too_early => Verdict::Clear,
             Some(rate) => Verdict::Full(rate),
             None => self.gauge.judge(now, self.prober.room(now)),
         };

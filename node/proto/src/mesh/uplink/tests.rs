@@ -173,6 +173,21 @@ fn a_light_track_to_the_same_children_does_not_hide_a_full_uplink() {
 }
 
 #[test]
+fn a_lag_is_not_passing_if_all_have_it_or_one_keeps_it() {
+    let is_passing = |seconds, uplink, paths: &[u64]| {
+        let mut star = Star { has_light_track: true, ..Star::new(12) };
+        let end = star.now + Duration::from_secs(seconds);
+        while star.now < end {
+            star.run(1, 10, uplink, paths);
+        }
+        star.gauge.may_be_passing(star.now)
+    };
+    assert!(is_passing(2, 1_000, &[5]));
+    assert!(!is_passing(6, 1_000, &[5]));
+    assert!(!is_passing(1, 40, &[]));
+}
+
+#[test]
 fn a_burst_into_empty_buffers_does_not_raise_the_estimate() {
     let (mut star, uplink) = (Star::new(2), 8);
     assert_eq!(star.run(2, uplink / 2, uplink, &[]), None);
