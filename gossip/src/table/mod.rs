@@ -139,6 +139,13 @@ impl PeerTable {
         self.entries.get(peer)?.extension()
     }
 
+    /// Whether a live peer is on Wi-Fi or behind a tunnel. A copy that it relays crosses a shared medium twice.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unwired(&self, peer: &PeerId) -> bool {
+        self.extension(peer).is_some_and(RowExtension::is_unwired)
+    }
+
     /// The extension of a peer's last row, also if the peer is dead or has left.
     #[doc(hidden)]
     #[must_use]

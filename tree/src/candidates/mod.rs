@@ -11,7 +11,6 @@ use std::time::Duration;
 use banyan_gossip::{
     PeerId, Role, Row, TrackEntry, TrackName,
     table::{PeerTable, Publication, Status},
-    unstable::RowExtension,
 };
 
 use crate::{Config, Links, Source, message::PATH_MAX};
@@ -150,7 +149,7 @@ pub(crate) fn draw(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -> 
     let mut keyed: Vec<(f64, PeerId)> =
         pool.into_iter().map(|(weight, peer)| ((1.0 - rng.f64()).ln() / weight, peer)).collect();
     keyed.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
-    keyed.sort_by_key(|(_, peer)| *peer != query.source.origin && is_unwired(query.peers, peer));
+    keyed.sort_by_key(|(_, peer)| *peer != query.source.origin && query.peers.is_unwired(peer));
     // All seekers of one site must ask the same far parent. That parent then makes one of them the site's entry.
     let enters_site = query.site.is_some() && !query.is_in_site(&query.me);
     if enters_site || origin_has_room_for_all(query) {
@@ -158,11 +157,6 @@ pub(crate) fn draw(query: &Query<'_>, count: usize, rng: &mut fastrand::Rng) -> 
     }
     draw.drawn = keyed.into_iter().take(count).map(|(_, peer)| peer).collect();
     draw
-}
-
-/// Whether a copy through `peer` would cross a shared medium twice: the peer is on Wi-Fi or behind a tunnel.
-pub(crate) fn is_unwired(peers: &PeerTable, peer: &PeerId) -> bool {
-    peers.extension(peer).is_some_and(RowExtension::is_unwired)
 }
 
 /// Whether the origin has a slot for every node in the mesh.

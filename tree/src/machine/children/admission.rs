@@ -7,7 +7,6 @@ use banyan_gossip::PeerId;
 use super::{Child, Join, Shed, Stage};
 use crate::{
     Context, DetachReason, Message, RefuseReason, Right, ShedFor,
-    candidates::is_unwired,
     machine::{Part, Tree},
     message::path_max_of,
 };
@@ -194,7 +193,7 @@ impl Tree {
             deferred: false,
             instead_of: None,
             is_surplus: false,
-            is_good_relay: self.may_feed(now, cx, &peer) != Some(false) && !is_unwired(cx.peers, &peer),
+            is_good_relay: self.may_feed(now, cx, &peer) != Some(false) && !cx.peers.is_unwired(&peer),
             lost: if join.repair { join.lost.or(self.listed_parent(cx, &peer)) } else { join.lost },
             leased,
             last_pulse: None,

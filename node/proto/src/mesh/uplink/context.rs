@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use banyan_gossip::{PeerId, TrackName, table::PeerTable, unstable::RowExtension};
+use banyan_gossip::{PeerId, TrackName, table::PeerTable};
 use banyan_tree::{Input, Tree};
 
 use super::{Flow, Traffic, gauge::SlowPath};
@@ -54,7 +54,7 @@ impl Context<'_> {
     /// Whether all children are on Wi-Fi or behind a tunnel.
     pub(super) fn are_all_unwired(&self, traffic: &Traffic) -> bool {
         let mut flows = traffic.tracks.iter().flat_map(|carried| &carried.flows);
-        flows.all(|flow| self.table.extension(&flow.child).is_some_and(RowExtension::is_unwired))
+        flows.all(|flow| self.table.is_unwired(&flow.child))
     }
 
     /// The flows of unpaced tracks.

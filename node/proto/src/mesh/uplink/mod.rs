@@ -193,14 +193,7 @@ impl Uplink {
             return;
         }
         self.note_places(now, cx);
-        // Such children may share the air, where a probe or a relay makes a passing shortage a lasting one.
-        let is_too_early = cx.are_all_unwired(traffic) && self.gauge.may_be_passing(now);
-        let verdict = match self.rate_if_queued(now, cx) {
-            _ if is_too_early => Verdict::Clear,
-            Some(rate) => Verdict::Full(rate),
-            None => self.gauge.judge(now, self.prober.room(now)),
-        };
-        match verdict {
+        match self.judge(now, cx, traffic) {
             // A headroom probe makes more children lag on a full uplink. The probe must outlast that.
             Verdict::Clear if self.gauge.lagged_at == now => {}
             Verdict::Clear => self.prober.on_no_lag(now),
@@ -219,6 +212,18 @@ impl Uplink {
             }
         }
         self.probe_if_due(now, cx, is_crowded);
+    }
+
+    /// The cause of the present lags.
+    fn judge(&self, now: Instant, cx: &Context<'_>, traffic: &Traffic) -> Verdict {
+        // Such children may share the air, where a probe or a relay makes a passing shortage a lasting one.
+        if cx.are_all_unwired(traffic) && self.gauge.may_be_passing(now) {
+            return Verdict::Clear;
+        }
+        match self.rate_if_queued(now, cx) {
+            Some(rate) => Verdict::Full(rate),
+            None => self.gauge.judge(now, self.prober.room(now)),
+        }
     }
 
     /// Gives the sample to the gauge, and asks for a survey of the links between sites if some link seems saturated.
