@@ -51,7 +51,8 @@ fn listeners_keep_their_addresses_and_their_anonymous_access() {
     );
     assert_eq!(ports(&translation), ["localhost:1884 no-password", "*:1883", "[::]:8883 tls websocket"]);
     let text = translation.to_toml();
-    for wanted in ["mqtt-session-expiry = \"720h\"", "mqtt-max-message = \"1000\"", "mqtt-ca-file = \"/a b\""] {
+    let authority = format!("mqtt-ca-file = {:?}", std::path::absolute("/a b").expect("it is a path"));
+    for wanted in ["mqtt-session-expiry = \"720h\"", "mqtt-max-message = \"1000\"", &authority] {
         assert!(text.contains(wanted), "{wanted}: {text}");
     }
     assert_eq!(ports(&translated("", &[])), ["localhost:1883 anonymous"]);
