@@ -106,6 +106,7 @@ pub(super) struct Root {
     purposes_lock: Mutex<()>,
     /// Held while the record of debts is rewritten.
     pub(super) debts_lock: Mutex<()>,
+    /// Whether a scan runs, or the first has yet to begin. Packages may then be missing.
     pub(super) scanning: AtomicBool,
     /// The package that was last refused as too large for the disk.
     pub(super) too_large: Mutex<Option<PackageId>>,
@@ -162,7 +163,7 @@ impl Root {
             sources: Mutex::new(sources),
             purposes_lock: Mutex::default(),
             debts_lock: Mutex::default(),
-            scanning: AtomicBool::new(false),
+            scanning: AtomicBool::new(true),
             too_large: Mutex::default(),
             operations: AtomicUsize::new(0),
             operation_lock: tokio::sync::Mutex::default(),

@@ -87,7 +87,10 @@ impl Root {
         let Ok(_turn) = self.operation_lock.try_lock() else { return Err(Interrupted) };
         let entries = self.library.store().list("");
         self.set_fault(super::Fault::Unreadable, entries.as_ref().err().map(ToString::to_string));
-        let Ok(entries) = entries else { return Ok(()) };
+        let Ok(entries) = entries else {
+            self.scanning.store(false, Ordering::Relaxed);
+            return Ok(());
+        };
         let mirrors: BTreeSet<String> = lock(&self.mirrors).keys().cloned().collect();
         let is_there = |folder: &str| {
             mirrors.contains(folder) || entries.binary_search_by(|entry| (*entry.name).cmp(folder)).is_ok()

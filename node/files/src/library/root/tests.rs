@@ -28,6 +28,15 @@ fn package_that_cannot_be_read_for_a_while_keeps_its_hashes() {
     assert_eq!((hashes(), root.problems().len()), (0, 0));
 }
 
+#[test]
+fn folder_counts_as_being_read_until_its_first_scan_has_ended() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let (root, _) = Root::open(dir.path()).expect("opens");
+    assert!(root.scanning.load(Ordering::Relaxed));
+    root.scan(&|| false).expect("is not interrupted");
+    assert!(!root.scanning.load(Ordering::Relaxed));
+}
+
 /// A root with the folder `dir`, which is a package of this title.
 fn with(dir: &Path, folder: &str, title: &str) -> Arc<Root> {
     fs::create_dir_all(dir.join(folder)).expect("makes");
