@@ -19,7 +19,7 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Run the node of this machine until Ctrl-C.
     Run(Box<Run>),
-    /// Publish standard input as a track; the track ends with it.
+    /// Publish standard input, a file or a camera as a track.
     Publish(Publish),
     /// Write a track to standard output.
     Subscribe(Subscribe),

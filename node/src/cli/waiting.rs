@@ -44,6 +44,10 @@ fn hint_text(track: &str, known: &[Track]) -> Option<String> {
         .filter(is_live)
         .filter_map(|known| Some((typo_distance(track, &known.track)?, &*known.track)))
         .collect();
+    let prefix = format!("{track}/");
+    if known.iter().filter(is_live).any(|known| known.track.starts_with(&prefix)) {
+        near.push((1, &prefix));
+    }
     near.sort_unstable();
     let names: Vec<&str> = near.into_iter().take(NAMES_MAX).map(|(_, name)| name).collect();
     let meant = if names.is_empty() { String::new() } else { format!("; did you mean {}?", names.join(" or ")) };
@@ -81,6 +85,7 @@ mod tests {
         );
         assert!(said("Cam/Front").is_some_and(|text| text.ends_with("did you mean cam/front?")));
         assert!(said("front").is_some_and(|text| text.ends_with("did you mean cam/front?")));
+        assert!(said("cam").is_some_and(|text| text.ends_with("did you mean cam/?")));
         assert!(said("sensors/1").is_some_and(|text| text.ends_with("publishes yet")));
         assert_eq!(said("cam/front"), None);
     }
