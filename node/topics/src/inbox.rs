@@ -161,6 +161,8 @@ pub(crate) struct Queue {
     /// The topics of which the listener has had a newer value on another node than this node has, each with that value's stamp.
     /// The stamp is [`FALLEN_BACK`] once a log has given the listener an older value here.
     pub(crate) ahead: BTreeMap<Topic, u64>,
+    /// Whether the listener goes on from a copy. Its original may have had values of which the copy knows nothing.
+    pub(crate) is_copy: bool,
     /// Whether a last value was dropped. If so, all last values are resent once the queue is empty.
     pub(crate) stale: bool,
     /// Subscriptions whose last values will be queued at the listener's next read. The flag says whether to include removals.

@@ -9,7 +9,7 @@ use banyan_topics::Config;
 use mqtt_proto::QoS;
 
 use crate::{
-    device::KEEP_ALIVE,
+    device::{Device, KEEP_ALIVE},
     mesh::{Mesh, S, TRANSIT, Time},
 };
 
@@ -48,6 +48,15 @@ const KNOWN: &[u64] = &[
     870_770_036,
     895_872_862,
     175_015_102,
+    537_549_447,
+    537_550_036,
+    537_550_686,
+    537_551_157,
+    537_551_329,
+    537_552_111,
+    537_552_547,
+    537_554_688,
+    537_554_755,
 ];
 
 pub(crate) fn seeds() -> Vec<u64> {
@@ -70,6 +79,7 @@ fn stir(seed: u64, has_faults: bool) -> Stirred {
     // Some machines have no battery for their clock.
     let skew = [1, 20_000, 3_600_000_000][rng.usize(..3)];
     mesh.nodes.iter_mut().for_each(|node| node.skew = rng.u64(..skew));
+    mesh.trace(format_args!("the clocks differ by up to {skew} µs"));
     for _ in 0..devices {
         mesh.plug(rng.usize(..nodes), !has_faults || rng.bool(), &[("data/#", QoS::Level2), ("up/#", QoS::Level1)]);
     }
@@ -127,6 +137,30 @@ fn fault(mesh: &mut Mesh, node: usize, rng: &mut fastrand::Rng) {
     }
 }
 
+/// Whether `device` has its last message on `topic` from a node that is off, and its session has gone on from a copy.
+/// The others then cannot know that the message needs a correction.
+fn is_known_only_to_absent(mesh: &Mesh, device: &Device, topic: &str) -> bool {
+    let Some(last) = device.got.iter().rposition(|(of, ..)| of == topic) else { return false };
+    let adoption = format!("the session of client {:?} goes on from its copy", device.hello.client_id);
+    device.arrivals[last].1.is_some_and(|node| !mesh.serves(node))
+        && mesh.nodes.iter().any(|node| node.events.contains(&adoption))
+}
+
+/// Checks the mesh as it is, and again when the nodes that have stayed off are back.
+fn check_until_whole(stirred: &mut Stirred) -> Result<(), String> {
+    check(stirred)?;
+    let mesh = &mut stirred.mesh;
+    let absent: Vec<usize> = (0..mesh.nodes.len()).filter(|node| !mesh.serves(*node)).collect();
+    if absent.is_empty() {
+        return Ok(());
+    }
+    for node in absent {
+        mesh.start(node);
+    }
+    mesh.run(30 * S + KEEP_ALIVE);
+    check(stirred).map_err(|why| format!("with all nodes back, {why}"))
+}
+
 fn check(Stirred { mesh, written }: &Stirred) -> Result<(), String> {
     let values = mesh.values(0);
     if let Some(node) = (1..mesh.nodes.len()).find(|node| mesh.serves(*node) && mesh.values(*node) != values) {
@@ -141,8 +175,11 @@ fn check(Stirred { mesh, written }: &Stirred) -> Result<(), String> {
                 values.get(&topic)
             ));
         }
-        let sees_wrong = |other: &&crate::device::Device| {
-            other.is_connected && !other.has_forked && other.payloads(&topic).last() != Some(&truth)
+        let sees_wrong = |other: &&Device| {
+            other.is_connected
+                && !other.has_forked
+                && other.payloads(&topic).last() != Some(&truth)
+                && !is_known_only_to_absent(mesh, other, &topic)
         };
         if let Some(other) = mesh.devices.iter().find(sees_wrong) {
             return Err(format!(
@@ -162,7 +199,8 @@ fn check(Stirred { mesh, written }: &Stirred) -> Result<(), String> {
                 continue;
             }
             // A message that waits when two nodes part is in the session on one, and in its copy on the other.
-            let has_waited = mesh.partings.iter().any(|parted| (written[payload]..first_at).contains(parted));
+            // The other takes it for waiting until it hears that the client has connected.
+            let has_waited = mesh.partings.iter().any(|parted| (written[payload]..first_at + TRANSIT).contains(parted));
             if !has_waited || node == first_node {
                 return Err(format!("device {number} got {payload} twice"));
             }
@@ -175,8 +213,10 @@ fn check(Stirred { mesh, written }: &Stirred) -> Result<(), String> {
 fn availability_is_true_nodes_agree_on_values_and_no_message_of_qos_2_comes_twice() {
     let (mut failed, mut totals) = (Vec::new(), [0; 4]);
     for seed in seeds() {
-        let stirred = stir(seed, true);
-        failed.extend(check(&stirred).err().map(|why| format!("BANYAN_SEEDS={seed}..{}: {why}", seed + 1)));
+        let mut stirred = stir(seed, true);
+        failed.extend(
+            check_until_whole(&mut stirred).err().map(|why| format!("BANYAN_SEEDS={seed}..{}: {why}", seed + 1)),
+        );
         for device in &stirred.mesh.devices {
             let resumed = device.resumed.iter().filter(|is_resumed| **is_resumed).count();
             let counts = [1, device.has_forked.into(), resumed, device.payloads("data/").len()];
@@ -184,7 +224,7 @@ fn availability_is_true_nodes_agree_on_values_and_no_message_of_qos_2_comes_twic
         }
     }
     println!("devices, those that returned to an older session, resumptions, deliveries of QoS 2: {totals:?}");
-    assert!(failed.is_empty(), "{} seeds fail:\n{}", failed.len(), failed[..failed.len().min(20)].join("\n"));
+    assert!(failed.is_empty(), "{} seeds fail:\n{}", failed.len(), failed[..failed.len().min(50)].join("\n"));
 }
 
 #[test]

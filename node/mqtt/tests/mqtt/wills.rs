@@ -104,6 +104,22 @@ fn a_client_that_is_back_under_another_id_stays_online() {
 }
 
 #[test]
+fn a_guess_is_taken_back_from_a_subscriber_that_has_changed_sides() {
+    let mut mesh = Mesh::new(1, 2, Config::default());
+    mesh.plug(1, false, &[]);
+    let watcher = mesh.plug(0, true, &UP);
+    mesh.run(2 * S);
+    mesh.isolate(0, 1);
+    mesh.run(10 * S);
+    mesh.send_to(watcher, Some(1), true);
+    mesh.run(5 * S);
+    mesh.isolate(0, 0);
+    mesh.run(5 * S);
+    assert_eq!(mesh.devices[watcher].resumed, [false, true]);
+    assert_eq!(mesh.devices[watcher].payloads("up/0"), ["online", "offline", "online"]);
+}
+
+#[test]
 fn the_unmarked_guess_of_version_0_2_0_loses_to_an_orderly_end() {
     let mut mesh = Mesh::new(1, 2, Config::default());
     let watcher = mesh.add(false, &UP);

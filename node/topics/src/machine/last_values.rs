@@ -195,7 +195,9 @@ impl Topics {
     }
 
     /// `twin` repeats the value here. It is news to a listener that has had another value in between, on another node.
+    /// A copy cannot tell whether its original has had the guess that a retraction takes back.
     fn correct_listeners_ahead(&mut self, twin: &Message) {
+        let is_retraction = twin.will.as_ref().is_some_and(|will| will.is_retraction());
         for listener in self.value_listeners(twin, None, Phase::Released) {
             let Some(queue) = self.inbox.queues.get_mut(&listener) else { continue };
             if queue.ahead.get(twin.topic()).is_some_and(|stamp| *stamp < twin.stamp) {
@@ -203,6 +205,8 @@ impl Topics {
                 if queue.ahead.get(twin.topic()) != Some(&FALLEN_BACK) {
                     queue.ahead.remove(twin.topic());
                 }
+                self.mark_owed(listener, twin.topic(), self.now);
+            } else if queue.is_copy && is_retraction {
                 self.mark_owed(listener, twin.topic(), self.now);
             }
         }

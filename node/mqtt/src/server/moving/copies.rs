@@ -363,12 +363,16 @@ impl Session {
 
     /// Whether the client may have got `message` from the node that had the session before its copy was adopted.
     pub(crate) fn may_repeat(&self, topics: &Topics, now: Now, message: &Message) -> bool {
-        let Some(spent) = self.spent else { return false };
-        // Behind a cut that node has served the client until it came here, with messages that arrive only at the return.
-        let age = match self.adopted.map(|at| now.at - at) {
-            Some(adopted) if topics.since_return().is_some_and(|returned| returned < adopted) => adopted,
-            _ => spent.age(now),
-        };
-        topics.age(message) >= age
+        self.spent_until(topics, now).is_some_and(|spent| topics.age(message) >= spent.age(now))
+    }
+
+    /// Until when that node may have served the client, as far as this one can tell by now.
+    pub(super) fn spent_until(&self, topics: &Topics, now: Now) -> Option<Horizon> {
+        let spent = self.spent?;
+        // Behind a cut it has done so until the client came here, with messages that arrive only at the return.
+        match (self.adopted, topics.since_return()) {
+            (Some(adopted), Some(returned)) if returned < now.at - adopted => Some(Horizon::at(adopted)),
+            _ => Some(spent),
+        }
     }
 }

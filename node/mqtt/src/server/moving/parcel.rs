@@ -241,8 +241,11 @@ impl Session {
             }
         }
         // A node that is out of reach may have served the client until the adoption, and its messages are still to come.
-        let adopted = self.spent.and(self.adopted).filter(|_| topics.misses_keeper());
-        pack_horizon(adopted.map(Horizon::at).or(self.spent), now, out);
+        let spent = match self.adopted {
+            Some(adopted) if self.spent.is_some() && !topics.absent_keepers().is_empty() => Some(Horizon::at(adopted)),
+            _ => self.spent_until(topics, now),
+        };
+        pack_horizon(spent, now, out);
     }
 
     fn unpack_numbers(&mut self, age: Duration, input: &mut Unpacker<'_>) -> Option<()> {

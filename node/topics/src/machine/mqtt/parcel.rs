@@ -428,6 +428,7 @@ impl Topics {
         let queue = self.inbox.queues.get_mut(&listener)?;
         (queue.broken, queue.stale, queue.away, queue.doubt) = (broken, stale, true, doubt);
         queue.scopes = parcel.scopes.take();
+        queue.is_copy = parcel.is_copy;
         Some(())
     }
 

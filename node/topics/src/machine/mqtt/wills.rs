@@ -3,7 +3,7 @@
 //! A will that a node publishes for the client of a lost server is a *guess*, and **a guess loses to every fact**. The facts are in
 //! the client's record: its server still runs, its server has ended the connection, or the client has connected again.
 //! A keeper that knows such a fact does not deliver the guess, and does not make it a last value. It writes the value that it has
-//! once more, just above the guess. This *retraction* reaches only the listeners that have got the guess.
+//! once more, just above the guess. This *retraction* reaches only the listeners that may have got the guess.
 
 use std::sync::Arc;
 
@@ -224,15 +224,11 @@ impl Topics {
     }
 
     fn retract(&mut self, now: Now, guess: &Message, will: &Will) {
-        let mut value = self.value(guess.topic());
+        // This node has believed the guess, and a later record does not show that it was wrong. The client's server knows.
         if self.holds_same_guess(guess, will) {
-            value = self.value_before_will(guess.topic());
-            // After a restart this node has forgotten what its guess has replaced. The client's server knows.
-            if value.is_none() {
-                return;
-            }
+            return;
         }
-        let former = match value {
+        let former = match self.value(guess.topic()) {
             Some(value) if !value.is_void(self.now) => Draft {
                 expiry_s: value.draft.expiry_s.map(|seconds| seconds.saturating_sub(self.age_s(value))),
                 ..value.draft.clone()
