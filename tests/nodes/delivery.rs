@@ -148,6 +148,37 @@ async fn whoever_comes_between_two_publications_waits_for_the_next_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_has_heard_of_a_publication_gives_no_new_subscriber_the_one_before() {
+    let nodes = mesh(3, |_, builder| builder).await;
+    acquainted(&nodes).await;
+    let reader = &nodes[2];
+    for (first, second) in [(0, 0), (0, 1), (2, 0), (0, 2)] {
+        for from in [From::Newest, From::Oldest] {
+            let name = format!("{first}/{second}/{from:?}");
+            // These stay, so that their node keeps what they have read.
+            let mut subscribers = Vec::new();
+            for (origin, word) in [(first, "old"), (second, "new")] {
+                let mut publisher = eventually("the track is free", async || {
+                    nodes[origin].publish(track(&name), PublishOptions::default()).await.ok()
+                })
+                .await;
+                let epoch = publisher.epoch();
+                publisher.send(word.into()).await.expect("sends");
+                publisher.finish().await.expect("finishes");
+                // Without a pause, since the node soon gets the objects too.
+                within("the reader's node has heard of it", async {
+                    while !reader.tracks().await.expect("runs").tracks.iter().any(|it| it.epoch == epoch) {}
+                })
+                .await;
+                let mut subscriber = subscribe(reader, &name, from).await;
+                assert_eq!(receive_all(&mut subscriber).await, [word], "{name}");
+                subscribers.push(subscriber);
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn of_two_publications_in_quick_succession_whoever_waits_gets_the_first() {
     let nodes = mesh(4, |_, builder| builder.root_slots(1)).await;
     acquainted(&nodes).await;

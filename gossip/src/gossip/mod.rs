@@ -224,6 +224,13 @@ impl Gossip {
         }
     }
 
+    /// Pushes the ops that wait for their batch, so that a message which is sent next does not overtake them.
+    #[doc(hidden)]
+    pub fn flush(&mut self, now: Instant) {
+        self.push.close_batch(now);
+        self.push_if_due(now);
+    }
+
     /// The time at which [`Gossip::handle_timeout`] must be called next.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {

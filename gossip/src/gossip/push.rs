@@ -251,6 +251,13 @@ impl Push {
         self.due.get_or_insert(earliest);
     }
 
+    /// Ends the wait for a fuller batch. The delayed links keep their delay.
+    pub(super) const fn close_batch(&mut self, now: Instant) {
+        if self.due.is_some() {
+            self.due = Some(now);
+        }
+    }
+
     /// Makes all queued ops due now, including those for the delayed links.
     pub(super) const fn make_due_now(&mut self, now: Instant) {
         self.due = Some(now);

@@ -144,6 +144,18 @@ impl Mesh {
         false
     }
 
+    /// The epoch that the tree of `track` follows, or is about to: the greatest that a live peer serves with the right to do so.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn latest_epoch(&self, track: &TrackName) -> Option<u64> {
+        for (epoch, origin, publication) in self.table().publications(track).rev() {
+            if publication.is_published() && self.allows(Right::Publish, track, &origin) {
+                return Some(epoch);
+            }
+        }
+        None
+    }
+
     /// Another live peer that publishes `track`, and has not ended that publication.
     #[doc(hidden)]
     #[must_use]

@@ -230,9 +230,10 @@ impl SharedTrack {
         self.lock().epochs.line().cloned()
     }
 
-    /// Adds a local subscriber. `published`: whether anybody publishes the track, as far as this node knows.
-    pub(crate) fn join(&self, now: Instant, from: From, published: bool) -> PlaceId {
-        self.lock().epochs.join(now, from.in_ring(), published)
+    /// Adds a local subscriber. `published` and `latest`: whether anybody publishes the track, and in which epoch, as far as
+    /// this node knows.
+    pub(crate) fn join(&self, now: Instant, from: From, published: bool, latest: Option<u64>) -> PlaceId {
+        self.lock().epochs.join_latest(now, from.in_ring(), published, latest)
     }
 
     pub(crate) fn losses(&self) -> MutexGuard<'_, Losses> {

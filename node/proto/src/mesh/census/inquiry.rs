@@ -122,6 +122,9 @@ impl Mesh {
     /// within 1.5 s.
     #[doc(hidden)]
     pub fn inquire(&mut self, now: Instant, inquiry: Inquiry, own: Statement) -> u64 {
+        // A publisher returns when it has the answers. By then its peers should know of the publication and of its end.
+        self.gossip.flush(now);
+        self.collect_gossip(now);
         let id = self.rng.u64(..);
         self.begin_inquiry(now, id, inquiry, own);
         id

@@ -140,9 +140,7 @@ pub fn has_origin(mesh: &Mesh, track: &TrackName) -> bool {
     if mesh.tree(track).is_some_and(|tree| tree.state() == State::Origin) {
         return true;
     }
-    let mut publications = mesh.table().publications(track);
-    publications
-        .any(|(_, origin, publication)| publication.is_published() && mesh.allows(Right::Publish, track, &origin))
+    mesh.latest_epoch(track).is_some()
 }
 
 /// The origin that trees follow: the greatest (epoch, id) among the peers that may publish.

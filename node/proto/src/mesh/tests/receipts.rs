@@ -7,7 +7,7 @@ use banyan_gossip::RowBody;
 use super::{World, crowd::former_row, drawn_seeds, track};
 use crate::{
     mesh::{
-        Input,
+        Input, Output,
         census::{BUSY_MESH, INQUIRIES_MAX, Question},
         rows::budget::ENTRIES_MAX,
         unstable::{Answers, Extension, Goal, Inquiry, Receipt, SUBJECTS_MAX, Statement, Subject, Tally},
@@ -100,6 +100,24 @@ fn a_publication_has_lost_to_a_rival_only_if_both_ran_together_and_a_subscriber_
         tally.update(now, world.mesh(0), (0, &subject(Some(2))), &answers);
         assert_eq!(tally.has_lost_to_rival(begun), has_lost, "{origin} {ended} {diverted:?}");
     }
+}
+
+#[test]
+fn an_inquiry_does_not_overtake_the_row_that_ends_its_publication() {
+    let mut world = World::new(2, |_| {});
+    world.run(Duration::from_secs(10));
+    let (now, origin) = (world.now, world.order[0]);
+    let mesh = world.mesh(0);
+    let epoch = mesh.publish(now, &track(), Terms::default()).expect("publishes");
+    mesh.end_publish(now, &track());
+    mesh.inquire(now, Inquiry::Receipts(vec![subject(Some(epoch))]), Statement::default());
+    while let Some(output) = world.mesh(0).poll_output() {
+        if let Output::Send { message, .. } = output {
+            world.mesh(1).handle_input(now, Input::Message { from: origin, message });
+        }
+    }
+    let peer = world.mesh(1);
+    assert_eq!((peer.latest_epoch(&track()), peer.other_origin(&track())), (Some(epoch), None));
 }
 
 #[test]

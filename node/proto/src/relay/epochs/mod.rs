@@ -365,6 +365,20 @@ impl<L: Line> Epochs<L> {
         self.add_place(LocalSubscriber { wants, joined: now, published, lines, cut_short: 0, has_position: false })
     }
 
+    /// As [`Epochs::join`], but the subscriber passes over an ended publication before the `latest` epoch that this node has
+    /// heard of. It would end with that publication, and take outdated objects for the track's newest.
+    #[doc(hidden)]
+    pub fn join_latest(&mut self, now: Instant, wants: Start, published: bool, latest: Option<u64>) -> PlaceId {
+        let place = self.join(now, wants, published);
+        if let Some(line) = &self.line
+            && Some(line.epoch()) < latest
+            && line.with(|track| track.end().is_some())
+        {
+            self.leave(now, place);
+        }
+        place
+    }
+
     /// Adds a follower that has a position.
     pub(crate) fn join_at_position(&mut self, now: Instant, published: bool) -> PlaceId {
         let lines = VecDeque::new();

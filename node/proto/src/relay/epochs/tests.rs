@@ -189,6 +189,23 @@ fn a_subscriber_that_comes_between_two_publications_waits_for_the_next_one() {
 }
 
 #[test]
+fn a_new_subscriber_passes_over_a_publication_that_has_ended_and_has_a_successor() {
+    let now = Instant::now();
+    for (has_ended, latest, begins_in) in [(true, Some(2), 2), (true, Some(1), 1), (true, None, 1), (false, Some(2), 1)]
+    {
+        let (mut epochs, line) = (Epochs::default(), held(1, 0, Mode::Reliable));
+        if has_ended {
+            line.with(|track| track.set_end(10));
+        }
+        epochs.begin(now, line);
+        let place = epochs.join_latest(now, Start::Newest, true, latest);
+        epochs.begin(now, held(2, 0, Mode::Reliable));
+        assert_eq!(epochs.current(place).map(|(line, _)| line.0), Some(begins_in), "{has_ended} {latest:?}");
+        assert_eq!(epochs.cut_short(place), 0);
+    }
+}
+
+#[test]
 fn the_oldest_object_is_the_first_one_where_nothing_may_be_missing() {
     let now = Instant::now();
     for (mode, ended, told) in [

@@ -400,7 +400,7 @@ impl Core {
 
     pub(super) fn subscribe(&mut self, track: TrackName, from: From) -> Result<Subscriber, NodeError> {
         let (shared, published) = self.take_part(&track, from == From::Newest)?;
-        let place = shared.join(Instant::now(), from, published);
+        let place = shared.join(Instant::now(), from, published, self.mesh.latest_epoch(&track));
         Ok(Subscriber::new(shared, place, &self.ledger))
     }
 
