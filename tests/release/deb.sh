@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs the package for Debian in a container, and starts its service by systemd, with all restrictions of the unit. The service
 # must carry a track, serve MQTT, keep its id and a last value over a restart, and keep its data when the package is removed.
+# The units for logs must bring each line once through that restart, and `users.conf` must admit its group.
 #
 #   tests/release/deb.sh [the .deb]
 #
@@ -14,6 +15,8 @@ for tool in systemd-nspawn jq mosquitto_pub; do
     command -v $tool >/dev/null || { echo "needs $tool; skipped"; exit 77; }
 done
 package=$(realpath "${1:-$(echo target/download/banyan_*.deb)}")
+# The guides link to pictures, alert rules and units, so the package needs all of the manual.
+diff <(git ls-files docs | sort) <(dpkg-deb --fsys-tarfile "$package" | tar -t | sed -n 's|^.*/doc/banyan/\(docs/.*[^/]\)$|\1|p' | sort)
 work=$(mktemp -d) container=
 cleanup() {
     [[ -z $container ]] || { kill "$container" 2>/dev/null; wait "$container"; } || true
@@ -37,10 +40,10 @@ for ((tries = 0; ; tries++)); do
     sleep 0.2
 done
 
-inside timeout 120 bash -euo pipefail <<'STEPS' || { inside journalctl --no-pager --unit banyan --lines 30; exit 1; }
+inside timeout 120 bash -euo pipefail <<'STEPS' || { inside journalctl --no-pager --unit 'banyan*' --lines 30; exit 1; }
 export BANYAN_SOCKET=/run/banyan/default.sock
 id_of_node() { banyan status --format json | jq -er .data.peer_id; }
-dpkg -i /banyan.deb >/dev/null
+dpkg --path-include='/usr/share/doc/banyan/*' -i /banyan.deb >/dev/null
 echo BANYAN_MQTT=127.0.0.1:1883 >/etc/default/banyan
 systemctl start banyan
 process=$(systemctl show --value --property MainPID banyan) id=$(id_of_node)
@@ -58,11 +61,27 @@ wait $follower
 cmp /tmp/sent /tmp/got
 banyan leave --socket /tmp/peer.sock >/dev/null
 
+collected() { until cmp -s /var/log/app.log /var/log/banyan/logs/*+var+log+app.log.log; do sleep 0.2; done; }
+publisher=banyan-publish@$(systemd-escape --path /var/log/app.log)
+seq 1 100 >/var/log/app.log
+systemctl enable --quiet --now "$publisher" banyan-collect@logs
+collected
+
+groupadd --system banyan-users
+install -D -m 644 /usr/share/doc/banyan/docs/packaging/users.conf /etc/systemd/system/banyan.service.d/users.conf
+systemctl daemon-reload
 mosquitto_pub -q 1 -r -t lamp -m on
 systemctl reload banyan
 systemctl restart banyan
 [[ $(id_of_node) == "$id" && $(mosquitto_sub -t lamp -C 1 -W 20) == on ]]
 [[ $(systemctl show --value --property NRestarts banyan) == 0 ]]
+[[ $(setpriv --reuid nobody --regid nogroup --groups banyan-users banyan listen lamp --once) == 'lamp on' ]]
+
+seq 101 200 >>/var/log/app.log
+systemctl restart "$publisher" banyan-collect@logs
+seq 201 300 >>/var/log/app.log
+collected
+systemctl disable --quiet --now "$publisher" banyan-collect@logs
 version=$(banyan --version)
 dpkg --purge banyan >/dev/null
 [[ $(systemctl is-active banyan) != active && -s /var/lib/private/banyan/values ]]
