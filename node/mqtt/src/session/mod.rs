@@ -214,7 +214,7 @@ pub(crate) struct Session {
     pub(crate) edits: u64,
     /// When the copy was last written, and what has counted the session's changes until then.
     pub(crate) copied: Option<(Instant, [u64; 3])>,
-    /// When the session was taken from its copy on this node.
+    /// When this node took another node's session from its copy.
     pub(crate) adopted: Option<Instant>,
     /// If the client had used the session after that copy: a time up to which it may have got messages.
     pub(crate) spent: Option<Horizon>,

@@ -222,10 +222,13 @@ impl Server {
     pub(crate) fn adopt_copy(&mut self, topics: &mut Topics, now: Now, record: &Topic) -> Option<Arc<str>> {
         // Without failover no copy is kept current, or removed.
         self.failover.as_ref()?;
-        let Spare { mut unpacked, .. } =
+        let Spare { mut unpacked, holder, .. } =
             self.copies.spares.remove(record).or_else(|| self.read_copy(topics, now, record))?;
         let client = Arc::clone(&unpacked.session.client);
-        unpacked.session.adopted = Some(now.at);
+        // An earlier run of this node cannot be serving the client behind a cut.
+        if holder != topics.me().0 {
+            unpacked.session.adopted = Some(now.at);
+        }
         self.adopt(topics, now, unpacked, Duration::ZERO)?;
         self.inform(format!("the session of client {client:?} goes on from its copy"));
         Some(client)

@@ -27,6 +27,8 @@ use crate::kit::{connect, publish};
 
 /// Seeds that have shown faults.
 const KNOWN: [u64; 9] = [20, 21, 90, 92, 181, 219, 283, 769, 853];
+/// Seeds in which a restarted node goes on from its own copy, and has no reason to drop a message.
+const UNBROKEN: [u64; 3] = [21, 712, 908];
 /// A wildcard in an id costs the rights of all patterns.
 const CLIENT_IDS: [&str; 5] = ["c0", "c1", "c2", "c+3", "c/4"];
 const CLIENTS: usize = CLIENT_IDS.len();
@@ -297,7 +299,7 @@ fn the_clients_of_several_nodes_see_what_those_of_one_mosquitto_see() {
     }
     let seeds: BTreeSet<u64> = match std::env::var_os("BANYAN_SEEDS") {
         Some(_) => crate::random::seeds().into_iter().collect(),
-        None => (0..8).chain(KNOWN).collect(),
+        None => (0..8).chain(KNOWN).chain(UNBROKEN).collect(),
     };
     let (mut messages, mut broken, mut failed) = (0, Vec::new(), Vec::new());
     for seed in &seeds {
@@ -316,5 +318,6 @@ fn the_clients_of_several_nodes_see_what_those_of_one_mosquitto_see() {
         seeds.len()
     );
     assert!(failed.is_empty(), "{} seeds differ:\n{}", failed.len(), failed[..failed.len().min(20)].join("\n"));
+    assert!(!broken.iter().any(|seed| UNBROKEN.contains(seed)), "sessions have broken needlessly: {broken:?}");
     assert!(messages > 0);
 }
