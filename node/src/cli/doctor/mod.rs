@@ -82,10 +82,10 @@ fn has_mesh(checkup: &Checkup) -> bool {
     checkup.findings.iter().any(|finding| finding.check == "peers" && finding.level == Level::Ok)
 }
 
-/// Takes back the warnings about the machine's interfaces. They explain why a node finds no peers, but a node that has its
-/// peers does not need multicast, nor each bridge and tunnel.
+/// Takes back the warnings and the advice about the machine's interfaces. They explain why a node finds no peers, but a node
+/// that has its peers does not need multicast, nor each bridge and tunnel.
 fn excuse(findings: &mut [Finding]) {
-    for finding in findings.iter_mut().filter(|finding| finding.level == Level::Warn) {
+    for finding in findings.iter_mut().filter(|finding| finding.level != Level::Ok) {
         finding.level = Level::Skipped;
         finding.next = Some("nothing to do: the node has its peers".to_owned());
     }
@@ -122,9 +122,11 @@ mod tests {
     fn interfaces_without_multicast_are_no_warning_in_a_mesh_that_works() {
         let peers = |level| Checkup::new(vec![Finding::new("peers", level, "", "")]);
         assert_eq!([Level::Ok, Level::Warn, Level::Fail].map(|level| has_mesh(&peers(level))), [true, false, false]);
-        let mut findings = [Finding::new("multicast", Level::Warn, "wg0", ""), Finding::ok("mtu", "eth0")];
+        let multicast = |level| Finding::new("multicast", level, "wg0", "use --bootstrap");
+        let mut findings = [multicast(Level::Warn), multicast(Level::Skipped), Finding::ok("mtu", "eth0")];
         excuse(&mut findings);
-        assert_eq!(findings.map(|finding| finding.level), [Level::Skipped, Level::Ok]);
+        assert!(!table(Style::PLAIN, &Checkup::new(findings.to_vec())).contains("--bootstrap"));
+        assert_eq!(findings.map(|finding| finding.level), [Level::Skipped, Level::Skipped, Level::Ok]);
     }
 
     #[test]

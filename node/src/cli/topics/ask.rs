@@ -84,8 +84,8 @@ pub(crate) async fn ask(args: Args) -> Outcome {
     let more = if silent.len() > NAMES_MAX { ", and more" } else { "" };
     let names = silent[..silent.len().min(NAMES_MAX)].join(", ");
     let message = format!("{} of {nodes} nodes have not answered: {names}{more}", silent.len());
-    let hint =
-        "each node that is meant must be in reach, and run `banyan answer`; raise --timeout, or name fewer with --to";
+    let hint = "each node that is meant must be in reach, and run `banyan answer` with a program that succeeds; \
+                raise --timeout, or name fewer with --to";
     Err(Failure::new(Exit::Partial, message, hint))
 }
 
