@@ -194,10 +194,13 @@ fn the_guide_copies_the_values_of_mosquitto_and_leaves_its_database_alone() {
     let copy = example("# The retained values")
         .replace("/var/lib/mosquitto/", "./")
         .replace("1885", &broker.port_after("mqtt       "));
-    sh(at, &copy.replace("listener 1884 127.0.0.1", "listener 0 copy.sock"));
+    let copy = copy.replace("listener 1884 127.0.0.1", "listener 0 copy.sock");
+    output(at, &copy);
     assert_eq!(said(&broker.node, &["listen", "#", "--once"]).1, "lamp on\n");
     assert_eq!(said(&broker.node, &["listen", "$foo/#", "--once"]).1, "$foo/x 1\n");
     assert_eq!(fs::read(at.join("mosquitto.db")).ok(), Some(database));
+    drop(broker);
+    assert!(!sh(at, &copy).status.success(), "the script fails without a node");
 }
 
 #[test]
