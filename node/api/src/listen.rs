@@ -2,7 +2,11 @@
 //!
 //! The stream is JSON lines, or [server-sent events](super::sse) whose ids are [bookmarks](super::bookmark).
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use axum::{
     Extension,
@@ -18,7 +22,7 @@ use banyan_runtime::{
     unstable::NodeExt,
 };
 use banyan_system::now_ms;
-use banyan_topics::{Filter, Gap, GapReason, Item, Message, Topic};
+use banyan_topics::{Filter, Gap, GapReason, Item, Message, MessageId, Topic};
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, timeout_at};
 
@@ -79,6 +83,7 @@ pub(super) async fn listen(
     }
     let has_events = sse::is_wanted(&headers);
     let names: Vec<&str> = filters.iter().map(Filter::as_str).collect();
+    let began = Instant::now();
     let listener = match shared.node.listen(&names, ListenOptions::default().since(since)) {
         Ok(listener) => listener,
         Err(error) if has_events => return Ok(sse::refusal(error.into())),
@@ -97,6 +102,8 @@ pub(super) async fn listen(
         earlier: bookmark.clone(),
         bookmark,
         resumption,
+        began,
+        recent_values: BTreeMap::new(),
         missed: Vec::new(),
         newest: None,
         advance_at: None,
@@ -149,6 +156,9 @@ struct Listening {
     /// What the listener has had before this connection.
     earlier: Bookmark,
     resumption: Option<Resumption>,
+    began: Instant,
+    /// Until `synced`: of each writer, the newest last value that the bookmark's time is too inexact to cover.
+    recent_values: BTreeMap<PeerId, MessageId>,
     /// The writers that `synced` has named, and that are not back. The bookmark stays before what they may have saved.
     missed: Vec<PeerId>,
     /// The last message since the bookmark's time was moved on, with the time of its delivery.
@@ -188,12 +198,21 @@ impl Listening {
         match item {
             Some(Item::Message(message)) => self.handle_message(message).await,
             Some(Item::Value(value)) if self.has_had(&value) => {}
-            Some(Item::Value(value)) => self.write_message(&value, true),
+            Some(Item::Value(value)) => {
+                self.note_if_recent(&value);
+                self.write_message(&value, true);
+            }
             Some(Item::Synced { unreached }) => {
                 for writer in self.resumption.take().unwrap_or_default().expired {
                     self.write_gap(writer, None, GapReason::Expired, false).await;
                 }
                 self.bookmark.has_values |= unreached.is_empty();
+                // A message that is taken stands for its writer's earlier ones, so the past must be through.
+                for id in std::mem::take(&mut self.recent_values).into_values() {
+                    if unreached.is_empty() && !self.bookmark.has(id) {
+                        self.bookmark.take(id, now_ms());
+                    }
+                }
                 self.missed = unreached.iter().copied().filter(|writer| *writer != self.node.peer_id()).collect();
                 self.advance_at = self.has_events.then(Instant::now);
                 self.has_ended = self.once;
@@ -255,6 +274,23 @@ impl Listening {
         self.write_message(&message, false);
         if self.has_events {
             self.newest = Some((message, Instant::now()));
+        }
+    }
+
+    /// Remembers a last value that was written within the margin of the bookmark's time. One that is newer than this connection
+    /// is left out: it also comes as a message, and its writer's earlier messages may follow `synced`.
+    fn note_if_recent(&mut self, value: &Message) {
+        if !self.has_events || self.advance_at.is_some() {
+            return;
+        }
+        let age = self.node.hub().with(|topics, _| topics.age(value));
+        if age < self.began.elapsed() || self.written_ms(value) + MARGIN_MS <= self.bookmark.since_ms {
+            return;
+        }
+        let id = value.id();
+        let newest = self.recent_values.entry(id.writer).or_insert(id);
+        if (newest.epoch, newest.number) < (id.epoch, id.number) {
+            *newest = id;
         }
     }
 

@@ -1,6 +1,7 @@
 """The examples in JavaScript: a dashboard in a real browser, and a program for Node.js."""
 
 import functools
+import http.client
 import http.server
 import itertools
 import json
@@ -100,6 +101,29 @@ def test_quiet_events_have_heartbeats(mesh: Mesh) -> None:
         client.request("GET", path, headers={"Accept": "text/event-stream"})
     for client in clients.values():
         assert b":\n" in client.getresponse()
+
+
+def test_a_value_written_just_before_listening_does_not_come_again(mesh: Mesh) -> None:
+    a = mesh.add("a")
+
+    def listen(client: http.client.HTTPConnection, topic: str, position: str = "") -> tuple[int, str]:
+        headers = {"Accept": "text/event-stream", "Last-Event-ID": position}
+        client.request("GET", f"/v1/topics?filter={topic}&once", headers=headers)
+        lines = client.getresponse().read().decode().splitlines()
+        client.close()
+        return lines.count("event: message"), [line[4:] for line in lines if line.startswith("id: ")][-1]
+
+    positions = {}
+    for topic in (f"lamp/{number}" for number in range(20)):
+        client = a.connect()
+        a.call("POST", f"/v1/topics/{topic}?retain", 1)
+        count, positions[topic] = listen(client, topic)
+        assert count == 1
+    assert sum(listen(a.connect(), *listener)[0] for listener in positions.items()) == 0
+    a.restart(kill=False)
+    assert sum(listen(a.connect(), *listener)[0] for listener in positions.items()) == 0
+    a.call("POST", "/v1/topics/lamp/0?retain", 2)
+    assert listen(a.connect(), "lamp/0", positions["lamp/0"])[0] == 1
 
 
 def test_the_program_for_node_js_writes_and_reads_on_after_a_restart(mesh: Mesh) -> None:
