@@ -156,6 +156,7 @@ struct Listening {
     /// What the listener has had before this connection.
     earlier: Bookmark,
     resumption: Option<Resumption>,
+    /// A moment just before the subscription was made.
     began: Instant,
     /// Until `synced`: of each writer, the newest last value that the bookmark's time is too inexact to cover.
     recent_values: BTreeMap<PeerId, MessageId>,
@@ -280,17 +281,14 @@ impl Listening {
     /// Remembers a last value that was written within the margin of the bookmark's time. One that is newer than this connection
     /// is left out: it also comes as a message, and its writer's earlier messages may follow `synced`.
     fn note_if_recent(&mut self, value: &Message) {
-        if !self.has_events || self.advance_at.is_some() {
+        let is_syncing = self.has_events && self.advance_at.is_none();
+        if !is_syncing || self.written_ms(value) + MARGIN_MS <= self.bookmark.since_ms {
             return;
         }
-        let age = self.node.hub().with(|topics, _| topics.age(value));
-        if age < self.began.elapsed() || self.written_ms(value) + MARGIN_MS <= self.bookmark.since_ms {
-            return;
-        }
-        let id = value.id();
-        let newest = self.recent_values.entry(id.writer).or_insert(id);
-        if (newest.epoch, newest.number) < (id.epoch, id.number) {
-            *newest = id;
+        if self.node.hub().with(|topics, _| topics.age(value)) >= self.began.elapsed() {
+            let id = value.id();
+            let newest = self.recent_values.entry(id.writer).or_insert(id);
+            *newest = id.max(*newest);
         }
     }
 

@@ -85,7 +85,7 @@ fn has_mesh(checkup: &Checkup) -> bool {
 /// Takes back the warnings and the advice about the machine's interfaces. They explain why a node finds no peers, but a node
 /// that has its peers does not need multicast, nor each bridge and tunnel.
 fn excuse(findings: &mut [Finding]) {
-    for finding in findings.iter_mut().filter(|finding| finding.level != Level::Ok) {
+    for finding in findings.iter_mut().filter(|finding| matches!(finding.level, Level::Warn | Level::Skipped)) {
         finding.level = Level::Skipped;
         finding.next = Some("nothing to do: the node has its peers".to_owned());
     }
