@@ -9,8 +9,6 @@ use axum::{
 use banyan_broker::port::Port;
 use banyan_proto::views::View;
 use banyan_runtime::Node;
-#[cfg(feature = "mqtt")]
-use banyan_runtime::unstable::NodeExt;
 use banyan_system::text;
 use serde::{Deserialize, Serialize};
 

@@ -17,11 +17,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use banyan_gossip::{Label, TrackName};
-use banyan_runtime::{
-    Followed, Follower, Node,
-    delivery::ledger::Written,
-    unstable::{FollowerExt, WrittenPosition},
-};
+use banyan_runtime::{Followed, Follower, Node, WrittenPosition, delivery::ledger::Written};
 use banyan_system::lock;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{StreamExt, stream};

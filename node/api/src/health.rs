@@ -8,7 +8,7 @@ use axum::{
     response::Response,
 };
 use banyan_proto::views::Health;
-use banyan_runtime::{core::standing::Standing, unstable::NodeExt};
+use banyan_runtime::core::standing::Standing;
 use tokio::time::timeout;
 
 use super::{Shared, error::ApiError, json_view, query};

@@ -21,7 +21,6 @@ use axum::{
     middleware::{self, Next},
     response::{IntoResponse, Response},
 };
-use banyan_runtime::unstable::NodeExt;
 use banyan_system::{guessing::WRONG_SECRET_DELAY, logging};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
@@ -112,12 +111,14 @@ impl Http {
     }
 
     /// Counts the port's viewers in `audience`, and admits its passes.
-    pub(crate) fn audience(self, audience: Audience) -> Self {
+    #[doc(hidden)]
+    pub fn audience(self, audience: Audience) -> Self {
         Self { audience, ..self }
     }
 
     /// Admits the programs that have one of `tokens`, and nobody who has neither that nor the password.
-    pub(crate) fn tokens(self, tokens: Option<Tokens>) -> Self {
+    #[doc(hidden)]
+    pub fn tokens(self, tokens: Option<Tokens>) -> Self {
         Self { tokens, ..self }
     }
 

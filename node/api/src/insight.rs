@@ -8,7 +8,6 @@ use axum::{
     routing::{delete, get},
 };
 use banyan_proto::views::{log::LogLines, problems::ProblemList};
-use banyan_runtime::unstable::NodeExt;
 
 use super::{
     Shared,

@@ -106,8 +106,6 @@ pub mod tokens;
 mod topics;
 mod track_path;
 pub mod troubles;
-#[doc(hidden)]
-pub mod unstable;
 mod unwritten;
 pub mod wait;
 
@@ -120,7 +118,7 @@ use axum::{
     routing::{any, get, post},
 };
 use banyan_proto::views::View;
-use banyan_runtime::{Node, unstable::NodeExt};
+use banyan_runtime::Node;
 
 use tokio_util::sync::CancellationToken;
 

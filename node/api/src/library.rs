@@ -8,10 +8,7 @@ use axum::{
     http::{Method, StatusCode, Uri},
     response::Response,
 };
-use banyan_files::{
-    library::{Kind, Library, LibraryError, Selector},
-    unstable::LibraryExt,
-};
+use banyan_files::library::{Kind, Library, LibraryError, Selector};
 use banyan_library::push::{NoTarget, Targets};
 use banyan_proto::views::library::{JobView, RootRequest, ShareRequest, StartRequest};
 use banyan_system::text::percent_decode;

@@ -19,7 +19,6 @@ use banyan_proto::views::{View, topics::Heard};
 use banyan_runtime::{
     Node,
     topics::{ListenOptions, Listener},
-    unstable::NodeExt,
 };
 use banyan_system::now_ms;
 use banyan_topics::{Filter, Gap, GapReason, Item, Message, MessageId, Topic};

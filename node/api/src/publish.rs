@@ -36,7 +36,6 @@ use banyan_proto::{
 use banyan_runtime::{
     Node, NodeError, Publisher,
     resumable::{Publishing, Resumption},
-    unstable::NodeExt,
     video::Show,
 };
 use banyan_system::logging;

@@ -17,7 +17,7 @@ use banyan_proto::{
         topics::{AnswerView, Payload, QuestionView, Replied},
     },
 };
-use banyan_runtime::{topics::AskOptions, unstable::NodeExt};
+use banyan_runtime::topics::AskOptions;
 use banyan_topics::Outcome;
 use futures::stream;
 

@@ -13,13 +13,9 @@ use axum::{
     http::{Uri, header},
     response::{IntoResponse, Response},
 };
-use banyan_files::{
-    library::{Errand, Library, Order, Unread},
-    unstable::LibraryExt,
-};
+use banyan_files::library::{Errand, Library, Order, Unread};
 use banyan_library::piece::PIECE_BYTES;
 use banyan_proto::views::{ErrorView, library::JobView};
-use banyan_runtime::unstable::NodeExt;
 use bytes::{Buf, Bytes, BytesMut};
 use futures::stream;
 use http_body_util::BodyExt;

@@ -24,7 +24,6 @@ use banyan_runtime::{
     End, From, Item, Node, SubscribeOptions, Subscriber,
     delivery::ledger::{Account, Written},
     ending::{end_name, end_without_publisher, republish_deadline, sleep_until_deadline},
-    unstable::SubscriberExt,
 };
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{FutureExt, Stream, StreamExt, stream};

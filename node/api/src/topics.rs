@@ -16,7 +16,7 @@ use banyan_proto::views::{
     peers::PeerName,
     topics::{Payload, TopicsView},
 };
-use banyan_runtime::{Node, unstable::NodeExt};
+use banyan_runtime::Node;
 use banyan_system::text::{self, percent_decode};
 use banyan_topics::{MessageId, TopicError};
 use data_encoding::BASE64;

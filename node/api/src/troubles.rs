@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use banyan_gossip::TrackName;
-use banyan_runtime::{Node, unstable::NodeExt};
+use banyan_runtime::Node;
 use banyan_system::problems::{Kind, RESTART};
 use futures::{StreamExt, stream};
 use tokio_util::sync::CancellationToken;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::{extract::State, http::Uri, response::Response};
 use banyan_gossip::TrackName;
 use banyan_proto::views::checkup::Waited;
-use banyan_runtime::{NodeError, handle::wait::Condition, unstable::NodeExt};
+use banyan_runtime::{NodeError, handle::wait::Condition};
 use tokio::time::timeout;
 
 use super::{

@@ -13,8 +13,6 @@ mod pieces;
 pub mod port;
 mod saved;
 mod transport;
-#[doc(hidden)]
-pub mod unstable;
 mod websocket;
 
 use std::{
@@ -29,7 +27,7 @@ use banyan_mqtt::{
     Limits, Server,
     unstable::{Access, Policy},
 };
-use banyan_runtime::{Node, service::Service, unstable::NodeExt};
+use banyan_runtime::{Node, service::Service};
 use banyan_system::{logging, repeats::Repeats};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::{
@@ -92,11 +90,8 @@ impl Mqtt {
     }
 
     /// Listens on several ports.
-    pub(crate) async fn bind_all(
-        first: Listen,
-        others: &[Listen],
-        settings: Settings,
-    ) -> Result<Self, MqttListenError> {
+    #[doc(hidden)]
+    pub async fn bind_all(first: Listen, others: &[Listen], settings: Settings) -> Result<Self, MqttListenError> {
         let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
         for listen in [first].iter().chain(others) {
             for (listener, address) in listen.bind().await? {

@@ -7,5 +7,3 @@
 pub mod fs_store;
 pub mod library;
 mod side_by_side;
-#[doc(hidden)]
-pub mod unstable;

@@ -109,7 +109,8 @@ impl Follower {
     }
 
     /// How far the follower may fall behind the current publication before it skips; `None` if it never does.
-    pub(crate) fn max_delay(&self) -> Option<std::time::Duration> {
+    #[doc(hidden)]
+    pub fn max_delay(&self) -> Option<std::time::Duration> {
         self.follow.line()?.lock().max_delay()
     }
 
@@ -137,7 +138,8 @@ impl Follower {
     }
 
     /// Makes each publication count as undelivered until [`Follower::confirm`] is called after its end.
-    pub(crate) const fn need_confirmation(&mut self) {
+    #[doc(hidden)]
+    pub const fn need_confirmation(&mut self) {
         self.account.need_confirmation();
     }
 
@@ -148,23 +150,27 @@ impl Follower {
         self.shared.changed.ring();
     }
 
-    /// See [`Account::written`].
-    pub(crate) fn written(&self) -> Written {
+    /// A handle by which the follower tells how many objects have reached their destination.
+    #[doc(hidden)]
+    pub fn written(&self) -> Written {
         self.account.written()
     }
 
     /// A handle by which a named follower tells how far it has written.
-    pub(crate) fn written_position(&self) -> WrittenPosition {
+    #[doc(hidden)]
+    pub fn written_position(&self) -> WrittenPosition {
         WrittenPosition { shared: Arc::clone(&self.shared), place: self.follow.place() }
     }
 
     /// Confirms that the publication which has just ended has reached its final destination.
-    pub(crate) fn confirm(&self) {
+    #[doc(hidden)]
+    pub fn confirm(&self) {
         self.account.close();
     }
 
     /// The next item, if one is available without waiting.
-    pub(crate) fn next_ready(&mut self) -> Result<Option<Followed>, NodeError> {
+    #[doc(hidden)]
+    pub fn next_ready(&mut self) -> Result<Option<Followed>, NodeError> {
         if let Some(object) = self.follow.next_ahead() {
             return Ok(Some(self.record(object)));
         }

@@ -28,14 +28,12 @@ pub mod streams;
 mod subscriber;
 pub mod topics;
 pub mod types;
-#[doc(hidden)]
-pub mod unstable;
 mod verified;
 pub mod video;
 
 pub use self::{
     event_log::Since,
-    follower::{FollowFrom, Followed, Follower},
+    follower::{FollowFrom, Followed, Follower, WrittenPosition},
     handle::{
         admission::Admission,
         builder::Builder,

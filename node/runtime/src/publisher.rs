@@ -119,7 +119,8 @@ impl Publisher {
     }
 
     /// Starts recording the track's receivers, in addition to those already in `waiting`.
-    pub(crate) fn observe(mut self, waiting: Option<Tally>) -> Self {
+    #[doc(hidden)]
+    pub fn observe(mut self, waiting: Option<Tally>) -> Self {
         let watch = Watch::new(self.track.clone(), Some(Arc::clone(&self.line)), waiting, true);
         let task = tokio::spawn(self.canvasser.clone().observe(Arc::clone(&watch)));
         self.observed = Some((watch, AbortOnDropHandle::new(task)));
@@ -227,7 +228,8 @@ impl Publisher {
     }
 
     /// As `deliver`, but gives up after `patience` without progress. With `pauses`, the track is paused rather than completed.
-    pub(crate) async fn deliver_within(mut self, patience: Duration, pauses: bool) -> Result<Delivery, NodeError> {
+    #[doc(hidden)]
+    pub async fn deliver_within(mut self, patience: Duration, pauses: bool) -> Result<Delivery, NodeError> {
         let wait = Wait { goal: Goal::Consumed, patience, limit: Duration::MAX };
         let watch = self.end_and_wait(if pauses { Ending::Paused } else { Ending::Complete }, wait).await?;
         let delivery = watch.tally().delivery();
@@ -239,7 +241,8 @@ impl Publisher {
     }
 
     /// As [`Publisher::finish`]. After a short publication, also checks that no other publisher has taken the receivers.
-    pub(crate) async fn finish_unrivalled(mut self) -> Result<(), NodeError> {
+    #[doc(hidden)]
+    pub async fn finish_unrivalled(mut self) -> Result<(), NodeError> {
         if self.begun.elapsed() >= RIVAL_GOSSIP_TIME {
             return self.finish().await;
         }

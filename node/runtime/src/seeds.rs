@@ -14,10 +14,7 @@ use std::{
 };
 
 use banyan_system::logging;
-use banyan_transport::{
-    host::{self, DialFailure, Host, Multiaddr, Protocol},
-    unstable::HostExt,
-};
+use banyan_transport::host::{self, DialFailure, Host, Multiaddr, Protocol};
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::{
     sync::{mpsc, oneshot, watch},

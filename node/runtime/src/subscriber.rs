@@ -120,61 +120,72 @@ impl Subscriber {
 
     /// The number of publications that this subscriber left for a newer one before their end arrived. The subscriber
     /// missed at least one object of each.
-    pub(crate) fn cut_short(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn cut_short(&self) -> u64 {
         self.place.shared.lock().epochs.cut_short(self.place.id)
     }
 
     /// Resumes an ended subscription, to wait for the next publication.
-    pub(crate) fn await_next(&mut self) {
+    #[doc(hidden)]
+    pub fn await_next(&mut self) {
         self.leave_line();
         self.account.resume();
         self.ended = None;
     }
 
     /// Makes the delivery count as failed unless it is confirmed; see [`Account::need_confirmation`].
-    pub(crate) const fn need_confirmation(&mut self) {
+    #[doc(hidden)]
+    pub const fn need_confirmation(&mut self) {
         self.account.need_confirmation();
     }
 
-    /// See [`Account::written`].
-    pub(crate) fn written(&self) -> Written {
+    /// A handle by which the subscriber tells how many objects have reached their destination.
+    #[doc(hidden)]
+    pub fn written(&self) -> Written {
         self.account.written()
     }
 
     /// Unsubscribes, and returns the subscriber's entry in the delivery ledger. The entry stays open until it is confirmed
     /// or dropped.
-    pub(crate) fn into_account(self) -> Account {
+    #[doc(hidden)]
+    pub fn into_account(self) -> Account {
         self.account.end();
         self.account
     }
 
     /// The number of objects missed because the subscriber started after them; see [`Account::skipped`].
-    pub(crate) const fn skipped(&self) -> u64 {
+    #[doc(hidden)]
+    pub const fn skipped(&self) -> u64 {
         self.account.skipped()
     }
 
     /// The epoch of the current publication.
-    pub(crate) fn epoch(&self) -> Option<u64> {
+    #[doc(hidden)]
+    pub fn epoch(&self) -> Option<u64> {
         self.current.as_ref().map(|(line, _)| line.epoch)
     }
 
     /// Whether the current publication has lost its publisher. [`Item::OriginLost`] says so only after the stored objects.
-    pub(crate) fn lacks_publisher(&self) -> bool {
+    #[doc(hidden)]
+    pub fn lacks_publisher(&self) -> bool {
         self.is_paused() || self.is_interrupted() || self.place.shared.lock().origin_lost
     }
 
     /// Whether the current publication is reliable.
-    pub(crate) fn is_reliable(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_reliable(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| line.lock().mode() == Mode::Reliable)
     }
 
     /// How far the subscriber may fall behind the current publication before it skips; `None` if it never does.
-    pub(crate) fn max_delay(&self) -> Option<Duration> {
+    #[doc(hidden)]
+    pub fn max_delay(&self) -> Option<Duration> {
         self.current.as_ref()?.0.lock().max_delay()
     }
 
     /// Whether the current publication has start points for late readers.
-    pub(crate) fn has_start_points(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_start_points(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| !line.lock().marks().is_empty())
     }
 
@@ -329,22 +340,26 @@ impl Subscriber {
     }
 
     /// Whether a publication is being read whose end has not arrived.
-    pub(crate) fn lacks_end(&self) -> bool {
+    #[doc(hidden)]
+    pub fn lacks_end(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| line.lock().end().is_none())
     }
 
     /// Whether the current publication was interrupted, so that another may continue the track.
-    pub(crate) fn is_interrupted(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_interrupted(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| line.lock().is_interrupted())
     }
 
     /// Whether a gap that ends at `to` includes the object that stands for an interruption.
-    pub(crate) fn is_interrupted_at(&self, to: u64) -> bool {
+    #[doc(hidden)]
+    pub fn is_interrupted_at(&self, to: u64) -> bool {
         self.is_interrupted() && self.current.as_ref().is_some_and(|(line, _)| line.lock().end() == Some(to))
     }
 
     /// Whether the current publication's source has paused and may come back.
-    pub(crate) fn is_paused(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_paused(&self) -> bool {
         self.current.as_ref().is_some_and(|(line, _)| line.lock().is_paused())
     }
 

@@ -9,5 +9,3 @@ pub mod host;
 pub mod keys;
 pub mod link;
 pub mod tls;
-#[doc(hidden)]
-pub mod unstable;

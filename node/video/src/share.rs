@@ -12,7 +12,7 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_media::remux::Kind;
-use banyan_runtime::{Node, NodeError, unstable::NodeExt};
+use banyan_runtime::{Node, NodeError};
 use banyan_system::{lock, logging};
 use bytes::{Buf, Bytes};
 use tokio::{

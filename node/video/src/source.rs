@@ -12,7 +12,6 @@ use banyan_media::unstable::{Follower, Unplayable, is_share};
 use banyan_runtime::{
     End, Item, Node, NodeError, Start, SubscribeOptions, Subscriber,
     ending::{end_name, end_without_publisher, republish_deadline, sleep_until_deadline},
-    unstable::{NodeExt, SubscriberExt},
     video::Reading,
 };
 use bytes::Bytes;

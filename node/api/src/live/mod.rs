@@ -31,7 +31,6 @@ use axum::{
     routing::get,
 };
 use banyan_gossip::TrackName;
-use banyan_runtime::unstable::NodeExt;
 use banyan_system::text::percent_decode;
 use banyan_video::live::{
     PlayError, hls,

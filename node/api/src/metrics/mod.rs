@@ -19,7 +19,6 @@ use banyan_runtime::{
     Node,
     core::figures::{Figures, TrackFigures},
     meters::Label,
-    unstable::NodeExt,
 };
 use banyan_system::platform;
 use prometheus_client::{

@@ -9,7 +9,7 @@ use std::{
 };
 
 use axum::Router;
-use banyan_runtime::{Node, service::Service, settings_file::note_certificate, unstable::NodeExt};
+use banyan_runtime::{Node, service::Service, settings_file::note_certificate};
 use banyan_system::platform::{files::write_private, network::host_name};
 use banyan_transport::tls::Certificate;
 use futures::future::BoxFuture;

@@ -32,7 +32,7 @@ use axum::{
 };
 use banyan_gossip::TrackName;
 use banyan_proto::views::View;
-use banyan_runtime::{Node, unstable::NodeExt};
+use banyan_runtime::Node;
 use banyan_system::{guessing::WRONG_SECRET_DELAY, text::percent_decode};
 use banyan_video::{
     ingest::cutting::Parting,

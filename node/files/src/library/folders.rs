@@ -79,7 +79,8 @@ pub enum FolderState {
 
 impl Library {
     /// Each shared folder with its state. Touches no disk.
-    pub(crate) fn folder_states(&self) -> Vec<(PathBuf, FolderState)> {
+    #[doc(hidden)]
+    pub fn folder_states(&self) -> Vec<(PathBuf, FolderState)> {
         let state = |folder: &Folder| match &folder.root {
             Ok(root) if root.is_read_only() => (root.path.clone(), FolderState::ReadOnly),
             Ok(root) => (root.path.clone(), FolderState::Writable),

@@ -67,6 +67,7 @@ use banyan_proto::views::{
     sending::JobReport,
 };
 use banyan_system::{lock, pace::SharedPace};
+use futures::future::BoxFuture;
 use tokio::{
     runtime::Handle,
     sync::{Notify, Semaphore, mpsc, watch},
@@ -214,7 +215,20 @@ pub struct Library {
 
 impl Library {
     /// Opens the folders, starts the tasks, and resumes interrupted downloads. The error names the folder at fault.
-    pub(crate) async fn start(
+    // A future is compiled in the crate that awaits it, with all that it spawns. The box keeps the library's tasks in this one.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn start<'a>(
+        me: PeerId,
+        port: Port,
+        places: (&'a [PathBuf], Option<&'a Path>),
+        allow: AllowList,
+        arrivals: (Accept, Option<PathBuf>, Option<PathBuf>),
+    ) -> BoxFuture<'a, Result<(Self, LibraryHandle), (PathBuf, LibraryError)>> {
+        Box::pin(Self::open(me, port, places, allow, arrivals))
+    }
+
+    async fn open(
         me: PeerId,
         port: Port,
         (folders, data_dir): (&[PathBuf], Option<&Path>),
@@ -297,18 +311,21 @@ impl Library {
 
     /// The digest for this node's first row; `None` if it shares no folder. The catalog is still empty then, but peers must not
     /// take the node for one without a library.
-    pub(crate) fn first_digest(&self) -> Option<banyan_gossip::LibraryDigest> {
+    #[doc(hidden)]
+    pub fn first_digest(&self) -> Option<banyan_gossip::LibraryDigest> {
         let state = lock(&self.shared.state);
         (!state.folders.is_empty()).then(|| state.announced.digest())
     }
 
     /// Lets `remove` delete this node's recordings.
-    pub(crate) fn set_recorder(&self, remove: RemoveRecording) {
+    #[doc(hidden)]
+    pub fn set_recorder(&self, remove: RemoveRecording) {
         let _ = self.shared.recorder.0.set(remove);
     }
 
     /// Whether any folder has been shared since the node started.
-    pub(crate) fn is_used(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_used(&self) -> bool {
         self.shared.used.load(Ordering::Relaxed)
     }
 
@@ -431,7 +448,8 @@ impl Library {
     }
 
     /// One job, with what it has changed at each receiver if it is a sending.
-    pub(crate) fn report(&self, id: u64) -> Result<JobReport, LibraryError> {
+    #[doc(hidden)]
+    pub fn report(&self, id: u64) -> Result<JobReport, LibraryError> {
         let job = self.find(id)?;
         // The job is read first: once it has ended, its receivers are final.
         let view = job.view();

@@ -18,10 +18,7 @@ use banyan_proto::{
     },
     views::peers::PeerName,
 };
-use banyan_transport::{
-    host::{Multiaddr, Protocol},
-    unstable::HostExt,
-};
+use banyan_transport::host::{Multiaddr, Protocol};
 use tokio::{
     sync::oneshot,
     time::{sleep_until, timeout},

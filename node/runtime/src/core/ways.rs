@@ -6,7 +6,6 @@ use std::{
 };
 
 use banyan_gossip::PeerId;
-use banyan_transport::unstable::HostExt;
 
 use super::Core;
 

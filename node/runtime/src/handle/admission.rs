@@ -11,7 +11,6 @@ use banyan_system::{now_ms, random};
 use banyan_transport::{
     host::{Door, Stranger},
     keys::KeyError,
-    unstable::DoorExt,
 };
 
 /// Maximum lifetime of an invitation.
@@ -75,7 +74,8 @@ impl Admission {
     }
 
     /// Reads the key file again. Returns whether the keys have changed.
-    pub(crate) fn reload(&self) -> Result<bool, KeyError> {
+    #[doc(hidden)]
+    pub fn reload(&self) -> Result<bool, KeyError> {
         self.door.reload()
     }
 

@@ -8,10 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_files::{
-    library::{Library, port::Port},
-    unstable::LibraryExt,
-};
+use banyan_files::library::{Library, port::Port};
 use banyan_gossip::{
     Ed25519Keys, Label, LocalPeer, MeshName, RelayPolicy,
     row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX},
@@ -26,7 +23,6 @@ use banyan_system::problems::Problems;
 use banyan_transport::{
     host::{self, Door, HostConfig, HostError, Limits, Multiaddr},
     keys::{self, KeyFileError, KeyStore},
-    unstable::HostExt,
 };
 use banyan_tree::Rules;
 use futures::future::BoxFuture;
@@ -301,6 +297,30 @@ impl Builder {
     #[must_use]
     pub fn library_accept(mut self, accept: Accept) -> Self {
         self.library_accept = accept;
+        self
+    }
+
+    /// The program to run when something that was pushed is in place.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn library_on_arrival(mut self, program: Option<PathBuf>) -> Self {
+        self.library_on_arrival = program;
+        self
+    }
+
+    /// The folder that takes what is sent to this node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn library_inbox(mut self, folder: Option<PathBuf>) -> Self {
+        self.library_inbox = folder;
+        self
+    }
+
+    /// The settings of topics.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn topics(mut self, settings: topics::Settings) -> Self {
+        self.topics = settings;
         self
     }
 

@@ -40,7 +40,8 @@ impl Node {
     }
 
     /// An empty ring for a [`Resumption`](crate::resumable::Resumption) whose first object is `first`.
-    pub(crate) async fn resumed_track(&self, mode: Mode, keep: Option<Keep>, first: u64) -> Result<Track, NodeError> {
+    #[doc(hidden)]
+    pub async fn resumed_track(&self, mode: Mode, keep: Option<Keep>, first: u64) -> Result<Track, NodeError> {
         let mut track = Track::new_resumed_origin(self.ask(Request::TrackConfig).await?, mode, first);
         track.set_keep(keep);
         Ok(track)

@@ -11,18 +11,21 @@ use crate::{
 
 impl Node {
     /// How far each member of a track is behind. All nodes are queried, which takes at most 1.5 s, or 3 s in a crowd.
-    pub(crate) async fn lag(&self, track: &TrackName) -> Result<Lag, NodeError> {
+    #[doc(hidden)]
+    pub async fn lag(&self, track: &TrackName) -> Result<Lag, NodeError> {
         self.ask(|reply| Request::Census(Subject::Question(Question::Track(track.clone())), reply)).await?;
         self.ask(|reply| Request::Lag(LagRequest::Members(track.clone(), reply))).await?
     }
 
     /// The members that were last found to hold up this node's publication. No node is queried.
-    pub(crate) async fn known_holders(&self, track: &TrackName) -> Result<Lag, NodeError> {
+    #[doc(hidden)]
+    pub async fn known_holders(&self, track: &TrackName) -> Result<Lag, NodeError> {
         self.ask(|reply| Request::Lag(LagRequest::Holders(track.clone(), reply))).await?
     }
 
     /// Pauses the stored publication `epoch`, which has `objects`. Returns what its named followers lack of them.
-    pub(crate) async fn pause_stored(&self, track: &TrackName, epoch: u64, objects: u64) -> Result<Lag, NodeError> {
+    #[doc(hidden)]
+    pub async fn pause_stored(&self, track: &TrackName, epoch: u64, objects: u64) -> Result<Lag, NodeError> {
         self.ask(|reply| Request::Lag(LagRequest::Pause { track: track.clone(), epoch, objects, reply })).await?
     }
 }

@@ -7,10 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_files::{
-    library::{Library, LibraryError},
-    unstable::LibraryExt,
-};
+use banyan_files::library::{Library, LibraryError};
 use banyan_gossip::{PeerId, TrackName};
 use banyan_proto::{
     mesh::unstable::Question,
@@ -91,7 +88,7 @@ pub struct Node {
     meters: Arc<Meters>,
     pub(crate) topics: Arc<Hub>,
     pub(crate) video: VideoStatus,
-    pub(crate) cameras: Cameras,
+    cameras: Cameras,
     pub(super) machine: Arc<Machine>,
     /// Holds the error if the node could not deliver its remaining objects at shutdown.
     pub(crate) undelivered: Arc<OnceLock<NodeError>>,
@@ -130,17 +127,26 @@ impl Node {
     }
 
     /// The node's topics.
-    pub(crate) const fn hub(&self) -> &Arc<Hub> {
+    #[doc(hidden)]
+    pub const fn hub(&self) -> &Arc<Hub> {
         &self.topics
     }
 
     /// The node's list of problems.
-    pub(crate) fn problems(&self) -> &Problems {
+    #[doc(hidden)]
+    pub fn problems(&self) -> &Problems {
         &self.topics.problems
     }
 
+    /// The node's permanent sources.
+    #[doc(hidden)]
+    pub const fn cameras(&self) -> &Cameras {
+        &self.cameras
+    }
+
     /// Who watches at this node, and what it records.
-    pub(crate) const fn video(&self) -> &VideoStatus {
+    #[doc(hidden)]
+    pub const fn video(&self) -> &VideoStatus {
         &self.video
     }
 
@@ -175,7 +181,8 @@ impl Node {
     }
 
     /// The peers in the local peer table, without a census.
-    pub(crate) async fn known_peers(&self) -> Option<Vec<views::Peer>> {
+    #[doc(hidden)]
+    pub async fn known_peers(&self) -> Option<Vec<views::Peer>> {
         Some(self.ask(Request::Peers).await.ok()?.peers)
     }
 
@@ -189,7 +196,8 @@ impl Node {
     }
 
     /// The tracks that this node knows without asking: its own, and those that rows list.
-    pub(crate) async fn known_tracks(&self) -> Result<Tracks, NodeError> {
+    #[doc(hidden)]
+    pub async fn known_tracks(&self) -> Result<Tracks, NodeError> {
         self.ask(Request::Tracks).await
     }
 
@@ -223,10 +231,8 @@ impl Node {
     }
 
     /// The sites and the links between them: of the whole mesh, or of one track.
-    pub(crate) async fn sites(
-        &self,
-        track: Option<&TrackName>,
-    ) -> Result<banyan_proto::views::sites::Sites, NodeError> {
+    #[doc(hidden)]
+    pub async fn sites(&self, track: Option<&TrackName>) -> Result<banyan_proto::views::sites::Sites, NodeError> {
         if let Some(track) = track {
             self.census(Subject::Question(Question::Track(track.clone()))).await?;
         }
@@ -234,12 +240,14 @@ impl Node {
     }
 
     /// The current values of the gauges in the metrics.
-    pub(crate) async fn figures(&self) -> Result<Figures, NodeError> {
+    #[doc(hidden)]
+    pub async fn figures(&self) -> Result<Figures, NodeError> {
         self.ask(Request::Figures).await
     }
 
     /// The node's counters.
-    pub(crate) fn meters(&self) -> &Meters {
+    #[doc(hidden)]
+    pub fn meters(&self) -> &Meters {
         &self.meters
     }
 
@@ -323,7 +331,8 @@ impl Node {
     }
 
     /// Publishes a track in any of the ways that [`Publishing`] describes.
-    pub(crate) async fn publish_as(&self, track: TrackName, publishing: Publishing) -> Result<Publisher, NodeError> {
+    #[doc(hidden)]
+    pub async fn publish_as(&self, track: TrackName, publishing: Publishing) -> Result<Publisher, NodeError> {
         let deadline = Instant::now() + REPUBLISH_WAIT_MAX;
         while !self.ask(|reply| Request::MayPublish(track.clone(), reply)).await? && Instant::now() < deadline {
             sleep(REPUBLISH_POLL_INTERVAL).await;
@@ -361,7 +370,8 @@ impl Node {
     }
 
     /// The library, to send something: that needs no shared folder.
-    pub(crate) fn sender(&self) -> Library {
+    #[doc(hidden)]
+    pub fn sender(&self) -> Library {
         self.library.clone()
     }
 

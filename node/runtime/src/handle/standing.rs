@@ -16,7 +16,8 @@ use crate::{
 
 impl Node {
     /// How the node and its tracks are doing.
-    pub(crate) async fn standing(&self) -> Result<Standing, NodeError> {
+    #[doc(hidden)]
+    pub async fn standing(&self) -> Result<Standing, NodeError> {
         self.ask(Request::Standing).await
     }
 
@@ -25,7 +26,8 @@ impl Node {
     }
 
     /// As [`Node::status`], with the counts of suspected and lost peers, and the node's problems.
-    pub(crate) async fn status_report(&self) -> Result<StatusReport, NodeError> {
+    #[doc(hidden)]
+    pub async fn status_report(&self) -> Result<StatusReport, NodeError> {
         let standing = self.standing().await?;
         let problem_list = self.problems().list();
         Ok(StatusReport {
@@ -34,14 +36,15 @@ impl Node {
             peers_lost: standing.lost.len(),
             problems: problem_list.iter().filter(|it| it.is_harm()).map(|it| it.text.clone()).collect(),
             problem_list,
-            cameras: self.cameras.states(),
+            cameras: self.cameras().states(),
             viewers: self.video.viewers(),
             recorders: self.video.recorders(),
         })
     }
 
     /// As [`Node::peers`], with each peer's version and age, and with the dead peers that the table has forgotten.
-    pub(crate) async fn peer_list(&self) -> Result<PeerList, NodeError> {
+    #[doc(hidden)]
+    pub async fn peer_list(&self) -> Result<PeerList, NodeError> {
         self.ask(|reply| Request::Census(Subject::Question(Question::Slots), reply)).await?;
         self.ask(Request::PeerList).await
     }

@@ -46,11 +46,8 @@ impl Node {
     }
 
     /// Waits until at least `wanted` receivers wait for `track`, and returns them. Returns `None` at once if `wanted` is 0.
-    pub(crate) async fn wait_for_receivers(
-        &self,
-        track: &TrackName,
-        wanted: usize,
-    ) -> Result<Option<Tally>, NodeError> {
+    #[doc(hidden)]
+    pub async fn wait_for_receivers(&self, track: &TrackName, wanted: usize) -> Result<Option<Tally>, NodeError> {
         if wanted == 0 {
             return Ok(None);
         }
@@ -88,7 +85,8 @@ impl Node {
     }
 
     /// A description of the unmet part of `condition`; `None` if the condition is met.
-    pub(crate) async fn missing(&self, condition: &Condition) -> Result<Option<String>, NodeError> {
+    #[doc(hidden)]
+    pub async fn missing(&self, condition: &Condition) -> Result<Option<String>, NodeError> {
         Ok(match condition {
             Condition::Ready => self.standing().await?.unready().map(str::to_owned),
             Condition::Peers(wanted) => {

@@ -5,7 +5,7 @@ use std::{io, sync::Arc, time::Duration};
 use banyan_gossip::PeerId;
 use banyan_system::{activity::Activity, logging};
 use banyan_topics::{StreamId, Tags};
-use banyan_transport::{host::Stream, unstable::HostExt};
+use banyan_transport::host::Stream;
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::{
     sync::{Notify, oneshot},

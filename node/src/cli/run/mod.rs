@@ -15,10 +15,9 @@ use std::{
     sync::{Arc, RwLock},
 };
 
-use banyan_api::{LocalApi, control::Controls, http::Http, monitoring::Monitoring, unstable::HttpExt};
+use banyan_api::{LocalApi, control::Controls, http::Http, monitoring::Monitoring};
 #[cfg(feature = "mqtt")]
 use banyan_broker::Mqtt;
-use banyan_runtime::unstable::NodeExt;
 use banyan_system::platform::{Signal, process::raise_open_files_max, supervisor::Supervisor};
 use tokio_util::sync::CancellationToken;
 

@@ -7,10 +7,7 @@ use std::{
 };
 
 use banyan_api::{control::LogControl, tokens::Tokens};
-use banyan_runtime::{
-    settings_file::note_reading,
-    unstable::{AdmissionExt, NodeExt},
-};
+use banyan_runtime::settings_file::note_reading;
 
 use super::{
     args::Run,

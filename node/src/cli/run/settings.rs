@@ -4,7 +4,6 @@ use std::{env, path::PathBuf};
 
 use banyan_api::socket;
 use banyan_gossip::{Label, RelayPolicy};
-use banyan_runtime::unstable::BuilderExt;
 use banyan_system::platform::{folders, network::host_name};
 use banyan_tree::Rules;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 #[cfg(feature = "mqtt")]
-use banyan_broker::{Mqtt, Settings, files::Files, listen::Listen, unstable::MqttExt};
+use banyan_broker::{Mqtt, Settings, files::Files, listen::Listen};
 #[cfg(feature = "mqtt")]
 use banyan_mqtt::{
     Limits,

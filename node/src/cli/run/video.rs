@@ -2,8 +2,6 @@
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-use banyan_files::unstable::LibraryExt;
-use banyan_runtime::unstable::NodeExt;
 use banyan_system::text;
 use banyan_video::{
     live::{Audience, turnout},

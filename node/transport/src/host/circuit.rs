@@ -143,18 +143,21 @@ impl Transport for Circuits {
 
 impl Host {
     /// Opens a stream for a circuit, on the link's connection.
-    pub(crate) async fn open_circuit(&self, peer: PeerId) -> Result<Stream, OpenError> {
+    #[doc(hidden)]
+    pub async fn open_circuit(&self, peer: PeerId) -> Result<Stream, OpenError> {
         self.open(peer, Vec::new(), Bulk::Circuit).await
     }
 
     /// Like [`Host::try_dial`], over a circuit to `peer`.
     #[must_use]
-    pub(crate) fn try_dial_circuit(&self, dial: u64, peer: PeerId, circuit: Circuit) -> bool {
+    #[doc(hidden)]
+    pub fn try_dial_circuit(&self, dial: u64, peer: PeerId, circuit: Circuit) -> bool {
         self.commands.try_send(Command::DialCircuit { dial, peer, circuit }).is_ok()
     }
 
     /// Treats `circuit` as an incoming connection. Drops it if the command queue is full.
-    pub(crate) fn accept_circuit(&self, circuit: Circuit) {
+    #[doc(hidden)]
+    pub fn accept_circuit(&self, circuit: Circuit) {
         let _ = self.commands.try_send(Command::AcceptCircuit { circuit });
     }
 }

@@ -96,7 +96,8 @@ impl Door {
 
     /// Reloads the key file if it was changed externally. Returns whether the keys have changed. If the file is missing,
     /// the current keys stay, so the mesh does not become open.
-    pub(crate) fn reload(&self) -> Result<bool, KeyError> {
+    #[doc(hidden)]
+    pub fn reload(&self) -> Result<bool, KeyError> {
         let mut keyring = self.keyring();
         let Some(mut read) = self.0.store.reread()? else { return Ok(false) };
         if std::mem::replace(&mut *lock(&self.0.keys_on_disk), read.keys().to_vec()) == read.keys() {
@@ -110,7 +111,8 @@ impl Door {
     }
 
     /// The keys and invitations.
-    pub(crate) fn keyring(&self) -> MutexGuard<'_, Keyring> {
+    #[doc(hidden)]
+    pub fn keyring(&self) -> MutexGuard<'_, Keyring> {
         lock(&self.0.keyring)
     }
 
@@ -141,7 +143,8 @@ impl Door {
     }
 
     /// The nodes that were refused recently, and have not been admitted since.
-    pub(crate) fn strangers(&self) -> Vec<Stranger> {
+    #[doc(hidden)]
+    pub fn strangers(&self) -> Vec<Stranger> {
         lock(&self.0.strangers).recent(Instant::now())
     }
 

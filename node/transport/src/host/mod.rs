@@ -373,7 +373,8 @@ impl Host {
     }
 
     /// The swarm's metrics, named `libp2p_…`.
-    pub(crate) fn metrics(&self) -> Arc<Registry> {
+    #[doc(hidden)]
+    pub fn metrics(&self) -> Arc<Registry> {
         Arc::clone(&self.metrics)
     }
 
@@ -390,7 +391,8 @@ impl Host {
 
     /// Returns the id of the mesh node that answers at `address`. Makes no link, because a second link to a peer would
     /// replace the first. Must not be awaited by the task that reads the events.
-    pub(crate) async fn identify(&self, address: Multiaddr) -> Result<PeerId, DialFailure> {
+    #[doc(hidden)]
+    pub async fn identify(&self, address: Multiaddr) -> Result<PeerId, DialFailure> {
         let (reply, answer) = oneshot::channel();
         // If the command cannot be sent, `reply` is dropped, and the wait below fails.
         let _ = self.commands.send(Command::Identify { address, reply }).await;
@@ -427,7 +429,8 @@ impl Host {
 
     /// Opens a stream for topics on the link's connection. A separate connection would be wasteful: a node may read
     /// from hundreds of peers, mostly only a few bytes.
-    pub(crate) async fn open_topics(&self, peer: PeerId) -> Result<Stream, OpenError> {
+    #[doc(hidden)]
+    pub async fn open_topics(&self, peer: PeerId) -> Result<Stream, OpenError> {
         self.open(peer, Vec::new(), Bulk::Topics).await
     }
 
@@ -452,7 +455,8 @@ impl Host {
 
     /// Replaces the data connections to `peer` if one of its `addresses` offers a better network path; see
     /// [`HostEvent::Moved`]. Does nothing while the command queue is full.
-    pub(crate) fn seek_better_way(&self, peer: PeerId, addresses: Vec<Multiaddr>) {
+    #[doc(hidden)]
+    pub fn seek_better_way(&self, peer: PeerId, addresses: Vec<Multiaddr>) {
         let _ = self.commands.try_send(Command::SeekBetterWay { peer, addresses });
     }
 

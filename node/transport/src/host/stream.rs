@@ -32,7 +32,8 @@ impl Stream {
     }
 
     /// Whether the peer runs on this machine, so that its traffic does not use the uplink.
-    pub(crate) const fn is_same_machine(&self) -> bool {
+    #[doc(hidden)]
+    pub const fn is_same_machine(&self) -> bool {
         self.same_machine
     }
 
@@ -40,7 +41,8 @@ impl Stream {
     /// incoming data. Until the stream is dropped, the reader must read promptly when woken, or announce a pause by
     /// reading into an empty buffer. A link's connection is never driven this way, since control messages must not
     /// depend on a data reader.
-    pub(crate) const fn drive(&mut self) {
+    #[doc(hidden)]
+    pub const fn drive(&mut self) {
         self.drives = !self.on_link;
     }
 }

@@ -7,7 +7,7 @@ use banyan_media::{
     remux::{FlvError, Kind},
     unstable::Pushed,
 };
-use banyan_runtime::{Node, NodeError, PublishOptions, unstable::PublisherExt};
+use banyan_runtime::{Node, NodeError, PublishOptions};
 use banyan_system::logging;
 use bytes::Bytes;
 use tokio::time::timeout;

@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr, ops::ControlFlow, time::Duration};
 
 use banyan_gossip::TrackName;
-use banyan_runtime::{Node, NodeError, cameras::Camera, unstable::NodeExt};
+use banyan_runtime::{Node, NodeError, cameras::Camera};
 use banyan_system::logging;
 use bytes::Bytes;
 use tokio::{

@@ -15,7 +15,6 @@ use banyan_gossip::{PeerId, TrackName};
 use banyan_runtime::{
     Node,
     topics::{AskOptions, Target},
-    unstable::NodeExt,
 };
 use banyan_system::{lock, logging, random};
 use banyan_topics::Outcome;

@@ -8,7 +8,6 @@ use banyan_gossip::TrackName;
 use banyan_runtime::{
     Node,
     topics::{AskOptions, Target},
-    unstable::NodeExt,
 };
 use banyan_topics::Outcome;
 use serde::{Deserialize, Serialize};

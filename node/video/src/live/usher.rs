@@ -15,7 +15,6 @@ use banyan_proto::views::View;
 use banyan_runtime::{
     Node, NodeError,
     topics::{AskOptions, Target},
-    unstable::NodeExt,
 };
 use banyan_topics::Outcome;
 use serde::Serialize;

@@ -26,7 +26,7 @@ use std::{
 
 use banyan_gossip::TrackName;
 use banyan_media::unstable::Reel;
-use banyan_runtime::{Node, Start, service::Service, unstable::NodeExt, video::RecorderStatus};
+use banyan_runtime::{Node, Start, service::Service, video::RecorderStatus};
 use banyan_system::lock;
 use futures::future::BoxFuture;
 use tokio::{

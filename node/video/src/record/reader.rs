@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use banyan_gossip::TrackName;
-use banyan_runtime::{Node, Start, unstable::NodeExt, video::RecorderStatus};
+use banyan_runtime::{Node, Start, video::RecorderStatus};
 use banyan_system::now_ms;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

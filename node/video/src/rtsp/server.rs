@@ -14,7 +14,7 @@ use banyan_media::unstable::{
     Follower,
     rtsp::{Message, Messages, Request, Sender, parameter},
 };
-use banyan_runtime::{Node, NodeError, Start, service::Service, unstable::NodeExt, video::Watching};
+use banyan_runtime::{Node, NodeError, Start, service::Service, video::Watching};
 use banyan_system::{guessing::WRONG_SECRET_DELAY, logging, random, repeats::Repeats, text::percent_decode};
 use futures::future::BoxFuture;
 use socket2::{SockRef, TcpKeepalive};

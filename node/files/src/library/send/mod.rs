@@ -137,7 +137,8 @@ impl Library {
     ///
     /// # Errors
     /// The source cannot be read or has changed, no node is meant, or the same name is kept on offer for other nodes.
-    pub(crate) async fn send(&self, mut order: Order, command: mpsc::Sender<Errand>) -> Result<JobView, LibraryError> {
+    #[doc(hidden)]
+    pub async fn send(&self, mut order: Order, command: mpsc::Sender<Errand>) -> Result<JobView, LibraryError> {
         drop(self.state()?);
         order.wishes.begun_ms = Some(now_ms());
         order.wishes.sent_ms = order.wishes.begun_ms;
@@ -182,7 +183,8 @@ impl Library {
     ///
     /// # Errors
     /// A choice selects no node that is off, or the data directory cannot be written.
-    pub(crate) async fn retire(&self, choices: &[String]) -> Result<Vec<String>, LibraryError> {
+    #[doc(hidden)]
+    pub async fn retire(&self, choices: &[String]) -> Result<Vec<String>, LibraryError> {
         let mut gone = self.shared.known_nodes().await?;
         gone.retain(|_, (_, standing)| *standing == Standing::Gone);
         let audience = Audience::new(choices);

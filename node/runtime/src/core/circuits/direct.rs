@@ -4,10 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use banyan_gossip::PeerId;
 use banyan_system::logging;
-use banyan_transport::{
-    host::{Circuit, Stream},
-    unstable::HostExt,
-};
+use banyan_transport::host::{Circuit, Stream};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 

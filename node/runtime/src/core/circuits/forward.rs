@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, io, sync::Arc};
 
 use banyan_gossip::{PeerId, RelayPolicy};
 use banyan_system::logging;
-use banyan_transport::{host::Stream, unstable::HostExt};
+use banyan_transport::host::Stream;
 use tokio::time::timeout;
 
 use super::{

@@ -13,10 +13,7 @@ use std::{
 
 use banyan_gossip::{PeerId, RelayPolicy, table::Status};
 use banyan_system::activity::Activity;
-use banyan_transport::{
-    host::{Circuit, DialFailure, Host},
-    unstable::HostExt,
-};
+use banyan_transport::host::{Circuit, DialFailure, Host};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;

@@ -13,7 +13,7 @@ use banyan_proto::{
     views::Event,
 };
 use banyan_system::{logging, now_ms};
-use banyan_transport::{host::Stream, unstable::StreamExt};
+use banyan_transport::host::Stream;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 

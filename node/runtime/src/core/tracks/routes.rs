@@ -11,10 +11,7 @@ use banyan_proto::{
     relay::{Integrity, Opening, Terms, epochs, pull::Begin, track::ReaderId},
 };
 use banyan_system::logging;
-use banyan_transport::{
-    host::{Multiaddr, Stream},
-    unstable::StreamExt,
-};
+use banyan_transport::host::{Multiaddr, Stream};
 use banyan_tree::Tree;
 use tokio::{
     sync::{mpsc, oneshot},

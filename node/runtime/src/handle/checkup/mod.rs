@@ -12,7 +12,6 @@ mod reachable;
 
 use std::{sync::Arc, time::Duration};
 
-use banyan_files::unstable::LibraryExt;
 use banyan_proto::views::{
     checkup::{Checkup, Finding, Level},
     problems::Problem,
