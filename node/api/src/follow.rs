@@ -58,7 +58,7 @@ pub(super) async fn follow(
     follower.need_confirmation();
     let gone = CancellationToken::new();
     let (confirm, confirmations) = mpsc::channel(1);
-    tokio::spawn(read_confirmations(request, follower.written(), progress.clone(), confirm, gone.clone()));
+    banyan_system::spawn(read_confirmations(request, follower.written(), progress.clone(), confirm, gone.clone()));
     let mut start = BytesMut::new();
     write_notice(&mut start, NoticeKind::Start, &follower);
     let feed = Feed { follower, pace, progress, confirmations, gone: gone.clone(), is_at_end: false };

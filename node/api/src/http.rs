@@ -150,7 +150,7 @@ impl Listener for Http {
     fn on_start(&self, shared: &Shared) {
         if let Some(tokens) = self.tokens.clone() {
             let following = tokens.keep_current(shared.node.problems().clone());
-            tokio::spawn(shared.stopping.clone().run_until_cancelled_owned(following));
+            banyan_system::spawn(shared.stopping.clone().run_until_cancelled_owned(following));
         }
     }
 

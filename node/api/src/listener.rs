@@ -79,7 +79,7 @@ impl Listener for Beside {
 
     fn on_start(&self, shared: &Shared) {
         if cfg!(feature = "video") {
-            tokio::spawn(super::open::resume_sharing(shared.clone(), self.1.clone()));
+            banyan_system::spawn(super::open::resume_sharing(shared.clone(), self.1.clone()));
         }
     }
 

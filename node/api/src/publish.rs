@@ -118,7 +118,10 @@ pub(super) async fn publish(node: &Node, track: TrackName, uri: &Uri, headers: &
 
 /// Drains the rest of `body` in the background, and returns `error`.
 fn refuse(mut body: Body, error: ApiError) -> ApiError {
-    tokio::spawn(tokio::time::timeout(DRAIN_TIMEOUT, async move { while let Some(Ok(_)) = body.frame().await {} }));
+    banyan_system::spawn(tokio::time::timeout(
+        DRAIN_TIMEOUT,
+        async move { while let Some(Ok(_)) = body.frame().await {} },
+    ));
     error
 }
 

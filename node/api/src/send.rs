@@ -120,7 +120,7 @@ pub(super) async fn send(State(shared): State<Shared>, uri: Uri, body: Body) -> 
         let bytes = frame(&[&encode(&said).unwrap_or_default()]);
         return Ok(([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response());
     }
-    let order = tokio::task::spawn_blocking(move || decode::<Order>(&order?)).await.ok().flatten();
+    let order = banyan_system::spawn_blocking(move || decode::<Order>(&order?)).await.ok().flatten();
     let order = order.filter(|order| order.listing.source.is_absolute()).ok_or_else(|| {
         ApiError::bad_argument(
             "the order is not understood, or too large",
@@ -130,7 +130,9 @@ pub(super) async fn send(State(shared): State<Shared>, uri: Uri, body: Body) -> 
     check_choices(&order.to)?;
     let (say, said) = mpsc::channel(1);
     let library = shared.node.sender();
-    tokio::spawn(async move { shared.stopping.run_until_cancelled(converse(library, order, answers, say)).await });
+    banyan_system::spawn(
+        async move { shared.stopping.run_until_cancelled(converse(library, order, answers, say)).await },
+    );
     let frames = stream::unfold(said, async |mut said| {
         let bytes = encode(&said.recv().await?)?;
         Some((Ok::<_, Infallible>(frame(&[&bytes])), said))

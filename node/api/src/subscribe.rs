@@ -86,7 +86,7 @@ pub(super) async fn subscribe(
     let mut subscriber = node.subscribe(track, SubscribeOptions { from }).await?;
     subscriber.need_confirmation();
     let (gone, (account_sender, account)) = (CancellationToken::new(), oneshot::channel());
-    tokio::spawn(confirm(request, subscriber.written(), account, gone.clone()));
+    banyan_system::spawn(confirm(request, subscriber.written(), account, gone.clone()));
     let feed = Feed {
         subscriber,
         pace,

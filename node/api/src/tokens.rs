@@ -20,10 +20,12 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use banyan_runtime::settings_file::note_reading;
-use banyan_system::{lock, logging, platform::files::open_secret, problems::Problems, text::percent_decode};
+use banyan_system::{
+    lock, logging, platform::files::open_secret, problems::Problems, spawn_blocking, text::percent_decode,
+};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::{

@@ -11,9 +11,9 @@ use std::{
 
 use banyan_mqtt::unstable::{Access, Acl, LineError, Passwords};
 use banyan_runtime::settings_file::{note_certificate, note_reading};
-use banyan_system::{logging, problems::Problems};
+use banyan_system::{logging, problems::Problems, spawn_blocking};
 use banyan_transport::tls::Certificate;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 
 use super::port::Port;
 

@@ -8,8 +8,7 @@ use std::{
 };
 
 use banyan_runtime::topics::Hub;
-use banyan_system::{logging, state_file::StateFile};
-use tokio::task::spawn_blocking;
+use banyan_system::{logging, spawn_blocking, state_file::StateFile};
 
 use super::port::Port;
 

@@ -201,13 +201,13 @@ pub(crate) fn run(
     let (messages, queue) = mpsc::channel(OUTBOX_MESSAGES);
     let (counted, waiting) = (Arc::clone(&meters), Arc::new(AtomicUsize::new(0)));
     let outbox = Outbox { messages, meters, waiting: Arc::clone(&waiting) };
-    let reader = tokio::spawn(async move {
+    let reader = banyan_system::spawn(async move {
         if let Err(error) = read_messages(reading, peer, connection, &inbox, &counted).await {
             logging::debug!(%peer, %error, "link broke while reading");
         }
         let _ = inbox.send(FromLink { peer, connection, message: None }).await;
     });
-    tokio::spawn(async move {
+    banyan_system::spawn(async move {
         match write_messages(writing, queue, &waiting).await {
             // Wait for the peer to close its side, so that no message is lost. The peer closes once it has read everything.
             Ok(()) => drop(timeout(CLOSE_TIMEOUT, reader).await),

@@ -122,7 +122,7 @@ impl Publisher {
     #[doc(hidden)]
     pub fn observe(mut self, waiting: Option<Tally>) -> Self {
         let watch = Watch::new(self.track.clone(), Some(Arc::clone(&self.line)), waiting, true);
-        let task = tokio::spawn(self.canvasser.clone().observe(Arc::clone(&watch)));
+        let task = banyan_system::spawn(self.canvasser.clone().observe(Arc::clone(&watch)));
         self.observed = Some((watch, AbortOnDropHandle::new(task)));
         self
     }

@@ -86,7 +86,7 @@ pub(super) async fn cast(at: &NodeSelector, track: &TrackName, limit: Option<Dur
     };
     let client = Client::new(at.path())?;
     let socket = target.open().await.map_err(unsent)?;
-    let waiting = AbortOnDropHandle::new(tokio::spawn(waiting::print_hint(client.clone(), track.to_string())));
+    let waiting = AbortOnDropHandle::new(banyan_system::spawn(waiting::print_hint(client.clone(), track.to_string())));
     let stream = request_stream(&client, track, limit).await?;
     waiting.abort();
     let send_one = async |datagram: Vec<u8>| socket.send_to(&datagram, target.address).await.map_err(unsent);

@@ -142,7 +142,7 @@ impl<T> Publication<T> {
         T: Send + 'static,
     {
         let ends = Ends::default();
-        Self { accepted: CancellationToken::new(), answer: tokio::spawn(run(ends.clone())), ends }
+        Self { accepted: CancellationToken::new(), answer: banyan_system::spawn(run(ends.clone())), ends }
     }
 
     /// Makes the request abort after the last chunk, so that the node does not end the track normally. Call this method
@@ -416,7 +416,7 @@ impl Client {
         let gate = accepted.clone();
         hyper::ext::on_informational(&mut request, move |_| gate.cancel());
         let client = self.clone();
-        let answer = tokio::spawn(async move {
+        let answer = banyan_system::spawn(async move {
             let (response, _connection) = client.request(request).await?;
             client.read_view(response).await
         });
@@ -436,7 +436,7 @@ impl Client {
         let (mut sender, connection) =
             http.handshake(TokioIo::new(stream)).await.map_err(|error| self.connection_lost(&error))?;
         // Ignore the connection's result: any error is also reported by the request or by the response body.
-        let connection = AbortOnDropHandle::new(tokio::spawn(async move {
+        let connection = AbortOnDropHandle::new(banyan_system::spawn(async move {
             let _ = connection.await;
         }));
         let response = sender.send_request(request).await.map_err(|error| self.connection_lost(&error))?;

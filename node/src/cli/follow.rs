@@ -52,7 +52,8 @@ pub(super) async fn follow(args: &Subscribe, client: &Client, track: &TrackName)
         }
     };
     let mut follower = Follower::new(args, client, &troubles, track.clone(), output, position);
-    follower.hint = Some(AbortOnDropHandle::new(tokio::spawn(waiting::print_hint(client.clone(), track.to_string()))));
+    follower.hint =
+        Some(AbortOnDropHandle::new(banyan_system::spawn(waiting::print_hint(client.clone(), track.to_string()))));
     follower.run(stops).await?;
     troubles.verdict(args.strict)
 }

@@ -166,7 +166,7 @@ pub(super) fn check_filters(client: &Client, filters: &[Filter]) -> AbortOnDropH
         }
     }
     let (client, filters) = (client.clone(), filters.to_vec());
-    AbortOnDropHandle::new(tokio::spawn(async move {
+    AbortOnDropHandle::new(banyan_system::spawn(async move {
         let Ok(known) = client.known_tracks().await else { return };
         for track in known.tracks.iter().filter(|track| track.state == "live").map(|track| &track.track) {
             if filters.iter().any(|filter| filter.as_str() == track) {

@@ -5,13 +5,10 @@
 
 use std::io::{self, Read, Write};
 
-use banyan_system::platform::console;
+use banyan_system::{BlockingHandle, platform::console, spawn_blocking};
 use banyan_video::ingest::input::{CHUNKS, READ_BYTES};
 use bytes::Bytes;
-use tokio::{
-    sync::{mpsc, oneshot},
-    task::{JoinHandle, spawn_blocking},
-};
+use tokio::sync::{mpsc, oneshot};
 
 /// Starts reading standard input. Returns a queue of chunks that closes when the input ends, and a channel for a read error.
 pub(crate) fn stdin() -> (mpsc::Receiver<Bytes>, oneshot::Receiver<io::Error>) {
@@ -52,7 +49,7 @@ fn read_all(mut input: impl Read, chunks: &mpsc::Sender<Bytes>) -> io::Result<()
 #[derive(Debug)]
 pub(crate) struct Stdout {
     chunks: mpsc::Sender<Bytes>,
-    writer: JoinHandle<io::Result<()>>,
+    writer: BlockingHandle<io::Result<()>>,
 }
 
 impl Stdout {

@@ -149,7 +149,7 @@ pub(crate) async fn subscribe(args: Subscribe) -> Outcome {
         Wanted::One(track) if args.follows() => return follow::follow(&args, &client, track).await,
         Wanted::One(track) => track,
     };
-    let waiting = AbortOnDropHandle::new(tokio::spawn(waiting::print_hint(client.clone(), track.to_string())));
+    let waiting = AbortOnDropHandle::new(banyan_system::spawn(waiting::print_hint(client.clone(), track.to_string())));
     let (written, confirmation) = oneshot::channel();
     let mut output = Output::new(args.framing(), StdoutTarget::new(None, false)?)?;
     let mut stream =

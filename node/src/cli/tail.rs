@@ -21,12 +21,12 @@ use banyan_runtime::{
 use banyan_system::{
     lock, now_ms,
     platform::{files::make_private_dir, folders},
+    spawn_blocking,
 };
 use bytes::Bytes;
 use hyper::body::Frame;
 use tokio::{
     sync::mpsc,
-    task::spawn_blocking,
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;

@@ -40,8 +40,8 @@ impl Troubles {
             mishaps: watch::Sender::default(),
             had_mishap: watch::Sender::default(),
         };
-        tokio::spawn(tell_lasting(client.clone(), troubles.lasting.clone()));
-        tokio::spawn(tell_mishaps(client.clone(), troubles.mishaps.clone()));
+        banyan_system::spawn(tell_lasting(client.clone(), troubles.lasting.clone()));
+        banyan_system::spawn(tell_mishaps(client.clone(), troubles.mishaps.clone()));
         troubles
     }
 

@@ -1,4 +1,4 @@
-//! What all parts of a node need of their machine: the platform, random bytes, the time of day, locks, the log, and the list of problems.
+//! What all parts of a node need of their machine: the platform, random bytes, the time of day, locks, tasks, the log, and the list of problems.
 //!
 //! This crate is a part of `banyan-node`, which programs depend on. What that crate does not re-export may change in any release.
 
@@ -12,6 +12,7 @@ pub mod platform;
 pub mod problems;
 pub mod repeats;
 pub mod state_file;
+mod task;
 pub mod text;
 pub mod writing;
 
@@ -20,6 +21,8 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::{SystemTime, UNIX_EPOCH},
 };
+
+pub use task::{BlockingHandle, spawn, spawn_blocking};
 
 /// 256 random bits.
 pub fn random() -> io::Result<[u8; 32]> {

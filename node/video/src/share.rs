@@ -95,7 +95,7 @@ impl Sessions {
         let session = Session { inbox, key_frame, code: lesson.code, stop, ended: CancellationToken::new() };
         let task = publish(node.clone(), key.0.clone(), lesson, deliveries, published, stopped);
         let ended = session.ended.clone().drop_guard();
-        tokio::spawn(async move {
+        banyan_system::spawn(async move {
             task.await;
             drop(ended);
         });
@@ -151,7 +151,7 @@ async fn publish(
     };
     let vouching = begun.as_ref().ok().map(|publication| {
         let vouch = invitation::vouch(node.clone(), track.clone(), publication.epoch(), lesson.code);
-        AbortOnDropHandle::new(tokio::spawn(vouch))
+        AbortOnDropHandle::new(banyan_system::spawn(vouch))
     });
     let mut next = 0;
     loop {

@@ -156,7 +156,7 @@ pub(super) async fn resume_sharing(shared: Shared, sharing: Sharing) {
     let Some(file) = &sharing.file else { return };
     let Ok(modified) = tokio::fs::metadata(file).await.and_then(|about| about.modified()) else { return };
     let file = StateFile::new(file.clone(), KEPT_BYTES_MAX);
-    let read = tokio::task::spawn_blocking(move || file.read(|bytes| serde_json::from_slice(bytes))).await;
+    let read = banyan_system::spawn_blocking(move || file.read(|bytes| serde_json::from_slice(bytes))).await;
     let Ok(Ok(Some(Kept { port, admitted }))) = read else { return };
     let purpose = Purpose::Sharing(sharing);
     let name = purpose.name();
@@ -199,7 +199,7 @@ async fn start(shared: &Shared, purpose: Purpose, port: u16, gate: Gate) -> io::
     let port = Port { listener, page: Arc::clone(&page), node: node.clone(), purpose };
     let idle = Arc::clone(&page);
     logging::info!(address = %page.address, "the page {name} is open for this machine's user");
-    tokio::spawn(async move {
+    banyan_system::spawn(async move {
         accept_all(node, port, Controls::default(), until_idle(&idle, &stopping)).await;
         logging::info!(address = %idle.address, "the page {name} is closed");
     });
@@ -298,7 +298,7 @@ async fn create_session(page: Arc<Page>, body: Body) -> Result<Response, ApiErro
     if let Some(file) = page.file.clone() {
         let kept = Kept { port: page.address.port(), admitted: lock(&page.gate).admitted() };
         let file = StateFile::new(file, KEPT_BYTES_MAX);
-        let written = tokio::task::spawn_blocking(move || file.write(&serde_json::to_vec(&kept)?)).await;
+        let written = banyan_system::spawn_blocking(move || file.write(&serde_json::to_vec(&kept)?)).await;
         if let Ok(Err(error)) = written {
             logging::warn!(%error, "the page will not outlive a restart of the node");
         }

@@ -21,10 +21,9 @@ use axum::{
 };
 use banyan_proto::views::View;
 use banyan_runtime::Node;
-use banyan_system::platform::files::open_plain;
+use banyan_system::{platform::files::open_plain, spawn_blocking};
 use banyan_video::record::{SENTINEL, index::Index};
 use serde::Serialize;
-use tokio::task::spawn_blocking;
 
 use super::super::{error::ApiError, json_view, live::query_value};
 

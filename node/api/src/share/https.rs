@@ -10,14 +10,17 @@ use std::{
 
 use axum::Router;
 use banyan_runtime::{Node, service::Service, settings_file::note_certificate};
-use banyan_system::platform::{files::write_private, network::host_name};
+use banyan_system::{
+    platform::{files::write_private, network::host_name},
+    spawn_blocking,
+};
 use banyan_transport::tls::Certificate;
 use futures::future::BoxFuture;
 use futures_rustls::server::TlsStream;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::Mutex,
-    task::{JoinSet, spawn_blocking},
+    task::JoinSet,
     time::{sleep, timeout},
 };
 use tokio_util::{
@@ -76,7 +79,7 @@ impl Https {
     /// Serves the page until `stop` is cancelled.
     async fn serve(self, node: Node, stop: CancellationToken) {
         let (certificate, problems) = (Arc::clone(&self.certificate), node.problems().clone());
-        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+        banyan_system::spawn(stop.clone().run_until_cancelled_owned(async move {
             loop {
                 sleep(RELOAD_INTERVAL).await;
                 let certificate = Arc::clone(&certificate);

@@ -11,8 +11,8 @@ use banyan_library::{
     piece::Piece,
     transaction::{self, TransactionError},
 };
-use banyan_system::logging;
-use tokio::{sync::mpsc, task::JoinHandle};
+use banyan_system::{BlockingHandle, logging};
+use tokio::sync::mpsc;
 
 use super::{LibraryError, Shared, held::Partial, lock};
 use crate::fs_store::FsStore;
@@ -38,7 +38,7 @@ pub(super) enum Written {
 #[derive(Debug)]
 pub(super) struct Disk {
     writes: blocking::Sender<Write>,
-    thread: JoinHandle<Result<DiskDownload, LibraryError>>,
+    thread: BlockingHandle<Result<DiskDownload, LibraryError>>,
 }
 
 impl Disk {

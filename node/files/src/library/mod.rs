@@ -66,12 +66,11 @@ use banyan_proto::views::{
     library::{ExplainView, JobView, JobsView, LibraryView, PackageView},
     sending::JobReport,
 };
-use banyan_system::{lock, pace::SharedPace};
+use banyan_system::{BlockingHandle, lock, pace::SharedPace};
 use futures::future::BoxFuture;
 use tokio::{
     runtime::Handle,
     sync::{Notify, Semaphore, mpsc, watch},
-    task::JoinHandle,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -177,7 +176,7 @@ struct State {
 impl Shared {
     /// Starts a task on the node's runtime. The library waits for it when it stops.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn_on(task, &self.runtime);
+        self.tasks.spawn_on(Box::pin(task) as BoxFuture<'static, ()>, &self.runtime);
     }
 
     /// Starts the background tasks, unless they run already.
@@ -193,8 +192,8 @@ impl Shared {
         }
     }
 
-    fn spawn_blocking<T: Send + 'static>(&self, act: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-        self.tasks.spawn_blocking_on(act, &self.runtime)
+    fn spawn_blocking<T: Send + 'static>(&self, act: impl FnOnce() -> T + Send + 'static) -> BlockingHandle<T> {
+        BlockingHandle::new(act, |work| self.tasks.spawn_blocking_on(work, &self.runtime))
     }
 
     /// Runs `act` on a blocking thread, and returns its result.

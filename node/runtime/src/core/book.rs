@@ -3,8 +3,7 @@
 use std::time::{Duration, Instant};
 
 use banyan_proto::mesh::AddressBook;
-use banyan_system::{logging, state_file::StateFile};
-use tokio::task::{JoinHandle, spawn_blocking};
+use banyan_system::{BlockingHandle, logging, spawn_blocking, state_file::StateFile};
 
 use super::Core;
 
@@ -18,7 +17,7 @@ pub(crate) struct BookKeeper {
     book: AddressBook,
     file: StateFile,
     next_save: Instant,
-    writing: Option<JoinHandle<()>>,
+    writing: Option<BlockingHandle<()>>,
 }
 
 impl BookKeeper {

@@ -36,7 +36,7 @@ impl Core {
         }
         let (tasks, canvasser, outcome) = (self.tasks.clone(), self.canvasser.clone(), Arc::clone(&self.undelivered));
         let doors = self.doors.hand_over();
-        tokio::spawn(async move {
+        banyan_system::spawn(async move {
             let begun = Instant::now();
             // The wait fails only if the core task has ended, so its result is ignored.
             let _ = tokio::join!(canvasser.wait(watches.clone(), HANDOVER), doors);

@@ -246,7 +246,7 @@ impl Core {
         let (hello, tasks, host) = (self.hello.clone(), self.tasks.clone(), self.host.clone());
         let (observed, replaced) = (Some(address.to_string()), self.mismatches.replaced_instance(&peer));
         let own = Hello { incarnation: self.mesh.incarnation(), observed, replaced, ..hello };
-        tokio::spawn(async move {
+        banyan_system::spawn(async move {
             let event = match control::greet(&mut stream, &own).await {
                 Ok(hello) => {
                     let is_local = host::is_this_machine(&address);
@@ -426,7 +426,7 @@ impl Core {
         }
         let (tasks, pending_openings) = (self.tasks.clone(), Arc::clone(&self.pending_openings));
         let patient = Arc::strong_count(&pending_openings) <= SPARES_SERVED_MAX;
-        tokio::spawn(async move {
+        banyan_system::spawn(async move {
             let opening = data::read_opening(&mut stream, patient).await;
             drop(pending_openings);
             match opening {

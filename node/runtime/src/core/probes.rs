@@ -177,7 +177,7 @@ impl Core {
             return;
         }
         let tasks = self.tasks.clone();
-        let timer = tokio::spawn(async move {
+        let timer = banyan_system::spawn(async move {
             sleep_until(due.into()).await;
             let _ = tasks.send(super::FromTask::DialBackDue(peer)).await;
         });
@@ -237,7 +237,7 @@ impl Core {
         let is_tcp = |address: &Multiaddr| address.iter().any(|part| matches!(part, Protocol::Tcp(_)));
         let addresses = self.addresses_of(&from).into_iter().filter(is_tcp).take(REACHED_MAX);
         let (tasks, host) = (self.tasks.clone(), self.host.clone());
-        tokio::spawn(async move {
+        banyan_system::spawn(async move {
             // Verify the peer id, not just the open port: containers on different machines often have the same address.
             let dials = addresses.map(async |address| {
                 (address.to_string(), timeout(DIAL_BACK_TIMEOUT, host.identify(address)).await == Ok(Ok(from)))

@@ -95,7 +95,7 @@ impl Core {
         for peer in self.spares.renew(now, &wanted) {
             let addresses = self.addresses_of(&peer);
             let (host, tasks) = (self.host.clone(), self.tasks.clone());
-            tokio::spawn(async move {
+            banyan_system::spawn(async move {
                 let stream = host.open_data(peer, addresses).await.ok();
                 let _ = tasks.send(FromTask::SpareOpened { peer, stream }).await;
             });

@@ -10,11 +10,8 @@ use banyan_proto::{
     mesh::unstable::{Ages, Extension, History},
     views::Event,
 };
-use banyan_system::{logging, now_ms, state_file::StateFile};
-use tokio::{
-    sync::watch,
-    task::{JoinHandle, spawn_blocking},
-};
+use banyan_system::{logging, now_ms, spawn_blocking, state_file::StateFile};
+use tokio::{sync::watch, task::JoinHandle};
 
 use super::{Core, events::event_id};
 use crate::{control::LinkMessage, state::data_dir::DataDir};
@@ -38,7 +35,7 @@ impl UserEvents {
         let text = data_dir.map(DataDir::event_history).unwrap_or_default();
         let writer = data_dir.map(|dir| {
             let (texts, latest) = watch::channel(text.clone());
-            (texts, tokio::spawn(write(dir.event_history_file(), latest)))
+            (texts, banyan_system::spawn(write(dir.event_history_file(), latest)))
         });
         let events =
             Self { history: History::parse(&text, now_ms()), deadline: None, returned: BTreeMap::new(), writer };

@@ -35,7 +35,7 @@ impl Sealer {
     pub(crate) fn start(line: Arc<Line>, scope: Scope, keys: Arc<dyn Keys>) -> Arc<Self> {
         let (pace, closed, published) = Default::default();
         let sealer = Arc::new(Self { line, scope, keys, pace, closed, published });
-        tokio::spawn(run(Arc::clone(&sealer)));
+        banyan_system::spawn(run(Arc::clone(&sealer)));
         sealer
     }
 

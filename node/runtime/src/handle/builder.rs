@@ -403,7 +403,7 @@ impl Builder {
         }
         let (requests, from_users) = mpsc::channel(REQUESTS_MAX);
         let (bootstraps, watched) = watch::channel(bootstraps);
-        tokio::spawn(seeds::run(watched, host.clone(), requests.downgrade()));
+        banyan_system::spawn(seeds::run(watched, host.clone(), requests.downgrade()));
         let started = Instant::now();
         let events = Arc::new(EventLog::new(started));
         let incoming = Arc::<Incoming>::default();
@@ -433,7 +433,7 @@ impl Builder {
             admission,
             Arc::clone(&meters),
         );
-        tokio::spawn(core::run(Parts {
+        banyan_system::spawn(core::run(Parts {
             mesh,
             host,
             host_events,

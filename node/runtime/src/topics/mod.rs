@@ -18,7 +18,7 @@ use std::{
     any::Any,
     collections::BTreeMap,
     path::Path,
-    sync::{Arc, Mutex, OnceLock, Weak},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, Weak},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -27,12 +27,12 @@ use banyan_gossip::{
     table::{PeerTable, Status},
 };
 use banyan_proto::mesh;
-use banyan_system::{lock, logging, problems::Problems};
+use banyan_system::{lock, logging, problems::Problems, spawn_blocking};
 use banyan_topics::{Config, Handle, Now, Output, PeerRow, Presence, StreamId, Tags, Topics};
 use banyan_transport::{host::Host, link::LinkReply};
+use futures::future::BoxFuture;
 use tokio::{
     sync::{Notify, mpsc, watch},
-    task::spawn_blocking,
     time::{sleep, sleep_until, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -235,6 +235,7 @@ impl Hub {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let task: BoxFuture<'static, ()> = Box::pin(task);
         self.tasks.spawn_on(self.stopped.clone().run_until_cancelled_owned(task), &self.runtime);
     }
 
@@ -244,13 +245,25 @@ impl Hub {
     }
 
     fn with_state<T>(self: &Arc<Self>, call: impl FnOnce(&mut State, Now) -> T) -> T {
+        // The parts before and after are not generic, so that they are compiled once and not for each caller.
+        let (mut state, now) = self.lock_state();
+        let result = call(&mut state, now);
+        self.carry_out(state);
+        result
+    }
+
+    fn lock_state(&self) -> (MutexGuard<'_, State>, Now) {
         let mut state = lock(&self.state);
         let now = now();
         // Before the call, which may be a request that has waited through the stall.
         if state.pulse.stall_start(now, 2 * PULSE).is_some() {
             state.topics.note_stall(now);
         }
-        let result = call(&mut state, now);
+        (state, now)
+    }
+
+    /// Carries out the machine's outputs, and unlocks it.
+    fn carry_out(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
         let mut opened = Vec::new();
         while let Some(output) = state.topics.poll_output() {
             match output {
@@ -286,7 +299,6 @@ impl Hub {
         for (stream, end) in opened {
             self.spawn(streams::open(Arc::clone(self), stream, end));
         }
-        result
     }
 
     /// Whether the machine has slept until less than `time` ago.

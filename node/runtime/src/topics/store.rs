@@ -12,14 +12,14 @@ use std::{
     time::Duration,
 };
 
-use banyan_system::{logging, platform::files::private, state_file::StateFile};
+use banyan_system::{logging, platform::files::private, spawn_blocking, state_file::StateFile};
 use banyan_topics::{
     Message, TopicError,
     journal::{self, Record},
 };
 use tokio::{
     sync::watch,
-    task::{JoinSet, spawn_blocking},
+    task::JoinSet,
     time::{Instant, sleep_until},
 };
 

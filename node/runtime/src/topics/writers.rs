@@ -10,12 +10,9 @@ use std::{
 };
 
 use banyan_gossip::MeshName;
-use banyan_system::{logging, state_file::Loss};
+use banyan_system::{logging, spawn_blocking, state_file::Loss};
 use banyan_topics::{Now, Packer, Topics, Unpacker};
-use tokio::{
-    task::{JoinSet, spawn_blocking},
-    time::sleep,
-};
+use tokio::{task::JoinSet, time::sleep};
 
 use super::{Hub, State, names::Directory, sealed::Sealed};
 

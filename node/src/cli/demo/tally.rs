@@ -73,7 +73,7 @@ impl Receiver {
     pub(super) async fn start(client: &Client, track: &str) -> Outcome<Self> {
         let stream = client.stream(&format!("/v1/tracks/{track}/subscribe?from=oldest&framing=length")).await?;
         let tally = Arc::<Mutex<Tally>>::default();
-        let task = tokio::spawn(receive(stream, Arc::clone(&tally)));
+        let task = banyan_system::spawn(receive(stream, Arc::clone(&tally)));
         Ok(Self { tally, _task: AbortOnDropHandle::new(task) })
     }
 

@@ -33,7 +33,7 @@ impl Watch {
         for (index, client) in clients.enumerate() {
             let mut events = Events::open(client).await?;
             let found = found.clone();
-            tasks.push(AbortOnDropHandle::new(tokio::spawn(async move {
+            tasks.push(AbortOnDropHandle::new(banyan_system::spawn(async move {
                 while let Ok(Some(event)) = events.next().await {
                     if found.send((index, event)).await.is_err() {
                         break;
@@ -86,7 +86,7 @@ impl Sampler {
     pub(super) fn start(clients: Vec<Client>, track: &str) -> Self {
         let extremes = Arc::<Mutex<Extremes>>::default();
         let (shared, path) = (Arc::clone(&extremes), format!("/v1/tracks/{track}/tree"));
-        let task = tokio::spawn(async move {
+        let task = banyan_system::spawn(async move {
             let mut turns = interval(SAMPLE_INTERVAL / u32::try_from(clients.len().max(1)).unwrap_or(u32::MAX));
             for client in clients.iter().cycle() {
                 turns.tick().await;

@@ -1,7 +1,9 @@
 //! Checks of this machine that need no node.
 
-use banyan_system::platform::{network, process};
-use tokio::task::spawn_blocking;
+use banyan_system::{
+    platform::{network, process},
+    spawn_blocking,
+};
 
 use super::multicast;
 use crate::views::checkup::{Finding, Level};

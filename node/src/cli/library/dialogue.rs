@@ -29,7 +29,8 @@ pub(super) async fn begin(client: &Client, order: Order) -> Outcome<(JobView, Ab
         _ => failure,
     })?;
     let (begun, job) = oneshot::channel();
-    let reader = AbortOnDropHandle::new(tokio::spawn(answer(Arc::new(order.listing), response, answers, begun)));
+    let reader =
+        AbortOnDropHandle::new(banyan_system::spawn(answer(Arc::new(order.listing), response, answers, begun)));
     Ok((job.await.map_err(|_| gone())??, reader))
 }
 
@@ -69,7 +70,7 @@ async fn answer(
             Said::Read { file, offset, bytes } => {
                 let (listing, mut last) = (Arc::clone(&listing), open.take());
                 let read = move || (read(&listing, &mut last, (file, offset), bytes.min(FRAME_BYTES_MAX)), last);
-                let (read, last) = tokio::task::spawn_blocking(read).await.ok()?;
+                let (read, last) = banyan_system::spawn_blocking(read).await.ok()?;
                 open = last;
                 let answer = match read {
                     Ok(bytes) => frame(&[&[DATA], &bytes]),

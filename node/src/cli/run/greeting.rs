@@ -34,7 +34,7 @@ pub(super) async fn greet(node: &Node, args: &Run, socket: &Path, ports: [Option
     let default = socket == socket::default_path(&args.at.mesh) && args.at.mesh.as_str() == "default";
     let banner = banner(&status, socket, ports, default);
     // Write on a blocking thread and ignore errors, so that a closed or stalled standard output cannot block the node.
-    let writing = tokio::task::spawn_blocking(move || io::stdout().write_all(banner.as_bytes()));
+    let writing = banyan_system::spawn_blocking(move || io::stdout().write_all(banner.as_bytes()));
     let _ = timeout(ADDRESS_TIMEOUT, writing).await;
 }
 

@@ -118,7 +118,7 @@ pub(crate) async fn run(flags: Flags) -> Outcome {
     if let Some(mqtt) = mqtt {
         feeding.start(&node, mqtt);
     }
-    let feeds = tokio::spawn(cameras::publish(node.clone(), feeds, feeding.stopping.clone()));
+    let feeds = banyan_system::spawn(cameras::publish(node.clone(), feeds, feeding.stopping.clone()));
     let orphaned = CancellationToken::new();
     if args.exit_with_stdin {
         watch_stdin(orphaned.clone());
@@ -207,7 +207,7 @@ fn terminals() -> [bool; 2] {
 
 /// Cancels `ended` when standard input closes, which means that the parent process is gone.
 fn watch_stdin(ended: CancellationToken) {
-    tokio::task::spawn_blocking(move || {
+    banyan_system::spawn_blocking(move || {
         let mut stdin = io::stdin().lock();
         let mut buffer = [0; 256];
         while matches!(stdin.read(&mut buffer), Ok(length) if length > 0) {}

@@ -74,8 +74,9 @@ pub(super) async fn top(args: Args) -> Outcome {
     let (inputs, mut taken) = mpsc::channel(INPUT_QUEUE_CAPACITY);
     let (chosen, chosen_by_user) = watch::channel(track.clone());
     let (refresh, refresh_requests) = mpsc::channel(1);
-    let reading = tokio::spawn(poll_snapshots(client.clone(), chosen_by_user, refresh_requests, inputs.clone()));
-    let following = tokio::spawn(forward_events(client, refresh, inputs.clone()));
+    let reading =
+        banyan_system::spawn(poll_snapshots(client.clone(), chosen_by_user, refresh_requests, inputs.clone()));
+    let following = banyan_system::spawn(forward_events(client, refresh, inputs.clone()));
 
     let mut app = App::new(Style::of_stdout().colours, track);
     let mut flow = app.handle(Instant::now(), Input::Snapshot(Box::new(first)));

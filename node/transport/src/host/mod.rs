@@ -361,7 +361,7 @@ pub fn start_near(config: HostConfig, next_ports: u16) -> Result<(Host, mpsc::Re
     let (events, events_out) = mpsc::channel(EVENTS_MAX);
     let mut metrics = Registry::default();
     let (driver, me) = swarm::Driver::new(&config, next_ports, events, &mut metrics)?;
-    tokio::spawn(driver.run(commands_in, stop_in));
+    banyan_system::spawn(driver.run(commands_in, stop_in));
     Ok((Host { commands, stop, me, metrics: Arc::new(metrics) }, events_out))
 }
 

@@ -3,10 +3,10 @@
 use std::{fs::File, io, time::Duration};
 
 use banyan_media::unstable::{Playback, PlaybackError};
+use banyan_system::spawn_blocking;
 use bytes::Bytes;
 use tokio::{
     sync::{mpsc, oneshot},
-    task::spawn_blocking,
     time::{Instant, sleep_until},
 };
 
@@ -26,7 +26,7 @@ pub fn play(file: File, repeats: bool, say: fn(&str)) -> Result<Input, PlaybackE
             let _ = failed.send(io::Error::other(error));
         }
     });
-    tokio::spawn(async move {
+    banyan_system::spawn(async move {
         let mut begun = Instant::now();
         while let Some((after, part)) = due.recv().await {
             let late = begun.elapsed().saturating_sub(after);

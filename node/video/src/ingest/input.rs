@@ -46,7 +46,7 @@ pub async fn udp(address: SocketAddr) -> io::Result<Input> {
     };
     let (chunks, queue) = mpsc::channel(CHUNKS);
     let (failed, failure) = oneshot::channel();
-    tokio::spawn(async move {
+    banyan_system::spawn(async move {
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(DATAGRAM_BYTES);
@@ -71,7 +71,7 @@ pub async fn udp(address: SocketAddr) -> io::Result<Input> {
 pub fn camera(address: RtspAddress, say: fn(&str)) -> Input {
     let (chunks, queue) = mpsc::channel(CHUNKS);
     let (failed, failure) = oneshot::channel();
-    tokio::spawn(async move {
+    banyan_system::spawn(async move {
         let reading = async {
             let mut camera = Camera::open(&address).await?;
             let mut said = 0;
@@ -110,7 +110,7 @@ pub fn program(name: &OsStr, arguments: &[OsString]) -> io::Result<Input> {
     let mut output = child.stdout.take().expect("it is piped");
     let (chunks, queue) = mpsc::channel(CHUNKS);
     let (failed, failure) = oneshot::channel();
-    tokio::spawn(async move {
+    banyan_system::spawn(async move {
         let reading = async {
             let mut buffer = BytesMut::new();
             loop {
@@ -163,7 +163,7 @@ pub fn with_playback_warnings(input: Input, say: fn(&str)) -> Input {
 /// Applies `map` to each chunk of an input. Dropping the returned input closes the original one.
 fn map_chunks((mut input, failure): Input, mut map: impl FnMut(Bytes) -> io::Result<Bytes> + Send + 'static) -> Input {
     let ((chunks, queue), (failed, mapped_failure)) = (mpsc::channel(1), oneshot::channel());
-    tokio::spawn(async move {
+    banyan_system::spawn(async move {
         let mapping = async {
             while let Some(chunk) = input.recv().await {
                 let chunk = map(chunk)?;

@@ -208,7 +208,7 @@ async fn open(playlists: &Playlists, track: &TrackName) -> Result<Arc<Playlist>,
     inner.playlists.insert(track.clone(), Arc::clone(&playlist));
     let (playlists, task, track) = (playlists.clone(), Arc::clone(&playlist), track.clone());
     let stopping: CancellationToken = playlists.stopping.clone();
-    tokio::spawn(async move {
+    banyan_system::spawn(async move {
         stopping.run_until_cancelled(task.run(source)).await;
         playlists.remove(&track, &task);
     });

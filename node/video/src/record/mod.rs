@@ -27,11 +27,11 @@ use std::{
 use banyan_gossip::TrackName;
 use banyan_media::unstable::Reel;
 use banyan_runtime::{Node, Start, service::Service, video::RecorderStatus};
-use banyan_system::lock;
+use banyan_system::{lock, spawn_blocking};
 use futures::future::BoxFuture;
 use tokio::{
     sync::Semaphore,
-    task::{JoinHandle, spawn_blocking},
+    task::JoinHandle,
     time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
@@ -118,7 +118,7 @@ impl Recorders {
             self.doubt_end(&node, &track, format!("{name} may end early, because the node or the disk has failed"));
         }
         if let Some(age) = self.age {
-            tokio::spawn(stop.clone().run_until_cancelled_owned(expire(Arc::clone(&self.shelf), age)));
+            banyan_system::spawn(stop.clone().run_until_cancelled_owned(expire(Arc::clone(&self.shelf), age)));
         }
         while !prefixes.is_empty() && !stop.is_cancelled() {
             self.search(&node, &prefixes, &stop).await;
@@ -186,8 +186,8 @@ impl Recorders {
         let writer = Writer::new(track.clone(), Arc::clone(&self.shelf), reel, status.clone(), stop.clone());
         let release = stop.child_token();
         let reader = Reader { track: track.clone(), backlog, status: status.clone() };
-        tokio::spawn(reader.run(node.clone(), from, release.clone()));
-        self.running.insert(track, Running { release, writing: tokio::spawn(writer.run(queue)), status, seen });
+        banyan_system::spawn(reader.run(node.clone(), from, release.clone()));
+        self.running.insert(track, Running { release, writing: banyan_system::spawn(writer.run(queue)), status, seen });
     }
 }
 

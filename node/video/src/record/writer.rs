@@ -10,8 +10,8 @@ use std::{
 use banyan_gossip::TrackName;
 use banyan_media::unstable::{Cut, Follower, Reel, is_share, share_title};
 use banyan_runtime::video::RecorderStatus;
-use banyan_system::{lock, logging};
-use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
+use banyan_system::{lock, logging, spawn_blocking};
+use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::{

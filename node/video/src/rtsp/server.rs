@@ -70,7 +70,7 @@ impl Server {
             // At the limit, a new connection is closed at once.
             let Ok(permit) = Arc::clone(&clients).try_acquire_owned() else { continue };
             let (node, password) = (node.clone(), self.password.clone());
-            tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+            banyan_system::spawn(stop.clone().run_until_cancelled_owned(async move {
                 if let Err(error) = serve_client(stream, node, password).await {
                     logging::debug!(%from, "an RTSP session ended: {error}");
                 }

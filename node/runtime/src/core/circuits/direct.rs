@@ -55,7 +55,7 @@ impl Core {
 
     fn accept_circuit_later(&self, asker: PeerId, circuit: Circuit) {
         let tasks = self.tasks.clone();
-        tokio::spawn(async move {
+        banyan_system::spawn(async move {
             sleep(DIAL_BACK_HEAD_START).await;
             let _ = tasks.send(CircuitEvent::Arrived { asker, circuit }.into()).await;
         });
@@ -79,7 +79,7 @@ impl Core {
             "no direct connection to the peer succeeds; its link passes through another peer"
         );
         let tasks = self.tasks.clone();
-        let retries = tokio::spawn(async move {
+        let retries = banyan_system::spawn(async move {
             loop {
                 sleep(RETRY_INTERVAL.mul_f64(1.0 + fastrand::f64())).await;
                 if tasks.send(CircuitEvent::DirectDue(peer).into()).await.is_err() {

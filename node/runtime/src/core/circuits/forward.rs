@@ -70,7 +70,7 @@ impl Core {
             self.links.get(&peer).map(|link| Arc::clone(&link.activity)).unwrap_or_default()
         });
         let (host, tasks) = (self.host.clone(), self.tasks.clone());
-        tokio::spawn(async move {
+        banyan_system::spawn(async move {
             let forward = async {
                 let connect = async {
                     circuit::agree(&mut stream).await?;

@@ -53,7 +53,7 @@ impl Core {
             return;
         }
         let tasks = self.tasks.clone();
-        tokio::spawn(async move {
+        banyan_system::spawn(async move {
             match Opening::read(&mut stream).await {
                 Ok(opening) => drop(tasks.send(CircuitEvent::Opened { from, opening, stream }.into()).await),
                 Err(error) => logging::debug!(peer = %from, %error, "refused a circuit"),

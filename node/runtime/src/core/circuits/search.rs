@@ -165,7 +165,7 @@ impl Core {
             request(self.host.clone(), forwarder, Arc::clone(&self.links[&forwarder].activity), opening)
         });
         let (requests, tasks) = (requests.collect(), self.tasks.clone());
-        search.task = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+        search.task = Some(AbortOnDropHandle::new(banyan_system::spawn(async move {
             let circuit = timeout(STEP_TIMEOUT, take_first_offer(requests)).await.ok().flatten();
             let _ = tasks.send(CircuitEvent::Answered { target, circuit }.into()).await;
         })));
@@ -189,7 +189,7 @@ impl Core {
         }
         if let Some(search) = self.circuits.searches.fail_round(Instant::now(), target) {
             let tasks = self.tasks.clone();
-            search.task = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+            search.task = Some(AbortOnDropHandle::new(banyan_system::spawn(async move {
                 sleep(ROUND_PAUSE).await;
                 let _ = tasks.send(CircuitEvent::RoundDue(target).into()).await;
             })));

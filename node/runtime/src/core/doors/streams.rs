@@ -182,7 +182,7 @@ impl Core {
         let (host, tasks) = (self.host.clone(), self.tasks.clone());
         let id = (self.mesh.incarnation(), self.doors.sessions.next_number);
         self.doors.sessions.next_number += 1;
-        let opening = tokio::spawn(async move {
+        let opening = banyan_system::spawn(async move {
             let open = async {
                 let mut stream = host.open_streams(peer, addresses).await.map_err(|error| error.to_string())?;
                 task::write_opening(&mut stream, id).await.map_err(|error| error.to_string())?;
@@ -221,7 +221,7 @@ impl Core {
             return;
         }
         let tasks = self.tasks.clone();
-        tokio::spawn(async move {
+        banyan_system::spawn(async move {
             match task::read_opening(&mut stream).await {
                 Ok(id) => drop(tasks.send(SessionInput::Accepted { peer, id, stream }.into()).await),
                 Err(error) => logging::debug!(%peer, %error, "refused streams"),
@@ -252,7 +252,7 @@ impl Core {
         let (activity, tasks) = (Arc::clone(&link.activity), self.tasks.clone());
         let session = Session::new(peer, Arc::clone(&self.doors.sessions.incoming));
         let carried = Arc::clone(&session);
-        let task = tokio::spawn(async move {
+        let task = banyan_system::spawn(async move {
             let reason = task::run(&carried, stream, &activity).await.to_string();
             carried.disconnect();
             let _ = tasks.send(SessionInput::Ended { peer, id, reason }.into()).await;

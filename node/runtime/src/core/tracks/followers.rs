@@ -14,12 +14,12 @@ use banyan_proto::{
     views::lag::{FollowerLag, Lag},
 };
 use banyan_system::{
-    lock, logging,
+    BlockingHandle, lock, logging,
     problems::{Kind, Problems, RESTART, Report},
+    spawn_blocking,
     state_file::StateFile,
     text::some_of,
 };
-use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::{core::Core, data::line::Line, state::data_dir::DataDir};
 
@@ -58,7 +58,7 @@ pub(in crate::core) struct Followers {
     file: Option<StateFile>,
     /// When the file is to be written; `None` while it is up to date.
     save_at: Option<Instant>,
-    saving: Option<JoinHandle<()>>,
+    saving: Option<BlockingHandle<()>>,
     judge_at: Instant,
     /// The names whose problem the user has dismissed, and which are to be forgotten.
     dismissed: Arc<Mutex<Vec<Label>>>,

@@ -123,7 +123,7 @@ impl Core {
         let tasks = self.tasks.clone();
         let Some(local) = self.tracks.get_mut(track) else { return };
         let track = track.clone();
-        let task = tokio::spawn(async move {
+        let task = banyan_system::spawn(async move {
             let fetched = match timeout(OPEN_TIMEOUT, host.open_data(holder, addresses)).await {
                 Ok(Ok(stream)) => {
                     fetch::fetch(&mut fetch, track.clone(), stream).await.map_err(|error| error.to_string())
@@ -163,7 +163,7 @@ impl Core {
         }
         let Some(line) = local.shared.lock().epochs.stored(opening.epoch).cloned() else { return };
         let yields = (!stream.is_same_machine()).then(|| self.bulk_pace.clone());
-        let task = tokio::spawn(async move {
+        let task = banyan_system::spawn(async move {
             if let Err(error) = fetch::lend_kept(&line, &opening, stream, yields).await {
                 logging::debug!(track = %opening.track, asker = %peer, %error, "sending kept objects broke off");
             }

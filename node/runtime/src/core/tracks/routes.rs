@@ -168,7 +168,7 @@ impl Core {
         let local = self.local_track(track);
         let shared = Arc::clone(&local.shared);
         let (name, (leave, left)) = (track.clone(), oneshot::channel());
-        let task = tokio::spawn(async move {
+        let task = banyan_system::spawn(async move {
             let report = Report { tasks: tasks.clone(), shared: Arc::clone(&shared), epoch, peer: parent, ticket };
             let open = async {
                 match spare {
@@ -278,7 +278,7 @@ impl Core {
         stream.drive();
         let fed = Child::new(Arc::clone(&line), owner, &opening);
         let reader = fed.reader();
-        let task = tokio::spawn(async move {
+        let task = banyan_system::spawn(async move {
             let reason = feed::feed(fed, stream, activity, sent, pace, remote).await.to_string();
             let _ = tasks.send(FromTask::FeedEnded { track, peer: child, ticket, task: task::id(), reason }).await;
         });

@@ -37,7 +37,7 @@ impl Core {
             return;
         }
         let (host, tasks, track) = (self.host.clone(), self.tasks.clone(), track.clone());
-        tokio::spawn(async move {
+        banyan_system::spawn(async move {
             // Opening a stream takes a round trip. Without addresses it uses the connection that exists.
             let has_answered = timeout(ROUND_TRIP_TIMEOUT, host.open_data(parent, Vec::new())).await.is_ok();
             let _ = tasks.send(FromTask::ParentChecked(ParentChecked { track, parent, rivals, has_answered })).await;

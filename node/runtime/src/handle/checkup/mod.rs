@@ -17,8 +17,8 @@ use banyan_proto::views::{
     problems::Problem,
     standing::Recorder,
 };
-use banyan_system::{problems::Kind, text::some_of};
-use tokio::{task::spawn_blocking, time::sleep};
+use banyan_system::{problems::Kind, spawn_blocking, text::some_of};
+use tokio::time::sleep;
 
 use super::node::{Node, WeakNode};
 use crate::{
@@ -113,7 +113,7 @@ impl Node {
         let node = self.downgrade();
         // Side by side, so that a disk which hangs does not hide a cut.
         let watch = async move { tokio::join!(watch_mesh(&node), watch_machine(&node), watch_probes(&node)) };
-        tokio::spawn(self.topics.stopped.clone().run_until_cancelled_owned(watch));
+        banyan_system::spawn(self.topics.stopped.clone().run_until_cancelled_owned(watch));
     }
 
     async fn review_mesh(&self) -> Result<(), NodeError> {

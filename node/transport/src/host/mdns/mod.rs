@@ -141,7 +141,7 @@ impl Mdns {
                     let machine = mdns::Mdns::new(now, &self.label, fastrand::Rng::new());
                     let found_sender = self.found_sender.clone();
                     let task = Task { me: self.me, machine, socket, group, interface: interface.clone(), found_sender };
-                    let task = tokio::spawn(task.run(self.shared.subscribe()));
+                    let task = banyan_system::spawn(task.run(self.shared.subscribe()));
                     self.tasks.insert(key, (interface.clone(), AbortOnDropHandle::new(task)));
                 }
                 Err(error) if self.failed.insert(key) => {
