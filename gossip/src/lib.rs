@@ -30,6 +30,7 @@ pub mod op;
 mod own_row;
 mod recent;
 pub mod row;
+mod sort;
 mod suspicion;
 mod sync;
 pub mod table;
@@ -55,4 +56,9 @@ pub mod unstable {
         extension::{RowExtension, SITE_BYTES_MAX, TOPICS_BYTES_MAX},
         mix::mix_peer,
     };
+
+    /// Stable sorting that is compiled once.
+    pub mod sort {
+        pub use crate::sort::{ascending, by, by_cached_key, by_key};
+    }
 }

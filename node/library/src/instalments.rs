@@ -2,6 +2,8 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
+use banyan_gossip::unstable::sort;
+
 /// What it takes to put one file in place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Need {
@@ -20,7 +22,7 @@ pub struct Need {
 /// follow by what they free, the most first. If any order fits, this one does.
 #[must_use]
 pub(crate) fn deferred(mut needs: Vec<Need>, room: u64, margin: u64) -> Option<BTreeSet<usize>> {
-    needs.sort_by_key(|need| {
+    sort::by_key(&mut needs, |need| {
         if need.frees >= need.bytes { (false, need.bytes, Reverse(0)) } else { (true, 0, Reverse(need.frees)) }
     });
     let mut left = room;

@@ -13,6 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_gossip::unstable::sort;
 use banyan_system::logging;
 use banyan_transport::host::{self, DialFailure, Host, Multiaddr, Protocol};
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
@@ -72,7 +73,7 @@ impl Rounds {
     /// Begins a round. Returns the seeds that match no member, least recently asked first.
     fn choose(&mut self, now: Instant, mut resolved: Vec<Multiaddr>, members: &Members) -> Vec<Multiaddr> {
         self.seeds.retain(|_, seed| now < seed.resolved + SEED_TTL);
-        resolved.sort();
+        sort::ascending(&mut resolved);
         resolved.dedup();
         fastrand::shuffle(&mut resolved);
         resolved.retain(|address| {
@@ -86,7 +87,7 @@ impl Rounds {
             }
             has_room && !members.addresses.contains(&address.to_string())
         });
-        resolved.sort_by_key(|address| self.seeds[address].asked);
+        sort::by_key(&mut resolved, |address| self.seeds[address].asked);
         if resolved.get(PROBES_PER_ROUND_MAX).is_some_and(|address| self.seeds[address].asked.is_none()) {
             self.pause = Duration::ZERO;
         }

@@ -5,7 +5,7 @@
 use std::{cmp::Reverse, collections::BTreeSet, fs, io::Read, path::Path, time::Duration};
 
 use banyan_api::framing::Framing;
-use banyan_gossip::TrackName;
+use banyan_gossip::{TrackName, unstable::sort};
 use banyan_runtime::logfile::track_of_position;
 use banyan_system::platform::{files::open_plain, process};
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -113,7 +113,7 @@ fn remembered(args: &Subscribe, prefix: &TrackName) -> Vec<TrackName> {
             found.push((Reverse(entry.metadata().and_then(|about| about.modified()).ok()), track));
         }
     }
-    found.sort();
+    sort::ascending(&mut found);
     found.into_iter().take(REMEMBERED_MAX).map(|(_, track)| track).collect()
 }
 

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, convert::Infallible, time::Duration};
 
-use banyan_gossip::TrackName;
+use banyan_gossip::{TrackName, unstable::sort};
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -43,7 +43,7 @@ pub(super) async fn loads(client: &Client, only: Option<&TrackName>) -> Outcome<
     if heavy.is_empty() {
         return Ok(String::new());
     }
-    heavy.sort_by_key(|(_, here)| Reverse((is_unpaced(here), here.needs_bytes_per_s)));
+    sort::by_key(&mut heavy, |(_, here)| Reverse((is_unpaced(here), here.needs_bytes_per_s)));
     let (shed_children, labels) = (shed_children(client).await?, labels(client).await?);
     let row = |(track, here): (&String, &TrackHere)| {
         let moved = shed_children.iter().filter(|(of, child)| of == track && !here.children.contains(child));
@@ -80,7 +80,7 @@ async fn shed_children(client: &Client) -> Outcome<BTreeSet<(String, String)>> {
 }
 
 fn names(mut all: Vec<&str>) -> String {
-    all.sort_unstable();
+    sort::ascending(&mut all);
     if all.is_empty() { "-".to_owned() } else { one_line(&banyan_system::text::some_of(&all, NAMES_MAX, " ")) }
 }
 

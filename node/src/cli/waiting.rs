@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use banyan_gossip::unstable::sort;
+
 use super::client::Client;
 use crate::views::Track;
 
@@ -48,7 +50,7 @@ fn hint_text(track: &str, known: &[Track]) -> Option<String> {
     if known.iter().filter(is_live).any(|known| known.track.starts_with(&prefix)) {
         near.push((1, &prefix));
     }
-    near.sort_unstable();
+    sort::ascending(&mut near);
     let names: Vec<&str> = near.into_iter().take(NAMES_MAX).map(|(_, name)| name).collect();
     let meant = if names.is_empty() { String::new() } else { format!("; did you mean {}?", names.join(" or ")) };
     Some(format!("waiting for {track}, which nobody publishes yet{meant}"))

@@ -18,6 +18,8 @@ use std::{
     sync::Mutex,
 };
 
+use banyan_gossip::unstable::sort;
+
 use crate::{
     lock, logging,
     platform::files::{private, write_private},
@@ -215,7 +217,7 @@ impl StateFile {
 /// The losses among the files directly in `folder` that the user has not dealt with yet.
 pub fn losses(folder: &Path) -> Vec<Loss> {
     let mut paths: Vec<PathBuf> = fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.path()).collect();
-    paths.sort();
+    sort::ascending(&mut paths);
     let mut losses = Vec::new();
     for path in paths {
         if path.extension().is_some_and(|extension| extension == DAMAGED) {

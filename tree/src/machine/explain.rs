@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Row, TrackEntry};
+use banyan_gossip::{PeerId, Row, TrackEntry, unstable::sort};
 
 use super::{
     Tree,
@@ -204,7 +204,7 @@ impl Tree {
     pub fn explain(&self, now: Instant, cx: &Context<'_>) -> Explanation {
         let mut candidates = self.candidates(now, cx);
         let candidates_total = candidates.len();
-        candidates.sort_by(|a, b| {
+        sort::by(&mut candidates, |a, b| {
             a.verdict.rank().cmp(&b.verdict.rank()).then(b.weight.total_cmp(&a.weight)).then(a.peer.cmp(&b.peer))
         });
         candidates.truncate(CANDIDATES_MAX);

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 use banyan_library::{
     attributes::Attributes,
     author::Author,
@@ -55,7 +55,7 @@ impl Shared {
         let ask = async {
             let (authors, mut informed) = self.ask_authors(job.package, peers).await;
             // Ask authors first, since they have the latest attributes.
-            informed.sort_by_key(|peer| !authors.iter().any(|author| author.peer == *peer));
+            sort::by_key(&mut informed, |peer| !authors.iter().any(|author| author.peer == *peer));
             for (attempt, peer) in (1..=ATTEMPTS_MAX).zip(informed.into_iter().cycle()) {
                 // An older node that pushes a sending on knows only the other request.
                 let is_pushed = job.is_sending() && job.pusher() == Some(peer);

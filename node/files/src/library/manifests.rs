@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 use banyan_library::{
     catalog::Holding,
     manifest::{Manifest, PackageId},
@@ -68,7 +68,7 @@ impl Shared {
             // Few targets of a push have the manifest yet, and asking them all would link each to every other.
             if let Some(pushed) = &job.pushed {
                 let is_followed = |peer: &PeerId| pushed.peers.iter().take(FOLLOWED).any(|other| other == peer);
-                holders.sort_by_key(|peer| (!is_followed(peer), *peer != pushed.by));
+                sort::by_key(&mut holders, |peer| (!is_followed(peer), *peer != pushed.by));
             }
             let ask = async {
                 let found = self.manifest_of_any(holders, job.package, &mut liars).await;

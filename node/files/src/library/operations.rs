@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use banyan_gossip::unstable::sort;
 use banyan_library::{
     catalog::{Holding, merged::ListedVersion},
     manifest::PackageId,
@@ -48,7 +49,7 @@ impl Shared {
     pub(super) fn view(&self, state: &State) -> LibraryView {
         let titles = state.titles().into_iter().map(|(_, title)| {
             let mut versions = title.versions;
-            versions.sort_by(|a, b| compare_versions(&b.version, &a.version));
+            sort::by(&mut versions, |a, b| compare_versions(&b.version, &a.version));
             TitleView {
                 name: title.name,
                 peers: title.peers,
@@ -239,7 +240,7 @@ pub(super) fn find(
     }
     if by_title.is_empty() {
         // Peers may list the same package under different titles; prefer the local title.
-        by_id.sort_by_key(|found| (found.version.package, found.version.here.is_none()));
+        sort::by_key(&mut by_id, |found| (found.version.package, found.version.here.is_none()));
         by_id.dedup_by_key(|found| found.version.package);
         return one_of(selector, by_id);
     }

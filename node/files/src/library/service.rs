@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{LibraryDigest, PeerId};
+use banyan_gossip::{LibraryDigest, PeerId, unstable::sort};
 use banyan_library::{
     catalog::{Catalog, ENTRIES_MAX, Entry, Holding},
     manifest::PackageId,
@@ -110,7 +110,7 @@ impl Shared {
         let mut entries: Vec<Entry> =
             offered.iter().filter(|it| !withheld.contains_key(&it.package)).cloned().collect();
         entries.extend(withheld.into_values());
-        entries.sort_unstable_by_key(|entry| entry.package);
+        sort::by_key(&mut entries, |entry| entry.package);
         offered.retain(|entry| self.allow.permits(entry));
         let is_unlisted = |entry: &Entry| {
             Sender::of_version(&entry.title.version).is_some()
@@ -122,7 +122,7 @@ impl Shared {
         let parcels = state.sendings.values().map(|sending| &sending.parcel).filter(|it| it.attributes.is_for_all());
         let parcels = parcels.filter(|parcel| !state.held.contains_key(&parcel.manifest.id()));
         offered.extend(parcels.map(|parcel| Entry::new(&parcel.manifest, parcel.heading.title(), Holding::Complete)));
-        offered.sort_unstable_by_key(|entry| entry.package);
+        sort::by_key(&mut offered, |entry| entry.package);
         // Version 0.1.1 sends with the time as the version, which peers would take for an author's newest.
         for entry in &mut offered {
             if let Some(sender) = state.senders.get(&entry.package) {
@@ -166,7 +166,7 @@ impl Shared {
     /// the previous catalog listed; ties are ordered by title.
     fn truncated_catalog(&self, state: &State, mut entries: Vec<Entry>) -> Catalog {
         let all = entries.len();
-        entries.sort_by_cached_key(|entry| {
+        sort::by_cached_key(&mut entries, |entry| {
             (!self.allow.permits(entry), state.own.entry(entry.package).is_none(), entry.title.clone())
         });
         let catalog = Catalog::fitting(REVISION, entries);

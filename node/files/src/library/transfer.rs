@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 use banyan_library::{
     catalog::Holding,
     download::{Config, Download, End, Input, Output, RequestId, SOURCES_MAX, Why},
@@ -330,11 +330,11 @@ impl Transfer {
             };
             let is_needed = |peer: &PeerId| *peer == pushed.by || followed.contains(peer);
             holders.retain(|peer| is_needed(peer) || helps(peer));
-            holders.sort_by_key(|peer| (!is_needed(peer), !self.sources.contains_key(peer)));
+            sort::by_key(&mut holders, |peer| (!is_needed(peer), !self.sources.contains_key(peer)));
             return holders.into_iter().take(SOURCES_ASKED_MAX.max(followed.len() + 1)).collect();
         }
         fastrand::shuffle(&mut holders);
-        holders.sort_by_key(|peer| !self.sources.contains_key(peer));
+        sort::by_key(&mut holders, |peer| !self.sources.contains_key(peer));
         let room = SOURCES_ASKED_MAX.min(SOURCES_MAX - self.left_out.len().min(SOURCES_MAX));
         let Some(around) = around else { return holders.into_iter().take(room).collect() };
         around.choose(&holders, |peer| swarm.seeders.contains(peer), room)

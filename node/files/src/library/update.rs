@@ -3,7 +3,7 @@
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 use banyan_library::{
     author::{self, AUTHORS_MAX, Author, Current, Provenance},
     catalog::{
@@ -96,7 +96,7 @@ impl Shared {
             .map(|(sender, title)| (sender.is_some(), title.versions))
             .unwrap_or_default();
         versions.retain(|version| version.here.is_some() || !sendings.outdated.contains(&version.package));
-        versions.sort_by(|a, b| compare_versions(&b.version, &a.version).then(b.here.cmp(&a.here)));
+        sort::by(&mut versions, |a, b| compare_versions(&b.version, &a.version).then(b.here.cmp(&a.here)));
         let found = |version: &ListedVersion| Found { name: name.to_owned(), version: version.clone() };
         let is_in_place = |version: &&ListedVersion| version.here > Some(Holding::Partial);
         let Some(here) = versions.iter().find(is_in_place) else {
@@ -163,7 +163,7 @@ impl Shared {
     /// The holders of `version`, and the authors that they report. Holders that wrote the `current` version are asked first.
     async fn provenance(self: &Arc<Self>, version: &ListedVersion, current: &Current) -> Provenance {
         let mut asked: Vec<PeerId> = version.peers.iter().chain(&version.partial).copied().collect();
-        asked.sort_by_key(|peer| !current.provenance.authors.iter().any(|author| author.peer == *peer));
+        sort::by_key(&mut asked, |peer| !current.provenance.authors.iter().any(|author| author.peer == *peer));
         Provenance { authors: self.ask_authors(version.package, &asked).await.0, holders: version.peers.clone() }
     }
 

@@ -8,7 +8,7 @@ pub mod merged;
 
 use std::collections::BTreeSet;
 
-use banyan_gossip::LibraryDigest;
+use banyan_gossip::{LibraryDigest, unstable::sort};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -110,7 +110,7 @@ impl Catalog {
     /// # Errors
     /// [`CatalogError`] if there are too many entries, or a package appears twice.
     pub fn new(revision: u64, mut entries: Vec<Entry>) -> Result<Self, CatalogError> {
-        entries.sort_unstable_by_key(|entry| entry.package);
+        sort::by_key(&mut entries, |entry| entry.package);
         let catalog = Self { revision, entries }.checked()?;
         if catalog.encode().len() > CATALOG_BYTES_MAX { Err(CatalogError::Large) } else { Ok(catalog) }
     }
@@ -125,7 +125,7 @@ impl Catalog {
             bytes <= CATALOG_BYTES_MAX
         };
         let mut entries: Vec<Entry> = entries.into_iter().take(ENTRIES_MAX).take_while(fits).collect();
-        entries.sort_unstable_by_key(|entry| entry.package);
+        sort::by_key(&mut entries, |entry| entry.package);
         Self { revision, entries }
     }
 

@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 
 use super::{
     Download,
@@ -269,7 +269,7 @@ impl Download {
                 share.push((3, top, piece));
             }
         }
-        share.sort_unstable();
+        sort::ascending(&mut share);
         site.share = share.into_iter().map(|(_, _, piece)| piece).collect();
         // Shares are uneven. The last owners take over the connections of those that are done, and so keep the link busy.
         let counts = |heir: &&PeerId| working.contains(heir) || self.may_lack_fetchers(now);

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 
 use self::turns::Turn;
 use super::{
@@ -330,7 +330,7 @@ impl Offers {
             if served > 0 && self.time.saturating_mul(served as u32) >= turns::AHEAD_TIME {
                 return None;
             }
-            idle.sort_by_key(|(_, peer)| peer.last_from_peer_at);
+            sort::by_key(&mut idle, |(_, peer)| peer.last_from_peer_at);
         }
         idle.into_iter().find_map(|(id, peer)| {
             // If the peer gets nothing from other peers, offer it the pieces that they have and could have sent.

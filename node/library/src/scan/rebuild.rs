@@ -3,6 +3,8 @@
 //! Users may have added files since the fetch, so this module guesses which files belong to the package. Each guess is
 //! checked against the id, so a manifest that is found is always the right one.
 
+use banyan_gossip::unstable::sort;
+
 use super::{Found, Index, ScanError, hash_file, kept_modes};
 use crate::{
     manifest::{FILES_MAX, FileEntry, MODE_FILE, MODE_PROGRAM, Manifest, PackageId},
@@ -36,7 +38,7 @@ pub fn rebuild<S: Store>(
         return Ok(Some(kept.clone()));
     }
     // Sort by age: first files that a user has copied here with their old dates, then the package, then later additions.
-    files.sort_by_key(|file| file.metadata.modified_ns);
+    sort::by_key(&mut files, |file| file.metadata.modified_ns);
     let fetched = files.partition_point(|file| file.metadata.modified_ns <= fetched_ns);
     let mut entries = Vec::with_capacity(files.len());
     for file in &files {
@@ -75,7 +77,7 @@ pub fn rebuild<S: Store>(
 /// Placeholder entries for the `folders` that contain none of `files`, in the order of `folders`.
 fn empty_folders(files: &[FileEntry], folders: &[(i128, String)]) -> Vec<FileEntry> {
     let mut paths: Vec<&str> = files.iter().map(|file| file.path.as_str()).collect();
-    paths.sort_unstable();
+    sort::ascending(&mut paths);
     let is_empty = |folder: &str| {
         let prefix = format!("{folder}/");
         paths.get(paths.partition_point(|path| **path < *prefix)).is_none_or(|path| !path.starts_with(&prefix))
@@ -114,7 +116,7 @@ fn list<S: Store>(
         }
     }
     if below.is_empty() {
-        folders.sort_by(|a, b| b.cmp(a));
+        sort::by(folders, |a, b| b.cmp(a));
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use banyan_gossip::{PeerId, TrackName};
+use banyan_gossip::{PeerId, TrackName, unstable::sort};
 use banyan_tree::Right;
 
 use super::{Gauge, LASTING, Pace, wire::tag};
@@ -75,7 +75,7 @@ pub(super) fn judge(origin: Option<PeerId>, places: &BTreeMap<PeerId, Place>, an
     let mut verdicts = places.iter().map(|(peer, place)| (*peer, evidence.verdict(peer, place))).collect();
     evidence.clear_the_innocent(&mut verdicts);
     let mut members: Vec<MemberLag> = verdicts.into_values().map(|verdict| verdict.member).collect();
-    members.sort_by(|a, b| (&a.label, &a.peer_id).cmp(&(&b.label, &b.peer_id)));
+    sort::by(&mut members, |a, b| (&a.label, &a.peer_id).cmp(&(&b.label, &b.peer_id)));
     Lag { is_reliable: head.stable.is_some(), publisher_waits: head.publisher_waits, members, ..Lag::default() }
 }
 

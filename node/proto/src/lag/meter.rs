@@ -5,6 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_gossip::unstable::sort;
+
 use super::{Gauge, LASTING, Pace, Timeline, wire};
 use crate::relay::{
     Epochs, Mode, Track,
@@ -71,7 +73,7 @@ impl LagMeter {
         if track.mode() == Mode::Reliable {
             gauge.stable = Some(track.stable());
             let mut claims: Vec<_> = track.child_claims().collect();
-            claims.sort_unstable();
+            sort::ascending(&mut claims);
             gauge.claims = claims.iter().take(wire::CLAIMS_MAX).map(|(id, child)| (wire::tag(child), *id)).collect();
         }
         gauge

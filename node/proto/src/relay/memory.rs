@@ -6,6 +6,8 @@
 //!
 //! [`RingConfig::bytes_max`]: super::ring::RingConfig::bytes_max
 
+use banyan_gossip::unstable::sort;
+
 /// Maximum total bytes in a node's rings. On a reliable track from another origin, unacknowledged objects are kept
 /// even beyond this limit.
 pub const RINGS_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -80,7 +82,7 @@ fn fair_share(mut wishes: Vec<usize>, total: usize) -> usize {
     if wishes.iter().sum::<usize>() <= total {
         return usize::MAX;
     }
-    wishes.sort_unstable();
+    sort::ascending(&mut wishes);
     let (mut left, mut count) = (total, wishes.len());
     for wish in wishes {
         if wish > left / count {

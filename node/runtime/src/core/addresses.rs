@@ -14,7 +14,7 @@ use std::{
 
 use banyan_gossip::{
     row::{ADDRESS_BYTES_MAX, ADDRESSES_MAX},
-    unstable::backoff,
+    unstable::{backoff, sort},
 };
 use banyan_transport::host::{Multiaddr, Protocol};
 
@@ -100,7 +100,7 @@ impl OwnAddresses {
         };
         self.observed.insert(0, new);
         // Withdrawn addresses are evicted first.
-        self.observed.sort_by_key(|known| known.withdrawn.is_some());
+        sort::by_key(&mut self.observed, |known| known.withdrawn.is_some());
         self.observed.truncate(OBSERVED_MAX);
         true
     }
@@ -170,7 +170,7 @@ impl OwnAddresses {
                 (None, false) => (4, place),
             }
         };
-        wide.sort_by_key(rank);
+        sort::by_key(&mut wide, rank);
         let mut told: Vec<&Multiaddr> = self
             .observed_advertised()
             .map(|known| &known.address)
@@ -179,7 +179,7 @@ impl OwnAddresses {
             .take(ADDRESSES_MAX)
             .collect();
         // TCP first, because a TCP connection reports a killed process at once.
-        told.sort_by_key(|address| address.iter().any(|part| matches!(part, Protocol::Udp(_))));
+        sort::by_key(&mut told, |address| address.iter().any(|part| matches!(part, Protocol::Udp(_))));
         told.into_iter().map(ToString::to_string).collect()
     }
 }

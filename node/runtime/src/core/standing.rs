@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Instant};
 
-use banyan_gossip::{PeerId, TrackName, table::Status as PeerStatus};
+use banyan_gossip::{PeerId, TrackName, table::Status as PeerStatus, unstable::sort};
 use banyan_proto::{
     mesh::inspect,
     views::{
@@ -111,7 +111,7 @@ impl Core {
         let forgotten = self.roster.forgotten(now, table).map(|(_, peer)| peer.clone());
         let mut peers: Vec<ListedPeer> =
             known.peers.into_iter().chain(forgotten).map(|peer| self.listed(now, peer)).collect();
-        peers.sort_by(|a, b| a.peer.peer_id.cmp(&b.peer.peer_id));
+        sort::by(&mut peers, |a, b| a.peer.peer_id.cmp(&b.peer.peer_id));
         PeerList { peers, unreachable: known.unreachable }
     }
 

@@ -2,6 +2,8 @@
 
 use std::{cmp::Reverse, io};
 
+use banyan_gossip::unstable::sort;
+
 use super::{About, Folder};
 
 /// A suffix with so many digits is a date. A shorter one counts the rotations since the file was written.
@@ -58,7 +60,7 @@ fn list_once(folder: &impl Folder, name: &str) -> io::Result<Vec<Rotated>> {
         }
     }
     // Two rotations may fall into one tick of the file system's clock.
-    files.sort_by_cached_key(|file| {
+    sort::by_cached_key(&mut files, |file| {
         let count = suffix(name, &file.name).filter(|digits| digits.len() < DATE_DIGITS);
         (file.about.modified_ns, Reverse(count.and_then(|digits| digits.parse::<u32>().ok())), file.name.clone())
     });

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::TrackName;
+use banyan_gossip::{TrackName, unstable::sort};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -319,7 +319,7 @@ impl<D: Folder> Tail<D> {
         }
         let mut order: Vec<usize> = (0..rotated.len()).rev().collect();
         order.retain(|index| rotated[*index].is_usual || rotated[*index].about.inode == stretch.inode);
-        order.sort_by_key(|index| rotated[*index].about.inode != stretch.inode);
+        sort::by_key(&mut order, |index| rotated[*index].about.inode != stretch.inode);
         for index in order {
             if let Ok(Some(mut file)) = rotated[index].open(&self.folder)
                 && stretch.is_in(&mut file)

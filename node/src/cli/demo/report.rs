@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use banyan_gossip::unstable::sort;
+
 use crate::{
     cli::render::{
         amount, milliseconds,
@@ -12,7 +14,7 @@ use crate::{
 
 /// The median, the 99th percentile and the maximum of `repairs` (in ms), by the nearest-rank method.
 pub(super) fn percentiles(mut repairs: Vec<f64>) -> RepairMs {
-    repairs.sort_by(f64::total_cmp);
+    sort::by(&mut repairs, f64::total_cmp);
     let rank = |percent: usize| {
         let index = (repairs.len() * percent).div_ceil(100).checked_sub(1)?;
         repairs.get(index).map(|ms| (ms * 10.0).round() / 10.0)

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use banyan_gossip::unstable::sort;
 use clap::{Args, ValueEnum};
 
 use crate::{
@@ -103,7 +104,7 @@ impl Selection {
         let mut gone: Vec<&ListedPeer> =
             list.peers.iter().filter(|listed| matches!(state(&listed.peer), Some(State::Dead | State::Left))).collect();
         // A peer that has died matters more than one that has left.
-        gone.sort_by_key(|listed| (state(&listed.peer), listed.since_s.unwrap_or(u64::MAX)));
+        sort::by_key(&mut gone, |listed| (state(&listed.peer), listed.since_s.unwrap_or(u64::MAX)));
         let hidden = gone.get(GONE_ROWS_MAX..).unwrap_or_default();
         let mut shown = list.clone();
         shown.peers.retain(|listed| !hidden.iter().any(|other| other.peer.peer_id == listed.peer.peer_id));
@@ -135,7 +136,7 @@ fn is_tagged(peer: &Peer, tag: &str) -> bool {
 
 /// Sorts `peers`. Those without a value in the column come last.
 pub(super) fn sort(peers: &mut [ListedPeer], order: Order) {
-    peers.sort_by(|a, b| {
+    sort::by(peers, |a, b| {
         let by_column = match order {
             Order::State => state(&a.peer).cmp(&state(&b.peer)),
             Order::Label => Ordering::Equal,

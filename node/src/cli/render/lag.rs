@@ -1,5 +1,6 @@
 //! The lag of a track's members as text.
 
+use banyan_gossip::unstable::sort;
 use banyan_system::text::is_unprintable;
 
 use super::{
@@ -67,7 +68,7 @@ fn followers(style: Style, lag: &Lag) -> String {
 
 fn worst_first(lag: &Lag) -> Vec<&MemberLag> {
     let mut members: Vec<&MemberLag> = lag.members.iter().collect();
-    members.sort_by_key(|member| std::cmp::Reverse((member.holds_up, member.behind_objects)));
+    sort::by_key(&mut members, |member| std::cmp::Reverse((member.holds_up, member.behind_objects)));
     members
 }
 

@@ -1,5 +1,7 @@
 //! The log of repairs as a table.
 
+use banyan_gossip::unstable::sort;
+
 use super::{
     milliseconds, short,
     style::{Paint, Style},
@@ -53,7 +55,7 @@ fn row(repair: &Repair) -> Vec<String> {
 
 fn summary(view: &Repairs) -> String {
     let mut gaps: Vec<f64> = view.repairs.iter().filter_map(|repair| repair.gap_ms).collect();
-    gaps.sort_by(f64::total_cmp);
+    sort::by(&mut gaps, f64::total_cmp);
     let missing: u64 = view.repairs.iter().map(|repair| repair.missing).sum();
     let pauses = match (gaps.get(gaps.len() / 2), gaps.last()) {
         (Some(median), Some(longest)) => {

@@ -1,5 +1,6 @@
 //! Sites and the links between them. With a single site nothing is shown.
 
+use banyan_gossip::unstable::sort;
 use banyan_system::text::is_unprintable;
 
 use super::{mbit, short, style::Style, table::table};
@@ -21,7 +22,7 @@ pub(crate) fn sites(style: Style, sites: &Sites) -> String {
     let rows: Vec<_> = sites.sites.iter().map(row).collect();
     let mut text = format!("\n{}", table(style, &["SITE", "SOURCE", "NODES", "MEMBERS"], &rows));
     let mut links: Vec<&SiteLink> = sites.links.iter().collect();
-    links.sort_by_key(|link| std::cmp::Reverse(link.bytes_per_s.unwrap_or(u64::MAX)));
+    sort::by_key(&mut links, |link| std::cmp::Reverse(link.bytes_per_s.unwrap_or(u64::MAX)));
     let row = |link: &&SiteLink| {
         let load = link.bytes_per_s.map_or("-".to_owned(), mbit);
         vec![format!("{} → {}", link.from, link.to), link.track.clone(), link.copies.to_string(), load]
@@ -39,7 +40,7 @@ pub(crate) fn sites(style: Style, sites: &Sites) -> String {
 fn members(site: &Site) -> String {
     let mut names: Vec<&str> =
         site.members.iter().map(|it| it.label.as_deref().unwrap_or(short(&it.peer_id))).collect();
-    names.sort_unstable();
+    sort::ascending(&mut names);
     let more = (names.len() > NAMES_MAX).then(|| format!(" and {} more", names.len() - NAMES_MAX));
     names.truncate(NAMES_MAX);
     names.join(" ") + &more.unwrap_or_default()

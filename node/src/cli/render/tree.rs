@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use banyan_gossip::unstable::sort;
 use banyan_system::text::is_unprintable;
 
 use super::{
@@ -56,7 +57,7 @@ impl<'a> Drawing<'a> {
             }
         }
         for siblings in children.values_mut() {
-            siblings.sort_by_cached_key(|node| {
+            sort::by_cached_key(siblings, |node| {
                 (
                     entered_site(sites, &node.peer_id, node.parent.as_deref()),
                     names.get(&*node.peer_id).copied(),

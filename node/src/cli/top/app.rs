@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_gossip::unstable::sort;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 use super::{
@@ -172,7 +173,7 @@ impl App {
     fn on_snapshot(&mut self, now: Instant, mut snapshot: Snapshot) -> Flow {
         self.trouble = None;
         let rank = |state: &str| ["suspect", "alive", "dead"].iter().position(|known| *known == state).unwrap_or(3);
-        snapshot.peers.peers.sort_by_cached_key(|peer| {
+        sort::by_cached_key(&mut snapshot.peers.peers, |peer| {
             let name = peer.label.as_deref().unwrap_or(short(&peer.peer_id));
             (rank(&peer.state), name.to_owned(), peer.peer_id.clone())
         });

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use banyan_gossip::unstable::sort;
+
 use crate::{
     cli::render::{short, sites::entered_site},
     views::{TreeNode, TreeView, sites::Sites},
@@ -38,7 +40,7 @@ pub(super) fn rows(view: &TreeView, sites: &Sites, folded: &BTreeSet<String>) ->
     let feeding: BTreeSet<&str> = kids.keys().copied().collect();
     for (parent, list) in &mut kids {
         // Sort by site. Within a site, put relays first, since their subtrees interest users most.
-        list.sort_by_cached_key(|peer| {
+        sort::by_cached_key(list, |peer| {
             (entered_site(sites, peer, Some(parent)), !feeding.contains(peer), name(nodes[peer]), *peer)
         });
     }

@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_gossip::unstable::sort;
 use banyan_proto::views::problems::{Problem, Severity};
 
 use super::{Kind, Report};
@@ -140,7 +141,7 @@ impl List {
         let mut problems = Vec::new();
         for entries in self.entries.values() {
             let mut listed: Vec<&Entry> = entries.values().filter(|entry| entry.state == State::Listed).collect();
-            listed.sort_by_key(|entry| entry.since);
+            sort::by_key(&mut listed, |entry| entry.since);
             problems.extend(listed.iter().take(SHOWN_MAX).map(|entry| (entry.since, entry.view(now))));
             if let Some(next) = listed.get(SHOWN_MAX) {
                 let text = format!("{} more of the kind {}", listed.len() - SHOWN_MAX, next.kind.name);
@@ -148,7 +149,7 @@ impl List {
                 problems.push((next.since, Problem { subject: "…".to_owned(), text, remedy, ..next.view(now) }));
             }
         }
-        problems.sort_by_key(|(since, problem)| (problem.severity, *since));
+        sort::by_key(&mut problems, |(since, problem)| (problem.severity, *since));
         problems.into_iter().map(|(_, problem)| problem).collect()
     }
 

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 
 use super::{
     Now, Presence, Topics,
@@ -181,7 +181,7 @@ impl Topics {
             }
         }
         self.drop_dismissed(&mut lost);
-        lost.sort_unstable();
+        sort::ascending(&mut lost);
         lost.dedup();
         lost
     }

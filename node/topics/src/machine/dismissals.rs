@@ -3,7 +3,7 @@
 //! Whoever a listener was told of can be dismissed, until this node sees it again. A dismissal empties the
 //! [notes](super::writers) on the writer, and so outlives a restart.
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 
 use super::{
     Now, Topics,
@@ -47,7 +47,7 @@ impl Topics {
                 writers.push(*writer);
             }
         }
-        writers.sort_unstable();
+        sort::ascending(&mut writers);
         writers.dedup();
         writers
     }

@@ -4,7 +4,7 @@
 //! the other. Each position has one *provider* at a time: the writer, or a node with copies. So each message is delivered
 //! once and in order.
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 
 use super::{
     Topics,
@@ -216,7 +216,7 @@ impl Topics {
             review.unreached.extend(self.missed_writers(&mut interest));
             self.drop_dismissed(&mut review.unreached);
             review.unreached.extend(self.damaged_writers(&mut interest));
-            review.unreached.sort_unstable();
+            sort::ascending(&mut review.unreached);
             review.unreached.dedup();
         }
         self.interests.insert(id, interest);

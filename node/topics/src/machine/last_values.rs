@@ -9,6 +9,7 @@ use std::{
     sync::Arc,
 };
 
+use banyan_gossip::unstable::sort;
 use banyan_tree::Right;
 
 use super::{
@@ -360,7 +361,7 @@ impl Topics {
                     .then(|| (entry.message.is_closing_record(), entry.message.topic().clone(), orphan)),
             );
         }
-        changed.sort_by_key(|(is_closing, ..)| *is_closing);
+        sort::by_key(&mut changed, |(is_closing, ..)| *is_closing);
         for (_, topic, orphan) in changed {
             self.values.get_mut(&topic).into_iter().for_each(|entry| entry.orphan = orphan);
             if orphan {
@@ -382,7 +383,7 @@ impl Topics {
         let mut old: Vec<_> = self.values.below("", None).map(|entry| &entry.message).collect();
         old.retain(|value| value.is_void(now) && age(value) > micros(self.config.removal_age));
         // Every ended MQTT session leaves removals, which must not push out those of users' values.
-        old.sort_by_key(|value| (Class::of(value.topic()) != Class::Value, age(value)));
+        sort::by_key(&mut old, |value| (Class::of(value.topic()) != Class::Value, age(value)));
         let (mut bytes, mut forgotten) = (0, BTreeSet::new());
         for removal in old {
             let is_kept = Class::of(removal.topic()) != Class::Record;

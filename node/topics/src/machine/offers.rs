@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 use banyan_tree::Right;
 
 use super::{
@@ -187,7 +187,7 @@ impl Topics {
             let mut spans: Vec<Span> = places
                 .filter_map(|place| Some(Span { next: place.position(self.cursor(source))?, ..place.span? }))
                 .collect();
-            spans.sort_by_key(|span| (span.start, span.since));
+            sort::by_key(&mut spans, |span| (span.start, span.since));
             let join = |joined: Span, span: Span| {
                 if span.start <= joined.next { Span { next: joined.next.max(span.next), ..joined } } else { span }
             };

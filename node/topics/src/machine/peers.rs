@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 
 use super::{
     Now, Output, PeerRow, Presence, StreamId, Tags, Topics,
@@ -327,7 +327,9 @@ impl Topics {
     fn select(&self) -> BTreeSet<PeerId> {
         let me = self.me.writer;
         let mut writers: Vec<PeerId> = self.writers_of(self.wanted).collect();
-        writers.sort_by_key(|id| (!self.peers[id].advert.writes.overlaps(self.wanted), !self.clients.contains_key(id)));
+        sort::by_key(&mut writers, |id| {
+            (!self.peers[id].advert.writes.overlaps(self.wanted), !self.clients.contains_key(id))
+        });
         let mut selected: BTreeSet<PeerId> = writers.into_iter().take(self.config.peers).chain([me]).collect();
         // Each node searches the holders from its own id onwards, which spreads the readers over the holders.
         let ring = self.peers.range(me..).chain(self.peers.range(..me));

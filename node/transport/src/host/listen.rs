@@ -5,6 +5,7 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use banyan_gossip::unstable::sort;
 use banyan_system::{logging, platform::network::reuse_closed_port};
 use libp2p::{Multiaddr, Swarm, core::transport::ListenerId, multiaddr::Protocol};
 use socket2::{Domain, Socket, Type};
@@ -53,7 +54,7 @@ fn listen_on_all(swarm: &mut Swarm<Behaviour>, addresses: &[Multiaddr]) -> Optio
     }
     // Nodes that start simultaneously all find the port free. Bind UDP first to break the tie: only one node can bind a
     // UDP port, whereas libp2p's TCP sockets can share a port.
-    usable.sort_by_key(|address| address.iter().any(|part| matches!(part, Protocol::Tcp(_))));
+    sort::by_key(&mut usable, |address| address.iter().any(|part| matches!(part, Protocol::Tcp(_))));
     let mut listeners = Vec::new();
     for address in usable {
         match listen(swarm, address) {

@@ -11,6 +11,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use banyan_gossip::unstable::sort;
 use libp2p::{
     Multiaddr, Transport,
     core::transport::{DialOpts, ListenerId, TransportError, TransportEvent},
@@ -89,7 +90,7 @@ fn best(all: &[Multiaddr], interfaces: &[Vec<IpAddr>]) -> Vec<Multiaddr> {
             ranked.push((is_link_local_v6(*ip), place, interface, *address));
         }
     }
-    ranked.sort();
+    sort::ascending(&mut ranked);
     let loopback = all.iter().find(|address| ip_of(address).is_some_and(|ip| ip.is_loopback()));
     loopback.into_iter().chain(ranked.into_iter().map(|(.., address)| address)).take(REPORTED_MAX).cloned().collect()
 }

@@ -10,6 +10,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
+use banyan_gossip::unstable::sort;
 use banyan_proto::mesh::uplink::Card;
 use banyan_system::platform::{
     Medium,
@@ -68,7 +69,7 @@ impl Ways {
         if interfaces.iter().any(is_unknown) {
             interfaces.iter_mut().for_each(|(quality, _)| quality.speed_mbit = Reverse(None));
         }
-        interfaces.sort_by_key(|(quality, _)| *quality);
+        sort::by_key(&mut interfaces, |(quality, _)| *quality);
         let likely = interfaces.iter().filter(|(quality, it)| !quality.lacks_default_route || is_card(&it.name));
         Self { likely: likely.map(|(_, interface)| interface.index).collect(), interfaces, down: BTreeSet::new() }
     }
@@ -90,7 +91,7 @@ impl Ways {
     pub(super) fn ips_by_interface(&self) -> Vec<Vec<IpAddr>> {
         let defaults = default_sources();
         let mut interfaces: Vec<&Interface> = self.interfaces.iter().map(|(_, interface)| interface).collect();
-        interfaces.sort_by_key(|it| (!self.likely.contains(&it.index), self.down.contains(&it.index)));
+        sort::by_key(&mut interfaces, |it| (!self.likely.contains(&it.index), self.down.contains(&it.index)));
         interfaces.into_iter().map(|interface| ranked_ips(interface, &defaults)).collect()
     }
 
@@ -139,7 +140,7 @@ impl Ways {
 
     /// Sorts a peer's addresses, best first. Those without a route come last.
     pub(super) fn sort(&self, addresses: &mut [Multiaddr]) {
-        addresses.sort_by_cached_key(|address| Reverse(self.rank(address, source_for).map(Reverse)));
+        sort::by_cached_key(addresses, |address| Reverse(self.rank(address, source_for).map(Reverse)));
     }
 
     /// The TCP addresses of a peer that are better than the `used` one, best first.
@@ -168,7 +169,7 @@ impl Ways {
             (rank < used_rank || (rank == used_rank && is_preferred)).then_some((rank, place, *address))
         });
         let mut better: Vec<_> = ranked.collect();
-        better.sort();
+        sort::ascending(&mut better);
         better.into_iter().map(|(_, _, address)| address.clone()).collect()
     }
 
@@ -200,7 +201,7 @@ fn main_subnet(interface: &Interface, ip: IpAddr) -> Option<String> {
 /// The addresses of `interface`, best first. `defaults` are the local addresses of the default routes.
 fn ranked_ips(interface: &Interface, defaults: &[IpAddr]) -> Vec<IpAddr> {
     let mut ips: Vec<IpAddr> = interface.ips().collect();
-    ips.sort_by_key(|ip| (!defaults.contains(ip), ip.is_ipv6()));
+    sort::by_key(&mut ips, |ip| (!defaults.contains(ip), ip.is_ipv6()));
     ips
 }
 

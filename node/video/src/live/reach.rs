@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use banyan_gossip::unstable::sort;
 use banyan_system::platform::{Medium, network};
 
 /// How the interfaces of containers and virtual machines begin, in lower case. Only this machine reaches their networks.
@@ -12,7 +13,7 @@ const HOST_ONLY: [&str; 11] =
 pub(super) fn sort(addresses: &mut [SocketAddr]) {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     let routed = network::default_interfaces();
-    addresses.sort_by_cached_key(|address| {
+    sort::by_cached_key(addresses, |address| {
         let interface = interfaces.iter().find(|interface| interface.ip() == address.ip());
         rank(address.ip(), interface.map(|interface| interface.name.as_str()), &routed)
     });

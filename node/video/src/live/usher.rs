@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use banyan_gossip::{PeerId, TrackName};
+use banyan_gossip::{PeerId, TrackName, unstable::sort};
 use banyan_proto::views::View;
 use banyan_runtime::{
     Node, NodeError,
@@ -140,7 +140,7 @@ impl Usher {
     async fn ask(&mut self, node: &Node, viewer: &Viewer) {
         let mut peers = node.known_peers().await.unwrap_or_default();
         peers.retain(|peer| peer.tags.contains_key(TAG) && !matches!(&*peer.state, "dead" | "left"));
-        peers.sort_by_cached_key(|peer| {
+        sort::by_cached_key(&mut peers, |peer| {
             ips_of(&peer.addresses).filter_map(|ip| distance(viewer.ip, ip)).min().unwrap_or(u8::MAX)
         });
         self.asked.retain(|_, at| at.elapsed() < ASK_TIMEOUT);
@@ -190,7 +190,7 @@ impl Usher {
             Some(((failed, room, (taken << 16) / seats, *peer != own), (*peer, address)))
         });
         let mut rated: Vec<_> = rated.collect();
-        rated.sort();
+        sort::ascending(&mut rated);
         if let (Some(id), Some((_, (peer, _))), true) = (viewer.id, rated.first(), self.sent.len() < SENT_MAX) {
             self.sent.insert(id, (now, *peer));
         }

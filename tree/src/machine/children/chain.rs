@@ -16,7 +16,7 @@
 
 use std::time::Instant;
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 
 use crate::{Context, ShedFor, machine::Tree};
 
@@ -41,7 +41,7 @@ impl Tree {
     /// Keeps the first child, and sends each other child to the tail of the child before.
     pub(crate) fn shed_into_chain(&mut self, now: Instant, cx: &mut Context<'_>) {
         let mut places: Vec<Place> = self.places(now, cx).filter(|place| !place.is_shed).collect();
-        places.sort_unstable();
+        sort::ascending(&mut places);
         let Some((first, others)) = places.split_first() else { return };
         let mut before = first.peer;
         for place in others {

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 
 use super::Child;
 use crate::{Context, machine::Tree, message::TRY_INSTEAD_MAX};
@@ -53,7 +53,7 @@ impl Tree {
                 suggestions.push(self.suggestion(cx, seeker, *peer, child, lot));
             }
         }
-        suggestions.sort_unstable();
+        sort::ascending(&mut suggestions);
         let last = self.end_of_chain(now, cx, seeker);
         let children = suggestions.into_iter().map(|child| child.peer).filter(|peer| Some(*peer) != last);
         last.into_iter().chain(children).collect()

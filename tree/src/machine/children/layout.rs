@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use banyan_gossip::{PeerId, table::PeerTable};
+use banyan_gossip::{PeerId, table::PeerTable, unstable::sort};
 
 use super::rank::Ranked;
 use crate::{Context, ShedFor, machine::Tree, message::TRY_INSTEAD_MAX};
@@ -15,7 +15,7 @@ impl Tree {
     pub(crate) fn shed_to_planned_places(&mut self, now: Instant, cx: &mut Context<'_>, over: usize) {
         let mut ranked = self.ranked_children(now, cx);
         let mut going = ranked.split_off(ranked.len().saturating_sub(over));
-        going.sort_by_key(|child| cx.peers.is_far(&self.me, &child.peer));
+        sort::by_key(&mut going, |child| cx.peers.is_far(&self.me, &child.peer));
         let mut places = Places::default();
         for staying in &ranked {
             places.add(0, staying);

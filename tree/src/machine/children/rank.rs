@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{PeerId, Row};
+use banyan_gossip::{PeerId, Row, unstable::sort};
 
 use super::{Child, Join};
 use crate::{Context, machine::Tree, wire::ChildLimit};
@@ -112,7 +112,7 @@ impl Tree {
     pub(super) fn ranked_children(&self, now: Instant, cx: &Context<'_>) -> Vec<Ranked> {
         let staying = self.children.all.iter().filter(|(_, child)| child.stays());
         let mut ranked: Vec<Ranked> = staying.map(|(peer, child)| self.rank(now, cx, *peer, child)).collect();
-        ranked.sort_unstable_by(|a, b| b.cmp(a));
+        sort::by(&mut ranked, |a, b| b.cmp(a));
         // Put the best child of this site first, since the other children of this site can only move below that child.
         let near = ranked.iter().position(|child| child.feeds && child.open && cx.peers.is_near(&self.me, &child.peer));
         if let Some(index) = near {

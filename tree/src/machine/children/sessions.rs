@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 
 use super::{Child, Shed, Stage};
 use crate::{Context, DetachReason, Event, Message, Output, ShedFor, machine::Tree};
@@ -149,7 +149,7 @@ impl Tree {
     pub(crate) fn on_capacity_changed(&mut self, now: Instant, cx: &mut Context<'_>) {
         let mut kept = self.children.select(Child::stays);
         // The smallest subtrees go first: they disturb the fewest nodes.
-        kept.sort_by_key(|peer| self.children.all[peer].height);
+        sort::by_key(&mut kept, |peer| self.children.all[peer].height);
         // A peer that another track sheds keeps its slot until it has also left this track. So shed that peer here too.
         let (mut going, staying): (Vec<_>, Vec<_>) = kept.into_iter().partition(|peer| cx.slots.is_shedding(peer));
         going.extend(staying.into_iter().take(usize::from(cx.slots.overflow())));

@@ -2,7 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{PeerId, Role, Row, TrackEntry, table::PeerTable, unstable::backoff};
+use banyan_gossip::{
+    PeerId, Role, Row, TrackEntry,
+    table::PeerTable,
+    unstable::{backoff, sort},
+};
 
 use super::{IN_SITE_TIMEOUT, has_site, is_beyond_site};
 use crate::{
@@ -55,7 +59,7 @@ impl Tree {
                 ranked.push(self.entry_rank(peers, row.peer, entry.depth));
             }
         }
-        ranked.sort_unstable();
+        sort::ascending(&mut ranked);
         ranked.into_iter().map(|(.., peer)| peer).collect()
     }
 

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::{PeerId, table::PeerTable};
+use banyan_gossip::{PeerId, table::PeerTable, unstable::sort};
 
 use super::order::Rank;
 use crate::{
@@ -47,7 +47,7 @@ impl Tree {
             return None;
         }
         let mut sites: Vec<_> = peers.sites().collect();
-        sites.sort_by_cached_key(|(_, members)| Rank::of(peers, *members));
+        sort::by_cached_key(&mut sites, |(_, members)| Rank::of(peers, *members));
         // A child that cannot relay belongs at the end of the chain, whatever its site.
         let is_relay = self.is_relay(now, cx, &child);
         let place = sites.iter().position(|(other, _)| *other == site && is_relay).unwrap_or(sites.len());

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 
 use super::{IN_SITE_TIMEOUT, RETRY, has_site};
 use crate::{
@@ -58,7 +58,7 @@ impl Tree {
         }
         let parents: Vec<PeerId> = self.attached_near(cx.peers, &self.me).filter_map(|(_, of)| of.parent).collect();
         let mut feeders = self.near_feeders(now, cx, goal);
-        feeders.sort_by_key(|peer| parents.contains(peer));
+        sort::by_key(&mut feeders, |peer| parents.contains(peer));
         self.sites.referred_to.into_iter().chain(feeders).find(|peer| self.may_ask(now, cx, *peer))
     }
 

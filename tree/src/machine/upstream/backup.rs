@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 
 use crate::{
     Context, Output, Source,
@@ -91,7 +91,7 @@ impl Tree {
             let key = (1.0 - self.rng.f64()).ln() / weight;
             ranked.push((cx.links.linked(peer), key, *peer));
         }
-        ranked.sort_unstable_by(|a, b| b.0.cmp(&a.0).then(b.1.total_cmp(&a.1)));
+        sort::by(&mut ranked, |a, b| b.0.cmp(&a.0).then(b.1.total_cmp(&a.1)));
         ranked.into_iter().map(|(.., peer)| peer).collect()
     }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 use banyan_library::{
     attributes::Attributes,
     manifest::PackageId,
@@ -124,7 +124,7 @@ impl Shared {
                 });
             }
         }
-        summaries.sort_by_key(|summary| summary.age_ms);
+        sort::by_key(&mut summaries, |summary| summary.age_ms);
         summaries.truncate(SUMMARIES_MAX);
         encode(&summaries)
     }

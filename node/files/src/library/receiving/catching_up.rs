@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 use banyan_library::{
     attributes::Attributes,
     manifest::PackageId,
@@ -115,7 +115,7 @@ impl Shared {
             // Catalogs list only what was sent to all. The holders of what is not here come first.
             let listed = titles.iter().flat_map(|(_, title)| &title.versions).filter(|it| it.here.is_none());
             let holders: BTreeSet<&PeerId> = listed.flat_map(|version| &version.peers).collect();
-            peers.sort_by_key(|peer| !holders.contains(peer));
+            sort::by_key(&mut peers, |peer| !holders.contains(peer));
             peers
         };
         peers.truncate(PEERS_MAX);
@@ -187,7 +187,7 @@ impl Shared {
         kind: Kind,
         mut newer: Vec<Candidate>,
     ) -> Result<JobView, LibraryError> {
-        newer.sort_by_key(|candidate| candidate.begun_ms);
+        sort::by_key(&mut newer, |candidate| candidate.begun_ms);
         let mut jobs: Vec<(Arc<Job>, Candidate)> = Vec::new();
         let (mut joined, mut failure) = (None, None);
         let mut state = lock(&self.state);
@@ -283,7 +283,7 @@ impl Shared {
             }
         }
         let mut candidates: Vec<Candidate> = found.into_values().collect();
-        candidates.sort_by_key(|candidate| Reverse(candidate.begun_ms));
+        sort::by_key(&mut candidates, |candidate| Reverse(candidate.begun_ms));
         candidates
     }
 

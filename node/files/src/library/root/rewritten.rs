@@ -10,6 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_gossip::unstable::sort;
 use banyan_library::{
     manifest::Manifest,
     piece::PIECE_BYTES,
@@ -73,7 +74,7 @@ impl Root {
         if recent.is_empty() {
             return rewritten;
         }
-        recent.sort_unstable_by_key(|file| Reverse(file.metadata.modified_ns));
+        sort::by_key(&mut recent, |file| Reverse(file.metadata.modified_ns));
         let mut room = BYTES_MAX.saturating_sub(self.rewritten_bytes_beside(folder));
         for file in recent.into_iter().take(FILES_MAX) {
             if let Ok(index) = manifest.files().binary_search_by(|entry| entry.path.cmp(&file.path))

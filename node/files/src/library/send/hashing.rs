@@ -13,6 +13,7 @@ use std::{
     thread,
 };
 
+use banyan_gossip::unstable::sort;
 use banyan_library::{
     piece::{self, FileHashes, Hash, PIECE_BYTES},
     unstable::{hash_piece, hashes_of_pieces},
@@ -120,7 +121,7 @@ fn write_back(files: &Files, which: &[usize], now_ns: i128, keep_going: KeepGoin
     let stamp = |file: &usize| files.listing.files[*file].stamp;
     let mut recent: Vec<&usize> =
         which.iter().filter(|file| i128::from(stamp(file).changed_ns) + DIRTY_NS_MAX > now_ns).collect();
-    recent.sort_unstable_by_key(|file| Reverse(stamp(file).size));
+    sort::by_key(&mut recent, |file| Reverse(stamp(file).size));
     for file in recent.into_iter().take(SYNCS_MAX) {
         if keep_going()
             && let Ok(Some(opened)) = files.open(*file)
@@ -182,7 +183,7 @@ fn hash(files: &Files, which: &[usize], keep_going: KeepGoing<'_>) -> Result<Vec
     })?;
     let mut unread = std::mem::take(&mut *lock(&unread));
     found.retain(|((file, _), _)| !unread.contains_key(file));
-    found.sort_by_key(|(place, _)| *place);
+    sort::by_key(&mut found, |(place, _)| *place);
     let mut found = found.into_iter().map(|(_, hash)| hash);
     let of_file = |file: &usize| match unread.remove(file) {
         Some(why) => Err(why),

@@ -9,6 +9,7 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
+use banyan_gossip::unstable::sort;
 use banyan_library::{manifest::FILES_MAX, unstable::Excludes};
 
 use crate::side_by_side::in_parts;
@@ -57,6 +58,6 @@ fn read(folder: &Path) -> io::Result<Entries> {
     let entries =
         fs::read_dir(folder)?.take(FILES_MAX + 1).map(|entry| entry.map(|it| (it.file_name(), it.metadata())));
     let mut entries: Entries = entries.collect::<io::Result<_>>()?;
-    entries.sort_by_cached_key(|(name, _)| name.clone());
+    sort::by_cached_key(&mut entries, |(name, _)| name.clone());
     Ok(entries)
 }

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use banyan_gossip::unstable::sort;
 use banyan_library::piece::{FileHashes, Hash};
 use banyan_system::{platform::files::make_private_dir, state_file::StateFile};
 
@@ -54,6 +55,6 @@ pub(super) fn save(file: &Path, hashes: &SourceHashes) -> io::Result<()> {
     ciborium::into_writer(&saved, &mut bytes).map_err(io::Error::other)?;
     StateFile::new(file.to_owned(), FILE_BYTES_MAX).write(&bytes)?;
     let mut files: Vec<fs::DirEntry> = fs::read_dir(folder)?.collect::<io::Result<_>>()?;
-    files.sort_by_cached_key(|file| file.metadata().and_then(|found| found.modified()).ok());
+    sort::by_cached_key(&mut files, |file| file.metadata().and_then(|found| found.modified()).ok());
     files.iter().rev().skip(SOURCES_MAX).try_for_each(|file| fs::remove_file(file.path()))
 }

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 use banyan_topics::{Handle, Now, Packer, Question, RECORDS, Topic, Topics, Unpacker};
 use bytes::Bytes;
 
@@ -132,7 +132,7 @@ impl Server {
         let mut clients = Vec::new();
         // Those who have just been disconnected come first.
         let mut sessions: Vec<_> = self.sessions.values().collect();
-        sessions.sort_by_key(|session| session.absence(now.at));
+        sort::by_key(&mut sessions, |session| session.absence(now.at));
         for session in sessions.into_iter().take(OFFER_SESSIONS_MAX) {
             request.bytes(&*session.client).number(session.subscription_count() as u64);
             clients.push(Arc::clone(&session.client));

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Row, TrackName, table::Status};
+use banyan_gossip::{PeerId, Role, Row, TrackName, table::Status, unstable::sort};
 use banyan_tree::Right;
 
 use super::inquiry::{Answers, Receipt, Subject};
@@ -260,7 +260,7 @@ impl Tally {
     #[must_use]
     pub fn delivery(&self) -> Delivery {
         let mut receivers: Vec<Receiver> = self.entries.iter().map(|it| self.view(it)).collect();
-        receivers.sort_by(|a, b| a.label.cmp(&b.label));
+        sort::by(&mut receivers, |a, b| a.label.cmp(&b.label));
         Delivery { receivers }
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use banyan_gossip::{
     PeerId, Role, Row, TrackEntry, TrackName,
     table::{PeerTable, Status as PeerStatus},
+    unstable::sort,
 };
 use banyan_tree::{Right, State, Tree};
 
@@ -207,7 +208,9 @@ pub fn tree(mesh: &Mesh, track: &TrackName) -> Option<TreeView> {
         return None;
     }
     let origin = origin(mesh, &table, track);
-    nodes.sort_by(|a, b| (a.depth.unwrap_or(u8::MAX), &a.peer_id).cmp(&(b.depth.unwrap_or(u8::MAX), &b.peer_id)));
+    sort::by(&mut nodes, |a, b| {
+        (a.depth.unwrap_or(u8::MAX), &a.peer_id).cmp(&(b.depth.unwrap_or(u8::MAX), &b.peer_id))
+    });
     Some(TreeView {
         track: track.to_string(),
         origin: origin.map(|(peer, _)| peer.to_string()),

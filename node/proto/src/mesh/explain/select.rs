@@ -1,6 +1,6 @@
 //! Finds the peer that a user names: by id, by label, or by a unique part of the id.
 
-use banyan_gossip::{PeerId, table::Status};
+use banyan_gossip::{PeerId, table::Status, unstable::sort};
 
 use super::inspect;
 use crate::{mesh::Mesh, views::peers::PeerName};
@@ -61,7 +61,7 @@ fn liveness_rank(mesh: &Mesh, peer: &PeerId) -> u8 {
 }
 
 fn unique_match(mesh: &Mesh, mut peers: Vec<PeerId>) -> Option<Result<PeerId, NotOne>> {
-    peers.sort_unstable();
+    sort::ascending(&mut peers);
     peers.dedup();
     match peers[..] {
         [] => None,

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, TrackName, table::Status};
+use banyan_gossip::{PeerId, Role, TrackName, table::Status, unstable::sort};
 use banyan_tree::{Right, State, Tree};
 
 use crate::{
@@ -133,7 +133,7 @@ impl Search {
                 candidates.push((!is_origin, parent != Some(peer), !is_member, !is_linked, peer));
             }
         }
-        candidates.sort_unstable();
+        sort::ascending(&mut candidates);
         candidates.truncate(room.max(1));
         self.members.extend(candidates.iter().map(|(.., peer)| (*peer, Member::new(now))));
         !candidates.is_empty()

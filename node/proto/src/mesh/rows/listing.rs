@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use banyan_gossip::{Role, TrackDigest, TrackEntry, TrackKey, TrackName, row::TRACKS_BUDGET_BYTES};
+use banyan_gossip::{Role, TrackDigest, TrackEntry, TrackKey, TrackName, row::TRACKS_BUDGET_BYTES, unstable::sort};
 
 /// Number of recently begun or ended publications that get priority in the row: half of the tracks that a row holds.
 const RECENT_MAX: usize = 6;
@@ -61,7 +61,7 @@ impl Listing {
         let more = TrackDigest::new(placed.map(|(_, key, entry)| (*key, entry.role != Role::Member)));
         let mut ranked: Vec<(u8, bool, Part)> =
             parts.into_iter().map(|part| (self.rank(&part, &needed), !self.listed.contains(&part.0), part)).collect();
-        ranked.sort_unstable_by(|a, b| (a.0, a.1, &a.2.0).cmp(&(b.0, b.1, &b.2.0)));
+        sort::by(&mut ranked, |a, b| (a.0, a.1, &a.2.0).cmp(&(b.0, b.1, &b.2.0)));
         let mut left = TRACKS_BUDGET_BYTES;
         let mut listed = BTreeMap::new();
         let mut published = BTreeSet::new();

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Said, TrackEntry, TrackName, table::PeerTable};
+use banyan_gossip::{PeerId, Role, Said, TrackEntry, TrackName, table::PeerTable, unstable::sort};
 use banyan_tree::{
     State, Tree,
     unstable::{Directive, Offers},
@@ -307,7 +307,7 @@ impl Mesh {
     /// Updates the queries on each link.
     fn update_queries(&mut self, now: Instant) {
         let mut sparse: Vec<_> = self.links.iter().filter(|(peer, _)| self.table().is_sparse(peer)).collect();
-        sparse.sort_by_key(|(_, link)| link.since);
+        sort::by_key(&mut sparse, |(_, link)| link.since);
         let few: BTreeSet<PeerId> = sparse.into_iter().take(FEW_LINKS).map(|(peer, _)| *peer).collect();
         for peer in self.parts.links.keys().copied().collect::<Vec<_>>() {
             self.update_link_queries(now, peer, few.contains(&peer));

@@ -6,7 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, Role, Row, Said, TrackEntry, TrackKey, TrackName, unstable::backoff};
+use banyan_gossip::{
+    PeerId, Role, Row, Said, TrackEntry, TrackKey, TrackName,
+    unstable::{backoff, sort},
+};
 use banyan_tree::{State, Tree, unstable::DOUBLING};
 
 use crate::mesh::{Mesh, TRACKS_MAX};
@@ -186,7 +189,7 @@ impl Mesh {
             }
             // Prefer peers that are dialled anyway: one link serves many tracks.
             self.rng.shuffle(&mut found);
-            found.sort_by_key(|peer| !dialled.contains_key(peer));
+            sort::by_key(&mut found, |peer| !dialled.contains_key(peer));
             for peer in found.into_iter().take(if origin { 1 } else { DIALS_PER_SEARCH }) {
                 dialled.entry(peer).or_insert_with(|| track.clone());
             }

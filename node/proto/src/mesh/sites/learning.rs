@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::{PeerId, table::PeerTable};
+use banyan_gossip::{PeerId, table::PeerTable, unstable::sort};
 
 use super::{
     NEAR_MIN, Notice, Sites, SurveyResult,
@@ -103,7 +103,7 @@ impl Sites {
         peers.retain(|peer| cx.table.extension(peer).is_some());
         cx.rng.shuffle(&mut peers);
         let watched = std::mem::take(&mut self.watched);
-        peers.sort_by_key(|peer| !watched.contains(peer));
+        sort::by_key(&mut peers, |peer| !watched.contains(peer));
         // Peers already known to be far need no echo request. Measure only a few of each site, and this node's children.
         let table = cx.table;
         let mut sampled = BTreeSet::new();

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 
 /// The number of rounds in a survey, and their least interval. A survey lasts longer than the 200 ms for which BBR drains a
 /// queue.
@@ -229,7 +229,7 @@ pub(super) fn peers_at(findings: &Findings, distance: Distance) -> impl Iterator
 
 /// The greatest of `delays` that noise may explain; `usual` is the median floor. A gap counts if two peers lie on each side.
 fn noise_max(mut delays: Vec<Duration>, usual: Duration) -> Duration {
-    delays.sort_unstable();
+    sort::ascending(&mut delays);
     let below_gap = delays.windows(4).find(|four| four[2] - four[1] > GAP_FACTOR * usual).map(|four| four[1]);
     below_gap.unwrap_or(Duration::MAX).min(NOISE_FACTOR * usual)
 }
@@ -241,6 +241,6 @@ pub(super) fn indicates_queue(delay: Duration, usual: Duration) -> bool {
 
 /// The quantile `1 / parts` of `values`: 2 gives the median, 4 the lower quartile.
 fn quantile(mut values: Vec<Duration>, parts: usize) -> Option<Duration> {
-    values.sort_unstable();
+    sort::ascending(&mut values);
     values.get(values.len() / parts).copied()
 }

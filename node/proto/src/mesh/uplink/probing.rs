@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use banyan_gossip::PeerId;
+use banyan_gossip::{PeerId, unstable::sort};
 use banyan_tree::{State, Tree};
 
 use super::{
@@ -74,7 +74,7 @@ impl Uplink {
     pub(super) fn probe_capacity(&mut self, now: Instant, cx: &mut Context<'_>, expected: u64) {
         let family: Vec<PeerId> = cx.trees.values().flat_map(Tree::link_peers).collect();
         let mut peers: Vec<PeerId> = cx.linked().collect();
-        peers.sort_by_cached_key(|peer| (cx.paths.seems_far(peer), family.contains(peer), *peer < cx.me));
+        sort::by_cached_key(&mut peers, |peer| (cx.paths.seems_far(peer), family.contains(peer), *peer < cx.me));
         self.begin_probe(now, cx, Purpose::Capacity(expected), peers);
     }
 
@@ -82,7 +82,7 @@ impl Uplink {
     pub(super) fn probe_headroom(&mut self, now: Instant, cx: &mut Context<'_>, laggards: Laggards) {
         let mut peers: Vec<PeerId> = cx.linked().filter(|peer| !laggards.late.contains(peer)).collect();
         cx.rng.shuffle(&mut peers);
-        peers.sort_by_cached_key(|peer| (cx.paths.seems_far(peer), !laggards.in_time.contains(peer)));
+        sort::by_cached_key(&mut peers, |peer| (cx.paths.seems_far(peer), !laggards.in_time.contains(peer)));
         self.begin_probe(now, cx, Purpose::Headroom(laggards), peers);
     }
 

@@ -10,6 +10,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use banyan_gossip::unstable::sort;
+
 use super::{
     Extent, Held, Holdings, Position,
     holdings::{PAIRS_MAX, PUBLICATIONS_MAX},
@@ -398,7 +400,7 @@ impl<L: Line> Archive<L> {
     /// The distinct waits of the followers, the earliest position first.
     pub(crate) fn waits(&self) -> Vec<(Need, Position)> {
         let mut waits: Vec<_> = self.waiters.values().filter_map(|waiter| waiter.wait).collect();
-        waits.sort_by_key(|(need, at)| (self.index_of(at.epoch), *at, *need));
+        sort::by_key(&mut waits, |(need, at)| (self.index_of(at.epoch), *at, *need));
         waits.dedup();
         waits
     }

@@ -12,6 +12,7 @@ mod reachable;
 
 use std::{sync::Arc, time::Duration};
 
+use banyan_gossip::unstable::sort;
 use banyan_proto::views::{
     checkup::{Checkup, Finding, Level},
     problems::Problem,
@@ -104,7 +105,9 @@ impl Node {
             findings
                 .push(Finding::ok("recording", Recorder { left_out: Vec::new(), warning: None, ..recorder }.summary()));
         }
-        findings.sort_by_key(|it| CHECKS.iter().position(|(check, _)| *check == it.check).unwrap_or(CHECKS.len()));
+        sort::by_key(&mut findings, |it| {
+            CHECKS.iter().position(|(check, _)| *check == it.check).unwrap_or(CHECKS.len())
+        });
         Ok(Checkup::new(findings))
     }
 

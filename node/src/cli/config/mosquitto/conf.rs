@@ -6,6 +6,8 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
+use banyan_gossip::unstable::sort;
+
 use super::options::{Fate, Reach, classify};
 
 /// Largest file, in bytes, and most files in a folder of `include_dir`.
@@ -184,7 +186,7 @@ fn files_in(folder: &Path) -> Result<Vec<PathBuf>, String> {
             return Err(format!("{} has more than {FILES_MAX} files", folder.display()));
         }
     }
-    files.sort_by_cached_key(|path| {
+    sort::by_cached_key(&mut files, |path| {
         path.to_string_lossy().bytes().map(|byte| (byte.to_ascii_uppercase(), byte)).collect::<Vec<_>>()
     });
     Ok(files)

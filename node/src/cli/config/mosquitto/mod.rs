@@ -11,6 +11,7 @@ mod translate;
 use std::path::PathBuf;
 
 use banyan_broker::files::Files;
+use banyan_gossip::unstable::sort;
 use clap::Args;
 
 use self::translate::{Translation, Weight};
@@ -39,7 +40,7 @@ pub(super) fn convert(args: &FromMosquitto) -> Outcome {
     let mut translation = translate::translate(&conf);
     try_out(&mut translation);
     print(&translation.to_toml())?;
-    translation.notes.sort_by_key(|(weight, _)| *weight);
+    sort::by_key(&mut translation.notes, |(weight, _)| *weight);
     let (mut faults, mut untold) = (0, 0);
     for (weight, note) in &translation.notes {
         faults += usize::from(*weight == Weight::Fault);

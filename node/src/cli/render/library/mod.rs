@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use banyan_gossip::unstable::sort;
 use banyan_library::unstable::Subject;
 
 use super::{
@@ -180,7 +181,7 @@ pub(crate) fn deliveries(style: Style, report: &JobReport) -> String {
         vec![receiver_name(receiver).to_owned(), delivery(target, receiver.path.as_deref(), report.dry_run)]
     };
     let mut rows: Vec<_> = job.sources.iter().zip(&report.receivers).map(row).collect();
-    rows.sort();
+    sort::ascending(&mut rows);
     let note = job.note.as_ref().map(|note| one_line(note) + "\n").unwrap_or_default();
     table(style, &["NODE", "OUTCOME"], &rows) + &changes(report) + &note
 }
@@ -199,7 +200,7 @@ pub(crate) fn changes(report: &JobReport) -> String {
     }
     let mut lines = Vec::new();
     for ((FileCounts { added, changed, removed, kept }, would), mut names) in groups {
-        names.sort_unstable();
+        sort::ascending(&mut names);
         let kept = if kept > 0 { format!(", {kept} kept") } else { String::new() };
         let lead = if report.dry_run { "dry run" } else { "files" };
         let names = one_line(&names.join(", "));

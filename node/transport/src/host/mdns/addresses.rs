@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use banyan_gossip::unstable::sort;
 use banyan_proto::mdns::Offer;
 use libp2p::{Multiaddr, multiaddr::Protocol};
 
@@ -22,7 +23,7 @@ pub(super) fn offer(me: &Libp2pId, listening: &[Multiaddr], interface: &Interfac
     });
     // TCP before QUIC, IPv4 before IPv6. The order matters because the end of the list may not fit into the packet.
     let mut here: Vec<_> = here.collect();
-    here.sort();
+    sort::ascending(&mut here);
     let port = here.first().map_or(0, |(_, _, port, _)| *port);
     let served = here.iter().filter(|(quic, _, other, _)| *other == port && *quic == here[0].0);
     Offer {
@@ -64,7 +65,7 @@ pub(super) fn parse_record(
             }
         }
     }
-    addresses.sort();
+    sort::ascending(&mut addresses);
     addresses.dedup();
     (!addresses.is_empty()).then_some((peer, addresses))
 }

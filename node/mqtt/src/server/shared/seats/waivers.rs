@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
+use banyan_gossip::unstable::sort;
 use banyan_topics::{Draft, Message, MessageId, Now, Packer, RECORDS, Topic, Topics, Unpacker, unstable::Positions};
 
 use super::{clock::Clock, times::MEMORY_US};
@@ -38,7 +39,7 @@ impl Waiver {
             skipped.entry((word(&id.writer), id.epoch)).or_default().push(id.number);
         }
         for numbers in skipped.values_mut() {
-            numbers.sort_unstable();
+            sort::ascending(numbers);
         }
         Self { times, skipped, unread }
     }
