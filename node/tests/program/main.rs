@@ -36,6 +36,7 @@ mod recorders;
 mod rtmp;
 mod send;
 mod send_arguments;
+mod send_colleagues;
 mod send_dry_runs;
 mod send_in_place;
 mod send_nested;

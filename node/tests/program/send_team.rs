@@ -46,9 +46,9 @@ fn two_desks_update_one_folder_and_neither_counts_the_other() {
     lab.expect(&["course"], 0, "3 added");
     lab.fill("copy/course", &["a", "b", "d"]);
     lab.write("copy/course/a", "corrected");
-    lab.expect_from(&colleague, &["copy/course"], 0, "1 added, 1 changed, 1 removed");
+    lab.expect_from(&colleague, &["copy/course"], 0, "1 added, 1 changed, 0 removed, 1 kept");
     lab.expect(&["course", "--dry-run"], 0, "course was last sent by colleague");
-    lab.expect(&["course"], 0, "1 added, 1 changed, 1 removed");
+    lab.expect(&["course", "--delete"], 0, "0 added, 1 changed, 1 removed");
     lab.expect_from(&colleague, &["copy/course/a", "--into", "course"], 0, "1 changed");
     lab.expect(&["course"], 0, "course was last sent by colleague");
 
@@ -152,6 +152,9 @@ fn machine_that_was_off_catches_up_from_a_peer_and_never_falls_back() {
     let colleague = lab.colleague("pc1");
     lab.fill("course", &["a", "b", "c", "lost", "cache/kept"]);
     lab.expect(&["course", "--into", "term"], 0, "5 added");
+    until("both know the colleague's files", || {
+        lab.send_from(&colleague, &["course", "--into", "term", "--expect", "2"]).0 == Some(0)
+    });
     stop(&mut off);
     lab.write("course/a", "tuesday");
     fs::remove_file(lab.at("course/lost")).expect("removes");

@@ -115,7 +115,7 @@ pub struct FileCounts {
     pub changed: u32,
     /// Files that were removed.
     pub removed: u32,
-    /// Files of earlier sendings that the source lacks, and that stay because of `--no-delete`.
+    /// Files of earlier sendings that the source lacks, and that stay because of `--no-delete`, or because only others have sent them.
     pub kept: u32,
 }
 

@@ -91,7 +91,7 @@ pub(crate) struct Send {
     /// Send links as copies of what they lead to, also outside of the folder
     #[arg(long)]
     copy_links: bool,
-    /// Remove sent files that the source lacks, even if it is empty or has lost most of its files or bytes
+    /// Remove sent files that the source lacks, also those of other senders, and even if it is empty or has lost most of its files or bytes
     #[arg(long)]
     delete: bool,
     /// Also remove sent files that are now excluded

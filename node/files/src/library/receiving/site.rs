@@ -46,16 +46,17 @@ impl Destination {
         self.earlier.as_ref().is_some_and(|earlier| earlier.receipt.manifest == coming.receipt.manifest)
     }
 
-    /// Who else than the sender of `coming` has last sent something that is here: the whole, or a part of it.
+    /// Who else than the sender of `coming` has last sent something that is here: the whole, or a part that it affects.
     pub(super) fn colleague(&self, coming: &Coming) -> Option<PeerId> {
-        let mut mirrors: Vec<&Arc<Mirror>> = self.earlier.iter().chain(self.parts()).collect();
+        let mut mirrors: Vec<&Arc<Mirror>> = self.earlier.iter().chain(self.parts(coming)).collect();
         mirrors.retain(|mirror| sender_of(mirror).as_ref() != Some(&coming.sender));
         author_of(&mirrors.into_iter().max_by_key(|mirror| mirror.begun_ms)?.receipt)
     }
 
-    fn parts(&self) -> impl Iterator<Item = &Arc<Mirror>> {
+    fn parts(&self, coming: &Coming) -> impl Iterator<Item = &Arc<Mirror>> {
         let whole = (&self.site, self.earlier.as_deref());
-        self.inner.iter().filter(move |(top, inner)| inner.is_part_of(whole, top)).map(|(_, part)| part)
+        let parts = self.inner.iter().filter(move |(top, inner)| inner.is_part_of(whole, top));
+        parts.filter(|(top, part)| part.is_affected_by((&self.site, &coming.receipt), top)).map(|(_, part)| part)
     }
 
     /// Chooses among `roots`, which are not empty. Fails if the place is not open to `coming`. Blocks.
@@ -94,7 +95,9 @@ impl Destination {
                 continue;
             }
             let site = Site { top: part.site.top.clone(), inner: path_of(&self.site.inner, top) };
-            if sender_of(part).as_ref() != Some(&coming.sender) && !part.is_akin(&site, &coming.receipt.manifest) {
+            if sender_of(part).as_ref() != Some(&coming.sender)
+                && !part.is_akin(&site, &coming.receipt.manifest, &coming.sender)
+            {
                 return Err(Self { site, ..self.clone() }.stranger(coming));
             }
         }
@@ -202,7 +205,7 @@ impl Destination {
             && to.is_occupied
             && !coming.wishes().adopt
             && sender_of(earlier).as_ref() != Some(&coming.sender)
-            && !earlier.is_akin(&to.site, &coming.receipt.manifest)
+            && !earlier.is_akin(&to.site, &coming.receipt.manifest, &coming.sender)
         {
             return Err(to.stranger(coming));
         }

@@ -1,10 +1,11 @@
 //! Tells a further version of a folder from something else that has its name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Mirror, Site, Unfetched};
 use crate::{
-    changes::Item, link_list::LINK_LIST, manifest::Manifest, repositories::is_bookkeeping, sentinel::SENTINEL,
+    changes::Item, link_list::LINK_LIST, manifest::Manifest, repositories::is_bookkeeping, sending::Sender,
+    sentinel::SENTINEL,
 };
 
 /// The indices of the files of `manifest` that come from the sender's disk.
@@ -21,25 +22,32 @@ fn telling_files(manifest: &Manifest) -> impl Iterator<Item = usize> {
 }
 
 impl Mirror {
-    /// Whether at least half of the files of this mirror have their path or their content in `manifest`.
-    /// `site` is where the manifest would lie.
+    /// Whether at least half of the files of this mirror have their path or their content in `manifest`, or half of those
+    /// that its `sender` has sent: colleagues may have added any number. `site` is where the manifest would lie.
     #[must_use]
-    pub fn is_akin(&self, site: &Site, manifest: &Manifest) -> bool {
-        let telling = self.entries.iter().filter(|(path, _)| !is_bookkeeping(path));
-        let held: Vec<&Item> =
-            telling.map(|(_, entry)| &entry.item).filter(|item| matches!(item, Item::File(..))).collect();
-        let contents: BTreeSet<&Item> = held.iter().copied().collect();
-        let mut common = 0;
-        for file in telling_files(manifest).map(|file| &manifest.files()[file]) {
-            let at_path = site.path(file.path.as_str()).and_then(|path| self.entries.get(path));
-            if at_path.is_some_and(|entry| entry.item != Item::Folder)
-                || (file.size > 0 && contents.contains(&Item::File(file.size, file.root)))
-            {
-                common += 1;
-            }
+    pub fn is_akin(&self, site: &Site, manifest: &Manifest, sender: &Sender) -> bool {
+        let telling = self.entries.iter().filter(|(path, entry)| entry.item != Item::Folder && !is_bookkeeping(path));
+        let mut held: BTreeMap<&str, &Item> = telling.map(|(path, entry)| (path.as_str(), &entry.item)).collect();
+        if has_half_of(&held, site, manifest) {
+            return true;
         }
-        2 * common >= held.len()
+        held.retain(|path, _| self.senders.of(path).contains(sender));
+        held.values().any(|item| matches!(item, Item::File(..))) && has_half_of(&held, site, manifest)
     }
+}
+
+/// Whether `manifest` at `site` has the path or the content of at least half of the files among `held`.
+fn has_half_of(held: &BTreeMap<&str, &Item>, site: &Site, manifest: &Manifest) -> bool {
+    let contents: BTreeSet<&Item> = held.values().copied().collect();
+    let mut common = 0;
+    for file in telling_files(manifest).map(|file| &manifest.files()[file]) {
+        if site.path(file.path.as_str()).is_some_and(|path| held.contains_key(path))
+            || (file.size > 0 && contents.contains(&Item::File(file.size, file.root)))
+        {
+            common += 1;
+        }
+    }
+    2 * common >= held.values().filter(|item| matches!(item, Item::File(..))).count()
 }
 
 impl Unfetched {

@@ -2,7 +2,7 @@
 //!
 //! A sending travels as a package, but lies here as plain files. The mirror is never replaced as a whole, and holds nothing
 //! of the library's. Its record in `.banyan/sent/` names what was sent; everything else in the folder is the user's.
-//! A mirror belongs to its path: any sender updates it, or one of its [`parts`].
+//! A mirror belongs to its path: any sender updates it, or one of its [`parts`]. The record has the [`senders`] of each entry.
 //!
 //! An update has three stages:
 //! 1. The [`Survey`] finds the files that are in place already, or have only [moved](moves). The others are downloaded into `new/`.
@@ -25,6 +25,7 @@ mod parts;
 mod plan;
 mod removals;
 mod removing;
+mod senders;
 mod settle;
 pub(super) mod staging;
 mod survey;
@@ -35,6 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use self::senders::{ByPath, Senders};
 pub use self::{
     apply::Applied,
     effects::Effects,
@@ -79,6 +81,7 @@ pub struct Mirror {
     made: Made,
     /// What sendings have put here, by path from the top.
     entries: BTreeMap<String, Entry>,
+    senders: Senders,
     /// For each file of the manifest, the path from the top of its first name.
     names: Vec<Option<String>>,
     /// Whether the disk stores modes.
@@ -128,6 +131,9 @@ struct Stored<Entries> {
     wishes: Wishes,
     #[serde(default)]
     begun_ms: i64,
+    /// Apart from the entries, which are arrays: older versions skip an unknown field, but not a further item.
+    #[serde(default)]
+    senders: ByPath,
 }
 
 impl From<StoredEntry> for Entry {
@@ -232,14 +238,17 @@ impl Mirror {
             has_modes: self.has_modes,
             wishes: self.wishes.clone(),
             begun_ms: self.begun_ms,
+            senders: self.senders.by_path.clone(),
         })
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let Stored { site, receipt, made, entries, has_modes, wishes, begun_ms } = ciborium::from_reader(bytes).ok()?;
+        let Stored { site, receipt, made, entries, has_modes, wishes, begun_ms, senders } =
+            ciborium::from_reader(bytes).ok()?;
         let receipt = Receipt::decode(&receipt)?;
         let names = tree::build(&site, &receipt, &made)?.names;
-        Some(Self { site, receipt, wishes, begun_ms, made, entries, names, has_modes, is_former: false })
+        let senders = Senders::new(&receipt, senders);
+        Some(Self { site, receipt, wishes, begun_ms, made, entries, senders, names, has_modes, is_former: false })
     }
 }
 

@@ -11,6 +11,7 @@ use super::{
     inner_mirror_of,
     kinship::users_files,
     removals::{is_spared, stays},
+    senders::sender_of,
     survey::{Look, nearest_folder, see},
     tree::Rights,
 };
@@ -19,6 +20,7 @@ use crate::{
     changes::Item,
     manifest::Manifest,
     path::PackagePath,
+    sending::Sender,
     store::{Store, create_dirs, parent, path_of, remove_tree, sync_dirs},
     transaction::Work,
     wishes::Wishes,
@@ -60,13 +62,14 @@ impl<S: Store> Look<'_, S> {
         }
         let staying: BTreeSet<String> = found.values().cloned().collect();
         let inner: BTreeSet<String> = inner.keys().cloned().collect();
+        let sender = sender_of(receipt);
         for (path, entry) in &earlier.entries {
             let Some(files) = lacking.get_mut(&entry.item) else { continue };
             let Some(&file) = files.last() else { continue };
             let place = site.place(path);
             if staying.contains(&place)
                 || inner_mirror_of(&inner, path).is_some()
-                || !seems_to_leave((site, earlier), path, (manifest, attributes))
+                || !seems_to_leave((site, earlier), path, (manifest, attributes, &sender))
             {
                 continue;
             }
@@ -93,7 +96,7 @@ impl<S: Store> Look<'_, S> {
 fn seems_to_leave(
     (site, earlier): (&Site, &Mirror),
     path: &str,
-    (manifest, attributes): (&Manifest, &Attributes),
+    (manifest, attributes, sender): (&Manifest, &Attributes, &Sender),
 ) -> bool {
     if PackagePath::new(&site.in_package(path)).is_ok_and(|path| manifest.file(&path).is_some()) {
         return true;
@@ -101,6 +104,7 @@ fn seems_to_leave(
     let none = Wishes::default();
     let wishes = attributes.wishes().unwrap_or(&none);
     !stays(&earlier.entries[path], attributes.removal())
+        && !earlier.is_foreign(path, sender, attributes.removal())
         && wishes.unread().next().is_none()
         && !is_spared(site, (wishes, &attributes.source_in_package(&wishes.name)), path, false)
 }

@@ -2,7 +2,8 @@
 //!
 //! A sending into a *part* of a mirror starts from the outer record's entries there, and leaves a record of its own. The next
 //! sending of the whole takes that back. A part is what the whole has had, or what [came from](Wishes::part_of) a folder of its
-//! name. Any other inner mirror stays separate, unless the outer one reaches it.
+//! name. Any other inner mirror stays separate, unless the outer one reaches it. So does a part that only other
+//! [senders](super::senders) have added.
 
 use std::{
     borrow::Cow,
@@ -11,10 +12,15 @@ use std::{
 };
 
 use super::{
-    Made, Mirror, Receipt, Site, inner_mirror_of,
+    ByPath, Entry, Made, Mirror, Receipt, Senders, Site, inner_mirror_of,
     tree::{Tree, below},
 };
-use crate::{changes::Item, store::path_of, wishes::Wishes};
+use crate::{
+    changes::{Item, Removal},
+    sending::Sender,
+    store::path_of,
+    wishes::Wishes,
+};
 
 /// The mirrors within a folder, by the paths of their tops from there.
 pub type Inner = BTreeMap<String, Arc<Mirror>>;
@@ -34,9 +40,14 @@ impl Mirror {
     #[must_use]
     pub fn part(&self, place: &str) -> Option<Self> {
         let top = self.site.within(place).filter(|top| self.has(top))?;
-        let entries = self.entries.iter().filter_map(|(path, it)| Some((below(path, top)?.to_owned(), it.clone())));
         let site = Site { top: place.to_owned(), inner: self.site.in_package(top) };
-        Some(Self { entries: entries.collect(), ..self.blank_at(site, self.receipt.clone()) })
+        let mut part = self.blank_at(site, self.receipt.clone());
+        for (path, entry) in &self.entries {
+            if let Some(within) = below(path, top) {
+                part.insert(within.to_owned(), entry, self.senders.of(path));
+            }
+        }
+        Some(part)
     }
 
     /// Whether this mirror, at `top` within the site `whole`, is a part of what was sent there. `record` is that of `whole`.
@@ -49,6 +60,7 @@ impl Mirror {
     fn blank_at(&self, site: Site, receipt: Receipt) -> Self {
         Self {
             site,
+            senders: Senders::new(&receipt, ByPath::new()),
             receipt,
             wishes: Wishes::default(),
             begun_ms: self.begun_ms,
@@ -59,13 +71,19 @@ impl Mirror {
             is_former: false,
         }
     }
+
+    /// Takes over an `entry` of another record, with its `senders`.
+    fn insert(&mut self, path: String, entry: &Entry, senders: &[Sender]) {
+        self.senders.set(&path, senders);
+        self.entries.insert(path, entry.clone());
+    }
 }
 
 /// Joins the record `earlier` of `site` with those `inner` ones that the sending with `tree` speaks of. `is_spared` says
 /// whether the sender has left out a path, which is a folder or not.
 pub(super) fn join<'a>(
     (site, earlier, inner): (&Site, Option<&'a Mirror>, &Inner),
-    tree: &Tree,
+    (tree, sender, removal): (&Tree, &Sender, Removal),
     is_spared: &dyn Fn(&str, bool) -> bool,
 ) -> Joined<'a> {
     let mut joined = Joined { record: earlier.map(Cow::Borrowed), taken: Vec::new(), separate: BTreeSet::new() };
@@ -73,7 +91,13 @@ pub(super) fn join<'a>(
     for (top, mirror) in inner {
         let is_part = mirror.is_part_of((site, joined.record.as_deref()), top);
         let is_folder = mirror.entries.get("").is_some_and(|entry| entry.item == Item::Folder);
-        let is_lost = is_part && !is_spared(top, is_folder) && inner_mirror_of(&joined.separate, top).is_none();
+        let inside = format!("{top}/");
+        let nested = inner.range(inside.clone()..).take_while(|(path, _)| path.starts_with(&inside));
+        // A colleague's addition keeps its own record, so that it stays listed, and peers can still catch up with it.
+        let is_colleagues = !joined.record.as_ref().is_some_and(|record| record.has(top))
+            && nested.map(|(_, it)| it).chain([mirror]).all(|it| it.is_all_foreign(sender, removal));
+        let is_lost =
+            is_part && !is_colleagues && !is_spared(top, is_folder) && inner_mirror_of(&joined.separate, top).is_none();
         if !tree.reaches(top) && !is_lost {
             joined.separate.insert(top.clone());
             continue;
@@ -81,17 +105,17 @@ pub(super) fn join<'a>(
         let record = joined.record.get_or_insert_with(|| {
             Cow::Owned(mirror.blank_at(site.clone(), Receipt { attributes: None, ..mirror.receipt.clone() }))
         });
-        let entries = &mut record.to_mut().entries;
-        let inside = format!("{top}/");
+        let record = record.to_mut();
+        let entries = &mut record.entries;
         let outdated = entries.range(inside.clone()..).map(|(path, _)| path).take_while(|it| it.starts_with(&inside));
         for path in outdated.cloned().collect::<Vec<_>>() {
             entries.remove(&path);
         }
-        for (path, entry) in &mirror.entries {
-            let path = if path.is_empty() { top.clone() } else { path_of(top, path) };
+        for (within, entry) in &mirror.entries {
+            let path = if within.is_empty() { top.clone() } else { path_of(top, within) };
             // The source cannot have lost what it never had. Such files stay, as the user's.
             if is_part || tree.wanted.contains_key(&path) {
-                entries.insert(path, entry.clone());
+                record.insert(path, entry, mirror.senders.of(within));
             }
         }
         joined.taken.push(top.clone());

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Entry, Inner, Library, Made, Mirror, Receipt, Site, Stamp, Survey, TransactionError, Unfetched,
+    Entry, Inner, Library, Made, Mirror, Receipt, Senders, Site, Stamp, Survey, TransactionError, Unfetched,
     effects::{Planned, Tally},
     moves::Move,
     parts::{Joined, join},
     removals::is_spared,
+    senders::sender_of,
     survey::{Look, is_denied, see_all},
     tree::{self, Rights, Tree, Wanted},
 };
@@ -197,6 +198,8 @@ pub(super) struct Planner<'a, S> {
     pub(super) steps: Steps,
     /// The files that were sent, and stay because the sender now excludes them.
     pub(super) excluded: Listing,
+    /// The files that the source lacks, and that stay because only other senders have sent them.
+    pub(super) foreign: Listing,
 }
 
 impl<S: Store> Library<S> {
@@ -222,9 +225,11 @@ impl<S: Store> Library<S> {
         let mut attributes = receipt.attributes.clone().unwrap_or_default();
         let wishes = attributes.wishes.take().unwrap_or_default();
         let source = attributes.source_in_package(&wishes.name);
-        let Joined { record, taken: overlaps, separate } = join((site, earlier, inner), &tree, &|path, is_folder| {
-            is_spared(site, (&wishes, &source), path, is_folder)
-        });
+        let transfer = (&tree, &sender_of(receipt), attributes.removal());
+        let Joined { record, taken: overlaps, separate } =
+            join((site, earlier, inner), transfer, &|path, is_folder| {
+                is_spared(site, (&wishes, &source), path, is_folder)
+            });
         let earlier = record.as_deref();
         let recorded = earlier.into_iter().flat_map(|mirror| mirror.entries.keys());
         let gone = recorded.filter(|path| !tree.wanted.contains_key(*path));
@@ -239,6 +244,7 @@ impl<S: Store> Library<S> {
             inner: &separate,
             entries: BTreeMap::new(),
             excluded: Listing::default(),
+            foreign: Listing::default(),
             steps: Steps {
                 has_markers: earlier.is_some_and(|mirror| mirror.is_former),
                 is_sentinel_edited: earlier.is_some_and(|mirror| mirror.is_former && mirror.made.sentinel.is_empty()),
@@ -256,7 +262,10 @@ impl<S: Store> Library<S> {
         planner.plan_openings();
         let freed = planner.freed();
         let closed = planner.plan_groups();
-        let Planner { entries, steps, has_modes, excluded, .. } = planner;
+        let Planner { entries, steps, has_modes, excluded, foreign, .. } = planner;
+        // A removal that fails or has to wait stays on record.
+        let on_record = entries.keys().chain(steps.removals.iter().map(|(path, _)| path));
+        let senders = Senders::after(earlier, (receipt, &tree), on_record);
         let mut remarks = Vec::new();
         if steps.postpones {
             remarks.push(
@@ -264,11 +273,13 @@ impl<S: Store> Library<S> {
             );
         }
         remarks.extend(excluded.after("without --delete-excluded it keeps what it got earlier:"));
+        remarks.extend(foreign.after("without --delete it keeps what only other senders have sent:"));
         remarks
             .extend(closed.after("its node is not in the group of the folder or the old file, which so cannot read"));
         let lasting = wishes.lasting();
         let is_recorded = earlier.is_some_and(|earlier| {
             overlaps.is_empty()
+                && earlier.senders == senders
                 && earlier.wishes == Wishes { sent_ms: earlier.wishes.sent_ms, ..lasting.clone() }
                 && (&earlier.site, &earlier.entries, &earlier.receipt.manifest) == (site, &entries, &receipt.manifest)
                 && earlier.receipt.attributes.as_ref().is_some_and(|before| before.is_repeated_by(&attributes))
@@ -280,8 +291,18 @@ impl<S: Store> Library<S> {
             begun_ms = begun_ms.max(earlier.begun_ms);
         }
         let site = site.clone();
-        let mirror =
-            Mirror { site, receipt, wishes: lasting, begun_ms, made, entries, names, has_modes, is_former: false };
+        let mirror = Mirror {
+            site,
+            receipt,
+            wishes: lasting,
+            begun_ms,
+            made,
+            entries,
+            senders,
+            names,
+            has_modes,
+            is_former: false,
+        };
         Ok(Ok(Update { mirror, tree, steps, is_recorded, moves, overlaps, freed, remarks }))
     }
 }

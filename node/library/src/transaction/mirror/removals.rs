@@ -1,20 +1,22 @@
 //! The part of a plan that decides on what was sent earlier, and is not sent now.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Entry, Mirror, Receipt, Site, Stamp, TransactionError, inner_mirror_of, old_copies, plan::Planner, tree::below,
+    Entry, Mirror, Receipt, Site, Stamp, TransactionError, inner_mirror_of, old_copies, plan::Planner,
+    senders::sender_of, tree::below,
 };
 use crate::{
-    attributes::Attributes,
+    attributes::{Attributes, folders_of},
     changes::{Change, Earlier, Found, Item, Plan, Refusal, Removal},
     link_list::nested_path,
     path::fold,
+    sending::Sender,
     store::{Kind, Store, parent},
     wishes::Wishes,
 };
 
-impl<S: Store> Planner<'_, S> {
+impl<'a, S: Store> Planner<'a, S> {
     /// Plans the removals for the sending with `receipt`, or returns the reason to refuse it.
     pub(super) fn plan_removals(
         &mut self,
@@ -32,6 +34,7 @@ impl<S: Store> Planner<'_, S> {
             && !mirror.wishes.name.is_empty()
             && mirror.wishes.excludes != self.wishes.excludes
             && self.wishes.skipped.is_empty();
+        let foreign = self.foreign_paths(mirror, &sender_of(receipt), removal);
         let mut earlier = BTreeMap::new();
         let mut has_lost = false;
         for (path, entry) in &mirror.entries {
@@ -52,6 +55,8 @@ impl<S: Store> Planner<'_, S> {
                         self.excluded.push(path.clone());
                     }
                 }
+            } else if foreign.contains(path.as_str()) {
+                self.keep_foreign(path, entry);
             } else {
                 let found = self.state_of_lost(path, entry, removal)?;
                 has_lost = true;
@@ -75,7 +80,7 @@ impl<S: Store> Planner<'_, S> {
         }
         // What has to make way is told as an old copy. Only so do instalments count what one update would.
         let displaced = plan.leftovers.iter().filter(|(path, _)| self.tree.displacer(path).is_some());
-        self.steps.kept = plan.changes.kept - displaced.filter(|(_, item)| **item != Item::Folder).count() as u32;
+        self.steps.kept += plan.changes.kept - displaced.filter(|(_, item)| **item != Item::Folder).count() as u32;
         // What seems lost may have moved to a path that the sender could not read, or have its successor there.
         let must_wait = self.wishes.unread().next().is_some();
         let folded: BTreeMap<String, &str> = self.tree.wanted.keys().map(|path| (fold(path), path.as_str())).collect();
@@ -97,6 +102,37 @@ impl<S: Store> Planner<'_, S> {
             }
         }
         Ok(None)
+    }
+
+    /// The paths of `mirror` that the source lacks and `sender` may not remove. Also the folders above them and above
+    /// separate mirrors: these stay on record, to go once they are empty.
+    fn foreign_paths(&self, mirror: &'a Mirror, sender: &Sender, removal: Removal) -> BTreeSet<&'a str> {
+        let mut foreign = BTreeSet::new();
+        for (path, entry) in &mirror.entries {
+            let is_folder = entry.item == Item::Folder;
+            let is_coming = self.tree.wanted.get(path).is_some_and(|it| (it.item == Item::Folder) == is_folder);
+            if !is_coming && mirror.is_foreign(path, sender, removal) {
+                foreign.insert(path.as_str());
+            }
+        }
+        // A folder that a file displaces cannot stay.
+        let staying = foreign.iter().copied().filter(|path| !self.tree.reaches(path));
+        let above = folders_of(staying.chain(self.inner.iter().map(String::as_str)));
+        foreign.extend(above);
+        foreign
+    }
+
+    /// Leaves a colleague's `entry` on record, as long as it is on the disk.
+    fn keep_foreign(&mut self, path: &str, entry: &Entry) {
+        if !self.seen.contains_key(path) && !self.is_hidden(path) {
+            return;
+        }
+        self.entries.insert(path.to_owned(), entry.clone());
+        // What is in the way is reported as an old copy.
+        if entry.item != Item::Folder && !self.tree.reaches(path) {
+            self.steps.kept += 1;
+            self.foreign.push(path.to_owned());
+        }
     }
 
     /// The subfolder in which version 0.2.0 has [nested](Mirror::is_nested_at) all files, if this sending moves them to the top.

@@ -1,10 +1,13 @@
 //! Updates of mirrors: what they remove, keep and refuse, also after a crash.
 
+use std::collections::BTreeSet;
+
 use super::*;
 use crate::{
     attributes::Attributes,
     changes::{Changes, Doubt, Refusal, Removal, Terms},
     link_list::{LINK_LIST, Link, LinkList},
+    sentinel::Title,
     store::sim::{Fault, Keep, What},
     transaction::mirror::{Effects, Inner, Site, Survey, old_name},
     wishes::Wishes,
@@ -12,9 +15,15 @@ use crate::{
 
 /// A sending from words: `path=content`, or a path that is its own content.
 fn sending(words: &[&str]) -> Origin {
+    sending_by("abcdefgh", words)
+}
+
+/// The same from the node whose id ends in `sender`.
+fn sending_by(sender: &str, words: &[&str]) -> Origin {
+    let sentinel = format!("name=p\nversion=sent-by-{sender}\n").into_bytes();
     let files = words.iter().map(|word| word.split_once('=').unwrap_or((word, word)));
     let files = files.map(|(path, content)| (path.to_owned(), content.as_bytes().to_vec()));
-    Origin::of(files.chain([("version.ini".to_owned(), b"name=p\nversion=sent-by-abcdefgh\n".to_vec())]).collect())
+    Origin::of(files.chain([("version.ini".to_owned(), sentinel)]).collect())
 }
 
 /// Pushes `origin` from the source with the number `source`. Paths that fail count as a failure of the disk.
@@ -52,8 +61,8 @@ fn send_part(
     let earlier = library.mirrors()?.pop().map_or_else(|| library.former_mirror("p"), |it| Ok(Some(it)))?;
     let (inner, mut survey) = (Inner::new(), Survey::default());
     let at = (&site, earlier.as_ref(), &inner);
-    let receipt =
-        Receipt { manifest: Arc::clone(&manifest), title: None, authors: Vec::new(), attributes: Some(attributes) };
+    let title = Title::read(&origin.files["version.ini"], "version.ini").ok();
+    let receipt = Receipt { manifest: Arc::clone(&manifest), title, authors: Vec::new(), attributes: Some(attributes) };
     let mut unfetched = library.files_at_hand(at, &receipt, &mut survey, &mut |_| true)?;
     if let Some(deferred) = deferred {
         let update = library.plan(at, (&receipt, Default::default()), (&mut survey, None), &mut |_| true)?;
@@ -371,4 +380,55 @@ fn links_of_a_sending_outlive_every_crash_and_never_pass_for_the_users() {
     for unfit in [("data", Link::Folder), ("data/below", Link::Folder), ("a", Link::Symbolic("b".to_owned()))] {
         assert!(send(&open(&base.fork()), &with_links(vec![unfit]), Removal::Allowed, 1).is_err());
     }
+}
+
+#[test]
+fn transfer_removes_exactly_what_its_sender_has_sent_and_lost_unless_it_deletes() {
+    const PATHS: [&str; 6] = ["a", "b", "d/a", "d/b", "d/e/a", "f/a"];
+    for seed in 0..100 {
+        let (mut rng, disk) = (fastrand::Rng::with_seed(seed), SimStore::new());
+        // The senders who may remove each file. A leftover has none.
+        let mut model: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+        for round in 0..12 {
+            let sender = ["ann", "bob", "eve"][rng.usize(..3)];
+            let removal = [Removal::Allowed, Removal::Never].get(rng.usize(..8)).copied().unwrap_or_default();
+            let source: Vec<&str> = PATHS.into_iter().filter(|_| rng.bool()).collect();
+            let is_lost = |path: &str, senders: &BTreeSet<&str>| senders.contains(sender) && !source.contains(&path);
+            // Each round opens the library anew, as a restart does.
+            if send(&open(&disk), &sending_by(sender, &source), removal, 1).expect("works").is_ok() {
+                match removal {
+                    Removal::Allowed => model.retain(|path, _| source.contains(path)),
+                    Removal::Guarded => model.retain(|path, senders| !is_lost(path, senders)),
+                    Removal::Never => {
+                        for (_, senders) in model.iter_mut().filter(|(path, senders)| is_lost(path, senders)) {
+                            senders.clear();
+                        }
+                    }
+                }
+                for path in &source {
+                    model.entry(path).or_default().insert(sender);
+                }
+            }
+            assert_eq!(holds(&disk, &PATHS), PATHS.map(|path| model.contains_key(path)), "seed {seed}, round {round}");
+        }
+    }
+}
+
+#[test]
+fn colleagues_file_is_neither_moved_nor_removed_through_any_crash() {
+    let base = SimStore::new();
+    for origin in [sending_by("bob", &["d/model=1", "way=2"]), sending(&["a=3", "b=4", "c=5", "d/lost=6"])] {
+        send(&open(&base), &origin, Removal::Guarded, 1).expect("works").expect("is taken");
+    }
+    let next = sending(&["a=3", "b=4", "c=5", "copy=1", "way/x=7"]);
+    crash_everywhere(&base, (&next, Removal::Guarded), "a=3 b=4 c=5 copy=1 d/model=1 way/x=7 way.old=2");
+}
+
+#[test]
+fn colleagues_files_do_not_hide_that_a_source_has_lost_most_of_its_own() {
+    let library = open(&SimStore::new());
+    let send = |sender, paths: &[&str]| send(&library, &sending_by(sender, paths), Removal::Guarded, 1).expect("works");
+    send("bob", &["t", "u", "v", "w", "x", "y"]).expect("is taken");
+    assert_eq!(send("ann", &["a", "b", "c"]), Ok(Changes { added: 3, kept: 6, ..Changes::default() }));
+    assert_eq!(send("ann", &["a"]), Err(Refusal { files: 2, doubt: Doubt::MostLost { sent: 3 } }));
 }
