@@ -148,6 +148,18 @@ impl Listener for Http {
     }
 
     fn on_start(&self, shared: &Shared) {
+        if is_public(self.address.ip(), self.password.as_ref(), self.tokens.as_ref()) {
+            logging::info!(
+                address = %self.address,
+                "without http-password, everyone who reaches this address can receive all tracks of the mesh, and see \
+                 the names of its nodes, topics and packages"
+            );
+            let (listed, stopping) = (shared.node.video().add_open_port("HTTP", self.address), shared.stopping.clone());
+            banyan_system::spawn(async move {
+                stopping.cancelled().await;
+                drop(listed);
+            });
+        }
         if let Some(tokens) = self.tokens.clone() {
             let following = tokens.keep_current(shared.node.problems().clone());
             banyan_system::spawn(shared.stopping.clone().run_until_cancelled_owned(following));
@@ -159,9 +171,6 @@ impl Listener for Http {
         let (hosts, sites) = (std::mem::take(&mut self.hosts), std::mem::take(&mut self.sites));
         let guard =
             Guard { bound: address.ip(), hosts, sites, password: self.password.take(), tokens: self.tokens.take() };
-        if guard.is_public() {
-            logging::info!(%address, "everyone who reaches this address can see this node and receive its tracks");
-        }
         let guard = Arc::new(guard);
         let routes =
             routes.layer(middleware::from_fn(move |request, next| guard_request(Arc::clone(&guard), request, next)));
@@ -179,10 +188,14 @@ struct Guard {
     tokens: Option<Tokens>,
 }
 
+/// Whether other machines can use a port at `bound` without a password or a token.
+const fn is_public(bound: IpAddr, password: Option<&Password>, tokens: Option<&Tokens>) -> bool {
+    !bound.is_loopback() && password.is_none() && tokens.is_none()
+}
+
 impl Guard {
-    /// Whether other machines can use the port without a password or a token.
     const fn is_public(&self) -> bool {
-        !self.bound.is_loopback() && self.password.is_none() && self.tokens.is_none()
+        is_public(self.bound, self.password.as_ref(), self.tokens.as_ref())
     }
 
     /// Whether only a token opens the port.

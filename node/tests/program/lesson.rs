@@ -228,7 +228,7 @@ fn count_key_frames(library: &Path, width: u16) -> usize {
 }
 
 /// Sends a request that leaves its connection open, as a browser's does. Returns the connection and the head of the response.
-fn request(address: &str, path: &str, headers: &str) -> (TcpStream, String) {
+pub(crate) fn request(address: &str, path: &str, headers: &str) -> (TcpStream, String) {
     let mut stream = TcpStream::connect(address).expect("it listens");
     stream.set_read_timeout(Some(LIMIT)).expect("it is not zero");
     let request = format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n{headers}\r\n");
@@ -259,7 +259,7 @@ fn idle_connections_of_an_assembly_keep_nobody_from_the_page() {
 }
 
 /// The requests of the page for sharing, without a browser.
-struct Teacher {
+pub(crate) struct Teacher {
     port: String,
     bearer: String,
     session: u64,
@@ -273,7 +273,11 @@ fn data_of(answer: &(u16, String)) -> Value {
 
 impl Teacher {
     fn at(stage: &Stage) -> Self {
-        let page = printed(stage, &["share", "--print"]);
+        Self::at_page(&printed(stage, &["share", "--print"]))
+    }
+
+    /// Opens the `page` that `banyan share --print` has printed.
+    pub(crate) fn at_page(page: &str) -> Self {
         let (port, ticket) = page["http://".len()..].split_once("/#").expect("it has a ticket");
         let session = data_of(&ask(port, "POST /session", "", format!(r#"{{"ticket":"{ticket}"}}"#).as_bytes()));
         let bearer = format!("authorization: Bearer {}\r\n", session["token"].as_str().expect("a token"));
@@ -286,7 +290,7 @@ impl Teacher {
     }
 
     /// Begins a session with a short film, and returns its invitation.
-    fn share(&mut self, track: &str, query: &str) -> String {
+    pub(crate) fn share(&mut self, track: &str, query: &str) -> String {
         // The file's header and its first tag, which is metadata, are left out.
         let file = &include_bytes!("../media/h264-aac.flv")[13..];
         let tags = &file[15 + usize::from(u16::from_be_bytes([file[2], file[3]]))..];
@@ -296,7 +300,7 @@ impl Teacher {
     }
 
     /// Keeps the session alive, and returns who watches and records.
-    fn report(&mut self) -> Value {
+    pub(crate) fn report(&mut self) -> Value {
         self.number += 1;
         assert_eq!(self.ask("POST", &format!("&number={}", self.number), b"").0, 204);
         data_of(&self.ask("GET", "", b""))

@@ -29,6 +29,7 @@ mod monitoring;
 mod mqtt;
 mod one_mesh;
 mod open;
+mod open_ports;
 mod page;
 mod permanent;
 mod power_cut;

@@ -12,7 +12,8 @@ export const only = new URLSearchParams(location.search).get('only');
 /** Fills `place` for a page at `origin`. Without an origin no other device can watch. */
 export function showInvitation(place, track, origin, query) {
   if (!origin) {
-    place.replaceChildren(element('p', {}, 'Other devices cannot watch yet. Start a node with ', element('code', {}, 'banyan run --http 0.0.0.0:7070')));
+    place.replaceChildren(element('p', {}, 'Other devices cannot watch yet. Start a node with ', element('code', {}, 'banyan run --http 0.0.0.0:7070'),
+      ' and set its ', element('code', {}, 'http-password'), ', or it shows every track to everybody.'));
     return;
   }
   const address = origin + watchPath(track) + query;

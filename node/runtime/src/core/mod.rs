@@ -123,6 +123,8 @@ pub(crate) enum Request {
     Peers(oneshot::Sender<Peers>),
     PeerList(oneshot::Sender<PeerList>),
     Tracks(oneshot::Sender<Tracks>),
+    /// The names of the tracks that a port of this node would serve.
+    ServableTracks(oneshot::Sender<Vec<String>>),
     /// Asks peers about a track that no row lists.
     LookFor(TrackName),
     /// Asks the mesh for receipts.
@@ -539,6 +541,7 @@ impl Core {
             Request::Peers(reply) => drop(reply.send(self.peers())),
             Request::PeerList(reply) => drop(reply.send(self.peer_list())),
             Request::Tracks(reply) => drop(reply.send(self.track_views())),
+            Request::ServableTracks(reply) => drop(reply.send(self.servable_tracks())),
             Request::LookFor(track) => self.mesh.look_for(Instant::now(), track),
             Request::Canvass(round) => self.canvass(round),
             Request::Census(subject, reply) => self.take_census(subject, reply),

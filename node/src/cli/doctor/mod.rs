@@ -29,7 +29,7 @@ const EXAMPLES: &str = "EXAMPLES:
 
 CHECKS:
   of this machine, also without a node: multicast, udp_buffers, mtu, open_files
-  of the node that runs: node, peers, clock, version, reachable, packets, mesh, identity, tracks, recording, disk
+  of the node that runs: node, peers, clock, version, reachable, packets, mesh, identity, tracks, recording, disk, open_ports
 
 EXIT CODES:
   0 no harm is known; there may be doubt, which is shown as a warning

@@ -77,7 +77,11 @@ pub(super) fn check(args: &Run) -> Outcome {
     let video = &args.video;
     let (records, has_key) = (!video.record.is_empty(), video.share_key.as_ref().is_some_and(|key| !key.0.is_empty()));
     let faults = [
-        (video.http_seats.is_some() && args.http.is_none(), "http-seats needs http", "add --http 0.0.0.0:7070"),
+        (
+            video.http_seats.is_some() && args.http.is_none(),
+            "http-seats needs http",
+            "add --http 0.0.0.0:7070, and the http-password of the other nodes",
+        ),
         (video.share.is_some() && !has_key, "share needs a key", "set BANYAN_SHARE_KEY, or share-key in the settings"),
         (
             video.share_certificate_key.is_some() && video.share_certificate.is_none(),

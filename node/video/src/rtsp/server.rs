@@ -44,6 +44,7 @@ const METHODS: &str = "Public: OPTIONS, DESCRIBE, SETUP, PLAY, GET_PARAMETER, SE
 #[derive(Debug)]
 pub struct Server {
     listener: TcpListener,
+    address: SocketAddr,
     password: Option<Arc<str>>,
 }
 
@@ -51,15 +52,20 @@ impl Server {
     /// Listens on `address`. With a `password`, clients must log in by Digest, with any user name.
     pub async fn bind(address: SocketAddr, password: Option<&str>) -> io::Result<Self> {
         let (listener, password) = (TcpListener::bind(address).await?, password.filter(|text| !text.is_empty()));
-        if !address.ip().is_loopback() && password.is_none() {
-            logging::info!(%address, "everyone who reaches this address can play this node's tracks");
-        }
-        logging::info!("players can fetch tracks from rtsp://{}", listener.local_addr()?);
-        Ok(Self { listener, password: password.map(Arc::from) })
+        let address = listener.local_addr()?;
+        logging::info!("players can fetch tracks from rtsp://{address}");
+        Ok(Self { listener, address, password: password.map(Arc::from) })
     }
 
     /// Serves clients until `stop` is cancelled.
     async fn serve(self, node: Node, stop: CancellationToken) {
+        let address = self.address;
+        let _listed = if !address.ip().is_loopback() && self.password.is_none() {
+            logging::info!(%address, "without http-password, everyone who reaches this address can play all tracks of the mesh");
+            Some(node.video().add_open_port("RTSP", address))
+        } else {
+            None
+        };
         let clients = Arc::new(Semaphore::new(CLIENTS_MAX));
         let mut failures = Repeats::default();
         while let Some(accepted) = stop.run_until_cancelled(self.listener.accept()).await {

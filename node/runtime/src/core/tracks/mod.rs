@@ -24,6 +24,7 @@ use banyan_proto::{
     views::Tracks,
 };
 use banyan_transport::host::Stream;
+use banyan_tree::Right;
 
 use self::{
     history::History,
@@ -471,6 +472,14 @@ impl Core {
             here.duplicates = counters.duplicates;
         }
         views
+    }
+
+    /// The known tracks that have an origin, and to which this node's rules let it subscribe.
+    pub(super) fn servable_tracks(&self) -> Vec<String> {
+        let (me, config) = (self.mesh.me(), self.mesh.config());
+        let published = inspect::tracks(&self.mesh).tracks.into_iter().filter(|view| view.origin.is_some());
+        let is_allowed = |name: &String| config.tree.rules.allow_name(Right::Subscribe, name, &me, Some(&config.tags));
+        published.map(|view| view.track).filter(is_allowed).collect()
     }
 }
 

@@ -1,0 +1,169 @@
+//! Who sees a camera: nobody without the password where the guides were followed, and a port without one names its tracks.
+
+#![cfg(feature = "video")]
+
+use std::{
+    fs,
+    io::{BufRead, BufReader, Write},
+    net::TcpStream,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+use serde_json::Value;
+
+use crate::{
+    contract::manual,
+    kit::{
+        fleet::eventually,
+        process::{LIMIT, Process, until},
+        stage::{Source, ask},
+    },
+    lesson::{Teacher, request},
+};
+
+/// A node with a home folder of its own, whose output is kept.
+struct Machine {
+    node: Process,
+    home: PathBuf,
+}
+
+impl Machine {
+    fn start(home: PathBuf, name: &str, flags: &[&str]) -> Self {
+        fs::create_dir_all(&home).expect("it is made");
+        let log = fs::File::create(home.join("log")).expect("it is writable");
+        let node = Process::spawn(&home, name, |command| {
+            command.args(flags).env("HOME", &home).env("XDG_CONFIG_HOME", home.join(".config"));
+            command.stdout(log.try_clone().expect("it is open")).stderr(log);
+        });
+        Self { node, home }
+    }
+
+    /// Runs the commands that `guide` shows for the machine `name`, up to its `banyan run`, which also gets `more`.
+    /// Ports are moved to loopback.
+    fn follow(folder: &Path, guide: &str, name: &str, more: &[&str]) -> Self {
+        let home = folder.join(name);
+        fs::create_dir(&home).expect("it is made");
+        let page = manual(guide).replace("0.0.0.0:7070", "127.0.0.1:0");
+        for line in page.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix("$ ")) {
+            if let Some(flags) = line.strip_prefix("banyan run") {
+                let flags = flags.replace('~', home.to_str().expect("it is text"));
+                let flags = flags.split_whitespace().take_while(|word| *word != "#");
+                return Self::start(home, name, &flags.chain(more.iter().copied()).collect::<Vec<_>>());
+            }
+            let mut shell = Command::new("sh");
+            shell.args(["-c", line]).env("HOME", &home).stdout(Stdio::null());
+            assert!(shell.status().expect("it runs").success(), "{line}");
+        }
+        panic!("{guide} starts no node on {name}");
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.home.join("log")).expect("it is there")
+    }
+
+    /// The address of the node's port for `scheme`, as the node names it.
+    fn address(&self, scheme: &str) -> String {
+        eventually(scheme, || {
+            Some(self.log().split_once(&format!("{scheme}://"))?.1.split_once(['/', '\n'])?.0.to_owned())
+        })
+    }
+
+    fn password(&self) -> String {
+        let settings = fs::read_to_string(self.home.join(".config/banyan/default.toml")).expect("it has settings");
+        let line = settings.lines().find(|line| line.starts_with("http-password")).expect("it has a password");
+        line.split('\'').nth(1).expect("it is quoted").to_owned()
+    }
+
+    fn await_track(&self, track: &str) {
+        until("it knows the track", || self.node.json(&["tracks"]).is_some_and(|it| it.to_string().contains(track)));
+    }
+
+    /// What `banyan doctor` finds of open ports.
+    fn open_ports(&self) -> Vec<Value> {
+        let output = self.node.run(&["doctor", "--format", "json"]);
+        let checkup: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
+        let findings = checkup["data"]["findings"].as_array().expect("it has findings");
+        findings.iter().filter(|finding| finding["check"] == "open_ports").cloned().collect()
+    }
+}
+
+#[test]
+fn pupil_sees_the_lesson_and_no_camera_where_both_guides_were_followed() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let (folder, [camera, lesson]) = (folder.path(), ["guides/camera.md", "guides/lesson.md"]);
+    let gate = Machine::follow(folder, camera, "gate", &[]);
+    let join = ["--bootstrap", &gate.node.address()];
+    let office = Machine::follow(folder, camera, "office", &[&join[..], &["--rtsp", "127.0.0.1:0"]].concat());
+    let desk = Machine::follow(folder, lesson, "teacher", &[&join[..], &["--http-seats", "40"]].concat());
+    let records = ["--record", "cam/front", "--record-length", "1s"];
+    let server = Machine::follow(folder, lesson, "server", &[&join[..], &records].concat());
+    let _camera = Source::start(&gate.node, "cam/front");
+    let recording = eventually("the camera is recorded", || {
+        Some(server.node.json(&["library"])?["titles"][0]["name"].as_str()?.to_owned())
+    });
+    assert_ne!(office.password(), desk.password(), "a guide must not choose the password");
+
+    let page = String::from_utf8(desk.node.run(&["share", "--print"]).stdout).expect("it is text");
+    let mut teacher = Teacher::at_page(page.trim());
+    let code = teacher.share("room/12", "");
+    let paths = format!(
+        "/ /watch /watch/cam/front /live/cam/front.ts /live/cam/front.mp4 /live/cam/front.m3u8 /live/cam/front.seats
+        /segments/cam/front/1.ts /v1/tracks /v1/tracks/cam/front/subscribe /v1/tracks/cam/front/follow /v1/events /metrics
+        /v1/status /v1/status/topics /v1/topics /v1/library /v1/library/packages/{recording}
+        /v1/library/recordings/{recording}/bytes"
+    );
+    for machine in [&office, &desk] {
+        let address = machine.address("http");
+        let status = |path: &str, headers: &str| ask(&address, &format!("HEAD {path}"), headers, b"").0;
+        machine.await_track("cam/front");
+        let (_staff, head) = request(&address, &format!("/live/cam/front.ts?key={}", machine.password()), "");
+        assert!(head.starts_with("HTTP/1.1 200"), "the password opens the camera: {head}");
+
+        let link = format!("/watch/room/12?only={code}");
+        until("the invitation opens", || teacher.report().is_object() && status(&link, "") == 200);
+        let (_, head) = request(&address, &link, "");
+        let cookie = format!("{}\r\n", head.lines().find_map(|line| line.strip_prefix("set-")).expect("a cookie"));
+        for path in paths.split_whitespace() {
+            for (query, headers) in [("", ""), ("?only", ""), ("", &cookie), (&format!("?pass={code}"), &cookie)] {
+                let found = status(&format!("{path}{query}"), headers);
+                assert!([401, 403].contains(&found), "{path}{query} {headers}: {found}");
+            }
+            teacher.report();
+        }
+        assert_eq!(status(&format!("/live/cam/front.ts?only={code}"), &cookie), 403);
+        assert_eq!(status("/live/room/12.mp4", &cookie), 200, "the invitation was valid all along");
+    }
+
+    let address = office.address("rtsp");
+    let mut player = TcpStream::connect(&address).expect("it listens");
+    player.set_read_timeout(Some(LIMIT)).expect("it is not zero");
+    write!(player, "DESCRIBE rtsp://{address}/cam/front RTSP/1.0\r\nCSeq: 1\r\n\r\n").expect("it is taken");
+    let answer = BufReader::new(player).lines().next().expect("it is answered").expect("it is text");
+    assert!(answer.starts_with("RTSP/1.0 401"), "{answer}");
+}
+
+#[test]
+fn port_without_a_password_names_its_tracks_and_raises_no_alarm() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let start = |name: &str, flags: &[&str]| Machine::start(folder.path().join(name), name, flags);
+    let gate = start("gate", &["--http", "127.0.0.1:0", "--rtsp", "127.0.0.1:0"]);
+    let ports = ["--http", "0.0.0.0:0", "--rtsp", "0.0.0.0:0", "--bootstrap", &gate.node.address()];
+    let open = start("open", &[&ports[..], &["--rule", "cam/safe: subscribe=none"]].concat());
+    let closed = start("closed", &[&ports[..], &["--http-password", "secret"]].concat());
+    let _cameras = ["cam/front", "cam/safe"].map(|track| Source::start(&gate.node, track));
+    open.await_track("cam/front");
+    open.await_track("cam/safe");
+
+    let findings = open.open_ports();
+    assert_eq!(findings.len(), 2, "{findings:?}");
+    for (finding, (protocol, scheme)) in findings.iter().zip([("HTTP", "http"), ("RTSP", "rtsp")]) {
+        let port = format!("the {protocol} port {} has no password", open.address(scheme));
+        let seen = finding["seen"].as_str().expect("it is text");
+        assert!(finding["level"] == "ok" && seen.starts_with(&port) && seen.ends_with(": cam/front"), "{finding}");
+        until("the log names the track", || open.log().contains(&format!("{port}, and now serves cam/front\n")));
+    }
+    for machine in [&gate, &closed] {
+        assert!(machine.open_ports().is_empty() && !machine.log().contains("password"), "{}", machine.log());
+    }
+}
