@@ -34,6 +34,8 @@ pub struct RowExtension {
     serves_history: bool,
     #[serde(rename = "d", default, skip_serializing_if = "std::ops::Not::not")]
     takes_long_paths: bool,
+    #[serde(rename = "k", default, skip_serializing_if = "std::ops::Not::not")]
+    enforces_revocation: bool,
     #[serde(rename = "v", default, skip_serializing_if = "Option::is_none")]
     version: Option<String>,
 }
@@ -133,6 +135,20 @@ impl RowExtension {
         self.takes_long_paths
     }
 
+    /// The same extension, of a node that does or does not [enforce a revocation](Self::enforces_revocation).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_revocation(self, enforces_revocation: bool) -> Self {
+        Self { enforces_revocation, ..self }
+    }
+
+    /// Whether removing a mesh key at the owner ends the connections and invitations from before.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn enforces_revocation(&self) -> bool {
+        self.enforces_revocation
+    }
+
     /// The same extension with another [version](Self::version).
     #[must_use]
     pub fn with_version(self, version: Option<&str>) -> Self {
@@ -219,6 +235,7 @@ mod tests {
             .with_unwired(true)
             .with_history()
             .with_long_paths()
+            .with_revocation(true)
             .with_topics(&[7; 200])
             .with_version(Some("10.20.300-beta.4"))
             .encode_with(&row);

@@ -1,4 +1,4 @@
-//! `/v1/keys…` and `/v1/invitations`: mesh keys and invitations.
+//! `/v1/keys…` and `/v1/invitations…`: mesh keys and invitations.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use axum::{
 };
 use banyan_proto::{
     admission::{Fingerprint, KeyringError, MeshKey},
-    views::keys::{InstallRequest, InviteRequest, InviteView},
+    unstable::parse_invite_id,
+    views::keys::{InstallRequest, InvitationList, InviteRequest, InviteView, KeysReport},
 };
 use banyan_runtime::handle::admission::INVITE_MAX;
 use banyan_transport::keys::KeyError;
@@ -27,7 +28,8 @@ pub(super) fn routes() -> Router<Shared> {
     Router::new()
         .route("/v1/keys", any(keys))
         .route("/v1/keys/{*rest}", any(keys))
-        .route("/v1/invitations", any(invite))
+        .route("/v1/invitations", any(invitations))
+        .route("/v1/invitations/{id}", any(invitation))
 }
 
 async fn keys(State(shared): State<Shared>, method: Method, uri: Uri, body: Body) -> Result<Response, ApiError> {
@@ -49,14 +51,46 @@ async fn keys(State(shared): State<Shared>, method: Method, uri: Uri, body: Body
         ([_], _) => return Ok(not_allowed("DELETE")),
         _ => return Err(ApiError::unknown_route(uri.path())),
     }
-    Ok(json_view(admission.view()))
+    let cannot_revoke = Some(shared.node.peers_that_cannot_revoke().await?);
+    Ok(json_view(KeysReport { view: admission.view(), cannot_revoke }))
 }
 
-async fn invite(State(shared): State<Shared>, method: Method, uri: Uri, body: Body) -> Result<Response, ApiError> {
+async fn invitations(State(shared): State<Shared>, method: Method, uri: Uri, body: Body) -> Result<Response, ApiError> {
     query::expect_none(&uri)?;
-    if method != Method::POST {
-        return Ok(not_allowed("POST"));
+    match method {
+        Method::GET | Method::HEAD => {}
+        Method::POST => return invite(&shared, body).await,
+        Method::DELETE => shared.node.admission().revoke_all()?,
+        _ => return Ok(not_allowed("GET, POST, DELETE")),
     }
+    list_invitations(&shared).await
+}
+
+async fn invitation(State(shared): State<Shared>, method: Method, uri: Uri) -> Result<Response, ApiError> {
+    const HINT: &str = "see `banyan invite list` on the node that has issued it";
+    query::expect_none(&uri)?;
+    if method != Method::DELETE {
+        return Ok(not_allowed("DELETE"));
+    }
+    let text = uri.path().strip_prefix("/v1/invitations/").unwrap_or_default();
+    let id = parse_invite_id(text)
+        .ok_or_else(|| ApiError::bad_argument("an invitation is named by its id, 16 hexadecimal digits", HINT))?;
+    match shared.node.admission().revoke(id) {
+        Err(KeyError::Keyring(KeyringError::Spent)) => {
+            let message = format!("this node has no open invitation {text}");
+            return Err(ApiError::new(StatusCode::NOT_FOUND, "not_found", message, HINT));
+        }
+        revoked => revoked?,
+    }
+    list_invitations(&shared).await
+}
+
+async fn list_invitations(shared: &Shared) -> Result<Response, ApiError> {
+    let cannot_revoke = shared.node.peers_that_cannot_revoke().await?;
+    Ok(json_view(InvitationList { invitations: shared.node.admission().invitations(), cannot_revoke }))
+}
+
+async fn invite(shared: &Shared, body: Body) -> Result<Response, ApiError> {
     let InviteRequest { expires_s, uses } = read(body, r#"{"expires_s":86400,"uses":1}"#).await?;
     let expires = Duration::from_secs(expires_s);
     if expires.is_zero() || expires > INVITE_MAX || uses == 0 || uses > USES_MAX {
@@ -96,7 +130,7 @@ impl From<KeyError> for ApiError {
                 }
                 KeyringError::Known(_) => (StatusCode::CONFLICT, "conflict", "there is nothing to do"),
                 KeyringError::TooManyInvites | KeyringError::Spent => {
-                    (StatusCode::CONFLICT, "conflict", "wait until some have expired")
+                    (StatusCode::CONFLICT, "conflict", "revoke some: see `banyan invite list`")
                 }
             },
             KeyError::File(_) => (

@@ -52,6 +52,7 @@
 //! | `GET` or `POST /v1/keys` | lists the fingerprints of the mesh keys; adds a key: `{"key":…}` |
 //! | `POST /v1/keys/{fingerprint}/use`, `DELETE /v1/keys/{fingerprint}` | switches to a key; removes a key |
 //! | `POST /v1/invitations` | an invitation: `{"expires_s":…,"uses":…}` |
+//! | `GET` or `DELETE /v1/invitations`, `DELETE /v1/invitations/{id}` | lists the open invitations; revokes all, or one |
 //!
 //! Responses, including errors, have the form `{"schema":"banyan.<thing>/v1","data":…}`. The exceptions are the page, the
 //! metrics and streams.

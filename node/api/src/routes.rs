@@ -272,9 +272,16 @@ pub(crate) const ROUTES: &[Route] = &[
     get("/v1/keys", "Which mesh keys are accepted", View("banyan.keys/v1")),
     post("/v1/keys", "Accepts one more key", View("banyan.keys/v1")).body(Json(schema_of::<InstallRequest>)),
     post("/v1/keys/{fingerprint}/use", "Uses an accepted key", View("banyan.keys/v1")),
-    delete("/v1/keys/{fingerprint}", "No longer accepts a key", View("banyan.keys/v1")),
+    delete(
+        "/v1/keys/{fingerprint}",
+        "No longer accepts a key, and ends the connections and invitations that depend on it",
+        View("banyan.keys/v1"),
+    ),
     post("/v1/invitations", "Invites other nodes into the mesh", View("banyan.invitation/v1"))
         .body(Json(schema_of::<InviteRequest>)),
+    get("/v1/invitations", "Which invitations of this node can still be used", View("banyan.invitations/v1")),
+    delete("/v1/invitations", "Revokes all invitations of this node", View("banyan.invitations/v1")),
+    delete("/v1/invitations/{id}", "Revokes an invitation", View("banyan.invitations/v1")),
     post("/v1/open", "Opens the page of the library to a browser of this machine's user", View("banyan.opened/v1"))
         .body(Json(schema_of::<OpenRequest>)),
     post(

@@ -7,7 +7,10 @@ use std::{
 
 use crate::relay::{Start, Track, epochs::Line, track::ReaderId};
 pub use crate::{
-    admission::handshake::hinting_nonce,
+    admission::{
+        handshake::hinting_nonce,
+        invite::{invite_id_text, parse_invite_id},
+    },
     batch::COPY_BELOW_BYTES,
     lag::{
         Gauge,

@@ -173,8 +173,8 @@ pub enum JoinError {
         /// The failure of the last address that was tried.
         reason: String,
     },
-    /// The inviting node answers, but the invitation is used up, has expired, or is unknown there.
-    #[error("the invitation is used up, or has expired")]
+    /// The inviting node answers, but the invitation is used up, has expired, was revoked, or is unknown there.
+    #[error("the invitation is used up, or has expired, or was ended by a revocation or a change of the mesh key")]
     Refused,
     /// The received key cannot be stored.
     #[error(transparent)]

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use banyan_proto::unstable::{invite_id_text, parse_invite_id};
 use banyan_runtime::{handle::admission::INVITE_MAX, types::JoinError};
 use banyan_system::{random, text};
 use banyan_transport::keys;
@@ -15,15 +16,19 @@ use hyper::Method;
 use super::{
     args::Show,
     exit::{Exit, Failure, Outcome},
-    render::style::{Paint, Style},
+    render::{
+        self,
+        style::{Paint, Style},
+    },
     show::{client, items, print, print_view},
     watch::{Read, read},
 };
 use crate::{
-    admission::{Fingerprint, Keyring, MeshKey, Token},
+    admission::{Fingerprint, InviteId, Keyring, MeshKey, Token},
     views::{
         View,
-        keys::{InstallRequest, InviteRequest, InviteView, KeysView},
+        keys::{InstallRequest, InvitationList, InviteRequest, InviteView, KeysReport, KeysView},
+        peers::PeerName,
     },
 };
 
@@ -52,9 +57,9 @@ enum Action {
         #[command(flatten)]
         show: Show,
     },
-    /// Use an accepted key from now on
+    /// Use an accepted key from now on; this ends the node's invitations
     Use(Named),
-    /// No longer accept a key
+    /// No longer accept a key: disconnect the nodes that have no other, and end this node's invitations
     Remove(Named),
 }
 
@@ -68,7 +73,7 @@ struct Named {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = INVITE_EXAMPLES)]
+#[command(after_help = INVITE_EXAMPLES, args_conflicts_with_subcommands = true)]
 pub(crate) struct Invite {
     /// How long the invitation is valid: 30m, 24h, 7d
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_time)]
@@ -78,6 +83,25 @@ pub(crate) struct Invite {
     uses: u32,
     #[command(flatten)]
     show: Show,
+    #[command(subcommand)]
+    action: Option<InviteAction>,
+}
+
+#[derive(Debug, Subcommand)]
+enum InviteAction {
+    /// Show the invitations of this node that can still be used
+    List(Show),
+    /// End an invitation of this node; machines that have joined with it stay
+    Revoke {
+        /// Its id, as `banyan invite list` shows it, or its token
+        #[arg(value_name = "ID|TOKEN", value_parser = parse_invitation, required_unless_present = "all")]
+        id: Option<InviteId>,
+        /// End all invitations of this node
+        #[arg(long, conflicts_with = "id")]
+        all: bool,
+        #[command(flatten)]
+        show: Show,
+    },
 }
 
 /// Carries out `banyan key`.
@@ -85,32 +109,50 @@ pub(crate) async fn key(Key { action }: Key) -> Outcome {
     match action {
         Action::New { file } => generate_key(file.as_deref()),
         Action::List(how) => {
-            read(&how, "/v1/keys", table, |keys| items(KeysView::SCHEMA, std::slice::from_ref(keys))).await
+            read(&how, "/v1/keys", report, |keys| items(KeysView::SCHEMA, std::slice::from_ref(keys))).await
         }
         Action::Install { file, show } => {
             let key = read_key(&file)?;
             let request = InstallRequest { key: key.to_text() };
-            let keys: KeysView = client(&show)?.send(Method::POST, "/v1/keys", Some(&request)).await?;
-            print_view(show.format, keys, table)
+            let keys: KeysReport = client(&show)?.send(Method::POST, "/v1/keys", Some(&request)).await?;
+            print_view(show.format, keys, report)
         }
         Action::Use(Named { key, show }) => {
             let path = format!("/v1/keys/{key}/use");
-            let keys: KeysView = client(&show)?.send(Method::POST, &path, None::<&()>).await?;
-            print_view(show.format, keys, table)
+            let keys: KeysReport = client(&show)?.send(Method::POST, &path, None::<&()>).await?;
+            print_view(show.format, keys, report)
         }
         Action::Remove(Named { key, show }) => {
             let path = format!("/v1/keys/{key}");
-            let keys: KeysView = client(&show)?.send(Method::DELETE, &path, None::<&()>).await?;
-            print_view(show.format, keys, table)
+            let keys: KeysReport = client(&show)?.send(Method::DELETE, &path, None::<&()>).await?;
+            print_view(show.format, keys, report)
         }
     }
 }
 
 /// Carries out `banyan invite`.
-pub(crate) async fn invite(Invite { expires, uses, show }: Invite) -> Outcome {
-    let request = InviteRequest { expires_s: expires.as_secs(), uses };
-    let invitation: InviteView = client(&show)?.send(Method::POST, "/v1/invitations", Some(&request)).await?;
-    print_view(show.format, invitation, |_, invitation| format!("{}\n", invitation.token))
+pub(crate) async fn invite(Invite { expires, uses, show, action }: Invite) -> Outcome {
+    const PATH: &str = "/v1/invitations";
+    let (method, path, show) = match action {
+        None => {
+            let request = InviteRequest { expires_s: expires.as_secs(), uses };
+            let invitation: InviteView = client(&show)?.send(Method::POST, PATH, Some(&request)).await?;
+            return print_view(show.format, invitation, |_, invitation| format!("{}\n", invitation.token));
+        }
+        Some(InviteAction::List(show)) => (Method::GET, PATH.to_owned(), show),
+        Some(InviteAction::Revoke { id: None, show, .. }) => (Method::DELETE, PATH.to_owned(), show),
+        Some(InviteAction::Revoke { id: Some(id), show, .. }) => {
+            (Method::DELETE, format!("{PATH}/{}", invite_id_text(id)), show)
+        }
+    };
+    let list: InvitationList = client(&show)?.send(method, &path, None::<&()>).await.map_err(|mut failure| {
+        if matches!(&*failure.view.code, "unknown_route" | "method_not_allowed") {
+            failure.view.message = "the running node is too old to list or revoke invitations".to_owned();
+            failure.view.hint = Some("restart it with this version".to_owned());
+        }
+        failure
+    })?;
+    print_view(show.format, list, invitations)
 }
 
 /// Redeems an invitation before the node starts.
@@ -186,6 +228,49 @@ fn table(style: Style, keys: &KeysView) -> String {
     text
 }
 
+/// The keys, and the nodes at which removing one would not end its access.
+fn report(style: Style, report: &KeysReport) -> String {
+    let text = table(style, &report.view);
+    match &report.cannot_revoke {
+        _ if report.view.keys.is_empty() => text,
+        Some(older) => text + &older_nodes(style, older),
+        None => text + &format!("this node is too old to enforce a revocation\n  {OLDER_REMEDY}\n"),
+    }
+}
+
+fn invitations(style: Style, list: &InvitationList) -> String {
+    let mut text = match list.invitations.is_empty() {
+        true => "this node has no open invitation\n".to_owned(),
+        false => style.line(&[(Paint::Bold, format!("{:16}  USES LEFT  EXPIRES IN", "ID"))]) + "\n",
+    };
+    for invitation in &list.invitations {
+        let line = format!("{}  {:<9}  {}", invitation.id, invitation.uses, render::seconds(invitation.expires_s));
+        text += &(style.line(&[(Paint::Plain, line)]) + "\n");
+    }
+    text + &older_nodes(style, &list.cannot_revoke)
+}
+
+/// Names all of the `older` nodes, since each must be restarted.
+fn older_nodes(style: Style, older: &[PeerName]) -> String {
+    if older.is_empty() {
+        return String::new();
+    }
+    let line = format!("too old to enforce a revocation: {}", names(older));
+    format!("{}\n  {OLDER_REMEDY}\n", style.line(&[(Paint::Bold, line)]))
+}
+
+/// The labels or ids of `peers`, sorted.
+pub(crate) fn names(peers: &[PeerName]) -> String {
+    let mut names: Vec<&str> = peers.iter().map(|peer| peer.label.as_deref().unwrap_or(&peer.peer_id)).collect();
+    names.sort_unstable();
+    names.join(", ")
+}
+
+fn parse_invitation(text: &str) -> Result<InviteId, String> {
+    let id = parse_invite_id(text).or_else(|| text.parse::<Token>().ok().map(|token| token.id));
+    id.ok_or_else(|| "give an id of 16 hexadecimal digits, or a whole token".to_owned())
+}
+
 fn parse_fingerprint(text: &str) -> Result<Fingerprint, String> {
     text.parse().map_err(|()| "a fingerprint has eight hexadecimal digits".to_owned())
 }
@@ -199,6 +284,10 @@ fn parse_time(text: &str) -> Result<Duration, String> {
     good.then_some(whole).ok_or_else(|| "an invitation is good for 1 s to 365 days".to_owned())
 }
 
+/// How to end the connections and invitations of a node that is too old to do so.
+pub(crate) const OLDER_REMEDY: &str =
+    "after removing a key there, stop the node, delete the file invites from its data directory, and start it again";
+
 const KEY_EXAMPLES: &str = "EXAMPLES:
   banyan key new ~/mesh.key                       make a key; copy the file to every machine
   banyan run --key-file ~/mesh.key                admit only who has it
@@ -207,14 +296,18 @@ const KEY_EXAMPLES: &str = "EXAMPLES:
 CHANGE A KEY, WITHOUT A BREAK, ON EVERY MACHINE IN TURN:
   banyan key install new.key                      first everywhere,
   banyan key use FINGERPRINT                      then this everywhere,
-  banyan key remove FINGERPRINT                   then this, of the old one";
+  banyan key remove FINGERPRINT                   then this, of the old one
+
+A machine that did not get the new key is disconnected in the last round.";
 
 const INVITE_EXAMPLES: &str = "EXAMPLES:
   banyan invite                                   a token for one node, good for a day
   banyan invite --uses 20 --expires 7d
   banyan run --join TOKEN                         on the machine that is invited
+  banyan invite list                              this node's open invitations
+  banyan invite revoke ID                         end one; --all ends all
 
-The token is a secret: who has it can join.";
+The token is a secret: who has it can join. Changing the mesh key ends all invitations.";
 
 #[cfg(test)]
 mod tests {
@@ -247,5 +340,22 @@ mod tests {
         assert_eq!(table(Style::PLAIN, &keys), text);
         keys.keys.clear();
         assert!(table(Style::PLAIN, &keys).starts_with("mesh lab is open"));
+    }
+
+    #[test]
+    fn the_nodes_that_cannot_enforce_a_revocation_are_named() {
+        let old_answer =
+            r#"{"mesh":"lab","keys":[{"key":"0badcafe","in_use":true}],"invitations":0,"refused":0,"ignored":0}"#;
+        let mut keys: KeysReport = serde_json::from_str(old_answer).expect("it is read");
+        assert!(report(Style::PLAIN, &keys).contains("this node is too old"));
+        keys.cannot_revoke = Some(Vec::new());
+        assert_eq!(report(Style::PLAIN, &keys), table(Style::PLAIN, &keys.view));
+        let name = |label: Option<&str>| PeerName { peer_id: "12D3".to_owned(), label: label.map(str::to_owned) };
+        let older = vec![name(Some("attic")), name(None)];
+        keys.cannot_revoke = Some(older.clone());
+        let list = InvitationList { invitations: Vec::new(), cannot_revoke: older };
+        for text in [report(Style::PLAIN, &keys), invitations(Style::PLAIN, &list)] {
+            assert!(text.contains("too old to enforce a revocation: 12D3, attic\n"), "{text}");
+        }
     }
 }

@@ -122,6 +122,8 @@ const COMMANDS: &[(&str, Case)] = &[
     ("banyan-key-use", Not("keys of real meshes are tested elsewhere")),
     ("banyan-key-remove", Not("keys of real meshes are tested elsewhere")),
     ("banyan-invite", Not("it needs a mesh key; tested elsewhere")),
+    ("banyan-invite-list", Shows(&["invite", "list"], "banyan.invitations/v1", "banyan.invitations/v1")),
+    ("banyan-invite-revoke", Shows(&["invite", "revoke", "--all"], "banyan.invitations/v1", "banyan.invitations/v1")),
     ("banyan-config", Not("it has commands of its own")),
     ("banyan-config-show", Shows(&["config", "show"], "banyan.config/v1", "banyan.setting/v1")),
     ("banyan-config-check", Not("it asks no node; see below")),

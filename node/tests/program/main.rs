@@ -34,6 +34,7 @@ mod page;
 mod permanent;
 mod power_cut;
 mod recorders;
+mod revocation;
 mod rtmp;
 mod send;
 mod send_arguments;

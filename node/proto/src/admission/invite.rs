@@ -17,6 +17,21 @@ const ADDRESSES_MAX: usize = 8;
 /// The id of an invitation. Never zero.
 pub type InviteId = [u8; 8];
 
+/// The text by which commands name an invitation: 16 hexadecimal digits. It is no secret.
+#[must_use]
+pub fn invite_id_text(id: InviteId) -> String {
+    format!("{:016x}", u64::from_be_bytes(id))
+}
+
+/// Parses an [`invite_id_text`].
+#[must_use]
+pub fn parse_invite_id(text: &str) -> Option<InviteId> {
+    if text.len() != 16 || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return None;
+    }
+    u64::from_str_radix(text, 16).ok().map(u64::to_be_bytes)
+}
+
 /// The inviting node's record of an invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invite {

@@ -158,6 +158,43 @@ impl Keyring {
         self.keys.iter().position(|known| known.fingerprint() == key).ok_or(KeyringError::Unknown(key))
     }
 
+    /// The fingerprints of the keys, that of the key in use first.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fingerprints(&self) -> Vec<Fingerprint> {
+        self.keys.iter().map(MeshKey::fingerprint).collect()
+    }
+
+    /// Whether this keyring admits every node that one with the keys `before` has admitted. Without a key that was anybody.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn accepts_all(&self, before: &[Fingerprint]) -> bool {
+        before.is_empty() == self.keys.is_empty() && before.iter().all(|key| self.position(*key).is_ok())
+    }
+
+    /// Whether an invitation from the time of the keys `before` still holds: none of them was removed, and the same is in use.
+    /// It would otherwise hand the new key to a machine that the change is to shut out.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn honours_invites_from(&self, before: &[Fingerprint]) -> bool {
+        self.accepts_all(before) && self.keys.first().map(MeshKey::fingerprint).as_ref() == before.first()
+    }
+
+    /// Drops the invitations of `before`, an earlier state of this keyring, if the keys have changed so that they
+    /// [no longer hold](Self::honours_invites_from).
+    #[doc(hidden)]
+    pub fn end_invites_of(&mut self, before: &Self) {
+        if !self.honours_invites_from(&before.fingerprints()) {
+            self.revoke(|id| before.invites.contains_key(id));
+        }
+    }
+
+    /// Drops the invitations whose ids are selected.
+    #[doc(hidden)]
+    pub fn revoke(&mut self, is_selected: impl Fn(&InviteId) -> bool) {
+        self.invites.retain(|id, _| !is_selected(id));
+    }
+
     /// The invitations, by id.
     #[must_use]
     pub const fn invites(&self) -> &BTreeMap<InviteId, Invite> {

@@ -16,10 +16,13 @@
 //! keys that matches a hint, or else the key that it *uses*. The dialer responds with a proof for the same key, if it
 //! *accepts* that key. So two nodes that accept a common key admit each other, and keys can be rotated without an outage:
 //! accept the new key everywhere, then use it everywhere, then remove the old one.
+//!
+//! Removing a key ends what it has granted. The node repeats hello and answer on each open connection, and closes those on
+//! which no remaining key is proved. Its invitations end then, and already when another key comes into use.
 
 mod gate;
 pub(crate) mod handshake;
-mod invite;
+pub(crate) mod invite;
 mod key;
 mod keyring;
 mod masked;

@@ -41,6 +41,8 @@ impl Mesh {
             let extension = self.uplink.describe(self.budget.extension().with_site(self.sites.own()));
             let extension =
                 extension.with_topics(&self.topics).with_history().with_long_paths().with_version(self.version);
+            // Admission is the driver's work. The one that has it, the real node, is the one that tells its version.
+            let extension = extension.with_revocation(self.version.is_some());
             self.gossip.update_extended(now, body, extension, self.budget.may_delay_row_updates());
         }
         if let Some(feeders) = self.trees.take_changed_parents() {

@@ -3,9 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::View;
+use super::{View, peers::PeerName};
 
-/// `GET /v1/keys`, and the response to every request that changes the keys.
+/// The keys of a node, and the counts of its invitations and refusals.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KeysView {
     /// The mesh.
@@ -24,6 +24,50 @@ pub struct KeysView {
 
 impl View for KeysView {
     const SCHEMA: &'static str = "banyan.keys/v1";
+}
+
+/// `GET /v1/keys`, and the response to every request that changes the keys.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "KeysView")]
+pub struct KeysReport {
+    /// The keys.
+    #[serde(flatten)]
+    pub view: KeysView,
+    /// The live peers of older versions, which keep their connections and invitations when a key is removed there. Missing if
+    /// this node is of such a version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cannot_revoke: Option<Vec<PeerName>>,
+}
+
+impl View for KeysReport {
+    const SCHEMA: &'static str = KeysView::SCHEMA;
+}
+
+/// `GET /v1/invitations`, and the response to a request that revokes invitations.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct InvitationList {
+    /// The invitations that this node has issued and that can still be used. The one that expires first comes first.
+    pub invitations: Vec<OpenInvitation>,
+    /// The live peers of older versions, which can neither list nor revoke their invitations.
+    pub cannot_revoke: Vec<PeerName>,
+}
+
+impl View for InvitationList {
+    const SCHEMA: &'static str = "banyan.invitations/v1";
+}
+
+/// An invitation that can still be used.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct OpenInvitation {
+    /// The invitation's id: 16 hexadecimal digits. It is no secret.
+    pub id: String,
+    /// The time until the invitation expires, in seconds.
+    pub expires_s: u64,
+    /// The number of nodes that the invitation still admits.
+    pub uses: u32,
 }
 
 /// One key.

@@ -12,6 +12,7 @@ use banyan_gossip::{
     row::{TAG_KEY_BYTES_MAX, TAG_VALUE_BYTES_MAX, TAGS_MAX},
     table::Status,
 };
+use banyan_proto::{mesh::inspect, views::peers::PeerName};
 use banyan_transport::host::Multiaddr;
 use banyan_tree::Rules;
 use tokio::sync::oneshot;
@@ -44,6 +45,8 @@ pub(crate) enum ControlRequest {
     Bootstraps(Vec<Multiaddr>, oneshot::Sender<()>),
     /// List the nodes of the mesh and their addresses.
     Members(oneshot::Sender<Members>),
+    /// List the live peers that are too old to enforce the removal of a mesh key.
+    CannotRevoke(oneshot::Sender<Vec<PeerName>>),
 }
 
 /// The mesh as this node knows it: itself, and the members that have not left.
@@ -101,6 +104,12 @@ impl Core {
                 let held = rows().filter(|row| !self.successors.has_replaced(&row.peer));
                 let addresses = held.flat_map(|row| row.addresses.clone()).chain(self.status().addresses).collect();
                 let _ = reply.send(Members { peers, addresses });
+            }
+            ControlRequest::CannotRevoke(reply) => {
+                let table = self.mesh.table();
+                let enforces = |peer: &PeerId| table.extension(peer).is_some_and(|it| it.enforces_revocation());
+                let older = table.iter_live().filter(|row| row.peer != self.mesh.me() && !enforces(&row.peer));
+                let _ = reply.send(older.map(|row| inspect::name(&self.mesh, &row.peer)).collect());
             }
             ControlRequest::Bootstraps(addresses, reply) => {
                 self.dials.retain(|_, purpose| !matches!(purpose, DialFor::Bootstrap(_)));

@@ -4,13 +4,23 @@ use std::time::Duration;
 
 use banyan_gossip::{MeshName, PeerId};
 use banyan_proto::{
-    admission::{Fingerprint, Invite, MeshKey, Token},
-    views::keys::{KeyView, KeysView},
+    admission::{Fingerprint, Invite, InviteId, KeyringError, MeshKey, Token},
+    unstable::invite_id_text,
+    views::{
+        keys::{KeyView, KeysView, OpenInvitation},
+        peers::PeerName,
+    },
 };
 use banyan_system::{now_ms, random};
 use banyan_transport::{
     host::{Door, Stranger},
     keys::KeyError,
+};
+
+use super::node::Node;
+use crate::{
+    core::{ControlRequest, Request},
+    types::NodeError,
 };
 
 /// Maximum lifetime of an invitation.
@@ -44,7 +54,8 @@ impl Admission {
         }
     }
 
-    /// Adds `key` to the accepted keys. In an open mesh it also becomes the active key, and nodes without it are refused.
+    /// Adds `key` to the accepted keys. In an open mesh it also becomes the active key, which ends all access
+    /// without it, as [`Admission::remove`] does.
     ///
     /// # Errors
     /// See [`KeyError`].
@@ -52,7 +63,7 @@ impl Admission {
         self.door.change(|keyring| keyring.install(key))
     }
 
-    /// Makes the accepted key with this fingerprint the active key.
+    /// Makes the accepted key with this fingerprint the active key. If another was active, this node's invitations end.
     ///
     /// # Errors
     /// See [`KeyError`].
@@ -60,7 +71,8 @@ impl Admission {
         self.door.change(|keyring| keyring.select(key))
     }
 
-    /// Removes `key` from the accepted keys. Connections that were admitted with it stay open.
+    /// Removes `key` from the accepted keys. This node's invitations end, and every connection that does not prove one of
+    /// the remaining keys within 5 s is closed.
     ///
     /// # Errors
     /// See [`KeyError`].
@@ -89,6 +101,58 @@ impl Admission {
         let id = *id.first_chunk().expect("32 bytes hold 8");
         self.door.change(|keyring| keyring.invite(id, Invite { secret, expires_ms, uses }, now_ms()))?;
         Ok(Token::new(self.mesh.clone(), me, addresses, id, secret))
+    }
+
+    /// The invitations that can still be used, sorted by their expiry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn invitations(&self) -> Vec<OpenInvitation> {
+        let (now_ms, keyring) = (now_ms(), self.door.keyring());
+        let mut open = Vec::new();
+        for id in keyring.invites().keys() {
+            if let Some(invite) = keyring.invited(*id, now_ms) {
+                let expires_s = (invite.expires_ms - now_ms).div_ceil(1000);
+                open.push(OpenInvitation { id: invite_id_text(*id), expires_s, uses: invite.uses });
+            }
+        }
+        open.sort_by_key(|invitation| invitation.expires_s);
+        open
+    }
+
+    /// Revokes one invitation. Nodes that have joined with it stay members.
+    ///
+    /// # Errors
+    /// [`KeyringError::Spent`] if this node has no such invitation that can still be used. See also [`KeyError`].
+    #[doc(hidden)]
+    pub fn revoke(&self, id: InviteId) -> Result<(), KeyError> {
+        self.door.change(|keyring| {
+            keyring.invited(id, now_ms()).ok_or(KeyringError::Spent)?;
+            keyring.revoke(|known| *known == id);
+            Ok::<_, KeyringError>(())
+        })
+    }
+
+    /// Revokes all invitations of this node.
+    ///
+    /// # Errors
+    /// See [`KeyError`].
+    #[doc(hidden)]
+    pub fn revoke_all(&self) -> Result<(), KeyError> {
+        self.door.change(|keyring| {
+            keyring.revoke(|_| true);
+            Ok::<_, KeyringError>(())
+        })
+    }
+}
+
+impl Node {
+    /// The live peers of older versions, which keep their connections and invitations when a key is removed there.
+    ///
+    /// # Errors
+    /// [`NodeError::Shutdown`].
+    #[doc(hidden)]
+    pub async fn peers_that_cannot_revoke(&self) -> Result<Vec<PeerName>, NodeError> {
+        self.ask(|reply| Request::Control(ControlRequest::CannotRevoke(reply))).await
     }
 }
 

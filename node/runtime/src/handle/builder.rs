@@ -508,13 +508,15 @@ impl Builder {
             invites: in_data_dir(&|dir| dir.join("invites")),
             read_only_keys: None,
         };
-        if self.keys.is_some() {
-            store.keys = None;
-        }
-        let mut keyring = store.load(self.key_file.is_none())?;
-        for key in self.keys.iter().flat_map(Keyring::keys) {
-            keyring.install(key.clone()).expect("they are the only keys, and were in a keyring");
-        }
+        let keyring = match &self.keys {
+            Some(given) => {
+                store.keys = None;
+                let mut keyring = Keyring::new(given.keys().to_vec()).expect("they were in a keyring");
+                store.load_invites(&mut keyring)?;
+                keyring
+            }
+            None => store.load(self.key_file.is_none())?,
+        };
         Ok(Door::new(keyring, store.writable()))
     }
 

@@ -18,7 +18,7 @@ use crate::{
     cli::{
         args::Secret,
         config::{self, Flags, Loaded},
-        log,
+        key, log,
     },
     mesh::CAPACITY_CEILING,
     views::control::{Config, Setting},
@@ -59,7 +59,7 @@ impl Secrets {
 impl Reload {
     /// Reads the file again and applies the settings that can change. An invalid file changes nothing.
     pub(super) async fn reload(&self) {
-        let mut keys_changed = self.reload_keys();
+        let mut keys_changed = self.reload_keys().await;
         if let Some(tokens) = &self.tokens {
             keys_changed |= tokens.reload().await;
         }
@@ -102,7 +102,7 @@ impl Reload {
     }
 
     /// Reloads the key file, and returns whether the keys have changed.
-    fn reload_keys(&self) -> bool {
+    async fn reload_keys(&self) -> bool {
         let admission = self.node.admission();
         let reloaded = admission.reload().inspect_err(|error| tracing::error!(%error, "the keys stay as they are"));
         let error = reloaded.is_err().then_some("cannot use the key file that was reloaded: the log says why");
@@ -111,6 +111,11 @@ impl Reload {
         if changed {
             let keys: Vec<String> = admission.view().keys.into_iter().map(|key| key.key).collect();
             tracing::info!(accepted = keys.join(" "), "the key file has changed; its first key is used");
+            let older = self.node.peers_that_cannot_revoke().await.unwrap_or_default();
+            if !older.is_empty() {
+                let (nodes, hint) = (key::names(&older), key::OLDER_REMEDY);
+                tracing::warn!(nodes, hint, "some nodes are too old to enforce a revocation");
+            }
         }
         changed
     }

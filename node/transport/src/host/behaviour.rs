@@ -25,6 +25,7 @@ use super::{
     HostConfig, discovery,
     handler::{Event, Handler, Protocols, Reply, Role},
     ids::Libp2pId,
+    revocation,
 };
 
 /// The combined behaviour of the swarm.
@@ -55,6 +56,7 @@ impl Behaviour {
             library: protocol(config, "library/1"),
             topics: protocol(config, "topics/1"),
             circuit: protocol(config, "circuit/1"),
+            admission: protocol(config, revocation::PROTOCOL),
         };
         let identify = identify::Config::new(identify_version(config), identity.public())
             .with_agent_version(concat!("banyan/", env!("CARGO_PKG_VERSION")).into())

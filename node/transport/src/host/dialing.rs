@@ -45,7 +45,7 @@ impl Driver {
         }
     }
 
-    fn resolve(&mut self, id: DialId, addresses: Vec<Multiaddr>) {
+    pub(super) fn resolve(&mut self, id: DialId, addresses: Vec<Multiaddr>) {
         self.lookups.spawn(async move {
             let (resolved, reason) = resolve::resolve(addresses).await;
             (id, resolved, reason)
@@ -143,6 +143,7 @@ impl Driver {
                 self.outbox.push_back(HostEvent::DialFailed { dial, peer, addresses, reason });
             }
             Purpose::Move(successor) => logging::debug!(peer = %successor.peer, "a better way does not work: {reason}"),
+            Purpose::Recheck(peer) => logging::debug!(%peer, "an older node has not proved a current key: {reason}"),
             Purpose::Identify(reply) => drop(reply.send(Err(reason))),
             Purpose::Data { peer, carrier } => {
                 let link = self.link_of(&peer);

@@ -25,9 +25,10 @@ use banyan_proto::{
 use banyan_system::{lock, logging, now_ms, random};
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use libp2p::core::muxing::{StreamMuxerBox, StreamMuxerExt};
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 
 use super::{
+    Stream,
     strangers::{Stranger, Strangers},
     transport::Refused,
 };
@@ -36,7 +37,9 @@ use crate::keys::{KeyError, KeyStore};
 /// How long a dialer waits for the listener to read its refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A host's keys, invitations and rate limit. Clones share them, and changes apply to later connections.
+/// A host's keys, invitations and rate limit. Clones share them.
+///
+/// After a key is removed, the host closes every connection that does not prove one of the remaining keys within 5 s.
 #[derive(Debug, Clone, Default)]
 pub struct Door(Arc<Shared>);
 
@@ -46,6 +49,8 @@ struct Shared {
     store: KeyStore,
     /// The keys in the key file when it was last read or written.
     keys_on_disk: Mutex<Vec<MeshKey>>,
+    /// Notified when a key is no longer accepted.
+    removals: watch::Sender<()>,
     gate: Mutex<Gate>,
     strangers: Mutex<Strangers>,
     refused: AtomicU64,
@@ -75,7 +80,8 @@ impl Door {
         self.0.store.keys.as_deref()
     }
 
-    /// Changes the keys or invitations. They are saved before they take effect.
+    /// Changes the keys or invitations. They are saved before they take effect. Removing a key, or using another one, ends
+    /// the earlier invitations.
     ///
     /// # Errors
     /// The error of `change`, or [`KeyError::File`]. Nothing has changed then.
@@ -86,12 +92,26 @@ impl Door {
         let mut keyring = self.keyring();
         let mut changed = keyring.clone();
         change(&mut changed)?;
+        changed.end_invites_of(&keyring);
         self.0.store.save(&changed)?;
         if self.kept_in().is_some() {
             *lock(&self.0.keys_on_disk) = changed.keys().to_vec();
         }
-        *keyring = changed;
+        self.replace(&mut keyring, changed);
         Ok(())
+    }
+
+    /// Puts `changed` into effect, and tells the hosts if their connections must prove a key again.
+    fn replace(&self, keyring: &mut Keyring, changed: Keyring) {
+        let before = std::mem::replace(keyring, changed);
+        if !keyring.accepts_all(&before.fingerprints()) {
+            self.0.removals.send_replace(());
+        }
+    }
+
+    /// Changes whenever a key is no longer accepted.
+    pub(super) fn removals(&self) -> watch::Receiver<()> {
+        self.0.removals.subscribe()
     }
 
     /// Reloads the key file if it was changed externally. Returns whether the keys have changed. If the file is missing,
@@ -106,7 +126,12 @@ impl Door {
         for (id, invite) in keyring.invites() {
             read.invite(*id, *invite, 0)?;
         }
-        *keyring = read;
+        read.end_invites_of(&keyring);
+        // A full disk must not keep a removed key valid.
+        if !keyring.invites().is_empty() {
+            self.0.store.save_invites_or_warn(&read);
+        }
+        self.replace(&mut keyring, read);
         Ok(true)
     }
 
@@ -181,6 +206,26 @@ impl Door {
         Err(error)
     }
 
+    /// Asks the peer of an open connection for a proof. Returns its answer, with the state that verifies it.
+    pub(super) async fn request_proof(
+        &self,
+        stream: &mut Stream,
+        binding: Binding,
+    ) -> io::Result<(Dialing, [u8; ANSWER_BYTES])> {
+        let (dialing, hello) = Dialing::new(binding, hinting_nonce(random()?, &self.keyring()), None);
+        Ok((dialing, exchange_hello(stream, &hello).await?))
+    }
+
+    /// Answers a [`Door::request_proof`].
+    pub(super) async fn prove_key(&self, stream: &mut Stream, binding: Binding) -> io::Result<()> {
+        let mut hello = [0; HELLO_BYTES];
+        stream.read_exact(&mut hello).await?;
+        let heard = Listening::heard(binding, &hello, random()?, &self.keyring(), now_ms());
+        let (_, answer) = heard.map_err(io::Error::other)?;
+        stream.write_all(&answer).await?;
+        stream.close().await
+    }
+
     /// Counts the refusal of `peer`, closes its connection, and returns the error for the transport.
     async fn refuse(&self, muxer: &mut StreamMuxerBox, peer: PeerId, was_dialled: bool) -> io::Error {
         lock(&self.0.strangers).refused(Instant::now(), peer, was_dialled);
@@ -226,12 +271,17 @@ impl Door {
             let admitted = listening.proved(&proof, &self.keyring(), now_ms()).map_err(io::Error::other)?;
             *is_keyless = false;
             if let Admitted::Invited(id) = admitted {
-                self.change(|keyring| keyring.redeem(id, now_ms())).map_err(|error| {
+                // The key is read under the same lock: one that comes into use a moment later is not for this invitation.
+                let mut granted = [0; GRANT_BYTES];
+                let redeemed = self.change(|keyring| {
+                    granted = grant(keyring);
+                    keyring.redeem(id, now_ms())
+                });
+                redeemed.map_err(|error| {
                     logging::warn!("an invited node was turned away: {error}");
                     io::Error::other(NotAdmitted)
                 })?;
-                let grant = grant(&self.keyring());
-                stream.write_all(&grant).await?;
+                stream.write_all(&granted).await?;
                 stream.close().await?;
                 // The invited node closes the connection once it has the key, and then reconnects with that key.
                 let _ = stream.read(&mut [0]).await;

@@ -34,6 +34,8 @@ pub(super) enum Bulk {
     Topics,
     /// A connection between two nodes that a third forwards.
     Circuit,
+    /// The proof of a current mesh key, after a key was removed.
+    Admission,
 }
 
 impl Bulk {
@@ -43,8 +45,8 @@ impl Bulk {
         match self {
             Self::Data | Self::Streams => 0,
             Self::Library => 1,
-            // No connection is dialled for this index: these streams use the link's connection.
-            Self::Topics | Self::Circuit => 2,
+            // No connection is dialled for this index: these streams use the link's connection, or the one that is checked.
+            Self::Topics | Self::Circuit | Self::Admission => 2,
         }
     }
 
@@ -86,6 +88,7 @@ pub(super) struct Protocols {
     pub(super) library: StreamProtocol,
     pub(super) topics: StreamProtocol,
     pub(super) circuit: StreamProtocol,
+    pub(super) admission: StreamProtocol,
 }
 
 /// An event from a handler.
@@ -235,6 +238,7 @@ impl ConnectionHandler for Handler {
                 Bulk::Library => self.protocols.library.clone(),
                 Bulk::Topics => self.protocols.topics.clone(),
                 Bulk::Circuit => self.protocols.circuit.clone(),
+                Bulk::Admission => self.protocols.admission.clone(),
             };
             self.request(protocol, Request::Data { reply, slot });
         } else {
@@ -276,10 +280,11 @@ pub(super) enum Kind {
 
 impl UpgradeInfo for Protocols {
     type Info = StreamProtocol;
-    type InfoIter = [StreamProtocol; 6];
+    type InfoIter = [StreamProtocol; 7];
 
     fn protocol_info(&self) -> Self::InfoIter {
-        [&self.control, &self.data, &self.streams, &self.library, &self.topics, &self.circuit].map(Clone::clone)
+        [&self.control, &self.data, &self.streams, &self.library, &self.topics, &self.circuit, &self.admission]
+            .map(Clone::clone)
     }
 }
 
@@ -299,6 +304,8 @@ impl InboundUpgrade<libp2p::Stream> for Protocols {
             Kind::Bulk(Bulk::Topics)
         } else if protocol == self.circuit {
             Kind::Bulk(Bulk::Circuit)
+        } else if protocol == self.admission {
+            Kind::Bulk(Bulk::Admission)
         } else {
             Kind::Bulk(Bulk::Data)
         };

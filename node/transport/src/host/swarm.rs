@@ -40,7 +40,9 @@ use super::{
     listen,
     mdns::Mdns,
     moving::{Attempts, Successor},
-    resolve, transport,
+    resolve,
+    revocation::Revocation,
+    transport,
     ways::Ways,
 };
 
@@ -75,8 +77,8 @@ pub(super) struct Driver {
     pub(super) links: BTreeMap<ConnectionId, PeerId>,
     /// Connections that carry bulk streams and no control stream.
     carriers: BTreeMap<ConnectionId, PeerId>,
-    /// Connections that were dialled for [`Purpose::Identify`] and are established. Each is closed when the peer's
-    /// identify message arrives.
+    /// Connections that were dialled for [`Purpose::Identify`] or [`Purpose::Recheck`] and are established. Each is
+    /// closed when the peer's identify message arrives.
     identified: BTreeSet<ConnectionId>,
     /// The remote address of each connection. For an outgoing connection, this is the dialled address.
     pub(super) remotes: BTreeMap<ConnectionId, Multiaddr>,
@@ -94,6 +96,7 @@ pub(super) struct Driver {
     failed_incoming: u64,
     accept_failures: Repeats,
     door: Door,
+    pub(super) revocation: Revocation,
     /// The time of the last warning about refused connections, and the refusal counts at that time.
     last_refusal_warning: (Option<Instant>, Refusals),
     metrics: Metrics,
@@ -124,6 +127,7 @@ impl Driver {
         let now = Instant::now();
         let mdns = config.mdns.then(|| Mdns::new(now, me));
         let discovery = Discovery::new(now, mdns, version, behaviour::protocol(config, "kad/1"));
+        let me = ids::from_libp2p(&me).expect("the key was made from an Ed25519 seed");
         let driver = Self {
             swarm,
             listeners,
@@ -147,10 +151,11 @@ impl Driver {
             failed_incoming: 0,
             accept_failures: Repeats::default(),
             door: config.door.clone(),
+            revocation: Revocation::new(config, me),
             last_refusal_warning: Default::default(),
             metrics: Metrics::new(registry),
         };
-        Ok((driver, ids::from_libp2p(&me).expect("the key was made from an Ed25519 seed")))
+        Ok((driver, me))
     }
 
     /// Runs until shutdown, or until the event receiver or the last handle is dropped.
@@ -186,12 +191,15 @@ impl Driver {
                         self.on_resolved(id, &addresses, reason);
                     }
                 }
-                () = async {
-                    match deadline {
-                        Some(deadline) => sleep_until(deadline.into()).await,
-                        None => pending().await,
+                () = sleep_until_some(deadline), if room => self.on_data_overdue(),
+                // These three queue no event, and a full outbox must not keep a revoked peer connected.
+                Ok(()) = self.revocation.removals.changed() => self.revocation.on_removal(),
+                () = sleep_until_some(self.revocation.rechecks.deadline()) => self.on_rechecks_due(),
+                Some(exchange) = self.revocation.exchanges.join_next() => {
+                    if let Ok(Some((connection, answer))) = exchange {
+                        self.revocation.on_answer(connection, answer);
                     }
-                }, if room => self.on_data_overdue(),
+                }
                 _ = tick.tick(), if room => {
                     self.warn_of_refusals();
                     self.read_ways_if_due(Instant::now());
@@ -292,8 +300,9 @@ impl Driver {
                 {
                     self.swarm.close_connection(*connection_id);
                 }
-                if let identify::Event::Received { connection_id, .. } = &event {
+                if let identify::Event::Received { connection_id, info, .. } = &event {
                     self.on_successor_accepted(*connection_id);
+                    self.revocation.on_identify(*connection_id, self.remotes.get(connection_id), info);
                 }
                 self.discovery.on_identify(event, &self.remotes);
             }
@@ -355,8 +364,12 @@ impl Driver {
         if let ConnectedPoint::Listener { local_addr, .. } = endpoint {
             self.reached.insert(connection, local_addr.clone());
         }
+        if let Some(peer) = ids::from_libp2p(peer) {
+            let dialled = endpoint.is_dialer().then(|| resolve::bare(endpoint.get_remote_address()));
+            self.revocation.on_established(connection, peer, dialled);
+        }
         let Some((id, dial)) = self.dials.waiting_for(connection) else { return };
-        if matches!(dial.purpose, Purpose::Identify(_)) {
+        if matches!(dial.purpose, Purpose::Identify(_) | Purpose::Recheck(_)) {
             self.dials.detach(connection);
             self.identified.insert(connection);
             if let (Some(Purpose::Identify(reply)), Some(peer)) =
@@ -394,7 +407,7 @@ impl Driver {
                 let finished = self.dials.detach(connection).and_then(|id| self.dials.finish(id));
                 let dial = finished.and_then(|finished| match finished.purpose {
                     Purpose::Link { dial, .. } => Some(dial),
-                    Purpose::Data { .. } | Purpose::Move(_) | Purpose::Identify(_) => None,
+                    Purpose::Data { .. } | Purpose::Move(_) | Purpose::Identify(_) | Purpose::Recheck(_) => None,
                 });
                 self.links.insert(connection, peer);
                 self.discovery.on_links(self.links.len());
@@ -407,16 +420,18 @@ impl Driver {
                 self.fail_link(connection, failure);
             }
             Event::Bulk(bulk, stream) => {
-                if !self.links.contains_key(&connection) {
-                    self.carriers.insert(connection, peer);
-                }
-                self.outbox.push_back(match bulk {
+                let event = match bulk {
+                    Bulk::Admission => return self.revocation.on_request(peer, stream),
                     Bulk::Data => HostEvent::Data { peer, stream },
                     Bulk::Streams => HostEvent::Streams { peer, stream },
                     Bulk::Library => HostEvent::Library { peer, stream },
                     Bulk::Topics => HostEvent::Topics { peer, stream },
                     Bulk::Circuit => HostEvent::Circuit { peer, stream },
-                });
+                };
+                if !self.links.contains_key(&connection) {
+                    self.carriers.insert(connection, peer);
+                }
+                self.outbox.push_back(event);
             }
             // Assume that the connection is dead: a working connection would have negotiated the stream within the timeout.
             Event::BulkTimedOut if self.carriers.contains_key(&connection) => {
@@ -428,6 +443,7 @@ impl Driver {
 
     fn on_closed(&mut self, peer: &Libp2pId, connection: ConnectionId, cause: Option<String>) {
         self.remotes.remove(&connection);
+        self.revocation.on_closed(connection);
         self.moves.remove(&connection);
         self.successors.remove(&connection);
         self.identified.remove(&connection);
@@ -453,5 +469,13 @@ impl Driver {
         for (connection, _) in self.carriers.iter().filter(|(_, other)| **other == peer) {
             self.swarm.close_connection(*connection);
         }
+    }
+}
+
+/// Sleeps until `deadline`, or for ever if there is none.
+async fn sleep_until_some(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline.into()).await,
+        None => pending().await,
     }
 }

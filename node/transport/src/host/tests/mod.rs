@@ -4,6 +4,7 @@ mod admission;
 mod data;
 mod limits;
 mod links;
+mod revocation;
 
 use std::{future::Future, time::Duration};
 

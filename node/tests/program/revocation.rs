@@ -1,0 +1,144 @@
+//! Shutting a machine out by a change of the key, revoking invitations, and coming back with a new one.
+
+use std::{
+    fs,
+    io::{BufRead, Write},
+    path::Path,
+    process::{Child, Stdio},
+};
+
+use crate::kit::process::{Process, banyan, until};
+
+/// Makes the key file `name` in `folder`, and returns its path.
+fn new_key(folder: &Path, name: &str) -> String {
+    let path = folder.join(name).to_str().expect("it is text").to_owned();
+    assert!(banyan(&["key", "new", &path]).status().expect("it runs").success());
+    path
+}
+
+/// Starts a node with a copy of the key file `key`, named `NAME.key`.
+fn start_with_key(folder: &Path, name: &str, key: &str, more: &[&str]) -> Process {
+    let own = folder.join(format!("{name}.key"));
+    fs::copy(key, &own).expect("it is copied");
+    Process::start(folder, name, &[&["--key-file", own.to_str().expect("it is text")], more].concat())
+}
+
+fn fingerprints(node: &Process) -> Vec<String> {
+    let list = node.json(&["key", "list"]).expect("it answers");
+    let keys = list["keys"].as_array().expect("a list");
+    keys.iter().map(|key| key["key"].as_str().expect("a fingerprint").to_owned()).collect()
+}
+
+/// The three rounds that replace the key of `nodes` by that in the file `new`.
+fn change_key(nodes: &[&Process], new: &str) {
+    let round = |words: &[&str]| nodes.iter().for_each(|node| assert!(node.run(words).status.success(), "{words:?}"));
+    round(&["key", "install", new]);
+    let keys = fingerprints(nodes[0]);
+    round(&["key", "use", &keys[1]]);
+    round(&["key", "remove", &keys[0]]);
+}
+
+fn invite(node: &Process, uses: &str) -> String {
+    node.json(&["invite", "--uses", uses]).expect("it invites")["token"].as_str().expect("a token").to_owned()
+}
+
+/// The uses that are left of each open invitation of `node`.
+fn uses_left(node: &Process) -> Vec<u64> {
+    let list = node.json(&["invite", "list"]).expect("it answers");
+    list["invitations"].as_array().expect("a list").iter().map(|it| it["uses"].as_u64().expect("a number")).collect()
+}
+
+fn wait_for_links(node: &Process, links: u64) {
+    until("the node has its links", || node.json(&["status"]).is_some_and(|status| status["links"] == links));
+}
+
+/// Asserts that a new machine is refused with `token`.
+fn assert_refused(folder: &Path, token: &str) {
+    let mut command = banyan(&["run", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0", "--join", token]);
+    command.arg("--data-dir").arg(folder.join("late")).arg("--socket").arg(folder.join("late.sock"));
+    let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
+    assert_eq!(Process { child, socket: folder.join("late.sock") }.ended(), Some(5));
+}
+
+/// A command that ends with the test.
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn a_removed_key_ends_its_holders_access_and_the_others_lose_nothing() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = folder.path();
+    let (old, new) = (new_key(folder, "old"), new_key(folder, "new"));
+    let one = start_with_key(folder, "one", &old, &[]);
+    let two = start_with_key(folder, "two", &old, &["--bootstrap", &one.address()]);
+    let token = invite(&one, "20");
+    let laptop = Process::start(folder, "laptop", &["--join", &token]);
+    wait_for_links(&laptop, 2);
+    let mut answer = banyan(&["answer", "deploy", "--socket"]);
+    let _answer = Running(answer.arg(&one.socket).args(["--", "echo", "done"]).spawn().expect("it runs"));
+    let is_answered = |node: &Process| node.run(&["ask", "deploy", "--to", "one", "--timeout", "2"]).status.success();
+    until("the laptop is answered", || is_answered(&laptop));
+
+    let [(at_two, mut lines), (at_laptop, _unread)] =
+        [&two, &laptop].map(|node| node.follow(&["subscribe", "news", "--framing", "lines", "--timeout", "30"]));
+    let _subscribers = [Running(at_two), Running(at_laptop)];
+    let mut publish = banyan(&["publish", "news", "--framing", "lines", "--mode", "reliable", "--receivers", "2"]);
+    let mut publisher =
+        Running(publish.arg("--socket").arg(&one.socket).stdin(Stdio::piped()).spawn().expect("it runs"));
+    let mut input = publisher.0.stdin.take().expect("it is piped");
+    let mut count = 0;
+    let mut pass_a_line = || {
+        count += 1;
+        writeln!(input, "{count}").expect("it is written");
+        let mut line = String::new();
+        lines.read_line(&mut line).expect("it is text");
+        assert_eq!(line, format!("{count}\n"));
+    };
+    pass_a_line();
+
+    // One node by the commands, the other by its key file.
+    assert!(two.run(&["key", "install", &new]).status.success());
+    change_key(&[&one], &new);
+    fs::copy(&new, folder.join("two.key")).expect("it is copied");
+    two.signal("HUP");
+    until("the laptop is out", || {
+        pass_a_line();
+        laptop.json(&["status"]).is_some_and(|status| status["links"] == 0)
+    });
+    pass_a_line();
+    assert!(is_answered(&two) && !is_answered(&laptop));
+    assert_refused(folder, &token);
+    let keys = one.json(&["key", "list"]).expect("it answers");
+    assert_eq!(keys["cannot_revoke"], serde_json::json!([]));
+}
+
+#[test]
+fn invitations_are_listed_and_revoked_for_good() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = folder.path();
+    let key = new_key(folder, "key");
+    let node = start_with_key(folder, "node", &key, &[]);
+    let tokens = ["1", "2", "3"].map(|uses| invite(&node, uses));
+    assert!(node.run(&["invite", "revoke", &tokens[0]]).status.success());
+    assert_refused(folder, &tokens[0]);
+    drop(node);
+
+    let node = start_with_key(folder, "node", &key, &[]);
+    let list = node.json(&["invite", "list"]).expect("it answers");
+    let invitations = list["invitations"].as_array().expect("a list");
+    assert_eq!(invitations.len(), 2);
+    let id = invitations.iter().find(|it| it["uses"] == 2).and_then(|it| it["id"].as_str()).expect("it is listed");
+    assert!(String::from_utf8_lossy(&node.run(&["invite", "list"]).stdout).contains(id));
+    for (words, exit) in [(&[id][..], 0), (&[id], 3), (&["nonsense"], 2), (&[], 2), (&[id, "--all"], 2)] {
+        assert_eq!(node.run(&[&["invite", "revoke"], words].concat()).status.code(), Some(exit), "{words:?}");
+    }
+    assert_eq!(uses_left(&node), [3]);
+    assert!(node.run(&["invite", "revoke", "--all"]).status.success());
+    assert!(uses_left(&node).is_empty());
+}

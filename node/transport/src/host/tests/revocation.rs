@@ -1,0 +1,164 @@
+//! Removing a key under open connections.
+
+use std::sync::Arc;
+
+use banyan_proto::admission::{Invite, Keyring, MeshKey};
+use futures::StreamExt;
+use libp2p::{
+    Swarm, identify,
+    identity::Keypair,
+    swarm::{self, SwarmEvent},
+};
+
+use super::{
+    super::{Circuit, circuit::Circuits, transport},
+    *,
+};
+use crate::keys::KeyStore;
+
+fn key(byte: u8) -> MeshKey {
+    MeshKey::from_bytes([byte; 32])
+}
+
+fn door(keys: &[u8]) -> Door {
+    Door::new(Keyring::new(keys.iter().copied().map(key)).expect("few keys"), KeyStore::default())
+}
+
+async fn host(door: Door, listen: &[&str]) -> Test {
+    Test::behind(door, listen, "lab", Limits::default()).await
+}
+
+/// Installs and uses key 2, and removes key 1.
+fn rotate(door: &Door) {
+    door.change(|keyring| keyring.install(key(2))).expect("room");
+    door.change(|keyring| keyring.select(key(2).fingerprint())).expect("accepted");
+    door.change(|keyring| keyring.remove(key(1).fingerprint())).expect("no longer in use");
+}
+
+async fn ends(stream: &mut Stream) {
+    assert!(!matches!(within(stream.read(&mut [0])).await, Ok(1..)));
+}
+
+/// Connects `a` to `b` in every way, and returns both ends of a stream on each connection. `a` listens nowhere, so `b` cannot
+/// get a proof by dialling it.
+async fn connect_in_every_way(a: &mut Test, b: &mut Test, tunnel: &mut (Test, Test)) -> Vec<(Stream, Stream)> {
+    let mut streams = Vec::new();
+    for address in b.addresses.clone() {
+        a.dial(Some(b.id()), &[address]);
+        let (at_a, at_b) = futures::join!(a.link(), b.link());
+        streams.push((at_a.stream, at_b.stream));
+    }
+    let mut data = within(a.host.open_data(b.id(), b.addresses.clone())).await.expect("a data connection");
+    let data_at_b = pass_new(&mut data, b).await;
+    let library = within(a.host.open_library(b.id(), b.addresses.clone())).await.expect("another one");
+    let library_at_b =
+        b.wait(|event| if let HostEvent::Library { stream, .. } = event { Some(stream) } else { None }).await;
+
+    let (near, far) = tunnel;
+    let mut entry = within(near.host.open_data(far.id(), far.addresses.clone())).await.expect("opened");
+    let exit = pass_new(&mut entry, far).await;
+    let circuit = |stream| Circuit { forwarder: near.id(), stream, activity: Arc::default() };
+    b.host.accept_circuit(circuit(exit));
+    assert!(a.host.try_dial_circuit(0, b.id(), circuit(entry)));
+    let (at_a, at_b) = futures::join!(a.link(), b.link());
+    streams.extend([(data, data_at_b), (library, library_at_b), (at_a.stream, at_b.stream)]);
+    streams
+}
+
+#[tokio::test]
+async fn every_connection_of_a_removed_key_ends_and_those_of_members_go_on() {
+    let mut tunnel = (Test::start(&[]).await, Test::start(&[TCP]).await);
+    let (at_server, at_member) = (door(&[1]), door(&[1]));
+    let mut server = host(at_server.clone(), &[TCP, QUIC]).await;
+    let (mut member, mut laptop) = (host(at_member.clone(), &[]).await, host(door(&[1]), &[]).await);
+    let mut kept = connect_in_every_way(&mut member, &mut server, &mut tunnel).await;
+    let mut revoked = connect_in_every_way(&mut laptop, &mut server, &mut tunnel).await;
+    // The end of a link takes the peer's data connections along, so one peer has no link.
+    let reader = host(door(&[1]), &[]).await;
+    let mut unlinked = within(reader.host.open_data(server.id(), server.addresses.clone())).await.expect("opened");
+    let unlinked_at_server = pass_new(&mut unlinked, &mut server).await;
+    revoked.push((unlinked, unlinked_at_server));
+
+    at_member.change(|keyring| keyring.install(key(2))).expect("room");
+    rotate(&at_server);
+    for (there, here) in &mut revoked {
+        ends(here).await;
+        ends(there).await;
+    }
+    // All connections had the same deadline.
+    for (there, here) in &mut kept {
+        pass(there, here, b"up").await;
+        pass(here, there, b"down").await;
+    }
+}
+
+#[tokio::test]
+async fn the_first_key_of_an_open_mesh_ends_the_connections_without_it() {
+    let at_server = door(&[]);
+    let (mut server, mut stranger) = (host(at_server.clone(), &[TCP]).await, host(door(&[]), &[]).await);
+    let (_there, mut here) = linked(&mut stranger, &mut server).await;
+    at_server.change(|keyring| keyring.install(key(1))).expect("room");
+    ends(&mut here.stream).await;
+}
+
+/// Starts a node that passes admission but knows no stream for a later proof, as those of older versions, and connects it to
+/// `server`. Returns a task that ends with that connection.
+async fn older_node(door: Door, server: &Test) -> tokio::task::JoinHandle<()> {
+    let identity = Keypair::generate_ed25519();
+    let mesh = "lab".parse().expect("a name");
+    let config = HostConfig { seed: [0; 32], mesh, listen: Vec::new(), mdns: false, limits: Limits::default(), door };
+    let mut swarm = Swarm::new(
+        transport::build(&identity, &config, Circuits::default()).expect("a transport"),
+        identify::Behaviour::new(identify::Config::new("/banyan/lab/1".into(), identity.public())),
+        identity.public().to_peer_id(),
+        swarm::Config::with_tokio_executor().with_idle_connection_timeout(Duration::from_secs(60)),
+    );
+    swarm.listen_on(TCP.parse().expect("an address")).expect("it listens");
+    while !matches!(within(swarm.select_next_some()).await, SwarmEvent::NewListenAddr { .. }) {}
+    swarm.dial(server.addresses[0].clone()).expect("dialled");
+    let first = loop {
+        if let SwarmEvent::Behaviour(identify::Event::Sent { connection_id, .. }) =
+            within(swarm.select_next_some()).await
+        {
+            break connection_id;
+        }
+    };
+    tokio::spawn(async move {
+        loop {
+            match swarm.select_next_some().await {
+                SwarmEvent::ConnectionClosed { connection_id, .. } if connection_id == first => break,
+                _ => {}
+            }
+        }
+    })
+}
+
+#[tokio::test]
+async fn an_older_node_keeps_its_connection_if_a_new_handshake_proves_a_current_key() {
+    let (at_server, at_member) = (door(&[1]), door(&[1]));
+    let mut server = host(at_server.clone(), &[TCP]).await;
+    let member = older_node(at_member.clone(), &server).await;
+    let laptop = older_node(door(&[1]), &server).await;
+    at_member.change(|keyring| keyring.install(key(2))).expect("room");
+    rotate(&at_server);
+    within(laptop).await.expect("it is disconnected");
+    // Both had the same deadline, and a close would arrive sooner than this handshake ends.
+    linked(&mut host(door(&[2]), &[]).await, &mut server).await;
+    assert!(!member.is_finished());
+}
+
+#[test]
+fn invitations_end_when_another_key_is_used_or_one_is_removed() {
+    let door = door(&[]);
+    let invite = Invite { secret: [2; 32], expires_ms: u64::MAX, uses: 9 };
+    let survives = |change: &dyn Fn(&mut Keyring) -> _| {
+        door.change(|keyring| keyring.invite([3; 8], invite, 0)).expect("room");
+        door.change(change).expect("it is allowed");
+        door.keyring().invited([3; 8], 0).is_some()
+    };
+    assert!(!survives(&|keyring| keyring.install(key(1))), "the mesh was open");
+    assert!(survives(&|keyring| keyring.install(key(2))));
+    assert!(survives(&|keyring| keyring.select(key(1).fingerprint())), "it was in use already");
+    assert!(!survives(&|keyring| keyring.select(key(2).fingerprint())));
+    assert!(!survives(&|keyring| keyring.remove(key(1).fingerprint())));
+}
