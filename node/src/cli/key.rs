@@ -24,6 +24,7 @@ use super::{
     watch::{Read, read},
 };
 use crate::{
+    Builder,
     admission::{Fingerprint, InviteId, Keyring, MeshKey, Token},
     views::{
         View,
@@ -155,11 +156,11 @@ pub(crate) async fn invite(Invite { expires, uses, show, action }: Invite) -> Ou
     print_view(show.format, list, invitations)
 }
 
-/// Redeems an invitation before the node starts.
-pub(crate) async fn join(token: &Token, data_dir: &Path) -> Outcome {
-    match crate::join(token, data_dir).await {
+/// Redeems an invitation, if it is needed, before the node of `builder` starts.
+pub(crate) async fn join(builder: &Builder, token: &Token, data_dir: &Path) -> Outcome {
+    match builder.join(token, data_dir).await {
         Ok(true) => tracing::info!(inviter = %token.inviter, "the invitation was taken up"),
-        Ok(false) => tracing::info!("this node has joined before: the invitation was not needed"),
+        Ok(false) => {} // the reason is in the log
         Err(error) => {
             let message = error.to_string();
             #[deny(clippy::wildcard_enum_match_arm)]
@@ -168,7 +169,9 @@ pub(crate) async fn join(token: &Token, data_dir: &Path) -> Outcome {
                 JoinError::Unreachable { .. } => {
                     Failure::new(Exit::Unreachable, message, "does that node run, and can this machine reach it?")
                 }
-                JoinError::File(_) => Failure::new(Exit::Denied, message, "choose another --data-dir"),
+                JoinError::File(_) => {
+                    Failure::new(Exit::Denied, message, "check that file, or choose another --data-dir")
+                }
                 _ => Failure::internal(message, "see the log"),
             });
         }

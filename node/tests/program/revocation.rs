@@ -142,3 +142,40 @@ fn invitations_are_listed_and_revoked_for_good() {
     assert!(node.run(&["invite", "revoke", "--all"]).status.success());
     assert!(uses_left(&node).is_empty());
 }
+
+#[test]
+fn a_node_that_has_missed_the_change_redeems_a_new_invitation_only_when_it_is_refused() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = folder.path();
+    let (old, new) = (new_key(folder, "old"), new_key(folder, "new"));
+    let server = start_with_key(folder, "server", &old, &[]);
+    drop(Process::start(folder, "invited", &["--join", &invite(&server, "1")]));
+    drop(Process::start(folder, "invited", &["--join", &invite(&server, "5")]));
+    assert_eq!(uses_left(&server), [5], "a node that is admitted needs no invitation");
+
+    change_key(&[&server], &new);
+    let token = invite(&server, "5");
+    let invited = Process::start(folder, "invited", &["--join", &token]);
+    let with_file = start_with_key(folder, "with-file", &old, &["--join", &token]);
+    wait_for_links(&server, 2);
+    for node in [&invited, &with_file] {
+        assert_eq!(fingerprints(node), fingerprints(&server));
+    }
+    assert_eq!(uses_left(&server), [3]);
+    assert_eq!(fs::read(folder.join("invited/mesh.key.replaced")).ok(), fs::read(&old).ok());
+}
+
+#[test]
+fn an_invitation_in_the_settings_never_brings_back_the_key_of_an_inviter_that_was_shut_out() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = folder.path();
+    let (old, new) = (new_key(folder, "old"), new_key(folder, "new"));
+    let laptop = start_with_key(folder, "laptop", &old, &[]);
+    let token = invite(&laptop, "20");
+    let server = Process::start(folder, "server", &["--join", &token]);
+    change_key(&[&server], &new);
+    let keys = fingerprints(&server);
+    drop(server);
+    assert_eq!(fingerprints(&Process::start(folder, "server", &["--join", &token])), keys);
+    assert_eq!(uses_left(&laptop), [19]);
+}

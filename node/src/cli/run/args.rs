@@ -76,7 +76,7 @@ pub(crate) struct Run {
     /// The mesh key itself; from the environment, since others can read a command line
     #[arg(long, hide = true, value_parser = secret)]
     pub(crate) key: Option<Secret>,
-    /// Join the mesh of whoever ran `banyan invite`; needed once. If that mesh has a name, use --mesh NAME from then on
+    /// Join the mesh of whoever ran `banyan invite`; needed once, and again if the node has missed a change of the key. If that mesh has a name, use --mesh NAME from then on
     #[arg(long, value_name = "TOKEN", value_parser = secret, help_heading = MESH)]
     pub(crate) join: Option<Secret>,
     /// Do not look for nodes by multicast DNS

@@ -184,7 +184,7 @@ async fn redeem_invitation(token: &Token, args: &mut Run) -> Outcome {
     }
     let is_named = args.at.mesh == token.mesh;
     args.at.mesh = token.mesh.clone();
-    key::join(token, &data_dir(args)?).await?;
+    key::join(&builder(args)?, token, &data_dir(args)?).await?;
     if !is_named {
         tracing::info!("from now on start this node with --mesh {}", token.mesh);
     }

@@ -56,7 +56,7 @@ pub use circuit::{Circuit, forwarder_of};
 pub use door::{Door, Refusals};
 pub use interfaces::is_this_machine;
 pub use libp2p::{Multiaddr, multiaddr::Protocol, swarm::ConnectionId};
-pub use redeem::{RedeemError, redeem};
+pub use redeem::{RedeemError, is_admitted, redeem};
 pub use resolve::resolve_all;
 pub use resolve::{AddressError, DEFAULT_PORT, parse_address, parse_listen_address};
 pub use strangers::Stranger;
